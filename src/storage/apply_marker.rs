@@ -87,12 +87,12 @@ impl ApplyMarker {
     /// that it was applying as the suspect; `None` if it stopped cleanly.
     pub fn open(disk: Arc<dyn Disk>) -> Result<(Self, Option<ApplyMark>), StorageError> {
         let folder = Folder::new(disk);
-        let left = ApplyMark::read(&folder);
-        let file = match left {
+        let last_run = ApplyMark::read(&folder);
+        let file = match last_run {
             Some(_) => folder.open(NAME)?,
             None => folder.create_unfinished(NAME)?,
         };
-        Ok((Self { folder, file }, left))
+        Ok((Self { folder, file }, last_run))
     }
 
     pub fn write(&self, mark: &ApplyMark) -> Result<(), StorageError> {

@@ -67,6 +67,7 @@ pub fn back_up(folder: &Path, to: &Path) -> Result<Backup, StorageError> {
     quarantine::check_not_diverged(&source)?;
     let (_, identity) = identity::look(&source)?;
     let owner = snapshot::SnapshotOwner::from(&identity);
+
     let mut passed_over = Vec::new();
     for _ in 0..ATTEMPTS {
         passed_over.clear();
@@ -82,6 +83,7 @@ pub fn back_up(folder: &Path, to: &Path) -> Result<Backup, StorageError> {
             }
         }
     }
+
     let problem = match passed_over.first() {
         Some(error) => format!("it holds no valid snapshot: {error}"),
         None => "it holds no snapshot".into(),
@@ -210,6 +212,7 @@ fn gather_into<E: From<StorageError>>(
         folder.rename(&temp, name)?;
         Ok(info)
     });
+
     if gathered.is_err() {
         // If this fails, the next backup reports the leftover file.
         let _ = folder.remove(&temp);
@@ -230,6 +233,7 @@ fn write_pieces<E: From<StorageError>>(
         file.write(&bytes, offset)?;
         offset += bytes.len() as u64;
     }
+
     file.sync()?;
     let (_, copy) = snapshot::open_any(folder.open(temp)?)?;
     Ok(copy.verify()?)
@@ -254,6 +258,7 @@ pub(crate) fn open_verified<T>(
 ) -> Result<T, StorageError> {
     let (owner, mut reader) = open(file)?;
     let identity = Identity { cluster: owner.cluster, node: 0, machine: owner.machine };
+
     let found = read(&identity, &mut reader).map_err(|error| {
         error.downcast().unwrap_or_else(|error: io::Error| StorageError::Damaged {
             path: file.into(),
@@ -262,6 +267,7 @@ pub(crate) fn open_verified<T>(
             advice: ANOTHER_BACKUP,
         })
     });
+
     found.and_then(|found| reader.verify().map(|_| found)).map_err(for_backup)
 }
 
@@ -324,16 +330,19 @@ pub(crate) fn check_restorable(folder: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Opens an empty or missing directory for `fill`. Removes one that it has created in vain.
+/// Opens an empty or missing directory for `fill`. If `fill` fails, a directory that this call has
+/// created is removed, provided that it is still empty.
 fn create(
     folder: &Path,
     fill: impl FnOnce(Arc<dyn Disk>) -> Result<SnapshotInfo, StorageError>,
 ) -> Result<SnapshotInfo, StorageError> {
     check_restorable(folder)?;
+
     let existed = folder.exists();
     let owner = Owner::of_new(folder);
     let to = Arc::new(RealDisk::open_for(folder.to_path_buf(), owner)?);
     owner.give_dir(folder);
+
     let restored = fill(to.clone());
     if restored.is_err() && !existed && to.list().is_ok_and(|names| names.is_empty()) {
         let _ = fs::remove_dir_all(folder);
@@ -345,8 +354,9 @@ fn create(
 fn check_empty(folder: &Folder) -> Result<(), StorageError> {
     let names = folder.list()?;
     in_place::check_complete(folder, &names)?;
-    let counts = |name: &&String| !in_place::is_leftover(name) && !layout::is_set_aside(name);
-    let Some(name) = names.iter().filter(counts).min() else {
+    let is_in_the_way =
+        |name: &&String| !in_place::is_leftover(name) && !layout::is_set_aside(name);
+    let Some(name) = names.iter().filter(is_in_the_way).min() else {
         return Ok(());
     };
     let advice = "Name the directory of the node's `data` setting, and move its files away first. \
@@ -400,6 +410,7 @@ fn fill_with(
 ) -> Result<SnapshotInfo, StorageError> {
     let folder = disk.folder().to_path_buf();
     let (mut storage, _) = Storage::open(disk, identity, options)?;
+
     // The node's term must be at least the snapshot's. No node of the new cluster leads in this
     // very term, because an election always begins a higher one. So no new entry has the term and
     // index of an entry that the old cluster wrote after the snapshot's last entry.
@@ -409,6 +420,7 @@ fn fill_with(
         entries: Vec::new(),
         restart: None,
     })?;
+
     let last = meta.last;
     let mut writer = OriginWriter::new(storage.snapshots().create(meta)?, last);
     write_state(&mut writer).map_err(|error| match error.downcast() {
@@ -426,6 +438,7 @@ pub(super) fn open(path: &Path) -> Result<(snapshot::SnapshotOwner, SnapshotRead
     let name = file.path().to_path_buf();
     let mut head = vec![0; file.len()?.min(32) as usize];
     file.read(&mut head, 0)?;
+
     snapshot::open_any(file).map_err(|error| {
         let path = name.as_path();
         match foreign_snapshot(&head) {

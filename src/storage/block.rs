@@ -91,6 +91,7 @@ pub(super) fn with_body(magic: &[u8; 8], format: u32, body: &[u8]) -> Vec<u8> {
     block.extend_from_slice(&(body.len() as u32).to_le_bytes());
     block.extend_from_slice(body);
     resize_zeroed(&mut block, CHECKSUM);
+
     let checksum = crc32c::crc32c(&block);
     block.extend_from_slice(&checksum.to_le_bytes());
     block
@@ -105,10 +106,12 @@ pub(super) fn unseal<T: Body>(magic: &[u8; 8], bytes: &[u8]) -> Result<T, BlockE
     if block[..8] != *magic {
         return Err(BlockError::Magic);
     }
+
     let format = format_of(block);
     if !(OLDEST..=T::NEWEST).contains(&format) {
         return Err(BlockError::Format(format));
     }
+
     let body = block[BODY..CHECKSUM].get(..number(block, 12) as usize);
     let body = body.ok_or_else(|| BlockError::Body("its length is out of bounds".into()))?;
     T::decode(format, body).map_err(|error| BlockError::Body(error.to_string()))

@@ -53,12 +53,14 @@ impl Folder {
         if *format == FORMAT {
             return Ok(());
         }
+
         let mut bytes = Vec::new();
         self.open(identity::NAME)?.read_all(&mut bytes)?;
         // The body is the same in both formats.
         let upgraded = block::with_format(bytes, FORMAT);
         self.create(identity::NAME, |file| file.write(&upgraded, 0))?;
         *format = FORMAT;
+
         log::info!(
             "the data directory was upgraded to format {FORMAT}: version 0.1.0 can no longer open \
              it"

@@ -123,6 +123,7 @@ pub fn inspect_with(
     names.sort();
     in_place::check_complete(&folder, &names)?;
     let (owner, identity) = identity::look(&folder)?;
+
     let mut inspection = Inspection {
         identity,
         hard_state: None,
@@ -135,8 +136,10 @@ pub fn inspect_with(
         notes: Vec::new(),
         damage: Vec::new(),
     };
+
     inspection.vote(&folder, &owner);
     inspection.note_damage(Peers::open(&folder, &owner));
+
     let last = names.iter().filter_map(|name| segment::number(name)).max();
     for name in &names {
         if let Some(number) = segment::number(name) {
@@ -151,9 +154,12 @@ pub fn inspect_with(
             inspection.unused.push(name.clone());
         }
     }
+
     let origin = inspection.note_damage(origin::read(&folder, &owner));
     let allowed = inspection.note_damage(quarantine::check(&folder));
+
     let check = validator(&inspection.identity.machine);
+    // Keep the commands that the validator refuses, and drop most others to bound the memory.
     let abridger = Abridger::after(0).keeping(move |command| check(command).is_err());
     let start = inspection.start(&folder, &owner, abridger);
     if let Some((start, log)) = inspection.note_damage(start).flatten() {
@@ -227,11 +233,13 @@ impl Inspection {
         let mut bytes = Vec::new();
         file.read_all(&mut bytes)?;
         let header = replay::read_header(&file, &bytes, number, owner)?;
+
         let mut replay = Replay::starting_with(&header);
         let read = replay.records(number, &bytes, header.marks);
         let extent = replay.extents.pop_back();
         let (highest, record_bytes) =
             extent.map_or((0, 0), |extent| (extent.highest, extent.record_bytes));
+
         let first = replay.outline.base().index + 1;
         self.segments.push(InspectedSegment {
             name,
@@ -241,6 +249,7 @@ impl Inspection {
             entries: (first <= highest).then_some(first..=highest),
         });
         read.map_err(replay::damaged_in(&file))?;
+
         let end = BLOCK + record_bytes as usize;
         let torn = segment::torn_bytes(&bytes, end, header.marks, replay.sequence)
             .map_err(replay::damaged_in(&file))?;
@@ -271,11 +280,13 @@ impl Inspection {
         let mut snapshots = recovery::find(folder, &snapshot::SnapshotOwner::from(&self.identity))?;
         let covered = snapshots.last().index;
         let (mut replay, _) = replay::read(folder, owner, abridger, covered)?;
+
         let Some(hard_state) = self.hard_state else {
             return Ok(None);
         };
         recovery::check_term(folder, hard_state, "the log", replay.outline.last())?;
         recovery::check_term(folder, hard_state, "a snapshot", snapshots.last())?;
+
         let fit = snapshots.fit(folder, &mut replay)?;
         let base = snapshots.last();
         Ok(Some(match fit {

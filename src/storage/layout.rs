@@ -67,6 +67,7 @@ impl HeldIdentity {
         let (path, mut held) = (folder.path().join(identity::NAME), self.0.lock());
         held.take_if(|(opened_in, _)| *opened_in != *format);
         let (_, held) = held.get_or_insert_with(|| (*format, fs::File::open(&path).ok()));
+
         let held = held.as_ref().and_then(|file| file.metadata().ok());
         let both = held.zip(fs::metadata(&path).ok());
         both.is_some_and(|(held, found)| (held.dev(), held.ino()) != (found.dev(), found.ino()))
@@ -81,11 +82,12 @@ pub(super) fn check_present(folder: &Folder, held: &HeldIdentity) -> Result<(), 
             Err(error) if error.is_not_found() => Vec::new(),
             names => names.ok()?,
         };
-        let lacks = |name: &&str| !names.iter().any(|it| it == name);
-        let has_log = names.iter().any(|it| segment::number(it).is_some());
+        let lacks = |name: &&str| !names.iter().any(|listed| listed == name);
+        let has_log = names.iter().any(|name| segment::number(name).is_some());
         let small = [identity::NAME, vote::NAME].into_iter().find(lacks);
         small.or((!has_log).then_some("log"))
     };
+
     // One listing can miss a file that is being renamed.
     let missing = missing().and_then(|_| missing());
     let Some(what) = missing.or(held.is_replaced(folder).then_some(identity::NAME)) else {
@@ -106,14 +108,17 @@ pub(super) fn check_not_nested(folder: &Path) -> Result<(), StorageError> {
     if names.iter().any(|name| is_node_file(name)) {
         return Ok(());
     }
+
     let has = |path: &Path, name| path.join(name).is_file();
     let resolved = folder.ancestors().find_map(|path| path.canonicalize().ok());
     let resolved = resolved.unwrap_or_else(|| PathBuf::from("."));
     let mut above = resolved.ancestors();
     let above = above.find(|path| has(path, identity::NAME) && has(path, vote::NAME));
+
     let below = names.iter().filter(|name| !is_set_aside(name));
     let mut below = below.map(|name| folder.join(name));
     let below = below.find(|path| has(path, origin::NAME) && !has(path, members::NAME));
+
     let problem = match (above, below) {
         (Some(other), _) => format!("it is inside the data directory {}", other.display()),
         (_, Some(other)) => format!("it contains the restored data directory {}", other.display()),
@@ -150,6 +155,7 @@ pub(super) fn check_not_half_restored(folder: &Path) -> Result<(), StorageError>
     };
     name.push(".new");
     let path = folder.with_file_name(name);
+
     if names_in(folder).is_ok_and(|names| !names.is_empty()) || !path.is_dir() {
         return Ok(());
     }

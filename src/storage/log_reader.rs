@@ -70,10 +70,11 @@ impl LogReader {
     ) -> Result<(), StorageError> {
         let mut visited = index.max(self.outline.base().index);
         let mut bytes = Vec::new();
-        for &Extent { number, .. } in self.segments.iter().filter(|it| it.highest > index) {
+        for &Extent { number, .. } in self.segments.iter().filter(|extent| extent.highest > index) {
             let file = self.folder.open(&segment::name(number))?;
             file.read_all(&mut bytes)?;
             let header = replay::read_header(&file, &bytes, number, &self.owner)?;
+
             let mut part = Replay::starting_with(&header);
             let decoded = part.records(number, &bytes, header.marks);
             for entry in &part.entries {
@@ -143,6 +144,7 @@ impl LogReader {
                 }
             }
         }
+
         let earliest = self.earliest_stop()?;
         let earliest = earliest.map_or(String::new(), |earliest| {
             format!(": the earliest point is before entry {earliest}")
@@ -174,6 +176,7 @@ pub(super) fn rewind(
                      Nothing was changed",
         });
     }
+
     if base.max(1) < index {
         let mut earlier = Vec::new();
         let mut abridger = Abridger::after(log_memory);
@@ -201,13 +204,17 @@ pub(super) fn visit_all<E>(
     let Some((first, last)) = abridged.first().zip(abridged.last()) else {
         return Ok(Ok(()));
     };
+
     let mut next = first.id.index;
+    // If there are as many entries as indexes, nothing was left out, so the disk is not needed.
     if next + abridged.len() as Index > last.id.index {
         return Ok(abridged.iter().try_for_each(visit));
     }
+
     let (owner, identity) = identity::look(folder)?;
     let base = snapshot.map_or(EntryId::ZERO, |info| info.meta.last);
     let log = replay::salvage(folder, &owner, base, 0)?;
+
     let mut result = Ok(());
     if let Some(log) = log.filter(|log| log.outline.agrees(last.id)) {
         let reader = LogReader {
@@ -229,6 +236,7 @@ pub(super) fn visit_all<E>(
             ControlFlow::Continue(())
         })?;
     }
+
     if result.is_err() || next > last.id.index {
         return Ok(result);
     }

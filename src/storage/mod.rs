@@ -25,6 +25,8 @@
 //! | `scrub.rs` | reads the files of a running node again, and verifies them | |
 //! | `inspection.rs` | reports what a directory holds, for `kvnode inspect` | |
 //! | `block.rs` | the format of the small files, and of the heads of segments and snapshots | |
+//! | `format.rs` | the version of the directory's format, and its upgrade | |
+//! | `options.rs` | the settings of the storage | |
 //! | `error.rs` | the errors, each with advice for the operator | |
 //!
 //! The format of each file is specified at the top of the source file that writes it. A file whose

@@ -63,10 +63,11 @@ impl Pipe {
 
     fn of(path: &Path, stream: impl AsFd, name: &str) -> Result<Option<Self>, StorageError> {
         if !names_stream(path, &stream) {
-            let is_fifo = fs::metadata(path).is_ok_and(|it| it.file_type().is_fifo());
+            let is_fifo = fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_fifo());
             return Ok(is_fifo
                 .then(|| Self { name: path.display().to_string(), end: End::Named(path.into()) }));
         }
+
         let file = duplicate(stream).map_err(at(Path::new(name), "open"))?;
         if file.is_terminal() {
             let advice = "A backup is binary: name a file, or use a pipe";
@@ -84,6 +85,7 @@ impl Pipe {
         };
         let disk = Temporary::new().map_err(at(name, "read"))?;
         let copy = Folder::new(Arc::new(disk)).open(&self.name)?;
+
         let mut chunk = Vec::new();
         let mut offset = 0;
         loop {
@@ -94,6 +96,7 @@ impl Pipe {
                 let advice = "Check the command that writes to the pipe";
                 return Err(unusable(name, "it is empty", advice));
             }
+
             copy.write(&chunk, offset)?;
             if chunk.is_empty() || offset == 0 && !chunk.starts_with(HEADER_MAGIC) {
                 return Ok(copy);
@@ -112,10 +115,12 @@ impl Pipe {
             End::Standard(file) => file,
             End::Named(path) => File::options().write(true).open(path).map_err(at(name, "open"))?,
         };
+
         let disk = Temporary::new().map_err(at(name, "write to"))?;
         let written = write(&Folder::new(Arc::new(disk.clone())), &self.name)?;
+
         io::copy(&mut &*disk.0, &mut output).map_err(at(name, "write to"))?;
-        if output.metadata().is_ok_and(|it| it.is_file()) {
+        if output.metadata().is_ok_and(|metadata| metadata.is_file()) {
             output.sync_all().map_err(at(name, "sync"))?;
         }
         Ok(written)

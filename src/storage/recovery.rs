@@ -73,6 +73,7 @@ pub(super) fn read(
     let mut snapshots = find(folder, snapshot_owner)?;
     let base = snapshots.last();
     let (mut replay, last) = replay::read(folder, owner, abridger, base.index)?;
+
     check_term(folder, vote.state(), "the log", replay.outline.last())?;
     check_term(folder, vote.state(), "a snapshot", base)?;
     let fit = snapshots.fit(folder, &mut replay)?;
@@ -147,6 +148,7 @@ pub(super) fn find(folder: &Folder, owner: &SnapshotOwner) -> Result<FoundSnapsh
             found.older = older.map(|reader| reader.info().clone());
             break;
         }
+
         match snapshot::verify(folder, owner, last) {
             Ok(info) => found.newest = Some(info),
             Err(error @ StorageError::WrongFolder { .. }) => return Err(error),
@@ -218,12 +220,14 @@ impl FoundSnapshots {
             let error = self.unreadable.take().filter(|_| would_help);
             return Err(error.unwrap_or_else(|| self.out_of_reach(folder, replay)));
         }
+
         if replay.outline.agrees(last) {
             replay.outline.start_after(last);
             let first = replay.entries.first().map(|entry| entry.id.index);
             debug_assert!(first.is_none_or(|first| first == last.index + 1));
             return Ok(Fit::Continues);
         }
+
         // Leave the outline alone: it describes the records on disk until the record with which the
         // log is reset is appended.
         replay.entries.clear();

@@ -161,17 +161,20 @@ impl Scrub {
 
     fn read_segment(&mut self, mut open: OpenSegment) -> Scrubbed {
         let number = open.header.number;
-        let left = match self.log.end(number) {
+        let remaining = match self.log.end(number) {
             Some(end) if open.at < end => end - open.at,
             _ => {
                 self.at = Cursor::BeforeSegment(number + 1);
                 return Scrubbed::Whole(0);
             }
         };
-        let mut checked = self.read_records(&open, left);
+
+        let mut checked = self.read_records(&open, remaining);
+        // A segment's file may be reused during a read, so damage counts only if it is found twice.
         if matches!(checked, Err(StorageError::Damaged { .. })) {
-            checked = self.read_records(&open, left);
+            checked = self.read_records(&open, remaining);
         }
+
         match checked {
             Ok((bytes, records)) => {
                 open.at += bytes;
@@ -183,10 +186,14 @@ impl Scrub {
         }
     }
 
-    /// Reads some records of the `left` bytes that follow. Returns how many bytes and records are
-    /// intact.
-    fn read_records(&mut self, open: &OpenSegment, left: u64) -> Result<(u64, u64), StorageError> {
-        let mut len = left.min(CHUNK);
+    /// Reads some records of the `remaining` bytes that follow. Returns how many bytes and records
+    /// are intact.
+    fn read_records(
+        &mut self,
+        open: &OpenSegment,
+        remaining: u64,
+    ) -> Result<(u64, u64), StorageError> {
+        let mut len = remaining.min(CHUNK);
         loop {
             // Evict before reading, to reach the disk, and after, to leave the cache to other
             // files.
@@ -194,12 +201,13 @@ impl Scrub {
             resize_zeroed(&mut self.buffer, len as usize);
             open.file.read(&mut self.buffer, open.at)?;
             open.file.forget(open.at, len);
+
             let damaged = |damage: Damage| {
                 let offset = open.at as usize + damage.offset;
                 replay::damaged_in(&open.file)(Damage { offset, ..damage })
             };
             let marks = open.header.marks;
-            let checked = check_records(&self.buffer, left, open.sequence, marks);
+            let checked = check_records(&self.buffer, remaining, open.sequence, marks);
             match checked.map_err(damaged)? {
                 (0, 0, needed) => len = needed,
                 (bytes, records, _) => return Ok((bytes, records)),
@@ -207,13 +215,14 @@ impl Scrub {
         }
     }
 
-    fn open_snapshot(&mut self, behind: EntryId) -> Scrubbed {
+    fn open_snapshot(&mut self, after: EntryId) -> Scrubbed {
         let list = self.snapshots.list();
-        let next = list.iter().find(|info| info.meta.last > behind);
+        let next = list.iter().find(|info| info.meta.last > after);
         let Some(last) = next.map(|info| info.meta.last) else {
             self.at = Cursor::BeforeSegment(0);
             return Scrubbed::All;
         };
+
         match self.snapshots.open(last) {
             Ok(reader) => {
                 self.at = Cursor::InSnapshot(last, Box::new(reader));
@@ -225,10 +234,11 @@ impl Scrub {
 
     fn read_snapshot(&mut self, last: EntryId, mut reader: Box<SnapshotReader>) -> Scrubbed {
         // A snapshot that has gone out of use is not held open, so that the disk gets its space.
-        if !self.counts(last) {
+        if !self.is_kept(last) {
             self.at = Cursor::AfterSnapshot(last);
             return Scrubbed::Whole(0);
         }
+
         match reader.verify_next() {
             Ok(Some(bytes)) => {
                 self.at = Cursor::InSnapshot(last, reader);
@@ -245,13 +255,13 @@ impl Scrub {
     fn bad_snapshot(&mut self, last: EntryId, error: StorageError) -> Scrubbed {
         self.at = Cursor::AfterSnapshot(last);
         match error {
-            _ if !self.counts(last) => Scrubbed::Whole(0),
+            _ if !self.is_kept(last) => Scrubbed::Whole(0),
             StorageError::Io { .. } => Scrubbed::Unread(error),
             _ => Scrubbed::Damaged(DamagedPart::Snapshot(last), error.while_running()),
         }
     }
 
-    fn counts(&self, last: EntryId) -> bool {
+    fn is_kept(&self, last: EntryId) -> bool {
         let list = self.snapshots.list();
         list.iter().any(|info| info.meta.last == last)
     }

@@ -92,6 +92,7 @@ impl Storage {
                 create(&folder, identity, &options)?
             }
         };
+
         let snapshot_owner = snapshot::SnapshotOwner::from(identity);
         let Contents { vote, snapshots, mut replay, last, fit, origin } =
             recovery::read(&folder, &owner, &snapshot_owner, abridger)?;
@@ -103,19 +104,24 @@ impl Storage {
             snapshot: snapshots.newest.clone(),
             entries: std::mem::take(&mut replay.entries),
         };
+
+        // Every file has been read and verified, so the directory may be changed now.
         in_place::remove_staged(&folder, &names)?;
         folder.remove_unfinished()?;
         let vote = vote.settle()?;
+
         let writing = snapshot::SnapshotOptions::from(&options);
-        let log_bytes: u64 = replay.extents.iter().map(|it| it.file_bytes).sum();
-        let used = log_bytes + snapshots.newest.as_ref().map_or(0, |it| it.bytes);
+        let log_bytes: u64 = replay.extents.iter().map(|extent| extent.file_bytes).sum();
+        let used = log_bytes + snapshots.newest.as_ref().map_or(0, |info| info.bytes);
         let space = folder.free_bytes().unwrap_or(u64::MAX).saturating_add(used);
         let mut log = LogWriter::settle(&folder, options, space, replay, last)?;
+
         let kept = snapshots.settle(&folder)?;
         folder.sync()?;
         if fit == Fit::Reset {
             log.append(Some(base), &[], || ()).map_err(StorageError::at_start)?;
         }
+
         let storage = Self {
             owner,
             vote,
@@ -298,10 +304,13 @@ impl Storage {
         if let Some(hard_state) = write.hard_state {
             self.vote.store(hard_state)?;
         }
+
+        // Format 2 cannot hold a configuration, so the directory is upgraded before the first one.
         let has_members = |entry: &Entry| matches!(entry.payload, Payload::Configuration(_));
         if write.entries.iter().any(has_members) {
             self.folder.upgrade().map_err(StorageError::or_no_space)?;
         }
+
         let last = write.entries.last().map(|entry| entry.id);
         let Some(last) = last.or(write.restart) else {
             return Ok(());
@@ -311,6 +320,7 @@ impl Storage {
             "entry {last} is of a later term than the node's, which is {}",
             self.vote.state().term
         );
+
         if let Some(base) = write.restart {
             // The snapshot may have been found damaged since it was received. The node then repairs
             // it, as it would after this write.
@@ -320,6 +330,7 @@ impl Storage {
                 self.newest_snapshot()
             );
         }
+
         self.log.append(write.restart, &write.entries, written)
     }
 

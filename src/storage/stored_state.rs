@@ -70,10 +70,12 @@ impl StoredState {
             }
             found = Self::read_once(&folder, log_memory);
         }
+
         let state = found?;
         if state.last().index > 0 {
             return Ok(state);
         }
+
         let mut problems = vec!["it holds no valid snapshot and no usable log entry".to_string()];
         problems.extend(state.damage);
         Err(StorageError::Unusable {
@@ -87,11 +89,13 @@ impl StoredState {
         in_place::check_complete(folder, &folder.list()?)?;
         let (owner, identity) = identity::look(folder)?;
         let quarantined = quarantine::check_not_diverged(folder)?;
+
         let snapshot_owner = SnapshotOwner::from(&identity);
         let mut snapshots = recovery::find(folder, &snapshot_owner)?;
         let base = snapshots.last();
         let reader = (base.index > 0).then(|| snapshot::open(folder, &snapshot_owner, base));
         let reader = reader.transpose()?;
+
         let mut damage: Vec<String> = snapshots.problems().collect();
         let log = replay::read(folder, &owner, Abridger::after(log_memory), base.index);
         let log = log.and_then(|(mut log, _)| snapshots.fit(folder, &mut log).map(|_| log.entries));
@@ -105,6 +109,7 @@ impl StoredState {
                 salvaged.map_or(Vec::new(), |log| log.entries)
             }
         };
+
         Ok(Self {
             folder: folder.clone(),
             owner,
@@ -123,6 +128,7 @@ impl StoredState {
         let newest = self.base();
         let state = (&mut self.snapshot, &mut self.entries);
         super::log_reader::rewind(&self.folder, state, index, self.log_memory)?;
+
         let (base, owner) = (self.base(), SnapshotOwner::from(&self.identity));
         if base != newest {
             let reader = (base.index > 0).then(|| snapshot::open(&self.folder, &owner, base));
@@ -191,6 +197,7 @@ impl StoredState {
         let Some(known) = logged.filter(|logged| Some(logged) == book.as_ref()) else {
             return self.base().index;
         };
+
         let members = &known.configuration;
         let own = Some(self.owner.folder);
         if !members.is_joint() && members.voters().all(|voter| voter.folder == own) {
@@ -224,12 +231,13 @@ impl StoredState {
         let alone = Configuration::founding([(self.identity.node, String::new())]);
         let members = last_members(self.snapshot.as_ref(), &self.entries);
         let time_ms = self.entries.last().map(|entry| entry.time_ms);
-        let carried = self.snapshot.as_ref().map(|info| info.meta.time_ms);
+        let snapshot_time_ms = self.snapshot.as_ref().map(|info| info.meta.time_ms);
         let meta = SnapshotMeta {
             last: self.last(),
-            time_ms: time_ms.or(carried).unwrap_or(0),
+            time_ms: time_ms.or(snapshot_time_ms).unwrap_or(0),
             configuration: members.unwrap_or_else(|| LoggedConfiguration::founding(alone)),
         };
+
         let owner = Owner::of(self.folder.path());
         backup::write(to, owner, &self.identity, meta, write_state)
     }

@@ -70,8 +70,9 @@ impl WallClock {
             Err(error) if error.is_not_found() => folder.create_unfinished(NAME),
             opened => opened,
         }?;
-        let line = |it: &Anchor| {
-            let numbers = format!("{} {} {}", it.term, it.from_ms, it.offset_ms);
+
+        let line = |anchor: &Anchor| {
+            let numbers = format!("{} {} {}", anchor.term, anchor.from_ms, anchor.offset_ms);
             format!("{numbers:LINE$}\n").into_bytes()
         };
         let mut bytes: Vec<u8> = self.anchors.iter().flat_map(line).collect();
@@ -82,14 +83,19 @@ impl WallClock {
 
     /// Records the offset of the cluster time from `from_ms` on. Returns whether anything changed.
     pub fn observe(&mut self, term: Term, mut from_ms: u64, offset_ms: u64) -> bool {
-        let last = |all: &[Anchor]| all.last().filter(|it| it.term == term).copied();
-        let is_too_high =
-            |it: &mut Anchor| it.term == term && it.offset_ms > offset_ms.saturating_add(NOISE_MS);
+        let last = |all: &[Anchor]| all.last().filter(|anchor| anchor.term == term).copied();
+        let is_too_high = |anchor: &mut Anchor| {
+            anchor.term == term && anchor.offset_ms > offset_ms.saturating_add(NOISE_MS)
+        };
+
         let mut is_changed = false;
         while let Some(corrected) = self.anchors.pop_if(is_too_high) {
             (from_ms, is_changed) = (corrected.from_ms, true);
         }
-        if last(&self.anchors).is_none_or(|it| offset_ms.saturating_sub(it.offset_ms) > DELAY_MS) {
+
+        if last(&self.anchors)
+            .is_none_or(|anchor| offset_ms.saturating_sub(anchor.offset_ms) > DELAY_MS)
+        {
             let excess = (self.anchors.len() + 1).saturating_sub(MAX_ANCHORS);
             self.anchors.drain(..excess);
             self.anchors.push(Anchor { term, from_ms, offset_ms });
@@ -106,11 +112,12 @@ impl WallClock {
         if let Some(offset_ms) = sent_ms.and_then(|sent| sent.checked_sub(from_ms)) {
             self.inferred = Some(Anchor { term, from_ms, offset_ms });
         }
-        let start = self.anchors.partition_point(|it| it.term < term);
-        let mut of_term = self.anchors[start..].iter().take_while(|it| it.term == term);
+
+        let start = self.anchors.partition_point(|anchor| anchor.term < term);
+        let mut of_term = self.anchors[start..].iter().take_while(|anchor| anchor.term == term);
         let first = of_term.next();
-        let anchor = of_term.filter(|it| it.from_ms <= from_ms).last().or(first);
-        let anchor = anchor.or(self.inferred.as_ref().filter(|it| it.term == term))?;
+        let anchor = of_term.filter(|anchor| anchor.from_ms <= from_ms).last().or(first);
+        let anchor = anchor.or(self.inferred.as_ref().filter(|inferred| inferred.term == term))?;
         Some(UnixMs::near(from_ms.saturating_add(anchor.offset_ms), sent_ms))
     }
 }

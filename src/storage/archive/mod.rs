@@ -103,7 +103,9 @@ impl<'a> Frame<'a> {
         encode_entries(entries, &mut payload);
         let body = lz4_flex::block::compress_prepend_size(&payload);
         drop(payload);
-        let [first, last] = [0, entries.len() - 1].map(|it| entries[it].id.index.to_le_bytes());
+
+        let [first, last] =
+            [0, entries.len() - 1].map(|place| entries[place].id.index.to_le_bytes());
         let len = (body.len() as u32).to_le_bytes();
         let mut frame = [&[0; 4][..], &len, &first, &last, &body].concat();
         let checksum = crc32c::crc32c(&frame[4..]);
@@ -119,6 +121,7 @@ impl<'a> Frame<'a> {
         let (last, rest) = rest.split_first_chunk()?;
         let (body, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
         let span = Index::from_le_bytes(*start)..=Index::from_le_bytes(*last);
+
         let checked = &bytes[4..FRAME_HEADER + body.len()];
         let is_valid = crc32c::crc32c(checked) == u32::from_le_bytes(*checksum);
         (is_valid && *span.start() == first && (first..Index::MAX).contains(span.end())).then(
@@ -143,6 +146,7 @@ fn frames(file: &[u8], first: Index) -> (Vec<Frame<'_>>, usize) {
     if block::unseal(MAGIC, file) != Ok(Header { first }) {
         return (Vec::new(), file.len());
     }
+
     let (mut frames, mut rest, mut next) = (Vec::new(), &file[BLOCK..], first);
     while let Some(frame) = Frame::take(&mut rest, next) {
         next = frame.span.end() + 1;

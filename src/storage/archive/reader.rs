@@ -86,6 +86,7 @@ impl Archive {
             }
         }
         archive.bases.sort_by_key(Base::index);
+
         for folder in logs.into_iter().map(Folder::new) {
             // A running node renames and deletes files.
             let found = archive.list(&folder).or_else(|_| archive.list(&folder));
@@ -97,6 +98,7 @@ impl Archive {
                 }
             }
         }
+
         archive
     }
 
@@ -106,13 +108,15 @@ impl Archive {
             let Some((first, mut last)) = parse_name(&name) else {
                 continue;
             };
+
             let open = last.is_none().then(|| folder.open(&name)).transpose()?;
             if let Some(file) = &open {
                 let mut bytes = Vec::new();
                 file.read_all(&mut bytes)?;
                 let (frames, rest) = frames(&bytes, first);
                 last = frames.last().map(|frame| *frame.span.end());
-                let next = last.map_or(first, |it| it + 1);
+
+                let next = last.map_or(first, |last| last + 1);
                 let later = last_after_damage(&bytes[bytes.len() - rest..], next);
                 last = later.or(last);
                 if rest > 0 && later.is_none() {
@@ -123,6 +127,7 @@ impl Archive {
                     ));
                 }
             }
+
             files.extend(last.map(|last| LogFile {
                 folder: folder.clone(),
                 span: first..=last,
@@ -168,6 +173,7 @@ impl Archive {
             let Some(place) = (0..unread.len()).min_by_key(start) else {
                 return;
             };
+
             let file = unread.swap_remove(place);
             match Self::read(file, &mut next, &mut visit) {
                 Ok(ControlFlow::Break(())) => return,
@@ -188,9 +194,10 @@ impl Archive {
         let name = file_name(first, file.open.is_none().then_some(last));
         let read = match &file.open {
             Some(open) => open.read_all(&mut bytes),
-            None => file.folder.open(&name).and_then(|it| it.read_all(&mut bytes)),
+            None => file.folder.open(&name).and_then(|opened| opened.read_all(&mut bytes)),
         };
         read.map_err(|error| error.to_string())?;
+
         let mut valid = first - 1;
         for frame in frames(&bytes, first).0 {
             if frame.span.end() >= next && valid < last {
@@ -205,6 +212,7 @@ impl Archive {
             }
             valid = *frame.span.end();
         }
+
         if valid < last {
             let (path, from) = (file.folder.path().join(name), valid + 1);
             let path = path.display();

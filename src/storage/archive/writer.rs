@@ -35,11 +35,14 @@ impl ArchiveWriter {
                 file.forget(0, file.len()?);
                 file.read_all(&mut bytes)?;
                 match frames(&bytes, first).0.last() {
-                    Some(it) => folder.rename(&name, &file_name(first, Some(*it.span.end())))?,
+                    Some(frame) => {
+                        folder.rename(&name, &file_name(first, Some(*frame.span.end())))?
+                    }
                     None => folder.remove(&name)?,
                 }
             }
         }
+
         let mut files = VecDeque::<(Span, u64)>::new();
         for (first, last) in list(&folder)? {
             let bytes = folder.open(&file_name(first, last))?.len()?;
@@ -52,10 +55,10 @@ impl ArchiveWriter {
     /// Whether the directory has exactly the files that this writer knows. The operator may have
     /// deleted some, or mounted another volume.
     pub fn is_unchanged(&self) -> bool {
-        let mut known = Vec::from_iter(self.spans().map(|it| (*it.start(), Some(*it.end()))));
+        let mut known = Vec::from_iter(self.spans().map(|span| (*span.start(), Some(*span.end()))));
         if let Some((first, last)) = known.last_mut().filter(|_| self.open.is_some()) {
             *last = None;
-            let bytes = self.folder.open(&file_name(*first, None)).and_then(|it| it.len());
+            let bytes = self.folder.open(&file_name(*first, None)).and_then(|file| file.len());
             if bytes.ok() != self.files.back().map(|(_, bytes)| *bytes) {
                 return false;
             }
@@ -78,16 +81,17 @@ impl ArchiveWriter {
         files.map(|(span, _)| self.folder.path().join(file_name(*span.start(), Some(*span.end()))))
     }
 
-    /// Returns the last entry of the finished log file for `span`. Reads the whole file, and returns
-    /// `None` if a frame is damaged, because a restore could not get past that frame.
+    /// Returns the last entry of the complete log file for `span`. Reads the whole file, and
+    /// returns `None` if a frame is damaged, because a restore could not get past that frame.
     pub fn read_last(&self, span: &Span) -> Result<Option<Entry>, StorageError> {
         let file = self.folder.open(&file_name(*span.start(), Some(*span.end())))?;
         let mut bytes = Vec::new();
         file.read_all(&mut bytes)?;
         file.forget(0, bytes.len() as u64);
+
         let frame = frames(&bytes, *span.start()).0.pop();
-        let last = frame.and_then(|it| it.entries()?.pop());
-        Ok(last.filter(|it| it.id.index >= *span.end()))
+        let last = frame.and_then(|frame| frame.entries()?.pop());
+        Ok(last.filter(|entry| entry.id.index >= *span.end()))
     }
 
     /// The size of the files with entries after `index`.
@@ -107,6 +111,7 @@ impl ArchiveWriter {
             return Ok(());
         };
         let (first, last) = (first.id.index, last.id.index);
+
         if first != self.last + 1 {
             self.complete_file()?;
         }
@@ -116,24 +121,27 @@ impl ArchiveWriter {
             self.open = Some(self.folder.create(&file_name(first, None), fill)?);
             self.files.push_back((first..=last, BLOCK as u64));
         }
+
         let (file, (span, bytes)) =
             self.open.as_ref().zip(self.files.back_mut()).expect("a file was just opened");
         let frame = Frame::encode(entries);
         file.write(&frame, *bytes)?;
         file.sync()?;
+
         // By name, because writes to a file that was deleted still succeed.
-        let again = self.folder.open(&file_name(*span.start(), None))?;
+        let reopened = self.folder.open(&file_name(*span.start(), None))?;
         let mut read = vec![0; frame.len()];
-        again.forget(0, *bytes + frame.len() as u64);
-        again.read(&mut read, *bytes)?;
+        reopened.forget(0, *bytes + frame.len() as u64);
+        reopened.read(&mut read, *bytes)?;
         if read != frame {
             return Err(StorageError::Damaged {
-                path: again.path().into(),
+                path: reopened.path().into(),
                 offset: *bytes,
                 problem: "it does not hold what was just written".into(),
                 advice: "Check that disk",
             });
         }
+
         (*span, *bytes) = (*span.start()..=last, *bytes + frame.len() as u64);
         self.last = last;
         if *bytes >= file_bytes {

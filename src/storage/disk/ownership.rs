@@ -40,8 +40,8 @@ impl Owner {
     }
 
     fn first_unprivileged(mut candidates: impl Iterator<Item = fs::Metadata>) -> Self {
-        let found = candidates.find(|it| it.uid() != 0 && geteuid().is_root());
-        Self(found.map(|it| (it.uid(), it.gid())))
+        let found = candidates.find(|metadata| metadata.uid() != 0 && geteuid().is_root());
+        Self(found.map(|metadata| (metadata.uid(), metadata.gid())))
     }
 
     /// Opens a file for reading and writing, and creates it with mode 0600 if it is missing.
@@ -59,11 +59,13 @@ impl Owner {
         if folder.is_dir() {
             return Ok(());
         }
+
         let parent = match folder.parent() {
             Some(parent) if parent != Path::new("") => parent,
             _ => Path::new("."),
         };
         self.create_dir(parent, 0o777)?;
+
         match DirBuilder::new().mode(mode).create(folder) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => {}
             result => result?,
@@ -81,7 +83,7 @@ impl Owner {
     fn give(self, file: &File) {
         // A file with a second name may be a hard link to one of root's files.
         if let Some((user, group)) = self.0
-            && file.metadata().is_ok_and(|it| it.is_dir() || it.nlink() == 1)
+            && file.metadata().is_ok_and(|metadata| metadata.is_dir() || metadata.nlink() == 1)
             && let Err(error) = fchown(file, Some(user), Some(group))
         {
             log::debug!("cannot give a new file to user {user}: {error}");
@@ -101,15 +103,17 @@ impl Owner {
                 let _ = file.set_permissions(Permissions::from_mode(found.mode() & !0o077));
             }
         };
+
         let Ok(names) = names_in(folder) else {
             return;
         };
         for name in names.iter().filter(|name| is_node_file(name)) {
             restrict(without_links().open(folder.join(name)));
         }
+
         // An empty shared directory, such as a fresh tmpfs, keeps its mode.
-        let is_shared = fs::metadata(folder).is_ok_and(|it| it.mode() & STICKY != 0);
-        if !is_shared && names.iter().all(|it| is_node_file(it) || is_set_aside(it)) {
+        let is_shared = fs::metadata(folder).is_ok_and(|metadata| metadata.mode() & STICKY != 0);
+        if !is_shared && names.iter().all(|name| is_node_file(name) || is_set_aside(name)) {
             restrict(File::open(folder));
         }
     }

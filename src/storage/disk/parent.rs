@@ -173,6 +173,7 @@ impl Parent for SimDisk {
             operation: "create the data directory",
             source,
         };
+
         repair::finish_interrupted_in(Arc::new(self.clone()), name)?;
         let known = self.folder_named(name);
         let folder = match known {
@@ -198,6 +199,7 @@ impl Parent for SimDisk {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let id = state.folder_names.id(from)?;
+
         if state.operate()? {
             return Err(failure());
         }
@@ -213,6 +215,7 @@ impl Parent for SimDisk {
                 Disk::remove(&folder, &file)?;
             }
         }
+
         let mut state = self.state().lock();
         state.folder_names.id(name)?;
         if state.operate()? {
@@ -244,6 +247,7 @@ impl SimDisk {
         if state.operate()? {
             return Err(failure());
         }
+
         let at = state.folders.len();
         state.folders.push(Names::default());
         state.folder_names.change(vec![(name.into(), Some(at))]);

@@ -87,6 +87,7 @@ impl RealDisk {
     ) -> Result<Self, StorageError> {
         let failed = |operation| at(&folder, operation);
         owner.create_dir(&folder, PRIVATE).map_err(failed("create the data directory"))?;
+
         let mut lock = owner
             .create(&folder.join(LOCK), false)
             .map_err(failed("open the lock file in the data directory"))?;
@@ -94,6 +95,7 @@ impl RealDisk {
         lock.set_len(0)
             .and_then(|()| write!(lock, "{}", std::process::id()))
             .map_err(failed("write the lock file in the data directory"))?;
+
         let unlocked = || Self::unlocked(&folder, owner).map_err(failed("open the data directory"));
         // Not left to `Storage::open`: a disk that wraps this one may lack `move_into`.
         in_place::finish(&Folder::new(Arc::new(unlocked()?)))?;

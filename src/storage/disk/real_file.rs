@@ -79,11 +79,12 @@ fn open_direct(file: &File) -> Option<File> {
 
     use rustix::fs::{AtFlags, OFlags, StatxFlags, statx};
 
-    let facts = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
-    let possible = |align: u32| (1..=SECTOR as u32).contains(&align);
-    if !possible(facts.stx_dio_mem_align) || !possible(facts.stx_dio_offset_align) {
+    let status = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).ok()?;
+    let fits_sector = |align: u32| (1..=SECTOR as u32).contains(&align);
+    if !fits_sector(status.stx_dio_mem_align) || !fits_sector(status.stx_dio_offset_align) {
         return None;
     }
+
     let flags = i32::try_from(OFlags::DIRECT.bits()).ok()?;
     // Open the file by its descriptor's path in `/proc`, because the file may have been renamed
     // since it was opened.

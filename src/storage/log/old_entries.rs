@@ -54,20 +54,24 @@ impl OldEntries {
     /// Returns at least one entry, or why the first cannot be read.
     pub fn read(&mut self, read: &LogRead) -> Result<Vec<Entry>, String> {
         // A cursor in a removed segment would fail, although the entries are in the next.
-        let is_usable = |it: &Cursor| it.next == read.from && self.files.end(it.segment).is_some();
+        let is_usable =
+            |cursor: &Cursor| cursor.next == read.from && self.files.end(cursor.segment).is_some();
         let mut cursor = match self.cursors.remove(&read.to) {
             Some(cursor) if is_usable(&cursor) => cursor,
             _ => self.seek(read.from)?,
         };
+
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while let Some(term) = read.terms.term_at(cursor.next) {
             let Some(entry) = cursor.decoded.pop_front() else {
                 self.decode_more(&mut cursor)?;
                 continue;
             };
+            // Skip the entries before `cursor.next`, and those that a later record has replaced.
             if (entry.id.index, entry.id.term) != (cursor.next, term) {
                 continue;
             }
+
             bytes += entry.weight();
             if bytes > read.max_bytes && !entries.is_empty() {
                 cursor.decoded.push_front(entry);
@@ -76,6 +80,7 @@ impl OldEntries {
             cursor.next += 1;
             entries.push(entry);
         }
+
         // The cursor is kept even after the last entry, because the leader may evict more entries.
         // Without the cursor, the next read would decode the segment from its start.
         if self.cursors.len() >= MAX_CURSORS {
@@ -108,6 +113,7 @@ impl OldEntries {
         let Some(terms) = self.files.outline.lock().up_to(last) else {
             return Ok(Vec::new());
         };
+
         let mut read = LogRead {
             to: self.owner.node,
             from: from.max(terms.base().index + 1),
@@ -117,7 +123,9 @@ impl OldEntries {
         if read.from > last.index {
             return Ok(Vec::new());
         }
+
         self.read(&read).or_else(|error| {
+            // If `from` has been compacted away, retry from the first entry of the oldest segment.
             let oldest = self.open(self.files.next(0).ok_or(GONE)?)?.1;
             if oldest.previous.index < read.from {
                 return Err(error);
@@ -160,26 +168,29 @@ impl OldEntries {
         // record and start a new segment in between, and the cursor would skip that record.
         let successor = self.files.next(cursor.segment + 1);
         let end = self.files.end(cursor.segment).ok_or(GONE)?;
-        let left = end.saturating_sub(cursor.offset);
-        if left == 0 {
+        let remaining = end.saturating_sub(cursor.offset);
+        if remaining == 0 {
             (cursor.segment, cursor.offset) = (successor.ok_or(GONE)?, BLOCK as u64);
             return Ok(());
         }
+
         let (file, SegmentHeader { marks, .. }) = self.open(cursor.segment)?;
         let (name, offset) = (segment::name(cursor.segment), cursor.offset);
         let invalid = || format!("{name} has an invalid record at or after offset {offset}");
         let fetch = |len: u64| {
-            let mut bytes = vec![0; len.min(left) as usize];
+            let mut bytes = vec![0; len.min(remaining) as usize];
             // The writer bypasses the page cache, so what an earlier read left there may be stale.
             file.forget(offset, len);
             let done = file.read(&mut bytes, offset);
             done.map(|()| bytes).map_err(|error| error.to_string())
         };
+
         let mut bytes = fetch(CHUNK)?;
         let first = RecordHeader::read(&bytes, marks).ok_or_else(invalid)?;
         if first.record_len() > bytes.len() {
             bytes = fetch(first.record_len() as u64)?;
         }
+
         let (mut rest, mut buffer) = (&bytes[..], Vec::new());
         while let Some(header) = RecordHeader::read(rest, marks)
             && let Some(payload) = header.payload(rest, marks, &mut buffer)

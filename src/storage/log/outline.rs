@@ -84,6 +84,7 @@ impl Outline {
         let Some(first) = entries.first() else {
             return Err("there are no entries in it".into());
         };
+
         let first = first.id.index;
         let base = if self.cut && (1..=self.base.index).contains(&first) {
             EntryId { term: 0, index: first - 1 }
@@ -97,6 +98,8 @@ impl Outline {
                 self.last.index
             ));
         }
+
+        // Check every entry first, so that an error leaves the outline unchanged.
         let mut previous = EntryId {
             term: if first - 1 == base.index { base.term } else { self.term_at(first - 1) },
             index: first - 1,
@@ -107,6 +110,7 @@ impl Outline {
             }
             previous = *id;
         }
+
         while self.terms.pop_if(|start| start.index >= first).is_some() {}
         for Entry { id, .. } in entries {
             if self.terms.last().is_none_or(|start| start.term < id.term) {

@@ -86,6 +86,7 @@ pub(super) fn fill(restart: Option<EntryId>, entries: &[Entry], out: &mut Vec<u8
     // Growing by doubling would take up to three times the record's size.
     let weight: usize = entries.iter().map(Entry::weight).sum();
     out.reserve_exact((weight + 2 * DATA).next_multiple_of(16 * DATA));
+
     out.extend_from_slice(&[0; HEADER]);
     if let Some(EntryId { term, index }) = restart {
         out.extend_from_slice(&term.to_le_bytes());
@@ -94,6 +95,7 @@ pub(super) fn fill(restart: Option<EntryId>, entries: &[Entry], out: &mut Vec<u8
     encode_entries(entries, out);
     let payload_len = u32::try_from(out.len() - HEADER).expect("a write stays below 4 GiB");
     resize_zeroed(out, out.len().next_multiple_of(DATA));
+
     let payload_checksum = crc32c::crc32c(&out[HEADER..]);
     out[..4].copy_from_slice(if restart.is_some() { &RESTART_MAGIC } else { &MAGIC });
     out[4..8].copy_from_slice(&payload_len.to_le_bytes());
@@ -122,12 +124,12 @@ pub(super) fn stamp(record: &mut [u8], sequence: u64, marks: Marks) {
 }
 
 /// Verifies the records at the start of `bytes`, of which the first one has this sequence number.
-/// `left` is how many bytes of records the file has from there on. Returns how many bytes and
+/// `remaining` is how many bytes of records the file has from there on. Returns how many bytes and
 /// records are intact, and, if that is none because `bytes` end within the first record, how many
 /// bytes are needed.
 pub(in crate::storage) fn check_records(
     bytes: &[u8],
-    left: u64,
+    remaining: u64,
     sequence: u64,
     marks: Marks,
 ) -> Result<(u64, u64, u64), Damage> {
@@ -138,17 +140,20 @@ pub(in crate::storage) fn check_records(
             offset: at,
             problem: format!("record {} is not valid any more: {problem}", sequence + records),
         };
+
         let header = RecordHeader::read(rest, marks);
         let header = header.filter(|header| header.sequence == sequence + records);
         let header = header.ok_or_else(|| damage("its header has changed"))?;
+
         let len = header.record_len();
-        if len as u64 > left - at as u64 {
+        if len as u64 > remaining - at as u64 {
             return Err(damage("it would be longer than the log"));
         }
         if len > rest.len() {
             let needed = if at == 0 { len as u64 } else { 0 };
             return Ok((at as u64, records, needed));
         }
+
         if header.payload(rest, marks, &mut data).is_none() {
             return Err(damage("its checksum does not match its contents"));
         }
@@ -162,17 +167,19 @@ impl RecordHeader {
     /// the header was written when the file was an earlier segment.
     pub(super) fn read(bytes: &[u8], marks: Marks) -> Option<Self> {
         let header = bytes.first_chunk::<HEADER>()?;
-        let four = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|i| header[at + i]));
-        let eight = |at: usize| u64::from(four(at)) | u64::from(four(at + 4)) << 32;
+        let u32_at = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|i| header[at + i]));
+        let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
+
         let restarts = header[..4] == RESTART_MAGIC;
         let valid = (restarts || header[..4] == MAGIC)
-            && eight(16) == marks.present()
-            && four(28) == crc32c::crc32c(&header[..28]);
+            && u64_at(16) == marks.present()
+            && u32_at(28) == crc32c::crc32c(&header[..28]);
+
         valid.then(|| Self {
-            sequence: eight(8),
+            sequence: u64_at(8),
             restarts,
-            payload_len: four(4) as usize,
-            payload_checksum: four(24),
+            payload_len: u32_at(4) as usize,
+            payload_checksum: u32_at(24),
         })
     }
 

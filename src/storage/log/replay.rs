@@ -56,7 +56,7 @@ pub(in crate::storage) struct LastSegment {
 /// The numbers of the segments in the directory, in ascending order.
 fn numbers(folder: &Folder) -> Result<Vec<u64>, StorageError> {
     let names = folder.list()?;
-    let mut numbers: Vec<u64> = names.iter().filter_map(|n| segment::number(n)).collect();
+    let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number(name)).collect();
     numbers.sort_unstable();
     Ok(numbers)
 }
@@ -76,6 +76,7 @@ pub(in crate::storage) fn read(
     // later number is missing, that is damage. `recovery.rs` checks whether the log starts early
     // enough for the snapshot.
     let first = numbers.first().copied().unwrap_or(1);
+
     let mut bytes = Vec::new();
     let mut last: Option<LastSegment> = None;
     let mut start_of_last = BLOCK;
@@ -83,9 +84,11 @@ pub(in crate::storage) fn read(
         if number != expected {
             return Err(missing(folder, expected));
         }
+
         let file = folder.open(&segment::name(number))?;
         file.read_all(&mut bytes)?;
         let header = read_header(&file, &bytes, number, owner)?;
+
         if number == first && number > 1 {
             replay =
                 Replay { abridger: replay.abridger, covered, ..Replay::starting_with(&header) };
@@ -93,12 +96,14 @@ pub(in crate::storage) fn read(
         if header.first_sequence != replay.sequence || header.previous != replay.outline.last() {
             return Err(replay.not_continued(&file, &header, last.as_ref()));
         }
+
         let (start, end) =
             replay.records(number, &bytes, header.marks).map_err(damaged_in(&file))?;
         last =
             Some(LastSegment { file, header, len: bytes.len(), end, record: Vec::new(), torn: 0 });
         start_of_last = start;
     }
+
     let mut last = last.ok_or_else(|| missing(folder, 1))?;
     last.record = bytes[start_of_last..last.end].to_vec();
     last.torn = torn_bytes(&last, &bytes, replay.sequence)?;
@@ -132,6 +137,7 @@ pub(in crate::storage) fn salvage(
         let Ok(header) = header else {
             continue;
         };
+
         let continued = runs.pop_if(|run| {
             run.sequence == header.first_sequence && run.outline.last() == header.previous
         });
@@ -141,6 +147,7 @@ pub(in crate::storage) fn salvage(
             covered: base.index,
             ..Replay::starting_with(&header)
         });
+
         // After an error, the run holds the records before the invalid one.
         let _ = run.records(number, &bytes, header.marks);
         runs.push(run);
@@ -201,6 +208,7 @@ impl Replay {
             file_bytes: bytes.len() as u64,
             marks,
         });
+
         let (mut start, mut end) = (BLOCK, BLOCK);
         let mut data = Vec::new();
         while let Some(header) = record::RecordHeader::read(&bytes[end..], marks)
@@ -229,10 +237,11 @@ impl Replay {
             self.outline.append(&entries)?;
             self.drop_from(entries[0].id.index);
         }
+
         let len = header.record_len() as u64;
         segment::note_record(&mut self.extents, restart, &entries, len);
         let covered = self.covered;
-        let held = entries.into_iter().filter(|e| e.id.index > covered);
+        let held = entries.into_iter().filter(|entry| entry.id.index > covered);
         held.for_each(|entry| self.abridger.push(&mut self.entries, entry));
         Ok(())
     }
@@ -240,7 +249,7 @@ impl Replay {
     /// Drops the entries from this index on. Their place in the list is not the index itself,
     /// because the list lacks the entries that the snapshot covers, so it has to be searched.
     fn drop_from(&mut self, index: Index) {
-        let kept = self.entries.partition_point(|e| e.id.index < index);
+        let kept = self.entries.partition_point(|entry| entry.id.index < index);
         self.entries.truncate(kept);
     }
 
@@ -288,6 +297,7 @@ pub(in crate::storage) fn read_header(
     let damaged = |problem: String| damaged_in(file)(Damage { offset: 0, problem });
     let header: SegmentHeader = block::unseal(segment::MAGIC, bytes)
         .map_err(|error| damaged(format!("its header is not valid: {error}")))?;
+
     if header.owner != *owner {
         return Err(damaged(format!(
             "it belongs to {}, and this is the directory of {owner}: it was copied here",

@@ -154,6 +154,7 @@ impl Sectors {
             self.memory = Vec::new();
             self.memory = vec![0; self.len + SECTOR];
         }
+
         self.start = self.memory.as_ptr().align_offset(SECTOR).min(SECTOR);
         let sectors = self.memory[self.start..][..self.len].chunks_exact_mut(SECTOR);
         let mark = marks.present().to_le_bytes();

@@ -151,6 +151,7 @@ pub(in crate::storage) fn torn_bytes(
             end + at
         )));
     }
+
     let header =
         record::RecordHeader::read(rest, marks).filter(|header| header.sequence == sequence);
     let is_missing = match header {
@@ -163,6 +164,7 @@ pub(in crate::storage) fn torn_bytes(
         // would have left a valid header. (A change of both header and mark goes unnoticed here.)
         None => rest.is_empty() || marks.state(rest) != SectorState::Written,
     };
+
     if is_missing {
         return Ok(marks.end_of_written(rest));
     }
@@ -178,9 +180,9 @@ fn has_unwritten_sector(bytes: &[u8], len: usize, marks: Marks) -> bool {
     // The space for a record is durable before the record is written, so no crash leaves a file
     // that ends within a record. A file that does was cut short later, which is damage.
     let sectors = bytes.get(..len).map(|record| record.chunks(SECTOR));
-    let states =
-        sectors.map(|mut sectors| sectors.any(|s| marks.state(s) == SectorState::Unwritten));
-    states.unwrap_or(false)
+    let has_unwritten = sectors
+        .map(|mut sectors| sectors.any(|sector| marks.state(sector) == SectorState::Unwritten));
+    has_unwritten.unwrap_or(false)
 }
 
 /// Finds the first valid record header with a sequence number above `sequence`. Returns the

@@ -144,11 +144,13 @@ impl Spares {
         if !self.are_wanted() {
             return Ok(());
         }
+
         let number = (self.files.wanted.load(Ordering::SeqCst) - 1) / self.bytes;
         let name = unfinished(&segment::name(number));
         if spare.as_ref().is_some_and(|spare| spare.number != number) {
             *spare = None;
         }
+
         match self.fill(number, &name, &mut spare) {
             Ok(filled) => {
                 let done = number * self.bytes + filled;
@@ -191,6 +193,7 @@ impl Spares {
                 spare.insert(NewFile { number, file, filled: 0 })
             }
         };
+
         let to = self.bytes.min(spare.filled + STEP);
         let allocated = spare.file.allocate(spare.filled, to);
         allocated.map_err(StorageError::or_no_space)?;
@@ -240,6 +243,7 @@ impl Spares {
             let used = self.files.used.lock().pop();
             return used.is_some_and(|used| self.remove(&used));
         };
+
         let begin = spare.number * self.bytes;
         self.files.done.fetch_min(begin, Ordering::SeqCst);
         let name = unfinished(&segment::name(spare.number));
@@ -277,9 +281,10 @@ impl Spares {
         if !self.files.used.lock().is_empty() {
             return;
         }
+
         let begin = self.bytes / 8;
-        let left = self.bytes - begin;
-        let up_to = written.saturating_sub(begin).min(left) * self.bytes / left;
+        let span = self.bytes - begin;
+        let up_to = written.saturating_sub(begin).min(span) * self.bytes / span;
         if up_to > 0 {
             let place = number * self.bytes + up_to;
             self.files.wanted.fetch_max(place, Ordering::SeqCst);
@@ -298,6 +303,7 @@ impl Spares {
             let all = (number + 2) * self.bytes;
             self.files.wanted.fetch_max(all, Ordering::SeqCst);
         }
+
         // A file too short for the header is useless; the log creates it again.
         let is_ready = |spare: &NewFile| spare.number == number && spare.filled >= BLOCK as u64;
         let spare = spare.take().filter(is_ready);
@@ -323,6 +329,7 @@ impl Spares {
         if segment.file_bytes > self.bytes || self.files.used.lock().len() >= KEPT.max(freed) {
             return Ok(false);
         }
+
         let name = segment::name(segment.number);
         self.folder.rename(&name, &unfinished(&name))?;
         self.folder.sync()?;

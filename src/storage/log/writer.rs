@@ -146,14 +146,17 @@ impl LogWriter {
         last.file.allocate(end, allocated)?;
         last.file.sync()?;
         last.file.expect_whole_sectors();
+
         let configured_segment_bytes = options.segment_bytes;
         let options = options.within(space);
         let spares = Spares::new(folder, options.segment_bytes.max(BLOCK as u64));
+
         let files = Arc::<LogFiles>::default();
         files.outline.lock().copy_from(&replay.outline);
         for extent in &replay.extents {
             files.note(extent.number, BLOCK as u64 + extent.record_bytes);
         }
+
         Ok(Self {
             folder: folder.clone(),
             spares,
@@ -191,8 +194,9 @@ impl LogWriter {
     ) -> Result<(), StorageError> {
         record::fill(restart, entries, &mut self.record);
         let len = (self.record.len() / DATA * SECTOR) as u64;
-        // First of all, so that nothing has changed if there is no space.
+        // Before anything else, so that nothing has changed if there is no space.
         self.make_room(len)?;
+
         if let Some(base) = restart {
             self.outline = Outline::after(base);
         }
@@ -201,18 +205,21 @@ impl LogWriter {
         {
             panic!("a write reached the disk that does not continue the log: {problem}");
         }
+
         let marks = self.header.marks;
         record::stamp(&mut self.record, self.sequence, marks);
         self.sectors.fill(&self.record, marks);
         self.file.write(self.sectors.as_bytes(), self.end)?;
         written();
         self.file.sync()?;
+
         self.end += len;
         self.sequence += 1;
         self.files.note(self.header.number, self.end);
         self.files.outline.lock().copy_from(&self.outline);
         segment::note_record(&mut self.extents, restart, entries, len);
         self.spares.pace(self.header.number + 1, self.end);
+
         if self.record.len() > KEPT_BUFFER {
             (self.record, self.sectors) = Default::default();
         }
@@ -249,19 +256,20 @@ impl LogWriter {
     /// `allocated`, or in a file whose name ends in `.new`, and the next attempt writes over it.
     /// Any other error leaves the log in doubt.
     fn make_room(&mut self, len: u64) -> Result<(), StorageError> {
-        let mut made = self.try_to_make_room(len);
-        while matches!(made, Err(StorageError::NoSpace { .. })) && self.spares.release() {
+        let mut result = self.try_to_make_room(len);
+        while matches!(result, Err(StorageError::NoSpace { .. })) && self.spares.release() {
             // Deleting a spare freed some space.
-            made = self.try_to_make_room(len);
+            result = self.try_to_make_room(len);
         }
-        match &made {
+
+        match &result {
             Ok(()) => self.spares.log_resumed(),
             Err(error @ StorageError::NoSpace { .. }) => {
                 self.spares.log_waits(self.header.number + 1, error);
             }
             Err(_) => {}
         }
-        made
+        result
     }
 
     fn try_to_make_room(&mut self, len: u64) -> Result<(), StorageError> {
@@ -291,6 +299,7 @@ impl LogWriter {
             first_sequence: self.sequence,
             previous,
         };
+
         let (file, allocated) = match ready {
             Some(ReadyFile { file, len, .. }) => {
                 (activate_spare(&self.folder, file, &header)?, len)
@@ -300,10 +309,11 @@ impl LogWriter {
                 first_allocation(&self.options),
             ),
         };
+
         self.file = file;
         self.file.expect_whole_sectors();
-        if let Some(left) = self.extents.back_mut() {
-            left.file_bytes = self.allocated;
+        if let Some(finished) = self.extents.back_mut() {
+            finished.file_bytes = self.allocated;
         }
         self.extents.push_back(Extent {
             number,
@@ -312,6 +322,7 @@ impl LogWriter {
             file_bytes: 0,
             marks,
         });
+
         self.header = header;
         self.end = BLOCK as u64;
         self.files.note(number, self.end);
@@ -337,6 +348,7 @@ impl LogWriter {
         if needed <= self.allocated {
             return Ok(());
         }
+
         let step = needed.next_multiple_of(self.options.allocate_bytes.max(1));
         let wanted = step.min(self.options.segment_bytes).max(needed);
         let extended = self.extend(wanted);

@@ -153,21 +153,24 @@ impl DamagedFolder {
         let (mut storage, _) = Storage::open(new.clone(), &self.identity, options)?;
         storage.peers()?.found_no_more()?;
         address_setting::copy(&self.disk, &new)?;
+
         let owner = SnapshotOwner::from(&self.identity);
-        let sound = newest_intact(&old, &owner)?;
-        let carried = sound.as_ref().map(|info| info.meta.configuration.clone());
+        let intact = newest_intact(&old, &owner)?;
+        let of_snapshot = intact.as_ref().map(|info| info.meta.configuration.clone());
         let founders = self.founders.clone().map(LoggedConfiguration::founding);
-        if let Some(known) = self.members().or(carried).or(founders) {
+        if let Some(known) = self.members().or(of_snapshot).or(founders) {
             storage.address_book()?.begin(known)?;
         }
+
         // A snapshot taken before the membership was logged has no lineage. The leader could not
         // match it to this cluster, and would refuse the join.
         let is_ours = |info: &SnapshotInfo| !info.meta.configuration.configuration.is_founding();
         // The snapshots of a diverged replica may hold the wrong state under valid checksums.
         let is_trusted = quarantine::read(&old)?.is_none();
-        let Some(info) = sound.filter(|info| is_trusted && is_ours(info)) else {
+        let Some(info) = intact.filter(|info| is_trusted && is_ours(info)) else {
             return Ok((storage.own_folder(), None));
         };
+
         let last = info.meta.last;
         storage.write(&Write {
             id: 0,
@@ -200,6 +203,7 @@ fn problem_of(
         }
         Err(error) => return Err(error),
     };
+
     let snapshot_owner = SnapshotOwner::from(wanted);
     match recovery::read(folder, &owner, &snapshot_owner, Abridger::after(0)) {
         Ok(_) => Ok(None),
@@ -213,6 +217,6 @@ fn newest_intact(
     folder: &Folder,
     owner: &SnapshotOwner,
 ) -> Result<Option<SnapshotInfo>, StorageError> {
-    let mut sound = snapshot::newest_first(folder)?.into_iter();
-    Ok(sound.find_map(|last| snapshot::verify(folder, owner, last).ok()))
+    let mut candidates = snapshot::newest_first(folder)?.into_iter();
+    Ok(candidates.find_map(|last| snapshot::verify(folder, owner, last).ok()))
 }

@@ -41,11 +41,13 @@ pub(in crate::storage) fn replace<T>(
     let folder = Folder::new(disk.clone());
     remove_staged(&folder, &folder.list()?)?;
     folder.sync()?;
+
     let prefix = STAGED;
     let made = make(Arc::new(Prefixed { disk, prefix })).inspect_err(|_| {
         // Frees the space. If this fails too, the next attempt removes the files.
         let _ = folder.list().and_then(|names| remove_staged(&folder, &names));
     })?;
+
     let aside = aside.unwrap_or_default();
     folder.create(REPLACING, |file| file.write(aside.as_bytes(), 0))?;
     finish(&folder)?;
@@ -59,8 +61,11 @@ pub(in crate::storage) fn finish(folder: &Folder) -> Result<Vec<String>, Storage
     if !is_committed(&names) {
         return Ok(names);
     }
+
     // A process that was killed may not have synced its last step.
     folder.sync()?;
+
+    // Steps 4 and 5.
     if let Some(aside) = folder.read_if_present(REPLACING)? {
         let aside = String::from_utf8_lossy(&aside);
         if is_set_aside(&aside) {
@@ -78,12 +83,16 @@ pub(in crate::storage) fn finish(folder: &Folder) -> Result<Vec<String>, Storage
         folder.rename(REPLACING, INSTALLING)?;
         folder.sync()?;
     }
+
+    // Step 6.
     for name in &names {
-        if let Some(own) = staged(name) {
-            folder.rename(name, own)?;
+        if let Some(final_name) = staged(name) {
+            folder.rename(name, final_name)?;
         }
     }
     folder.sync()?;
+
+    // Step 7.
     folder.remove(INSTALLING)?;
     folder.sync()?;
     folder.list()
@@ -102,7 +111,7 @@ pub(super) fn is_recovering(folder: &Folder) -> Result<bool, StorageError> {
 
 /// The final name of a staged file; `None` for any other file.
 fn staged(name: &str) -> Option<&str> {
-    name.strip_prefix(STAGED).filter(|own| is_node_file(own))
+    name.strip_prefix(STAGED).filter(|final_name| is_node_file(final_name))
 }
 
 /// Whether an attempt that did not reach its commit point has left this file.
@@ -115,8 +124,8 @@ pub(in crate::storage) fn remove_staged(
     folder: &Folder,
     names: &[String],
 ) -> Result<(), StorageError> {
-    let mut left = names.iter().filter(|name| is_leftover(name));
-    left.try_for_each(|name| folder.remove(name))
+    let mut leftovers = names.iter().filter(|name| is_leftover(name));
+    leftovers.try_for_each(|name| folder.remove(name))
 }
 
 /// Refuses to read a directory whose files are partly replaced.

@@ -126,19 +126,23 @@ impl Place {
         if self.parent.is_pinned(&self.name) {
             return self.replace_in_place(purpose, make);
         }
+
         let aside = self.with(&purpose.free_name(|name| self.has(&self.with(name)))?);
         // Clean up after both purposes: the next start must find only this replacement.
         for purpose in [Purpose::Healing, Purpose::Recovering] {
             self.remove_left(purpose)?;
         }
+
         let (making, complete) = self.names(purpose);
         let made = make(self.parent.open_successor(&making, &self.name)?)?;
         self.rename(&making, &complete)?;
+
         if let Err(error) = self.parent.rename(&self.name, &aside) {
             use io::ErrorKind::{CrossesDevices, PermissionDenied, ResourceBusy};
             if !matches!(error.kind(), CrossesDevices | PermissionDenied | ResourceBusy) {
                 return Err(at(&self.path(), "rename")(error));
             }
+
             // Only the attempt reveals a bind mount, or a directory in a lower overlay layer. The
             // copy's source loses its name first, so that it can never become a second member with
             // the same number.
@@ -149,6 +153,7 @@ impl Place {
             self.remove(&making)?;
             return Ok((aside, made));
         }
+
         self.sync()?;
         self.rename(&complete, &self.name)?;
         Ok((self.parent.path().join(aside), made))
@@ -170,11 +175,13 @@ impl Place {
         if !self.has(&self.name)? {
             return self.finish(Purpose::Recovering);
         }
+
         let locked = match self.parent.look(&self.name) {
             // A node runs on it, so nothing is left to finish.
             Err(StorageError::Locked { .. }) => return Ok(false),
             disk => Folder::new(disk?),
         };
+
         let is_recovering = in_place::is_recovering(&locked)?;
         if is_recovering {
             in_place::finish(&Folder::new(self.parent.reopen(&self.name)?))?;
@@ -283,6 +290,7 @@ impl Place {
             let folder = self.path();
             log::info!("{} was set aside, and replaced by a new directory", folder.display());
         }
+
         let recovered = self.names(Purpose::Recovering).1;
         if self.has(&self.name)? || !self.has(&recovered)? {
             return Ok(());

@@ -106,6 +106,7 @@ impl Survivor {
         in_place::check_complete(&folder, &folder.list()?)?;
         let (owner, identity) = identity::look(&folder)?;
         let quarantined = quarantine::check_not_diverged(&folder)?;
+
         let origin = match origin::read(&folder, &owner) {
             // The new directory gets an origin of its own.
             Err(StorageError::Damaged { .. }) => None,
@@ -116,6 +117,7 @@ impl Survivor {
             Err(StorageError::Damaged { .. }) => None,
             Err(error) => return Err(error),
         };
+
         let mut snapshots = recovery::find(&folder, &SnapshotOwner::from(&identity))?;
         let base = snapshots.last();
         let (mut replay, _) =
@@ -131,6 +133,7 @@ impl Survivor {
                 advice: "Choose the directory of another node",
             });
         }
+
         Ok(Self {
             place,
             disk,
@@ -231,8 +234,9 @@ impl Survivor {
                 }
             }
         }
+
         let candidates = survivors.iter().enumerate().rev();
-        let best = candidates.max_by_key(|(_, it)| (it.last.term, it.last.index));
+        let best = candidates.max_by_key(|(_, survivor)| (survivor.last.term, survivor.last.index));
         Ok(best.expect("there is a survivor").0)
     }
 
@@ -244,8 +248,9 @@ impl Survivor {
         if self.identity.machine != other.identity.machine {
             return Some("the state machines or their limits differ");
         }
-        let logged = |it: &Self| {
-            let members = it.members().map(|members| members.configuration);
+
+        let logged = |survivor: &Self| {
+            let members = survivor.members().map(|members| members.configuration);
             members.filter(|members| !members.is_founding())
         };
         let is_same = match (logged(self), logged(other)) {
@@ -297,17 +302,20 @@ impl Survivor {
         let path = new.folder().to_path_buf();
         let (storage, configuration) = self.found(new, address, self.last.index)?;
         let folder = storage.own_folder();
+
         let writer = storage.snapshots().create(SnapshotMeta {
             last: self.last,
             time_ms: self.time_ms(),
             configuration,
         })?;
         let mut writer = OriginWriter::new(writer, self.last);
+
         let written = write_state(&mut writer).and_then(|()| writer.flush());
         written.map_err(|error| match error.downcast() {
             Ok(error) => error,
             Err(error) => at(&path, "write the state to")(error),
         })?;
+
         let writer = writer.finish(&storage.folder, &storage.owner)?;
         Ok((folder, writer.finish()?))
     }
@@ -315,8 +323,8 @@ impl Survivor {
     /// The cluster time of the last entry.
     fn time_ms(&self) -> u64 {
         let time_ms = self.entries.last().map(|entry| entry.time_ms);
-        let carried = self.snapshot.as_ref().map(|info| info.meta.time_ms);
-        time_ms.or(carried).unwrap_or(0)
+        let snapshot_time_ms = self.snapshot.as_ref().map(|info| info.meta.time_ms);
+        time_ms.or(snapshot_time_ms).unwrap_or(0)
     }
 
     /// Lets the recovered node tell a changed address setting, which it records, from an unchanged
@@ -344,6 +352,7 @@ impl Survivor {
         self.copy_address_setting(&new)?;
         let folder = storage.own_folder();
         storage.peers()?.found_no_more()?;
+
         let member = Member {
             id: self.identity.node,
             folder: Some(folder),
@@ -355,6 +364,7 @@ impl Survivor {
             configuration: Configuration::of(lineage, vec![member], Vec::new()),
         };
         storage.address_book()?.write(&configuration)?;
+
         // The first election then starts a term above all that this node has seen.
         storage.write(&Write {
             id: 0,
@@ -380,7 +390,9 @@ impl Survivor {
         self.place.replace(Purpose::Recovering, |new| {
             let path = new.folder().to_path_buf();
             let base = self.snapshot.as_ref().map(|info| info.meta.last);
-            let (mut storage, members) = self.found(new, address, base.map_or(1, |it| it.index))?;
+            let (mut storage, members) =
+                self.found(new, address, base.map_or(1, |last| last.index))?;
+
             if let Some(mut reader) = self.open_snapshot()? {
                 let mut writer = storage.snapshots().create(SnapshotMeta {
                     configuration: members.clone(),
@@ -390,6 +402,7 @@ impl Survivor {
                     .map_err(|error| error.downcast().unwrap_or_else(at(&path, "write to")))?;
                 writer.finish()?;
             }
+
             let last = self.copy_log(&mut storage, &members)?;
             // No other founder shares this origin, so the lineage can stand for the state.
             let mut origin = OriginWriter::new(io::sink(), last);
@@ -416,6 +429,7 @@ impl Survivor {
         };
         storage.write(&write)?;
         write.restart = None;
+
         let mut bytes = 0;
         self.visit_entries(|entry| {
             let is_first = entry.id.index == members.index;
@@ -435,6 +449,7 @@ impl Survivor {
                 // An old configuration would bring the lost members back.
                 Payload::Configuration(_) | Payload::Empty => Payload::Empty,
             };
+
             write.entries.push(Entry { payload, ..*entry });
             bytes += size_of::<Entry>();
             if bytes >= RECORD_BYTES {
@@ -444,6 +459,7 @@ impl Survivor {
             }
             Ok(())
         })??;
+
         // A client of the old cluster notices the new lineage only in a member list with a higher
         // index than its own, so the log ends with the members again.
         let id = EntryId { index: self.last.index + 1, ..self.last };

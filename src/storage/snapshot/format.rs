@@ -145,6 +145,7 @@ impl Body for SnapshotHeader {
             let validated = header.meta.configuration.configuration.validate();
             return validated.map(|()| header).map_err(DecodeError::Malformed);
         }
+
         let old: SnapshotHeaderV2 = codec::decode(bytes)?;
         let voters = old.voters.into_iter().map(|id| (id, String::new()));
         Ok(Self {

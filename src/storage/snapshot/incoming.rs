@@ -35,6 +35,7 @@ impl Incoming {
         let number = snapshots.next_number();
         let name = snapshots.temp_name("incoming");
         let temp = UnfinishedFile::create(snapshots, name.clone())?;
+
         let before = snapshots.shared.receiving.lock().replace((number, name));
         if let Some((_, before)) = before {
             // If this fails, the file is already gone, or the next start removes it.
@@ -70,8 +71,11 @@ impl Incoming {
             let problem = format!("it exceeds the {} bytes announced", self.bytes);
             return Err(self.failed(problem));
         }
+
         self.temp.write(bytes, offset)?;
         self.next += bytes.len() as u64;
+
+        // Check the header as soon as it is complete, to refuse a wrong snapshot early.
         if offset < BLOCK as u64 && self.next >= BLOCK as u64 {
             let header =
                 SnapshotHeader::read(&self.temp.file).map_err(|error| self.refused(&error))?;
@@ -100,6 +104,7 @@ impl Incoming {
             let problem = format!("only {} of {} bytes arrived", self.next, self.bytes);
             return Err(self.failed(problem));
         }
+
         self.temp.file.sync()?;
         let folder = &self.snapshots.shared.folder;
         let file = folder.open(self.temp.name())?;
@@ -109,6 +114,7 @@ impl Incoming {
         if verified.meta != self.meta {
             return Err(self.failed("it is not the snapshot that was announced".into()));
         }
+
         SnapshotHeader::settle(&self.temp.file, folder)?;
         Ok(Sealed { snapshots: self.snapshots, temp: self.temp, info: verified })
     }

@@ -13,8 +13,8 @@
 //! 2. **The older snapshot can replace the newest one**, should the newest one be found damaged,
 //!    because the log keeps all entries after the older one: see [`Snapshots::log_needed_behind`].
 //!    The older snapshot is no replacement once the log has been reset after the newest snapshot,
-//!    as it does when that snapshot came from the leader: see `recovery.rs`. A disk that
-//!    is low on space gives it up: see [`Snapshots::keep_only_newest`].
+//!    as it is when that snapshot came from the leader: see `recovery.rs`. A disk that is low on
+//!    space gives it up: see [`Snapshots::keep_only_newest`].
 //! 3. **Every byte is verified before it is used.** Damaged bytes are never taken for a state.
 //!
 //! # Files
@@ -28,6 +28,7 @@
 //! | [`incoming`] | receives a snapshot from another node |
 //! | [`sealed`] | the last step of both: gives the complete file its name |
 //! | [`reader`] | reads the state back |
+//! | `padding.rs` | the padding of a backup that `etcdctl snapshot save` has written |
 
 mod format;
 mod incoming;
@@ -204,12 +205,14 @@ impl Snapshots {
         let Some(last) = self.newest().map(|info| info.meta.last) else {
             return Ok(false);
         };
+
         let is_new = *self.shared.verified.lock() != Some(last);
         if is_new {
             self.verify(last)?;
             self.shared.kept.lock().retain(|info| info.meta.last.index >= last.index);
             *self.shared.verified.lock() = Some(last);
         }
+
         let ends_transfers = !is_new && self.shared.loans.lock().end_transfers_before(last);
         // Each time, because a file that was being copied has stayed.
         let has_removed = self.remove_before(last)?;
@@ -332,8 +335,8 @@ impl Snapshots {
         offset: u64,
         max: usize,
     ) -> Result<(Bytes, u64), StorageError> {
-        let is_meant = |info: &&SnapshotInfo| info.meta.last.index == index;
-        let kept = self.shared.kept.lock().iter().find(is_meant).cloned();
+        let has_index = |info: &&SnapshotInfo| info.meta.last.index == index;
+        let kept = self.shared.kept.lock().iter().find(has_index).cloned();
         let now_ms = self.now_ms();
         let lent = self.shared.loans.lock().backup_of(index, now_ms);
         let Some(info) = lent.or(kept) else {
@@ -341,13 +344,17 @@ impl Snapshots {
             let path = self.shared.folder.path().to_path_buf();
             return Err(StorageError::NoSnapshot { path, last });
         };
+
         let is_complete = offset.saturating_add(max as u64) >= info.bytes;
         self.shared.loans.lock().note_backup(&info, is_complete, now_ms);
+
         let piece = self.read_chunk(info.meta.last, offset, max)?;
         let footer_at = info.bytes.saturating_sub(BLOCK as u64);
         if offset.saturating_add(piece.len() as u64) <= footer_at {
             return Ok((piece, info.bytes));
         }
+
+        // The piece reaches into the footer, whose format older clients may refuse: convert it.
         let footer = Footer::for_client(self.read_chunk(info.meta.last, footer_at, BLOCK)?);
         let mut piece = Vec::from(piece);
         let before = footer_at.saturating_sub(offset) as usize;
@@ -376,6 +383,7 @@ impl Snapshots {
             let problem = format!("it has {end} bytes, and {wanted} was to be read");
             return Err(format::damaged(&file, end, problem));
         }
+
         let mut bytes = vec![0; length as usize];
         file.read(&mut bytes, offset)?;
         Ok(bytes.into())
@@ -407,6 +415,7 @@ impl Snapshots {
         let mut in_use = self.shared.loans.lock().in_use(now_ms);
         in_use.extend(*self.shared.pinned.lock());
         let is_old = |last: EntryId| last.index < oldest_kept.index && !in_use.contains(&last);
+
         let folder = &self.shared.folder;
         let mut old = folder.list()?;
         old.retain(|name| last_of(name).is_some_and(is_old));
@@ -436,7 +445,7 @@ pub(super) fn set_aside(folder: &Folder, last: EntryId) -> Result<(), StorageErr
 
 /// The last entries of the snapshot files in a directory, newest first.
 pub(super) fn newest_first(folder: &Folder) -> Result<Vec<EntryId>, StorageError> {
-    let mut ids: Vec<_> = folder.list()?.iter().filter_map(|n| last_of(n)).collect();
+    let mut ids: Vec<_> = folder.list()?.iter().filter_map(|name| last_of(name)).collect();
     ids.sort_unstable_by_key(|id| std::cmp::Reverse((id.index, id.term)));
     Ok(ids)
 }
@@ -450,6 +459,7 @@ pub(super) fn open(
     let file = open_file(folder, last)?;
     let path = file.path().to_path_buf();
     let reader = SnapshotReader::new(file, owner)?;
+
     let found = reader.info().meta.last;
     if found != last {
         return Err(StorageError::Damaged {
@@ -495,6 +505,7 @@ pub(super) fn export(
     let snapshots = Snapshots::new(folder, owner, Vec::new(), (&Options::default()).into());
     let mut writer = SnapshotWriter::new(&snapshots, meta, unfinished(name))?;
     fill(&mut writer)?;
+
     let temp = writer.seal()?.temp;
     let info = open_any(folder.open(temp.name())?)?.1.verify()?;
     temp.keep(name)?;

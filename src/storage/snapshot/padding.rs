@@ -1,9 +1,9 @@
 //! Reads a backup that `etcdctl snapshot save` has written.
 //!
-//! etcdctl accepts only a multiple of 512 bytes, followed by their SHA-256. So the
-//! etcd front end sends the snapshot's file, zeros, the magic `rkvpad\n\0`
-//! and the file's length (8 bytes, little-endian), and the hash. The snapshot's own checksums make
-//! it unnecessary to verify that hash.
+//! etcdctl accepts only a multiple of 512 bytes, followed by their SHA-256. So the etcd front end
+//! sends the snapshot's file, zeros, the magic `rkvpad\n\0` and the file's length (8 bytes,
+//! little-endian), and the hash. The snapshot's own checksums make it unnecessary to verify that
+//! hash.
 
 use crate::storage::disk::NamedFile;
 use crate::storage::error::StorageError;
@@ -26,9 +26,9 @@ pub(super) fn without_padding(mut file: NamedFile) -> Result<NamedFile, StorageE
     if len > MULTIPLE && len % MULTIPLE == HASH {
         let start = len - HASH - TRAILER;
         file.read(trailer.as_flattened_mut(), start)?;
-        let own = u64::from_le_bytes(trailer[1]);
-        if trailer[0] == *MAGIC && (start.saturating_sub(MULTIPLE)..=start).contains(&own) {
-            file.end_at(own);
+        let unpadded = u64::from_le_bytes(trailer[1]);
+        if trailer[0] == *MAGIC && (start.saturating_sub(MULTIPLE)..=start).contains(&unpadded) {
+            file.end_at(unpadded);
         }
     }
     Ok(file)

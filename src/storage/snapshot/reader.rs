@@ -41,10 +41,12 @@ impl SnapshotReader {
         if len < 2 * block {
             return Err(damaged(&file, len, "its end is missing"));
         }
+
         let header = SnapshotHeader::read(&file)?;
         if let Some(problem) = header.owner_mismatch(owner) {
             return Err(damaged(&file, 0, problem));
         }
+
         let (footer, extension) = Footer::read(&file, len)?;
         Ok(Self {
             info: header.info(len),
@@ -66,11 +68,11 @@ impl SnapshotReader {
     /// Reads and verifies the next piece, from the disk and not from the page cache. Returns how
     /// many bytes the piece takes; `None` at the end of a whole snapshot.
     pub(in crate::storage) fn verify_next(&mut self) -> Result<Option<u64>, StorageError> {
-        let (at, most) = (self.at, (PIECE_HEADER + PIECE) as u64);
-        self.file.forget(at, most);
-        let is_there = self.next_piece();
-        self.file.forget(at, most);
-        Ok(is_there?.then(|| self.at - at))
+        let (at, max_len) = (self.at, (PIECE_HEADER + PIECE) as u64);
+        self.file.forget(at, max_len);
+        let has_piece = self.next_piece();
+        self.file.forget(at, max_len);
+        Ok(has_piece?.then(|| self.at - at))
     }
 
     /// Reads the rest of the snapshot and verifies every piece of it.
@@ -91,6 +93,7 @@ impl SnapshotReader {
                 Err(bad("its footer does not match its contents"))
             };
         }
+
         let start = self.at + PIECE_HEADER as u64;
         if start > self.end {
             return Err(bad("a piece is cut off"));
@@ -104,17 +107,20 @@ impl SnapshotReader {
         if len == 0 || len as usize > state_len || state_len > PIECE || end > self.end {
             return Err(bad("the length of a piece is malformed"));
         }
+
         self.piece.clear();
         self.taken = 0;
         let mut piece = std::mem::take(&mut self.piece);
         resize_zeroed(&mut piece, len as usize);
         self.file.read(&mut piece, start)?;
+
         let mut so_far = self.so_far;
         let fits = so_far.add(&header[..8], state_len, &piece) == checksum;
         if !fits {
             let problem = "the checksum of a piece does not match its contents";
             return Err(damaged(&self.file, self.at, problem));
         }
+
         if piece.len() < state_len {
             piece = decompress(&piece, state_len)
                 .map_err(|problem| damaged(&self.file, self.at, problem))?;
@@ -132,6 +138,7 @@ impl io::Read for SnapshotReader {
         if self.taken == self.piece.len() && !self.next_piece().map_err(io::Error::other)? {
             return Ok(0);
         }
+
         let rest = &self.piece[self.taken..];
         let len = rest.len().min(buffer.len());
         buffer[..len].copy_from_slice(&rest[..len]);

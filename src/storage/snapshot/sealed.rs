@@ -33,8 +33,10 @@ impl Sealed {
         let shared = snapshots.shared.clone();
         let _placing = shared.placing.lock();
         snapshots.check_new(info.meta.last)?;
+
         temp.keep(&name(info.meta.last))?;
         shared.folder.sync()?;
+
         // The directory is synced, so no crash can undo the rename, and the log may be cut up to
         // this snapshot.
         let oldest_kept = {
@@ -46,6 +48,7 @@ impl Sealed {
             // may be the only one to start from if the new one is damaged.
             (kept.len() == KEPT).then(|| kept[0].meta.last)
         };
+
         if let Some(oldest_kept) = oldest_kept
             && let Err(error) = snapshots.remove_before(oldest_kept)
         {
@@ -92,10 +95,12 @@ impl UnfinishedFile {
     /// sync.
     pub(super) fn write(&mut self, bytes: &[u8], at: u64) -> Result<(), StorageError> {
         self.file.write(bytes, at)?;
+
         let end = at + bytes.len() as u64;
         let added = end.saturating_sub(self.len);
         self.len += added;
         self.snapshots.shared.unfinished.fetch_add(added, Ordering::Relaxed);
+
         if end - self.synced >= self.sync {
             self.file.sync()?;
             self.synced = end;

@@ -49,10 +49,12 @@ impl SnapshotWriter {
             salt: shared.folder.unique_id(),
             compression: Compression::Lz4,
         };
+
         let temp = UnfinishedFile::create(snapshots, name)?;
         let (block, header) = header.seal(&shared.folder)?;
         temp.file.write(&block, 0)?;
         shared.written.store(BLOCK as u64, Ordering::Relaxed);
+
         Ok(Self {
             snapshots: snapshots.clone(),
             footer: Footer::of(&header),
@@ -95,6 +97,7 @@ impl SnapshotWriter {
         if self.failed {
             return Err(StorageError::SnapshotBroken { path: self.temp.file.path().to_path_buf() });
         }
+
         if self.extension.is_none() {
             let len = extension::at_start(&self.piece).len();
             self.extension = Some(self.piece.drain(..len).collect());
@@ -102,6 +105,8 @@ impl SnapshotWriter {
         if self.piece.is_empty() {
             return Ok(());
         }
+
+        // Cleared at the end, so that an error on the way leaves the writer broken.
         self.failed = true;
         let state_len = self.piece.len();
         let bytes = compress(&self.piece, &mut self.compressed).unwrap_or(&self.piece);
@@ -110,10 +115,12 @@ impl SnapshotWriter {
         header[4..8].copy_from_slice(&(state_len as u32).to_le_bytes());
         let checksum = self.footer.add(&header[..8], state_len, bytes);
         header[8..].copy_from_slice(&checksum.to_le_bytes());
+
         self.record.clear();
         self.record.extend_from_slice(&header);
         self.record.extend_from_slice(bytes);
         self.temp.write(&self.record, self.at)?;
+
         self.at += self.record.len() as u64;
         let written = &self.snapshots.shared.written;
         written.store(self.at, Ordering::Relaxed);

@@ -65,10 +65,12 @@ pub(in crate::storage) fn read(
         problem,
         advice,
     };
+
     if wanted.cluster.len() + wanted.machine.len() > MAX_NAMES {
         let problem = format!("the names of cluster and machine are over {MAX_NAMES} bytes");
         return Err(wrong(problem, "Choose a shorter name for the cluster"));
     }
+
     if !names.iter().any(|name| name == NAME) {
         let Some(stray) = names.iter().find(|name| !may_precede(name, names)) else {
             return Ok(None);
@@ -87,6 +89,7 @@ pub(in crate::storage) fn read(
             ),
         });
     }
+
     let (body, format) = load(folder)?;
     match body.difference(wanted) {
         Some((problem, advice)) => Err(wrong(problem, advice)),
@@ -108,6 +111,7 @@ fn load(folder: &Folder) -> Result<(Body, u32), StorageError> {
     let file = folder.open(NAME)?;
     let mut bytes = Vec::new();
     file.read_all(&mut bytes)?;
+
     let body = block::unseal(MAGIC, &bytes).map_err(|error| match error {
         BlockError::Format(_) => StorageError::WrongFolder {
             folder: folder.path().to_path_buf(),
@@ -174,6 +178,7 @@ pub(in crate::storage) fn begin(
         owner: FolderOwner { cluster: identity.cluster.clone(), node: identity.node, folder: id },
         machine: identity.machine.clone(),
     };
+
     let block = block::seal(MAGIC, &body);
     debug_assert_eq!(block.len(), BLOCK);
     folder.begin(NAME, |file| file.write(&block, 0))?;

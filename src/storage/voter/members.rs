@@ -35,12 +35,12 @@ struct MembersFile {
 
 impl Body for MembersFile {
     fn decode(_format: u32, bytes: &[u8]) -> Result<Self, DecodeError> {
-        let page: Self = codec::decode(bytes)?;
-        if page.begins_anew && page.members == LoggedConfiguration::default() {
-            return Ok(page);
+        let contents: Self = codec::decode(bytes)?;
+        if contents.begins_anew && contents.members == LoggedConfiguration::default() {
+            return Ok(contents);
         }
-        let validated = page.members.configuration.validate();
-        validated.map(|()| page).map_err(DecodeError::Malformed)
+        let validated = contents.members.configuration.validate();
+        validated.map(|()| contents).map_err(DecodeError::Malformed)
     }
 
     /// Version 0.1.0 knows no such file.
@@ -66,7 +66,7 @@ impl AddressBook {
         owner: &FolderOwner,
     ) -> Result<Self, StorageError> {
         let written = match read(folder, owner) {
-            Ok(page) => Some(page),
+            Ok(contents) => Some(contents),
             Err(StorageError::Damaged { .. }) => None,
             Err(error) if error.is_not_found() => None,
             Err(error) => return Err(error),
@@ -76,14 +76,14 @@ impl AddressBook {
 
     /// The configuration that the book holds.
     pub fn members(&self) -> Option<&LoggedConfiguration> {
-        let members = self.written.as_ref().map(|page| &page.members);
+        let members = self.written.as_ref().map(|contents| &contents.members);
         members.filter(|members| has_members(members))
     }
 
     /// Whether a join is pending: no committed configuration has included this directory since its
     /// self-repair or join request.
     pub fn begins_anew(&self) -> bool {
-        self.written.as_ref().is_some_and(|page| page.begins_anew)
+        self.written.as_ref().is_some_and(|contents| contents.begins_anew)
     }
 
     /// The index of the committed configuration in the book, if that has this directory; 0 if not.
@@ -110,6 +110,7 @@ impl AddressBook {
         if members.index == 0 {
             return Ok(());
         }
+
         // Indexes of different lineages are not comparable.
         let is_newer = |known: &LoggedConfiguration| {
             let lineage = known.configuration.lineage();
@@ -118,6 +119,7 @@ impl AddressBook {
         if self.members().is_none_or(is_newer) {
             return self.replace(members.clone(), begins_anew);
         }
+
         match (begins_anew == self.begins_anew(), self.members().cloned()) {
             (false, Some(known)) => self.replace(known, begins_anew),
             _ => Ok(()),
@@ -157,10 +159,10 @@ impl AddressBook {
         members: LoggedConfiguration,
         begins_anew: bool,
     ) -> Result<(), StorageError> {
-        let page = MembersFile { owner: self.owner.clone(), members, begins_anew };
-        let block = self.folder.seal(MAGIC, &page)?;
+        let contents = MembersFile { owner: self.owner.clone(), members, begins_anew };
+        let block = self.folder.seal(MAGIC, &contents)?;
         self.folder.create(NAME, |file: &NamedFile| file.write(&block, 0))?;
-        self.written = Some(page);
+        self.written = Some(contents);
         Ok(())
     }
 }
@@ -194,18 +196,19 @@ fn read(folder: &Folder, owner: &FolderOwner) -> Result<MembersFile, StorageErro
     let file = folder.open(NAME)?;
     let mut bytes = Vec::new();
     file.read_all(&mut bytes)?;
+
     let damaged = |problem: String| StorageError::Damaged {
         path: file.path().to_path_buf(),
         offset: 0,
         problem,
         advice: "The node does not need it, and rewrites it",
     };
-    let page: MembersFile =
+    let contents: MembersFile =
         block::unseal(MAGIC, &bytes).map_err(|error| damaged(error.to_string()))?;
-    if page.owner == *owner {
-        Ok(page)
+    if contents.owner == *owner {
+        Ok(contents)
     } else {
-        Err(damaged(format!("it belongs to {}, not to {owner}", page.owner)))
+        Err(damaged(format!("it belongs to {}, not to {owner}", contents.owner)))
     }
 }
 

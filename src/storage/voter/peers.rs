@@ -287,6 +287,7 @@ fn read(folder: &Folder, owner: &FolderOwner) -> Result<PeersFile, StorageError>
         problem,
         advice: ADVICE,
     };
+
     let mut bytes = Vec::new();
     folder.open(NAME)?.read_all(&mut bytes)?;
     let book: PeersFile =
@@ -328,8 +329,8 @@ pub struct WitnessFacts {
 /// Whether a node may be the witness of a directory. A node that has a logged configuration may
 /// not: the log says whose directory counts, and it says so to every node of a majority. The top of
 /// this file has the argument.
-pub fn may_witness(grounds: WitnessFacts) -> bool {
-    !grounds.logged_here && grounds.is_founding && grounds.same_founders
+pub fn may_witness(facts: WitnessFacts) -> bool {
+    !facts.logged_here && facts.is_founding && facts.same_founders
 }
 
 #[cfg(test)]

@@ -123,10 +123,12 @@ pub(in crate::storage) fn read(
     if !folder.list()?.iter().any(|name| name == NAME) {
         return Err(damaged("the file is missing".into()));
     }
+
     let file = folder.open(NAME)?;
     let mut bytes = Vec::new();
     file.read_all(&mut bytes)?;
     let [first, second] = COPIES.map(|at| read_copy(&bytes, at, owner));
+
     let (place, current, bad) = match (first, second) {
         (Ok(a), Ok(b)) if a.sequence == b.sequence && a.state != b.state => {
             return Err(damaged(format!(
@@ -144,6 +146,7 @@ pub(in crate::storage) fn read(
             )));
         }
     };
+
     let bad = bad.map(|(which, bad)| {
         let path = path.display();
         format!("the {which} copy of term and vote in {path}: {bad}")
@@ -212,6 +215,7 @@ impl VoteFile {
             state.term > old.term || (state.term == old.term && old.vote.is_none()),
             "term and vote would change from {old:?} to {state:?}"
         );
+
         self.current.sequence += 1;
         self.current.state = state;
         COPIES.iter().try_for_each(|at| self.write(*at))

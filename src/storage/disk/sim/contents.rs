@@ -65,6 +65,7 @@ impl Contents {
                 }
             }
         }
+
         Self {
             written: bytes.clone(),
             durable: bytes,

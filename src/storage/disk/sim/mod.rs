@@ -26,7 +26,7 @@ use names::{Names, Renaming};
 
 /// A simulated disk. Clones are the same disk.
 ///
-/// It is the data directory of a node. As a [`Parent`](super::Parent) it is the parent directory
+/// It is the data directory of a node. As a [`Parent`](super::Parent) it is the parent directory of
 /// other data directories, each of which is a `SimDisk`, too: they crash together.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
@@ -120,6 +120,7 @@ impl SimDisk {
     pub fn crash_with(&self, outcome: Outcome) -> Self {
         let mut state = self.state.lock();
         let mut random = next(&mut state.random);
+
         let folders = state.folders.iter();
         let folders = folders.map(|names| names.after_crash(outcome, &mut random));
         let folders = folders.collect();
@@ -127,6 +128,7 @@ impl SimDisk {
         let files = state.files.iter();
         let files = files.map(|file| file.after_crash(outcome, &mut random));
         let files = files.collect();
+
         self.with(DiskState {
             files,
             folders,
@@ -268,8 +270,8 @@ impl DiskState {
         let fails = match &mut self.unreadable {
             Unreadable::Nothing => false,
             Unreadable::File(name) => {
-                let is_it = |names: &Names| names.now.get(name) == file.as_ref();
-                file.is_some() && self.folders.iter().any(is_it)
+                let has_file = |names: &Names| names.now.get(name) == file.as_ref();
+                file.is_some() && self.folders.iter().any(has_file)
             }
             Unreadable::Everything => true,
             Unreadable::Once(after) => match after.checked_sub(1) {
@@ -286,6 +288,7 @@ impl DiskState {
         if !fails {
             return Ok(());
         }
+
         let mut names = self.folders.iter().flat_map(|names| &names.now);
         let name = names.find(|(_, id)| Some(**id) == file);
         let name = name.map(|(name, _)| name.clone()).unwrap_or_default();
@@ -412,11 +415,13 @@ impl DiskFile for SimFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut state = self.state.lock();
         let fails = state.operate()?;
+
         let growth =
             (offset + bytes.len() as u64).saturating_sub(state.files[self.id].written.len() as u64);
-        if growth > 0 && state.capacity.is_some_and(|c| state.used() + growth > c) {
+        if growth > 0 && state.capacity.is_some_and(|capacity| state.used() + growth > capacity) {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let done = if fails { bytes.len() / 2 } else { bytes.len() };
         state.written_bytes += done as u64;
         state.files[self.id].write(&bytes[..done], offset as usize);
