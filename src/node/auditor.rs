@@ -1,4 +1,4 @@
-//! Decides what this node writes to the [audit log](crate::audit), and adds who asked.
+//! Decides what this node writes to the [audit log](crate::audit), and adds the principal.
 //!
 //! Every replica executes a change, and again after a restart. Only the node that answers the
 //! client records it, or else the leader.
@@ -65,6 +65,7 @@ pub(super) fn applied<S: StateMachine>(
     if records.is_empty() {
         return;
     }
+
     let entry = entry.id;
     let found = shared.auditor.found;
     let is_replayed = entry.index <= found.index && entry.term <= found.term;
@@ -72,12 +73,14 @@ pub(super) fn applied<S: StateMachine>(
     if waiter.is_none() && (is_replayed || role != RoleName::Leader) {
         return;
     }
+
     // A node's connection carries the requests of its front ends' clients.
     let address = match waiter {
         Some(Waiter::Remote(to)) if to.who() != ConnectionIdentity::Node => to.address(),
         _ => None,
     };
     let lineage = gauge::shorten(shared.with_raft(|raft| shared.history.lineage(raft)));
+
     for (mut record, index) in records {
         match address {
             Some(address) => record = record.client(address, NATIVE),
@@ -128,6 +131,7 @@ impl PendingAudit {
             }
             _ => return None,
         };
+
         let leads = || shared.with_raft(|raft| raft.role() == RoleName::Leader);
         Some(Self {
             records_denial: !matches!(record.event, Event::Member | Event::Leader) || leads(),
@@ -152,7 +156,9 @@ impl PendingAudit {
         match (answer, self.download) {
             (Answer::Denied(_), _) if !self.records_denial => None,
             (Answer::Denied(why), _) => Some(record.refused(Outcome::Denied, why)),
-            (_, Some((download, all))) => fetched(record, download, &mut all.lock(), answer),
+            (_, Some((download, downloads))) => {
+                fetched(record, download, &mut downloads.lock(), answer)
+            }
             (Answer::Changed { is_new: true, .. } | Answer::Transferring, None) => Some(record),
             (Answer::Invalid(why), None) => Some(record.refused(Outcome::Failed, why)),
             _ => None,
@@ -170,6 +176,7 @@ fn by_client<S: StateMachine>(shared: &Shared<S>, event: Event, reply: &ReplyTo)
         ConnectionIdentity::User(id) => Principal::User(id),
         ConnectionIdentity::Node => Principal::Node,
     };
+
     let record = Record::new(event, principal, &users);
     match reply.address() {
         Some(address) => record.client(address, NATIVE),
@@ -189,6 +196,7 @@ fn member_change(record: Record, change: &ChangeRequest) -> Record {
         ChangeRequest::Replace { id, address } => ("replace", id, address.as_ref()),
         ChangeRequest::Move { id, address } => ("move", id, Some(address)),
     };
+
     let record = record.with("action", action).with("member", id);
     match address {
         Some(address) => record.with("member_address", address),
@@ -201,22 +209,22 @@ fn member_change(record: Record, change: &ChangeRequest) -> Record {
 fn fetched(
     record: Record,
     download: Download,
-    all: &mut VecDeque<Download>,
+    downloads: &mut VecDeque<Download>,
     answer: &Answer,
 ) -> Option<Record> {
-    let place = all.iter().position(|known| *known == download);
-    match (answer, place) {
+    let position = downloads.iter().position(|known| *known == download);
+    match (answer, position) {
         (Answer::Piece { bytes, .. }, None) if !bytes.is_empty() => {
-            all.truncate(MAX_DOWNLOADS - 1);
-            all.push_front(download);
+            downloads.truncate(MAX_DOWNLOADS - 1);
+            downloads.push_front(download);
             Some(record.started())
         }
-        (Answer::Piece { bytes, length }, Some(place)) if bytes.is_empty() => {
-            all.remove(place);
+        (Answer::Piece { bytes, length }, Some(position)) if bytes.is_empty() => {
+            downloads.remove(position);
             Some(record.with("bytes", length))
         }
-        (Answer::Invalid(why), Some(place)) => {
-            all.remove(place);
+        (Answer::Invalid(why), Some(position)) => {
+            downloads.remove(position);
             Some(record.refused(Outcome::Failed, why))
         }
         _ => None,

@@ -123,6 +123,7 @@ impl BackupStatus {
         if self.are_lost || self.archive.is_some_and(|archive| archive.needs_backup) {
             gauges.push((gauge::BACKUP_NEEDED, 1));
         }
+
         if let Some(archive) = self.archive {
             let lag_ms = archive.reached_at.elapsed().as_millis() as u64;
             gauges.extend(archive.is_trimmed.then_some((gauge::ARCHIVE_TRIMMED, 1)));
@@ -144,6 +145,7 @@ impl<S: StateMachine> Handle<S> {
         let shared = &*self.shared;
         sync::lower_priority();
         self.confirm_current()?;
+
         let is_on_data_disk = file.parent().and_then(device) == device(&shared.config.data);
         let members = |index| shared.with_raft(|raft| raft.configuration_at(index).cloned());
         let copy = shared.execution.copy(members).ok_or(Stale::Lagging)?;
@@ -152,7 +154,8 @@ impl<S: StateMachine> Handle<S> {
             node: shared.config.id,
             machine: shared.identity.clone(),
         };
-        let check = || {
+
+        let check_may_continue = || {
             if shared.is_stopping() {
                 Err(io::Error::other(Stale::Stopping))
             } else if is_on_data_disk && self.is_near_disk_reserve() {
@@ -164,6 +167,7 @@ impl<S: StateMachine> Handle<S> {
                 Ok(())
             }
         };
+
         let resident = shared.replica().resident();
         let has_yielded = AtomicBool::new(false);
         // The copy retains every value that is overwritten meanwhile, so the backup is not
@@ -180,6 +184,7 @@ impl<S: StateMachine> Handle<S> {
                 pace => pace,
             }
         };
+
         let (input, output) = pipe(|| pace() == Pace::GiveUp);
         let meta = copy.meta;
         let state = copy.state;
@@ -189,9 +194,11 @@ impl<S: StateMachine> Handle<S> {
             drop(state);
             written.and_then(|()| input.into_inner().finish())
         };
+
         let write_state = |out: &mut dyn io::Write| {
-            let is_whole = output.copy_to(|chunk| check().and_then(|()| out.write_all(chunk)))?;
-            check()?;
+            let is_whole =
+                output.copy_to(|chunk| check_may_continue().and_then(|()| out.write_all(chunk)))?;
+            check_may_continue()?;
             is_whole.then_some(()).ok_or_else(|| {
                 io::Error::other(match has_yielded.load(Ordering::Relaxed) {
                     true => {
@@ -202,6 +209,7 @@ impl<S: StateMachine> Handle<S> {
                 })
             })
         };
+
         Ok(thread::scope(|scope| {
             // If the thread cannot start, its input is dropped, which fails the backup.
             let _ = thread::Builder::new().name("backup".into()).spawn_scoped(scope, encode);

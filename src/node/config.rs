@@ -178,6 +178,7 @@ impl Config {
         self.timing.validate().map_err(StartError::Config)?;
         self.validate_reach().map_err(StartError::Config)?;
         self.validate_advertised().map_err(StartError::Config)?;
+
         let founding = Configuration::founding(self.members.clone());
         let mut config = raft::Config::new(self.id, founding, seed);
         let tick = self.timing.tick.as_millis().max(1);
@@ -185,18 +186,20 @@ impl Config {
         config.tick_ms = tick as u64;
         config.heartbeat_ticks = ticks(self.timing.heartbeat);
         config.election_ticks = ticks(self.timing.election);
+
         // A follower that lags by less than this fraction of the log needs no snapshot.
         let trailing = self.snapshot_log_bytes.map_or(u64::MAX, |bytes| bytes / 4);
         let trailing = usize::try_from(trailing).unwrap_or(usize::MAX);
         config.trailing_bytes = config.trailing_bytes.min(trailing);
+
         config.validate().map_err(StartError::Config)?;
         Ok(config)
     }
 
     /// The address at which this node dials a peer that advertises `address`.
     pub(super) fn dials(&self, id: NodeId, address: &str) -> String {
-        let own_way = self.reach.get(&id).map(String::as_str);
-        own_way.unwrap_or(address).to_string()
+        let overridden = self.reach.get(&id).map(String::as_str);
+        overridden.unwrap_or(address).to_string()
     }
 
     /// The other founders, with the addresses to dial.
@@ -221,11 +224,11 @@ impl Config {
 
     /// Peers cannot dial a wildcard address.
     fn validate_advertised(&self) -> Result<(), String> {
-        let told = self.advertised_address(None).unwrap_or_default();
-        let everywhere = ["0.0.0.0:", "[::]:"];
-        if everywhere.iter().any(|host| told.starts_with(host)) && !self.join.is_empty() {
+        let advertised = self.advertised_address(None).unwrap_or_default();
+        let wildcards = ["0.0.0.0:", "[::]:"];
+        if wildcards.iter().any(|host| advertised.starts_with(host)) && !self.join.is_empty() {
             Err(format!(
-                "other nodes cannot dial {told}: set the advertised address with --address \
+                "other nodes cannot dial {advertised}: set the advertised address with --address \
                  HOST:PORT"
             ))
         } else {
@@ -236,8 +239,8 @@ impl Config {
     /// The `logged` address takes precedence over the founding list, which may be out of date.
     pub(super) fn advertised_address(&self, logged: Option<String>) -> Option<String> {
         let own = self.members.get(&self.id).or(self.listen.as_ref());
-        let told = self.address.clone().or(logged);
-        told.or_else(|| own.cloned())
+        let advertised = self.address.clone().or(logged);
+        advertised.or_else(|| own.cloned())
     }
 
     /// The listen address, given this node's address in the log.

@@ -25,7 +25,7 @@ use state::State;
 
 /// After this time a round takes no further command, because other writes wait for it.
 const ROUND_TIME: Duration = Duration::from_millis(20);
-/// How often the thread looks whether a user's pause has ended, or the state is to be dropped.
+/// How often the thread checks whether a user's pause has ended, or the state is to be dropped.
 const POLL: Duration = Duration::from_millis(10);
 /// For this long after a state was lost, evaluations keep a backup. In a full store many scripts
 /// fail, and each would otherwise make the next repeat all unapplied entries.
@@ -95,6 +95,7 @@ fn begin_round<S: StateMachine>(shared: &Shared<S>) -> Option<(State, Round)> {
         // Freeing the state can take long.
         drop(replica);
     }
+
     if !shared.replica().awaits_evaluation() {
         return None;
     }
@@ -113,6 +114,7 @@ pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
     let (mut state, mut round) = begin_round(shared)?;
     let deadline = shared.uptime() + round.time_left;
     state.catch_up(&round.unapplied);
+
     let began = shared.uptime();
     let keeps_backup = began < *shared.evaluator.backups_until.lock();
     let mut now = began;
@@ -130,11 +132,13 @@ pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
         let options = Options { keeps_backup, may_bypass_log: &mut may_bypass_log };
         let evaluation = state.evaluate(round.time_ms, command, options);
         let mut evaluation = checked(shared, evaluation, command);
+
         let before = std::mem::replace(&mut now, shared.uptime());
         times.push(now - before);
         progress = evaluation.progress;
         let result = evaluation.commands.pop();
         round.parts = evaluation.commands;
+
         let is_last = progress == Progress::Lost
             || !round.parts.is_empty()
             || times.len() == round.commands.len()
@@ -144,6 +148,7 @@ pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
             state.apply(round.time_ms, result);
             now = shared.uptime();
         }
+
         verdicts.push(match evaluation.reply {
             Some(reply) => {
                 Verdict::Read { reply: Prepared::new(reply, claim.flatten()), after: result }
@@ -154,10 +159,12 @@ pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
             break;
         }
     }
+
     state.end_round(now);
     if progress == Progress::Lost {
         *shared.evaluator.backups_until.lock() = now + BACKUP_TIME;
     }
+
     Some(Evaluated(AssertUnwindSafe(Results {
         round,
         verdicts,

@@ -45,6 +45,7 @@ impl<S: StateMachine> Handle<S> {
         let shared = parts.hub;
         let writer = parts.replicator;
         let worker = parts.courier;
+
         // If a spawn fails, dropping the handle stops the threads that already run.
         let mut handle = Self {
             shared: shared.clone(),
@@ -52,6 +53,7 @@ impl<S: StateMachine> Handle<S> {
             address: None,
             admin_address: None,
         };
+
         let threads = &mut handle.threads;
         let [apply, replicate, carry, snapshot, watch, tick, scrub] = receivers;
         threads.start("apply", move |shared| apply_loop::run(shared, &apply))?;
@@ -89,6 +91,7 @@ impl<S: StateMachine> Handle<S> {
         validation::in_request(self.shared.execution.gate(), &command).map_err(Outcome::Invalid)?;
         let (waiter, outcome) = channel();
         let ticks = self.shared.timeout_ticks(timeout);
+
         // The nudge: `update` wakes the log writer, which sends the entry and writes it.
         let id = self.shared.update(|replica| replica.submit(command, ticks, waiter));
         match id {
@@ -164,10 +167,13 @@ impl<S: StateMachine> Handle<S> {
     /// Delivers messages that arrived on a custom [`Transport`](super::Transport).
     pub fn deliver(&self, messages: impl IntoIterator<Item = Envelope>) {
         let messages = messages.into_iter();
-        let messages: Vec<Envelope> = messages.filter(|m| accepts(&self.shared, m)).collect();
+        let messages: Vec<Envelope> =
+            messages.filter(|envelope| accepts(&self.shared, envelope)).collect();
+
         let acknowledged = messages.iter().filter_map(Acknowledged::by);
         let acknowledged: Vec<Acknowledged> = acknowledged.collect();
         self.shared.stages.acknowledged(&acknowledged, sync::now());
+
         let messages = messages.into_iter();
         self.shared.update_and_send(|replica| messages.for_each(|message| replica.step(message)));
     }

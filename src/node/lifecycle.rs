@@ -2,8 +2,9 @@
 //!
 //! A node restarts from its snapshot, and does not know how much it had applied. The end of its log
 //! is no bound either: entries are applied before the node's own disk has them, and a repair drops
-//! the log. So the node serves its own state only after one [confirmation](super::auth::confirmation),
-//! or from the commit index that a [clean stop](CleanStop) has recorded.
+//! the log. So the node serves its own state only after one
+//! [confirmation](super::auth::confirmation), or from the commit index that a
+//! [clean stop](CleanStop) has recorded.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

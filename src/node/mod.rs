@@ -10,19 +10,28 @@
 //! | `start()` nudge | `nudge` | [`Handle::start`] wakes `disk::log_writer`, which replicates and syncs the entry |
 //! | apply loop | `apply_loop` | applies committed entries and answers clients |
 //!
-//! Their threads are `ticker`, `rpc`, `replicator` and `apply`. The other directories:
+//! Their threads are `ticker`, `rpc`, `replicator` and `apply`. The other subsystems:
 //!
-//! | directory | threads | job |
+//! | module | threads | job |
 //! | --- | --- | --- |
 //! | `startup` | | opens the data directory and spawns the threads |
 //! | `disk` | `courier`, `scrub` | background file I/O and verification |
 //! | `snapshot` | `snapshot` | writes and reads snapshots |
+//! | `evaluator` | `evaluate` | runs scripts on the leader before they enter the log |
 //! | `membership` | `join` | changes members, joins a cluster |
 //! | `peers` | `peers`, `probe` | handshakes and the TCP transport |
 //! | `history` | `verify` | keeps forked histories apart, compares replicas |
 //! | `auth` | `login`, `confirm` | authentication and authorization |
+//! | `auditor` | | decides what this node writes to the audit log |
 //! | `watch` | `watch` | answers watches |
-//! | `metrics`, `runtime` | | status and latencies; locks and threads |
+//! | `backup` | `backup` | writes a backup from a running node's memory |
+//! | `lifecycle` | | decides whether the node is starting or removed; records a clean stop |
+//! | `metrics` | `health` | status and latencies |
+//! | `runtime` | | locks, threads, the clock and CPU scheduling |
+//! | `store` | | recognizes the key/value store among state machines |
+//!
+//! An embedding program uses the types in `config`, `handle`, `outcome`, `error` and `transport`.
+//! [`offline`] recovers, backs up and restores a data directory without a quorum.
 //!
 //! Tasks communicate through `shared`, which holds each subsystem's state. A task runs in steps,
 //! and `steps` exposes those, so that the simulator runs the production code.

@@ -69,7 +69,7 @@ pub enum Error {
 }
 
 /// Rewrites a stopped node's data directory so that the node is the only voter of a new cluster.
-/// A cluster that has lost its majority for good cannot commit that membership change itself.
+/// A cluster that has permanently lost its majority cannot commit that membership change itself.
 /// Returns the index of the last log entry in the recovered state.
 ///
 /// Writes that only the lost nodes had are lost, and old nodes that come back form a separate
@@ -86,6 +86,7 @@ pub fn recover<S: StateMachine>(
     let was_interrupted = storage::finish_recovery(data.as_ref())?;
     let mut survivor = Survivor::find_abridged(data.as_ref(), 0)?;
     check_machine(survivor.identity(), &machine)?;
+
     if !was_interrupted {
         check_complete(&[], survivor.quarantined(), options)?;
         let address = address_of(&survivor, options.address.as_deref())?;
@@ -95,6 +96,7 @@ pub fn recover<S: StateMachine>(
         let state = state_of(&survivor, machine)?;
         survivor.recover(&address, |out| S::write_snapshot(&state, out))?;
     }
+
     Ok(survivor.last().index)
 }
 
@@ -113,6 +115,7 @@ pub fn back_up<S: StateMachine>(
     let mut stored = read(data.as_ref())?;
     check_machine(stored.identity(), &machine)?;
     check_complete(stored.damage(), stored.quarantined(), options)?;
+
     if let Some(index) = options.before_index {
         stored.stop_before(index)?;
     }
@@ -134,6 +137,7 @@ pub fn restore(file: impl AsRef<Path>, config: &Config) -> Result<Index, Error> 
         )));
     }
     config.raft(0).map_err(|error| Error::Config(error.to_string()))?;
+
     let founders = Configuration::founding(config.members.clone());
     let restored = storage::restore(file.as_ref(), &config.data, &config.cluster, id, founders)?;
     Ok(restored.meta.last.index)

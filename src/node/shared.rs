@@ -213,12 +213,14 @@ impl<S: StateMachine> Shared<S> {
         let mut replica = self.replica_now();
         let ready = replica.output(ReadyFilter::work(budget));
         let work = ready.work;
+
         if let Some(meta) = &work.install {
             // Pin under the replica lock, under which the core learns of newer snapshots. Otherwise
             // two newer ones could get this file removed first.
             self.files.snapshots.pin(meta.last);
         }
         drop(replica);
+
         let notices = &ready.disk_notices;
         self.log_events(&ready.events, &ready.configuration_events, notices);
         self.publish_membership(ready.news);
@@ -234,6 +236,7 @@ impl<S: StateMachine> Shared<S> {
     ) -> (T, Ready<Waiter<S::Reply>>) {
         let sending = self.sending.lock();
         let (result, mut ready) = self.collect(at, wanted, update);
+
         let messages = std::mem::take(&mut ready.messages);
         // Send before waking the log writer: a follower needs a round trip on top of its sync.
         if !messages.is_empty() {
@@ -255,6 +258,7 @@ impl<S: StateMachine> Shared<S> {
         let mut replica = self.replica_now();
         let result = update(&mut replica);
         let ready = replica.output(wanted);
+
         if ready.write.is_some() {
             self.stages.taken();
         }
@@ -269,6 +273,7 @@ impl<S: StateMachine> Shared<S> {
         if let Some(fault) = ready.fault {
             self.stop_for(fault);
         }
+
         if ready.left.write {
             self.wake(Task::Replicate);
         }
@@ -278,6 +283,7 @@ impl<S: StateMachine> Shared<S> {
         if ready.left.work {
             self.wake(Task::Apply);
         }
+
         let notices = &ready.disk_notices;
         self.log_events(&ready.events, &ready.configuration_events, notices);
         self.publish_membership(ready.news);
@@ -289,6 +295,7 @@ impl<S: StateMachine> Shared<S> {
         if ended.is_empty() {
             return;
         }
+
         let mut replies = Replies::new();
         let now = sync::now();
         for (waiter, end) in ended {
@@ -336,6 +343,7 @@ impl<S: StateMachine> Shared<S> {
             let sentence = self.replica().lacking(level).sentence();
             return sentence.map_or(Answer::Busy, Answer::Invalid);
         }
+
         let shortage = match end {
             End::NoSpace => self.files.spares.shortage(),
             _ => None,
@@ -375,6 +383,7 @@ impl<S: StateMachine> Shared<S> {
                 *stop_error = Some(error);
             }
         }
+
         // Set under the lock, so a waiting thread either sees the flag or gets the notification.
         let mut replica = self.replica.lock();
         self.stopping.store(true, Ordering::SeqCst);
@@ -383,14 +392,17 @@ impl<S: StateMachine> Shared<S> {
         drop(replica);
         self.changed.notify_all();
         self.stopped.notify_all();
+
         // Answer before stopping the event loop, which still sends the answers.
         self.fail_requests(ready.ended);
+
         TASKS.into_iter().for_each(|task| self.wake(task));
         self.verification.wake();
         self.evaluator.wake();
         self.execution.observations.wake();
         self.confirmations.expire(self.uptime(), self.followed_leader());
         self.confirmations.wake();
+
         (self.env.on_stop)();
     }
 
@@ -440,6 +452,7 @@ impl<S: StateMachine> Shared<S> {
             if self.is_stopping() {
                 return false;
             }
+
             let Some(deadline) = deadline else {
                 self.changed.wait(&mut replica);
                 continue;
@@ -477,6 +490,7 @@ impl<S: StateMachine> Shared<S> {
         if !self.membership.publish(number, &update, self.transport(), &self.config) {
             return;
         }
+
         if self.files.note_members(update.committed) {
             self.wake(Task::Carry);
         }
@@ -514,6 +528,7 @@ impl<S: StateMachine> Shared<S> {
             );
             self.history.quarantine(QuarantineCause::RolledBack, &evidence);
         }
+
         // After a restart the node would not know that the entry is committed, and would drop it.
         if let Fault::CommittedEntryContradicted { leader, index } = fault {
             let evidence = format!(
@@ -521,6 +536,7 @@ impl<S: StateMachine> Shared<S> {
             );
             self.history.quarantine(QuarantineCause::Conflict, &evidence);
         }
+
         self.stop(Some(NodeError::Fault(fault)));
     }
 
@@ -535,6 +551,7 @@ impl<S: StateMachine> Shared<S> {
         if raft.is_removed() {
             return Err(Stale::Removed);
         }
+
         if let Some(leader) = raft.leader()
             && raft.hears_leader()
             && !raft.is_unknown_to_leader()

@@ -41,15 +41,15 @@ pub struct Ticker {
 /// How often a full disk is checked for space.
 const SPACE_RETRY: Duration = Duration::from_millis(500);
 
-/// A disk with enough space is checked at every so many retries: other programs may fill it.
+/// A disk with enough space is checked once in this many retries: other programs may fill it.
 const RESERVE_CHECK: u64 = 20;
 
 impl Ticker {
     /// A ticker whose first tick is due one tick after `now`.
     pub fn new(timing: &Timing, now: Instant) -> Self {
         let tick = timing.tick.max(Duration::from_nanos(1));
-        let looks = SPACE_RETRY.as_nanos() / tick.as_nanos();
-        let retry_every = u64::try_from(looks).unwrap_or(u64::MAX).max(1);
+        let per_retry = SPACE_RETRY.as_nanos() / tick.as_nanos();
+        let retry_every = u64::try_from(per_retry).unwrap_or(u64::MAX).max(1);
         let per_heartbeat = timing.heartbeat.as_nanos() / tick.as_nanos();
         Self {
             tick,
@@ -71,12 +71,15 @@ impl Ticker {
         if now < self.next {
             return self.next;
         }
+
         let late = now.saturating_duration_since(self.next);
         let passed =
             1 + u64::try_from(late.as_nanos() / self.tick.as_nanos()).unwrap_or(u64::MAX - 1);
         let passed_ticks = u32::try_from(passed).unwrap_or(u32::MAX);
         self.next += self.tick.saturating_mul(passed_ticks);
         let ticks = passed.min(self.max_burst);
+
+        // Retry the file writes that have failed, and check the free space.
         self.retry_in = self.retry_in.saturating_sub(ticks);
         if self.retry_in == 0 {
             self.retry_in = self.retry_every;
@@ -91,6 +94,7 @@ impl Ticker {
                 shared.check_space();
             }
         }
+
         let disk = shared.files.disk_state();
         let unix_ms = shared.files.snapshots.now_ms();
         let is_stalled = shared.execution.event_loop_stall.step(self.tick);
@@ -108,12 +112,15 @@ impl Ticker {
             }
             marker::leader_time(replica.raft())
         });
+
         shared.check_starting();
         marker::tick(shared, time);
         early::answer(shared);
+
         if shared.watches.is_due(shared.uptime()) {
             shared.wake(Task::Watch);
         }
+
         if shared.confirmations.is_awaited() {
             let uptime = shared.uptime();
             let leader = shared.followed_leader();
@@ -136,6 +143,7 @@ impl Ticker {
             self.starvation.note(now.saturating_duration_since(self.next), now);
             measure_memory(shared, &mut threshold);
             let next = self.step(shared, now);
+
             let wait = next.saturating_duration_since(sync::now());
             if !wait.is_zero() {
                 nudged.wait_for(wait);
@@ -154,6 +162,7 @@ fn measure_memory<S: StateMachine>(shared: &Shared<S>, logged_threshold: &mut Op
         let is_defragmenting = replica.defragmentation_effort().is_some();
         let threshold = replica.eviction_threshold();
         drop(replica);
+
         log_threshold(std::mem::replace(logged_threshold, threshold), threshold);
         if is_defragmenting {
             shared.execution.is_slice_due.store(true, Ordering::Relaxed);

@@ -16,7 +16,7 @@ pub(super) struct Answers {
     pub replies: Replies,
     /// The answered requests.
     asked: Vec<(RequestInfo, Bytes)>,
-    /// Those of this node's native clients, with their outcomes.
+    /// The answered requests of this node's native clients, with their outcomes.
     native: Vec<(RequestInfo, Outcome)>,
 }
 
@@ -37,17 +37,19 @@ impl Answers {
         reply::<S>(waiter, answer, &mut self.replies);
     }
 
-    /// Sends the replies. The latency of the batch is recorded if it has a time when it `began`.
+    /// Sends the replies. Records the batch's latency too, if `began` gives its start.
     pub fn send<S: StateMachine>(&mut self, shared: &Shared<S>, began: Option<Instant>) {
         let executed = sync::now();
         for (asked, outcome) in self.native.drain(..) {
             let took = executed.saturating_duration_since(asked.at);
             shared.counters.requests.count(Protocol::Native, asked.kind, outcome, took);
         }
+
         let replied = (!self.replies.is_empty()).then(|| {
             self.replies.flush();
             sync::now()
         });
+
         if let Some(began) = began {
             let moments = (began, executed, replied.unwrap_or(executed));
             shared.slow_log.executed::<S>(moments, &self.asked);

@@ -44,6 +44,7 @@ pub(super) fn begin<S: StateMachine>(
     let Some(replies) = state.early_replies() else {
         return false;
     };
+
     let waiters = rest.iter_mut().filter_map(|(entry, waiter)| {
         let is_candidate =
             matches!(&entry.payload, Payload::Command(command) if !S::is_slow(command));
@@ -58,8 +59,8 @@ pub(super) fn begin<S: StateMachine>(
 pub(super) fn end<S: StateMachine>(shared: &Shared<S>, rest: &mut Entries<S::Reply>) {
     let running = shared.execution.early.0.lock().take();
     for (index, waiter) in running.into_iter().flat_map(|running| running.waiters) {
-        let place = index - rest[0].0.id.index;
-        rest[place as usize].1 = Some(waiter);
+        let position = index - rest[0].0.id.index;
+        rest[position as usize].1 = Some(waiter);
     }
 }
 
@@ -92,6 +93,7 @@ pub(crate) fn answer<S: StateMachine>(shared: &Shared<S>) {
     let Some(running) = early.as_mut() else {
         return;
     };
+
     let entries: Vec<Entry> = {
         let replica = shared.replica();
         let raft = replica.raft();
@@ -99,6 +101,7 @@ pub(crate) fn answer<S: StateMachine>(shared: &Shared<S>) {
         let committed = first..=raft.commit().min(first + ENTRIES_PER_TICK);
         committed.map_while(|index| raft.entry(index).cloned()).collect()
     };
+
     let mut answers = Answers::new();
     for entry in entries {
         let (index, time_ms) = (entry.id.index, entry.time_ms);
@@ -111,6 +114,7 @@ pub(crate) fn answer<S: StateMachine>(shared: &Shared<S>) {
             answers.add::<S>((waiter, command), reply);
         }
     }
+
     drop(early);
     answers.send(shared, None);
 }

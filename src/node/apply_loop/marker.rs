@@ -45,6 +45,7 @@ pub(crate) fn tick<S: StateMachine>(shared: &Shared<S>, now: Option<(Term, u64)>
     };
     let mut observed = observed.lock();
     let mut has_work = shared.execution.tracker.tick();
+
     // A follower's cluster time is current only just after a message has moved it.
     if let (Some((_, before)), Some((term, time_ms))) = (observed.last, now)
         && before < time_ms
@@ -54,6 +55,7 @@ pub(crate) fn tick<S: StateMachine>(shared: &Shared<S>, now: Option<(Term, u64)>
         (observed.is_changed, has_work) = (true, true);
     }
     observed.last = now;
+
     drop(observed);
     if has_work {
         nudger.nudge();
@@ -71,16 +73,17 @@ impl Marker {
     pub fn start<S: StateMachine>(shared: &Shared<S>, disk: Arc<dyn Disk>) -> Self {
         let clock = WallClock::read(disk.clone());
         match ApplyMarker::open(disk.clone()) {
-            Ok((marker, left)) => {
-                if let Some(left) = left.filter(|left| left.deaths > 0) {
-                    report(shared, &left, clock.clone());
+            Ok((marker, last_mark)) => {
+                if let Some(last_mark) = last_mark.filter(|last_mark| last_mark.deaths > 0) {
+                    report(shared, &last_mark, clock.clone());
                 }
                 let last = shared.with_raft(Raft::last).index;
                 let tracker = &shared.execution.tracker;
-                tracker.start(marker, left, last, disk.folder());
+                tracker.start(marker, last_mark, last, disk.folder());
             }
             Err(error) => warn_of_no_marker(disk.folder(), &error),
         }
+
         let (nudger, nudged) = sync::nudges();
         let observed = Mutex::new(Observed { clock, is_changed: false, last: None });
         let observations = &shared.execution.observations;
@@ -94,6 +97,7 @@ impl Marker {
         while !shared.is_stopping() {
             self.nudged.wait();
             execution.tracker.mark_slow();
+
             let changed = execution.observations.0.get().and_then(|(_, observed)| {
                 let mut observed = observed.lock();
                 std::mem::take(&mut observed.is_changed).then(|| observed.clock.clone())
@@ -102,24 +106,26 @@ impl Marker {
                 log::debug!("cannot record the wall clock: {error}");
             }
         }
+
         // The lock waits for the last batch, which may still kill the node.
         execution.with_machine(|_| execution.tracker.close());
         Ok(())
     }
 }
 
-fn report<S: StateMachine>(shared: &Shared<S>, left: &ApplyMark, mut clock: WallClock) {
-    let (index, term) = (left.suspect.index, left.suspect.term);
+fn report<S: StateMachine>(shared: &Shared<S>, last_mark: &ApplyMark, mut clock: WallClock) {
+    let (index, term) = (last_mark.suspect.index, last_mark.suspect.term);
     let entry = shared.with_raft(|raft| raft.entry(index).cloned());
     let entry = entry.or_else(|| {
         let mut log = shared.files.old_entries.lock().another();
-        log.read_committed(index, left.suspect, 0).ok()?.pop()
+        log.read_committed(index, last_mark.suspect, 0).ok()?.pop()
     });
-    let what = match entry.filter(|entry| entry.id == left.suspect) {
+    let what = match entry.filter(|entry| entry.id == last_mark.suspect) {
         Some(entry) => describe_entry(shared, &entry, &mut clock),
         None => "it is not in this node's log, so inspect another node".into(),
     };
-    let (level, verdict) = match left.deaths {
+
+    let (level, verdict) = match last_mark.deaths {
         1 => (
             log::Level::Warn,
             "After a kill -9 or a power failure, that may be a coincidence".into(),
@@ -129,6 +135,7 @@ fn report<S: StateMachine>(shared: &Shared<S>, left: &ApplyMark, mut clock: Wall
             format!("That has happened {deaths} times, so the entry is probably the cause"),
         ),
     };
+
     let data = shared.config.data.display();
     log::log!(
         level,
@@ -151,9 +158,10 @@ fn describe_entry<S: StateMachine>(
         Some(time) => format!("time {time}"),
         None => format!("cluster time {} ms", entry.time_ms),
     };
+
     // The log may have removed the user since, or added it after the snapshot.
     let users = [shared.known_users.applied(), shared.known_users.newest()];
-    let name = |id| Some(users.iter().find_map(|all| all.get(id))?.name.as_str());
+    let name = |id| Some(users.iter().find_map(|known| known.get(id))?.name.as_str());
     let user = describe::user(command, name);
     format!("{time}, user {user}, command {}", S::describe(command))
 }

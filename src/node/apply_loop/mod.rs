@@ -72,19 +72,22 @@ fn apply_with_large_reads<S: StateMachine>(
     mut machine: impl DerefMut<Target = Machine<S>>,
     shared: &Shared<S>,
 ) -> Result<(), NodeError> {
-    let mut large = ReadyReads::default();
+    let mut large_reads = ReadyReads::default();
     let mut now_ms = 0;
     let Machine { taken, state, .. } = &mut *machine;
     if let Some((work, _)) = taken
         && !work.reads.large.is_empty()
         && state.copy().is_some()
     {
-        (large.large, now_ms) = (std::mem::take(&mut work.reads.large), work.now_ms);
+        (large_reads.large, now_ms) = (std::mem::take(&mut work.reads.large), work.now_ms);
     }
+
+    // Copy the state only after the batch: the large reads may depend on its entries.
     let has_moved = apply_batch(&mut machine, shared)?;
-    let copy = (!large.is_empty()).then(|| machine.state.copy());
+    let copy = (!large_reads.is_empty()).then(|| machine.state.copy());
     drop(machine);
     after_batch(shared, has_moved);
+
     let Some(copy) = copy else {
         return Ok(());
     };
@@ -94,7 +97,7 @@ fn apply_with_large_reads<S: StateMachine>(
         let began = sync::now();
         let started = now();
         let budget = shared.apply_budgets().own;
-        large.answer(
+        large_reads.answer(
             &state,
             now_ms,
             &budget,
@@ -103,7 +106,8 @@ fn apply_with_large_reads<S: StateMachine>(
         );
         answers.send(shared, Some(began));
     }
-    shared.update(|replica| replica.give_back(large));
+
+    shared.update(|replica| replica.give_back(large_reads));
     Ok(())
 }
 
@@ -127,6 +131,7 @@ fn defragment<S: StateMachine>(shared: &Shared<S>) {
         Some(Effort::Low) => Duration::from_millis(1),
         Some(Effort::High) => Duration::from_millis(6),
     };
+
     let mut machine = shared.execution.machine.lock();
     let end = sync::now() + slice;
     while !machine.is_invalid && sync::now() < end {
@@ -142,6 +147,7 @@ fn apply_inline<S: StateMachine>(shared: &Shared<S>) -> bool {
     if !S::QUICK {
         return false;
     }
+
     // If another thread is applying, the `apply` thread will wait for the lock instead.
     let Some(mut machine) = shared.execution.machine.try_lock() else {
         return false;
@@ -149,11 +155,13 @@ fn apply_inline<S: StateMachine>(shared: &Shared<S>) -> bool {
     if machine.slow || machine.taken.is_some() || shared.is_stopping() {
         return false;
     }
+
     if !take_batch(&mut machine, shared, shared.apply_budgets().here) {
         return true;
     }
     let finished = apply_batch(&mut machine, shared);
     drop(machine);
+
     // If work remains, the report to the replica has woken the `apply` thread.
     match finished {
         Ok(has_moved) => after_batch(shared, has_moved),
@@ -212,11 +220,14 @@ fn apply_batch<S: StateMachine>(
     let now = shared.clock().now;
     let began = sync::now();
     let started = now();
+
     // A snapshot install would distort the `apply` stage's latency.
     let is_batch = work.install.is_none() && !work.is_empty();
     let runs_machine = work.runs_machine();
     let files = &shared.files.snapshots;
+
     if let Some(meta) = &work.install {
+        // The flag stays set if the install fails, because the old state may be discarded by then.
         machine.is_invalid = true;
         if shared.replica().tight_memory_limit().is_some() {
             machine.state.discard();
@@ -226,17 +237,20 @@ fn apply_batch<S: StateMachine>(
         files.unpin();
         shared.verification.note_installed(meta.last.index);
     }
+
     let elapsed = || now() - started;
     let unanswered = machine.apply_and_read(shared, work, &budget, elapsed);
     if machine.taken.is_some() {
         shared.wake(Task::Apply);
     }
+
     // Before the replies, so that a client finds its own write in the node's statistics.
     publish(machine, shared);
     machine.answers.send(shared, is_batch.then_some(began));
-    let moved = report(machine, shared, unanswered);
+
+    let has_moved = report(machine, shared, unanswered);
     machine.slow = now() - started > SLOW_BATCH || machine.slow && !runs_machine;
-    Ok(moved)
+    Ok(has_moved)
 }
 
 /// Tells the replica what was applied, and starts a snapshot if one is due. Returns whether the
@@ -246,30 +260,33 @@ fn report<S: StateMachine>(
     shared: &Shared<S>,
     unanswered: ReadyReads<Waiter<S::Reply>>,
 ) -> bool {
-    let moved = machine.applier.has_moved();
+    let has_moved = machine.applier.has_moved();
     let files = &shared.files.snapshots;
     let fork = shared.history.pending_fork(&machine.state, files);
     let awaits_fork = fork.is_some();
-    let next = if moved { machine.next_command(fork) } else { None };
-    let (snapshot, before, version) = shared.update(|replica| {
-        let before = replica.level();
+    let next = if has_moved { machine.next_command(fork) } else { None };
+
+    let (snapshot, old_version, version) = shared.update(|replica| {
+        let old_version = replica.level();
         replica.awaits_fork = awaits_fork;
         replica.give_back(unanswered);
         replica.note_apply_time(std::mem::take(&mut machine.apply_time));
         let snapshot = machine.applier.report(&machine.state, next, replica);
-        (snapshot, before, replica.level())
+        (snapshot, old_version, replica.level())
     });
-    if before != version {
+
+    if old_version != version {
         log::info!("the cluster version is now {version}");
     }
-    if moved {
+    if has_moved {
         shared.notify_applied();
     }
+
     if let Some(meta) = snapshot {
         let state = machine.state.snapshot();
         shared.queue_snapshot(StateCopy { meta, state });
     }
-    moved
+    has_moved
 }
 
 /// Copies what other threads read without the machine's lock.
@@ -279,6 +296,7 @@ fn publish<S: StateMachine>(machine: &mut Machine<S>, shared: &Shared<S>) {
     let mut gauges = state.gauges();
     gauges.extend(state.counters());
     *shared.execution.gauges.lock() = gauges;
+
     shared.known_users.set_applied(last, state.users());
     shared.history.note_index_offset(last.index, state.index_offset());
     if let Some(checkpoint) = state.take_checkpoint() {

@@ -164,6 +164,7 @@ impl<S: StateMachine> Machine<S> {
         let is_inline = budget.takes == ApplyScope::Short;
         let mut is_first = true;
         let tracked = shared.execution.tracker.batch();
+
         while let Some((next, _)) = entries.as_slice().first() {
             let is_slow = matches!(&next.payload, Payload::Command(command) if S::is_slow(command));
             let has_begun = !std::mem::take(&mut is_first);
@@ -174,10 +175,12 @@ impl<S: StateMachine> Machine<S> {
                 self.apply_time += spent();
                 return ReadyReads::default();
             }
+
             tracked.enter(next.id);
             let Some((entry, waiter)) = entries.next() else {
                 break;
             };
+
             let has_early_replies = is_slow
                 && early::begin(shared, &self.state, entry.id.index, entries.as_mut_slice());
             if has_early_replies || is_slow && is_overdue() {
@@ -185,6 +188,7 @@ impl<S: StateMachine> Machine<S> {
                 // that has renewed a lease must not wait for any: it would send no further renewal.
                 self.answers.replies.flush();
             }
+
             let mut apply = || self.applier.apply_entry(&mut self.state, &entry);
             let result = match S::QUICK && !is_slow {
                 true => shared.execution.command_stall.track(apply),
@@ -193,6 +197,7 @@ impl<S: StateMachine> Machine<S> {
             if has_early_replies {
                 early::end(shared, entries.as_mut_slice());
             }
+
             if let Some(result) = result {
                 let records = self.state.take_audit_records();
                 if !records.is_empty() {
@@ -203,9 +208,11 @@ impl<S: StateMachine> Machine<S> {
                 }
             }
         }
+
         // A read that kills the node must not be blamed on the last entry.
         drop(tracked);
         self.apply_time += spent();
+
         let mut reads = work.reads;
         if !reads.large.is_empty() {
             // Write replies must not wait for large reads.

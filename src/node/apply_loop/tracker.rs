@@ -25,7 +25,7 @@ use crate::storage::{ApplyMark, ApplyMarker};
 const MARKED_TAIL: u64 = 1 << 16;
 
 /// A follower can apply an entry, and die, before it has written it. So marking continues beyond
-/// the log that was found, for so many entries and so long at most.
+/// the log that was found, for at most this many entries and this long.
 const MARKED_BEYOND: (u64, Duration) = (4096, Duration::from_secs(5));
 
 #[derive(Default)]
@@ -82,6 +82,7 @@ impl File {
             log::info!("this node is past entry {index}, during which it had stopped");
             (mark.suspect, mark.deaths) = (EntryId::ZERO, 0);
         }
+
         if let Some(replay) = self.replay.as_mut().filter(|replay| done >= replay.last) {
             mark.is_replaying = false;
             let (entries, time) = MARKED_BEYOND;
@@ -90,6 +91,7 @@ impl File {
                 self.replay = None;
             }
         }
+
         let is_marked = self.marks(next.index);
         mark.applying = if is_marked { next } else { EntryId::ZERO };
         self.write(mark);
@@ -97,23 +99,32 @@ impl File {
 }
 
 impl Tracker {
-    /// Starts to use the file, before any entry is applied. `left` is the mark of a run that did
-    /// not stop cleanly, and `last` the end of the log.
-    pub fn start(&self, marker: ApplyMarker, left: Option<ApplyMark>, last: Index, data: &Path) {
-        let replay = left.map(|left| {
+    /// Starts to use the file, before any entry is applied. `last_mark` is the mark of a run that
+    /// did not stop cleanly, and `last` the end of the log.
+    pub fn start(
+        &self,
+        marker: ApplyMarker,
+        last_mark: Option<ApplyMark>,
+        last: Index,
+        data: &Path,
+    ) {
+        let replay = last_mark.map(|last_mark| {
             let tail = last.saturating_sub(MARKED_TAIL);
-            let is_elsewhere = left.is_replaying || (1..tail).contains(&left.suspect.index);
+            let is_elsewhere =
+                last_mark.is_replaying || (1..tail).contains(&last_mark.suspect.index);
             Replay {
                 from: if is_elsewhere { 1 } else { tail.max(1) },
-                last: last.max(left.suspect.index),
+                last: last.max(last_mark.suspect.index),
                 ended: None,
             }
         });
+
         let written =
-            ApplyMark { is_replaying: replay.is_some(), ..left.unwrap_or(ApplyMark::NONE) };
+            ApplyMark { is_replaying: replay.is_some(), ..last_mark.unwrap_or(ApplyMark::NONE) };
         if let Err(error) = marker.write(&written) {
             warn_of_no_marker(data, &error);
         }
+
         self.is_replaying.store(replay.is_some(), Relaxed);
         *self.file.lock() = Some(File { marker, written, replay });
     }
@@ -193,6 +204,7 @@ impl Drop for Batch<'_> {
         if last.index == 0 {
             return;
         }
+
         if std::thread::panicking() {
             // Taking the file keeps the stop that follows from clearing the mark.
             if let Some(mut file) = self.0.file.lock().take() {
@@ -200,6 +212,7 @@ impl Drop for Batch<'_> {
             }
             return;
         }
+
         self.0.index.store(0, Release);
         self.0.advance(last.index, EntryId::ZERO);
     }

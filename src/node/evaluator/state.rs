@@ -52,7 +52,7 @@ impl State {
             index,
             command_bytes: 0,
             max_unshared: memory_limit
-                .map_or(MAX_UNSHARED, |it| MAX_UNSHARED.min(it / MEMORY_SHARE)),
+                .map_or(MAX_UNSHARED, |limit| MAX_UNSHARED.min(limit / MEMORY_SHARE)),
             full_at: None,
             used: Duration::ZERO,
         }

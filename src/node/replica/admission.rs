@@ -48,6 +48,7 @@ impl<W> Replica<W> {
         let leads = self.raft.role() == RoleName::Leader;
         let is_client = source == Source::Client;
         let backlog = self.disk_health.backlog();
+
         if self.stopped {
             Admission::Refuse(End::Unknown(Doubt::ShuttingDown))
         } else if !leads {

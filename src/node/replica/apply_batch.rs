@@ -156,11 +156,13 @@ impl<W> ReadyReads<W> {
         if self.is_empty() {
             return;
         }
+
         let mut produced = 0;
         let mut began = clock();
         let has_room = |produced, began: Duration| {
             produced == 0 || produced < budget.reply_bytes && clock() < began + READ_TIME
         };
+
         while has_room(produced, began)
             && let Some(read) = self.untried.pop_front()
         {
@@ -178,6 +180,7 @@ impl<W> ReadyReads<W> {
                 self.found_large.push_back(read);
             }
         }
+
         (produced, began) = (0, clock());
         while has_room(produced, began)
             && let Some(read) = self.large.pop_front()

@@ -90,7 +90,7 @@ impl VersionBlockers {
 
     /// Why a command is refused; `None` if the cause is transient.
     pub fn sentence(&self) -> Option<String> {
-        let some = |ids: &[NodeId], one: &str, many: &str| match ids {
+        let clause = |ids: &[NodeId], one: &str, many: &str| match ids {
             [] => None,
             [id] => Some(format!("node {id} {one}")),
             _ => {
@@ -98,8 +98,9 @@ impl VersionBlockers {
                 Some(format!("nodes {} {many}", ids.join(", ")))
             }
         };
-        let older = some(&self.older, "runs an older one", "run an older one");
-        let silent = some(&self.silent, "does not answer", "do not answer");
+
+        let older = clause(&self.older, "runs an older one", "run an older one");
+        let silent = clause(&self.silent, "does not answer", "do not answer");
         let why: Vec<String> = older.into_iter().chain(silent).collect();
         self.is_known().then(|| {
             format!(
@@ -134,6 +135,7 @@ impl<W> Replica<W> {
         if in_force >= newest || self.raft().role() != RoleName::Leader {
             return Ok(());
         }
+
         let level = (self.cluster_version.level_of)(command);
         if level <= in_force {
             return Ok(());
@@ -167,7 +169,7 @@ impl<W> Replica<W> {
         let mut lacking = VersionBlockers::default();
         for member in self.others() {
             match member.level {
-                Some(its) if its < level => lacking.older.push(member.id),
+                Some(supported) if supported < level => lacking.older.push(member.id),
                 _ if self.raft().is_silent(&member) => lacking.silent.push(member.id),
                 None => lacking.is_awaited = true,
                 Some(_) => {}
@@ -200,6 +202,7 @@ impl<W> Replica<W> {
         if newest < needed {
             return Err(TooOld::Older { needed });
         }
+
         // A new member has no origin, so as leader it would not propose a pending fork. And an
         // earlier leader may have raised the version further.
         if self.is_forking() || !self.knows_level() && newest < self.cluster_version.newest {
@@ -218,6 +221,7 @@ impl<W> Replica<W> {
         if in_force >= newest || is_pending || !self.knows_level() {
             return;
         }
+
         // An uncommitted change may be rolled back and restore an older member. The configuration
         // is also logged first: 0.1.0 then refuses the directory, and never sees a new command.
         let newest_members = raft.configuration();
@@ -227,6 +231,7 @@ impl<W> Replica<W> {
         if newest_members.index > raft.commit() || is_changing {
             return;
         }
+
         let mut higher = (in_force + 1..=newest).rev();
         let Some(level) = higher.find(|level| self.lacking(*level).is_empty()) else {
             return;

@@ -81,6 +81,7 @@ impl Defragmentation {
         if !usage.is_high() {
             self.attempts = 0;
         }
+
         if let State::Running { began_ms, .. } = self.state {
             self.state = State::Running { began_ms, effort };
             return;
@@ -88,13 +89,17 @@ impl Defragmentation {
         if has_copy {
             return;
         }
+
         let overhead =
             usage.resident.cast_signed() - (usage.state + usage.of_clients).cast_signed();
         let lowest = self.lowest.map_or(overhead, |lowest| lowest.min(overhead));
         self.lowest = Some(lowest);
+
+        // The less room is left below the limit, the smaller the rise that begins a pass.
         let room = usage.limit.saturating_sub(usage.state.saturating_add_signed(lowest));
         let near_limit = (room / 8).max(usage.limit / 64);
         let rise = near_limit.min(LEAST_RISE.max(usage.state / 2));
+
         let is_rested = usage.is_short() || now_ms >= self.ended_ms + REST * self.took_ms;
         let is_retry_due = now_ms >= self.ended_ms + RETRY_MS.max(REST * self.took_ms);
         let is_needed = usage.is_high() && (self.attempts == 0 || is_retry_due);
@@ -121,8 +126,8 @@ impl Defragmentation {
         }
     }
 
-    /// Whether a pass has begun after `since_ms`, and its memory has been returned. Begins a pass if
-    /// there was none.
+    /// Whether a pass has begun after `since_ms`, and its memory has been returned. Begins a pass
+    /// if there was none.
     pub fn ensure_pass_since(&mut self, since_ms: u64, now_ms: u64) -> bool {
         let has_run = self.ended_ms - self.took_ms > since_ms;
         if !has_run && self.effort().is_none() {

@@ -181,6 +181,7 @@ impl DiskHealth {
     pub fn tick(&mut self, raft: &mut Raft, awaits_disk: bool) {
         self.probe(raft, awaits_disk);
         self.cooldown = self.cooldown.saturating_sub(1);
+
         if self.state.write.is_some() {
             self.write_ticks += 1;
             if self.write_ticks == self.stall_ticks(raft) && !self.state.is_full {
@@ -188,6 +189,7 @@ impl DiskHealth {
                 self.notices.push(DiskNotice::Hangs { ms });
             }
         }
+
         let Some(why) = self.trouble(raft) else {
             return;
         };
@@ -226,6 +228,7 @@ impl DiskHealth {
         let Some(left) = self.attempts_left(raft).checked_sub(1) else {
             return false;
         };
+
         let term = raft.term();
         self.retry = Some(Retry { term, left });
         self.cooldown = cooldown_ticks(raft);
@@ -241,6 +244,7 @@ impl DiskHealth {
             let voters = raft.configuration().configuration.voters();
             return voters.filter(|voter| voter.id != raft.id()).count();
         }
+
         let waited = cooldown_ticks(raft) - self.cooldown;
         let has_failed = waited >= STALL_TIMEOUTS * u64::from(raft.election_ticks());
         match self.retry {

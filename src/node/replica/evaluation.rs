@@ -134,7 +134,7 @@ impl<W> Evaluations<W> {
 
     /// Takes the user's oldest command if it meets the condition.
     fn pop_if(&mut self, user: User, is_due: impl FnOnce(&Queued<W>) -> bool) -> Option<Queued<W>> {
-        self.queue.edit(user, |own| own.pop_front_if(|request| is_due(request)))
+        self.queue.edit(user, |requests| requests.pop_front_if(|request| is_due(request)))
     }
 
     /// Takes the newest command of the user with the most bytes, while the pool is exceeded. The
@@ -171,32 +171,34 @@ impl<W> Default for Evaluations<W> {
 impl<W> Replica<W> {
     /// Whether a command that needs no evaluation has to wait for the current round.
     pub(super) fn awaits_round(&self, command: &[u8]) -> bool {
-        let all = &self.evaluations;
-        let is_long = self.elapsed_ms() >= all.round_began_ms + LONG_ROUND_MS;
-        all.is_reserved() && !(is_long && (all.commutes)(command, self.level()))
+        let evaluations = &self.evaluations;
+        let is_long = self.elapsed_ms() >= evaluations.round_began_ms + LONG_ROUND_MS;
+        evaluations.is_reserved() && !(is_long && (evaluations.commutes)(command, self.level()))
     }
 
     /// Notes that a command which did not [wait](Self::awaits_round) was logged after `previous`.
     pub(super) fn note_commuted(&mut self, previous: EntryId, logged: EntryId) {
-        let all = &mut self.evaluations;
-        if all.is_reserved() && all.base == previous {
-            all.base = logged;
+        let evaluations = &mut self.evaluations;
+        if evaluations.is_reserved() && evaluations.base == previous {
+            evaluations.base = logged;
         }
     }
 
     pub(super) fn queue_evaluation(&mut self, command: Bytes, timeout: u64, waiter: W) {
-        let all = &mut self.evaluations;
+        let evaluations = &mut self.evaluations;
         let user = user_of(&command);
-        all.arrived += 1;
-        all.delayed.insert(user);
+        evaluations.arrived += 1;
+        evaluations.delayed.insert(user);
+
         let queued = Queued {
-            number: all.arrived,
-            claim: all.memory.charge(command.len() + OVERHEAD),
+            number: evaluations.arrived,
+            claim: evaluations.memory.charge(command.len() + OVERHEAD),
             command,
             deadline: self.ticks + timeout,
             waiter,
         };
-        all.queue.edit(user, |own| own.push_back(queued));
+        evaluations.queue.edit(user, |requests| requests.push_back(queued));
+
         while let Some(waiter) = self.evaluations.pop_excess() {
             self.refuse(waiter, End::Busy);
         }
@@ -204,10 +206,10 @@ impl<W> Replica<W> {
 
     /// Whether [`begin_round`](Self::begin_round) has anything to do.
     pub(crate) fn awaits_evaluation(&self) -> bool {
-        let all = &self.evaluations;
-        !all.is_reserved()
-            && !all.queue.is_empty()
-            && (all.paused_until_ms.is_empty() || !all.ready_users().is_empty())
+        let evaluations = &self.evaluations;
+        !evaluations.is_reserved()
+            && !evaluations.queue.is_empty()
+            && (evaluations.paused_until_ms.is_empty() || !evaluations.ready_users().is_empty())
     }
 
     /// Whether a round may become due without a further command, because a user's pause ends.
@@ -228,16 +230,19 @@ impl<W> Replica<W> {
         let last = self.raft.last();
         let unapplied = (applied + 1..=last.index).map(|index| self.raft.entry(index).cloned());
         let unapplied = is_ready.then(|| unapplied.collect::<Option<_>>())??;
+
         self.evaluations.reserved_until = Some(self.ticks + self.max_round_ticks());
         self.evaluations.round_began_ms = self.elapsed_ms();
-        let all = &mut self.evaluations;
-        all.base = last;
-        all.delayed = all.queue.users().into_iter().collect();
-        let mut users = all.ready_users();
+        let evaluations = &mut self.evaluations;
+        evaluations.base = last;
+        evaluations.delayed = evaluations.queue.users().into_iter().collect();
+
+        let mut users = evaluations.ready_users();
         // A round's results are logged together, so a slow command also delays those before it.
-        let quick = users.partition_point(|user| all.queue.cost(*user) < SLOW);
-        users.truncate(quick.max(1));
-        let queue = &all.queue;
+        let quick_users = users.partition_point(|user| evaluations.queue.cost(*user) < SLOW);
+        users.truncate(quick_users.max(1));
+
+        let queue = &evaluations.queue;
         let queued = || users.iter().flat_map(|user| queue.items(*user));
         let deadline = queued().map(|request| request.deadline).min().unwrap_or(0);
         let ticks_left = deadline.saturating_sub(self.ticks);
@@ -249,20 +254,20 @@ impl<W> Replica<W> {
             last,
             time_ms: self.raft.time_ms(),
             time_left: Duration::from_millis(ticks_left.saturating_mul(self.raft.tick_ms().max(1))),
-            memory: all.memory.clone(),
+            memory: evaluations.memory.clone(),
         })
     }
 
     /// Records how long the first commands of a round took.
     pub(crate) fn charge_round(&mut self, round: &Round, times: &[Duration]) {
         let now_ms = self.elapsed_ms();
-        let all = &mut self.evaluations;
+        let evaluations = &mut self.evaluations;
         for ((_, command), took) in round.commands.iter().zip(times) {
             let user = user_of(command);
-            all.queue.charge(user, *took);
-            if *took > SLOW && all.delayed.iter().any(|other| *other != user) {
+            evaluations.queue.charge(user, *took);
+            if *took > SLOW && evaluations.delayed.iter().any(|other| *other != user) {
                 let pause_ms = took.as_millis() as u64 / PAUSE_DIVISOR;
-                all.paused_until_ms.insert(user, now_ms + pause_ms);
+                evaluations.paused_until_ms.insert(user, now_ms + pause_ms);
             }
         }
     }
@@ -272,11 +277,13 @@ impl<W> Replica<W> {
     pub(crate) fn finish_round(&mut self, round: &Round, results: Vec<Verdict>) -> bool {
         self.evaluations.reserved_until = None;
         let mut last = self.evaluations.base;
-        let mut left = results.len();
+        let mut unlogged = results.len();
+        // If commands have commuted with the round, only its first result is still valid.
         let (time_ms, valid) = match last == round.last {
             true => (Some(round.time_ms), results.len()),
             false => (None, 1),
         };
+
         for ((number, request), verdict) in round.commands.iter().zip(results).take(valid) {
             // Each result assumes that all before it, and nothing else, has entered the log.
             if self.raft.last() != last || self.raft.term() != round.term {
@@ -286,8 +293,9 @@ impl<W> Replica<W> {
             let Some(queued) = self.evaluations.pop_if(user_of(request), is_next) else {
                 break;
             };
+
             let timeout = queued.deadline.saturating_sub(self.ticks).max(1);
-            let parts = if left == 1 { &round.parts[..] } else { &[] };
+            let parts = if unlogged == 1 { &round.parts[..] } else { &[] };
             let logged = match verdict {
                 Verdict::Write(command) => {
                     self.submit_at(parts, command, time_ms, timeout, queued.waiter)
@@ -298,19 +306,22 @@ impl<W> Replica<W> {
                     seen
                 }
             };
+
             let Some(id) = logged else {
                 break;
             };
             last = id;
-            left -= 1;
+            unlogged -= 1;
         }
+
         // Rounds may follow each other without a tick between them. The clients of these commands
         // have given up or sent another copy.
         let late = MAX_LATE_MS / self.raft.tick_ms().max(1);
         self.refuse_due_by(self.ticks.saturating_sub(late), End::Busy);
         self.release_held();
         self.propose_timed();
-        left == 0 && time_ms.is_some()
+
+        unlogged == 0 && time_ms.is_some()
     }
 
     fn log_for_read(&mut self, command: Bytes, time_ms: Option<u64>) -> Option<EntryId> {
@@ -346,11 +357,13 @@ impl<W> Replica<W> {
         let now = self.ticks;
         let leads = self.raft.role() == RoleName::Leader && !self.stopped;
         self.evaluations.reserved_until.take_if(|until| !leads || *until <= now);
+
         let end = match leads {
             true => End::Busy,
             false if self.stopped => End::Unknown(Doubt::ShuttingDown),
             false => self.not_leader(),
         };
+
         let now_ms = self.elapsed_ms();
         self.evaluations.paused_until_ms.retain(|_, until| *until > now_ms);
         // A command that outlasts its deadline in a round would never finish if it were dropped.

@@ -45,10 +45,12 @@ impl HeadroomMonitor {
             std::mem::replace(&mut self.threshold, caches.threshold) != caches.threshold;
         self.expects_evictions =
             caches.can_shrink && (SHORT * percent..UNENFORCED * percent).contains(&lasting);
+
         if !self.expects_evictions || has_moved || caches.is_evicting {
             self.short_since_ms = now_ms;
         }
         let has_lasted = now_ms >= self.short_since_ms.max(self.copy_seen_ms) + RELEASE_MS;
+
         let most =
             caches.threshold.map(|threshold| threshold.min(caches.quota.unwrap_or(u64::MAX)));
         let unused = most.map(|most| most.saturating_sub(usage.state));

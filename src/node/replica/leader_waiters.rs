@@ -49,6 +49,7 @@ impl<W> Replica<W> {
         if std::mem::replace(&mut self.leader_waiters.checked, state) == state && !self.stopped {
             return;
         }
+
         let answer = self.not_leader();
         let now = self.ticks;
         let stopped = self.stopped;

@@ -24,6 +24,7 @@ impl<W> Replica<W> {
                 is_departing: member.is_departing,
             }
         };
+
         MembersReport {
             id: raft.id(),
             leader: raft.leader(),
@@ -43,6 +44,7 @@ fn blocker(raft: &Raft) -> Option<String> {
     if raft.role() != RoleName::Leader {
         return None;
     }
+
     let newest = raft.configuration();
     let progress = raft.member_progress();
     if newest.index > raft.commit() {
@@ -53,11 +55,12 @@ fn blocker(raft: &Raft) -> Option<String> {
             names(&missing)
         ));
     }
+
     let members = newest.configuration.members().iter();
     let joining = members.filter(|member| member.role == MemberRole::Joining);
     let sentences = joining.filter_map(|member| {
-        let its = progress.iter().find(|its| its.id == member.id)?;
-        Some(catches_up(its, raft.last().index))
+        let joiner = progress.iter().find(|joiner| joiner.id == member.id)?;
+        Some(describe_catch_up(joiner, raft.last().index))
     });
     let sentences: Vec<String> = sentences.collect();
     (!sentences.is_empty()).then(|| sentences.join("; "))
@@ -72,9 +75,10 @@ fn behind(
 ) -> Vec<NodeId> {
     let voters = configuration.voters().chain(configuration.outgoing());
     let has_it = |id: NodeId, folder| {
-        let mut its = progress.iter().filter(|its| its.id == id);
-        its.any(|its| its.folder == folder && its.matched >= index)
+        let mut with_id = progress.iter().filter(|member| member.id == id);
+        with_id.any(|member| member.folder == folder && member.matched >= index)
     };
+
     let missing = voters.filter(|voter| voter.id != me && !has_it(voter.id, voter.folder));
     let mut ids: Vec<NodeId> = missing.map(|voter| voter.id).collect();
     ids.sort_unstable();
@@ -92,11 +96,11 @@ fn names(ids: &[NodeId]) -> String {
 }
 
 /// Why a joining member is not a voter yet.
-fn catches_up(its: &MemberProgress, last: Index) -> String {
-    let id = its.id;
-    let entries = last.saturating_sub(its.matched);
-    match its.round {
-        _ if its.silent_ms >= SILENT_MS => {
+fn describe_catch_up(member: &MemberProgress, last: Index) -> String {
+    let id = member.id;
+    let entries = last.saturating_sub(member.matched);
+    match member.round {
+        _ if member.silent_ms >= SILENT_MS => {
             format!("node {id} is joining and does not answer: is it running at its address?")
         }
         Some(round) => format!(

@@ -15,7 +15,7 @@ use crate::memory::Plan;
 use crate::memory::pressure::{HIGH, Pressure, TIGHT, UNENFORCED};
 use crate::raft::Message;
 
-/// A process that is far from its limit is measured at every so many ticks.
+/// A process that is far from its limit is measured once in this many ticks.
 const TICKS_PER_MEASUREMENT: u64 = 16;
 
 /// During a defragmentation near the limit, writes get a sixteenth of the memory in this time.
@@ -74,6 +74,7 @@ impl<W> Replica<W> {
         (self.resident.now, self.resident.of_clients) = (bytes, held);
         self.resident.committed = bytes.saturating_sub(held) + guaranteed;
         self.memory.note_resident(bytes);
+
         if let Some(usage) = self.usage() {
             let has_copy = self.has_copy();
             let now_ms = self.elapsed_ms();
@@ -196,6 +197,7 @@ impl<W> Replica<W> {
             self.resident.pacing_of_pass = None;
             return false;
         };
+
         let log = self.snapshot_policy.total();
         let now_ms = self.elapsed_ms();
         let pacing = &mut self.resident.pacing_of_pass;
@@ -215,6 +217,7 @@ impl<W> Replica<W> {
         if !self.snapshot_policy.is_in_progress() {
             return false;
         }
+
         let now_ms = self.elapsed_ms();
         let used = self.resident.committed;
         let pacing = self.resident.pacing.get_or_insert_with(|| {

@@ -13,11 +13,13 @@
 //! | `disk_health` | when the disk counts as full or slow |
 //! | `evaluation` | when the leader runs scripts, and whose |
 //! | `follower_reads` | when a follower answers reads |
+//! | `headroom` | whether this node needs the caches to shrink, or has room for them to grow |
 //! | `leader_waiters` | when clients are told of a new leader |
+//! | `login_index` | up to which entry the node looks for changes of users |
 //! | `members_report`, `resources` | what the leader reports of the members' progress and capacity |
 //! | `memory_pressure` | when a copy of the state has retained too much memory |
+//! | `pacing` | how fast writes may use memory during a snapshot or a defragmentation |
 //! | `propose` | how a command enters the log |
-//! | `read_index` | up to which entry the node looks for changes of users |
 //! | `retries` | which entry in the log answers a retried request |
 //! | `slow_commands` | when a user's expensive command must wait, so that others are not delayed |
 //! | `snapshot_policy` | when to take a snapshot |
@@ -168,10 +170,12 @@ impl<W> Replica<W> {
         self.memory = Memory::new(Plan::new(self.resources.memory_limit()));
         self.memory.note_store(self.resources.snapshot_bytes().unwrap_or(0));
         self.held = Held::new(&self.memory.pool(Purpose::HeldWrites));
+
         self.retries = Retries::of::<S>();
         self.unix_clock = UnixClock::of::<S>();
         self.evaluations = Evaluations::of::<S>(&self.memory.pool(Purpose::QueuedScripts));
         self.slow_commands = SlowCommands::of::<S>();
+
         self.snapshot_policy.loads_whole_log = !super::store::replays_from_disk(machine);
         self.snapshot_policy.restored(machine.resources());
         self.raft.limit_log_memory(self.snapshot_policy.log_memory());
@@ -250,16 +254,19 @@ impl<W> Replica<W> {
         self.raft.tick();
         self.leaderless_ticks =
             if self.raft.hears_leader() { 0 } else { self.leaderless_ticks + 1 };
+
         let awaits_disk = self.raft.awaits_log_read() || self.writes_may_await_snapshot();
         let previous = self.raft.last();
         self.disk_health.tick(&mut self.raft, awaits_disk);
         // The tick may log a no-op, which would make a running script's result look stale.
         self.note_commuted(previous, self.raft.last());
+
         let late = self.writes.expired(self.ticks).into_iter();
         let late = late.chain(self.reads.expired(self.ticks));
         let ends = late.map(|waiter| (waiter, End::Unknown(Doubt::Timeout)));
         self.ended.extend(ends);
         self.redirect_lagging_reads();
+
         self.establish_lineage();
         self.maybe_raise_version();
         self.tick_resources();
@@ -268,6 +275,7 @@ impl<W> Replica<W> {
         self.tick_unix_clock();
         self.retries.tick(&self.raft, self.applying);
         self.slow_commands.tick(self.elapsed_ms());
+
         self.fail_requests_if_deposed();
         self.expire_evaluations();
         self.release_held();
@@ -320,6 +328,7 @@ impl<W> Replica<W> {
             self.refuse(waiter, End::Unknown(Doubt::ShuttingDown));
             return None;
         }
+
         let id = self.reads.fresh_id();
         let accepted = if self.is_overloaded() || self.is_forking() {
             Err(ReadError::Busy)
@@ -528,6 +537,7 @@ impl<W> Replica<W> {
         if !self.snapshot_policy.is_due() {
             return None;
         }
+
         self.snapshot_policy.begun();
         self.resident.mark_snapshot();
         self.snapshot_policy.mark(self.resources.snapshot_bytes());
@@ -537,6 +547,7 @@ impl<W> Replica<W> {
             self.snapshot_policy.failed();
             return None;
         }
+
         // Not the newest configuration, which may be rolled back.
         let known = self.raft.configuration_at(applied.index);
         let known = known.filter(|known| !known.configuration.is_empty());
@@ -552,8 +563,8 @@ impl<W> Replica<W> {
     /// Reports that this node's new snapshot is durable; see [`Raft::snapshot_taken`].
     pub fn snapshot_taken(&mut self, snapshot: StoredSnapshot) {
         self.snapshot_policy.taken(snapshot.bytes);
-        let most = self.snapshot_policy.most_retained();
-        self.raft.snapshot_taken_within(snapshot, most);
+        let most_retained = self.snapshot_policy.most_retained();
+        self.raft.snapshot_taken_within(snapshot, most_retained);
     }
 
     /// The current snapshot has failed. The next is due as if it had succeeded.
@@ -572,15 +583,18 @@ impl<W> Replica<W> {
             install: wanted.work.is_some_and(|budget| budget.takes == ApplyScope::All),
             entry_bytes: wanted.work.map_or(0, |budget| budget.log_bytes),
         });
+
         self.resources.add_reports(&mut output.messages);
         self.add_clock_report(&mut output.messages);
         if let Some(write) = &output.write {
             self.disk_health.note_write(write);
         }
         self.handle_read_states(output.reads);
+
         if output.wants_snapshot && !self.snapshot_policy.is_pending() {
             self.want_snapshot();
         }
+
         let left = output.left;
         let is_faulty = output.fault.is_some();
         // A thread that does not install snapshots gets no batch while one is pending. Checking and
@@ -591,6 +605,7 @@ impl<W> Replica<W> {
             }
             _ => ApplyBatch::default(),
         };
+
         let reads_wait = self.reads.has_ready(self.readable_index());
         self.membership_updates += u64::from(output.news.is_some());
         Ready {
@@ -635,12 +650,14 @@ impl<W> Replica<W> {
             self.ended.extend(covered.map(|waiter| (waiter, lost)));
             self.applying = meta.last.index;
         }
+
         if let Some(last) = entries.last() {
             self.applying = last.id.index;
             self.slow_commands.note_batch(self.elapsed_ms());
         }
         self.snapshot_policy.count_entries(entries.len());
         self.snapshot_policy.applied(entries.iter().map(Entry::weight).sum());
+
         let entries = entries.into_iter().map(|entry| {
             let waiter = match self.writes.take(entry.id) {
                 None => None,
@@ -652,6 +669,7 @@ impl<W> Replica<W> {
             };
             (entry, waiter)
         });
+
         ApplyBatch {
             install,
             entries: entries.collect(),
@@ -678,6 +696,7 @@ impl<W> Replica<W> {
         self.expire_evaluations();
         self.release_held();
         self.release_leader_waiters();
+
         let all = self.writes.take_all().chain(self.reads.take_all());
         let ends = all.map(|waiter| (waiter, End::Unknown(Doubt::ShuttingDown)));
         self.ended.extend(ends);
@@ -701,6 +720,7 @@ impl<W> Replica<W> {
         if let Some((_, index)) = reads.ready.last() {
             self.track_lag(*index);
         }
+
         for (id, index) in reads.ready {
             self.reads.confirm(id, index.max(self.unix_offset_index()));
         }

@@ -8,7 +8,7 @@ const HEAD_START: f64 = 0.25;
 /// Pacing spreads the allowed growth as if a snapshot ended at this progress instead of at 1. The
 /// snapshot still syncs its file at 1, and writes would otherwise stop for that time.
 const END: f64 = 1.15;
-/// After this long a wait, the remaining room is spread anew. A sudden growth, such as of the
+/// After this long a wait, the remaining room is spread again. A sudden growth, such as of the
 /// clients' buffers, would otherwise stop writes until the snapshot has caught up with it.
 const LONGEST_WAIT_MS: u64 = 250;
 
@@ -40,12 +40,14 @@ impl Pacing {
         if used >= self.most {
             return true;
         }
+
         let (start, began) = self.from;
         // Near or above the target, writes would have no room without this minimum.
         let least = self.most.saturating_sub(start) / 3;
         let room = self.target.saturating_sub(start).max(least) as f64;
         let allowed = room * (progress - began) / (END - began);
         let is_ahead = used.saturating_sub(start) as f64 > allowed;
+
         if is_ahead && now_ms < *self.waiting_since_ms.get_or_insert(now_ms) + LONGEST_WAIT_MS {
             return true;
         }

@@ -53,6 +53,7 @@ impl<W> Replica<W> {
             }
             Admission::Hold(end) => end,
         };
+
         self.evaluations.note_held(&command);
         if let Err(waiter) = self.held.push(command, self.ticks + timeout, waiter, claim) {
             self.refuse(waiter, refusal);

@@ -101,7 +101,7 @@ pub(crate) struct MemberResources {
     memory_space: Space,
     headroom: Headroom,
     reports: BTreeMap<NodeId, Report>,
-    /// What growing commands meet, as of the last tick.
+    /// The space that decides whether growing commands are admitted, as of the last tick.
     cluster_space: Space,
     /// The last tick at which `cluster_space` was [`Space::Enough`].
     enough_at: u64,
@@ -231,9 +231,11 @@ impl<W> Replica<W> {
             self.resources.threshold_moved_at = self.ticks;
             self.resources.ample_since = self.ticks;
         }
+
         let bytes = own.map_or(0, |own| own.snapshot_bytes);
         self.snapshot_policy.note_bound(bytes);
         self.memory.note_store(bytes);
+
         // At once, so that no client's write slips in between the cluster version and the quota.
         if !was_shared {
             self.propose_limits();
@@ -253,7 +255,7 @@ impl<W> Replica<W> {
         self.resources.own_space
     }
 
-    /// What growing commands meet, and the nodes that are the cause.
+    /// The space that decides whether growing commands are admitted, and the nodes that cause it.
     pub(crate) fn shortage(&self) -> (Space, Vec<NodeId>) {
         let space = self.resources.cluster_space;
         let members = self.raft.configuration().configuration.contacts();
@@ -273,18 +275,21 @@ impl<W> Replica<W> {
         self.pace_writes();
         self.resources.memory_space = self.memory_space();
         self.resources.headroom = self.headroom();
+
         let may_rise = self.resources.headroom == Headroom::Ample
             && self.raft.role() == RoleName::Leader
             && self.headrooms().all(|headroom| headroom == Headroom::Ample);
         if !may_rise {
             self.resources.ample_since = self.ticks;
         }
+
         let members = &self.raft.configuration().configuration;
         self.resources.reports.retain(|id, _| members.contact(*id).is_some());
         if self.raft.role() != RoleName::Leader {
             (self.resources.cluster_space, self.resources.enough_at) = (Space::Enough, self.ticks);
             return;
         }
+
         let quorum_has = |space| members.has_quorum(|member| self.space_of(member) <= space);
         let of_quorum = [Space::Enough, Space::Compacting, Space::NoMemory];
         let of_quorum = of_quorum.into_iter().find(|space| quorum_has(*space));
@@ -297,6 +302,7 @@ impl<W> Replica<W> {
             }
             None => of_quorum.map_or(Space::Low, |space| space.max(self.resources.space())),
         };
+
         self.propose_limits();
     }
 
@@ -347,8 +353,10 @@ impl<W> Replica<W> {
         if self.resources.cluster_space == Space::Enough {
             self.resources.enough_at = self.ticks;
         }
+
         let resources = &self.resources;
-        let (Some(command), Some(own)) = (resources.limit_memory, resources.own_report()) else {
+        let (Some(limit_command), Some(own)) = (resources.limit_memory, resources.own_report())
+        else {
             return;
         };
         let proposed = resources.proposed;
@@ -357,12 +365,14 @@ impl<W> Replica<W> {
         if is_pending || !self.knows_level() || self.awaits_lineage() {
             return;
         }
+
         let logged = resources.own.and_then(|own| own.smallest_memory_limit);
         let members = self.raft.configuration().configuration.contacts();
         let others = members.filter(|member| member.id != self.raft.id());
         let reports = others.map(|member| resources.reports.get(&member.id));
         let limits = reports.map(|report| report.map_or(logged, |report| report.memory()));
         let smallest = limits.chain([own.memory()]).flatten().min();
+
         // Writes that outrun a snapshot wait briefly, which must not cost watchers their history.
         let short_ms = (self.ticks - resources.enough_at) * self.raft.tick_ms();
         let lacks_space = match resources.cluster_space {
@@ -371,10 +381,11 @@ impl<W> Replica<W> {
             Space::NoMemory | Space::Low => true,
         };
         let release = if lacks_space { resources.own.and_then(|own| own.release) } else { None };
+
         let command = if smallest == logged {
             release.or_else(|| self.threshold_command()).map(Bytes::from_static)
         } else {
-            command(smallest)
+            limit_command(smallest)
         };
         if let Some(id) = command.and_then(|command| self.propose_internal(command)) {
             self.resources.proposed = id;

@@ -54,21 +54,24 @@ impl Retries {
     /// Entries up to `applying` have been handed to the state machine.
     pub fn tick(&mut self, raft: &Raft, applying: Index) {
         self.answered_early = self.answered_early.split_off(&(applying + 1));
+
         // During a replay, millions of unapplied entries may be on disk only.
         if raft.role() != RoleName::Leader || raft.replay_position().is_some() {
             *self = Self {
-                // A follower computes early replies too, and may get the retries as the next leader.
+                // A follower computes early replies too, and may get the retries once it leads.
                 answered_early: std::mem::take(&mut self.answered_early),
                 ..Self::with(self.request_id)
             };
             return;
         }
+
         while let Some((index, id)) = self.in_order.pop_front_if(|(index, _)| *index <= applying) {
             // A later copy may have taken its place.
             if self.by_id.get(&id) == Some(&index) {
                 self.by_id.remove(&id);
             }
         }
+
         for index in self.indexed.max(applying) + 1..=self.last_at_tick {
             if let Some((_, command)) = command_at(raft, index)
                 && let Some(id) = (self.request_id)(command)

@@ -47,7 +47,7 @@ pub(crate) struct SnapshotPolicy {
     bound: u64,
     /// The bytes that the current snapshot has written, before compression.
     written: u64,
-    /// Those of the last snapshot, and the bound when it began.
+    /// The bytes that the last snapshot has written, and the bound when it began.
     last_written: Option<(u64, u64)>,
     /// The time of the entries since the last snapshot, which a restart would take again.
     replay: Duration,
@@ -99,7 +99,7 @@ impl SnapshotPolicy {
         self.marks.1 = self.marks.0;
     }
 
-    /// Records that bound for the snapshot that has just begun.
+    /// Records the state machine's bound on the size of the snapshot that has just begun.
     pub fn mark(&mut self, bound: Option<u64>) {
         self.marks.0 = Mark { total: self.total, bound: bound.unwrap_or(0) };
         self.peak = self.marks.0.bound;

@@ -45,11 +45,13 @@ impl TimedProposal {
     /// The command to propose now, if this node leads and the command is due.
     pub fn due(&self, raft: &Raft) -> Option<&Bytes> {
         let (from_ms, command) = self.next.as_ref()?;
+
         let proposed = self.proposed;
         // An entry of an earlier term lies before the first one of this term, or is lost.
         let awaited =
             if proposed.term == raft.term() { Some(proposed.index) } else { raft.leads_since() };
         let is_up_to_date = awaited.is_some_and(|index| raft.applied_index() >= index);
+
         let has_writers = proposed.term == raft.term()
             && (raft.last().index > proposed.index || raft.time_ms() < self.pauses_until_ms);
         let pause_ends_ms = if has_writers {
@@ -57,6 +59,7 @@ impl TimedProposal {
         } else {
             0
         };
+
         (is_up_to_date && raft.time_ms() >= pause_ends_ms.max(*from_ms)).then_some(command)
     }
 }

@@ -102,20 +102,21 @@ impl<W> Replica<W> {
     pub(super) fn add_clock_report(&mut self, messages: &mut Vec<Envelope>) {
         let is_response =
             |envelope: &Envelope| matches!(envelope.message, Message::HeartbeatReply { .. });
-        let Some(place) = messages.iter().position(is_response) else {
+        let Some(position) = messages.iter().position(is_response) else {
             return;
         };
-        let term = messages[place].term;
+
+        let term = messages[position].term;
         let now = self.unix_clock.uptime_us;
-        let is_recent = |(of, at)| of == term && now - at < REPORT_INTERVAL_US;
+        let is_recent = |(report_term, at)| report_term == term && now - at < REPORT_INTERVAL_US;
         if !self.unix_clock.reported.is_some_and(is_recent)
             && let Some(unix_us) = self.own_unix_us()
         {
-            let mut report = messages[place].clone();
+            let mut report = messages[position].clone();
             if let Message::HeartbeatReply { level, .. } = report.message {
                 report.message = Extension::ClockReport { unix_us }.into_message(level);
             }
-            messages.insert(place, report);
+            messages.insert(position, report);
             self.unix_clock.reported = Some((term, now));
         }
     }
@@ -187,6 +188,7 @@ impl<W> Replica<W> {
         if clock.first.term != self.raft.term() {
             return Some((reached, false));
         }
+
         let is_applied = self.raft.applied_index() >= clock.proposed.index;
         let logged = self.resources.unix_offset_ms()?;
         if !is_applied {
@@ -195,6 +197,7 @@ impl<W> Replica<W> {
         if reached > logged.saturating_add(MAX_BEHIND_MS) {
             return Some((reached, false));
         }
+
         // The earliest time that a quorum has not passed. The first reports may all be delayed.
         let members = &self.raft.configuration().configuration;
         let inverted = |member: &Member| clock.time_of(member.id).map_or(0, |time| !time);
@@ -227,9 +230,9 @@ impl<W> Replica<W> {
     /// At the leader, the largest distance of a clock from the majority's, and its member.
     pub(crate) fn clock_gauges(&self) -> [(&'static str, u64); 2] {
         let leads = self.raft.role() == RoleName::Leader;
-        let right = if leads { self.quorum_unix_us() } else { None };
+        let quorum_us = if leads { self.quorum_unix_us() } else { None };
         let members = self.raft.configuration().configuration.contacts();
-        let skew_of = |id| Some((self.unix_clock.time_of(id)?.abs_diff(right?) / 1000, id));
+        let skew_of = |id| Some((self.unix_clock.time_of(id)?.abs_diff(quorum_us?) / 1000, id));
         let (skew_ms, id) =
             members.filter_map(|member| skew_of(member.id)).max().unwrap_or_default();
         [(gauge::CLOCK_SKEW_MS, skew_ms), (gauge::CLOCK_SKEW_NODE, id)]

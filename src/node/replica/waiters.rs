@@ -177,31 +177,34 @@ impl<W> Reads<W> {
         {
             ready.untried.push_back(first.remove());
         }
+
         if budget.takes == ApplyScope::All
             && let Some(&user) = self.large.users().first()
         {
             // More large reads would exceed the budget.
             let most = (budget.reply_bytes / budget.large_from.max(1)).saturating_add(1);
-            ready.large = self.large.edit(user, |own| own.drain(..most.min(own.len())).collect());
+            ready.large =
+                self.large.edit(user, |reads| reads.drain(..most.min(reads.len())).collect());
         }
         ready
     }
 
     /// Requeues unanswered reads, keeping their order and deadlines.
-    pub fn give_back(&mut self, left: ReadyReads<W>) {
-        for read in left.untried {
+    pub fn give_back(&mut self, unanswered: ReadyReads<W>) {
+        for read in unanswered.untried {
             self.earliest = self.earliest.min(read.deadline);
             self.confirmed.insert((read.index, read.id), read);
         }
-        for read in left.large.into_iter().rev() {
+        for read in unanswered.large.into_iter().rev() {
             self.earliest = self.earliest.min(read.deadline);
-            self.large.edit(user_of(&read.query), |own| own.push_front(read));
+            self.large.edit(user_of(&read.query), |reads| reads.push_front(read));
         }
-        for read in left.found_large {
+        for read in unanswered.found_large {
             self.earliest = self.earliest.min(read.deadline);
-            self.large.edit(user_of(&read.query), |own| own.push_back(read));
+            self.large.edit(user_of(&read.query), |reads| reads.push_back(read));
         }
-        if let Some((user, took)) = left.charge {
+
+        if let Some((user, took)) = unanswered.charge {
             self.large.charge(user, took);
         }
     }
@@ -211,12 +214,14 @@ impl<W> Reads<W> {
         if now < self.earliest {
             return Vec::new();
         }
+
         let late = self.unconfirmed.extract_if(.., |_, read| read.deadline <= now);
         let mut expired: Vec<W> = late.map(|(_, read)| read.waiter).collect();
         let late = self.confirmed.extract_if(.., |_, read| read.deadline <= now);
         expired.extend(late.map(|(_, read)| read.waiter));
         let late = self.take_large(now);
         expired.extend(late.into_iter().map(|read| read.waiter));
+
         let left = self.unconfirmed.values().chain(self.confirmed.values());
         let users = self.large.users().into_iter();
         let left = left.chain(users.flat_map(|user| self.large.items(user)));
@@ -228,11 +233,11 @@ impl<W> Reads<W> {
     fn take_large(&mut self, tick: u64) -> VecDeque<Read<W>> {
         let mut taken = VecDeque::new();
         for user in self.large.users() {
-            self.large.edit(user, |own| {
+            self.large.edit(user, |reads| {
                 let (mut late, left): (VecDeque<_>, _) =
-                    own.drain(..).partition(|read| read.deadline <= tick);
+                    reads.drain(..).partition(|read| read.deadline <= tick);
                 taken.append(&mut late);
-                *own = left;
+                *reads = left;
             });
         }
         taken

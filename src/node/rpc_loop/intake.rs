@@ -123,9 +123,11 @@ impl<S: StateMachine> Intake<S> {
         if self.inputs.is_empty() {
             return;
         }
+
         let at = sync::now();
         self.shared.stages.acknowledged(&self.acknowledged, at);
         self.acknowledged.clear();
+
         let inputs = self.inputs.drain(..);
         let mut has_scripts = false;
         let feed = |replica: &mut Replica<Waiter<S::Reply>>| {
@@ -145,6 +147,7 @@ impl<S: StateMachine> Intake<S> {
             }
             has_scripts = replica.awaits_evaluation();
         };
+
         let batch = || apply_loop::update_and_apply(&self.shared, at, ReadyFilter::MESSAGES, feed);
         self.shared.execution.event_loop_stall.track(batch);
         if has_scripts {
@@ -162,6 +165,7 @@ pub(crate) fn accepts<S: StateMachine>(shared: &Shared<S>, envelope: &Envelope) 
     let Some(found) = in_message(shared.execution.gate(), envelope) else {
         return !stop_if_outgrown(shared, envelope);
     };
+
     // The core ignores the entries of a stale message, and its sender may have been repaired since.
     // Terms never decrease, so the message is still stale when the core gets it.
     if envelope.term < shared.with_raft(Raft::term) {

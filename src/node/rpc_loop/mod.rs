@@ -74,6 +74,7 @@ impl<S: StateMachine> NodeService<S> {
         threads.start("login", move |shared| authenticator.run(shared))?;
         let link = tcp.link();
         threads.start("confirm", move |shared| confirmer::run(shared, link))?;
+
         shared.with_raft(|raft| handshake.notice(raft));
         Ok(Self {
             handshake,
@@ -100,6 +101,7 @@ impl<S: StateMachine> NodeService<S> {
         let mut status = status::status(&self.shared);
         self.clients.add_gauges(&mut status);
         status.gauges.extend(self.tcp.gauges(&self.shared.membership.peer_ids()));
+
         let mut replies = Replies::new();
         for client in std::mem::take(&mut self.ask_for_status) {
             client.queue(Answer::Status(Box::new(status.clone())), &mut replies);
@@ -179,11 +181,13 @@ impl<S: StateMachine> Service for NodeService<S> {
                 Err(_) => reply.send(Answer::Busy),
             };
         }
+
         let audited = PendingAudit::of(&self.shared, &request.ask, &reply);
         let ask = match access::check_rights(&self.shared, request.ask, reply.who()) {
             Ok(ask) => ask,
             Err(denied) => return PendingAudit::callback(audited, reply)(denied),
         };
+
         match ask {
             Ask::Submit(command) => {
                 let waiter = Waiter::Remote(reply.counted(Kind::Write, self.now()));
@@ -224,6 +228,7 @@ fn authorize_and_serve<S: StateMachine>(
         if let Some(who) = authorized.who.filter(|who| *who != reply.who()) {
             reply.confirm_as(who);
         }
+
         let left = (arrived + timeout).saturating_sub(node.uptime());
         match authorized.request {
             Ok(ask) => serve(&node, ask, left, reply, audited),

@@ -1,4 +1,4 @@
-//! Threads, locks, the clock, the memory limit and CPU scheduling.
+//! Threads, locks, the clock, CPU scheduling, and the detection of stalls and CPU starvation.
 
 pub(crate) mod clock;
 pub(crate) mod scheduling;

@@ -92,12 +92,14 @@ impl ThreadPolicy {
         if self.is_fixed {
             return;
         }
+
         let now = sync::now();
-        let is_early = |looked: Instant| now - looked < INTERVAL;
+        let is_early = |measured_at: Instant| now - measured_at < INTERVAL;
         if self.looked.is_some_and(is_early) {
             return;
         }
         self.looked = Some(now);
+
         let Some(turns) = system::turns() else {
             // Without measurements harm would go unnoticed, so use the default policy.
             self.is_fixed = !self.become_batch(false);
@@ -105,6 +107,7 @@ impl ThreadPolicy {
         };
         let was_late = self.is_batch && self.before.is_some_and(|before| turns.were_late(&before));
         self.before = Some(turns);
+
         let mut pauses = scheduling.0.lock();
         if was_late {
             pauses.pause(now);
@@ -159,6 +162,7 @@ mod system {
         } else {
             NormalThreadSchedulePolicy::Other
         };
+
         let Ok(usual) = USUAL_PRIORITY.try_into() else {
             return false;
         };

@@ -35,7 +35,7 @@ impl Stall {
     pub fn step(&self, tick: Duration) -> bool {
         let count = |steps| (steps > 0).then_some(steps + 1);
         let steps = self.steps.fetch_update(Relaxed, Relaxed, count);
-        steps.is_ok_and(|it| it > 1 && u128::from(it) * tick.as_nanos() <= LONGEST.as_nanos())
+        steps.is_ok_and(|seen| seen > 1 && u128::from(seen) * tick.as_nanos() <= LONGEST.as_nanos())
     }
 }
 

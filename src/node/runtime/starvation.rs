@@ -11,10 +11,10 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// For each so much delay, the timeout grows by its configured length.
+/// The timeout grows by its configured length for each `STEP` of delay.
 const STEP: Duration = Duration::from_millis(20);
 const MAX_FACTOR: u32 = 8;
-/// A delay counts if so many wake-ups within [`WINDOW`] were at least as late.
+/// A delay counts if this many wake-ups within [`WINDOW`] were at least as late.
 const RECURRENCES: usize = 3;
 const WINDOW: Duration = Duration::from_secs(3);
 

@@ -42,6 +42,7 @@ impl<S: StateMachine> Threads<S> {
                 shared.stop(Some(error));
             }
         };
+
         let builder = thread::Builder::new().name(name.to_string());
         let thread = builder.spawn(body).map_err(StartError::Thread)?;
         self.ids.push(thread.thread().id());

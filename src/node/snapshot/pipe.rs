@@ -1,6 +1,6 @@
 //! Passes an encoded state to the thread that writes it to a file.
 //!
-//! A write can hang for good, as on a lost NFS mount. If the same thread held the copy of the
+//! A write can hang forever, as on a lost NFS mount. If the same thread held the copy of the
 //! state, the copy would keep everything that clients overwrite, until the node is killed.
 
 use std::io::{self, Write};

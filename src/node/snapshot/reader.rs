@@ -55,6 +55,7 @@ impl ChunkReader {
                 return Err(Box::new(Gone { to, snapshot, error }));
             }
         };
+
         if request.offset + request.length >= request.snapshot.bytes {
             self.verified.remove(&last);
         }
@@ -87,13 +88,15 @@ impl ChunkReader {
     fn verify(&mut self, files: &Snapshots, last: EntryId) -> Result<(), StorageError> {
         let kept = files.list();
         let created_ms =
-            |of: &EntryId| Some(kept.iter().find(|info| info.meta.last == *of)?.created_ms);
-        self.verified.retain(|of, ms| created_ms(of) == Some(*ms));
+            |id: &EntryId| Some(kept.iter().find(|info| info.meta.last == *id)?.created_ms);
+        self.verified.retain(|id, ms| created_ms(id) == Some(*ms));
+
         let verified = if self.verified.contains_key(&last) {
             files.open(last).map(drop)
         } else {
             files.verify(last).map(drop)
         };
+
         match &verified {
             Ok(()) => self.verified.extend(created_ms(&last).map(|ms| (last, ms))),
             Err(StorageError::Damaged { .. }) => {

@@ -51,23 +51,26 @@ impl<S: StateMachine> Snapshotter<S> {
                     let took = now.saturating_duration_since(self.since.unwrap_or(now));
                     shared.counters.snapshot_taken(took);
                     log::info!("snapshot up to {index}: {} bytes in {took:.1?}", info.bytes);
+
                     shared.compact_log();
                     shared.update(|replica| replica.snapshot_taken(stored_as(info)));
                     shared.check_space();
                 }
                 Err(error) => {
                     log_failure(index, &*error, shared);
+
                     // A late `snapshot_gone` may have made the core forget the snapshot on disk.
                     // Report it again, or the core would request superseded snapshots forever.
                     let newest = shared.files.snapshots.newest();
-                    let there = if is_superseded(&*error) { newest } else { None };
-                    shared.update(|replica| match there {
+                    let on_disk = if is_superseded(&*error) { newest } else { None };
+                    shared.update(|replica| match on_disk {
                         Some(info) => replica.snapshot_taken(stored_as(info)),
                         None => replica.snapshot_failed(),
                     });
                 }
             }
         }
+
         if self.current.is_none() {
             self.current = shared.take_state_copy().map(Stage::StateCopy);
             self.since = Some((shared.clock().now)());
@@ -131,6 +134,7 @@ impl<S: StateMachine> Stage<S> {
                         Pace::Rest
                     }
                 };
+
                 reserve::make_room_for_snapshot(shared);
                 let file = shared.files.snapshots.create(copied.meta)?;
                 let mut file = Throttled::new(file, shared.clock(), pace);

@@ -83,8 +83,8 @@ impl<R> Inbox<R> {
     /// Removes a reader that waits for this index or an earlier one.
     pub(super) fn take_reader(&self, applied: Index) -> Option<OnEvents> {
         let mut readers = self.readers.lock();
-        let place = readers.iter().position(|(index, ..)| *index <= applied)?;
-        Some(readers.swap_remove(place).1)
+        let position = readers.iter().position(|(index, ..)| *index <= applied)?;
+        Some(readers.swap_remove(position).1)
     }
 
     pub(super) fn has_readers(&self) -> bool {

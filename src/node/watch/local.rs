@@ -19,6 +19,7 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
     let [watched, confirmed, copied, timed, led, probed, named, indexed, measured] =
         [(); 9].map(|()| Arc::downgrade(shared));
     let logged_in = Arc::downgrade(shared);
+
     LocalNode {
         events: Arc::new(move |index, then| {
             if let Some(shared) = watched.upgrade() {
@@ -44,9 +45,11 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
         time_ms: Arc::new(move || {
             timed.upgrade().map_or(0, |shared| shared.with_raft(Raft::read_time_ms))
         }),
-        has_leader: Arc::new(move || led.upgrade().is_some_and(|it| it.followed_leader().is_ok())),
+        has_leader: Arc::new(move || {
+            led.upgrade().is_some_and(|shared| shared.followed_leader().is_ok())
+        }),
         is_stalled: Arc::new(move || {
-            probed.upgrade().is_some_and(|it| it.is_removed() || is_stalled(&it))
+            probed.upgrade().is_some_and(|shared| shared.is_removed() || is_stalled(&shared))
         }),
         identity: Arc::new(move || {
             let shared = named.upgrade()?;
@@ -55,7 +58,7 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
         }),
         log_index: Arc::new(move |revision| Some(indexed.upgrade()?.history.to_log(revision))),
         round_trips: Arc::new(move || {
-            measured.upgrade().map_or_else(Vec::new, |it| it.stages.round_trips())
+            measured.upgrade().map_or_else(Vec::new, |shared| shared.stages.round_trips())
         }),
         lifecycle: Arc::new(Arc::downgrade(shared)),
         requests: shared.counters.requests.clone(),

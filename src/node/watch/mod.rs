@@ -70,12 +70,14 @@ pub fn watch<S: StateMachine>(
     let Some(permit) = shared.watches.reserve(question.len()) else {
         return shared.fail_requests(vec![(waiter, End::Busy)]);
     };
+
     let timeout = timeout.min(shared.config.max_request_time);
     let arrival = Arrival {
         question,
         end: shared.uptime() + timeout - (timeout / EARLY).min(SWEEP_INTERVAL),
         client: Client { waiter, _permit: permit },
     };
+
     match shared.watches.put(arrival) {
         None => shared.wake(Task::Watch),
         Some(late) => {
@@ -129,17 +131,20 @@ impl<S: StateMachine> Watcher<S> {
                 }
             }
         }
+
         let arrived = shared.watches.take_arrived();
         if !(arrived.is_empty() && self.waiting.is_empty()) {
             let (last, events) = shared.execution.latest_events();
             let now = shared.uptime();
             let refusal = refusal(shared);
             self.leaderless_since = refusal.and(self.leaderless_since.or(Some(now)));
+
             let mut answers = Answers::new(shared);
             answers.sent = std::mem::take(&mut self.sent);
             self.respond(&events, &mut answers);
             self.looked = last;
             self.register_new(arrived, &events, refusal, &mut answers);
+
             if self.sweep_at().is_some_and(|sweep_at| now >= sweep_at) {
                 self.sweep(now, &events, refusal, &mut answers);
                 if refusal.is_none() {
@@ -148,6 +153,7 @@ impl<S: StateMachine> Watcher<S> {
             }
             self.sent = answers.sent;
         }
+
         shared.watches.wake_at(self.sweep_at());
     }
 
@@ -162,6 +168,7 @@ impl<S: StateMachine> Watcher<S> {
         if self.waiting.is_empty() {
             return;
         }
+
         let (mut names, mut asked) = (BTreeSet::new(), BTreeSet::new());
         let reaches_back = events.since(self.looked, &mut |name| {
             names.insert(name.to_vec());
@@ -170,10 +177,13 @@ impl<S: StateMachine> Watcher<S> {
             }
         });
         asked.extend(if reaches_back { self.waiting.about(&names) } else { self.waiting.all() });
+
         for asked in asked {
             let question = self.waiting.question(&asked);
             let looked = Some(self.looked);
-            if let Some(reply) = question.and_then(|it| answers.find(events, it, looked)) {
+            if let Some(reply) =
+                question.and_then(|question| answers.find(events, question, looked))
+            {
                 answers.send(self.waiting.take(&asked), &Outcome::Reply(reply));
             }
         }
@@ -192,6 +202,7 @@ impl<S: StateMachine> Watcher<S> {
             let group = questions.entry(arrival.question).or_default();
             group.push((arrival.end, arrival.client));
         }
+
         for (asked, clients) in questions {
             let outcome = match (refusal, S::Events::read(&asked)) {
                 (Some(end), _) => Outcome::Ended(end),
@@ -222,6 +233,7 @@ impl<S: StateMachine> Watcher<S> {
         let is_cut_off =
             leaderless.is_some_and(|time| time >= answers.shared.config.timing.election);
         let until = if is_cut_off { Duration::MAX } else { now };
+
         let has_left = |client: &Client<S::Reply>| client.waiter.has_left();
         self.waiting.end(until, has_left, |question, clients| {
             let outcome = match refusal {
@@ -240,6 +252,7 @@ impl<S: StateMachine> Watcher<S> {
             return;
         }
         self.advanced_at = now;
+
         for asked in self.waiting.all() {
             if let Some(question) = self.waiting.question(&asked)
                 && events.is_outdated(question)
@@ -258,6 +271,7 @@ impl<S: StateMachine> Watcher<S> {
             self.step(shared);
             nudged.wait();
         }
+
         let arrived = shared.watches.close();
         let arrived = arrived.into_iter().map(|arrival| arrival.client);
         let outcome = Outcome::Ended(End::Unknown(Doubt::ShuttingDown));
@@ -316,6 +330,7 @@ impl<'a, S: StateMachine> Answers<'a, S> {
             Answer::Reply(bytes) => self.sent.split(bytes),
             _ => None,
         };
+
         for client in clients {
             match (client.waiter, &large) {
                 (Waiter::Remote(to), _) if to.has_left() => {}
@@ -325,6 +340,7 @@ impl<'a, S: StateMachine> Answers<'a, S> {
                 (Waiter::Remote(to), None) => to.queue(answer.clone(), &mut self.replies),
                 (Waiter::Local(respond), _) => respond(outcome.clone()),
             }
+
             self.queued += 1;
             if self.queued.is_multiple_of(ANSWERS_AT_ONCE) {
                 self.replies.flush();

@@ -89,17 +89,19 @@ impl<Q, W> WatchRegistry<Q, W> {
         let mut empty = Vec::new();
         for (asked, group) in &mut self.waiting {
             group.waiters.retain(|(_, waiter)| !has_left(waiter));
-            let over = group.waiters.extract_if(.., |(end, _)| *end <= now);
-            let over: Vec<W> = over.map(|(_, waiter)| waiter).collect();
-            if !over.is_empty() {
-                expire(&group.question, over);
+            let expired = group.waiters.extract_if(.., |(end, _)| *end <= now);
+            let expired: Vec<W> = expired.map(|(_, waiter)| waiter).collect();
+            if !expired.is_empty() {
+                expire(&group.question, expired);
             }
+
             let ends = group.waiters.iter().map(|(end, _)| *end);
             self.earliest = self.earliest.into_iter().chain(ends).min();
             if group.waiters.is_empty() {
                 empty.push(asked.clone());
             }
         }
+
         for asked in empty {
             self.take(&asked);
         }

@@ -60,6 +60,7 @@ pub(super) fn is_stalled<S: StateMachine>(shared: &Arc<Shared<S>>) -> bool {
     let is_stalled = stall.is_stalled(now, commit);
     let must_probe = applied == commit && stall.begin_probe(now);
     drop(stall);
+
     if must_probe {
         let (node, timeout) = (Arc::downgrade(shared), PROBE_INTERVAL);
         confirmer::confirm(shared, ConfirmTimeout::WhileLed(timeout), move |result| {
