@@ -73,11 +73,13 @@ pub fn identify<S: StateMachine>(
         // empty name, so this login is never confirmed.
         return Some(known.provisional("", None));
     }
+
     let users = if is_current { known.applied() } else { known.newest() };
     let (user, has_password) = (users.named(&login.user), !login.password.is_empty());
     if has_password && !is_password(user) {
         return None;
     }
+
     let user = user?;
     Some(if is_current {
         ConnectionIdentity::User(user.id)
@@ -100,7 +102,7 @@ pub(crate) fn confirmed_as<S: StateMachine>(
     user.ok_or_else(|| LoginError::Wrong(REPLACED.into()))
 }
 
-/// Whether [`check_rights`](Self::check_rights) alone decides this request.
+/// Whether [`check_rights`] alone decides this request.
 pub(crate) fn decides_at_once<S: StateMachine>(
     shared: &Shared<S>,
     ask: &Ask,
@@ -131,8 +133,9 @@ pub fn authorize<S: StateMachine>(
         let request = check_rights(shared, ask, who);
         return then(Authorized { request, who: Some(who) });
     }
+
     let limit = timeout.min(MAX_WAIT);
-    let patience = match &mut ask {
+    let confirm_timeout = match &mut ask {
         Ask::Status | Ask::Members | Ask::Snapshot => {
             return then(authorize_diagnostics(shared, ask, who));
         }
@@ -145,10 +148,11 @@ pub fn authorize<S: StateMachine>(
         }
         _ => ConfirmTimeout::WhileLed(limit),
     };
+
     let weak = Arc::downgrade(shared);
     // The state machine authorizes commands and queries, so only their login needs confirming.
     let subject = matches!(ask, Ask::Submit(_) | Ask::Query(_)).then_some(Subject::Identity(who));
-    confirmer::confirm_for(shared, subject, patience, move |confirmed| {
+    confirmer::confirm_for(shared, subject, confirm_timeout, move |confirmed| {
         if let Some(shared) = weak.upgrade() {
             then(authorize_after(&shared, ask, who, confirmed));
         }
@@ -167,6 +171,7 @@ fn authorize_diagnostics<S: StateMachine>(
     if requires_login(shared) && resolved.is_none() {
         return Authorized { request: Err(Answer::Denied(REPLACED.into())), who: None };
     }
+
     // Taking a snapshot exposes no data, and frees disk space also without a quorum.
     let allowed = match (&ask, resolved) {
         (Ask::Snapshot, Some(ConnectionIdentity::User(id))) => {
@@ -214,43 +219,45 @@ pub(crate) fn check_rights<S: StateMachine>(
     ask: Ask,
     who: ConnectionIdentity,
 ) -> Result<Ask, Answer> {
-    let by = match who {
+    let principal = match who {
         ConnectionIdentity::Node => return Ok(ask),
         ConnectionIdentity::User(id) => Principal::User(id),
         ConnectionIdentity::Nobody => Principal::Nobody,
     };
     let denied = |why: &str| Err(Answer::Denied(why.to_string()));
-    if by != Principal::Nobody
-        && let Err(why) = shared.known_users.applied().allow_any(by)
+
+    if principal != Principal::Nobody
+        && let Err(why) = shared.known_users.applied().allow_any(principal)
     {
         return Err(Answer::Denied(why));
     }
-    if by == Principal::Nobody {
+    if principal == Principal::Nobody {
         // The state machine would refuse too, but that would cost a log entry.
         if requires_login(shared) {
             return denied(LOG_IN);
         }
     }
-    let judged = match &ask {
+
+    let allowed = match &ask {
         // Only nodes may set the principal header.
         Ask::Submit(bytes) | Ask::Query(bytes) | Ask::Watch(bytes)
             if Principal::has_header(bytes) =>
         {
             return denied("a client cannot set the principal of a request");
         }
-        Ask::Submit(_) | Ask::Query(_) | Ask::Watch(_) if by == Principal::Nobody => {
+        Ask::Submit(_) | Ask::Query(_) | Ask::Watch(_) if principal == Principal::Nobody => {
             return Ok(ask);
         }
-        Ask::Submit(command) => return Ok(Ask::Submit(by.with_header(command))),
-        Ask::Query(query) => return Ok(Ask::Query(by.with_header(query))),
-        Ask::Watch(question) => return Ok(Ask::Watch(by.with_header(question))),
+        Ask::Submit(command) => return Ok(Ask::Submit(principal.with_header(command))),
+        Ask::Query(query) => return Ok(Ask::Query(principal.with_header(query))),
+        Ask::Watch(question) => return Ok(Ask::Watch(principal.with_header(question))),
         Ask::Status | Ask::Members => Ok(()),
-        Ask::Snapshot | Ask::Fetch { .. } => shared.known_users.applied().allow_backup(by),
+        Ask::Snapshot | Ask::Fetch { .. } => shared.known_users.applied().allow_backup(principal),
         Ask::Transfer(_) | Ask::Change { .. } | Ask::Join(_) => {
-            shared.known_users.applied().allow_all(by)
+            shared.known_users.applied().allow_all(principal)
         }
     };
-    judged.map(|()| ask).map_err(Answer::Denied)
+    allowed.map(|()| ask).map_err(Answer::Denied)
 }
 
 fn was_confirmed_recently<S: StateMachine>(shared: &Shared<S>) -> bool {

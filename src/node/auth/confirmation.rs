@@ -120,6 +120,7 @@ impl Waiting {
             }
             (_, Err(stale)) => return Some(stale),
         };
+
         let late = self.revision.map_or(Stale::NoAnswer, |_| Stale::Lagging);
         (now.saturating_sub(self.arrived) >= limit).then(|| leader.err().unwrap_or(late))
     }
@@ -157,6 +158,7 @@ impl Confirmations {
         if let Some(stale) = request.failure(arrived, leader, Duration::ZERO) {
             return (request.then)(Err(stale));
         }
+
         let refused = self.change(|queue| {
             // Checked under the lock: after the stop, no tick would end the request.
             if is_stopping() {
@@ -170,6 +172,7 @@ impl Confirmations {
             queue.waiting.push_back(request);
             None
         });
+
         match refused {
             Some((request, stale)) => (request.then)(Err(stale)),
             None => self.wake(),
@@ -200,13 +203,17 @@ impl Confirmations {
 
     /// Confirms the requests whose revision is at most `applied`.
     pub fn release(&self, applied: u64) {
-        let is_applied = |it: &&Waiting| it.revision.is_some_and(|revision| revision <= applied);
+        let is_applied =
+            |request: &&Waiting| request.revision.is_some_and(|revision| revision <= applied);
         let confirmed = self.change(|queue| {
             let count = queue.waiting.iter().take_while(is_applied).count();
             let confirmed: Vec<_> = queue.waiting.drain(..count).collect();
-            queue.current_at = queue.current_at.max(confirmed.last().map(|it| it.arrived));
+            queue.current_at =
+                queue.current_at.max(confirmed.last().map(|request| request.arrived));
             confirmed
         });
+
+        // The callbacks run without the queue's lock.
         for request in confirmed {
             (request.then)(Ok(()));
         }
@@ -215,7 +222,7 @@ impl Confirmations {
     /// The newest ticket, if a request with a subject has waited since before this uptime.
     pub fn ticket_for_logins_before(&self, uptime: Duration) -> Option<u64> {
         let queue = self.queue.lock();
-        let oldest = queue.waiting.iter().find(|it| it.subject.is_some())?;
+        let oldest = queue.waiting.iter().find(|request| request.subject.is_some())?;
         (oldest.arrived < uptime).then_some(queue.last_ticket)
     }
 
@@ -232,6 +239,7 @@ impl Confirmations {
                 }
             }
         });
+
         for request in confirmed {
             (request.then)(Ok(()));
         }
@@ -248,6 +256,7 @@ impl Confirmations {
                 }
             }
         });
+
         for (request, stale) in failed {
             (request.then)(Err(stale));
         }

@@ -25,15 +25,17 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) fn run<S: StateMachine>(shared: &Shared<S>, mut link: Link) -> Result<(), NodeError> {
     let (nudger, nudged) = sync::nudges();
     *shared.confirmations.nudger.lock() = Some(nudger);
+
     let mut latency = Latency::default();
     // The latency is unknown, so requests wait for the end of the first read.
     shared.confirmations.allow(MAX_ALLOWANCE);
+
     while !shared.is_stopping() {
         match begin_confirmation(shared) {
             Some(read) => match timed_ask(shared, &mut link, &read, &mut latency) {
                 Ok(answer) if finish_confirmation(shared, &read, &answer) => {}
                 // A cluster that version 0.1.0 leads has no users.
-                Err(why) if v3::is_refusal(&why) => leader_has(shared, &read, 0),
+                Err(why) if v3::is_refusal(&why) => record_leader_revision(shared, &read, 0),
                 failed => {
                     log::debug!("node {} has not confirmed a read: {failed:?}", read.leader);
                     shared.wait_until(RETRY, |_| false);
@@ -59,6 +61,7 @@ fn timed_ask<S: StateMachine>(
     if matches!(answer, Ok(Answer::Reply(_))) {
         latency.record(shared.uptime().saturating_sub(began));
     }
+
     let allowance = latency.allowance().unwrap_or_default();
     shared.confirmations.allow(allowance);
     answer
@@ -77,6 +80,7 @@ fn ask<S: StateMachine>(
             .update_and_send(|replica| replica.query(query, shared.timeout_ticks(timeout), waiter));
         return Ok(shared.answer(receive(&outcome, timeout)));
     }
+
     let address = shared.dial_address(read.leader).ok_or("its address is unknown")?;
     link.ask(&address, &Ask::Query(query), timeout)
 }
@@ -100,6 +104,7 @@ pub(crate) fn confirm_for<S: StateMachine>(
     if S::revision_query().is_none() {
         return then(shared.followed_leader().map(drop));
     }
+
     let (now, leader) = (shared.uptime(), shared.followed_leader());
     shared.confirmations.add(
         subject,
@@ -129,11 +134,11 @@ pub fn finish_confirmation<S: StateMachine>(
     let Some(revision) = S::revision_in(reply) else {
         return false;
     };
-    leader_has(shared, read, revision);
+    record_leader_revision(shared, read, revision);
     true
 }
 
-fn leader_has<S: StateMachine>(shared: &Shared<S>, read: &LeaderRead, revision: u64) {
+fn record_leader_revision<S: StateMachine>(shared: &Shared<S>, read: &LeaderRead, revision: u64) {
     shared.confirmations.answer(read, revision);
     release_confirmed(shared);
 }
@@ -147,6 +152,7 @@ pub(crate) fn release_confirmed<S: StateMachine>(shared: &Shared<S>) {
     if replica.is_abandoned() {
         return;
     }
+
     // The core learns the applied index after the users at that index are published.
     let applied = shared.history.to_client(replica.raft().applied_index());
     drop(replica);

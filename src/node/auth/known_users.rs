@@ -67,10 +67,12 @@ impl KnownUsers {
     pub fn set_applied(&self, at: EntryId, mut users: Users) {
         let mut state = self.state.lock();
         state.applied_index = Some(at.index);
+
         state.committed_keys.retain(|_, index| *index > at.index);
         for key in state.committed_keys.keys() {
             users.add_token_key(*key);
         }
+
         // An entry of a later term means that the rest of that log was truncated.
         let passed =
             state.logged.take_if(|(last, _)| at.index >= last.index || at.term > last.term);
@@ -98,7 +100,7 @@ impl KnownUsers {
     }
 
     /// Whether a first administrator is configured, and no user exists yet.
-    pub fn expects_first(&self) -> bool {
+    pub fn expects_first_user(&self) -> bool {
         let state = self.state.lock();
         state.applied.is_empty() && !state.configured.is_empty()
     }
@@ -126,10 +128,10 @@ impl KnownUsers {
 
     /// The user among `users` who has the credential of a provisional login.
     pub fn resolve(&self, who: ConnectionIdentity, users: &Users) -> Option<ConnectionIdentity> {
-        let has_it = |user: &&User| {
+        let has_credential = |user: &&User| {
             who == self.provisional(&user.name, Some(&user.password))
                 || who == self.provisional(&user.name, None)
         };
-        users.iter().find(has_it).map(|user| ConnectionIdentity::User(user.id))
+        users.iter().find(has_credential).map(|user| ConnectionIdentity::User(user.id))
     }
 }

@@ -39,7 +39,7 @@ const MAX_CACHED: usize = 8192;
 const FIRST_USER_WAIT: Duration = Duration::from_secs(3);
 const FIRST_USER_POLL: Duration = Duration::from_millis(20);
 
-/// The way to the `login` thread. Dropping it ends the thread.
+/// A handle that queues logins for the `login` thread. Dropping the last one ends the thread.
 #[derive(Clone)]
 pub(crate) struct Logins {
     arrived: Arc<Mutex<Vec<Attempt>>>,
@@ -49,7 +49,7 @@ pub(crate) struct Logins {
 struct Attempt {
     login: Login,
     client: LoginClient,
-    came: Instant,
+    arrived_at: Instant,
     confirmed: Result<(), Stale>,
     /// `None` once the client is gone.
     respond: Option<LoginCallback>,
@@ -77,8 +77,8 @@ impl Queued for Attempt {
         self.client.address()
     }
 
-    fn came(&self) -> Instant {
-        self.came
+    fn arrived_at(&self) -> Instant {
+        self.arrived_at
     }
 
     fn check_abandoned(&mut self) -> bool {
@@ -118,16 +118,19 @@ impl Logins {
         if login.user.len() > MAX_TEXT_NAME || login.password.len() > MAX_PASSWORD {
             (login.user, login.password) = (String::new(), "too long".into());
         }
-        let (came, logins) = (sync::now(), self.clone());
+
+        let (arrived_at, logins) = (sync::now(), self.clone());
         // A native client's handshake would time out while a near node asks a distant leader.
         let timeout = if client.protocol() == NATIVE {
             ConfirmTimeout::Brief
         } else {
             ConfirmTimeout::WhileLed(BRIEF)
         };
+
         let subject = Subject::Name(login.user.clone());
         confirmer::confirm_for(shared, Some(subject), timeout, move |confirmed| {
-            let mut attempt = Attempt { login, client, came, confirmed, respond: Some(respond) };
+            let mut attempt =
+                Attempt { login, client, arrived_at, confirmed, respond: Some(respond) };
             let mut arrived = logins.arrived.lock();
             if arrived.len() >= MAX_ARRIVED {
                 drop(arrived);
@@ -155,19 +158,22 @@ impl Verdicts {
     /// Whether the password is the user's; `None` if that takes a hash, unless `may_hash`.
     fn of(&mut self, login: &Login, user: Option<&User>, may_hash: bool) -> Option<bool> {
         // Timing must not reveal which users exist.
-        let kept = user.map_or(UNMATCHED, |user| &user.password);
-        let key = (&login.user, user.map(|user| user.id), kept, &login.password);
+        let stored_hash = user.map_or(UNMATCHED, |user| &user.password);
+        let key = (&login.user, user.map(|user| user.id), stored_hash, &login.password);
         let key = (self.keys.0.hash_one(key), self.keys.1.hash_one(key));
         if self.right.contains(&key) || self.wrong.contains(&key) {
             return Some(self.right.contains(&key));
         }
-        let is_right = may_hash.then(|| is_password(&login.password, kept))? && user.is_some();
+
+        let is_right =
+            may_hash.then(|| is_password(&login.password, stored_hash))? && user.is_some();
         if is_right {
             if self.passwords.len() >= MAX_CACHED {
                 self.passwords.clear();
             }
             self.passwords.insert(self.keys.0.hash_one(&login.password));
         }
+
         let cache = if is_right { &mut self.right } else { &mut self.wrong };
         if cache.len() >= MAX_CACHED {
             cache.clear();
@@ -203,6 +209,7 @@ impl Authenticator {
             if woken.is_err_and(|error| error.is_disconnected()) {
                 return Ok(());
             }
+
             let arrived = std::mem::take(&mut *self.arrived.lock());
             for attempt in std::mem::take(&mut self.early).into_iter().chain(arrived) {
                 if awaits_first_user(shared, &attempt) {
@@ -211,6 +218,7 @@ impl Authenticator {
                     self.verify(shared, attempt, false);
                 }
             }
+
             self.hash_next(shared);
             while let Some(first) = self.refusals.first_entry()
                 && first.key().0 <= sync::now()
@@ -262,17 +270,20 @@ impl Authenticator {
             verdict = self.verdicts.of(&attempt.login, user, may_hash);
             verdict == Some(true)
         });
+
         if let Some(who) = who {
             return attempt.answer(Ok(who));
         }
         if verdict.is_none() {
             return self.queue.push(attempt, now);
         }
+
         let has_failed = self.queue.has_failed(attempt.address(), now);
-        let due = attempt.came + if has_failed { 2 * WAIT } else { WAIT };
+        let due = attempt.arrived_at + if has_failed { 2 * WAIT } else { WAIT };
         if may_hash {
             self.queue.record_failure(&attempt, now);
         }
+
         self.last_refusal += 1;
         let error = denial(shared, attempt.confirmed, has_users);
         self.audit_record(&attempt, &shared.known_users.newest()).write();
@@ -287,6 +298,7 @@ impl Authenticator {
             let is_secret = self.verdicts.is_name_a_password(login, users);
             Record::failed_login_as(&login.user, is_secret, "no such user")
         };
+
         let method = match login.password.is_empty() {
             true => "certificate",
             false => "password",
@@ -302,8 +314,8 @@ impl Authenticator {
 /// Whether the cluster has a leader that is about to create the configured administrator.
 fn awaits_first_user<S: StateMachine>(shared: &Shared<S>, attempt: &Attempt) -> bool {
     attempt.confirmed.is_ok()
-        && shared.known_users.expects_first()
-        && sync::now() < attempt.came + FIRST_USER_WAIT
+        && shared.known_users.expects_first_user()
+        && sync::now() < attempt.arrived_at + FIRST_USER_WAIT
 }
 
 /// Why a login is refused.

@@ -31,7 +31,7 @@ const MAX_ABANDONED: usize = 1024;
 pub(super) trait Queued {
     fn login(&self) -> &Login;
     fn address(&self) -> SocketAddr;
-    fn came(&self) -> Instant;
+    fn arrived_at(&self) -> Instant;
     /// Whether the client has hung up. May free what only a connected client needs.
     fn check_abandoned(&mut self) -> bool;
 }
@@ -97,7 +97,7 @@ impl<T: Queued> LoginQueue<T> {
         let mut kept = 0;
         let removed = self.entries.extract_if(.., |entry| {
             entry.is_abandoned = entry.attempt.check_abandoned();
-            let is_kept = now < entry.attempt.came() + GRACE && kept < MAX_ABANDONED;
+            let is_kept = now < entry.attempt.arrived_at() + GRACE && kept < MAX_ABANDONED;
             kept += usize::from(entry.is_abandoned && is_kept);
             entry.is_abandoned && !is_kept
         });
@@ -108,27 +108,30 @@ impl<T: Queued> LoginQueue<T> {
     pub fn next(&mut self, now: Instant) -> Option<(T, Vec<T>)> {
         let Some(index) = self.choose(now) else {
             let allowed = self.entries.iter();
-            self.due = allowed.map(|it| self.allowed_at(it.sources[0], now)).min();
+            self.due = allowed.map(|entry| self.allowed_at(entry.sources[0], now)).min();
             return None;
         };
+
         self.is_turn_of_oldest ^= true;
         let chosen = self.entries.remove(index);
-        let same = self.entries.extract_if(.., |it| it.credentials == chosen.credentials);
-        Some((chosen.attempt, same.map(|it| it.attempt).collect()))
+        let same = self.entries.extract_if(.., |entry| entry.credentials == chosen.credentials);
+        Some((chosen.attempt, same.map(|entry| entry.attempt).collect()))
     }
 
     fn choose(&self, now: Instant) -> Option<usize> {
         let entries = self.entries.iter().enumerate();
-        let mut allowed = entries.filter(|(_, it)| self.allowed_at(it.sources[0], now) <= now);
+        let mut allowed =
+            entries.filter(|(_, entry)| self.allowed_at(entry.sources[0], now) <= now);
         if self.is_turn_of_oldest {
             return allowed.next().map(|(index, _)| index);
         }
+
         let mut clients: HashMap<u64, usize> = HashMap::new();
-        for entry in self.entries.iter().filter(|it| !it.is_abandoned) {
+        for entry in self.entries.iter().filter(|entry| !entry.is_abandoned) {
             *clients.entry(entry.credentials).or_default() += 1;
         }
         let likeliest = allowed.min_by_key(|(index, entry)| {
-            let failures = entry.sources.map(|it| self.spent_until.get(&it));
+            let failures = entry.sources.map(|source| self.spent_until.get(&source));
             let clients = clients.get(&entry.credentials);
             (entry.is_abandoned, failures, Reverse((clients, *index)))
         });
@@ -153,7 +156,7 @@ impl<T: Queued> LoginQueue<T> {
     /// When the rate limit next allows a hash for this source; `now` at the earliest.
     fn allowed_at(&self, source: Source, now: Instant) -> Instant {
         let spent = self.spent_until.get(&source);
-        let ahead = spent.map_or(Duration::ZERO, |it| it.saturating_duration_since(now));
+        let ahead = spent.map_or(Duration::ZERO, |until| until.saturating_duration_since(now));
         now + ahead.saturating_sub(GUESS_INTERVAL * (GUESS_BURST - 1))
     }
 
@@ -194,7 +197,7 @@ mod tests {
             self.1
         }
 
-        fn came(&self) -> Instant {
+        fn arrived_at(&self) -> Instant {
             self.2
         }
 

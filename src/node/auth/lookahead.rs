@@ -40,6 +40,7 @@ impl Lookahead {
         let Some(decoder) = shared.replica().user_commands() else {
             return;
         };
+
         if self.target.is_none() {
             self.target = shared.update_and_send(|replica| replica.poll_login_index(ticket));
         }
@@ -62,11 +63,13 @@ impl Lookahead {
         let Some((applied, users)) = shared.known_users.applied_at() else {
             return false;
         };
+
         if applied != self.applied {
             self.changes = PendingChanges::after(users);
             self.applied = applied;
             self.scanned = applied;
         }
+
         let entries: Vec<Entry> = {
             let replica = shared.replica();
             if replica.is_abandoned() {
@@ -77,6 +80,7 @@ impl Lookahead {
             let unseen = self.scanned + 1..=last;
             unseen.map_while(|index| raft.entry(index).cloned()).collect()
         };
+
         for entry in entries {
             self.scanned = entry.id.index;
             if let Payload::Command(command) = &entry.payload
@@ -100,6 +104,7 @@ impl Lookahead {
             }
             Subject::Identity(who) => Some(*who),
         };
+
         let Some(ConnectionIdentity::User(id)) = who else {
             return false;
         };

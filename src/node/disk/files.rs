@@ -127,6 +127,7 @@ impl Files {
         if result.is_err() {
             self.advance_members(MembersWrite::Taken, MembersWrite::Failed);
         }
+
         let was_failing = self.are_members_failing.swap(result.is_err(), Ordering::Relaxed);
         match result {
             Err(error) if !was_failing => log::warn!(

@@ -96,6 +96,7 @@ impl IoWorker {
         if shared.files.take_space_check() {
             return Some(Job::CheckSpace);
         }
+
         if self.waiting.is_empty() {
             let jobs = shared.next_snapshot_jobs();
             let to_send = jobs.to_send.into_iter().map(Job::Send);
@@ -103,6 +104,7 @@ impl IoWorker {
             let entries = shared.replica().take_log_read().map(Job::ReadEntries);
             self.waiting = to_send.chain(to_store).chain(entries).collect();
         }
+
         // Chunks come before preallocation: a follower is waiting, while the log writer can create
         // a missing segment itself.
         let spare = shared.files.spares.are_wanted().then_some(Job::MakeSpare);
@@ -118,8 +120,9 @@ impl IoWorker {
         shared: &Shared<S>,
         job: Job,
     ) -> Result<Option<Job>, NodeError> {
-        let files = &shared.files.snapshots;
+        let snapshots = &shared.files.snapshots;
         let make_room = || reserve::make_room_to_receive(shared);
+
         let (last, stored) = match job {
             Job::Remove(unneeded) => {
                 unneeded.remove().map_err(NodeError::Storage)?;
@@ -127,7 +130,7 @@ impl IoWorker {
                 return Ok(None);
             }
             Job::CheckSpace => {
-                let checked = files.check_data_dir(&shared.files.identity);
+                let checked = snapshots.check_data_dir(&shared.files.identity);
                 checked.map_err(NodeError::Storage)?;
                 reserve::check(shared);
                 return Ok(None);
@@ -140,8 +143,8 @@ impl IoWorker {
                 shared.files.write_members(&members);
                 return Ok(None);
             }
-            Job::Backup(wanted) => {
-                wanted.serve(files);
+            Job::Backup(read) => {
+                read.serve(snapshots);
                 return Ok(None);
             }
             Job::Send(request) => {
@@ -152,7 +155,7 @@ impl IoWorker {
                 read_entries(shared, &read)?;
                 return Ok(None);
             }
-            Job::Store(part) => match self.store(files, part, make_room) {
+            Job::Store(chunk) => match self.store(snapshots, chunk, make_room) {
                 (last, Ok(Stored::Complete(incoming))) => {
                     return Ok(Some(Job::Seal(last, *incoming)));
                 }
@@ -164,9 +167,10 @@ impl IoWorker {
             },
             Job::Place(last, sealed) => {
                 keep_sent_files(shared);
-                (last, or_newest(files, sealed.place()))
+                (last, or_newest(snapshots, sealed.place()))
             }
         };
+
         report_stored(shared, last, stored);
         Ok(None)
     }
@@ -186,25 +190,27 @@ impl IoWorker {
     /// the rest does not fit even after `make_room`, the transfer pauses instead.
     pub(crate) fn store(
         &mut self,
-        files: &Snapshots,
-        part: SnapshotChunk,
+        snapshots: &Snapshots,
+        chunk: SnapshotChunk,
         make_room: impl FnOnce(),
     ) -> (EntryId, Result<Stored, StorageError>) {
-        let last = part.meta.last;
+        let last = chunk.meta.last;
         let mut incoming = match self.incoming.take() {
-            Some((of, incoming)) if of == last => incoming,
-            _ => match files.receive(part.meta, part.bytes) {
+            Some((receiving, incoming)) if receiving == last => incoming,
+            _ => match snapshots.receive(chunk.meta, chunk.bytes) {
                 Ok(incoming) => incoming,
-                Err(error) => return (last, or_newest(files, Err(error))),
+                Err(error) => return (last, or_newest(snapshots, Err(error))),
             },
         };
+
         let received = incoming.next();
-        let rest = part.bytes.saturating_sub(received);
-        let lacks_room = || files.free_bytes().is_some_and(|free| free < rest);
+        let rest = chunk.bytes.saturating_sub(received);
+        let lacks_room = || snapshots.free_bytes().is_some_and(|free| free < rest);
         if lacks_room() {
             make_room();
         }
         let was_paused = std::mem::replace(&mut self.is_paused, lacks_room());
+
         if self.is_paused {
             if !was_paused {
                 log::error!(
@@ -215,8 +221,9 @@ impl IoWorker {
             self.incoming = Some((last, incoming));
             return (last, Ok(Stored::Partly(received)));
         }
-        let stored = incoming.write(part.offset, &part.data).map(|received| {
-            if received < part.bytes {
+
+        let stored = incoming.write(chunk.offset, &chunk.data).map(|received| {
+            if received < chunk.bytes {
                 self.incoming = Some((last, incoming));
                 return Stored::Partly(received);
             }
@@ -251,6 +258,7 @@ fn read_entries<S: StateMachine>(shared: &Shared<S>, read: &LogRead) -> Result<(
         }
         log::info!("node {to} gets a snapshot instead of the entries from {from} on: {why}");
     }
+
     shared.update_and_send(|replica| replica.log_read(read, result.unwrap_or_default()));
     Ok(())
 }
@@ -279,10 +287,10 @@ pub(crate) enum Stored {
 /// Treats a superseded snapshot as the arrival of the newest one on disk, which the core could not
 /// install earlier. An error would make the leader resend forever.
 pub(crate) fn or_newest(
-    files: &Snapshots,
+    snapshots: &Snapshots,
     result: Result<SnapshotInfo, StorageError>,
 ) -> Result<Stored, StorageError> {
-    match (result, files.newest()) {
+    match (result, snapshots.newest()) {
         (Err(StorageError::Superseded { .. }), Some(newest)) => Ok(Stored::Whole(newest)),
         (result, _) => result.map(Stored::Whole),
     }

@@ -61,6 +61,7 @@ impl LogWriter {
             Some(write) if self.waits && !shared.files.take_retry() => Some(write),
             Some(write) => self.try_to_write(shared, write)?,
         };
+
         shared.files.note_write(self.in_flight.as_ref().map(|write| write.id));
         self.compact(shared);
         Ok(self.in_flight.is_some() && !self.waits)
@@ -90,15 +91,16 @@ impl LogWriter {
         shared: &Arc<Shared<S>>,
         write: &Write,
     ) -> Result<Option<Write>, NodeError> {
-        let put_in = shared.stages.oldest_input();
+        let oldest_input = shared.stages.oldest_input();
         let began = sync::now();
         let mut written = None;
         self.storage
             .write_and_tell(write, || written = Some(sync::now()))
             .map_err(NodeError::Storage)?;
         let durable = sync::now();
+
         let written = written.map(|written| Written {
-            put_in,
+            oldest_input,
             began,
             written,
             durable,
@@ -108,15 +110,18 @@ impl LogWriter {
             // Before the replies, so that the slow request log can blame this write.
             shared.slow_log.wrote(written);
         }
+
         if shared.files.spares.are_wanted() {
             shared.wake(Task::Carry);
         }
+
         // Mark the write as finished before applying commands. Otherwise a slow command would count
         // as a hung disk write, and the leader would transfer its leadership.
         shared.files.note_write(None);
         let next = apply_loop::update_and_apply(shared, durable, ReadyFilter::WRITE, |replica| {
             replica.durable(write.id);
         });
+
         if let Some(written) = &written {
             shared.stages.wrote(written);
         }
@@ -136,6 +141,7 @@ impl LogWriter {
                 shared.wake(Task::Carry);
             }
         }
+
         let before = shared.files.log_bytes();
         let bytes = self.storage.log_bytes();
         shared.files.note_log_bytes(bytes);

@@ -25,6 +25,7 @@ pub(in crate::node) fn check<S: StateMachine>(shared: &Shared<S>) {
     let (Some(free), Some(outlook)) = (files.free_bytes(), outlook) else {
         return;
     };
+
     // A snapshot in progress is the one that the reserve is for.
     let free = free + files.snapshots.unfinished_bytes();
     let snapshots: u64 = files.snapshots.list().iter().map(|info| info.bytes).sum();
@@ -34,9 +35,10 @@ pub(in crate::node) fn check<S: StateMachine>(shared: &Shared<S>) {
     // There must still be room for another one after it.
     let reserve = outlook.bytes + outlook.bytes.saturating_sub(replaced) + for_log;
     files.note_reserve(reserve);
+
     if free >= reserve {
         // Backups stop above the reserve, so an idle node could leave them without room for ever.
-        let is_wanted = archive.is_some_and(|it| it.wants_compaction);
+        let is_wanted = archive.is_some_and(|archive| archive.wants_compaction);
         // A log that grew into the reserve would make writes wait for a whole snapshot.
         let is_log_too_long = free - reserve < outlook.bytes / 4
             && outlook.frees >= (outlook.bytes / 8).max(LOG_RESERVE / 4);
@@ -48,22 +50,24 @@ pub(in crate::node) fn check<S: StateMachine>(shared: &Shared<S>) {
                 shared.update(|replica| replica.snapshot_pending() || replica.want_snapshot());
             }
         }
-        return set(shared, Space::Enough);
+        return set_space(shared, Space::Enough);
     }
+
     if shared.replica().own_space() == Space::Enough {
-        set(shared, Space::Compacting);
+        set_space(shared, Space::Compacting);
     }
     if files.spares.release_surplus() {
         files.want_space_check();
         return;
     }
+
     let is_worthwhile = outlook.frees >= for_log / 4 && free >= outlook.bytes;
-    let goes_on = archive.is_some_and(|it| it.can_free_space)
+    let is_compacting = archive.is_some_and(|archive| archive.can_free_space)
         || files.is_cutting()
         || give_up_fallback(shared)
         || shared.replica().snapshot_pending()
         || is_worthwhile && shared.update(|replica| replica.want_snapshot());
-    set(shared, if goes_on { Space::Compacting } else { Space::Low });
+    set_space(shared, if is_compacting { Space::Compacting } else { Space::Low });
 }
 
 /// Frees spare segments and the older snapshot if the next one would not fit. The next [`check`]
@@ -108,7 +112,7 @@ fn give_up_fallback<S: StateMachine>(shared: &Shared<S>) -> bool {
     }
 }
 
-fn set<S: StateMachine>(shared: &Shared<S>, space: Space) {
+fn set_space<S: StateMachine>(shared: &Shared<S>, space: Space) {
     let before = shared.update(|replica| {
         let before = replica.own_space();
         replica.note_space(space);

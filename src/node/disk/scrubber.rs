@@ -66,10 +66,12 @@ impl Scrubber {
         let Some(period) = self.period else {
             return Ok(None);
         };
+
         shared.files.note_free_bytes();
         if let Some(repair) = self.repair.take() {
             return self.continue_repair(repair, shared).map(Some);
         }
+
         Ok(Some(match self.scrub.step() {
             Scrubbed::Whole(bytes) => {
                 shared.files.verified(bytes);
@@ -84,7 +86,7 @@ impl Scrubber {
                 period / LONGEST_WAIT
             }
             Scrubbed::Damaged(part, error) => {
-                self.found(part, error, shared);
+                self.begin_repair(part, error, shared);
                 Duration::ZERO
             }
         }))
@@ -92,13 +94,13 @@ impl Scrubber {
 
     /// The delay that spreads a pass over the period.
     fn wait_after(&self, bytes: u64, period: Duration) -> Duration {
-        let all = self.scrub.bytes().max(bytes).max(1);
-        let budget = period.mul_f64(bytes as f64 / all as f64);
+        let total_bytes = self.scrub.bytes().max(bytes).max(1);
+        let budget = period.mul_f64(bytes as f64 / total_bytes as f64);
         let least = Duration::from_secs_f64(bytes as f64 / MAX_BYTES_PER_SECOND as f64);
         budget.min(period / LONGEST_WAIT).max(least)
     }
 
-    fn found<S: StateMachine>(
+    fn begin_repair<S: StateMachine>(
         &mut self,
         part: DamagedPart,
         error: StorageError,
@@ -106,21 +108,24 @@ impl Scrubber {
     ) {
         log::error!("the scrubber found corruption: {error}");
         shared.files.note_damage(Some(error.to_string()));
+
         match part {
             DamagedPart::Segment(number) => {
                 self.scrub.give_up(number);
-                let to = shared.update_and_send(|replica| {
-                    let to = replica.raft().successor_by_disk(None)?;
-                    replica.transfer(Some(to))
+                let successor = shared.update_and_send(|replica| {
+                    let successor = replica.raft().successor_by_disk(None)?;
+                    replica.transfer(Some(successor))
                 });
-                if let Some(to) = to {
-                    log::warn!("leadership is handed to node {to}: this node's log is damaged");
+                if let Some(successor) = successor {
+                    log::warn!(
+                        "leadership is handed to node {successor}: this node's log is damaged"
+                    );
                 }
             }
             DamagedPart::Snapshot(last) => {
-                let files = &shared.files.snapshots;
-                let lost = files.list().into_iter().find(|info| info.meta.last == last);
-                if let Err(error) = files.set_aside(last) {
+                let snapshots = &shared.files.snapshots;
+                let lost = snapshots.list().into_iter().find(|info| info.meta.last == last);
+                if let Err(error) = snapshots.set_aside(last) {
                     log::warn!("a damaged snapshot cannot be renamed: {error}");
                 }
                 if let Some(lost) = lost {
@@ -128,6 +133,7 @@ impl Scrubber {
                 }
             }
         }
+
         self.repair = Some(Repair { part, error, asked: None, failed: 0 });
     }
 
@@ -149,6 +155,7 @@ impl Scrubber {
             shared.files.note_damage(None);
             return Ok(Duration::ZERO);
         }
+
         let (pending, executed) = {
             let replica = shared.replica();
             (replica.snapshot_pending(), replica.applying())
@@ -165,6 +172,7 @@ impl Scrubber {
             repair.asked = Some(newest);
             shared.update(|replica| replica.want_snapshot());
         }
+
         self.repair = Some(repair);
         Ok(REPAIR_POLL)
     }
@@ -180,6 +188,7 @@ impl Scrubber {
             // Startup has just verified the files.
             nudged.wait_for(period / LONGEST_WAIT);
         }
+
         while !shared.is_stopping() {
             match self.step(shared)? {
                 Some(wait) if wait.is_zero() => {}

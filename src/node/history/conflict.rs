@@ -17,6 +17,7 @@ pub(crate) fn stop_if_outgrown<S: StateMachine>(shared: &Shared<S>, envelope: &E
     if envelope.message.is_response() || !shared.with_raft(|raft| is_outgrown(raft, envelope)) {
         return false;
     }
+
     let evidence = format!(
         "node {} is the only voter by its own log, but node {} has a later log of the same cluster",
         envelope.to, envelope.from
@@ -33,6 +34,7 @@ fn is_outgrown(raft: &Raft, envelope: &Envelope) -> bool {
         // A leader that hands the cluster to this node still sends in its own term.
         _ => envelope.term > raft.term() || leads && envelope.term == raft.term(),
     };
+
     let (members, me) = (&raft.configuration().configuration, raft.member());
     is_ahead
         && (envelope.to, envelope.to_folder) == (me.id, Some(me.folder))

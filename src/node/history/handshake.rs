@@ -26,28 +26,31 @@ pub fn judge_hello<S: StateMachine>(
     hello: &Hello,
 ) -> HelloVerdict {
     let history = &shared.history;
-    let (judged, claimant) = shared.with_raft(|raft| {
-        let mut judged = handshake.judge(hello, raft);
-        if let HelloVerdict::Answered(Welcome::Peer(probed)) = &mut judged {
+    let (verdict, claimant) = shared.with_raft(|raft| {
+        let mut verdict = handshake.judge(hello, raft);
+        if let HelloVerdict::Answered(Welcome::Peer(probed)) = &mut verdict {
             probed.lineage = history.lineage_to_join(raft);
         }
+
         let Caller::Peer(peer) = &hello.caller else {
-            return (judged, None);
+            return (verdict, None);
         };
-        if matches!(judged, HelloVerdict::Peer { .. }) {
+        if matches!(verdict, HelloVerdict::Peer { .. }) {
             history.note_hello(peer, raft);
             if let Some(reason) = history.objection(peer, handshake.witnessed(peer.from), raft) {
-                judged = HelloVerdict::Answered(Welcome::Refused(reason));
+                verdict = HelloVerdict::Answered(Welcome::Refused(reason));
             }
         }
+
         let claims = hello.cluster == shared.config.cluster && is_claimed(peer, raft);
-        (judged, claims.then(|| shared.config.dials(peer.from, &peer.address)))
+        (verdict, claims.then(|| shared.config.dials(peer.from, &peer.address)))
     });
+
     if claimant.is_some() {
         *history.claimant.lock() = claimant;
         shared.verification.wake();
     }
-    judged
+    verdict
 }
 
 /// Asks the last peer that expected another data directory here for its members, and stops this
@@ -61,9 +64,11 @@ pub(super) fn check_claimant<S: StateMachine>(shared: &Shared<S>) {
     else {
         return;
     };
+
     if shared.with_raft(|raft| history.is_replacement(raft)) {
         return note_old_cluster(shared, &report, &address);
     }
+
     if let Some(folder) = shared.with_raft(|raft| seat_in_larger_cluster(&report, raft)) {
         let evidence = format!(
             "node {} founded a new cluster on it, but node {} at {address} has this node as a \
@@ -86,6 +91,7 @@ fn note_old_cluster<S: StateMachine>(shared: &Shared<S>, report: &MembersReport,
     let Some(leader) = report.leader.filter(|_| is_another) else {
         return;
     };
+
     if history.old_leader(now).is_none() {
         log::error!(
             "two clusters accept writes: this one was restored or recovered, but node {} at \
@@ -104,6 +110,7 @@ impl History {
             is_founder: peer.admitted || Founding::unpack(peer.founding).founders != 0,
         };
         self.note_caller(peer.from, call, raft);
+
         if Founding::unpack(peer.founding).origin != self.checksum() {
             return;
         }
@@ -135,18 +142,21 @@ impl History {
         if let Some(reason) = other_lineage(peer, id, lineage) {
             return Some(reason);
         }
+
         // A configuration names a directory only after these checks. Nodes that joined later have
         // no origin, so founders must not be compared with them.
         let seated = seat(raft, from);
         if seated == Some(peer.folder) || peer.lineage != 0 && peer.to_folder.is_some() {
             return None;
         }
+
         let (ours, theirs) = (self.checksum(), Founding::unpack(peer.founding));
-        let (we_found, they_found) = (raft.configuration().index == 0, theirs.founders != 0);
+        let (is_founding, is_peer_founding) =
+            (raft.configuration().index == 0, theirs.founders != 0);
         // An empty directory is safe in any cluster that exists: it receives the state from there.
         // An admitted founder may have a log, even if it started empty.
-        let is_at_risk = we_found && (ours != 0 || raft.is_admitted())
-            || they_found && (theirs.origin != 0 || peer.admitted);
+        let is_at_risk = is_founding && (ours != 0 || raft.is_admitted())
+            || is_peer_founding && (theirs.origin != 0 || peer.admitted);
         if is_at_risk && ours != theirs.origin {
             return Some(format!(
                 "the nodes have different initial data: node {id} {}, node {from} {}. To restore a \
@@ -156,6 +166,7 @@ impl History {
                 describe_origin(theirs.origin),
             ));
         }
+
         // Two restores of one backup have the same origin, and different histories.
         let is_same_backup = ours != 0 && ours == theirs.origin;
         if is_same_backup && seated.or(witnessed).is_none() && may_be_another_restore(peer, raft) {
@@ -165,17 +176,17 @@ impl History {
                  itself. If a node stays outside, start it on an empty data directory"
             ));
         }
+
         let is_replaced = seated.or(witnessed).is_some_and(|known| known != peer.folder);
-        ((they_found && theirs.origin != 0 || is_same_backup && peer.admitted) && is_replaced).then(
-            || {
+        ((is_peer_founding && theirs.origin != 0 || is_same_backup && peer.admitted) && is_replaced)
+            .then(|| {
                 format!(
                     "node {from} was restored again, while node {id} still belongs to an earlier \
                  restore of that backup. To restore a cluster, stop all of its nodes and restore \
                  the same backup on each. To bring one node back into a running cluster, start it \
                  on an empty data directory"
                 )
-            },
-        )
+            })
     }
 
     /// Whether a restore or a recovery made this cluster, to replace another one on purpose.
@@ -203,6 +214,7 @@ fn may_be_another_restore(peer: &PeerHello, raft: &Raft) -> bool {
     if peer.to_folder.is_some() {
         return false;
     }
+
     if logged.index == 0 {
         return Founding::unpack(peer.founding).founders == 0;
     }

@@ -71,7 +71,7 @@ impl History {
         let book = storage.address_book()?;
         Ok(Self {
             origin: storage.origin(),
-            stored_members: book.members().map(|it| it.configuration.clone()),
+            stored_members: book.members().map(|logged| logged.configuration.clone()),
             foreign_requests: AtomicU64::new(0),
             foreign_leader: AtomicU64::new(0),
             callers: Mutex::new(BTreeMap::new()),
@@ -99,9 +99,10 @@ impl History {
         if committed.lineage() != 0 {
             return Some(committed);
         }
+
         let logged = raft.configuration().configuration.lineage();
         let stored = self.stored_members.as_ref();
-        stored.filter(|it| logged != 0 && it.lineage() == logged)
+        stored.filter(|stored| logged != 0 && stored.lineage() == logged)
     }
 
     /// The lineage that is known to be committed; 0 if none is.

@@ -38,21 +38,28 @@ pub(crate) fn is_from_second_cluster<S: StateMachine>(
     if envelope.to_folder.is_some() || envelope.message.is_response() {
         return false;
     }
+
     let history = &shared.history;
     let is_foreign = shared.with_raft(|raft| history.is_foreign(raft, envelope));
     let is_unverified = shared.with_raft(|raft| raft.is_unverified(envelope));
-    if is_unverified && !is_foreign && shared.with_raft(|it| history.is_vouched_for(it, envelope)) {
+    if is_unverified
+        && !is_foreign
+        && shared.with_raft(|raft| history.is_vouched_for(raft, envelope))
+    {
         shared.update(|replica| replica.peer_verified(envelope.sender()));
         return false;
     }
+
     // A candidate may also be a founder that started late.
     if let Message::PreVote { .. } | Message::Vote { .. } = envelope.message {
         return is_foreign;
     }
+
     let is_proven = shared.with_raft(|raft| history.is_proven_foreign(raft, envelope));
     if is_proven {
         history.foreign_leader.store(envelope.from, Ordering::SeqCst);
     }
+
     if !is_unverified {
         history.unverified_requests.store(0, Ordering::SeqCst);
     }
@@ -86,7 +93,7 @@ impl History {
 
     fn is_foreign_to_committed(&self, raft: &Raft, envelope: &Envelope) -> bool {
         let committed = self.committed_members(raft);
-        committed.is_some_and(|it| is_foreign_to(it, raft.member(), envelope))
+        committed.is_some_and(|members| is_foreign_to(members, raft.member(), envelope))
     }
 
     fn is_proven_foreign(&self, raft: &Raft, envelope: &Envelope) -> bool {
@@ -135,11 +142,12 @@ impl History {
         let Some(&Call { folder, lineage, .. }) = callers.get(&envelope.from) else {
             return false;
         };
+
         let mut named =
-            callers.iter().filter(|(id, it)| folder_of(newest, **id) == Some(it.folder));
+            callers.iter().filter(|(id, call)| folder_of(newest, **id) == Some(call.folder));
         folder == envelope.from_folder
             && lineage != 0
-            && (lineage == newest.lineage() || named.any(|(_, it)| it.lineage == lineage))
+            && (lineage == newest.lineage() || named.any(|(_, call)| call.lineage == lineage))
     }
 }
 
@@ -153,9 +161,10 @@ fn is_foreign_to_log(raft: &Raft, envelope: &Envelope) -> bool {
     if newest.configuration.is_founding() {
         return false;
     }
+
     let before = newest.index.checked_sub(1);
     let former = before.and_then(|index| raft.configuration_at(index));
-    former.is_some_and(|it| is_foreign_to(&it.configuration, me, envelope))
+    former.is_some_and(|former| is_foreign_to(&former.configuration, me, envelope))
         || folder_of(&newest.configuration, envelope.from).is_some()
             && is_foreign_to(&newest.configuration, me, envelope)
 }

@@ -76,12 +76,14 @@ impl Verifier {
         if self.digests.is_empty() {
             return Ok(false);
         }
+
         let members = shared.with_raft(|raft| raft.committed_configuration().configuration.clone());
         let mut is_complete = true;
         for member in members.contacts() {
             if self.digests.contains_key(&member.id) || shared.is_stopping() {
                 continue;
             }
+
             let status = status_of(member.id, &member.address);
             let status = status.filter(|status| status.id == member.id);
             let offset = status.as_ref().map_or(0, Status::fork_offset);
@@ -95,15 +97,18 @@ impl Verifier {
                 }
                 _ => is_complete = false,
             }
-            if status.is_some_and(|it| it.gauge(gauge::VERIFY_COPIED) == Some(1)) {
+
+            if status.is_some_and(|status| status.gauge(gauge::VERIFY_COPIED) == Some(1)) {
                 self.copies.insert(member.id);
             }
         }
+
         self.judge(shared, &members)?;
         let mut results = shared.verification.results.lock();
         if is_complete && results.differing == 0 {
             results.copied.take_if(|snapshot| *snapshot < self.index);
         }
+
         if is_complete || shared.uptime() > self.deadline {
             self.digests.clear();
         }
@@ -114,11 +119,14 @@ impl Verifier {
         let Some((index, state)) = shared.verification.pending.lock().take() else {
             return;
         };
+
         self.digests.clear();
         self.copies.clear();
         let offsets = S::offsets_in(&state);
         (self.index, self.imported) = (index, offsets.map_or(0, |(_, imported)| imported));
-        let revision = offsets.map_or_else(|| shared.history.revision_at(index), |it| index + it.0);
+        let revision =
+            offsets.map_or_else(|| shared.history.revision_at(index), |offsets| index + offsets.0);
+
         let (began, resident) = (shared.uptime(), shared.replica().resident());
         let pace = |_| {
             if shared.is_stopping() {
@@ -130,6 +138,7 @@ impl Verifier {
         let hasher = Hasher::of(store::snapshot_of::<S>(&state));
         let mut out = Throttled::new(hasher, shared.clock(), pace);
         let written = S::write_snapshot(&state, &mut out);
+
         let (digest, layout) = match written.and_then(|()| out.into_inner().finish()) {
             Ok(hashed) => hashed,
             Err(_) if shared.is_stopping() => return,
@@ -145,6 +154,7 @@ impl Verifier {
                 return;
             }
         };
+
         self.digests.insert(shared.config.id, digest);
         self.deadline = shared.uptime() + POLL_FOR;
         let mut results = shared.verification.results.lock();
@@ -171,6 +181,7 @@ impl Verifier {
         if theirs == digest {
             return;
         }
+
         if results.layout.as_ref().is_some_and(|ours| !ours.is_comparable(layout)) {
             drop(results);
             log::warn!(
@@ -179,6 +190,7 @@ impl Verifier {
             );
             return;
         }
+
         results.mismatches += u64::from(results.differing == 0);
         results.differing += 1;
         drop(results);
@@ -198,12 +210,15 @@ impl Verifier {
         if is_embedded {
             return Ok(());
         }
+
         let Results { index, digest, .. } = results;
+        // A copy only repeats the leader's state, so it does not count towards the majority.
         let mut independent = self.digests.clone();
         independent.retain(|id, _| !self.copies.contains(id));
-        let Some(agreed) = agreed(&independent, members).filter(|it| *it != digest) else {
+        let Some(agreed) = agreed(&independent, members).filter(|agreed| *agreed != digest) else {
             return Ok(());
         };
+
         shared.update_and_send(|replica| {
             replica.abandon();
             replica.transfer(None);
@@ -223,6 +238,7 @@ impl Verifier {
         sync::lower_priority();
         let (nudger, nudged) = sync::nudges();
         *shared.verification.nudger.lock() = Some(nudger);
+
         let status_of = |id, _: &str| {
             let address = shared.dial_address(id)?;
             match shared.transport().ask(&address, &Ask::Status, TIMEOUT) {
@@ -230,6 +246,7 @@ impl Verifier {
                 _ => None,
             }
         };
+
         while !shared.is_stopping() {
             check_claimant(shared);
             match self.step(shared, status_of) {

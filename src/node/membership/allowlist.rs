@@ -21,7 +21,8 @@ pub(crate) enum Until {
     /// A committed configuration has its data directory. A leader adds no member beside an address
     /// that it may not use itself.
     Joined,
-    /// Its own address is recorded, and all others are allowed; see [`relocation`](super::relocation).
+    /// Its own address is recorded, and all others are allowed; see
+    /// [`relocation`](super::relocation).
     Relocated,
 }
 
@@ -71,7 +72,9 @@ impl Allowlist {
     /// Copies a configuration, and clears the addresses that are not allowed. Callers skip empty
     /// addresses, so a starting node does not dial the cluster that it was copied from.
     pub fn filter(&self, logged: &LoggedConfiguration) -> LoggedConfiguration {
-        with_addresses(logged, |it| Some(it.address.clone()).filter(|it| self.allows(it)))
+        with_addresses(logged, |member| {
+            Some(member.address.clone()).filter(|address| self.allows(address))
+        })
     }
 }
 

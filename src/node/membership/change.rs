@@ -115,18 +115,19 @@ pub fn change<S: StateMachine>(
     force: bool,
     respond: AnswerCallback,
 ) {
-    let of = |id, kind, address| Target { id, kind, address, folder: None, force };
+    let target_of = |id, kind, address| Target { id, kind, address, folder: None, force };
     let target = match request {
         ChangeRequest::Promote(id) => return respond(make(shared, &Change::Promote(id), force)),
         ChangeRequest::Demote(id) => return respond(make(shared, &Change::Demote(id), force)),
         ChangeRequest::Remove(id) => return respond(make(shared, &Change::Remove(id), force)),
-        ChangeRequest::Add { id, address, role } => of(id, Kind::Add(role), Some(address)),
-        ChangeRequest::Replace { id, address } => of(id, Kind::Replace, address),
+        ChangeRequest::Add { id, address, role } => target_of(id, Kind::Add(role), Some(address)),
+        ChangeRequest::Replace { id, address } => target_of(id, Kind::Replace, address),
         ChangeRequest::Move { id, address } => {
             shared.membership.note_requested_address(id, &address);
-            of(id, Kind::Move, Some(address))
+            target_of(id, Kind::Move, Some(address))
         }
     };
+
     begin(shared, target, respond);
 }
 
@@ -153,6 +154,7 @@ fn begin<S: StateMachine>(shared: &Arc<Shared<S>>, target: Target, respond: Answ
     if let Some(Err(reason)) = target.address.as_deref().map(check_address) {
         return respond(Answer::Invalid(reason));
     }
+
     match shared.update_and_send(|replica| precheck(replica, target)) {
         Precheck::Ended(result) => respond(answer_to_change(shared, result)),
         Precheck::Probe { target, address, refusal } => {
@@ -174,7 +176,8 @@ fn probe<S: StateMachine>(
     let Some(permit) = shared.membership.probes.claim(1) else {
         return respond(Answer::Busy);
     };
-    let (id, at) = (target.id, address.clone());
+
+    let (id, probed_address) = (target.id, address.clone());
     // A slow probe must not keep a stopped node's data directory locked.
     let weak = Arc::downgrade(shared);
     let then = move |answered: Result<PeerWelcome, String>| {
@@ -183,6 +186,7 @@ fn probe<S: StateMachine>(
         let Some(shared) = shared else {
             return respond(Answer::Unknown(Doubt::ShuttingDown));
         };
+
         let vetted = answered.and_then(|welcome| {
             let folder = identity(&shared).vet(&target, &address, &welcome)?;
             Ok((folder, welcome.level))
@@ -192,7 +196,8 @@ fn probe<S: StateMachine>(
             Err(reason) => Answer::Invalid(refusal.unwrap_or(reason)),
         });
     };
-    shared.transport().probe(id, &at, Box::new(then));
+
+    shared.transport().probe(id, &probed_address, Box::new(then));
 }
 
 /// Why no new data directory may join yet: it would use a recorded address that is not on this
@@ -202,9 +207,12 @@ fn unconfirmed_address<S: StateMachine>(shared: &Shared<S>, target: &Target) -> 
         return None;
     }
     let configuration = shared.with_raft(|raft| raft.configuration().configuration.clone());
-    let mut kept =
-        configuration.contacts().filter(|it| it.id != target.id || target.address.is_none());
-    let Member { id, address, .. } = kept.find(|it| !shared.membership.allows(&it.address))?;
+    let mut kept = configuration
+        .contacts()
+        .filter(|member| member.id != target.id || target.address.is_none());
+    let Member { id, address, .. } =
+        kept.find(|member| !shared.membership.allows(&member.address))?;
+
     if *id == shared.config.id {
         let current = shared.membership.address_of(*id).unwrap_or_else(|| "HOST:PORT".into());
         return Some(format!(
@@ -212,6 +220,7 @@ fn unconfirmed_address<S: StateMachine>(shared: &Shared<S>, target: &Target) -> 
              the new one first: kvcli member move {id}={current}"
         ));
     }
+
     let setting = allowlist::how_to_name(&shared.config, *id, address);
     Some(format!(
         "the cluster has moved, and node {id} is still recorded at {address}, which may belong to \
@@ -237,8 +246,8 @@ fn admit<S: StateMachine>(
     let change = target.change(folder, address);
     let result = shared.update_and_send(|replica| {
         // Under one lock, so that this leader cannot raise the version in between.
-        let check_new_member = replica.check_new_member(level);
-        check_new_member.map_err(|too_old| Refused::older(target.id, level, too_old))?;
+        let checked = replica.check_new_member(level);
+        checked.map_err(|too_old| Refused::older(target.id, level, too_old))?;
         let changed = replica.change(&change, target.force);
         changed.map_err(|error| Refused::by(replica, &error))
     });
@@ -270,11 +279,13 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
     if replica.raft().role() != RoleName::Leader {
         return refused(replica, ChangeError::NotLeader);
     }
-    let now: Configuration = replica.raft().configuration().configuration.left();
-    let member = now.contact(target.id);
-    let known = member.and_then(|member| member.folder);
+
+    let current: Configuration = replica.raft().configuration().configuration.left();
+    let member = current.contact(target.id);
+    let known_folder = member.and_then(|member| member.folder);
+
     if let Kind::Join { role, only_back } = target.kind {
-        if known.is_some() && known == target.folder {
+        if known_folder.is_some() && known_folder == target.folder {
             // Already a member. Only a move changes its address.
             let index = replica.raft().configuration().index;
             let is_new = false;
@@ -286,21 +297,25 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
             None => Kind::Add(role),
         };
     }
-    let Some(address) = target.address.clone().or(member.map(|m| m.address.clone())) else {
+
+    let Some(address) = target.address.clone().or(member.map(|member| member.address.clone()))
+    else {
         return refused(replica, ChangeError::NotMember(target.id));
     };
+
     // Until the probe answers, assume the member's own directory, or an unused id for a new or
     // replacing node.
     let stand_in = match target.kind {
         Kind::Replace => None,
-        _ => known,
+        _ => known_folder,
     };
     let stand_in = target.folder.or(stand_in).unwrap_or(NO_FOLDER);
     let change = target.change(stand_in, &address);
-    let is_done = change.applied_to(&now).as_ref() == Ok(&now);
+    let is_done = change.applied_to(&current).as_ref() == Ok(&current);
+
     // In a founding cluster, any change first makes the leader log the founders' directories; the
     // change itself is not made yet.
-    let judged = if is_done || now.is_founding() {
+    let checked = if is_done || current.is_founding() {
         match replica.change(&change, target.force) {
             Ok(changed) => return Precheck::Ended(Ok(changed)),
             Err(error) => Err(error),
@@ -308,11 +323,12 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
     } else {
         replica.raft().may_change(&change, target.force)
     };
-    let refusal = match judged {
+
+    let refusal = match checked {
         Ok(()) => None,
         // If the member's own directory answers, the request is a harmless retry.
         Err(error @ (ChangeError::StillAlive { .. } | ChangeError::UnderWay { .. }))
-            if stand_in == NO_FOLDER && known.is_some() =>
+            if stand_in == NO_FOLDER && known_folder.is_some() =>
         {
             Some(error.to_string())
         }
@@ -343,6 +359,7 @@ impl Identity<'_> {
                 welcome.id, welcome.cluster, self.cluster
             ));
         }
+
         if welcome.machine != self.machine {
             return Err(format!(
                 "node {id} at {address} runs \"{}\" and this cluster \"{}\": give all nodes the \
@@ -350,6 +367,7 @@ impl Identity<'_> {
                 welcome.machine, self.machine
             ));
         }
+
         if welcome.lineage != 0 && welcome.lineage != self.lineage {
             return Err(format!(
                 "the data directory of node {id} at {address} belongs to another cluster with the \
@@ -365,6 +383,7 @@ impl Identity<'_> {
                  --join"
             ));
         }
+
         if target.folder.is_none_or(|folder| folder == welcome.folder) {
             Ok(welcome.folder)
         } else {

@@ -53,31 +53,35 @@ impl CopyCheck {
         let address = setting.address();
         let id = shared.config.id;
         let recorded = shared.with_raft(|raft| raft.configuration().configuration.clone());
-        if setting.is_listen_only() || recorded.contact(id).is_none_or(|it| it.address == address) {
+        if setting.is_listen_only() || recorded.contact(id).is_none_or(|own| own.address == address)
+        {
             *self = Self::default();
             return Presence::Left;
         }
+
         let mut listed = shared.config.members.clone();
         listed.insert(id, address.to_string());
         // Each probe of a network that is gone lasts until its timeout, so all run at once.
         let found = thread::scope(|scope| {
             let probes = Vec::from_iter(listed.iter().filter_map(|(node, at)| {
-                let member = recorded.contact(*node).filter(|it| it.address != *at)?;
+                let member = recorded.contact(*node).filter(|member| member.address != *at)?;
                 let is_own = *node == id;
                 let probe = move || (presence(tcp, member, at, is_own), member);
                 let builder = thread::Builder::new().name("probe".to_string());
                 Some(builder.spawn_scoped(scope, probe))
             }));
-            let results = probes.into_iter().map(|it| it.ok()?.join().ok());
+            let results = probes.into_iter().map(|spawned| spawned.ok()?.join().ok());
             results.collect::<Option<Vec<_>>>()
         });
+
         let found = found.unwrap_or_default();
-        let Some(&(now, member)) = found.iter().max_by_key(|it| it.0) else {
+        let Some(&(strongest, member)) = found.iter().max_by_key(|result| result.0) else {
             // A probe could not be started, so an original may have been missed.
             return Presence::Both;
         };
-        if now > self.last && setting.is_pending() {
-            let also = if now == Presence::Recorded { "not" } else { "and" };
+
+        if strongest > self.last && setting.is_pending() {
+            let also = if strongest == Presence::Recorded { "not" } else { "and" };
             log::warn!(
                 "node {} answers at its recorded address, {}, {also} at the one in the settings, \
                  so this node keeps the recorded addresses. If it runs on a copy of a data \
@@ -86,12 +90,13 @@ impl CopyCheck {
                 member.address
             );
         }
+
         for (presence, member) in found {
             if matches!(presence, Presence::Alias | Presence::Both) {
                 self.at_both.insert(member.id, presence);
             }
         }
-        self.last = self.at_both.values().copied().fold(now, Presence::max);
+        self.last = self.at_both.values().copied().fold(strongest, Presence::max);
         self.last
     }
 
@@ -107,12 +112,14 @@ impl CopyCheck {
         if !setting.is_pending() {
             return false;
         }
+
         let me = shared.with_raft(Raft::member);
         let original = known_at.into_iter().find(|address| {
             address != setting.address()
                 && tcp.directory_at(me.id, address) == Some(me.folder)
                 && tcp.process_at(address) != Some(tcp.process)
         });
+
         if let Some(address) = &original
             && original != self.original
         {
@@ -122,6 +129,7 @@ impl CopyCheck {
                 me.id
             );
         }
+
         self.original = original;
         self.original.is_some()
     }
@@ -136,6 +144,7 @@ fn presence(tcp: &Tcp, member: &Member, listed: &str, is_own: bool) -> Presence 
     if !is_own && !answers_at(listed) {
         return Presence::Recorded;
     }
+
     let process = if is_own { Some(tcp.process) } else { tcp.process_at(listed) };
     if process.is_some() && process == tcp.process_at(&member.address) {
         Presence::Alias

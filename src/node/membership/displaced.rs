@@ -46,14 +46,16 @@ fn newer_address<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) -> Option<Strin
     let (me, ours) = shared.with_raft(|raft| (raft.member(), raft.configuration().clone()));
     let recorded = &ours.configuration.contact(me.id)?.address;
     let peers = shared.with_raft(Raft::contacts);
-    let connected = peers.iter().filter(|it| shared.is_stopping() || tcp.peers.is_connected(it.id));
-    let reports = connected.filter_map(|it| report_at(tcp, &shared.dial_address(it.id)?));
+    let connected =
+        peers.iter().filter(|peer| shared.is_stopping() || tcp.peers.is_connected(peer.id));
+    let reports = connected.filter_map(|peer| report_at(tcp, &shared.dial_address(peer.id)?));
+
     reports
-        .filter(|it| it.committed > ours.index)
-        .filter_map(|it| it.configuration.configuration.contact(me.id).cloned())
+        .filter(|report| report.committed > ours.index)
+        .filter_map(|report| report.configuration.configuration.contact(me.id).cloned())
         .filter(|own| own.folder == Some(me.folder))
         .map(|own| own.address)
-        .find(|it| !it.is_empty() && it != recorded && *it != tcp.address)
+        .find(|address| !address.is_empty() && address != recorded && *address != tcp.address)
 }
 
 fn error<S: StateMachine>(shared: &Shared<S>, address: &str) -> NodeError {

@@ -65,7 +65,7 @@ impl Addresses {
     }
 
     /// Asks the leader next, and first in later rounds; but once a round, so that rounds end.
-    fn leader_is(&mut self, address: String, asked: &BTreeSet<String>) {
+    fn prefer_leader(&mut self, address: String, asked: &BTreeSet<String>) {
         self.all.retain(|known| *known != address);
         self.all.insert(0, address.clone());
         self.all.truncate(MAX_REMEMBERED);
@@ -87,6 +87,7 @@ impl Joiner {
         } else {
             others.map(|(_, address)| address).collect()
         };
+
         let asks = config.rejoins && !addresses.is_empty();
         asks.then(|| Self {
             request: JoinRequest {
@@ -116,13 +117,14 @@ impl Joiner {
         let own = own.map(|member| member.address.clone());
         let own = own.filter(|address| !address.is_empty());
         // With `--join` the configured address counts: the logged one may be the old directory's.
-        let told = config.advertised_address(None).filter(|_| !config.join.is_empty());
+        let configured = config.advertised_address(None).filter(|_| !config.join.is_empty());
+
         let addresses = others_of(config, Some(members));
         let asks = config.rejoins && !addresses.is_empty();
         let request = JoinRequest {
             id: config.id,
             folder,
-            address: told.or_else(|| config.advertised_address(own))?,
+            address: configured.or_else(|| config.advertised_address(own))?,
             role: config.joins_as,
             only_back: was_member || config.join.is_empty(),
         };
@@ -151,9 +153,11 @@ impl Joiner {
                 self.request.id
             );
         }
+
         if !shared.with_raft(is_member) {
             shared.files.record_join_request();
         }
+
         while !shared.is_stopping() && !shared.with_raft(is_member) {
             self.round(shared);
             if shared.wait_until(self.pause, |replica| is_member(replica.raft())) {
@@ -172,6 +176,7 @@ impl Joiner {
             if shared.is_stopping() {
                 return;
             }
+
             let ask = Ask::Join(self.request.clone());
             let answer = shared.transport().ask(&address, &ask, TIMEOUT);
             asked.insert(address.clone());
@@ -180,7 +185,8 @@ impl Joiner {
                 Next::Other(reason) => (reason, false),
                 Next::Later(reason) => (reason, true),
             };
-            self.note(reason);
+
+            self.log_refusal(reason);
             if is_over {
                 return;
             }
@@ -201,7 +207,7 @@ impl Joiner {
                     return Next::Other(Some(reason));
                 };
                 let leader = self.config.dials(id, &leader);
-                self.addresses.leader_is(leader, asked);
+                self.addresses.prefer_leader(leader, asked);
                 Next::Other(None)
             }
             Ok(Answer::Busy) => Next::Later(None),
@@ -212,10 +218,11 @@ impl Joiner {
     }
 
     /// Logs each distinct reason once, after the backoff has reached its maximum.
-    fn note(&mut self, reason: Option<String>) {
+    fn log_refusal(&mut self, reason: Option<String>) {
         let Some(reason) = reason.filter(|_| self.pause == LONGEST_PAUSE) else {
             return;
         };
+
         // Reasons that differ only in numbers are the same.
         let mut kind = reason.clone();
         kind.retain(|letter| !letter.is_ascii_digit());
@@ -247,22 +254,23 @@ pub(crate) fn on_excluded<S: StateMachine>(
     shared: &Arc<Shared<S>>,
 ) -> Box<dyn Fn(&Exclusion) + Send> {
     let shared = Arc::downgrade(shared);
-    Box::new(move |notice| {
+    Box::new(move |exclusion| {
         if let Some(shared) = shared.upgrade() {
-            estranged(&shared, notice);
+            estranged(&shared, exclusion);
         }
     })
 }
 
 /// Implements [`Shared::estranged`].
-pub fn estranged<S: StateMachine>(shared: &Shared<S>, estranged: &Exclusion) {
-    if estranged.was_member {
-        shared.lifecycle.note_removal(estranged.configuration);
+pub fn estranged<S: StateMachine>(shared: &Shared<S>, exclusion: &Exclusion) {
+    if exclusion.was_member {
+        shared.lifecycle.note_removal(exclusion.configuration);
     }
-    let Some((folder, address)) = &estranged.known else {
+    let Some((folder, address)) = &exclusion.known else {
         return;
     };
-    if !estranged.was_member {
+
+    if !exclusion.was_member {
         let is_new = shared.membership.note_outside();
         let own_address = shared.config.advertised_address(None);
         if let (true, false, Some(own)) = (is_new, shared.config.rejoins, own_address) {
@@ -273,7 +281,7 @@ pub fn estranged<S: StateMachine>(shared: &Shared<S>, estranged: &Exclusion) {
         shared.stop(Some(NodeError::Replaced {
             id: shared.config.id,
             address: address.clone(),
-            index: estranged.configuration,
+            index: exclusion.configuration,
         }));
     }
 }
@@ -331,14 +339,14 @@ mod tests {
     fn a_persistent_join_failure_is_recorded_once() {
         let mut joiner = joiner(&["a:1"]);
         let note = |joiner: &mut Joiner, heard: usize| {
-            joiner.note(Some(format!("node 2 was heard {heard} ms ago")));
+            joiner.log_refusal(Some(format!("node 2 was heard {heard} ms ago")));
             joiner.reasons.len()
         };
         assert_eq!(note(&mut joiner, 40), 0);
         joiner.pause = LONGEST_PAUSE;
         assert_eq!([note(&mut joiner, 40), note(&mut joiner, 90)], [1, 1]);
         for number in 0..3 * MAX_REMEMBERED {
-            joiner.note(Some("x".repeat(number)));
+            joiner.log_refusal(Some("x".repeat(number)));
         }
         assert_eq!(joiner.reasons.len(), MAX_REMEMBERED);
     }

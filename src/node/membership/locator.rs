@@ -27,7 +27,8 @@ pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
     let leader = shared.with_raft(Raft::leader);
     let mut requested = membership.take_requested_addresses();
     let working = working_addresses(shared, tcp, &contacts);
-    for peer in contacts.iter().filter(|it| !config.reach.contains_key(&it.id)) {
+
+    for peer in contacts.iter().filter(|peer| !config.reach.contains_key(&peer.id)) {
         let fallback = membership.fallback_of(peer.id);
         let mut candidates = BTreeSet::new();
         if !working.contains_key(&peer.id) {
@@ -38,12 +39,13 @@ pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
             if leader == Some(peer.id) {
                 candidates.extend(recorded_by_peers(shared, tcp, &working, peer.id));
             }
-            candidates.retain(|it| *it != peer.address && *it != tcp.address);
-            candidates.retain(|it| working.values().all(|taken| taken != it));
+            candidates.retain(|address| *address != peer.address && *address != tcp.address);
+            candidates.retain(|address| working.values().all(|taken| taken != address));
         }
         if candidates.is_empty() && fallback.is_none() {
             continue;
         }
+
         let probe = |address: &str| {
             if shared.is_stopping() || address == peer.address && !membership.allows(address) {
                 return None;
@@ -53,7 +55,8 @@ pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
         let Some(found) = find(peer, &candidates, probe) else {
             continue;
         };
-        let found = Some(found).filter(|it| **it != peer.address);
+
+        let found = Some(found).filter(|address| **address != peer.address);
         if found == fallback.as_ref() {
             continue;
         }

@@ -44,34 +44,37 @@ pub(crate) struct AddressSetting {
 impl AddressSetting {
     /// `None` if the node has not moved, and the settings give no address that peers would accept.
     pub fn read(config: &Config, recorded: Option<&str>, disk: Arc<dyn Disk>) -> Option<Self> {
-        let is_accepted = |it: &str| is_accepted(config, it);
+        let is_accepted = |address: &str| is_accepted(config, address);
         // Only a joining node advertises its listen address.
         let listen = config.listen.as_ref().filter(|_| !config.join.is_empty());
         let listed = config.members.get(&config.id).or(listen);
         let address = config.address.as_ref().or(listed);
-        let Some(address) = address.filter(|it| is_specific(it)).cloned() else {
+        let Some(address) = address.filter(|address| is_specific(address)).cloned() else {
             return Self::of_listener(config, recorded?, disk);
         };
+
         let saved = address_setting::read(disk.clone(), address_setting::NAME);
         let is_saved = saved.as_ref() == Some(&address);
-        let is_recorded_refused = recorded.is_some_and(|it| !is_accepted(it));
+        let is_recorded_refused = recorded.is_some_and(|recorded| !is_accepted(recorded));
         // A setting of unknown age is outdated only if the listener or the certificate shows that.
         let is_outdated = saved.is_none()
             && config
                 .listen
                 .as_deref()
-                .is_some_and(|it| Some(it) == recorded || !is_accepted(&address));
+                .is_some_and(|listen| Some(listen) == recorded || !is_accepted(&address));
         let has_moved = address_setting::is_moving(disk.clone())
-            || recorded.is_some_and(|it| it != address) && !is_saved && !is_outdated;
+            || recorded.is_some_and(|recorded| recorded != address) && !is_saved && !is_outdated;
         if !has_moved && !is_accepted(&address) {
             return None;
         }
+
         let is_pending = match (recorded, saved) {
             (None, _) => false,
             (Some(_), Some(_)) => !is_saved,
             // The age of the setting is unknown, so the recorded address must be evidently wrong.
             (Some(recorded), None) => is_recorded_refused || is_reassigned(config, recorded),
         };
+
         Some(Self {
             address,
             disk,
@@ -91,6 +94,7 @@ impl AddressSetting {
             && is_specific(&address)
             && is_accepted(config, &address)
             && are_distinct(&address, recorded);
+
         (is_new || address_setting::is_moving(disk.clone())).then_some(Self {
             address,
             disk,
@@ -164,15 +168,17 @@ impl AddressSetting {
         if !self.is_pending || shared.is_stopping() || shared.uptime() < self.paused_until {
             return;
         }
+
         let me = shared.with_raft(Raft::member);
         let (newest, committed) = shared.with_raft(|raft| {
             let committed = raft.committed_configuration().index;
             (raft.configuration().clone(), committed)
         });
         let own = newest.configuration.contact(me.id);
-        let Some(own) = own.filter(|it| newest.configuration.seats(it, me)) else {
+        let Some(own) = own.filter(|own| newest.configuration.seats(own, me)) else {
             return;
         };
+
         if own.address == self.address {
             // An uncommitted entry may be lost with its leader.
             self.is_pending = committed < newest.index;
@@ -189,12 +195,14 @@ impl AddressSetting {
         let change = ChangeRequest::Move { id: shared.config.id, address: self.address.clone() };
         // Members that have swapped addresses would otherwise wait for each other.
         let ask = Ask::Change { change, force: true };
+
         let mut addresses = vec![self.address.clone()];
         for peer in shared.with_raft(Raft::contacts) {
             if shared.membership.fallback_of(peer.id).is_some() || tcp.peers.is_connected(peer.id) {
                 addresses.extend(shared.dial_address(peer.id));
             }
         }
+
         for address in addresses.iter().take_while(|_| !shared.is_stopping()) {
             let mut answer = tcp.ask(address, &ask, TIMEOUT);
             // This node's settings may not name the leader.
@@ -219,15 +227,15 @@ fn is_accepted(config: &Config, address: &str) -> bool {
 /// Whether an address names one host and port.
 fn is_specific(address: &str) -> bool {
     let socket = address.parse::<SocketAddr>();
-    !socket.is_ok_and(|it| it.ip().is_unspecified() || it.port() == 0)
+    !socket.is_ok_and(|socket| socket.ip().is_unspecified() || socket.port() == 0)
 }
 
 /// Whether both addresses resolve, and to different sockets.
 fn are_distinct(one: &str, other: &str) -> bool {
-    let resolve = |it: &str| it.to_socket_addrs().ok().map(Vec::from_iter);
+    let resolve = |address: &str| address.to_socket_addrs().ok().map(Vec::from_iter);
     one != other
         && Option::zip(resolve(one), resolve(other))
-            .is_some_and(|(one, other)| !one.iter().any(|it| other.contains(it)))
+            .is_some_and(|(one, other)| !one.iter().any(|socket| other.contains(socket)))
 }
 
 /// Whether this node listens where `--cluster` says, which gives `recorded` to another node.

@@ -29,6 +29,7 @@ pub fn parse_members(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
                 ));
             }
         };
+
         let address = crate::input::address(address);
         check_address(address)?;
         if members.insert(id, address.to_string()).is_some() {
@@ -38,6 +39,7 @@ pub fn parse_members(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
             return Err(format!("the address {address} is listed twice"));
         }
     }
+
     if members.is_empty() {
         Err("the list is empty: name every node as ID=HOST:PORT".to_string())
     } else {

@@ -60,8 +60,10 @@ pub fn check_rejoin(config: &Config, damaged: &DamagedFolder) -> Result<(), Stri
     if check.addresses.is_empty() {
         return Err("no other node is known".into());
     }
+
     let damage = damaged.problem().damage().unwrap_or_default();
     log::warn!("{damage}. Asking the other nodes whether this one can be rebuilt from them");
+
     let begun = Instant::now();
     loop {
         match check.round(begun.elapsed()) {
@@ -75,11 +77,11 @@ pub fn check_rejoin(config: &Config, damaged: &DamagedFolder) -> Result<(), Stri
 
 /// The peers' addresses, from a known configuration and the settings.
 pub(crate) fn others_of(config: &Config, known: Option<&LoggedConfiguration>) -> BTreeSet<String> {
-    let known = known.into_iter().flat_map(|it| it.configuration.contacts());
+    let known = known.into_iter().flat_map(|logged| logged.configuration.contacts());
     let others = known.filter(|member| member.id != config.id);
     let others = others.map(|member| config.dials(member.id, &member.address));
-    let told = config.dialled_members().into_iter().map(|(_, address)| address);
-    let all = others.chain(told).chain(config.join.iter().cloned());
+    let configured = config.dialled_members().into_iter().map(|(_, address)| address);
+    let all = others.chain(configured).chain(config.join.iter().cloned());
     all.filter(|address| !address.is_empty()).collect()
 }
 
@@ -88,12 +90,14 @@ impl RejoinCheck {
     pub fn of(config: &Config, damaged: &DamagedFolder) -> Self {
         let known = damaged.members().map(|known| {
             let own = known.configuration.contact(config.id);
-            let setting = AddressSetting::read(config, own.map(|it| &*it.address), damaged.disk());
-            match setting.and_then(|it| it.allowlist(config)) {
+            let setting =
+                AddressSetting::read(config, own.map(|own| &*own.address), damaged.disk());
+            match setting.and_then(|setting| setting.allowlist(config)) {
                 Some(allowlist) => allowlist.filter(&known),
                 None => known,
             }
         });
+
         Self {
             config: config.clone(),
             folder: damaged.folder(),
@@ -119,6 +123,7 @@ impl RejoinCheck {
                 Err(reason) => Err(reason),
             }
         };
+
         let answers: Vec<_> = thread::scope(|scope| {
             let asked: Vec<_> = self
                 .addresses
@@ -133,6 +138,7 @@ impl RejoinCheck {
                 .map(|answer| answer.unwrap_or_else(|_| Err("a thread has panicked".into())))
                 .collect()
         });
+
         let (reports, silent): (Vec<_>, Vec<_>) = answers.into_iter().partition(Result::is_ok);
         let reports: Vec<_> = reports.into_iter().flatten().collect();
         let silent: Vec<String> = silent.into_iter().filter_map(Result::err).collect();
@@ -153,8 +159,9 @@ impl RejoinCheck {
             let room = MAX_ADDRESSES.saturating_sub(self.addresses.len());
             self.addresses.extend(named.into_iter().take(room));
         }
-        let leaders = reports.iter().filter(|it| it.leader == Some(it.id));
-        match leaders.rev().max_by_key(|it| it.term) {
+
+        let leaders = reports.iter().filter(|report| report.leader == Some(report.id));
+        match leaders.rev().max_by_key(|report| report.term) {
             Some(report) => {
                 // A voter counts only if it was heard after the check began. One that was heard
                 // just before may be down by now, and damaged too.
@@ -165,7 +172,7 @@ impl RejoinCheck {
                 "{} of the others {}, and none of them leads{}",
                 reports.len(),
                 if reports.len() == 1 { "answers" } else { "answer" },
-                silent.iter().fold(String::new(), |all, one| all + "; " + one)
+                silent.iter().fold(String::new(), |text, reason| text + "; " + reason)
             )),
         }
     }
@@ -181,6 +188,7 @@ impl RejoinCheck {
                  without this node"
             ));
         }
+
         let Some(member) = configuration.contact(id) else {
             return Verdict::Never(format!("node {id} is no longer a member, says node {leader}"));
         };
@@ -190,26 +198,31 @@ impl RejoinCheck {
                 member.address
             ));
         }
+
         let is_heard = |id| {
-            let mut its = report.members.iter().filter(|its| its.id == id);
-            id == leader || its.any(|its| its.silent_ms < since_ms)
+            let mut matching = report.members.iter().filter(|member| member.id == id);
+            id == leader || matching.any(|member| member.silent_ms < since_ms)
         };
         if !configuration.has_quorum(|voter| voter.id != id && is_heard(voter.id)) {
             return Verdict::NotNow(format!(
                 "without node {id} no majority of the voters answers node {leader}, which leads"
             ));
         }
+
         // The leader's word is not enough. Its timers stand still while its process is paused, and
         // afterwards it reads old responses as new ones.
         let follows = |id| {
-            let mut its = all.iter().filter(|its| its.id == id);
-            its.any(|its| (its.term, its.leader) == (report.term, Some(leader)))
+            let mut matching = all.iter().filter(|other| other.id == id);
+            matching.any(|other| (other.term, other.leader) == (report.term, Some(leader)))
         };
-        if !configuration.has_quorum(|it| it.id != id && is_heard(it.id) && follows(it.id)) {
+        if !configuration
+            .has_quorum(|voter| voter.id != id && is_heard(voter.id) && follows(voter.id))
+        {
             return Verdict::NotNow(format!(
                 "node {leader} leads, but no majority of the voters confirms that to node {id}"
             ));
         }
+
         Verdict::Willing
     }
 }

@@ -41,8 +41,10 @@ impl Relocation {
     pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>, tcp: &Tcp) {
         let has_moved = self.setting.has_moved();
         let known_at = if has_moved { learn_addresses(shared, tcp) } else { BTreeSet::new() };
+
         // Without an unmoved member, even copies can only form a cluster of their own.
-        let has_unmoved_peer = self.former.iter().any(|it| shared.membership.allows(&it.address));
+        let has_unmoved_peer =
+            self.former.iter().any(|peer| shared.membership.allows(&peer.address));
         if has_moved && has_unmoved_peer {
             match self.copies.probe(shared, tcp, &self.setting) {
                 Presence::Left => {}
@@ -50,10 +52,12 @@ impl Relocation {
                 Presence::Recorded | Presence::Both => return,
             }
         }
+
         locate_peers(shared, tcp);
         if !self.copies.finds_original(shared, tcp, &self.setting, known_at) {
             self.setting.record(shared, tcp);
         }
+
         if has_moved {
             self.report_missing(shared);
             self.finish(shared);
@@ -94,7 +98,8 @@ fn learn_addresses<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) -> BTreeSet<S
     let mut known_at = BTreeSet::new();
     let mut addresses = allowlist::named(&shared.config);
     let peers = shared.with_raft(|raft| raft.contacts());
-    addresses.extend(peers.iter().filter_map(|it| shared.dial_address(it.id)));
+    addresses.extend(peers.iter().filter_map(|peer| shared.dial_address(peer.id)));
+
     for address in addresses.iter().take_while(|_| !shared.is_stopping()) {
         if let Ok(Answer::Status(status)) = tcp.ask(address, &Ask::Status, TIMEOUT) {
             shared.membership.allow_recorded(&status.members, tcp);

@@ -42,12 +42,12 @@ impl Published {
     }
 
     fn allows(&self, address: &str) -> bool {
-        self.allowlist.as_ref().is_none_or(|it| it.allows(address))
+        self.allowlist.as_ref().is_none_or(|allowlist| allowlist.allows(address))
     }
 
     /// Where a peer gets its Raft messages; `None` if nowhere.
     fn route<'a>(&'a self, peer: &'a Contact) -> Option<&'a String> {
-        let recorded = Some(&peer.address).filter(|it| self.allows(it));
+        let recorded = Some(&peer.address).filter(|address| self.allows(address));
         self.fallbacks.get(&peer.id).or(recorded).or(self.reach.get(&peer.id))
     }
 
@@ -61,12 +61,12 @@ impl Published {
         }
     }
 
-    /// The configuration whose addresses count. Until it hears a leader, a restarted node takes that
-    /// of its snapshot as `committed`, which may be from before a move.
+    /// The configuration whose addresses count. Until it hears a leader, a restarted node takes
+    /// that of its snapshot as `committed`, which may be from before a move.
     fn latest<'a>(&'a self, committed: &'a LoggedConfiguration) -> &'a LoggedConfiguration {
-        let stored = self.stored.as_ref().filter(|it| {
-            it.index > committed.index
-                && it.configuration.lineage() == committed.configuration.lineage()
+        let stored = self.stored.as_ref().filter(|stored| {
+            stored.index > committed.index
+                && stored.configuration.lineage() == committed.configuration.lineage()
         });
         stored.unwrap_or(committed)
     }
@@ -76,7 +76,7 @@ impl Published {
     fn list_of(&self, committed: &LoggedConfiguration) -> MemberList {
         let latest = &self.latest(committed).configuration;
         let address_of = |id| self.usable(id, &latest.contact(id)?.address);
-        let ids = committed.configuration.contacts().map(|it| it.id);
+        let ids = committed.configuration.contacts().map(|member| member.id);
         MemberList {
             index: committed.index,
             lineage: committed.configuration.lineage(),
@@ -87,8 +87,8 @@ impl Published {
     /// The recorded addresses of the peers, and of this node.
     fn recorded(&self) -> impl Iterator<Item = &String> {
         let committed = self.latest(&self.committed).configuration.contacts();
-        let peers = self.contacts.iter().map(|it| &it.address);
-        peers.chain(committed.map(|it| &it.address))
+        let peers = self.contacts.iter().map(|peer| &peer.address);
+        peers.chain(committed.map(|member| &member.address))
     }
 }
 
@@ -138,8 +138,9 @@ impl Membership {
         if number <= known.number {
             return false;
         }
+
         if own_address(&update.committed, known.me).is_some() {
-            known.allowlist.take_if(|it| it.until == Until::Joined);
+            known.allowlist.take_if(|allowlist| allowlist.until == Until::Joined);
         }
         // A configured address takes precedence, as at startup.
         if config.address.is_none()
@@ -148,6 +149,7 @@ impl Membership {
         {
             to.reached_at(address);
         }
+
         known.number = number;
         for earlier in std::mem::replace(&mut known.contacts, update.contacts.clone()) {
             if !update.contacts.contains(&earlier) {
@@ -160,6 +162,7 @@ impl Membership {
                 known.requested.remove(&earlier.id);
             }
         }
+
         known.committed = update.committed.clone();
         known.send(to);
         true
@@ -170,7 +173,7 @@ impl Membership {
         let mut known = self.known.lock();
         if known.contacts.contains(peer) {
             known.fallbacks.remove(&peer.id);
-            known.fallbacks.extend(address.map(|it| (peer.id, it)));
+            known.fallbacks.extend(address.map(|address| (peer.id, address)));
             known.send(to);
         }
     }
@@ -221,8 +224,9 @@ impl Membership {
     /// Replaces the addresses that this node may not reveal.
     pub fn for_clients(&self, mut report: MembersReport) -> MembersReport {
         let known = self.known.lock();
-        report.configuration =
-            with_addresses(&report.configuration, |it| known.usable(it.id, &it.address));
+        report.configuration = with_addresses(&report.configuration, |member| {
+            known.usable(member.id, &member.address)
+        });
         report
     }
 
@@ -232,7 +236,8 @@ impl Membership {
         let known = self.known.lock();
         let contact = known.contacts.iter().find(|contact| contact.id == id);
         let committed = known.latest(&known.committed).configuration.contact(id);
-        let recorded = contact.map(|it| &it.address).or(committed.map(|it| &it.address));
+        let recorded =
+            contact.map(|peer| &peer.address).or(committed.map(|member| &member.address));
         let fallback = known.fallbacks.get(&id).cloned();
         let address = fallback.or_else(|| known.usable(id, recorded?));
         address.filter(|address| !address.is_empty())
@@ -270,7 +275,7 @@ impl Membership {
     /// Allows the address at which a node says that it is, or has answered.
     pub fn allow_owner(&self, id: NodeId, address: &str, to: &dyn Transport) {
         let mut known = self.known.lock();
-        if known.allowlist.as_mut().is_some_and(|it| it.note_owner(id, address)) {
+        if known.allowlist.as_mut().is_some_and(|allowlist| allowlist.note_owner(id, address)) {
             known.send(to);
         }
     }
@@ -279,8 +284,8 @@ impl Membership {
     pub fn allow_recorded(&self, used: &[(NodeId, String)], to: &dyn Transport) {
         let mut known = self.known.lock();
         for (_, address) in used {
-            if known.recorded().any(|it| it == address)
-                && known.allowlist.as_mut().is_some_and(|it| it.allow(address))
+            if known.recorded().any(|recorded| recorded == address)
+                && known.allowlist.as_mut().is_some_and(|allowlist| allowlist.allow(address))
             {
                 known.send(to);
             }
@@ -292,14 +297,14 @@ impl Membership {
     pub fn withheld(&self) -> Vec<Contact> {
         let known = self.known.lock();
         let contacts = known.contacts.iter();
-        contacts.filter(|it| known.route(it).is_none()).cloned().collect()
+        contacts.filter(|peer| known.route(peer).is_none()).cloned().collect()
     }
 
     /// Ends the allowlist if it has all recorded and `stored` addresses. Returns whether it has.
     pub fn end_allowlist(&self, stored: &LoggedConfiguration) -> bool {
         let mut known = self.known.lock();
-        let stored = stored.configuration.contacts().map(|it| &it.address);
-        let is_complete = known.recorded().chain(stored).all(|it| known.allows(it));
+        let stored = stored.configuration.contacts().map(|member| &member.address);
+        let is_complete = known.recorded().chain(stored).all(|address| known.allows(address));
         known.allowlist.take_if(|_| is_complete);
         is_complete
     }
@@ -317,7 +322,7 @@ fn own_address(committed: &LoggedConfiguration, me: MemberId) -> Option<&str> {
 pub(crate) fn replaced(raft: &Raft) -> Option<NodeError> {
     let committed = raft.committed_configuration();
     let member = committed.configuration.contact(raft.id())?;
-    let is_another = member.folder.is_some_and(|it| it != raft.member().folder);
+    let is_another = member.folder.is_some_and(|folder| folder != raft.member().folder);
     (raft.is_removed() && is_another).then(|| NodeError::Replaced {
         id: member.id,
         address: member.address.clone(),

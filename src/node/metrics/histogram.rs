@@ -41,7 +41,7 @@ impl Recent {
     }
 
     pub fn note(&mut self, from: Instant, to: Instant) {
-        self.move_on(to);
+        self.rotate(to);
         let took = to.saturating_duration_since(from);
         let ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         self.present.saturating_record(ns);
@@ -54,16 +54,17 @@ impl Recent {
 
     /// Copies both periods, so that the caller can summarize them without the lock.
     pub fn copy(&mut self, now: Instant) -> [Times; 2] {
-        self.move_on(now);
+        self.rotate(now);
         [self.previous.clone(), self.present.clone()]
     }
 
     /// Rotates the periods if due. `now` may go back slightly, as threads read it before locking.
-    fn move_on(&mut self, now: Instant) {
+    fn rotate(&mut self, now: Instant) {
         let passed = now.saturating_duration_since(self.began);
         if passed < PERIOD {
             return;
         }
+
         std::mem::swap(&mut self.present, &mut self.previous);
         self.present.reset();
         self.began += PERIOD;

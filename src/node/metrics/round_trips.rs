@@ -100,6 +100,7 @@ impl Rounds {
                 self.term = *term;
                 self.followers.values_mut().flatten().for_each(Timed::clear);
             }
+
             let new = || [(); 2].map(|()| Timed::with_capacity(MAX_TIMED));
             let timed = &mut self.followers.entry(*to).or_insert_with(new)[kind as usize];
             // Of retransmitted messages, only the last is timed.
@@ -117,7 +118,9 @@ impl Rounds {
         let Some(timed) = timed.filter(|_| ack.term == self.term) else {
             return;
         };
+
         let timed = &mut timed[ack.kind as usize];
+
         let recent = match ack.kind {
             Kind::Append => &mut self.appends,
             Kind::Heartbeat => &mut self.heartbeats,

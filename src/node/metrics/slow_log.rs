@@ -35,6 +35,7 @@ impl SlowLog {
         if self.limit.is_none_or(|limit| took < limit) {
             return;
         }
+
         *self.last_write.lock() = Some((write.durable, took));
         let writing = write.written.saturating_duration_since(write.began);
         log::warn!(
@@ -50,10 +51,11 @@ impl SlowLog {
         let Some(limit) = self.limit else { return };
         let (began, executed, replied) = moments;
         let took = |(asked, _): &&(RequestInfo, Bytes)| replied.saturating_duration_since(asked.at);
-        let slow = asked.iter().filter(|one| took(one) >= limit);
+        let slow = asked.iter().filter(|request| took(request) >= limit);
         let Some(slowest) = slow.clone().max_by_key(took) else {
             return;
         };
+
         let (RequestInfo { kind, at }, bytes) = slowest;
         let (what, awaited) = match kind {
             Kind::Write => (S::describe(bytes), "until a majority had written it"),
@@ -64,6 +66,7 @@ impl SlowLog {
             1 => ", and 1 other with it".into(),
             more => format!(", and {more} others with it"),
         };
+
         log::warn!(
             "slow request: {what} took {:.1?}{others}: {:.1?} {awaited} and its turn came, {:.1?} \
              to execute, {:.1?} to answer{}",
@@ -71,12 +74,12 @@ impl SlowLog {
             began.saturating_duration_since(*at),
             executed.saturating_duration_since(began),
             replied.saturating_duration_since(executed),
-            self.of_disk(*at)
+            self.slow_disk_remark(*at)
         );
     }
 
     /// Mentions a slow local write that ended after the request arrived.
-    fn of_disk(&self, since: Instant) -> String {
+    fn slow_disk_remark(&self, since: Instant) -> String {
         match *self.last_write.lock() {
             Some((ended, took)) if ended > since => {
                 format!(". Meanwhile this node's disk took {took:.1?} for one write")
@@ -97,7 +100,7 @@ impl SlowLog {
             log::warn!(
                 "slow request: no majority has {lacks} a {what} within its time, {:.1?}{}",
                 now.saturating_duration_since(asked.at),
-                self.of_disk(asked.at)
+                self.slow_disk_remark(asked.at)
             );
         }
     }

@@ -60,8 +60,8 @@ struct Execution {
 
 /// The timestamps of one log write.
 pub(crate) struct Written {
-    /// The oldest input of the write was put into the replica.
-    pub put_in: Option<Instant>,
+    /// The oldest input of the write arrived at the replica.
+    pub oldest_input: Option<Instant>,
     /// The log writer began to write the record.
     pub began: Instant,
     /// The operating system had the whole record.
@@ -119,8 +119,8 @@ impl Stages {
     /// A write of the log is durable: notes the times of its stages.
     pub fn wrote(&self, write: &Written) {
         let mut writing = self.writing.lock();
-        if let Some(put_in) = write.put_in {
-            writing.queue.note(put_in, write.began);
+        if let Some(oldest_input) = write.oldest_input {
+            writing.queue.note(oldest_input, write.began);
         }
         writing.write.note(write.began, write.written);
         writing.sync.note(write.written, write.durable);
@@ -135,13 +135,13 @@ impl Stages {
         }
     }
 
-    pub fn acknowledged(&self, all: &[Acknowledged], at: Instant) {
-        if all.is_empty() {
+    pub fn acknowledged(&self, acks: &[Acknowledged], at: Instant) {
+        if acks.is_empty() {
             return;
         }
         let mut rounds = self.rounds.lock();
-        for one in all {
-            rounds.acknowledged(one, at);
+        for ack in acks {
+            rounds.acknowledged(ack, at);
         }
     }
 
@@ -156,6 +156,7 @@ impl Stages {
         if let Some(replied) = replied {
             execution.reply.note(executed, replied);
         }
+
         let end = replied.unwrap_or(executed);
         for RequestInfo { kind, at } in asked {
             execution.requests[kind as usize].note_time(end.saturating_duration_since(at));
@@ -174,14 +175,17 @@ impl Stages {
             [&writing.queue, &writing.write, &writing.sync].map(Recent::total);
         totals.batches = writing.batches;
         drop(writing);
+
         let rounds = self.rounds.lock();
         let [round, heartbeat] = [&rounds.appends, &rounds.heartbeats].map(Recent::total);
         drop(rounds);
+
         let execution = self.execution.lock();
         let [apply, reply] = [&execution.apply, &execution.reply].map(Recent::total);
         let kinds = KINDS.iter().zip(execution.requests);
         totals.executed = kinds.map(|(name, times)| (*name, times)).collect();
         drop(execution);
+
         let all = [queue, write, sync, round, heartbeat, apply, reply];
         totals.stages = NAMES.into_iter().zip(all).collect();
     }
@@ -197,6 +201,7 @@ impl Stages {
         let heartbeat = self.rounds.lock().heartbeats.copy(now);
         let apply = self.execution.lock().apply.copy(now);
         let reply = self.execution.lock().reply.copy(now);
+
         let all = [queue, write, sync, round, heartbeat, apply, reply];
         let sum_up = |(name, times)| histogram::sum_up(name, times);
         NAMES.into_iter().zip(all).map(sum_up).collect()
@@ -232,7 +237,7 @@ mod tests {
         let us = |n| start + Duration::from_micros(n);
         let stages = Stages::new(start);
         stages.wrote(&Written {
-            put_in: Some(us(0)),
+            oldest_input: Some(us(0)),
             began: us(10),
             written: us(30),
             durable: us(130),

@@ -31,6 +31,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
     let (history, verification) = (&shared.history, shared.verification.gauges());
     let health = shared.membership.health.lock().clone();
     let addresses = shared.membership.address_gauges();
+
     let replica = shared.replica();
     let raft = replica.raft();
     // Under the replica lock, so that a snapshot that is no longer pending is visible here.
@@ -41,6 +42,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
     let configuration = &committed.configuration;
     let learners = configuration.contacts();
     let learners = learners.filter(|member| !configuration.counts(member));
+
     Status {
         id: shared.config.id,
         cluster: shared.config.cluster.clone(),

@@ -34,22 +34,26 @@ pub(crate) fn run<S: StateMachine>(
     let mut last = None;
     while !shared.is_stopping() {
         last = check_replays(shared, last);
+
         match &mut relocation {
             Some(relocation) => relocation.step(shared, tcp),
             None => locate_peers(shared, tcp),
         }
+
         let has_leader = shared.with_raft(Raft::hears_leader);
         // An ordinary election ends within one period, and needs no survey.
         let health = (!has_leader && !had_leader).then(|| survey(shared));
         if health.is_some() && !shared.is_stopping() {
             displaced::check(shared, tcp)?;
         }
-        let has_loss = health.as_ref().is_some_and(|it| it.state.is_data_loss());
+
+        let has_loss = health.as_ref().is_some_and(|health| health.state.is_data_loss());
         // Members are asked in turn. If a first leader is elected meanwhile, the earlier ones look
         // empty, so a loss counts only if the next survey confirms it.
         let health = health.filter(|_| !has_loss || had_loss);
         (had_leader, had_loss) = (has_leader, has_loss);
-        let loss = health.as_ref().filter(|it| it.state.is_data_loss());
+
+        let loss = health.as_ref().filter(|health| health.state.is_data_loss());
         if let Some(loss) = loss
             && logged.replace(loss.survivor) != Some(loss.survivor)
             && !shared.is_stopping()
@@ -59,9 +63,11 @@ pub(crate) fn run<S: StateMachine>(
         if has_leader {
             logged = None;
         }
+
         *shared.membership.health.lock() = health;
         stopped.wait_for(PERIOD);
     }
+
     if shared.history.quarantined() == Some(QuarantineCause::RolledBack)
         && let Some(error) = displaced::explain_loss(shared, tcp)
     {
@@ -86,9 +92,10 @@ fn check_replays<S: StateMachine>(shared: &Shared<S>, earlier: Option<Index>) ->
         let replaying = raft.heard().into_iter().filter(|id| raft.is_replaying(*id));
         (raft.role() == RoleName::Leader).then(|| (raft.last().index, Vec::from_iter(replaying)))
     })?;
+
     let needed = shared.history.to_client(earlier.unwrap_or(last));
     for id in replaying {
-        if status_of(shared, id).is_some_and(|it| it.applied >= needed) {
+        if status_of(shared, id).is_some_and(|status| status.applied >= needed) {
             shared.update(|replica| replica.set_replaying(id, false));
         }
     }
@@ -97,7 +104,7 @@ fn check_replays<S: StateMachine>(shared: &Shared<S>, earlier: Option<Index>) ->
 
 fn survey<S: StateMachine>(shared: &Shared<S>) -> Health {
     let peers = shared.with_raft(Raft::contacts);
-    let mut statuses = Vec::from_iter(peers.iter().filter_map(|it| status_of(shared, it.id)));
+    let mut statuses = Vec::from_iter(peers.iter().filter_map(|peer| status_of(shared, peer.id)));
     statuses.push(status(shared));
     let statuses: Vec<&Status> = statuses.iter().collect();
     health::assess(&statuses, Observer::Node)

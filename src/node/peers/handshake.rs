@@ -15,7 +15,7 @@ use crate::wire::handshake::{Hello, PeerWelcome, Standing, Welcome};
 
 /// Handles a running node's incoming hellos and the welcomes from its peers.
 pub struct HandshakeHandler {
-    given: HandshakeConfig,
+    config: HandshakeConfig,
     registry: Arc<PeerRegistry>,
     announced: Arc<Advertised>,
     on_excluded: Box<dyn Fn(&Exclusion) + Send>,
@@ -29,13 +29,13 @@ impl HandshakeHandler {
     /// `on_excluded` runs on the event loop whenever a peer reports that this node is not a member.
     /// It must not block.
     pub fn new(
-        given: HandshakeConfig,
+        config: HandshakeConfig,
         registry: Arc<PeerRegistry>,
         announced: Arc<Advertised>,
         on_excluded: Box<dyn Fn(&Exclusion) + Send>,
     ) -> Self {
         let handshake = Self {
-            given,
+            config,
             registry,
             announced,
             on_excluded,
@@ -56,7 +56,7 @@ impl HandshakeHandler {
     pub fn judge(&self, hello: &Hello, raft: &Raft) -> HelloVerdict {
         self.notice(raft);
         self.announce_admission();
-        judge(hello, &View::of(raft, &self.given, &self.registry))
+        judge(hello, &View::of(raft, &self.config, &self.registry))
     }
 
     /// The data directory with which this node first met another founder, whichever of them called.
@@ -67,22 +67,22 @@ impl HandshakeHandler {
 
     /// Stops announcing that this node founds its cluster, if the core's log has a configuration.
     pub fn notice(&self, raft: &Raft) {
-        if self.given.founding != 0 && raft.configuration().index > 0 {
+        if self.config.founding != 0 && raft.configuration().index > 0 {
             self.announced.found_no_more();
         }
     }
 
     /// The welcome for a verdict; `None` until the caller is on disk, which wakes the event loop.
-    pub fn answer(&self, judged: HelloVerdict) -> Option<Welcome> {
-        match judged {
+    pub fn answer(&self, verdict: HelloVerdict) -> Option<Welcome> {
+        match verdict {
             HelloVerdict::Answered(welcome) => Some(welcome),
             HelloVerdict::Peer { who, address, greeted, welcome } => {
                 if welcome.lineage != 0 {
                     self.registry.settled();
                 }
-                let acquainted = self.registry.meet(who.id, who.folder, greeted);
+                let witness_status = self.registry.meet(who.id, who.folder, greeted);
                 let known = self.registry.folder_of(who.id);
-                let_in(acquainted, welcome, known.zip(address))
+                let_in(witness_status, welcome, known.zip(address))
             }
         }
     }
@@ -93,15 +93,15 @@ impl HandshakeHandler {
             me: raft.member(),
             newest: raft.configuration(),
             committed: raft.committed_configuration(),
-            seated: self.given.seated,
-            is_admitted: self.registry.is_admitted() && !self.given.begins_anew,
+            seated: self.config.seated,
+            is_admitted: self.registry.is_admitted() && !self.config.begins_anew,
         };
         learn(welcome, &own)
     }
 
     /// Acts on the verdict for a welcome from `address`.
-    pub fn conclude(&self, learned: WelcomeVerdict, welcome: &PeerWelcome, address: &str) {
-        match learned {
+    pub fn conclude(&self, verdict: WelcomeVerdict, welcome: &PeerWelcome, address: &str) {
+        match verdict {
             WelcomeVerdict::Nothing => return,
             WelcomeVerdict::Witness => {
                 self.witnesses.lock().entry(welcome.id).or_insert(welcome.folder);
@@ -109,43 +109,46 @@ impl HandshakeHandler {
             }
             WelcomeVerdict::OtherFolder | WelcomeVerdict::Outside | WelcomeVerdict::Removed => {}
         }
-        self.log_once(learned, welcome, address);
+
+        self.log_once(verdict, welcome, address);
         let Standing::Stranger { configuration, known } = &welcome.standing else {
             return;
         };
-        if learned == WelcomeVerdict::OtherFolder {
+        if verdict == WelcomeVerdict::OtherFolder {
             return;
         }
-        self.estranged(&Exclusion {
+        self.note_exclusion(&Exclusion {
             by: (welcome.id, address.to_string()),
             configuration: *configuration,
             known: known.clone(),
-            was_member: learned == WelcomeVerdict::Removed,
+            was_member: verdict == WelcomeVerdict::Removed,
         });
     }
 
-    fn estranged(&self, estranged: &Exclusion) {
-        if !estranged.was_member {
-            self.registry.stranger_at(estranged.configuration);
+    fn note_exclusion(&self, exclusion: &Exclusion) {
+        if !exclusion.was_member {
+            self.registry.stranger_at(exclusion.configuration);
             self.announced.found_no_more();
         }
-        (self.on_excluded)(estranged);
+        (self.on_excluded)(exclusion);
     }
 
-    fn log_once(&self, learned: WelcomeVerdict, welcome: &PeerWelcome, address: &str) {
+    fn log_once(&self, verdict: WelcomeVerdict, welcome: &PeerWelcome, address: &str) {
         let mut logged = self.logged.lock();
-        if logged.contains(&learned) {
+        if logged.contains(&verdict) {
             return;
         }
-        logged.push(learned);
-        let (by, own) = (welcome.id, &self.given.address);
+        logged.push(verdict);
+
+        let (by, own) = (welcome.id, &self.config.address);
         let how = match &welcome.standing {
             Standing::Stranger { known: Some((Some(folder), at)), .. } => {
                 format!("with another data directory, {} at {at}", short(*folder))
             }
             _ => "as a non-member".to_string(),
         };
-        match learned {
+
+        match verdict {
             WelcomeVerdict::Nothing | WelcomeVerdict::Witness => {}
             WelcomeVerdict::OtherFolder => log::warn!(
                 "node {by} at {address} knows this node, at {own}, {how}. A node that lost its \

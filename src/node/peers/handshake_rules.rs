@@ -63,6 +63,7 @@ pub fn judge(hello: &Hello, view: &View<'_>) -> HelloVerdict {
     if let Some(reason) = objection(hello, view) {
         return HelloVerdict::Answered(Welcome::Refused(reason));
     }
+
     match &hello.caller {
         Caller::Client | Caller::User(_) | Caller::Node { .. } => {
             HelloVerdict::Answered(Welcome::Accepted {
@@ -119,6 +120,7 @@ fn objection(hello: &Hello, view: &View<'_>) -> Option<String> {
             hello.cluster
         ));
     }
+
     match &hello.caller {
         Caller::Client | Caller::User(_) | Caller::Node { .. } => None,
         Caller::Probe { to } => {
@@ -150,6 +152,7 @@ fn peer_objection(peer: &PeerHello, view: &View<'_>) -> Option<String> {
              an id of its own"
         ));
     }
+
     if peer.machine != view.machine {
         return Some(format!(
             "node {from} runs \"{}\" and node {id} \"{}\": give all nodes the same limits",
@@ -165,6 +168,7 @@ fn peer_objection(peer: &PeerHello, view: &View<'_>) -> Option<String> {
              directory {own}: node {id} lost its directory, or runs twice"
         ));
     }
+
     let lineage = view.committed.configuration.lineage();
     if let Some(reason) = other_lineage(peer, id, lineage) {
         return Some(reason);
@@ -175,6 +179,7 @@ fn peer_objection(peer: &PeerHello, view: &View<'_>) -> Option<String> {
              stop node {from}, or start it with --join on an empty data directory"
         ));
     }
+
     if view.founding != 0 && founders(peer) != 0 && view.founding != founders(peer) {
         return Some(format!(
             "node {from} founds its cluster with other members than node {id}: give all nodes the \
@@ -207,19 +212,19 @@ pub(crate) fn short(folder: FolderId) -> String {
 
 impl<'a> View<'a> {
     /// The current view of a node.
-    pub fn of(raft: &'a Raft, given: &'a HandshakeConfig, registry: &PeerRegistry) -> Self {
+    pub fn of(raft: &'a Raft, config: &'a HandshakeConfig, registry: &PeerRegistry) -> Self {
         let newest = raft.configuration();
         let founds = newest.index == 0 && registry.is_founding();
         Self {
-            cluster: &given.cluster,
-            machine: &given.machine,
+            cluster: &config.cluster,
+            machine: &config.machine,
             level: raft.newest_level(),
             own: raft.member(),
             newest,
             committed: raft.committed_configuration(),
-            founding: if founds { given.founding } else { 0 },
+            founding: if founds { config.founding } else { 0 },
             is_blank: raft.last() == EntryId::ZERO && !registry.is_admitted(),
-            has_older_peers: given.has_older_peers && founds,
+            has_older_peers: config.has_older_peers && founds,
         }
     }
 
@@ -337,6 +342,7 @@ fn by_standing(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict
             _ => WelcomeVerdict::Nothing,
         };
     };
+
     let (committed, newest) = (own.committed, own.newest);
     if *configuration == 0 {
         // This proves nothing: the peer may lag behind this node.
@@ -348,6 +354,7 @@ fn by_standing(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict
             WelcomeVerdict::Nothing
         };
     }
+
     if *configuration <= committed.index {
         // A leader that knows only this node's id sends it the log. So a founder that lost its
         // directory may already have the configuration that excludes it.
@@ -358,17 +365,20 @@ fn by_standing(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict
             WelcomeVerdict::Outside
         };
     }
+
     // Only a committed entry proves former membership: the entry that added this directory may have
     // been lost with its leader, and still be in this log.
     let was_member = committed.index > 0 && is_member(committed, own.me);
     if was_member || own.seated > 0 && own.seated < *configuration {
         return WelcomeVerdict::Removed;
     }
+
     // The peer's configuration is older than this node's, which may be committed too.
     let is_in_log = newest.index >= *configuration && is_member(newest, own.me);
     if own.seated > 0 || is_in_log {
         return WelcomeVerdict::Nothing;
     }
+
     // An admitted founder may have no directory in the log yet; it is out only if another directory
     // has its id. A joining node replays configurations that lack it.
     match (own.is_admitted, known) {

@@ -81,6 +81,7 @@ impl PeerRegistry {
         // Only founders witness, or are admitted.
         let founding = others.remove(&peers.own_id()) && peers.is_founding();
         let needed = welcomes_needed(others.len() + 1);
+
         let state = State {
             known: peers.known().clone(),
             wanted: BTreeMap::new(),
@@ -128,6 +129,7 @@ impl PeerRegistry {
         if !is_witness {
             return WitnessStatus::NoWitness;
         }
+
         match state.known.get(&peer) {
             Some(known) if *known == folder => WitnessStatus::Known,
             Some(_) => WitnessStatus::OtherFolder,
@@ -175,6 +177,7 @@ impl PeerRegistry {
         if !state.founding {
             return None;
         }
+
         if state.is_stranger && !state.admitted {
             return Some(Entry::FoundsNoMore);
         }

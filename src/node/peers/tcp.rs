@@ -57,10 +57,11 @@ impl Transport for Tcp {
 
     fn members(&self, mut contacts: Vec<Contact>, list: MemberList) {
         for contact in &mut contacts {
-            if let Some(way) = self.reach.get(&contact.id) {
-                contact.address.clone_from(way);
+            if let Some(address) = self.reach.get(&contact.id) {
+                contact.address.clone_from(address);
             }
         }
+
         let (number, index) = (self.lists.fetch_add(1, Ordering::SeqCst) + 1, list.index);
         // Before the contacts: the event loop compares them with what this node knows.
         self.announced.announce(list);
@@ -81,6 +82,7 @@ impl Transport for Tcp {
         let dialled = self.reach.get(&id).map_or(address, String::as_str);
         let (cluster, address) = (self.cluster.clone(), dialled.to_string());
         let tls = self.tls.clone();
+
         let thread = thread::Builder::new().name("probe".to_string());
         let started = thread.spawn(move || {
             let answer = probe(&cluster, tls.as_ref(), id, &address, PROBE);
@@ -103,7 +105,7 @@ impl Tcp {
     /// The data directory with which node `id` answers at `address`, if it does. Blocks.
     pub fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId> {
         let welcome = probe(&self.cluster, self.tls.as_ref(), id, address, PROBE);
-        welcome.ok().map(|it| it.folder)
+        welcome.ok().map(|welcome| welcome.folder)
     }
 
     /// Identifies the process that answers at `address`, unless it runs an older release. Blocks.
@@ -148,20 +150,22 @@ impl Link {
             Some(conn) => conn,
             None => self.connect(address, timeout.max(FIRST_BYTES))?,
         };
+
         conn.began = Instant::now();
         conn.timeout = timeout;
         let mut bytes = Vec::new();
         frame::put(&request(ask, timeout), &mut bytes);
         conn.write(&bytes)?;
         let response: Response = conn.receive(MAX_ANSWER)?;
+
         self.conn = Some(conn);
         Ok(response.answer)
     }
 
     fn connect(&self, address: &str, timeout: Duration) -> Result<Connection, String> {
         let mut conn = Connection::open(address, self.tls.as_ref(), timeout)?;
-        conn.stream.socket().set_nodelay(true).map_err(|error| conn.broken(&error))?;
-        conn.say(&self.cluster, self.caller.clone(), None)?;
+        conn.stream.socket().set_nodelay(true).map_err(|error| conn.io_error(&error))?;
+        conn.send_hello(&self.cluster, self.caller.clone(), None)?;
         accepted(conn.receive(MAX_HELLO)?, &self.cluster)?;
         Ok(conn)
     }
@@ -195,9 +199,9 @@ pub(crate) fn call(
     timeout: Duration,
 ) -> Result<Answer, String> {
     let mut conn = Connection::open(address, tls, timeout)?;
-    conn.say(cluster, caller, Some(&request(ask, timeout)))?;
+    conn.send_hello(cluster, caller, Some(&request(ask, timeout)))?;
     accepted(conn.receive(MAX_HELLO)?, cluster).map_err(|why| format!("at {address}: {why}"))?;
-    conn.receive::<Response>(MAX_ANSWER).map(|it| it.answer)
+    conn.receive::<Response>(MAX_ANSWER).map(|response| response.answer)
 }
 
 fn probe(
@@ -208,7 +212,7 @@ fn probe(
     timeout: Duration,
 ) -> Result<PeerWelcome, String> {
     let mut conn = Connection::open(address, tls, timeout)?;
-    conn.say(cluster, Caller::Probe { to: id }, None)?;
+    conn.send_hello(cluster, Caller::Probe { to: id }, None)?;
     match conn.receive::<Welcome>(MAX_HELLO)? {
         Welcome::Peer(welcome) => Ok(welcome),
         Welcome::Refused(why) | Welcome::Denied(why) => Err(format!("at {address}: {why}")),
@@ -252,7 +256,7 @@ impl Connection {
     }
 
     /// Sends a hello, and pipelines the request if there is one.
-    fn say(
+    fn send_hello(
         &mut self,
         cluster: &str,
         caller: Caller,
@@ -266,50 +270,51 @@ impl Connection {
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
-        let left = self.left()?;
+        let left = self.time_left()?;
         let sent = self.stream.socket().set_write_timeout(Some(left));
         let sent = sent.and_then(|()| self.stream.say(bytes));
-        sent.map_err(|error| self.broken(&error))
+        sent.map_err(|error| self.io_error(&error))
     }
 
     /// Waits for the next frame.
     fn receive<T: DeserializeOwned>(&mut self, limit: usize) -> Result<T, String> {
         loop {
             let split = frame::split(&self.read, limit);
-            let split = split.map_err(|error| self.foreign(&error))?;
+            let split = split.map_err(|error| self.protocol_error(&error))?;
             if let Some((payload, len)) = split {
-                let value = codec::decode(payload).map_err(|error| self.foreign(&error))?;
+                let value = codec::decode(payload).map_err(|error| self.protocol_error(&error))?;
                 self.read.drain(..len);
                 return Ok(value);
             }
-            let left = self.left()?;
+
+            let left = self.time_left()?;
             let mut bytes = [0; 4096];
             let read = self.stream.socket().set_read_timeout(Some(left));
             let read = read.and_then(|()| (&self.stream).read(&mut bytes));
             match read {
-                Ok(0) => return Err(self.broken(&ErrorKind::UnexpectedEof.into())),
+                Ok(0) => return Err(self.io_error(&ErrorKind::UnexpectedEof.into())),
                 Ok(count) => self.read.extend_from_slice(&bytes[..count]),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.broken(&error)),
+                Err(error) => return Err(self.io_error(&error)),
             }
             self.round_trip.record(self.began.elapsed());
         }
     }
 
     /// The time that is left; an error if it is up.
-    fn left(&self) -> Result<Duration, String> {
+    fn time_left(&self) -> Result<Duration, String> {
         let timeout = self.timeout + self.round_trip.allowance();
         let left = timeout.saturating_sub(self.began.elapsed());
-        if left.is_zero() { Err(self.late()) } else { Ok(left) }
+        if left.is_zero() { Err(self.timeout_error()) } else { Ok(left) }
     }
 
-    fn late(&self) -> String {
+    fn timeout_error(&self) -> String {
         format!("no answer from {} within {:?}", self.address, self.timeout)
     }
 
-    fn broken(&self, error: &io::Error) -> String {
+    fn io_error(&self, error: &io::Error) -> String {
         match error.kind() {
-            ErrorKind::WouldBlock | ErrorKind::TimedOut => self.late(),
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => self.timeout_error(),
             ErrorKind::UnexpectedEof => {
                 format!("the server at {} closed the connection", self.address)
             }
@@ -317,7 +322,7 @@ impl Connection {
         }
     }
 
-    fn foreign(&self, error: &dyn std::fmt::Display) -> String {
+    fn protocol_error(&self, error: &dyn std::fmt::Display) -> String {
         format!("the server at {} is not a node of this version: {error}", self.address)
     }
 }

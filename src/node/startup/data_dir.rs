@@ -82,8 +82,8 @@ impl Opened {
     /// The allowlist of a node at `address` that has yet to receive the log.
     pub fn allowlist_of_joiner(&self, config: &Config, address: &str) -> Option<Allowlist> {
         let mut allowlist = Allowlist::of(config, address, Until::Joined);
-        let known = self.rejoin.iter().flat_map(|it| it.configuration.contacts());
-        for address in known.map(|it| &it.address).chain(config.members.values()) {
+        let known = self.rejoin.iter().flat_map(|logged| logged.configuration.contacts());
+        for address in known.map(|member| &member.address).chain(config.members.values()) {
             allowlist.allow(address);
         }
         (self.logged.is_none() || self.rejoin.is_some()).then_some(allowlist)
@@ -104,7 +104,7 @@ impl Opened {
         let logged = self.allowed(logged);
         let others = logged.configuration.contacts();
         let others = others.filter(|member| member.id != config.id);
-        let dialled = others.map(|it| (it.id, config.dials(it.id, &it.address)));
+        let dialled = others.map(|member| (member.id, config.dials(member.id, &member.address)));
         dialled.filter(|(_, address)| !address.is_empty()).collect()
     }
 }
@@ -120,15 +120,17 @@ fn logged(recovered: &Recovered) -> Option<LoggedConfiguration> {
             configuration: (**configuration).clone(),
         })
     });
+
     let snapshot = recovered.snapshot.as_ref();
     let in_snapshot = snapshot.map(|snapshot| snapshot.meta.configuration.clone());
-    in_log.or(in_snapshot.filter(|it| it.index > 0))
+    in_log.or(in_snapshot.filter(|logged| logged.index > 0))
 }
 
 /// Keeps `bytes` of the log in memory, and beyond them the commands that a start examines.
 pub(crate) fn abridger(machine: &impl StateMachine, bytes: usize) -> Abridger {
     let gate = machine.gate();
-    Abridger::after(bytes).keeping(move |it| gate(it).is_err() || kv::concerns_users(it))
+    Abridger::after(bytes)
+        .keeping(move |command| gate(command).is_err() || kv::concerns_users(command))
 }
 
 pub(crate) fn open(
@@ -139,7 +141,8 @@ pub(crate) fn open(
     let identity =
         Identity { cluster: config.cluster.clone(), node: config.id, machine: machine.identity() };
     let options = storage::Options::default();
-    let plan = Plan::new(machine.resources().and_then(|it| it.memory_limit));
+
+    let plan = Plan::new(machine.resources().and_then(|resources| resources.memory_limit));
     let abridger = if replays_from_disk(machine) {
         abridger(machine, plan.recovered_log())
     } else {
@@ -149,6 +152,7 @@ pub(crate) fn open(
     for note in &recovered.notes {
         log::warn!("{note}");
     }
+
     let book = storage.address_book()?;
     let rejoin = book.begins_anew().then(|| book.members().cloned().unwrap_or_default());
     Ok(Opened {
@@ -183,6 +187,7 @@ pub(crate) fn admin_address(
     let Some(text) = &config.admin_listen else {
         return Ok(None);
     };
+
     let admin = resolve(text)?;
     let is_everywhere = admin.ip().is_unspecified() || listen.ip().is_unspecified();
     let is_taken = admin.port() == listen.port() && (is_everywhere || admin.ip() == listen.ip());
@@ -209,10 +214,11 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
     if let Some(members) = &opened.rejoin {
         let folder = opened.storage.own_folder();
         // Only committed members count: a joining node may be in its own uncommitted log.
-        let had_place = members.configuration.contact(config.id).is_some();
-        let newer = opened.logged.as_ref().filter(|it| it.index > members.index);
+        let was_member = members.configuration.contact(config.id).is_some();
+        let newer = opened.logged.as_ref().filter(|logged| logged.index > members.index);
         let members = opened.allowed(newer.unwrap_or(members));
-        let joiner = Joiner::rejoining(config, folder, &members, had_place);
+        let joiner = Joiner::rejoining(config, folder, &members, was_member);
+
         if let (None, Some(address)) =
             (&joiner, config.advertised_address(opened.own_address(config)))
         {
@@ -220,6 +226,7 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
         }
         return Ok(joiner);
     }
+
     if let Some(logged) = &opened.logged {
         let listed = config.members.iter();
         let of_log = logged.configuration.contacts();
@@ -235,11 +242,12 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
         }
         return Ok(Joiner::of(config, opened.storage.own_folder()).filter(|_| may_ask));
     }
+
     let recovered = &opened.recovered;
     let is_blank = recovered.entries.is_empty() && recovered.hard_state.term == 0;
     check_bootstrap(config, is_blank)?;
-    let is_told = !config.members.is_empty() || !config.join.is_empty();
-    if let (false, Some(address)) = (is_told, config.advertised_address(None)) {
+    let is_configured = !config.members.is_empty() || !config.join.is_empty();
+    if let (false, Some(address)) = (is_configured, config.advertised_address(None)) {
         explain_waiting(config.id, &address);
     }
     Ok(Joiner::of(config, opened.storage.own_folder()))
@@ -247,8 +255,8 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
 
 /// Requires bootstrap settings when the log names no members. `is_blank`: the directory is new.
 pub(crate) fn check_bootstrap(config: &Config, is_blank: bool) -> Result<(), StartError> {
-    let is_told = !config.members.is_empty() || !config.join.is_empty() || !config.rejoins;
-    if is_told {
+    let is_configured = !config.members.is_empty() || !config.join.is_empty() || !config.rejoins;
+    if is_configured {
         return Ok(());
     }
     if is_blank {

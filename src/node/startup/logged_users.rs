@@ -21,12 +21,15 @@ pub(super) fn after<S: StateMachine>(
     let Some(store) = store::of(machine) else {
         return Ok(machine.users_after(&mut log.iter().filter_map(command)));
     };
+
     // Users rarely change, so most starts read nothing a second time. The commands before a change
     // matter, because an import shifts the ids of later users.
-    let concerns_users = |entry: &&Entry| command(entry).is_some_and(|it| kv::concerns_users(it.1));
+    let concerns_users =
+        |entry: &&Entry| command(entry).is_some_and(|logged| kv::concerns_users(logged.1));
     let Some(last) = log.iter().rfind(concerns_users).map(|entry| entry.id) else {
         return Ok(store.users());
     };
+
     let mut next = log[0].id.index;
     let mut users = kv::LoggedUsers::of(store);
     let loaded = log.iter().zip(next..=last.index);
@@ -34,6 +37,7 @@ pub(super) fn after<S: StateMachine>(
         users.note(command(entry));
         next = index + 1;
     }
+
     while next <= last.index {
         let piece = reader.read_committed(next, last, PIECE);
         let piece = piece.map_err(|why| reader.replay_error(why))?;
@@ -43,6 +47,7 @@ pub(super) fn after<S: StateMachine>(
         users.note(piece.iter().filter_map(command));
         next += piece.len() as Index;
     }
+
     Ok(users.finish())
 }
 

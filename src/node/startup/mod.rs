@@ -143,6 +143,7 @@ impl Node {
         config.raft(0)?;
         let admin = config.admin_listen.as_deref();
         admin.map(resolve).transpose()?;
+
         finish_interrupted(&config.data)?;
         if config.data.exists() {
             let listens = config.listens_at(None);
@@ -152,7 +153,9 @@ impl Node {
             check_bootstrap(&config, true)?;
             listen_address(&config, None)?;
         }
-        let has_metrics_port = front_ends.is_some_and(|it| it.metrics_listen.is_some());
+
+        let has_metrics_port =
+            front_ends.is_some_and(|front_ends| front_ends.metrics_listen.is_some());
         let limits = open_files::connection_limits(&config, max_clients, has_metrics_port)?;
         let opened = self_repair::open(&config, &machine, open_disk)?;
         Self::serve_within(config, machine, opened, limits, front_ends)
@@ -167,12 +170,17 @@ impl Node {
         if is_new {
             check_bootstrap(config, true)?;
         }
+
         let listens = config.listens_at(None);
         match listen_address(config, None) {
-            Ok(listen) if config.admin_listen.as_deref().is_none_or(|it| resolve(it).is_ok()) => {
+            Ok(listen)
+                if config.admin_listen.as_deref().is_none_or(|admin| resolve(admin).is_ok()) =>
+            {
                 admin_address(config, listen).map(drop)
             }
-            Err(error) if listens.map_or(is_new, |it| super::check_address(&it).is_err()) => {
+            Err(error)
+                if listens.map_or(is_new, |address| super::check_address(&address).is_err()) =>
+            {
                 Err(error)
             }
             _ => Ok(()),
@@ -201,77 +209,90 @@ impl Node {
         let listen_setting = config.listens_at(opened.own_address(&config));
         let admin = admin_address(&config, listen)?;
         let listens: Vec<SocketAddr> = [listen].into_iter().chain(admin).collect();
-        let config = checked(config, &listens)?;
-        let known = opened.storage.peers()?;
+        let config = check_exposure(config, &listens)?;
+
+        let peers_file = opened.storage.peers()?;
         let founders = config.members.keys().copied();
         let (nudger, nudged) = sync::nudges();
-        let registry = PeerRegistry::new(&known, founders, Box::new(move || nudger.nudge()));
+        let registry = PeerRegistry::new(&peers_file, founders, Box::new(move || nudger.nudge()));
         opened.admitted_by(&registry);
         opened.has_front_ends |= front_ends.is_some();
         opened.awaits_former_peers = config.members.len() == 1
             && opened.is_empty()
-            && !front_ends.is_some_and(|it| it.is_dev);
+            && !front_ends.is_some_and(|front_ends| front_ends.is_dev);
+
         let setting = opened.address_setting(&config);
-        let mut given = given(&config, &opened, machine.identity(), &registry);
+        let mut handshake_config =
+            handshake_config(&config, &opened, machine.identity(), &registry);
         if let Some(address) = setting.as_ref().and_then(AddressSetting::advertised) {
-            given.address = address;
+            handshake_config.address = address;
         }
-        let of_move = setting.as_ref().and_then(|it| it.allowlist(&config));
-        opened.allowlist = of_move.or_else(|| opened.allowlist_of_joiner(&config, &given.address));
+        let move_allowlist = setting.as_ref().and_then(|setting| setting.allowlist(&config));
+        opened.allowlist = move_allowlist
+            .or_else(|| opened.allowlist_of_joiner(&config, &handshake_config.address));
+
         let mut net = Net::bind(net::Config {
             listen,
             admin,
             id: config.id,
-            cluster: given.cluster.clone(),
-            machine: given.machine.clone(),
-            folder: known.own_folder(),
-            address: given.address.clone(),
-            founding: Founding::pack(opened.origin(), given.founding),
-            has_older_peers: given.has_older_peers,
+            cluster: handshake_config.cluster.clone(),
+            machine: handshake_config.machine.clone(),
+            folder: peers_file.own_folder(),
+            address: handshake_config.address.clone(),
+            founding: Founding::pack(opened.origin(), handshake_config.founding),
+            has_older_peers: handshake_config.has_older_peers,
             peers: opened.contacts(&config),
             reach: config.reach.clone(),
             tls: config.tls.clone(),
             limits,
         })?;
-        if let Some(address) = front_ends.and_then(|it| it.metrics_listen) {
+        if let Some(address) = front_ends.and_then(|front_ends| front_ends.metrics_listen) {
             net.listen_for_metrics(resolve(address)?)?;
         }
+
         if let Some(setting) = &setting {
             setting.begin_move()?;
             setting.save();
         }
-        let (stopper, writer) = (net.stopper(), registry.clone());
+
+        let (stopper, registry_to_stop) = (net.stopper(), registry.clone());
         let (stop_survey, stopped) = sync::nudges();
         let on_stop = Box::new(move || {
             stopper.stop();
-            writer.stop();
+            registry_to_stop.stop();
             stop_survey.nudge();
         });
-        let transport = Arc::new(transport(&config, &given, &registry, &net));
+        let transport = Arc::new(transport(&config, &handshake_config, &registry, &net));
         let mut handle = launch(config, machine, opened, transport.clone(), on_stop)?;
         log_start(&handle.shared.config, net.local_addr());
+
         net.join(&handle.shared.memory);
-        add_protocols(&given, &handle.shared, front_ends, &mut net)?;
+        add_protocols(&handshake_config, &handle.shared, front_ends, &mut net)?;
         (handle.address, handle.admin_address) = (Some(net.local_addr()), net.admin_addr());
         if !registry.is_founding() {
             handle.shared.stop_founding();
         }
-        let (writer, wake) = (RegistryWriter::new(registry.clone(), known), net.waker());
+
+        let (writer, wake) = (RegistryWriter::new(registry.clone(), peers_file), net.waker());
         handle
             .threads
             .start("peers", move |shared| registry::write(shared, writer, &nudged, wake))?;
         let on_excluded = join::on_excluded(&handle.shared);
-        let handshake = HandshakeHandler::new(given, registry, net.announced(), on_excluded);
+        let handshake =
+            HandshakeHandler::new(handshake_config, registry, net.announced(), on_excluded);
         let (threads, clients) = (&mut handle.threads, net.client_count());
         let service =
             NodeService::start(&handle.shared, threads, handshake, transport.clone(), clients)?;
-        handle.threads.start("evaluate", |it| evaluator::run(it))?;
-        let relocation = setting.map(|it| Relocation::new(it, handle.with_raft(Raft::contacts)));
+
+        handle.threads.start("evaluate", |shared| evaluator::run(shared))?;
+        let relocation =
+            setting.map(|setting| Relocation::new(setting, handle.with_raft(Raft::contacts)));
         let survey =
             move |shared: &Arc<Shared<S>>| survey::run(shared, &transport, relocation, &stopped);
         handle.threads.start("health", survey)?;
         let rpc_loop = move |_: &_| net.run(service).map_err(NodeError::Net);
         handle.threads.start("rpc", rpc_loop)?;
+
         if let Some(setting) = listen_setting {
             warn_of_loopback_name(&setting, listen);
         }
@@ -297,7 +318,7 @@ impl Node {
 }
 
 /// Refuses insecure listen addresses, and clears `danger` if the node is not exposed.
-fn checked(mut config: Config, listens: &[SocketAddr]) -> Result<Config, StartError> {
+fn check_exposure(mut config: Config, listens: &[SocketAddr]) -> Result<Config, StartError> {
     let mut danger = None;
     for address in listens {
         let found = config.danger_at(*address).map_err(StartError::Config)?;
@@ -340,13 +361,13 @@ fn warn_of_loopback_name(setting: &str, listen: SocketAddr) {
 
 fn transport(
     config: &Config,
-    given: &HandshakeConfig,
+    handshake_config: &HandshakeConfig,
     registry: &Arc<PeerRegistry>,
     net: &Net,
 ) -> Tcp {
     Tcp {
         process: RandomState::new().hash_one(config.id),
-        address: given.address.clone(),
+        address: handshake_config.address.clone(),
         tls: config.tls.clone(),
         peers: net.peers(),
         announced: net.announced(),
@@ -357,7 +378,7 @@ fn transport(
     }
 }
 
-fn given(
+fn handshake_config(
     config: &Config,
     opened: &Opened,
     machine: String,
@@ -378,40 +399,47 @@ fn given(
 
 /// Registers the servers for other protocols, such as Redis and HTTP.
 fn add_protocols<S: StateMachine>(
-    given: &HandshakeConfig,
+    handshake_config: &HandshakeConfig,
     shared: &Arc<Shared<S>>,
     front_ends: Option<FrontEnds<'_>>,
     net: &mut Net,
 ) -> Result<(), StartError> {
     let listens = net.local_addr();
-    let (observed, clients) = (shared.clone(), net.client_count());
-    let (knowing, following) = (shared.clone(), shared.clone());
-    let home = NodeContext {
-        cluster: given.cluster.clone(),
-        address: if given.address.is_empty() { listens.to_string() } else { given.address.clone() },
+    let (for_overview, clients) = (shared.clone(), net.client_count());
+    let (for_users, for_leader) = (shared.clone(), shared.clone());
+    let context = NodeContext {
+        cluster: handshake_config.cluster.clone(),
+        address: if handshake_config.address.is_empty() {
+            listens.to_string()
+        } else {
+            handshake_config.address.clone()
+        },
         listens,
         admin: net.admin_addr(),
         names: shared.config.http_hosts.clone(),
         tls: shared.config.tls.clone(),
-        users: Arc::new(move || knowing.known_users.all()),
+        users: Arc::new(move || for_users.known_users.all()),
         requires_login: shared.config.requires_login,
-        leader_elsewhere: Arc::new(move || status::leader_elsewhere(&following)),
+        leader_elsewhere: Arc::new(move || status::leader_elsewhere(&for_leader)),
         look: Arc::new(move || {
-            let mut overview = status::overview(&observed, clients.get());
+            let mut overview = status::overview(&for_overview, clients.get());
             clients.add_gauges(&mut overview.status);
             overview
         }),
         wake: Arc::new(net.waker()),
     };
-    let hosts = shared.config.hosts.iter().map(|host| host(home.clone()));
+
+    let hosts = shared.config.hosts.iter().map(|host| host(context.clone()));
     let mut servers: Vec<_> = hosts.collect::<Result<_, _>>().map_err(StartError::Thread)?;
     if let Some(FrontEnds { start, .. }) = front_ends {
-        servers.extend(start(home).map_err(StartError::Thread)?);
+        servers.extend(start(context).map_err(StartError::Thread)?);
     }
+
     for server in servers {
         let node = shared.clone();
         server.set_dial_address(Arc::new(move |address| {
-            let is_there = |id| node.membership.address_of(id).is_some_and(|it| it == address);
+            let is_there =
+                |id| node.membership.address_of(id).is_some_and(|known| known == address);
             let mut overrides = node.config.reach.iter();
             overrides.find_map(|(id, other)| is_there(*id).then(|| other.clone()))
         }));
@@ -431,6 +459,7 @@ pub(super) fn launch<S: StateMachine>(
     let mut core = config.raft(opened.seed)?;
     core.admitted = opened.admitted;
     let joiner = joiner(&config, &opened)?;
+
     let (wake, receivers) = channels();
     let env = Environment {
         transport,
@@ -440,9 +469,10 @@ pub(super) fn launch<S: StateMachine>(
         shares: ApplyBudgets::default(),
     };
     let real_disk = opened.storage.real_disk();
-    let origin = opened.storage.origin().map_or(0, |it| it.index);
+    let origin = opened.storage.origin().map_or(0, |origin| origin.index);
     let stored = (opened.storage, opened.recovered);
     let parts = assemble(config, core, machine, stored, env, sync::now())?;
+
     parts.hub.has_front_ends.store(opened.has_front_ends, Ordering::Relaxed);
     parts.hub.membership.set_allowlist(opened.allowlist);
     if opened.awaits_former_peers {
@@ -453,6 +483,7 @@ pub(super) fn launch<S: StateMachine>(
         let ticks = parts.hub.config.ticks(FORMER_PEERS_WAIT) as u32;
         parts.hub.update(|replica| replica.campaign_if_alone(ticks));
     }
+
     if let Some(disk) = &real_disk {
         parts.hub.resume_after_stop(disk.clone())?;
     }
@@ -461,6 +492,7 @@ pub(super) fn launch<S: StateMachine>(
     if parts.hub.with_raft(|raft| raft.commit() < origin && origin <= raft.last().index) {
         parts.hub.update(|replica| replica.restore_commit(origin));
     }
+
     let marker = real_disk.map(|disk| Marker::start(&parts.hub, disk));
     let mut handle = Handle::start_threads(parts, receivers)?;
     if let Some(marker) = marker {

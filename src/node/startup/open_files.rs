@@ -24,7 +24,7 @@ pub(super) fn connection_limits(
     has_metrics_port: bool,
 ) -> Result<Limits, StartError> {
     let files = getrlimit(Resource::Nofile).current;
-    let files = files.map_or(usize::MAX, |it| it.try_into().unwrap_or(usize::MAX));
+    let files = files.map_or(usize::MAX, |limit| limit.try_into().unwrap_or(usize::MAX));
     // Inherited files, and those of an embedding program.
     let already_open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let peers = config.members.len().checked_sub(1).unwrap_or(PEERS_OF_JOINER);
@@ -41,6 +41,7 @@ pub(super) fn connection_limits(
              {max_clients} clients: raise the limit (ulimit -n, or LimitNOFILE of systemd)"
         )));
     }
+
     let limits = wanted.fitted(files, own);
     if limits.max_clients < max_clients {
         log::warn!(

@@ -59,12 +59,14 @@ pub fn assemble<S: StateMachine>(
     let history = History::of(&storage)?;
     let files = Files::of(&storage)?;
     let identity = machine.identity();
+
     let (machine, meta) = restore_newest(machine, &files.snapshots, recovered.snapshot.as_ref())?;
     let applier = Applier::after(meta);
     let log = &recovered.entries;
     let unapplied = &log[log.partition_point(|entry| entry.id.index <= applier.last().index)..];
     let users = logged_users::after(&machine, unapplied, storage.old_entries())?;
     let logged = unapplied.last().map(|entry| (entry.id, users));
+
     let snapshot = recovered.snapshot.clone().map(stored_as);
     let core = raft::Config {
         folder: storage.own_folder(),
@@ -84,11 +86,13 @@ pub fn assemble<S: StateMachine>(
         raft.term(),
         raft.last().index
     );
+
     let mut replica = Replica::new(raft, config.max_waiting, config.snapshot_log_bytes)
         .with_levels(ClusterVersion::of(&machine).with_older_founders(storage.is_older()))
         .with_machine(&machine);
     history.note_index_offset(0, machine.index_offset());
     replica.awaits_fork = history.pending_fork(&machine, &files.snapshots).is_some();
+
     let machine = Machine::new(machine, applier);
     let ticker = Ticker::new(&config.timing, now);
     let scrubber = Scrubber::new(storage.scrub(), config.scrub);

@@ -54,6 +54,7 @@ fn set_aside(config: &Config, machine: &str, mut error: StorageError) -> Result<
         // A custom disk may still hold the lock, or keep other files at this path.
         _ => return Err(error),
     };
+
     let founders = Configuration::founding(config.members.clone());
     let damaged = damaged.with_founders(founders);
     let verdict = if config.rejoins {
@@ -67,6 +68,7 @@ fn set_aside(config: &Config, machine: &str, mut error: StorageError) -> Result<
         }
         return Err(error);
     }
+
     let done = damaged.set_aside()?;
     let kept = match &done.snapshot {
         Some(info) => format!("the snapshot up to entry {}", info.meta.last.index),
