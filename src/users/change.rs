@@ -105,10 +105,13 @@ impl Users {
         let ids = users.iter().map(|user| user.id);
         let in_order = ids.clone().zip(ids.skip(1)).all(|(one, next)| one < next);
         let (first, newest) = (users.first(), users.last());
-        if !in_order || first.is_some_and(|it| it.id == 0) || newest.is_some_and(|it| it.id > last)
+        if !in_order
+            || first.is_some_and(|user| user.id == 0)
+            || newest.is_some_and(|user| user.id > last)
         {
             return Err("the ids of the users are out of order, or too large".into());
         }
+
         let all = Self(Arc::new(Table { users, ..Table::default() }));
         let mut names = BTreeSet::new();
         for user in all.iter() {
@@ -132,6 +135,7 @@ impl Users {
         change: &Change,
     ) -> Result<(), String> {
         self.allow_change(principal, change)?;
+
         let mut changed = self.clone();
         changed.make(index, change)?;
         if !self.is_same(&changed) {
@@ -182,6 +186,7 @@ impl Users {
         if !self.is_empty() {
             return Ok(());
         }
+
         let (right, prefix) = (Right::Admin, Bytes::new());
         let mut begun = self.clone();
         begun.add(index, name, password, &[Grant { right, prefix }])?;
@@ -193,7 +198,7 @@ impl Users {
         match change {
             Change::Add { name, password, grants } => self.add(index, name, password, grants),
             Change::Password { name, password } => {
-                self.with(name, |user| user.password.clone_from(password))
+                self.update_user(name, |user| user.password.clone_from(password))
             }
             Change::Grant { name, grant } => {
                 let add = |user: &mut User| {
@@ -201,11 +206,11 @@ impl Users {
                         user.grants.insert(place, grant.clone());
                     }
                 };
-                self.with(name, add)
+                self.update_user(name, add)
             }
             Change::Revoke { name, grant } => {
                 let mut is_missing = false;
-                self.with(name, |user| match user.grants.binary_search(grant) {
+                self.update_user(name, |user| match user.grants.binary_search(grant) {
                     Ok(place) => drop(user.grants.remove(place)),
                     Err(_) => is_missing = true,
                 })?;
@@ -235,17 +240,19 @@ impl Users {
         if self.named(name).is_some() {
             return Err(format!("there is a user \"{name}\" already"));
         }
+
         let mut grants = grants.to_vec();
         grants.sort();
         grants.dedup();
         let user = User { id, name: name.into(), password: password.into(), grants };
         user.check()?;
+
         self.forget_roles_of(name);
         Arc::make_mut(&mut self.0).users.push(user);
         Ok(())
     }
 
-    fn with(&mut self, name: &str, change: impl FnOnce(&mut User)) -> Result<(), String> {
+    fn update_user(&mut self, name: &str, change: impl FnOnce(&mut User)) -> Result<(), String> {
         let place = self.place(name)?;
         let user = &mut Arc::make_mut(&mut self.0).users[place];
         change(user);
@@ -280,6 +287,7 @@ impl User {
         if self.grants.len() > MAX_GRANTS {
             return Err(format!("a user can have at most {MAX_GRANTS} rights"));
         }
+
         let wrong = self.grants.iter().find(|grant| {
             let most = if grant.right == Right::Admin { 0 } else { MAX_PREFIX };
             grant.prefix.len() > most && !grant.is_backup()

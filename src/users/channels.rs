@@ -14,7 +14,7 @@ const NOTIFICATIONS: [&str; 2] = ["__keyspace@", "__keyevent@"];
 
 /// [`NOTIFICATIONS`] up to the key or the event, for each database.
 static NOTIFICATIONS_IN: LazyLock<[[String; 2]; DATABASES as usize]> = LazyLock::new(|| {
-    std::array::from_fn(|number| NOTIFICATIONS.map(|it| format!("{it}{number}__:")))
+    std::array::from_fn(|number| NOTIFICATIONS.map(|prefix| format!("{prefix}{number}__:")))
 });
 
 /// Client libraries subscribe to these by themselves, for invalidations and for the events of
@@ -63,15 +63,15 @@ impl Channels<'_> {
     }
 
     fn include(self, channel: &[u8]) -> bool {
-        self.after(channel).is_some_and(|it| it.start.is_empty())
+        self.after(channel).is_some_and(|rest| rest.start.is_empty())
     }
 }
 
 /// Whether clients take a message on this channel for the node's. No grant in a single database
 /// covers it: a forged `+switch-master` would redirect the clients of other applications.
 fn is_reserved(channel: &[u8]) -> bool {
-    NOTIFICATIONS.iter().any(|it| channel.starts_with(it.as_bytes()))
-        || ANNOUNCEMENTS.iter().any(|it| channel == it.as_bytes())
+    NOTIFICATIONS.iter().any(|prefix| channel.starts_with(prefix.as_bytes()))
+        || ANNOUNCEMENTS.iter().any(|name| channel == name.as_bytes())
 }
 
 impl Users {
@@ -100,7 +100,8 @@ impl Users {
         channel: &[u8],
     ) -> Result<Origin, String> {
         let database = self.is_v8_or_newer().then_some(database);
-        let is_cluster_wide = self.has_prefix(None, principal, right, |it| channel.starts_with(it));
+        let is_cluster_wide =
+            self.has_prefix(None, principal, right, |prefix| channel.starts_with(prefix));
         if !is_cluster_wide {
             let place = database.filter(|_| !is_reserved(channel));
             self.allow_in(place, principal, right, Range::one(channel))?;
@@ -110,7 +111,7 @@ impl Users {
 
     /// Whether a subscriber of the channel gets a message.
     pub(crate) fn hears(&self, subscriber: Subscriber, channel: &[u8], origin: Origin) -> bool {
-        let shared = origin.database.filter(|it| subscriber.databases & (1 << *it) != 0);
+        let shared = origin.database.filter(|number| subscriber.databases & (1 << *number) != 0);
         let place = shared.filter(|_| !is_reserved(channel));
         let covers = |prefix: &[u8]| channel.starts_with(prefix);
         (shared.is_some() || origin.is_cluster_wide)
@@ -126,22 +127,26 @@ impl Users {
     ) -> Result<(), String> {
         self.authorize(principal, |user| {
             let may_read = |place: Option<u8>, names: Channels<'_>| {
-                self.has_prefix(place, principal, Right::Read, |it| names.after(it).is_some())
+                self.has_prefix(place, principal, Right::Read, |prefix| {
+                    names.after(prefix).is_some()
+                })
             };
             let is_notified = |number: u8| {
                 let starts = NOTIFICATIONS_IN[usize::from(number)].each_ref();
-                let [keys, events] = starts.map(|it| channels.after(it.as_bytes()));
+                let [keys, events] = starts.map(|start| channels.after(start.as_bytes()));
                 let any_key = Channels { start: b"", is_prefix: true };
                 let keys = events.map(|_| any_key).or(keys);
                 keys.is_some_and(|keys| may_read(Some(number), keys))
             };
+
             let place = (self.is_v8_or_newer() && !is_reserved(channels.start)).then_some(database);
             if may_read(place, channels)
-                || ANNOUNCEMENTS.iter().any(|it| channels.include(it.as_bytes()))
+                || ANNOUNCEMENTS.iter().any(|name| channels.include(name.as_bytes()))
                 || (0..DATABASES).any(is_notified)
             {
                 return Ok(());
             }
+
             let star = if channels.is_prefix { "*" } else { "" };
             let place = match place {
                 _ if self.database_grants(user.id).is_empty() => String::new(),

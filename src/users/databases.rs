@@ -52,7 +52,7 @@ impl Change {
         if self.grants().is_empty() {
             return Err("only a grant can be limited to a database".into());
         }
-        self.grants_in(database).try_for_each(|it| it.check())
+        self.grants_in(database).try_for_each(|grant| grant.check())
     }
 
     fn grants_in(&self, database: u8) -> impl Iterator<Item = DatabaseGrant> {
@@ -74,9 +74,9 @@ impl Users {
         database: Option<u8>,
     ) -> impl Iterator<Item = &'a Grant> {
         let limited = self.database_grants(user.id).iter();
-        let limited = limited.filter(move |it| Some(it.database) == database);
+        let limited = limited.filter(move |grant| Some(grant.database) == database);
         let general = user.grants.iter().filter(|grant| !grant.is_backup());
-        general.chain(limited.map(|it| &it.grant))
+        general.chain(limited.map(|database_grant| &database_grant.grant))
     }
 
     /// Keeps a user out of a database if the user's grants are all for other databases. This guards
@@ -101,12 +101,14 @@ impl Users {
     ) -> Result<(), String> {
         self.allow_all(principal)?;
         change.check_in(database)?;
+
         let (mut changed, name) = (self.clone(), change.name());
         if let Change::Add { password, .. } = change {
             let bare =
                 Change::Add { name: name.into(), password: password.clone(), grants: Vec::new() };
             changed.change(index, principal, &bare)?;
         }
+
         let id = changed.0.users[changed.place(name)?].id;
         let mut grants = changed.database_grants(id).to_vec();
         for grant in change.grants_in(database) {
@@ -121,6 +123,7 @@ impl Users {
                 (_, Ok(_)) => {}
             }
         }
+
         changed.set_database_grants(id, grants)?;
         *self = changed;
         Ok(())
@@ -133,8 +136,8 @@ impl Users {
     ) -> Vec<(UserId, Vec<DatabaseGrant>)> {
         let has_full_access = self.allow_all(principal).is_ok();
         let all = self.0.database_grants.iter();
-        let told = all.filter(|(id, _)| has_full_access || principal.user() == Some(**id));
-        told.map(|(id, grants)| (*id, grants.clone())).collect()
+        let visible = all.filter(|(id, _)| has_full_access || principal.user() == Some(**id));
+        visible.map(|(id, grants)| (*id, grants.clone())).collect()
     }
 
     /// Replaces a user's grants in single databases. Fails if they violate an invariant.

@@ -137,7 +137,7 @@ pub struct Users(Arc<Table>);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Table {
     users: Vec<User>,
-    /// Each list is ascending, and not empty.
+    /// Each list is ascending. An empty one still keeps its user out of databases without a grant.
     database_grants: BTreeMap<UserId, Vec<DatabaseGrant>>,
     token_keys: Vec<TokenKey>,
     roles: Arc<roles::Roles>,
@@ -180,12 +180,13 @@ impl Users {
     /// hashes are replaced by `set`.
     pub fn told(&self, principal: Principal) -> Vec<User> {
         let has_full_access = self.allow_all(principal).is_ok();
-        let told = self.iter().filter(|user| has_full_access || principal.user() == Some(user.id));
+        let visible =
+            self.iter().filter(|user| has_full_access || principal.user() == Some(user.id));
         let without_hash = |user: &User| User {
             password: if user.password.is_empty() { "" } else { "set" }.into(),
             ..user.clone()
         };
-        told.map(without_hash).collect()
+        visible.map(without_hash).collect()
     }
 
     /// Compares by pointer, so false does not imply that the tables differ.
@@ -220,6 +221,7 @@ impl Users {
             if held.any(|grant| grant.right >= right && range.is_within(&grant.prefix)) {
                 return Ok(());
             }
+
             let start = shortened(range.start);
             let names = match range.end {
                 Some(_) if range.is_one() => format!("\"{start}\""),

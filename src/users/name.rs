@@ -46,5 +46,5 @@ pub(crate) fn escape_name(name: &str, mark: &str, is_special: fn(char) -> bool) 
 
 /// A name as one field of a line for Redis clients.
 pub(crate) fn name_as_field(name: &str) -> String {
-    escape_name(name, "\\x", |it| it.is_whitespace() || "\\=".contains(it))
+    escape_name(name, "\\x", |character| character.is_whitespace() || "\\=".contains(character))
 }

@@ -46,6 +46,7 @@ pub fn is_password(password: &str, hash: &str) -> bool {
     let Ok(hash) = PasswordHash::new(hash) else {
         return false;
     };
+
     let cost = |name| hash.params.get_decimal(name).unwrap_or(u32::MAX);
     let is_cheap = cost("m") <= MAX_COST.0 && cost("t") <= MAX_COST.1;
     let fits = |text: &str| Argon2::default().verify_password(text.as_bytes(), &hash).is_ok();

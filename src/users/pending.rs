@@ -101,8 +101,9 @@ impl PendingChanges {
             }
             Some(_) => {}
         }
+
         // etcd's maintenance calls check these rights against the node's own users.
-        if grants.iter().any(|it| it.is_admin() || it.is_backup()) {
+        if grants.iter().any(|grant| grant.is_admin() || grant.is_backup()) {
             self.new_credentials.insert(name.into());
         }
         if grants.iter().any(Grant::is_admin) {

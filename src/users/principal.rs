@@ -82,6 +82,7 @@ impl Principal {
             Self::NodeFor(id) => (1, id),
             Self::Node => (2, 0),
         };
+
         let mut bytes = BytesMut::with_capacity(LEN + request.len());
         bytes.put_u8(MARKER);
         bytes.put_u8(kind);
@@ -113,6 +114,7 @@ impl Principal {
         if !Self::has_header(request) {
             return Ok((Self::Nobody, request));
         }
+
         let header = request.split_first_chunk::<LEN>();
         let read = header.and_then(|([_, kind, id @ ..], rest)| {
             let id = u64::from_le_bytes(*id);

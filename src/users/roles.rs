@@ -136,6 +136,7 @@ impl RoleChange {
             let (name, password) = (name.into(), password.into());
             Change::Password { name, password }.check()?;
         }
+
         if self.role().is_some_and(|role| !(1..=MAX_ROLE_NAME).contains(&role.len())) {
             return Err(format!("a role's name has 1 to {MAX_ROLE_NAME} bytes"));
         }
@@ -155,13 +156,13 @@ impl RoleChange {
 
 impl Roles {
     pub(super) fn holds(&self, name: &str, role: &str) -> bool {
-        self.held.get(name).is_some_and(|it| it.contains(role))
+        self.held.get(name).is_some_and(|roles| roles.contains(role))
     }
 
     /// The grants that a user has through roles.
     fn grants_of(&self, name: &str) -> BTreeSet<DatabaseGrant> {
         let held = self.held.get(name).into_iter().flatten();
-        let roles = held.filter(|it| *it != ROOT).flat_map(|it| self.roles.get(it));
+        let roles = held.filter(|role| *role != ROOT).flat_map(|role| self.roles.get(role));
         let grants =
             roles.flatten().map(|(prefix, right)| Grant { right: *right, prefix: prefix.clone() });
         grants.map(|grant| DatabaseGrant { database: 0, grant }).collect()
@@ -186,7 +187,7 @@ impl Roles {
                 self.held.remove(name);
             }
             RoleChange::Password { name, password } => {
-                self.inactive.entry(name.clone()).and_modify(|it| it.1.clone_from(password));
+                self.inactive.entry(name.clone()).and_modify(|user| user.1.clone_from(password));
             }
             RoleChange::GrantRole { name, role } => {
                 let is_known = role == ROOT || self.roles.contains_key(role);
@@ -197,7 +198,7 @@ impl Roles {
                 require(held.len() <= MAX_GRANTS, &why)?;
             }
             RoleChange::RevokeRole { name, role } => {
-                let had = self.held.get_mut(name).is_some_and(|it| it.remove(role));
+                let had = self.held.get_mut(name).is_some_and(|roles| roles.remove(role));
                 require(had, refusal::ROLE_NOT_GRANTED)?;
             }
             RoleChange::AddRole { role } => {
@@ -208,7 +209,7 @@ impl Roles {
             }
             RoleChange::RemoveRole { role } => {
                 require(self.roles.remove(role).is_some(), refusal::NO_ROLE)?;
-                self.held.values_mut().for_each(|it| _ = it.remove(role));
+                self.held.values_mut().for_each(|roles| _ = roles.remove(role));
             }
             RoleChange::Grant { role, grant } => {
                 let role = self.role_mut(role)?;
@@ -221,6 +222,7 @@ impl Roles {
                 require(had, refusal::PERMISSION_NOT_GRANTED)?;
             }
         }
+
         self.held.retain(|_, roles| !roles.is_empty());
         Ok(())
     }
@@ -286,6 +288,7 @@ impl Users {
     ) -> Result<(), String> {
         self.allow_role_change(principal, change)?;
         change.check()?;
+
         if let Some(name) = change.user() {
             let exists = self.named(name).is_some() || self.roles().inactive.contains_key(name);
             match (change, exists) {
@@ -294,6 +297,7 @@ impl Users {
                 (_, false) => return Err(refusal::NO_USER.into()),
             }
         }
+
         let mut changed = self.clone();
         match (change, self.is_empty()) {
             (RoleChange::Enable, true) => changed.activate()?,
@@ -310,6 +314,7 @@ impl Users {
         } else if !self.roles().holds(ROOT, ROOT) {
             return Err(refusal::ROOT_LACKS_ROLE.into());
         }
+
         let mut inactive = Vec::from_iter(std::mem::take(&mut self.roles_mut().inactive));
         inactive.sort_by_key(|(_, (id, _))| *id);
         for (name, (id, password)) in inactive {
@@ -324,6 +329,7 @@ impl Users {
             });
             self.set_database_grants(id, grants)?;
         }
+
         self.roles_mut().held.retain(|_, roles| !roles.is_empty());
         Ok(())
     }
@@ -332,6 +338,7 @@ impl Users {
         let is_admin = |name: &str| self.named(name).is_some_and(User::is_admin);
         let (name, grant) = (change.user().unwrap_or("").to_string(), administrator());
         let is_root_role = change.role() == Some(ROOT);
+
         let native = match change.clone() {
             RoleChange::Enable => return Ok(()),
             RoleChange::Disable => {
@@ -360,6 +367,7 @@ impl Users {
             }
             _ => return self.change_role(index, change),
         };
+
         self.change(index, Principal::Node, &native?)
     }
 
@@ -367,18 +375,21 @@ impl Users {
     fn change_role(&mut self, index: UserId, change: &RoleChange) -> Result<(), String> {
         let (before, role) = (self.clone(), change.role().unwrap_or(""));
         self.roles_mut().change(index, change)?;
+
         for user in before.iter() {
             let sides = [before.roles(), self.roles()];
             let is_concerned = change.user().is_none_or(|name| name == user.name);
-            if is_concerned && sides.iter().any(|it| it.holds(&user.name, role)) {
+            if is_concerned && sides.iter().any(|roles| roles.holds(&user.name, role)) {
                 let [old, new] = sides.map(|roles| roles.grants_of(&user.name));
                 let own = before.database_grants(user.id).iter();
                 let kept = own.filter(|grant| new.contains(grant) || !old.contains(grant));
+
                 // `kvcli` may have revoked what the change grants again.
-                let is_named = |it: &&DatabaseGrant| match change {
-                    RoleChange::Grant { grant, .. } => it.grant == *grant,
+                let is_named = |candidate: &&DatabaseGrant| match change {
+                    RoleChange::Grant { grant, .. } => candidate.grant == *grant,
                     RoleChange::GrantRole { .. } => {
-                        self.roles().roles[role].get(&it.grant.prefix) == Some(&it.grant.right)
+                        self.roles().roles[role].get(&candidate.grant.prefix)
+                            == Some(&candidate.grant.right)
                     }
                     _ => false,
                 };
@@ -392,6 +403,7 @@ impl Users {
     /// All users and roles for an administrator, and otherwise the principal's own.
     pub(crate) fn list_roles(&self, principal: Principal) -> RoleListing {
         let (all, is_complete) = (self.roles(), self.allow_all(principal).is_ok());
+
         let active = self.iter();
         let active = active.filter(|user| is_complete || principal.user() == Some(user.id));
         let active = active.map(|user| (&user.name, user.is_admin()));
@@ -402,8 +414,9 @@ impl Users {
             (name.clone(), held)
         });
         let users = BTreeMap::from_iter(users);
+
         let mut roles = all.roles.clone();
-        roles.retain(|role, _| is_complete || users.values().any(|it| it.contains(role)));
+        roles.retain(|role, _| is_complete || users.values().any(|held| held.contains(role)));
         RoleListing { is_complete, users, roles }
     }
 }
