@@ -124,7 +124,7 @@ impl ConnectionFailure {
             ErrorKind::ConnectionRefused,
             ErrorKind::ConnectionReset,
         ];
-        if why.contains(CLOSED) || disconnects.iter().any(|it| why.contains(&it.to_string())) {
+        if why.contains(CLOSED) || disconnects.iter().any(|kind| why.contains(&kind.to_string())) {
             Some(Self::Disconnected)
         } else if why.contains(FULL) {
             Some(Self::TooManyClients)

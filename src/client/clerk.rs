@@ -244,8 +244,8 @@ impl Clerk {
         self.shared.execute(&op)
     }
 
-    /// Executes a command that is no [`Op`], exactly once. `encode` must put the session's numbers
-    /// into the command, because the state machine recognises a retry by those numbers.
+    /// Executes a command that is not an [`Op`], exactly once. `encode` must put the session's
+    /// numbers into the command, because the state machine recognises a retry by those numbers.
     pub(crate) fn execute_encoded(&self, encode: Encode) -> Result<Reply, Error> {
         self.shared.execute_encoded(encode)
     }

@@ -321,8 +321,8 @@ struct Asked<'a>(&'a [EndpointError]);
 
 impl fmt::Display for Asked<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, word) in self.0.iter().enumerate() {
-            write!(f, "{}{word}", if i == 0 { " (" } else { "; " })?;
+        for (i, failure) in self.0.iter().enumerate() {
+            write!(f, "{}{failure}", if i == 0 { " (" } else { "; " })?;
         }
         if self.0.is_empty() { Ok(()) } else { write!(f, ")") }
     }
@@ -339,8 +339,10 @@ impl fmt::Display for Advice<'_> {
             AttemptError::NotLeader(node) => ids.insert(node.id),
             _ => true,
         });
+
         let answers: Vec<bool> = nodes.map(|last| last.word.is_answer()).collect();
-        let (asked, answered) = (answers.len(), answers.iter().filter(|it| **it).count());
+        let (asked, answered) =
+            (answers.len(), answers.iter().filter(|is_answer| **is_answer).count());
         match (asked, answered) {
             (0, _) => write!(f, "Other calls of this client were still waiting for the cluster"),
             (_, 0) => write!(

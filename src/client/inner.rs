@@ -65,6 +65,7 @@ impl ClerkInner {
             open_failures: Vec::new(),
         }));
         let probe = || LeaderProbe::new(transport.clone(), state.clone());
+
         ClerkInner {
             probe: transport.allows_leader_probe().then(probe),
             transport,
@@ -103,12 +104,14 @@ impl ClerkInner {
 
     pub(super) fn query(&self, query: bytes::Bytes) -> Result<Reply, Error> {
         check_len(query.len())?;
+
         let mut call = self.begin(Idempotency::Harmless);
         if self.spreads_reads.load(Ordering::Relaxed)
             && let Some(server) = self.state.lock().routes.next_reader(self.now())
         {
             call.start_at(server);
         }
+
         match self.run(&mut call, &Ask::Query(query), &self.cancel_token())? {
             AttemptOutcome::Reply(reply) => Ok(reply),
             other => Err(Error::bad_answer(&other, "a query")),
@@ -131,6 +134,7 @@ impl ClerkInner {
             Err(Error::No { server, reason }) if reason.starts_with(embedded::REFUSAL) => server,
             result => return result,
         };
+
         let session = embedded::CHECKPOINT_SESSION;
         let ask = Ask::Submit(Command::CloseSession { session }.to_bytes());
         let mut call = self.begin(Idempotency::Harmless);
@@ -168,7 +172,7 @@ impl ClerkInner {
         self.execute_call(call, &|ticket| ticket.command(op.clone()))
     }
 
-    /// As [`execute`](Self::execute), for a write that is no [`Op`].
+    /// As [`execute`](Self::execute), for a write that is not an [`Op`].
     pub(super) fn execute_encoded(&self, encode: Encode) -> Result<Reply, Error> {
         self.execute_call(self.begin(Idempotency::Once), encode)
     }
@@ -178,6 +182,7 @@ impl ClerkInner {
         loop {
             let mut issued = self.ticket(&call, &stop)?;
             let _settle = Settle(self, issued);
+
             let outcome = loop {
                 let command = encode(issued.ticket);
                 check_len(command.len())?;
@@ -187,6 +192,7 @@ impl ClerkInner {
                     outcome => break outcome,
                 }
             };
+
             match outcome {
                 AttemptOutcome::Reply(reply) => return Ok(reply),
                 AttemptOutcome::Reopen => self.state.lock().sessions.expired(&issued),
@@ -199,6 +205,7 @@ impl ClerkInner {
     /// servers early: a session that is not closed expires.
     pub(super) fn close(&self) {
         self.probe.iter().for_each(|probe| probe.close());
+
         let (address, known, session) = {
             let state = self.state.lock();
             let (Some(session), Some(leader)) =
@@ -209,6 +216,7 @@ impl ClerkInner {
             let address = state.routes.address(leader).to_string();
             (address, state.routes.known(), session)
         };
+
         if self.transport.is_connected(&address) {
             let ask = Ask::Submit(codec::to_bytes(&Command::CloseSession { session }));
             let stop = Stop::never();
@@ -285,6 +293,7 @@ impl ClerkInner {
             call.allow_for(command.len(), 0);
         }
         call.arm_poison_check(ask);
+
         // Leaving an attempt puts the call in doubt, which would hide the refusal of a change of
         // members.
         let may_leave = matches!(ask, Ask::Submit(_) | Ask::Query(_));
@@ -292,12 +301,15 @@ impl ClerkInner {
             (Some(probe), Some(patience)) if may_leave => probe.after(patience),
             _ => None,
         };
+
         let mut state = self.state.lock();
         loop {
             if stop.is_set() {
                 let maybe_executed = call.in_doubt();
                 return Err(Error::Cancelled { maybe_executed });
             }
+
+            // A full session makes room only when a command raises its bound.
             if let Some(issued) = issued.as_deref_mut()
                 && call.found_session_full()
                 && let Some(fresh) = state.sessions.refreshed(issued)
@@ -305,6 +317,7 @@ impl ClerkInner {
                 *issued = fresh;
                 return Ok(AttemptOutcome::GoOn);
             }
+
             let searching = if call.is_backing_off() { None } else { overdue.as_ref() };
             if let Some(overdue) = searching
                 && let Some((term, leader)) = overdue.new_leader()
@@ -313,6 +326,7 @@ impl ClerkInner {
                 state.routes.set_leader(leader);
                 call.redirect(leader);
             }
+
             let (server, timeout) = match call.next(self.now(), &mut state.routes) {
                 Next::Ask { server, timeout } => (server, timeout),
                 Next::Pause(pause) => {
@@ -322,6 +336,7 @@ impl ClerkInner {
                 }
                 Next::End(error) => return Err(error),
             };
+
             state.stats.record_attempt(call);
             let address = state.routes.address(server).to_string();
             let known = call.known(&state.routes);
@@ -331,17 +346,20 @@ impl ClerkInner {
             let needs_election = state.routes.is_gone(server)
                 || call.can_be_in_doubt() && state.routes.leader() != Some(server);
             drop(state);
+
             let ends = stop
                 .or_new_leader(overdue.as_ref().map(|overdue| overdue.at(server, needs_election)));
             let left = call.deadline().saturating_sub(self.now());
             let ends = ends.with_slack(left.saturating_sub(timeout));
             let mut result = self.transport.call(&address, ask, known, timeout, &ends);
+            // The transport reports every stop as a cancellation, also one for a new leader.
             if let Err(CallError::Lost(why)) = &mut result
                 && why == CANCELLED
                 && !stop.is_set()
             {
                 *why = SUPERSEDED.into();
             }
+
             state = self.state.lock();
             match call.heard(self.now(), server, result, &mut state.routes) {
                 AttemptOutcome::GoOn => {}
@@ -361,9 +379,11 @@ impl ClerkInner {
                 let maybe_executed = call.in_doubt();
                 return Err(Error::Cancelled { maybe_executed });
             }
+
             if let Some(issued) = state.sessions.issue() {
                 return Ok(issued);
             }
+
             let left = call.deadline().saturating_sub(self.now());
             if left.is_zero() {
                 return Err(self.not_admitted(&state));
@@ -372,6 +392,7 @@ impl ClerkInner {
                 self.session_moved.wait_for(&mut state, left);
                 continue;
             };
+
             drop(state);
             let opened = self.open(&ask, left, stop);
             state = self.state.lock();
@@ -385,6 +406,7 @@ impl ClerkInner {
     fn open(&self, ask: &Ask, within: Duration, stop: &Stop) -> Result<SessionId, Error> {
         let mut call = self.begin_within(Idempotency::Harmless, within);
         let heard = self.run(&mut call, ask, stop);
+
         let mut state = self.state.lock();
         state.open_failures = call.last_words(&state.routes);
         match heard? {

@@ -21,7 +21,7 @@ use crate::raft::Term;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::routing::Routing;
 
-/// How often an overdue call looks for news.
+/// How often an overdue call checks for a new leader.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -90,12 +90,14 @@ impl LeaderProbe {
         while let Some(suspect) = self.suspect(stop) {
             let began = Instant::now();
             let member = self.other_member(suspect, turn);
-            let leader = member.as_ref().and_then(|it| self.ask(&it.1, term, stop));
-            turn = member.map(|it| it.0 + usize::from(leader.is_none()));
+            let leader = member.as_ref().and_then(|member| self.ask(&member.1, term, stop));
+            turn = member.map(|member| member.0 + usize::from(leader.is_none()));
+
             if let Some(search) = &mut *self.search.lock() {
-                search.first_term = search.first_term.or(leader.map(|it| it.0));
-                search.leader = leader.filter(|it| it.0 >= term);
+                search.first_term = search.first_term.or(leader.map(|leader| leader.0));
+                search.leader = leader.filter(|leader| leader.0 >= term);
             }
+
             match leader {
                 Some((new, _)) if new > term => term = new,
                 _ => thread::sleep(MIN_INTERVAL.saturating_sub(began.elapsed())),
@@ -106,7 +108,7 @@ impl LeaderProbe {
     /// The server that calls wait for. `None` ends the search.
     fn suspect(&self, stop: &Stop) -> Option<Option<usize>> {
         let mut search = self.search.lock();
-        search.take_if(|it| it.suspect.1.elapsed() > LINGER || stop.is_set());
+        search.take_if(|search| search.suspect.1.elapsed() > LINGER || stop.is_set());
         Some(search.as_ref()?.suspect.0)
     }
 
@@ -117,7 +119,7 @@ impl LeaderProbe {
         let count = routes.servers().len();
         let first = turn.unwrap_or_else(|| routes.random_below(count as u64) as usize);
         let mut in_turn = (0..count).map(|step| routes.member_from(first + step));
-        let server = in_turn.find(|it| Some(*it) != suspect)?;
+        let server = in_turn.find(|server| Some(*server) != suspect)?;
         Some((server, routes.address(server).to_string()))
     }
 
@@ -125,9 +127,11 @@ impl LeaderProbe {
         let (ask, known) = (Ask::Query(Bytes::new()), Routing::AwaitLeader(term));
         let answered = self.transport.call(address, &ask, known.encode(0), POLL_TIMEOUT, stop);
         let answered = answered.ok()?;
+
         let routes = &mut self.clerk.lock().routes;
         // A server sends each member list once on a connection.
-        answered.members.as_deref().map_or(Ok(()), |it| routes.learned(it)).ok()?;
+        answered.members.as_deref().map_or(Ok(()), |list| routes.learned(list)).ok()?;
+
         let Answer::NotLeader(refusal) = answered.answer else {
             return None;
         };
@@ -150,6 +154,7 @@ impl Overdue {
         if !self.has_begun() {
             return None;
         }
+
         let (mut search, now) = (self.probe.search.lock(), Instant::now());
         let Some(search) = &mut *search else {
             let (probe, stop) = (self.probe.clone(), Stop::after(&self.probe.epoch));
@@ -161,6 +166,7 @@ impl Overdue {
                 .map(|_| Search { suspect: (self.server, now), first_term: None, leader: None });
             return None;
         };
+
         search.suspect = (self.server.or(search.suspect.0), now);
         let (term, leader) = search.leader?;
         if self.server == Some(leader) || self.needs_election && search.first_term == Some(term) {

@@ -108,6 +108,7 @@ impl Clerk {
             };
             command.to_bytes()
         });
+
         match reply.map_err(|error| explain_with(error, NEEDS_V7))? {
             Reply::Done => Ok(()),
             other => Err(Error::bad_answer(&other, "a change of a database")),
@@ -121,6 +122,7 @@ impl Clerk {
             Err(Error::No { .. }) => return Ok(BTreeMap::new()),
             reply => reply?,
         };
+
         let grants = match &reply {
             Reply::Value(Some(encoded)) => codec::decode::<Vec<_>>(encoded).ok(),
             _ => None,

@@ -31,6 +31,7 @@ impl Clerk {
         let mut query = CHANGED_KEYS_QUERY.to_vec();
         codec::encode(&ChangedKeysQuery { database, from }, &mut query);
         let reply = self.shared.query(query.into())?;
+
         let page = match &reply {
             Reply::Value(Some(encoded)) => codec::decode(encoded).ok(),
             _ => None,
@@ -49,6 +50,7 @@ impl Clerk {
             };
             Administration::Import(numbers, body.clone()).to_bytes()
         });
+
         match reply? {
             Reply::Done => Ok(()),
             other => Err(Error::bad_answer(&other, "an import")),

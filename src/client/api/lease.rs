@@ -174,6 +174,7 @@ impl Clerk {
             let Some(last) = part.last() else {
                 return Ok(all);
             };
+
             // An etcd client can choose the highest id.
             let next = last.id.checked_add(1);
             all.extend(part);
@@ -231,12 +232,14 @@ impl Lease {
             held: Mutex::new(Held { until: asked.saturating_add(certain(ttl)), is_over: false }),
             changed: Condvar::new(),
         });
+
         let renewer = Renewer { shared: shared.clone(), state: state.clone(), id, ttl };
         let thread = thread::Builder::new().name(format!("lease {id}"));
         // The thread is detached, and ends with the lease.
         if let Err(error) = thread.spawn(move || renewer.run(asked)) {
             log::error!("lease {id} is not renewed, because no thread can be started: {error}");
         }
+
         let shared = shared.clone();
         Lease { shared, state, id }
     }
@@ -291,6 +294,7 @@ impl Lease {
         if was_over {
             return Ok(());
         }
+
         let revoke = one(Step::Revoke { lease: self.id });
         self.shared.execute_within(&revoke, within).map(drop)
     }
@@ -345,9 +349,11 @@ impl Renewer {
                 self.state.changed.wait_for(&mut held, left.min(CLOCK_CHECK));
                 continue;
             }
+
             drop(held);
             asked = now();
             let renewed = self.renew();
+
             held = self.state.held.lock();
             match renewed {
                 Ok(()) => held.until = held.until.max(asked.saturating_add(certain(self.ttl))),

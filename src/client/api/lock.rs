@@ -68,13 +68,13 @@ impl Clerk {
         ttl: Duration,
         timeout: Duration,
     ) -> Result<Option<Lock>, Error> {
-        let (place, who) = (prefix_of(name.as_ref()), own(who));
+        let (prefix, who) = (prefix_of(name.as_ref()), own(who));
         let end = Instant::now().checked_add(timeout);
         let cancelled = self.shared.cancel_token();
         loop {
             // On an early return, dropping the lock removes its key from the queue.
-            let lock = self.enqueue(&place, &who, ttl)?;
-            match self.wait_for_turn(&place, &lock, end, &cancelled)? {
+            let lock = self.enqueue(&prefix, &who, ttl)?;
+            match self.wait_for_turn(&prefix, &lock, end, &cancelled)? {
                 Turn::Acquired => return Ok(Some(lock)),
                 Turn::TimedOut => return Ok(None),
                 Turn::Lost => log::warn!("lost the place in a queue for a lock; queueing again"),
@@ -83,12 +83,13 @@ impl Clerk {
     }
 
     /// Puts a key at the end of the queue for a lock, with a lease of its own.
-    fn enqueue(&self, place: &Bytes, who: &Bytes, ttl: Duration) -> Result<Lock, Error> {
-        let key = Bytes::from([&place[..], unique().as_bytes()].concat());
+    fn enqueue(&self, prefix: &Bytes, who: &Bytes, ttl: Duration) -> Result<Lock, Error> {
+        let key = Bytes::from([&prefix[..], unique().as_bytes()].concat());
         let asked = lease::now();
         let grant = Step::Grant { ttl_ms: milliseconds(ttl) };
         let txn = self.txn().step(grant).put_with(&key, who, Life::Granted);
         let made = txn.commit()?;
+
         let [Outcome::Granted(id), Outcome::Put(_)] = made.outcomes[..] else {
             return Err(Error::bad_answer(&made, "the request for a lock"));
         };
@@ -98,20 +99,21 @@ impl Clerk {
     /// Waits until no key is left in the queue before that of `lock`.
     fn wait_for_turn(
         &self,
-        place: &Bytes,
+        prefix: &Bytes,
         lock: &Lock,
         end: Option<Instant>,
         cancelled: &Stop,
     ) -> Result<Turn, Error> {
         loop {
-            let (queue, seen_at) = self.queue(Scan::prefix(place.clone()).keys_only())?;
+            let (queue, seen_at) = self.queue(Scan::prefix(prefix.clone()).keys_only())?;
             // Without its key in the queue, this waiter and its successor would both get the lock.
             if !queue.iter().any(|(key, _)| *key == lock.key) {
                 return Ok(Turn::Lost);
             }
+
             let earlier = queue.into_iter();
             let earlier = earlier.filter(|(_, found)| found.created < lock.token);
-            let before = earlier.max_by_key(|(_, found)| found.created);
+            let predecessor = earlier.max_by_key(|(_, found)| found.created);
             if !lock.is_held() {
                 if end.is_some_and(|end| Instant::now() >= end) {
                     return Ok(Turn::TimedOut);
@@ -119,10 +121,11 @@ impl Clerk {
                 self.shared.pause(PAUSE);
                 continue;
             }
-            let Some((before, _)) = before else {
+
+            let Some((predecessor, _)) = predecessor else {
                 return Ok(Turn::Acquired);
             };
-            let watch = Watch::key(before, seen_at + 1);
+            let watch = Watch::key(predecessor, seen_at + 1);
             if !self.wait_for_delete(watch, lock, end, cancelled)? {
                 return Ok(Turn::TimedOut);
             }
@@ -145,6 +148,7 @@ impl Clerk {
         let key_len = scan.start.len() + UNIQUE;
         let (mut all, mut seen_at) = (Vec::new(), None);
         let mut rest = Some(scan);
+
         while let Some(scan) = rest.take() {
             let mut read = self.txn().scan(scan.clone()).commit()?;
             seen_at.get_or_insert(read.revision);
@@ -158,6 +162,7 @@ impl Clerk {
                 other => return Err(Error::bad_answer(&other, "a scan")),
             }
         }
+
         Ok((all, seen_at.unwrap_or(0)))
     }
 
@@ -176,11 +181,12 @@ impl Clerk {
                 let maybe_executed = false;
                 return Err(Error::Cancelled { maybe_executed });
             }
+
             let left = end.map_or(LEASE_CHECK, |end| end.saturating_duration_since(Instant::now()));
             match watcher.next_within(left.min(LEASE_CHECK)) {
                 Ok(revision) => {
                     let last = revision.changes.last();
-                    if last.is_some_and(|it| !matches!(it.now, Changed::Put { .. })) {
+                    if last.is_some_and(|change| !matches!(change.now, Changed::Put { .. })) {
                         return Ok(true);
                     }
                 }

@@ -130,6 +130,7 @@ pub(super) fn call_within(
         let error = Error::MadeAnew { server: address.to_string(), maybe_executed: false };
         return Err(CallError::Lost(error.to_string()).into());
     }
+
     match answer {
         Answer::Denied(why) => Err(NodeRequestError::Denied(why)),
         answer => Ok(answer),
@@ -147,6 +148,7 @@ fn exchange(
     let stop = shared.cancel_token().with_slack(left - timeout);
     let known = shared.state.lock().routes.known();
     let answered = shared.transport.call(address, ask, known, timeout, &stop)?;
+
     let is_other_cluster =
         answered.members.is_some_and(|list| shared.state.lock().routes.learned(&list).is_err());
     Ok((answered.answer, is_other_cluster))
@@ -173,6 +175,7 @@ impl crate::client::Clerk {
     pub(crate) fn survey(&self) -> Survey {
         let mut all = of_members(&self.shared, of_any_cluster);
         let members = all.len();
+
         let mut addresses = self.servers();
         // The second round asks the members that the first has revealed.
         for _ in 0..2 {
@@ -181,6 +184,7 @@ impl crate::client::Clerk {
             all.extend(ask(&self.shared, addresses, of_any_cluster));
             addresses = unheard_members(&all).into_iter().collect();
         }
+
         let outsiders = all.split_off(members);
         Survey { members: all, outsiders }
     }
@@ -196,10 +200,12 @@ fn of_members(shared: &ClerkInner, request: StatusRequest) -> Vec<ServerStatus> 
         let addresses = servers.map(|at| routes.address(at).to_string());
         addresses.collect::<Vec<_>>()
     };
+
     let mut all = ask(shared, known(false), request);
     if all.iter().all(|server| server.result.is_err()) {
         all.extend(ask(shared, known(true), request));
     }
+
     let mut unheard = unheard_members(&all);
     unheard.retain(|address| all.iter().all(|server| server.address != *address));
     let learned: Vec<String> = {
@@ -208,6 +214,7 @@ fn of_members(shared: &ClerkInner, request: StatusRequest) -> Vec<ServerStatus> 
         unheard.into_iter().filter(|address| is_known(address)).collect()
     };
     all.extend(ask(shared, learned, request));
+
     all
 }
 
@@ -236,6 +243,7 @@ fn ask(shared: &ClerkInner, addresses: Vec<String>, request: StatusRequest) -> V
                     .spawn_scoped(scope, || ask_one(address))
             })
             .collect();
+
         let results = asked.into_iter().map(|thread| match thread {
             Ok(thread) => thread
                 .join()
@@ -245,6 +253,7 @@ fn ask(shared: &ClerkInner, addresses: Vec<String>, request: StatusRequest) -> V
                     .into())
             }
         });
+
         addresses
             .iter()
             .zip(results)

@@ -42,9 +42,11 @@ pub(crate) fn of_one(
 pub(crate) fn report(shared: &ClerkInner) -> Result<MembersReport, Error> {
     let (started, stop) = (shared.now(), shared.cancel_token());
     let (timeout, deadline) = (shared.options.attempt_timeout, shared.options.deadline);
+
     loop {
         let round = shared.now();
         let result = ask_each(shared, started, &stop);
+
         // Servers that time out may only be busy. Refused connections are reported at once.
         let took = shared.now() - round;
         let may_retry = took >= timeout && round + 2 * took - started < deadline;
@@ -59,6 +61,7 @@ fn ask_each(shared: &ClerkInner, started: Duration, stop: &Stop) -> Result<Membe
     let mut to_ask = in_order(shared);
     let (mut asked, mut failures) = (Vec::new(), Vec::new());
     let mut best: Option<MembersReport> = None;
+
     while let Some(address) = to_ask.pop_front() {
         if stop.is_set() {
             let maybe_executed = false;
@@ -71,6 +74,7 @@ fn ask_each(shared: &ClerkInner, started: Duration, stop: &Stop) -> Result<Membe
         if left.is_zero() {
             break;
         }
+
         asked.push(address.clone());
         match of_one(shared, &address, left) {
             Ok(report) if report.leader == Some(report.id) => return Ok(report),
@@ -85,7 +89,8 @@ fn ask_each(shared: &ClerkInner, started: Duration, stop: &Stop) -> Result<Membe
                         to_ask.push_back(member.address.clone())
                     }
                 }
-                if best.as_ref().is_none_or(|best| knows(&report) > knows(best)) {
+
+                if best.as_ref().is_none_or(|best| recency(&report) > recency(best)) {
                     best = Some(report);
                 }
             }
@@ -101,6 +106,7 @@ fn ask_each(shared: &ClerkInner, started: Duration, stop: &Stop) -> Result<Membe
             }),
         }
     }
+
     best.ok_or_else(|| {
         denied(&failures).unwrap_or_else(|| Error::Unavailable {
             asked: failures,
@@ -120,7 +126,7 @@ fn in_order(shared: &ClerkInner) -> VecDeque<String> {
 }
 
 /// How up to date a report is.
-fn knows(report: &MembersReport) -> (Index, Index, u64) {
+fn recency(report: &MembersReport) -> (Index, Index, u64) {
     (report.committed, report.commit, report.term)
 }
 
@@ -133,6 +139,7 @@ pub(crate) fn change(
     // Retrying is safe: the leader recognises a change that it has already made.
     let timeout = shared.options.attempt_timeout.max(CHANGE_TIMEOUT);
     let mut call = shared.begin_with(Idempotency::Once, shared.options.deadline, timeout);
+
     let ask = Ask::Change { change, force };
     match shared.run(&mut call, &ask, &shared.cancel_token())? {
         AttemptOutcome::Changed { index, is_new } => Ok(MembersChanged { index, is_new }),

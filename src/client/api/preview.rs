@@ -62,6 +62,7 @@ fn row(value: &Value) -> Option<Start<Vec<Start<Bytes>>>> {
         }
         _ => None,
     };
+
     let (length, words) = items(value)?.split_first()?;
     Some(Start {
         start: words.iter().map(word).collect::<Option<_>>()?,
@@ -112,6 +113,7 @@ impl Preview {
         let [Value::Bulk(kind), length, ttl_ms, lease, modified, rows] = items(value)? else {
             return None;
         };
+
         let expiry = number(ttl_ms).map(Expiry::In);
         let expiry = expiry.or(number(lease).map(Expiry::Lease));
         Some(Self {
@@ -146,6 +148,7 @@ impl Preview {
             [word] => word.json(),
             words => words.iter().map(Start::json).collect(),
         });
+
         json!({
             "type": self.kind, "length": self.length, "ttl_ms": ttl_ms, "lease": lease,
             "revision": self.modified, "items": rows.collect::<Json>(),

@@ -35,6 +35,7 @@ pub(super) fn replies(server: &str, result: JobResult) -> Replies {
         None if result.end == End::Aborted => "ERR another client has deleted it, or it expired",
         None => return Ok(result.replies),
     };
+
     let (code, reason) = error.split_once(' ').unwrap_or(("", error));
     let (server, reason) = (server.to_string(), reason.to_string());
     Err(match code {
@@ -61,9 +62,11 @@ impl Clerk {
         let mut places: Vec<usize> = (0..jobs.len()).collect();
         let mut request = request_of(jobs);
         let mut is_logged = request.traits().is_some_and(|traits| traits.are(WRITE));
+
         while !places.is_empty() {
             let results = self.send_redis(&request, is_logged)?;
             let server = self.leader().unwrap_or_default();
+
             let jobs = std::mem::take(&mut request.jobs);
             let sent = std::mem::take(&mut places).into_iter().zip(jobs);
             for ((place, job), result) in sent.zip(results) {
@@ -77,6 +80,7 @@ impl Clerk {
                 }
             }
         }
+
         Ok(done)
     }
 
@@ -94,6 +98,7 @@ impl Clerk {
         } else {
             self.shared.query(request::query(&body))?
         };
+
         // The first job always runs, which bounds the number of requests.
         let is_complete = |results: &Vec<JobResult>| {
             results.len() == request.jobs.len() && results[0].end != End::Stopped

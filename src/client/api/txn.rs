@@ -220,6 +220,7 @@ impl Clerk {
         } else {
             self.execute(Op::Transact(transaction))
         };
+
         match reply.map_err(
             |error| {
                 if has_one_step { error.without_step_number() } else { error }

@@ -30,6 +30,7 @@ const OVERLOAD_PATIENCE: u32 = 6;
 
 /// The timeout of the status request that looks for a leader before the watcher gives up.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// How long a watch tries to begin at a leader that is only slow. Nothing can stop it meanwhile.
 const SLOW_START: Duration = Duration::from_secs(60);
 
@@ -119,8 +120,8 @@ impl Clerk {
     /// let clerk = cluster.clerk();
     /// clerk.put("flags/dark", "off")?;
     ///
-    /// // Who watches first and reads then misses nothing. Who must not see a change twice, either,
-    /// // watches from the revision after that of the transaction that has read.
+    /// // Watching before reading misses nothing, but may show a change twice. To avoid that too,
+    /// // watch from the revision after that of the read.
     /// let read = clerk.txn().get("flags/dark").commit()?;
     /// let mut watcher = clerk.watch(Watch::prefix("flags/", read.revision + 1));
     /// clerk.put("flags/dark", "on")?;
@@ -136,6 +137,7 @@ impl Clerk {
         // Watchers are spread over the servers.
         let server = state.routes.random_below(count) as usize;
         drop(state);
+
         let mut watcher = Watcher {
             shared: self.shared.clone(),
             from_now: watch.from.revision == 0,
@@ -148,6 +150,7 @@ impl Clerk {
             stop: Stop::after(&epoch),
             epoch,
         };
+
         if watcher.from_now {
             watcher.not_begun = watcher.begin_now().err();
         }
@@ -199,12 +202,14 @@ impl Watcher {
         if let Some(error) = self.not_begun.take() {
             return Err(Ended::Failed(error));
         }
+
         let cancelled = self.shared.cancel_token();
         let stop = self.stop.or(&cancelled);
         loop {
             if let Some(next) = self.ready.pop_front() {
                 return Ok(next);
             }
+
             let left =
                 end.map_or(POLL_TIMEOUT, |end| end.saturating_duration_since(Instant::now()));
             if self.stop.is_set() {
@@ -214,12 +219,14 @@ impl Watcher {
                 let maybe_executed = false;
                 return Err(Ended::Failed(Error::Cancelled { maybe_executed }));
             }
+
             if self.from_now {
                 self.begin_now().map_err(Ended::Failed)?;
             }
             if left.is_zero() {
                 return Err(Ended::Quiet);
             }
+
             let begun = Instant::now();
             match self.ask(left.clamp(SHORTEST, POLL_TIMEOUT), &stop) {
                 Ok(()) => {
@@ -231,10 +238,10 @@ impl Watcher {
                     self.failures.forgotten = Some(error);
                     self.go_on(begun, &stop).map_err(Ended::Failed)?;
                 }
-                Err(Refusal::Server(word)) => {
+                Err(Refusal::Server(failure)) => {
                     let asked = &mut self.failures.asked;
-                    asked.retain(|earlier| earlier.server != word.server);
-                    asked.push(word);
+                    asked.retain(|earlier| earlier.server != failure.server);
+                    asked.push(failure);
                     self.go_on(begun, &stop).map_err(Ended::Failed)?;
                 }
             }
@@ -245,6 +252,8 @@ impl Watcher {
     fn go_on(&mut self, begun: Instant, stop: &Stop) -> Result<(), Error> {
         self.server += 1;
         self.failures.attempts += 1;
+
+        // After each round over the servers, report a compaction or a denial, or else back off.
         let count = self.shared.state.lock().routes.servers().len();
         if self.failures.attempts.is_multiple_of(count) {
             let forgotten = self.failures.forgotten.take();
@@ -254,6 +263,7 @@ impl Watcher {
             }
             self.shared.pause(PAUSE);
         }
+
         self.failures.waited += begun.elapsed();
         if self.has_time_left(&self.failures.asked, self.failures.waited) {
             return Ok(());
@@ -262,13 +272,14 @@ impl Watcher {
             self.failures.waited = Duration::ZERO;
             return Ok(());
         }
+
         let Failures { asked, waited, .. } = std::mem::take(&mut self.failures);
         Err(Error::Unavailable { asked, waited })
     }
 
     /// Whether to go on after these failures, which have taken this long.
     fn has_time_left(&self, asked: &[EndpointError], waited: Duration) -> bool {
-        let seems_overloaded = |it: &EndpointError| match &it.word {
+        let seems_overloaded = |failure: &EndpointError| match &failure.word {
             AttemptError::Lost(_) => true,
             AttemptError::NotSent(why) => {
                 ConnectionFailure::of(why) == Some(ConnectionFailure::HandshakeTimedOut)
@@ -276,18 +287,19 @@ impl Watcher {
             AttemptError::NotLeader(refusal) => refusal.leader.is_some(),
             _ => false,
         };
+
         // One slow server does not explain why a majority is down.
         let is_overloaded =
-            2 * asked.iter().filter(|it| seems_overloaded(it)).count() > asked.len();
+            2 * asked.iter().filter(|failure| seems_overloaded(failure)).count() > asked.len();
         let factor = if is_overloaded { OVERLOAD_PATIENCE } else { 1 };
         waited < self.shared.options.deadline.saturating_mul(factor)
     }
 
     /// Whether requests go unanswered although the cluster has a leader, as during one long entry.
     fn is_only_slow(&self, asked: &[EndpointError], stop: &Stop) -> bool {
-        let may_be_slow = |it: &EndpointError| {
+        let may_be_slow = |failure: &EndpointError| {
             use AttemptError::{InDoubt, Lost, NotLeader, NotSent};
-            matches!(it.word, InDoubt(_) | Lost(_) | NotLeader(_) | NotSent(_))
+            matches!(failure.word, InDoubt(_) | Lost(_) | NotLeader(_) | NotSent(_))
         };
         let timeout = STATUS_TIMEOUT.min(self.shared.options.deadline);
         let leads = |server: &String| {
@@ -296,10 +308,13 @@ impl Watcher {
             let answer = answered.map(|answered| answered.answer);
             matches!(answer, Ok(Answer::Status(status)) if status.role == RoleName::Leader)
         };
+
         let state = self.shared.state.lock();
         let servers = 0..state.routes.servers().len();
-        let servers: Vec<_> = servers.map(|it| state.routes.address(it).to_string()).collect();
+        let servers: Vec<_> =
+            servers.map(|server| state.routes.address(server).to_string()).collect();
         drop(state);
+
         asked.iter().all(may_be_slow) && servers.iter().any(leads)
     }
 
@@ -307,6 +322,7 @@ impl Watcher {
     fn begin_now(&mut self) -> Result<(), Error> {
         let query = crate::kv::Query::Transact(Transaction::default());
         let stop = self.stop.or(&self.shared.cancel_token());
+
         let began = Instant::now();
         let mut reply = self.shared.query(query.to_bytes());
         while let Err(Error::Unavailable { asked, .. }) = &reply
@@ -315,6 +331,7 @@ impl Watcher {
         {
             reply = self.shared.query(query.to_bytes());
         }
+
         match reply {
             Ok(Reply::Transacted(read)) => {
                 self.watch.from = Position::before(read.revision + 1);
@@ -334,20 +351,23 @@ impl Watcher {
             let address = state.routes.address(self.server).to_string();
             (address, state.routes.known())
         };
+
         let ask = Ask::Watch(self.watch.to_bytes());
-        let word = |word| {
+        let failed = |word| {
             let server = address.clone();
             Refusal::Server(EndpointError { server, word })
         };
+
         let transport = &self.shared.transport;
         let stop = stop.clone().with_slack(self.shared.options.deadline);
         let result = transport.call(&address, &ask, known, timeout, &stop);
         let answered = result.map_err(|error| {
-            word(match error {
+            failed(match error {
                 CallError::NotSent(why) => AttemptError::NotSent(why),
                 CallError::Lost(why) => AttemptError::Lost(why),
             })
         })?;
+
         if let Some(list) = answered.members {
             let learned = self.shared.state.lock().routes.learned(&list);
             learned.map_err(|_| {
@@ -356,6 +376,7 @@ impl Watcher {
                 Refusal::Final(Error::MadeAnew { server, maybe_executed })
             })?;
         }
+
         match answered.answer {
             Answer::Reply(bytes) => match codec::decode(&bytes) {
                 Ok(Reply::Changes(changes)) => {
@@ -366,17 +387,17 @@ impl Watcher {
                     wanted: self.watch.from.revision,
                     first,
                 })),
-                Ok(Reply::NotYet) => Err(word(AttemptError::NotYet)),
+                Ok(Reply::NotYet) => Err(failed(AttemptError::NotYet)),
                 Ok(Reply::Denied(reason)) => {
                     Err(Refusal::Final(Error::Denied { server: address.clone(), reason }))
                 }
                 Ok(other) => Err(Refusal::Final(Error::bad_answer(&other, "a watch"))),
-                Err(error) => Err(word(AttemptError::Garbled(error.to_string()))),
+                Err(error) => Err(failed(AttemptError::Garbled(error.to_string()))),
             },
-            Answer::NotLeader(refusal) => Err(word(AttemptError::NotLeader(refusal))),
-            Answer::Busy => Err(word(AttemptError::Busy)),
-            Answer::Denied(reason) => Err(word(AttemptError::Denied(reason))),
-            Answer::Unknown(doubt) => Err(word(AttemptError::InDoubt(doubt))),
+            Answer::NotLeader(refusal) => Err(failed(AttemptError::NotLeader(refusal))),
+            Answer::Busy => Err(failed(AttemptError::Busy)),
+            Answer::Denied(reason) => Err(failed(AttemptError::Denied(reason))),
+            Answer::Unknown(doubt) => Err(failed(AttemptError::InDoubt(doubt))),
             Answer::Invalid(reason) => {
                 Err(Refusal::Final(Error::No { server: address.clone(), reason }))
             }
@@ -393,6 +414,7 @@ impl Watcher {
             }
             self.incomplete.push(change);
         }
+
         let next = changes.next;
         let is_whole = |last: &Change| next.skip == 0 || last.revision != next.revision;
         if self.incomplete.last().is_some_and(is_whole) {

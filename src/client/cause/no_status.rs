@@ -74,7 +74,7 @@ const REASONS: &[(&str, NoStatus)] = &[
 impl NoStatus {
     pub fn of(reason: &str) -> Self {
         // The rest describes an attempt through another node.
-        let direct = reason.split_once("; through ").map_or(reason, |it| it.0);
+        let direct = reason.split_once("; through ").map_or(reason, |parts| parts.0);
         let named = REASONS.iter().find(|(part, _)| direct.contains(part));
         match (ConnectionFailure::of(direct), named) {
             (Some(ConnectionFailure::TooManyClients), _) => Self::TooManyClients,

@@ -318,6 +318,7 @@ impl Call {
         if now >= self.deadline {
             return Next::End(self.give_up(now, routes));
         }
+
         if now >= self.not_before {
             if let Some(server) = self.choose(routes) {
                 self.attempts += 1;
@@ -327,12 +328,14 @@ impl Call {
                 let timeout = self.attempt_timeout.min(self.deadline - now);
                 return Next::Ask { server, timeout };
             }
+
             if let Some(error) = self.denied(routes) {
                 return Next::End(error);
             }
             // The round has asked every server. Pause, then begin the next round.
             self.pause(now, routes);
         }
+
         Next::Pause(self.not_before.min(self.deadline) - now)
     }
 
@@ -346,6 +349,7 @@ impl Call {
     ) -> AttemptOutcome {
         self.overloaded = false;
         self.answered += usize::from(result.is_ok() && !routes.is_gone(server));
+
         let result = result.map(|answered| {
             let Answered { answer, members } = answered.into();
             let learned = members.map_or(Ok(()), |list| routes.learned(&list));
@@ -371,8 +375,10 @@ impl Call {
         let Some(mut poison_check) = self.poison_check.take() else {
             return self.handle_answer(now, server, result, routes);
         };
+
         let verdict = poison_check.judge((self.asked_at, now), server, &result, &routes.known_good);
         let outcome = self.handle_answer(now, server, result, routes);
+
         match (&outcome, verdict) {
             (AttemptOutcome::Reply(reply), _) => {
                 poison_check.replied(reply, &mut routes.known_good)
@@ -393,6 +399,7 @@ impl Call {
             }
             _ => {}
         }
+
         self.poison_check = Some(poison_check);
         outcome
     }
@@ -413,6 +420,7 @@ impl Call {
                 return self.retry(server, AttemptError::Busy);
             }
         }
+
         match result {
             // The transport is certain that no server can execute this copy.
             Err(CallError::NotSent(why)) => {
@@ -490,6 +498,7 @@ impl Call {
         let first = self.rotation.unwrap_or_else(|| routes.turn());
         let in_turn = (0..count).map(|step| (first + step) % count);
         let members = in_turn.filter(|server| !routes.is_gone(*server));
+
         let has_majority = self.answered > members.clone().count() / 2;
         let is_untried = |server: &usize| self.asked & (1 << server) == 0;
         let next = self.hint.into_iter().chain(routes.leader()).chain(members).find(is_untried);
@@ -504,13 +513,14 @@ impl Call {
         let full = FIRST_PAUSE.saturating_mul(1 << self.rounds.min(16)).min(self.longest_pause);
         let half = (full / 2).as_micros() as u64;
         self.not_before = now + full - Duration::from_micros(routes.random_below(half + 1));
+
         self.rounds = self.rounds.saturating_add(1);
         self.asked = 0;
         self.answered = 0;
     }
 
-    fn retry(&mut self, server: usize, word: AttemptError) -> AttemptOutcome {
-        self.failures.insert(server, word);
+    fn retry(&mut self, server: usize, error: AttemptError) -> AttemptOutcome {
+        self.failures.insert(server, error);
         AttemptOutcome::GoOn
     }
 
@@ -544,14 +554,14 @@ impl Call {
         &mut self,
         now: Duration,
         server: usize,
-        word: AttemptError,
+        error: AttemptError,
         routes: &mut Routes,
     ) -> AttemptOutcome {
         routes.record_leader(server);
         self.overloaded = true;
         self.hint = Some(server);
         self.pause(now, routes);
-        self.retry(server, word)
+        self.retry(server, error)
     }
 
     /// Handles an attempt with an unknown outcome.
@@ -562,13 +572,14 @@ impl Call {
         &mut self,
         now: Duration,
         server: usize,
-        word: AttemptError,
+        error: AttemptError,
         routes: &mut Routes,
     ) -> AttemptOutcome {
         self.not_the_leader(server, None, routes);
         self.wait_longer_after_timeout(now);
         self.doubt |= self.idempotency != Idempotency::Harmless;
-        self.failures.insert(server, word);
+        self.failures.insert(server, error);
+
         match self.idempotency {
             Idempotency::Harmless | Idempotency::Once => AttemptOutcome::GoOn,
             Idempotency::Single => AttemptOutcome::Failed(self.give_up(now, routes)),
@@ -608,6 +619,7 @@ impl Call {
         if !self.is_anywhere() {
             routes.record_leader(server);
         }
+
         match reply {
             Reply::NoSession(session) => {
                 self.failures.insert(server, AttemptError::NoSession);
@@ -705,11 +717,11 @@ impl Call {
 
     /// Returns the last error at each server that was tried, by server index.
     pub fn last_words(&self, routes: &Routes) -> Vec<EndpointError> {
-        let word = |(server, word): (&usize, &AttemptError)| EndpointError {
+        let endpoint_error = |(server, error): (&usize, &AttemptError)| EndpointError {
             server: routes.address(*server).to_string(),
-            word: word.clone(),
+            word: error.clone(),
         };
-        self.failures.iter().map(word).collect()
+        self.failures.iter().map(endpoint_error).collect()
     }
 }
 

@@ -293,7 +293,7 @@ impl<T> Dispatcher<T> {
         self.begin_in(0, user, now, kind, context);
     }
 
-    /// As [`begin_for`](Self::begin_for), for an encoded query that is no [`Query`].
+    /// As [`begin_for`](Self::begin_for), for an encoded query that is not a [`Query`].
     pub(crate) fn begin_query(&mut self, user: Principal, now: Duration, query: Bytes, context: T) {
         let work = Work::Other(Ask::Query(user.with_header(&query)));
         self.begin_work(0, now, (Idempotency::Harmless, work), context);
@@ -382,6 +382,7 @@ impl<T> Dispatcher<T> {
                 (Idempotency::Once, Work::Other(ask))
             }
         };
+
         self.begin_work(client, now, (idempotency, work), context);
     }
 
@@ -389,10 +390,12 @@ impl<T> Dispatcher<T> {
         let (idempotency, work) = work;
         let own = work.large_bytes();
         self.large_bytes += own;
+
         let ahead = self.large_bytes + if own > 0 { FROM_OTHER_NODES } else { 0 };
         let extra = transfer_time(ahead) * u32::from(self.is_patient);
         let within = self.timeout.saturating_add(extra);
         let mut call = Call::new(idempotency, now, within, self.attempt_timeout);
+
         if let (Some(server), Work::Other(Ask::Query(_))) = (self.reader, &work)
             && now >= self.reader_paused_until
         {
@@ -402,6 +405,7 @@ impl<T> Dispatcher<T> {
         if own > 0 {
             call.allow_for(own, self.large_bytes - own);
         }
+
         let id = self.add(client, call, work, Some(context));
         self.in_flight.entry(id).and_modify(|request| request.large_bytes = own);
         self.advance(now, id);
@@ -424,11 +428,13 @@ impl<T> Dispatcher<T> {
         };
         let client = request.client;
         let result = result.map(Into::into);
+
         let is_late =
             |answered: &Answered| matches!(answered.answer, Answer::Unknown(Doubt::Timeout));
         if self.reader == Some(server) && result.as_ref().ok().is_none_or(is_late) {
             self.reader_paused_until = now + READER_PAUSE;
         }
+
         match request.call.heard(now, server, result, &mut self.routes) {
             AttemptOutcome::GoOn => self.advance(now, id),
             AttemptOutcome::Reply(reply) => self.end(now, id, Ok(reply)),
@@ -439,6 +445,7 @@ impl<T> Dispatcher<T> {
                 self.end(now, id, Err(error));
             }
         }
+
         self.number_waiting(now, client);
     }
 
@@ -490,6 +497,7 @@ impl<T> Dispatcher<T> {
             }
             return self.advance(now, id);
         }
+
         let error = Error::No {
             server: self.routes.address(server).to_string(),
             reason: "there is no such session: it has expired, was closed, or never existed".into(),
@@ -512,6 +520,7 @@ impl<T> Dispatcher<T> {
             let Some(request) = self.in_flight.get(&id) else {
                 continue;
             };
+
             woken.push(request.client);
             match request.waits {
                 Waits::Pause => self.advance(now, id),
@@ -527,6 +536,7 @@ impl<T> Dispatcher<T> {
                 Waits::Number | Waits::Answer => {}
             }
         }
+
         for client in woken {
             self.number_waiting(now, client);
         }
@@ -556,6 +566,8 @@ impl<T> Dispatcher<T> {
             return;
         };
         let client = request.client;
+
+        // A full session makes room only when a command raises its bound.
         if let Work::Write(principal, write, Some((issued, ask))) = &mut request.work
             && request.call.found_session_full()
             && let Some(fresh) = self.clients[client].sessions.refreshed(issued)
@@ -563,6 +575,8 @@ impl<T> Dispatcher<T> {
             *issued = fresh;
             *ask = Ask::Submit(principal.with_header(&write.command(fresh.ticket)));
         }
+
+        // An earlier copy may be in the log, so the next one must not claim to be the sole copy.
         if request.call.in_doubt()
             && let Work::Write(principal, write, Some((issued, ask))) = &mut request.work
             && let Write::Scripts(body) = &*write
@@ -570,6 +584,7 @@ impl<T> Dispatcher<T> {
             *write = Write::Redis(body.clone());
             *ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
         }
+
         let ask = match &mut request.work {
             Work::Open(ask) | Work::Other(ask) | Work::Write(.., Some((_, ask))) => ask.clone(),
             Work::Write(principal, write, numbered) => {
@@ -579,18 +594,21 @@ impl<T> Dispatcher<T> {
                     self.timers.push(Reverse((request.call.deadline(), id)));
                     return self.open_session(now, client, None);
                 };
+
                 // The leader recognizes a retry of an unapplied command by its bytes.
                 let ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
                 *numbered = Some((issued, ask.clone()));
                 ask
             }
         };
+
         if self.is_patient && request.call.attempts() == 0 {
             // Assuming a distant leader at first delays no failover: a forwarder reroutes attempts.
             let measured = self.routes.latency.allowance();
             request.call.adapt(measured.unwrap_or(allowance(MAX_ROUND_TRIP)));
         }
         request.call.arm_poison_check(&ask);
+
         match request.call.next(now, &mut self.routes) {
             Next::Ask { server, timeout } => {
                 request.waits = Waits::Answer;
@@ -617,12 +635,14 @@ impl<T> Dispatcher<T> {
         let Some(ask) = self.clients[client].sessions.begin_open() else {
             return self.complete(context, Ok(Reply::Done));
         };
+
         let call = Call::new(
             Idempotency::Harmless,
             now,
             self.timeout,
             self.attempt_timeout.max(self.clients[client].open_timeout),
         );
+
         let id = self.add(client, call, Work::Open(ask), context);
         self.clients[client].opener = id;
         self.advance(now, id);
@@ -632,12 +652,15 @@ impl<T> Dispatcher<T> {
         let Some(request) = self.in_flight.remove(&id) else {
             return;
         };
+
+        // An empty reply means that the inquiry took the number, so the script was not executed.
         if let (Work::Write(_, Write::Inquiry, _), Ok(reply)) = (&request.work, &result)
             && response::decode(reply).is_some_and(|jobs| jobs.is_empty())
             && let Some(error) = request.call.withdrawal(&self.routes)
         {
             result = Err(error);
         }
+
         self.large_bytes -= request.large_bytes;
         let client = request.client;
         match &request.work {
@@ -651,6 +674,7 @@ impl<T> Dispatcher<T> {
             Work::Write(.., Some((issued, _))) => self.clients[client].sessions.settle(issued),
             Work::Write(.., None) | Work::Other(_) => {}
         }
+
         self.complete(request.context, result);
     }
 
@@ -672,6 +696,7 @@ impl<T> Dispatcher<T> {
         };
         self.stats.sessions += u64::from(session.is_some());
         self.clients[client].sessions.end_open(session);
+
         let is_final = |error: &Error| !matches!(error.kind(), Kind::Refused | Kind::Unavailable);
         for id in std::mem::take(&mut self.clients[client].unnumbered) {
             match result {
@@ -704,6 +729,7 @@ impl<T> Dispatcher<T> {
         let Some(session) = self.clients[client].sessions.ids().next() else {
             return self.complete(Some(context), Ok(Reply::Done));
         };
+
         let ask = Ask::Submit(crate::kv::Command::CloseSession { session }.to_bytes());
         let call = Call::new(Idempotency::Harmless, now, TIMEOUT, self.attempt_timeout);
         let id = self.add(client, call, Work::Other(ask), Some(context));

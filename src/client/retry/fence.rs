@@ -56,6 +56,7 @@ impl Fence {
                 self.foreign.remove(&server);
             }
         }
+
         if self.foreign.contains(&server) {
             let why = "it has another history than the node that forwards this request: after a \
                        restore or a recovery, stop the old nodes and connect to the new ones";

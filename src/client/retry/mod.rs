@@ -2,8 +2,8 @@
 //!
 //! `call` retries one request over the servers in `routes`, and `session` numbers writes. The
 //! blocking Clerk drives them one call per thread; `dispatcher` drives many calls for an event
-//! loop. `fence` keeps a forwarding node within its own history, and `poison` keeps a request
-//! that may have killed one leader from the next.
+//! loop. `fence` keeps a forwarding node within its own history, and `reroute` moves its requests
+//! to a new leader. `poison` keeps a request that may have killed one leader from the next.
 
 pub(crate) mod call;
 pub(crate) mod dispatcher;

@@ -109,6 +109,7 @@ impl PoisonCheck {
             Ok(Answer::Unknown(doubt)) => (true, *doubt == Doubt::ShuttingDown),
             Ok(_) => (false, false),
         };
+
         if std::mem::take(&mut self.is_confirming) {
             let leads = matches!(
                 result,
@@ -125,6 +126,7 @@ impl PoisonCheck {
                 };
             }
         }
+
         let place = self.holders.iter().position(|(holder, _)| *holder == server);
         let since = place.map(|place| self.holders.swap_remove(place).1);
         let Some(since) = since.or(is_held.then_some(asked_at)) else {
@@ -138,7 +140,8 @@ impl PoisonCheck {
             }
             return Verdict::Proceed;
         }
-        let mut all = self.fingerprints.iter().flatten().flatten();
+
+        let mut fingerprints = self.fingerprints.iter().flatten().flatten();
         self.is_confirming = if known_good.is_trusting {
             // Confirm a server's death only once. A proxy accepts and closes each connection to a
             // stopped server, so every later attempt there looks like another death.
@@ -146,7 +149,7 @@ impl PoisonCheck {
         } else {
             self.first_death.replace(server).is_some()
                 || now.saturating_sub(since) >= LONG
-                || all.any(|fingerprint| !known_good.succeeded.contains(fingerprint))
+                || fingerprints.any(|fingerprint| !known_good.succeeded.contains(fingerprint))
         };
         if self.is_confirming { Verdict::Confirm } else { Verdict::Proceed }
     }
@@ -159,10 +162,11 @@ impl PoisonCheck {
     /// Remembers the scripts and commands that succeeded. An error such as `NOSCRIPT` proves
     /// nothing.
     pub fn replied(&self, reply: &Reply, known_good: &mut KnownGood) {
-        let mut all = self.fingerprints.iter().flatten().flatten();
-        if all.all(|fingerprint| known_good.succeeded.contains(fingerprint)) {
+        let mut fingerprints = self.fingerprints.iter().flatten().flatten();
+        if fingerprints.all(|fingerprint| known_good.succeeded.contains(fingerprint)) {
             return;
         }
+
         let results = response::decode(reply).unwrap_or_default();
         for (job, result) in self.fingerprints.iter().zip(results) {
             for (fingerprint, reply) in job.iter().zip(result.replies) {
@@ -200,6 +204,7 @@ fn fingerprint(call: &Call<&[u8]>, is_read: bool) -> Option<u64> {
     } else {
         return None;
     };
+
     let mut hasher = DefaultHasher::new();
     call.words.get(..words)?.hash(&mut hasher);
     Some(hasher.finish())

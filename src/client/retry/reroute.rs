@@ -43,6 +43,7 @@ impl Rerouter {
         else {
             return Vec::new();
         };
+
         let servers = dispatcher.routes().servers().iter().enumerate();
         let others = servers.filter(|(server, address)| *server != leader && !is_own(address));
         others.map(|(server, _)| server).collect()

@@ -91,11 +91,13 @@ impl Routes {
                 )));
             }
         }
+
         if known.is_empty() {
             return Err(Error::Servers(
                 "no server is named: name at least one, as host:port".into(),
             ));
         }
+
         Ok(Routes {
             gone: vec![0; known.len()],
             newest: (0, 0),
@@ -140,6 +142,7 @@ impl Routes {
             return Some(known);
         }
         check(address).ok()?;
+
         let place = match self.servers.len() {
             MAX_SERVERS => self.gone_longest()?,
             free => free,
@@ -166,6 +169,7 @@ impl Routes {
         if list.index <= index {
             return Ok(());
         }
+
         self.newest = (list.index, list.lineage);
         let is_listed = |server: &String| list.members.iter().any(|(_, at)| at == server);
         for (server, gone) in self.servers.iter().zip(&mut self.gone) {
@@ -175,6 +179,7 @@ impl Routes {
                 (false, since) => since,
             };
         }
+
         // A configuration has fewer members than a client may know servers, and all others are gone
         // now. So there is room for each member.
         for (_, address) in &list.members {
@@ -280,7 +285,9 @@ pub struct ClusterIdMismatch;
 /// Refuses an address that is not of the form host:port.
 fn check(address: &str) -> Result<(), Error> {
     match address.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p > 0) => {
+        Some((host, port))
+            if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0) =>
+        {
             Ok(())
         }
         _ => Err(Error::Servers(format!(

@@ -118,6 +118,7 @@ impl Session {
         if !self.has_room() {
             return Issue::Full;
         }
+
         let seq = self.last + 1;
         let lowest_unanswered = self.lowest_unanswered();
         self.last = seq;
@@ -189,6 +190,7 @@ impl SessionPool {
     pub fn end_open(&mut self, id: Option<SessionId>) {
         self.is_opening = false;
         let Some(id) = id else { return };
+
         let free = self.sessions.iter().position(|session| session.id().is_none());
         let slot = free.unwrap_or_else(|| {
             self.sessions.push(Session::new());

@@ -139,9 +139,11 @@ impl Connection {
         {
             return Ok(answer.into());
         }
+
         let is_probe = matches!(Routing::decode(known).0, Routing::AwaitLeader(_));
         let id = self.register(is_large(ask), is_probe).map_err(CallError::NotSent)?;
         let bytes = request(self.speaks, id, ask, known, deadline.at);
+
         let allowance = self.inbox.lock().round_trip.allowance();
         let until = deadline.extended(allowance).at;
         match bytes.and_then(|bytes| self.send(&bytes, until, stop)) {
@@ -202,6 +204,7 @@ impl Connection {
         if inbox.waiting.len() >= MAX_WAITING {
             return Err(format!("{MAX_WAITING} requests wait for this server already"));
         }
+
         inbox.last_id += 1;
         let (id, slot) = (
             inbox.last_id,
@@ -220,6 +223,7 @@ impl Connection {
             }
             give_up(until, stop)?;
         };
+
         let bytes = self.stream.seal(bytes);
         let mut written = 0;
         while written < bytes.len() {
@@ -237,6 +241,7 @@ impl Connection {
                 return Err(why);
             }
         }
+
         *last_use = Instant::now();
         Ok(())
     }
@@ -260,6 +265,7 @@ impl Connection {
                 inbox.leave(id);
                 return Ok(answer);
             }
+
             // Another poll would transfer the same response again, and no faster.
             if matches!(ask, Ask::Watch(_)) && inbox.is_receiving {
                 until = until.max(inbox.heard + TRANSFER_PAUSE);
@@ -270,14 +276,17 @@ impl Connection {
                 if is_write(ask) {
                     inbox.note_lost_write(id);
                 }
+
                 // An earlier large request explains the silence, and closing would abort it.
-                let is_busy = inbox.waiting.iter().any(|(it, slot)| *it < id && slot.is_large);
+                let is_busy =
+                    inbox.waiting.iter().any(|(other_id, slot)| *other_id < id && slot.is_large);
                 let is_silent = inbox.heard < sent && sent.elapsed() >= SILENCE;
                 if Instant::now() >= until && is_silent && !is_busy {
                     self.close(&mut inbox, SILENT);
                 }
                 return Err(why);
             }
+
             let timeout = until.saturating_duration_since(Instant::now()).min(stop.interval());
             inbox = match inbox.reader.take() {
                 Some(frames) => self.read(inbox, frames, timeout),
@@ -299,6 +308,7 @@ impl Connection {
         timeout: Duration,
     ) -> MutexGuard<'a, Inbox> {
         drop(inbox);
+
         let mut responses = Vec::new();
         let mut heard = false;
         let result = frames.read(&self.stream, timeout).and_then(|count| {
@@ -308,12 +318,14 @@ impl Connection {
             }
             Ok(())
         });
+
         let mut inbox = self.inbox.lock();
         inbox.is_receiving = frames.has_partial();
         inbox.reader = Some(frames);
         if heard {
             inbox.heard = Instant::now();
         }
+
         let result = result.and_then(|()| inbox.deliver(responses));
         if let Err(why) = result {
             self.close(&mut inbox, &why);
@@ -350,6 +362,7 @@ impl Inbox {
                 return Err(format!("the server answers request {id}, which was never sent"));
             }
             self.lost_writes.remove(&id);
+
             let members = members.or(self.unseen_members.take());
             let slot = self.waiting.get_mut(&id);
             if slot.as_ref().is_none_or(|slot| slot.is_probe) {
@@ -407,6 +420,7 @@ fn request(
         let (len, limit) = (payload.len(), frame::MAX_PAYLOAD);
         return Err(format!("a request of {len} bytes is over the limit of {limit}"));
     }
+
     let mut bytes = Vec::with_capacity(payload.len() + frame::HEADER_LEN);
     frame::put_with(&mut bytes, |out| out.extend_from_slice(&payload));
     Ok(bytes)

@@ -33,6 +33,7 @@ impl Frames {
     /// bytes came; 0 if none came in that time, which is not an error.
     pub(crate) fn read(&mut self, stream: &Stream, timeout: Duration) -> Result<usize, String> {
         self.make_room();
+
         // The operating system does not accept a timeout of zero.
         let timeout = timeout.max(Duration::from_millis(1));
         if timeout != self.timeout {
@@ -40,6 +41,7 @@ impl Frames {
             set.map_err(|error| error.kind().to_string())?;
             self.timeout = timeout;
         }
+
         let mut stream = stream;
         match stream.read(&mut self.buffer[self.end..]) {
             Ok(0) => Err(CLOSED.into()),
@@ -74,6 +76,7 @@ impl Frames {
         let Some((payload, used)) = split else {
             return Ok(None);
         };
+
         let value = decode(payload).map_err(|error| error.to_string())?;
         self.start += used;
         Ok(Some(value))
@@ -88,6 +91,7 @@ impl Frames {
             self.buffer.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
         }
+
         if self.end == self.buffer.len() {
             self.buffer.resize(self.buffer.len() * 2, 0);
         } else if self.end == 0 && self.buffer.len() > Self::USUAL {

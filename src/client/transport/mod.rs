@@ -1,5 +1,5 @@
 //! Client transports: the [`Transport`] trait, its blocking implementation (`tcp`, over shared
-//! `connection`s), and the non-blocking `multiplexer`. None of them retries.
+//! `connection`s that read `frames`), and the non-blocking `multiplexer`. None of them retries.
 
 pub(crate) mod connection;
 pub(crate) mod frames;
@@ -60,7 +60,8 @@ pub trait Transport: Send + Sync {
     }
 
     /// Stops sending the writes that were reported as [lost](CallError::Lost). A Clerk calls this
-    /// when it gives up on a write, which could otherwise arrive much later and replace a newer one.
+    /// when it gives up on a write, which could otherwise arrive much later and replace a newer
+    /// one.
     fn discard_lost_writes(&self) {}
 }
 
@@ -153,7 +154,7 @@ impl Stop {
     /// Whether the call is cancelled, or its attempt is no longer needed.
     pub fn is_set(&self) -> bool {
         self.epoch.load(Ordering::SeqCst) != self.since
-            || self.overdue.as_ref().is_some_and(|it| it.new_leader().is_some())
+            || self.overdue.as_ref().is_some_and(|overdue| overdue.new_leader().is_some())
             || self.other.as_ref().is_some_and(|other| other.is_set())
     }
 }

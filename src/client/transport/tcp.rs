@@ -216,6 +216,7 @@ impl Tcp {
             let oldest = oldest.map(|(address, _)| address.clone());
             oldest.map(|address| links.all.remove(&address));
         }
+
         let (used, link) = links.all.entry(server.to_string()).or_default();
         *used = links.uses;
         Arc::clone(link)
@@ -242,12 +243,14 @@ impl Tcp {
                 return Err(state.last_failure.clone());
             }
         }
+
         state.dialling = true;
         state.connection = None;
         *link.round_trip.lock() = RoundTrip::default();
         let mut route = state.route;
         let leads = std::mem::take(&mut state.is_named_leader);
         drop(state);
+
         let is_brief = wait.left() < BRIEF;
         let dialled = match route {
             Route::Unreachable(at) if leads && at.elapsed() < UNREACHABLE_FOR => {
@@ -255,6 +258,7 @@ impl Tcp {
             }
             _ => self.dial(server, &mut route, wait),
         };
+
         state = link.state.lock();
         state.route = route;
         state.dialling = false;
@@ -279,14 +283,16 @@ impl Tcp {
     /// Connects directly or through a gateway, and updates `route`. On error, no request was sent.
     fn dial(&self, server: &str, route: &mut Route, wait: &Wait) -> Result<Connection, Failure> {
         let first = *route;
-        let is_reached = |it: &Dialled| it.as_ref().err().is_none_or(|why| why.is_denied);
+        let is_reached = |dialled: &Dialled| dialled.as_ref().err().is_none_or(|why| why.is_denied);
+
         let mut tunnel = None;
         if first == Route::TunnelFirst {
             tunnel = self.dial_tunnel(server, wait);
         }
-        if let Some(result) = tunnel.take_if(|it| is_reached(it)) {
+        if let Some(result) = tunnel.take_if(|dialled| is_reached(dialled)) {
             return result;
         }
+
         let began = Instant::now();
         let mut direct = self.dial_via(server, None, wait);
         if is_reached(&direct) {
@@ -294,6 +300,7 @@ impl Tcp {
             self.prefer_gateway(server);
             return direct;
         }
+
         if first == Route::DirectFirst {
             if began.elapsed() >= BRIEF {
                 *route = Route::TunnelFirst;
@@ -305,6 +312,7 @@ impl Tcp {
                 _ => Route::Direct,
             };
         }
+
         match (tunnel, &mut direct) {
             (Some(result), _) if is_reached(&result) => return result,
             (Some(Err(relayed)), Err(failure)) => failure.why += &relayed.why,
@@ -362,14 +370,15 @@ impl Tcp {
     /// other than a denial is a clause to add to that of the direct attempt.
     fn dial_tunnel(&self, server: &str, wait: &Wait) -> Option<Dialled> {
         let gateways = self.gateways.lock().clone();
-        let others = gateways.iter().filter(|it| *it != server);
+        let others = gateways.iter().filter(|gateway| *gateway != server);
         for gateway in others.take_while(|_| !wait.is_over()) {
             let why = match self.dial_via(server, Some(gateway), wait) {
                 Err(failure) if !failure.is_denied => failure.why,
                 result => return Some(result),
             };
+
             // A silent gateway takes all the time, so the next attempt starts with another.
-            self.gateways.lock().sort_by_key(|it| it == gateway);
+            self.gateways.lock().sort_by_key(|other| other == gateway);
             if wait.left().is_zero() {
                 return Some(Err(format!("; through {gateway}: {why}").into()));
             }
@@ -392,10 +401,12 @@ impl Tcp {
             *wait.link.round_trip.lock() = RoundTrip::connected_in(began.elapsed());
             self.handshake(socket, server, (speaks, is_reserved), wait)
         };
+
         let mut result = handshake(Version::Present, false)?;
         if matches!(&result, Err(HandshakeError::Refused(why)) if v3::is_refusal(why)) {
             result = handshake(Version::V3, false)?;
         }
+
         // An older server does not understand the request. Its first refusal then stands.
         if self.is_operator
             && let Err(HandshakeError::Refused(why)) = &result
@@ -403,6 +414,7 @@ impl Tcp {
         {
             result = handshake(Version::Present, true).unwrap_or(result);
         }
+
         result.map_err(|error| Failure {
             why: error.to_string(),
             is_denied: matches!(error, HandshakeError::Denied(_)),
@@ -420,11 +432,13 @@ impl Tcp {
     ) -> Result<Result<Connection, HandshakeError>, Failure> {
         let session = self.tls.as_ref().map(|tls| tls.call(server));
         let stream = Stream::new(socket, session.transpose()?.flatten());
+
         let mut hello = client_hello(speaks, &self.cluster.lock(), &self.caller);
         if is_reserved {
             hello[..RESERVED.len()].copy_from_slice(&RESERVED);
         }
         stream.say(&hello).map_err(|error| describe_error(&error))?;
+
         let sent = Instant::now();
         let mut frames = Frames::new();
         let welcome: Welcome = loop {
@@ -439,6 +453,7 @@ impl Tcp {
                 wait.link.round_trip.lock().record(sent.elapsed());
             }
         };
+
         let accepted = welcome.validate(&mut self.cluster.lock());
         let round_trip = *wait.link.round_trip.lock();
         Ok(accepted.map(|()| Connection::new(stream, frames, speaks).with_round_trip(round_trip)))
@@ -461,6 +476,7 @@ impl Transport for Tcp {
             (Caller::User(_), Ask::Status | Ask::Members) => LOGIN_TIME,
             _ => Duration::ZERO,
         };
+
         let link = self.link(server);
         let wait = Wait { link: &link, deadline: deadline.extended(login_time), stop };
         match self.connection(server, &wait) {
@@ -490,7 +506,7 @@ impl Transport for Tcp {
         for (_, link) in links {
             // Only dropping the socket resets it. The calls that share it end at once.
             let mut state = link.state.lock();
-            state.connection.take_if(|it| it.close_if_write_is_lost());
+            state.connection.take_if(|connection| connection.close_if_write_is_lost());
             if let Some(tunnel) = state.former_tunnel.upgrade() {
                 tunnel.close_if_write_is_lost();
             }
@@ -508,6 +524,7 @@ impl ServerLink {
             }
             _ => return,
         }
+
         let (link, server) = (Arc::downgrade(self), server.to_string());
         let check = move || {
             if dial::connect(&server, Instant::now() + DIRECT_CHECK, CONNECT_TIMEOUT).is_ok()

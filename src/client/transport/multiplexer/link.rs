@@ -103,6 +103,7 @@ impl Link {
             registry.register(&mut stream, token, interest)?;
             Ok(stream)
         };
+
         let mut link = Link {
             server,
             unseen_members: None,
@@ -126,6 +127,7 @@ impl Link {
             last_answered: 0,
             heard: now,
         };
+
         link.queue().append(&mut greeting);
         Ok(link)
     }
@@ -147,11 +149,13 @@ impl Link {
     fn refill(&mut self) -> bool {
         self.out.clear();
         self.written = 0;
+
         while self.may_encode()
             && let Some((_, request)) = self.held.pop_first()
         {
             frame::put(&request, self.queue());
         }
+
         if let Some(session) = &mut self.session {
             session.seal(&mut self.out, false);
         }
@@ -174,16 +178,19 @@ impl Link {
         {
             return Err(format!("the request has {} bytes, more than can be sent", bytes.len()));
         }
+
         self.last_id += 1;
         let (id, is_large) = (self.last_id, is_large(&ask));
         let is_write = is_write(&ask);
         let request = Request::new(id, ask, known, timeout);
+
         let needs_flush = self.established && self.queue().is_empty();
         if self.held.is_empty() && self.may_encode() {
             frame::put(&request, self.queue());
         } else {
             self.held.insert(id, request);
         }
+
         let (sent, until) = (now, now + timeout);
         self.waiting.insert(id, Waiting { tag, sent, until, is_large, is_write });
         Ok(needs_flush)
@@ -236,6 +243,7 @@ impl Link {
                     if !self.established {
                         self.round_trip.record(self.heard.saturating_sub(self.opened));
                     }
+
                     let opened = match &mut self.session {
                         None => self.take(&scratch[..count], cluster, completions),
                         Some(session) => {
@@ -249,6 +257,7 @@ impl Link {
                         let _ = self.flush();
                     }
                     opened?;
+
                     // A short read has drained the socket. More data or an EOF raises another
                     // event.
                     if count < scratch.len() && !is_ended {
@@ -302,6 +311,7 @@ impl Link {
                 self.handshake(welcome, cluster, completions)?;
                 continue;
             }
+
             let Some((response, len)) = next(rest, frame::MAX_PAYLOAD)? else {
                 return Ok(used);
             };
@@ -310,6 +320,7 @@ impl Link {
             if id == 0 || id > self.last_id {
                 return Err(format!("the server answers request {id}, which was never sent"));
             }
+
             self.last_answered = self.last_answered.max(id);
             let members = members.or(self.unseen_members.take());
             // A late answer to a request that timed out is dropped.
@@ -346,6 +357,7 @@ impl Link {
             }
             return Err(error.to_string());
         }
+
         self.established = true;
         // The server gets its full time, however long the handshake took.
         for waiting in self.waiting.values_mut() {
@@ -363,7 +375,9 @@ impl Link {
         let allowance = self.round_trip.allowance();
         if !self.established {
             // The handshake outlives these requests, so that their retries find a connection.
-            for (id, waiting) in self.waiting.extract_if(|_, it| now >= it.until + allowance) {
+            for (id, waiting) in
+                self.waiting.extract_if(|_, waiting| now >= waiting.until + allowance)
+            {
                 self.held.remove(&id);
                 completions.push(Completion {
                     tag: waiting.tag,
@@ -372,10 +386,12 @@ impl Link {
                     result: Err(CallError::NotSent(HANDSHAKE_TIMED_OUT.into())),
                 });
             }
+
             let late = now >= self.handshake_deadline + allowance
                 || now >= self.opened + MAX_ROUND_TRIP && self.stream.peer_addr().is_err();
             return late.then_some(HANDSHAKE_TIMED_OUT);
         }
+
         let (heard, server) = (self.heard, self.server);
         let (mut silent, mut timed_out_sent) = (false, Duration::MAX);
         self.waiting.retain(|id, waiting| {
@@ -385,6 +401,7 @@ impl Link {
             if self.held.remove(id).is_none() && waiting.is_write {
                 self.last_lost_write = self.last_lost_write.max(*id);
             }
+
             timed_out_sent = timed_out_sent.min(waiting.sent);
             silent |= heard < waiting.sent && now.saturating_sub(waiting.sent) >= SILENCE;
             completions.push(Completion {
@@ -395,8 +412,9 @@ impl Link {
             });
             false
         });
+
         // An earlier large request explains the silence, and closing would abort its transfer.
-        let explains = |it: &Waiting| it.is_large && it.sent < timed_out_sent;
+        let explains = |waiting: &Waiting| waiting.is_large && waiting.sent < timed_out_sent;
         (silent && !self.waiting.values().any(explains)).then_some(SILENT)
     }
 
@@ -409,9 +427,10 @@ impl Link {
         completions: &mut Vec<Completion>,
     ) -> bool {
         if !self.established {
-            return self.waiting.values().all(|it| it.sent > before);
+            return self.waiting.values().all(|waiting| waiting.sent > before);
         }
-        for (id, waiting) in self.waiting.extract_if(|_, it| it.sent <= before) {
+
+        for (id, waiting) in self.waiting.extract_if(|_, waiting| waiting.sent <= before) {
             if self.held.remove(&id).is_none() && waiting.is_write {
                 self.last_lost_write = self.last_lost_write.max(id);
             }
@@ -435,6 +454,7 @@ impl Link {
     ) {
         // An error does not matter: closing the socket also removes it from the registry.
         let _ = registry.deregister(&mut self.stream);
+
         for (_, waiting) in self.waiting.drain() {
             let why = why.to_string();
             completions.push(Completion {

@@ -152,13 +152,14 @@ impl Multiplexer {
     ) {
         let now = self.now();
         self.close_if_reassigned(server, address);
-        let place = server * self.lanes + lane % self.lanes;
-        let sent = match self.open(place, server, address, now) {
+        let index = server * self.lanes + lane % self.lanes;
+        let sent = match self.open(index, server, address, now) {
             Ok(link) => link.ask(tag, (ask, known), now, timeout),
             Err(why) => Err(why),
         };
+
         match sent {
-            Ok(true) => self.dirty.push(place),
+            Ok(true) => self.dirty.push(index),
             Ok(false) => {}
             Err(why) => self.completions.push(Completion {
                 tag,
@@ -176,6 +177,7 @@ impl Multiplexer {
     /// If the operating system cannot wait for sockets. Trying again does not help.
     pub fn wait(&mut self, until: Duration, completions: &mut Vec<Completion>) -> io::Result<()> {
         self.flush();
+
         let now = self.now();
         let is_busy = self.links.iter().flatten().any(|link| link.is_busy());
         // Nothing can time out while idle.
@@ -190,17 +192,20 @@ impl Multiplexer {
         if !timeout.is_zero() && timeout < TICK {
             self.timer.arm(now, until)?;
         }
+
         match self.poll.poll(&mut self.events, Some(timeout)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
             Err(_) => self.events.clear(),
             Ok(()) => {}
         }
         self.handle_events();
+
         let now = self.now();
         if now.saturating_sub(self.last_expiry_check) >= TICK {
             self.last_expiry_check = now;
             self.expire(now);
         }
+
         completions.clear();
         std::mem::swap(completions, &mut self.completions);
         Ok(())
@@ -210,20 +215,20 @@ impl Multiplexer {
     pub(crate) fn abandon(&mut self, server: usize, age: Duration) {
         let now = self.now();
         let first = server * self.lanes;
-        for place in first..(first + self.lanes).min(self.links.len()) {
-            if let Some(link) = self.links[place].as_deref_mut()
+        for index in first..(first + self.lanes).min(self.links.len()) {
+            if let Some(link) = self.links[index].as_deref_mut()
                 && !link.abandon(now.saturating_sub(age), now, &mut self.completions)
             {
-                self.close(place, SUPERSEDED);
+                self.close(index, SUPERSEDED);
             }
         }
     }
 
     /// As [`Transport::discard_lost_writes`](super::Transport::discard_lost_writes).
     pub(crate) fn discard_lost_writes(&mut self) {
-        for place in 0..self.links.len() {
-            if self.links[place].as_deref().is_some_and(Link::has_lost_write) {
-                self.close(place, WRITE_DISCARDED);
+        for index in 0..self.links.len() {
+            if self.links[index].as_deref().is_some_and(Link::has_lost_write) {
+                self.close(index, WRITE_DISCARDED);
             }
         }
     }
@@ -231,15 +236,16 @@ impl Multiplexer {
     /// Returns the link at this index, connecting if needed.
     fn open(
         &mut self,
-        place: usize,
+        index: usize,
         server: usize,
         address: &str,
         now: Duration,
     ) -> Result<&mut Link, String> {
-        if place >= self.links.len() {
-            self.links.resize_with(place + 1, || None);
+        if index >= self.links.len() {
+            self.links.resize_with(index + 1, || None);
         }
-        if self.links[place].is_none() {
+
+        if self.links[index].is_none() {
             let session = self.tls.as_ref().map(|tls| tls.call(address));
             let session = session.transpose()?.flatten();
             let address = self.look_up(server, address)?;
@@ -248,13 +254,14 @@ impl Multiplexer {
                 (server, address),
                 session,
                 (&self.cluster, &self.caller),
-                (registry, Token(place)),
+                (registry, Token(index)),
                 now,
             )?;
-            self.links[place] = Some(Box::new(link));
-            self.dirty.push(place);
+            self.links[index] = Some(Box::new(link));
+            self.dirty.push(index);
         }
-        let link = self.links[place].as_deref_mut();
+
+        let link = self.links[index].as_deref_mut();
         link.ok_or_else(|| "the connection is closed".into())
     }
 
@@ -264,9 +271,10 @@ impl Multiplexer {
         if slot.is_none_or(|slot| slot.take_if(|known| known.text() != address).is_none()) {
             return;
         }
+
         let first = server * self.lanes;
-        for place in first..(first + self.lanes).min(self.links.len()) {
-            self.close(place, "another server took its place");
+        for index in first..(first + self.lanes).min(self.links.len()) {
+            self.close(index, "another server took its place");
         }
     }
 
@@ -280,10 +288,10 @@ impl Multiplexer {
 
     fn flush(&mut self) {
         let mut dirty = std::mem::take(&mut self.dirty);
-        for place in dirty.drain(..) {
-            let written = self.links[place].as_deref_mut().map(Link::flush);
+        for index in dirty.drain(..) {
+            let written = self.links[index].as_deref_mut().map(Link::flush);
             if let Some(Err(why)) = written {
-                self.close(place, &why);
+                self.close(index, &why);
             }
         }
         self.dirty = dirty;
@@ -300,11 +308,13 @@ impl Multiplexer {
             if event.token() == WAKER {
                 continue;
             }
-            let place = event.token().0;
+
+            let index = event.token().0;
             // The link may be closed already, because of an earlier event of this wake-up.
-            let Some(link) = self.links.get_mut(place).and_then(Option::as_deref_mut) else {
+            let Some(link) = self.links.get_mut(index).and_then(Option::as_deref_mut) else {
                 continue;
             };
+
             let mut result = Ok(());
             let is_ended = event.is_read_closed();
             if event.is_readable() || is_ended {
@@ -313,24 +323,25 @@ impl Multiplexer {
             }
             match result.and_then(|()| link.flush()) {
                 Ok(()) => {}
-                Err(why) => self.close(place, &why),
+                Err(why) => self.close(index, &why),
             }
         }
+
         self.events = events;
     }
 
     /// Fails the requests that timed out, and closes unresponsive connections.
     fn expire(&mut self, now: Duration) {
-        for place in 0..self.links.len() {
-            let link = self.links[place].as_deref_mut();
+        for index in 0..self.links.len() {
+            let link = self.links[index].as_deref_mut();
             if let Some(why) = link.and_then(|link| link.expire(now, &mut self.completions)) {
-                self.close(place, why);
+                self.close(index, why);
             }
         }
     }
 
-    fn close(&mut self, place: usize, why: &str) {
-        if let Some(mut link) = self.links[place].take() {
+    fn close(&mut self, index: usize, why: &str) {
+        if let Some(mut link) = self.links[index].take() {
             link.end(self.poll.registry(), why, self.start.elapsed(), &mut self.completions);
         }
     }
