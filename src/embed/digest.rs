@@ -36,9 +36,11 @@ pub fn summarize<S: State>(machine: &Machine<S>, pace: Pace) -> io::Result<Summa
         keeps_order: false,
         structs: BTreeSet::new(),
     };
+
     let state = contain("state", || walk.state(machine.state()));
     let state = state.unwrap_or_else(|panic| Err(ser::Error::custom(panic)));
     let digest = mix(state.map_err(|error| error.0)?, sessions(machine));
+
     let mut layout = Layout::default();
     for (position, fields) in walk.structs {
         let all = layout.0.entry(position).or_default();
@@ -124,6 +126,7 @@ struct Walk<'a> {
 impl<'a> Walk<'a> {
     fn state<S: State>(&mut self, state: &S) -> Outcome<u64> {
         let unordered = self.value(0, state)?;
+
         let parts = S::ordered(state);
         // An upgrade may select other parts.
         self.note_fields(1, name(type_name_of_val(&parts)));
@@ -139,6 +142,7 @@ impl<'a> Walk<'a> {
         if self.depth == MAX_DEPTH {
             return Ok(Hashed::of(Kind::Nil, &[], true));
         }
+
         self.position = position;
         self.depth += 1;
         let hashed = value.serialize(&mut *self);

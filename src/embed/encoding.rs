@@ -53,10 +53,12 @@ pub fn encode(what: &str, value: &impl Serialize) -> Result<Bytes, String> {
 
 pub fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String> {
     check_len(what, bytes)?;
+
     // The decoder counts no depth within enums, so a pass without types checks it first.
     let mut untyped = rmp_serde::Deserializer::from_read_ref(bytes);
     untyped.set_max_depth(MAX_DEPTH + 1);
     let checked = IgnoredAny::deserialize(&mut untyped);
+
     let value = contain(what, || checked.and_then(|_| rmp_serde::from_slice(bytes)))?;
     value.map_err(|error| format!("the {what} cannot be decoded: {error}"))
 }
@@ -138,6 +140,7 @@ impl<S: State> Logged<S> {
         if version > 1 && bytes.is_empty() {
             return Ok(Self::Raise { version });
         }
+
         let number = |rest: &mut &[u8]| rest.try_get_u64_le().map_err(|_| foreign::<S>());
         if let Some(mut rest) = bytes.strip_prefix(&header::<S>()[..]) {
             let ticket = Ticket {
@@ -147,10 +150,12 @@ impl<S: State> Logged<S> {
             };
             return Ok(Self::Execute(ticket, decode("command", rest)?));
         }
+
         if let Some(mut rest) = bytes.strip_prefix(&[FORK]) {
             let unix_ms = number(&mut rest)?;
             return Ok(Self::Fork { unix_ms });
         }
+
         match CommandOf::decode(bytes) {
             Ok(CommandOf::OpenSession) => Ok(Self::Open),
             Ok(CommandOf::CloseSession { session: CHECKPOINT_SESSION }) => Ok(Self::Checkpoint),

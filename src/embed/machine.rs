@@ -76,7 +76,7 @@ impl<S: State> Machine<S> {
     ///
     /// Give all nodes the same interval: a busy node with a shorter one may skip a request.
     pub fn with_verify_interval(mut self, interval: Option<Duration>) -> Self {
-        self.verify_interval = interval.filter(|it| !it.is_zero());
+        self.verify_interval = interval.filter(|interval| !interval.is_zero());
         self
     }
 
@@ -89,6 +89,7 @@ impl<S: State> Machine<S> {
         if is_periodic && self.last_copy.strong_count() > 0 {
             return;
         }
+
         let token = Arc::new(());
         self.last_copy = Arc::downgrade(&token);
         self.checkpoint = Some(Box::new(Self { copy_token: Some(token), ..self.snapshot() }));
@@ -145,6 +146,7 @@ impl<S: State> StateMachine for Machine<S> {
         let (now, limits) = (self.session_time(), Limits::default());
         let (sessions, anyone) = (&mut self.sessions, Principal::Nobody);
         sessions.purge_expired(at.time_ms, &limits);
+
         match Logged::<S>::decode(command) {
             Err(why) => Reply::Refused(why),
             Ok(Logged::Open) => sessions.open(now, anyone, &limits),
@@ -191,6 +193,7 @@ impl<S: State> StateMachine for Machine<S> {
         if *query == Query::Transact(Transaction::default()).to_bytes() {
             return self.revision();
         }
+
         let answer = encoding::decode_query::<S>(query)
             .and_then(|query| contain("query", || self.state.query(query)));
         let encoded = answer.and_then(|answer| encoding::encode("answer", &answer));
@@ -226,6 +229,7 @@ impl<S: State> StateMachine for Machine<S> {
         if machine.copy_token.is_none() {
             return snapshot::write(machine, out);
         }
+
         out.write_all(embedded::SUMMARY_MARK)?;
         let summary = digest::summarize(machine, &mut || out.write(&[]).map(drop))?;
         out.write_all(&codec::to_bytes(&summary))

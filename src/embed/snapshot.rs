@@ -43,6 +43,7 @@ pub fn write<S: State>(machine: &Machine<S>, out: &mut dyn Write) -> io::Result<
     let At { index, time_ms } = machine.last;
     let live = || machine.sessions.live(time_ms, Limits::default().session_ttl_ms);
     let mut out = BufWriter::new(out);
+
     if machine.version > 1 {
         put(&mut out, &machine.version)?;
     }
@@ -55,6 +56,7 @@ pub fn write<S: State>(machine: &Machine<S>, out: &mut dyn Write) -> io::Result<
         sessions: live().count(),
     };
     put(&mut out, &header)?;
+
     for (id, session) in live() {
         let session = Session {
             id,
@@ -65,6 +67,7 @@ pub fn write<S: State>(machine: &Machine<S>, out: &mut dyn Write) -> io::Result<
         };
         put(&mut out, &session)?;
     }
+
     put(&mut out, &*machine.state)?;
     out.flush()
 }
@@ -75,6 +78,7 @@ pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
     let version =
         if first.is_some_and(|byte| SHORT_MAP.contains(&byte)) { 1 } else { take(&mut input)? };
     encoding::check_version::<S>("snapshot", version).map_err(invalid)?;
+
     let header: Header = take(&mut input)?;
     let mut machine = Machine {
         sessions: Sessions::with_duplicates(header.duplicates),
@@ -84,9 +88,11 @@ pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
         version,
         ..Machine::default()
     };
+
     for _ in 0..header.sessions {
         add_session(&mut machine, take(&mut input)?).map_err(invalid)?;
     }
+
     machine.state = Arc::new(take(&mut input)?);
     match input.fill_buf()? {
         [] => Ok(machine),
@@ -101,6 +107,7 @@ fn add_session<S: State>(machine: &mut Machine<S>, stored: Session) -> Result<()
     for (seq, reply) in stored.replies {
         session.restore(seq, reply, &limits, true)?;
     }
+
     let last = machine.session_time();
     machine.sessions.restore(stored.id, session, last, &limits)
 }
