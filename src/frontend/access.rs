@@ -80,6 +80,7 @@ impl Frontend {
     ) {
         let (frontend, began) = (self.clone(), self.forwarder.now());
         let had_leader = self.forwarder.has_leader();
+
         let confirmed = move |verdict| match (verdict, login) {
             // The forwarder drops abandoned requests, but cannot see an outage that passed here.
             _ if !had_leader
@@ -93,6 +94,7 @@ impl Frontend {
             }
             (verdict, _) => then(unless_provisional(verdict)),
         };
+
         self.await_current_users(scope, who, began + LONGEST_CALL, Box::new(confirmed));
     }
 
@@ -113,6 +115,7 @@ impl Frontend {
             {
                 return then(verdict);
             }
+
             // The node may call back under a lock that these checks need.
             frontend.clone().on_event_loop(move |_| {
                 if frontend.forwarder.has_leader() && !frontend.is_stalled() {
@@ -122,6 +125,7 @@ impl Frontend {
                 }
             });
         };
+
         let timeout = ConfirmTimeout::AcrossElections(REQUEST_TIMEOUT);
         let forwarder = self.forwarder.clone();
         self.on_event_loop(move |node| match forwarder.node() {

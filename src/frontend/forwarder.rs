@@ -208,8 +208,10 @@ impl Forwarder {
             pools.drain(..).for_each(|pool| local.memory.adopt(&pool));
             self.attach(local);
         }
+
         let mut replies = Replies::new();
         self.drain(&mut replies);
+
         let attempts = std::mem::take(&mut *self.inbox.lock());
         let has_asked = !attempts.is_empty();
         for attempt in attempts {
@@ -225,7 +227,7 @@ impl Forwarder {
             match self.next_step() {
                 None => break,
                 Some(Step::Done(pending, result)) => {
-                    if result.as_ref().is_err_and(|it| it.kind() == Kind::Unknown) {
+                    if result.as_ref().is_err_and(|error| error.kind() == Kind::Unknown) {
                         self.has_given_up.store(true, Ordering::SeqCst);
                         self.wake();
                     }
@@ -241,6 +243,7 @@ impl Forwarder {
                 }
             }
         }
+
         if has_remote {
             self.wake();
         }
@@ -250,8 +253,9 @@ impl Forwarder {
     /// The dispatcher's next step, without the attempts for clients that have left.
     fn next_step(&self) -> Option<Step<Pending>> {
         let mut dispatcher = self.dispatcher.lock();
-        let has_left =
-            |pending: &Pending, delay| pending.has_left.as_ref().is_some_and(|it| it(delay));
+        let has_left = |pending: &Pending, delay| {
+            pending.has_left.as_ref().is_some_and(|has_left| has_left(delay))
+        };
         self.policy.lock().step(|| self.now(), &mut dispatcher, has_left)
     }
 
@@ -272,12 +276,14 @@ impl Forwarder {
             Policy::heard(now, &mut dispatcher, of, Ok(answer.into()), has_leader);
             let has_backoff = dispatcher.due().is_some();
             drop(dispatcher);
+
             forwarder.drain_and_wake(replies);
             // A backoff has started, and the `forward` thread owns the timer.
             if has_backoff {
                 forwarder.wake();
             }
         });
+
         let request = Request::new(0, attempt.ask, attempt.known, attempt.timeout);
         node.request(request, reply);
     }
@@ -327,24 +333,30 @@ impl Forwarder {
         while !self.is_stopping.load(Ordering::SeqCst) {
             // Clear the flag first, so that an attempt queued after the drain wakes this thread.
             self.is_woken.store(false, Ordering::SeqCst);
+
             if self.has_given_up.swap(false, Ordering::SeqCst) {
                 multiplexer.discard_lost_writes();
             }
+
             let attempts = std::mem::take(&mut *self.outbox.lock());
             if !attempts.is_empty() && !fence.has_lineage() {
                 fence.learn(&(self.context.look)().members);
             }
             for attempt in attempts {
-                let other = self.dial_address.get().and_then(|it| it(&attempt.address));
+                let other =
+                    self.dial_address.get().and_then(|dial_address| dial_address(&attempt.address));
                 let target = (attempt.server, other.as_deref().unwrap_or(&attempt.address));
-                let is_large = matches!(&attempt.ask, Ask::Submit(it) if it.len() > LARGE_REQUEST);
+                let is_large =
+                    matches!(&attempt.ask, Ask::Submit(command) if command.len() > LARGE_REQUEST);
                 let ask = (attempt.ask, Fence::known(attempt.known));
                 multiplexer.ask(is_large.into(), target, attempt.errand, ask, attempt.timeout);
             }
+
             let dispatcher = self.dispatcher.lock();
             let (check_at, due) = (self.policy.lock().due(&dispatcher), dispatcher.due());
             drop(dispatcher);
-            multiplexer.wait(due.map_or(check_at, |it| it.min(check_at)), &mut completions)?;
+            multiplexer.wait(due.map_or(check_at, |due| due.min(check_at)), &mut completions)?;
+
             let now = multiplexer.now();
             let leader = (now >= check_at).then(|| self.leader());
             let mut dispatcher = self.dispatcher.lock();
@@ -355,6 +367,7 @@ impl Forwarder {
                     multiplexer.abandon(server, OVERDUE);
                 }
             }
+
             dispatcher.wake(now);
             for completion in completions.drain(..) {
                 let of = (completion.tag, completion.server);
@@ -362,6 +375,7 @@ impl Forwarder {
                 Policy::heard(completion.at, &mut dispatcher, of, result, || self.has_leader());
             }
             drop(dispatcher);
+
             self.drain_and_wake(&mut replies);
             replies.flush();
         }

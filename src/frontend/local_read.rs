@@ -1,4 +1,4 @@
-//! Runs an expensive read on a `large` thread, on a [copy](super::local_state) of this node's state.
+//! Runs an expensive read on a `large` thread, on a [copy](super::local_state) of the local state.
 //!
 //! A read first gets a part of the budget, so that several run in parallel. One that needs more
 //! runs again, alone, with the whole budget.
@@ -69,9 +69,11 @@ impl Driver {
             thread::sleep(TURN);
             return self.start(owner, read);
         }
+
         if let Some(result) = self.attempt(&mut read, BUDGET_PARTS).transpose() {
             return read.finish(result);
         }
+
         // The wait starts again, or a long first attempt would end a half-closed client's read.
         let second = Self { began: self.forwarder.now(), ..self.clone() };
         // Held until the reply is encoded, which takes as much memory as the read.
@@ -80,6 +82,7 @@ impl Driver {
         if second.must_wait_for_client() {
             return self.start(owner, read);
         }
+
         let result = second.attempt(&mut read, 1).transpose();
         read.finish(result.expect("a read with the whole budget is answered"));
     }

@@ -39,9 +39,10 @@ pub fn copy_at(
 ) -> Result<Box<Kv>, NoState> {
     let node = node.ok_or(NoState::Stopped)?;
     let copy = || {
-        let copy = (node.copy)().and_then(|it| it.downcast::<Kv>().ok());
+        let copy = (node.copy)().and_then(|state| state.downcast::<Kv>().ok());
         copy.ok_or(NoState::Stopped)
     };
+
     loop {
         check()?;
         let state = copy()?;
@@ -54,6 +55,7 @@ pub fn copy_at(
             _ => return Ok(state),
         };
         drop(state);
+
         let (sender, is_applied) = mpsc::sync_channel(1);
         (node.events)(next, Box::new(move |_, _| _ = sender.try_send(())));
         while let Err(error) = is_applied.recv_timeout(POLL) {

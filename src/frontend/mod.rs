@@ -59,6 +59,7 @@ impl Frontend {
         let origin = multiplexer.start();
         let clock = Box::new(move || origin.elapsed());
         let frontend = Self::new(context, clock, multiplexer.waker()?)?;
+
         let forwarder = frontend.forwarder.clone();
         let thread = thread::Builder::new().name("forward".into());
         *frontend.thread.lock() = Some(thread.spawn(move || {
@@ -66,6 +67,7 @@ impl Frontend {
                 log::error!("request forwarding stopped: {error}");
             }
         })?);
+
         serve(&frontend).inspect_err(|_| frontend.stop())
     }
 
@@ -128,8 +130,10 @@ impl Frontend {
         self.workers.stop();
         let tasks = std::mem::take(&mut *self.tasks.lock());
         drop(tasks);
+
         let thread = self.thread.lock().take();
-        if let Some(thread) = thread.filter(|it| it.thread().id() != thread::current().id()) {
+        if let Some(thread) = thread.filter(|handle| handle.thread().id() != thread::current().id())
+        {
             // A thread that panicked has reported the panic itself.
             let _ = thread.join();
         }

@@ -56,21 +56,21 @@ struct State {
 impl State {
     /// A user leaves one thread of each kind to the others.
     fn may_start(&self, user: User, kind: Kind) -> bool {
-        let alike = self.running.iter().filter(|it| it.kind == kind);
-        let own = alike.clone().filter(|it| it.user.is_some() && it.user == user);
+        let alike = self.running.iter().filter(|owner| owner.kind == kind);
+        let own = alike.clone().filter(|owner| owner.user.is_some() && owner.user == user);
         alike.count() < MAX_THREADS && own.count() < MAX_THREADS - 1
     }
 
     fn finish(&mut self, owner: Owner, took: Duration) {
         self.queues[owner.kind as usize].charge(owner.user, took);
-        if let Some(place) = self.running.iter().position(|it| *it == owner) {
+        if let Some(place) = self.running.iter().position(|running| *running == owner) {
             self.running.swap_remove(place);
         }
     }
 
     fn push(&mut self, owner: Owner, work: Work) {
         self.queues[owner.kind as usize].edit(owner.user, |clients| {
-            match clients.iter_mut().find(|it| it.owner == owner) {
+            match clients.iter_mut().find(|queue| queue.owner == owner) {
                 Some(queue) => queue.work.push_back(work),
                 None => clients.push_back(Queue { owner, work: [work].into() }),
             }
@@ -80,6 +80,7 @@ impl State {
     fn start_next(&mut self, kind: Kind) -> Option<(Owner, Work)> {
         let mut users = self.queues[kind as usize].users().into_iter();
         let user = users.find(|user| self.may_start(*user, kind))?;
+
         let (owner, work) = self.queues[kind as usize].edit(user, |clients| {
             let mut queue = clients.pop_front()?;
             let next = (queue.owner, queue.work.pop_front()?);
@@ -88,6 +89,7 @@ impl State {
             }
             Some(next)
         })?;
+
         self.running.push(owner);
         Some((owner, work))
     }
@@ -130,17 +132,19 @@ impl Workers {
         if self.is_stopping() {
             return false;
         }
+
         if !state.may_start(owner.user, owner.kind) {
             state.push(owner, Box::new(work));
             return true;
         }
         state.running.push(owner);
         drop(state);
+
         let (shared, thread) = (self.state.clone(), thread::Builder::new().name("large".into()));
         match thread.spawn(move || run(&shared, owner, Box::new(work))) {
             Ok(thread) => {
                 let mut threads = self.threads.lock();
-                threads.retain(|it| !it.is_finished());
+                threads.retain(|thread| !thread.is_finished());
                 threads.push(thread);
             }
             Err(error) => {
@@ -157,6 +161,7 @@ impl Workers {
         self.is_stopping.store(true, Ordering::SeqCst);
         let waiting = std::mem::take(&mut self.state.lock().queues);
         drop(waiting);
+
         let threads = std::mem::take(&mut *self.threads.lock());
         // A thread that held the node's last reference stops the node itself.
         for thread in threads {
@@ -173,6 +178,7 @@ fn run(shared: &Mutex<State>, owner: Owner, work: Work) {
     while let Some((owner, work)) = next {
         let began = Instant::now();
         work();
+
         let mut state = shared.lock();
         state.finish(owner, began.elapsed());
         next = state.start_next(owner.kind);

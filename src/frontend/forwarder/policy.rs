@@ -67,7 +67,7 @@ impl Policy {
         result: Result<Answered, CallError>,
         has_leader: impl FnOnce() -> bool,
     ) {
-        dispatcher.prolong(now, id, result.as_ref().map(|it| &it.answer), has_leader);
+        dispatcher.prolong(now, id, result.as_ref().map(|answered| &answered.answer), has_leader);
         dispatcher.heard(now, (id, server), result);
     }
 
@@ -88,11 +88,13 @@ impl Policy {
             let Step::Ask(attempt) = &step else {
                 return Some(step);
             };
+
             let id = attempt.errand;
             let request = dispatcher.look_up(id).zip(dispatcher.started(id));
             let Some(((Some(context), is_in_doubt), began)) = request else {
                 return Some(step);
             };
+
             let delay = Delay { is_in_doubt, is_outage: self.has_met_outage(began) };
             if now() < began + OVERDUE || !has_left(context, delay) {
                 return Some(step);
