@@ -42,8 +42,8 @@ impl Waiting {
     }
 }
 
-/// Whether a script must stop that is this far beyond its deadline. Reading the CPU time is a system
-/// call, so it happens only when the script has no other time left.
+/// Whether a script that is this far beyond its deadline must stop. Reading the CPU time is a
+/// system call, so it happens only when the script has no other time left.
 #[cfg(feature = "lua")]
 pub(super) fn is_late(overdue: Duration) -> bool {
     if overdue >= EXTENSION.get()
@@ -56,6 +56,7 @@ pub(super) fn is_late(overdue: Duration) -> bool {
         WAITING.set(Some(now));
         extend_time(waited);
     }
+
     overdue >= EXTENSION.get()
 }
 
@@ -115,8 +116,11 @@ impl TimeBudget {
         let result = engine::prepare(program, self.compile_limit.saturating_sub(self.compiling));
         let elapsed = began.elapsed();
         self.compiling += elapsed;
+
         // Waiting for the compiler has its own limit.
-        WAITING.set(WAITING.get().map(|it| Waiting { since: it.since + elapsed, ..it }));
+        WAITING.set(
+            WAITING.get().map(|waiting| Waiting { since: waiting.since + elapsed, ..waiting }),
+        );
         result
     }
 
@@ -133,6 +137,7 @@ impl TimeBudget {
             Ok(prepared) => prepared,
             Err(reply) => return Ok(reply),
         };
+
         let (began, left) = (Instant::now(), self.time_left());
         let result = prepared.run(program, input, left, host);
         self.running += began.elapsed();

@@ -60,6 +60,7 @@ pub fn with_words(
     bytes.reserve(512);
     ends.clear();
     ends.reserve(arguments.len());
+
     for argument in arguments {
         match (argument, number(argument)) {
             (mlua::Value::String(text), _) => bytes.extend_from_slice(capped(&text.as_bytes())),
@@ -76,11 +77,13 @@ pub fn with_words(
         }
         ends.push(bytes.len());
     }
+
     if ends.is_empty() {
         return Ok(Value::error(
             "ERR Please specify at least one argument for this redis lib call",
         ));
     }
+
     let mut start = 0;
     let words = ends.iter().map(|&end| &bytes[std::mem::replace(&mut start, end)..end]);
     host(&words.collect::<Vec<_>>())
@@ -90,6 +93,7 @@ pub fn with_words(
 pub fn to_lua(lua: &Lua, reply: Value, run: &Run) -> mlua::Result<mlua::Value> {
     run.check()?;
     let is_new = run.version.get() == Version::Three;
+
     let convert = |value| to_lua(lua, value, run);
     let tagged = |tag: &str, value: mlua::Value| {
         lua.create_table_from([(tag, value)]).map(mlua::Value::Table)
@@ -109,6 +113,7 @@ pub fn to_lua(lua: &Lua, reply: Value, run: &Run) -> mlua::Result<mlua::Value> {
         }
         tagged(tag, mlua::Value::Table(table))
     };
+
     match reply {
         Value::Simple(text) => tagged("ok", text.into_lua(lua)?),
         Value::Error(text) | Value::Failed(_, text) => tagged("err", text.into_lua(lua)?),
@@ -123,7 +128,7 @@ pub fn to_lua(lua: &Lua, reply: Value, run: &Run) -> mlua::Result<mlua::Value> {
         Value::Null | Value::NullArray if is_new => Ok(mlua::Value::Nil),
         Value::Null | Value::NullArray => Ok(mlua::Value::Boolean(false)),
         Value::Set(items) if is_new => {
-            keyed("set", &mut items.into_iter().map(|it| (it, Value::Bool(true))))
+            keyed("set", &mut items.into_iter().map(|member| (member, Value::Bool(true))))
         }
         Value::Array(items) | Value::Set(items) | Value::Push(items) => list(items),
         Value::Map(pairs) | Value::Groups(pairs) if is_new => keyed("map", &mut pairs.into_iter()),
@@ -155,6 +160,7 @@ impl<'a> Replier<'a> {
         if self.elements > most {
             return Err(format!("ERR the script's reply exceeds {most} elements"));
         }
+
         let reply = match value {
             mlua::Value::String(text) => Value::copied(capped(&text.as_bytes())),
             mlua::Value::Boolean(flag) if self.run.version.get() == Version::Three => {
@@ -190,12 +196,14 @@ impl<'a> Replier<'a> {
             Some(String::from_utf8_lossy(capped(&bytes)).into_owned())
         };
         let verbatim = || text(field(table, "verbatim_string").as_table()?, "string");
+
         text(table, "err")
             .map(Value::error)
             .or_else(|| text(table, "ok").map(|text| Value::Simple(text.into())))
             .or_else(|| number(&field(table, "double")).map(Value::Double))
             .or_else(|| {
-                text(table, "big_number").map(|it| Value::BigNumber(it.replace(['\r', '\n'], " ")))
+                text(table, "big_number")
+                    .map(|digits| Value::BigNumber(digits.replace(['\r', '\n'], " ")))
             })
             .or_else(|| verbatim().map(Value::Text))
     }
@@ -208,12 +216,14 @@ impl<'a> Replier<'a> {
                 .map(|(key, value)| Ok((self.reply(&key)?, self.reply(&value)?)));
             return pairs.collect::<Result<_, _>>().map(Value::Map);
         }
+
         if let Some(set) = field(table, "set").as_table() {
             let members = set.pairs::<_, mlua::Value>().flatten().map(|(key, _)| self.reply(&key));
             return members.collect::<Result<_, _>>().map(Value::Set);
         }
+
         let items = (1..).map_while(|index: i64| {
-            table.raw_get(index).ok().filter(|it: &mlua::Value| !it.is_nil())
+            table.raw_get(index).ok().filter(|element: &mlua::Value| !element.is_nil())
         });
         items.map(|item| self.reply(&item)).collect::<Result<_, _>>().map(Value::Array)
     }

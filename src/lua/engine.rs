@@ -56,7 +56,7 @@ fn now() -> Duration {
 #[derive(Default)]
 pub(super) struct Run {
     deadline: Cell<Option<Duration>>,
-    /// The limit that it has exceeded. From then on every call and every loop raises an error.
+    /// The limit that the script has exceeded. From then on every call and loop raises an error.
     exceeded: RefCell<Option<String>>,
     /// Set by `redis.setresp`.
     pub version: Cell<Version>,
@@ -97,6 +97,7 @@ impl Run {
             Error::RuntimeError(text) | Error::MemoryError(text) => text.clone(),
             other => other.to_string(),
         };
+
         if matches!(error, Error::MemoryError(_)) || text.starts_with("not enough memory") {
             self.stop(format!(
                 "ERR the script exceeds its memory limit of {} bytes",
@@ -175,25 +176,30 @@ fn error_text(text: &LuaString) -> String {
 
 fn natives(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     let native = lua.create_table()?;
-    let longest_set = |_: &Lua, it: LuaString| Ok(patterns::longest_set(&it.as_bytes()));
+    let longest_set = |_: &Lua, pattern: LuaString| Ok(patterns::longest_set(&pattern.as_bytes()));
     native.set("longest_set", lua.create_function(longest_set)?)?;
+
     let shared = run.clone();
     let sha1 = move |_: &Lua, text: LuaString| sha1_hex(&shared, &text.as_bytes());
     native.set("sha1hex", lua.create_function(sha1)?)?;
+
     let shared = run.clone();
     let set_version = move |_: &Lua, is_new: bool| {
         shared.version.set(if is_new { Version::Three } else { Version::Two });
         Ok(())
     };
     native.set("setresp", lua.create_function(set_version)?)?;
+
     let shared = run.clone();
     let caught = move |_: &Lua, arguments| Ok(shared.explain(arguments));
     native.set("caught", lua.create_function(caught)?)?;
+
     let log = |_: &Lua, text: LuaString| {
         log::debug!("a script logs: {}", crate::resp::shown(&text.as_bytes()).escape_ascii());
         Ok(())
     };
     native.set("log", lua.create_function(log)?)?;
+
     native.set("check_access", CHECK_ACCESS)?;
     native.set("operands", compiler::OPERANDS)?;
     native.set("struct", structs::library(lua, run)?)?;
@@ -211,6 +217,7 @@ impl Engine {
         let native = natives(&lua, &run)?;
         // Speeds up the sandbox's own calls of built-in functions. Scripts have other globals.
         lua.globals().set_safeenv(true);
+
         // Luau resolves global names when it loads a chunk. Loading all three chunks first binds
         // them to the built-in functions, before any chunk can replace one.
         let load = |text: &str| lua.load(text).set_name("=sandbox").into_function();
@@ -218,9 +225,11 @@ impl Engine {
         let functions = load(include_str!("functions.luau"))?;
         let (environment, library_environment, protected) =
             load(include_str!("sandbox.luau"))?.call((&native, standard, functions))?;
+
         lua.set_memory_limit(memory_limit())?;
         let shared = run.clone();
         lua.set_interrupt(move |_| shared.check());
+
         Ok(Self {
             lua,
             run,
@@ -266,6 +275,7 @@ impl Engine {
         if script.body.len() > MAX_SCRIPT {
             return Err(Value::error(format!("ERR a script is limited to {MAX_SCRIPT} bytes")));
         }
+
         let failed = |why: String| {
             let why = &why[..why.floor_char_boundary(MAX_ERROR)];
             Value::error(if is_library {
@@ -280,6 +290,7 @@ impl Engine {
         } else {
             ("@user_script", &self.environment)
         };
+
         // Only the compiler's output is loaded: forged bytecode could corrupt memory.
         let bytecode = compiler::compile(script.code(), time_limit).map_err(failed)?;
         let chunk = self.lua.load(bytecode).set_mode(ChunkMode::Binary);
@@ -333,25 +344,29 @@ impl Engine {
             Ok(entries) => entries,
             Err(reply) => return Ok(Err(reply)),
         };
+
         let (mut functions, mut bytes) = (Vec::new(), 0);
         for entry in entries.pairs::<LuaString, Table>() {
             self.run.check()?;
             let (_, entry) = entry?;
             let name: String = entry.raw_get("function_name")?;
             let description: Option<LuaString> = entry.raw_get("description")?;
+
             // Many functions may share one long description, which is copied for each.
-            bytes += name.len() + description.as_ref().map_or(0, |it| it.as_bytes().len());
+            bytes += name.len() + description.as_ref().map_or(0, |text| text.as_bytes().len());
             if bytes > MAX_SCRIPT {
                 return Ok(Err(Value::error(format!(
                     "ERR the names and descriptions in a library are limited to {MAX_SCRIPT} bytes"
                 ))));
             }
+
             functions.push(Registered {
                 name,
-                description: description.map(|it| it.as_bytes().to_vec()),
+                description: description.map(|text| text.as_bytes().to_vec()),
                 flags: Flags(entry.raw_get("flags")?),
             });
         }
+
         functions.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Ok(functions))
     }
@@ -365,14 +380,17 @@ impl Engine {
         let Program::Function { library, name, user } = program else {
             return Ok(Ok(code));
         };
+
         let known = self.instances(library).get(&user).cloned();
-        let entries = match known.map_or_else(|| self.instantiate(code), |it| Ok(Ok(it)))? {
-            Ok(entries) => entries,
-            Err(reply) => return Ok(Err(reply)),
-        };
+        let entries =
+            match known.map_or_else(|| self.instantiate(code), |entries| Ok(Ok(entries)))? {
+                Ok(entries) => entries,
+                Err(reply) => return Ok(Err(reply)),
+            };
+
         let entry: Option<Table> = entries.raw_get(name.to_ascii_lowercase())?;
         self.instances(library).insert(user, entries);
-        let callback = entry.map(|it| it.raw_get("callback")).transpose()?;
+        let callback = entry.map(|entry| entry.raw_get("callback")).transpose()?;
         Ok(callback.ok_or(Value::error("ERR Function not found")))
     }
 
@@ -392,9 +410,11 @@ impl Engine {
             Ok(function) => function,
             Err(reply) => return Ok(reply),
         };
+
         let headroom = Headroom::for_strings(&self.lua, keys.iter().chain(arguments))?;
         let keys = self.list(keys)?;
         let arguments = self.list(arguments)?;
+
         let mut words = convert::Words::default();
         let result = self.lua.scope(|scope| {
             let call = scope.create_function_mut(|lua, arguments: MultiValue| {
@@ -417,6 +437,7 @@ impl Engine {
                 self.protect((false, function, &keys, &arguments))
             }
         })?;
+
         let (name, source) = match program {
             Program::Script(script) => (script.name, "user_script"),
             Program::Function { name, .. } => (name, "user_function"),
@@ -444,6 +465,7 @@ impl Engine {
         run.deadline.set(now().checked_add(time_limit));
         run.version.take();
         run.json.take();
+
         let result = act(self).map_err(|error| Value::error(format!("ERR {}", run.caught(&error))));
         run.deadline.take();
         run.exceeded.take().map_or(Ok(result), Err)
@@ -455,7 +477,9 @@ struct Borrowed(Option<Box<Engine>>);
 
 impl Drop for Borrowed {
     fn drop(&mut self) {
-        ENGINE.set(self.0.take().filter(|it| it.lua.used_memory() <= memory_limit() / IDLE_SHARE));
+        ENGINE.set(
+            self.0.take().filter(|engine| engine.lua.used_memory() <= memory_limit() / IDLE_SHARE),
+        );
     }
 }
 
@@ -504,6 +528,7 @@ impl Prepared {
         let engine = self.engine.0.as_mut().expect("it is taken only on drop");
         let call = |engine: &mut Engine| engine.call(program, self.function, input, host);
         let result = engine.limited(time_limit, call);
+
         // A function that was stopped may have left its library's variables half changed.
         if let (Err(_), Program::Function { library, user, .. }) = (&result, program) {
             engine.instances(library).remove(&user);

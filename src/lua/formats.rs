@@ -227,12 +227,14 @@ fn json_table(run: &Run, table: &Table, depth: usize, out: &mut Vec<u8>) -> mlua
     if depth > settings.encode_depth.min(MAX_DEPTH) {
         return Err(Error::runtime(format!("Cannot serialise, excessive nesting ({depth})")));
     }
+
     let (count, highest) = shape(run, table)?;
     let most = settings.sparse_ratio.saturating_mul(count).max(settings.sparse_length);
     let is_sparse = settings.sparse_ratio > 0 && highest.is_some_and(|highest| highest > most);
     if is_sparse && settings.converts_sparse == 0 {
         return Err(Error::runtime("Cannot serialise table: excessively sparse array"));
     }
+
     if let Some(len @ 1..) = highest.filter(|_| !is_sparse) {
         for index in 1..=len {
             out.push(if index == 1 { b'[' } else { b',' });
@@ -241,6 +243,7 @@ fn json_table(run: &Run, table: &Table, depth: usize, out: &mut Vec<u8>) -> mlua
         out.push(b']');
         return Ok(());
     }
+
     out.push(b'{');
     table.for_each(|key: Value, value: Value| {
         match (&key, number(&key)) {
@@ -269,6 +272,7 @@ fn only(mut values: MultiValue, name: &str) -> mlua::Result<Value> {
 pub fn cjson(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     let (library, shared) = (lua.create_table()?, run.clone());
     library.set("null", Value::NULL)?;
+
     let encode = move |lua: &Lua, values: MultiValue| {
         let value = only(values, "encode")?;
         let mut out = Vec::with_capacity(128);
@@ -276,6 +280,7 @@ pub fn cjson(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
         lua.create_string(out)
     };
     library.set("encode", lua.create_function(encode)?)?;
+
     let shared = run.clone();
     let decode = move |lua: &Lua, values: MultiValue| {
         let text: LuaString = lua.unpack(only(values, "decode")?)?;
@@ -285,6 +290,7 @@ pub fn cjson(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
         json_decoder::decode(lua, &shared, &text)
     };
     library.set("decode", lua.create_function(decode)?)?;
+
     add_json_settings(lua, run, &library)?;
     Ok(library)
 }
@@ -309,18 +315,20 @@ impl Setting {
             (_, Value::Nil) => Some(*field(all)),
             (Self::Switch(..), Value::Boolean(flag)) => Some(usize::from(flag)),
             (Self::Switch(_, words), Value::String(text)) => {
-                words.iter().position(|it| text == *it)
+                words.iter().position(|word| text == *word)
             }
             (Self::Switch(..), _) => None,
             (Self::Number(_, least, most), given) => lua
                 .coerce_number(given)?
-                .filter(|it| (least as f64..most as f64 + 1.0).contains(it))
-                .map(|it| it as usize),
+                .filter(|number| (least as f64..most as f64 + 1.0).contains(number))
+                .map(|number| number as usize),
         };
+
         let Some(new) = new else {
             return Ok(None);
         };
         *field(all) = new;
+
         Ok(Some(match self {
             Self::Switch(_, words) if new > 1 => words[new].into_lua(lua)?,
             Self::Switch(..) => Value::Boolean(new == 1),
@@ -336,17 +344,17 @@ const SETTINGS: &[(&str, &[Setting])] = {
     const MOST: usize = i32::MAX as usize;
     const ON: &[&str] = &["off", "on"];
     &[
-        ("decode_invalid_numbers", &[Switch(|it| &mut it.decodes_invalid_numbers, ON)]),
-        ("decode_max_depth", &[Number(|it| &mut it.decode_depth, 1, MOST)]),
+        ("decode_invalid_numbers", &[Switch(|json| &mut json.decodes_invalid_numbers, ON)]),
+        ("decode_max_depth", &[Number(|json| &mut json.decode_depth, 1, MOST)]),
         ("encode_invalid_numbers",
-            &[Switch(|it| &mut it.encodes_invalid_numbers, &["off", "on", "null"])]),
-        ("encode_keep_buffer", &[Switch(|it| &mut it.keeps_buffer, ON)]),
-        ("encode_max_depth", &[Number(|it| &mut it.encode_depth, 1, MOST)]),
-        ("encode_number_precision", &[Number(|it| &mut it.digits, 1, 17)]),
+            &[Switch(|json| &mut json.encodes_invalid_numbers, &["off", "on", "null"])]),
+        ("encode_keep_buffer", &[Switch(|json| &mut json.keeps_buffer, ON)]),
+        ("encode_max_depth", &[Number(|json| &mut json.encode_depth, 1, MOST)]),
+        ("encode_number_precision", &[Number(|json| &mut json.digits, 1, 17)]),
         ("encode_sparse_array", &[
-            Switch(|it| &mut it.converts_sparse, ON),
-            Number(|it| &mut it.sparse_ratio, 0, MOST),
-            Number(|it| &mut it.sparse_length, 0, MOST),
+            Switch(|json| &mut json.converts_sparse, ON),
+            Number(|json| &mut json.sparse_ratio, 0, MOST),
+            Number(|json| &mut json.sparse_length, 0, MOST),
         ]),
     ]
 };
@@ -373,11 +381,15 @@ fn pack(run: &Run, value: &Value, depth: usize, out: &mut Vec<u8>) -> mlua::Resu
     use rmp::encode;
     run.check()?;
     match (value, number(value)) {
-        (_, Some(it)) if it.fract() == 0.0 && (i64::MIN as f64..i64::MAX as f64).contains(&it) => {
-            drop(encode::write_sint(out, it as i64))
+        (_, Some(number))
+            if number.fract() == 0.0 && (i64::MIN as f64..i64::MAX as f64).contains(&number) =>
+        {
+            drop(encode::write_sint(out, number as i64))
         }
-        (_, Some(it)) if f64::from(it as f32) == it => drop(encode::write_f32(out, it as f32)),
-        (_, Some(it)) => drop(encode::write_f64(out, it)),
+        (_, Some(number)) if f64::from(number as f32) == number => {
+            drop(encode::write_f32(out, number as f32))
+        }
+        (_, Some(number)) => drop(encode::write_f64(out, number)),
         (Value::Boolean(flag), _) => drop(encode::write_bool(out, *flag)),
         (Value::String(text), _) => {
             let bytes = text.as_bytes();
@@ -393,7 +405,7 @@ fn pack(run: &Run, value: &Value, depth: usize, out: &mut Vec<u8>) -> mlua::Resu
             (len, _) => {
                 drop(encode::write_map_len(out, len as u32));
                 table.for_each(|key, value| {
-                    [key, value].iter().try_for_each(|it| pack(run, it, depth + 1, out))
+                    [key, value].iter().try_for_each(|part| pack(run, part, depth + 1, out))
                 })?;
             }
         },
@@ -417,6 +429,7 @@ fn unpack(
     let mut rest =
         bytes.get(offset..).ok_or(Error::runtime("Start offset greater than input length."))?;
     let _headroom = Headroom::to_decode(lua, rest)?;
+
     while !rest.is_empty() && values.len() < limit {
         if values.len() == MOST {
             return Err(Error::runtime(
@@ -433,6 +446,7 @@ fn unpack(
             _ => Error::runtime("Bad data format in input."),
         })?);
     }
+
     Ok((if rest.is_empty() { -1 } else { (bytes.len() - rest.len()) as i64 }, values))
 }
 
@@ -447,14 +461,17 @@ pub fn cmsgpack(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
         lua.create_string(out)
     };
     library.set("pack", lua.create_function(pack_all)?)?;
+
     let shared = run.clone();
     let all = move |lua: &Lua, text: LuaString| Ok(unpack(lua, &shared, &text, usize::MAX, 0)?.1);
     library.set("unpack", lua.create_function(all)?)?;
+
     let shared = run.clone();
     let one = move |lua: &Lua, (text, offset): (LuaString, Option<usize>)| {
         unpack(lua, &shared, &text, 1, offset.unwrap_or(0))
     };
     library.set("unpack_one", lua.create_function(one)?)?;
+
     let shared = run.clone();
     let some = move |lua: &Lua, (text, limit, offset): (LuaString, usize, Option<usize>)| {
         unpack(lua, &shared, &text, limit, offset.unwrap_or(0))

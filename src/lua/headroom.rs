@@ -37,7 +37,7 @@ impl<'a> Headroom<'a> {
         lua: &'a Lua,
         strings: impl Iterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Self> {
-        Self::new(lua, strings.map(|it| 2 * it.as_ref().len() + 128).sum())
+        Self::new(lua, strings.map(|string| 2 * string.as_ref().len() + 128).sum())
     }
 
     /// For the result of a command. An element may become a table within a growing table.

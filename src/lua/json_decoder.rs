@@ -37,7 +37,7 @@ struct Decoder<'a> {
     lua: &'a Lua,
     run: &'a Run,
     text: &'a [u8],
-    /// The offsets of the last token or its fault, and of the next byte.
+    /// The offsets of the last token or its error, and of the next byte.
     start: usize,
     next: usize,
 }
@@ -46,6 +46,7 @@ pub fn decode(lua: &Lua, run: &Run, text: &[u8]) -> Result<Value> {
     if matches!(text, [0, _, ..] | [_, 0, ..]) {
         return Err(Error::runtime("JSON parser does not support UTF-16 or UTF-32"));
     }
+
     let mut decoder = Decoder { lua, run, text, start: 0, next: 0 };
     let first = decoder.token()?;
     let value = decoder.value(first, 1)?;
@@ -82,6 +83,7 @@ impl Decoder<'_> {
         if matches!(token, Token::Mark(mark) if mark == end) {
             return Ok(table);
         }
+
         loop {
             if end == b']' {
                 table.raw_push(self.value(token, depth + 1)?)?;
@@ -95,6 +97,7 @@ impl Decoder<'_> {
                 };
                 table.raw_set(key, self.value(first, depth + 1)?)?;
             }
+
             token = match self.token()? {
                 Token::Mark(b',') => self.token()?,
                 Token::Mark(mark) if mark == end => return Ok(table),
@@ -106,8 +109,9 @@ impl Decoder<'_> {
 
     fn token(&mut self) -> Result<Token> {
         self.run.check()?;
-        self.next += count(&self.text[self.next..], |it| b" \t\n\r".contains(it));
+        self.next += count(&self.text[self.next..], |byte| b" \t\n\r".contains(byte));
         self.start = self.next;
+
         let rest = &self.text[self.next..];
         let (token, len) = match rest {
             [] | [0, ..] => (Token::End, 0),
@@ -129,6 +133,7 @@ impl Decoder<'_> {
             _ => text[0] != b'+',
         };
         let is_number = matches!(text[0], b'-' | b'0'..=b'9');
+
         match leading_number(text) {
             Some((number, len)) if is_json && is_number || !is_json && is_lenient => {
                 (Token::Value(Value::Number(number)), len)
@@ -143,12 +148,14 @@ impl Decoder<'_> {
     fn string(&mut self) -> Result<Token> {
         let mut bytes = Vec::new();
         self.next += 1;
+
         let why = loop {
             self.run.check()?;
             let rest = &self.text[self.next..];
-            let plain = count(rest, |it| !matches!(it, b'"' | b'\\' | 0));
+            let plain = count(rest, |byte| !matches!(byte, b'"' | b'\\' | 0));
             bytes.extend_from_slice(&rest[..plain]);
             self.next += plain;
+
             self.next += match &rest[plain..] {
                 [b'"', ..] => {
                     self.next += 1;
@@ -162,7 +169,8 @@ impl Decoder<'_> {
                     6 * character.len_utf16()
                 }
                 [b'\\', after @ ..] => {
-                    let place = b"\"\\/bfnrt".iter().position(|it| after.first() == Some(it));
+                    let place =
+                        b"\"\\/bfnrt".iter().position(|letter| after.first() == Some(letter));
                     let Some(place) = place else {
                         break "invalid escape code";
                     };
@@ -172,6 +180,7 @@ impl Decoder<'_> {
                 _ => break "unexpected end of string",
             };
         };
+
         self.start = self.next;
         Ok(Token::Invalid(why))
     }
@@ -179,13 +188,13 @@ impl Decoder<'_> {
 
 /// The number of leading bytes that pass a test.
 fn count(text: &[u8], test: impl Fn(&u8) -> bool) -> usize {
-    text.iter().position(|it| !test(it)).unwrap_or(text.len())
+    text.iter().position(|byte| !test(byte)).unwrap_or(text.len())
 }
 
 /// Reads `\uXXXX`, or two of them that form a surrogate pair.
 fn unicode(text: &[u8]) -> Option<char> {
     let units = text.chunks_exact(6).map_while(|escape| {
-        let add = |unit: u16, it: &u8| Some(unit << 4 | char::from(*it).to_digit(16)? as u16);
+        let add = |unit: u16, digit: &u8| Some(unit << 4 | char::from(*digit).to_digit(16)? as u16);
         escape.strip_prefix(b"\\u")?.iter().try_fold(0, add)
     });
     char::decode_utf16(units).next()?.ok()
@@ -197,8 +206,9 @@ fn leading_number(text: &[u8]) -> Option<(f64, usize)> {
     let rest = &text[sign..];
     let is_word = |word: &&str| {
         let start = rest.get(..word.len());
-        start.is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+        start.is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()))
     };
+
     let len = match (["infinity", "inf", "nan"].into_iter().find(is_word), rest) {
         (Some(word), _) => word.len(),
         (_, [b'0', b'x' | b'X', digits @ ..]) if let Some((number, len)) = hexadecimal(digits) => {
@@ -219,14 +229,16 @@ fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     let len = mantissa_length(text, u8::is_ascii_hexdigit);
     let end = len + exponent_length(&text[len..], b'p');
     let exponent = str::from_utf8(text.get(len + 1..end).unwrap_or(b"0")).ok()?;
-    let fraction = text[..len].iter().skip_while(|it| **it != b'.').skip(1);
+    let fraction = text[..len].iter().skip_while(|byte| **byte != b'.').skip(1);
     let exponent = exponent.parse::<f64>().ok()? - 4.0 * fraction.count() as f64;
-    let digits = text[..len].iter().flat_map(|it| char::from(*it).to_digit(16));
+
+    let digits = text[..len].iter().flat_map(|byte| char::from(*byte).to_digit(16));
     let mut digits = digits.skip_while(|digit| *digit == 0);
     // An integer is rounded only once, and digits beyond these cannot change the result much.
     let first = digits.by_ref().take(31);
     let mantissa = first.fold(0_u128, |all, digit| all << 4 | u128::from(digit));
     let scale = (exponent + 4.0 * digits.count() as f64).exp2();
+
     let has_digits = text[..len].iter().any(u8::is_ascii_hexdigit);
     has_digits.then_some((mantissa as f64 * scale, end))
 }

@@ -1,4 +1,4 @@
-//! Words Luau's errors as Lua 5.1 does, as far as their texts allow.
+//! Rewords Luau's errors to match Lua 5.1's, as far as their texts allow.
 
 /// Replaces a place in the sandbox by `place`. A built-in function names its caller, which is often
 /// a wrapper. `None` if the text names no such place.

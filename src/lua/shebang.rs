@@ -65,13 +65,14 @@ impl<'a> Script<'a> {
         if engine != b"lua" {
             return Err(error("Unexpected engine in script shebang: #!", engine, ""));
         }
+
         let mut flags = Flags::default();
         for option in options {
             let names = option.strip_prefix(b"flags=");
             let names = names.ok_or_else(|| error("Unknown lua shebang option: ", option, ""))?;
             let names = names.split(|byte| *byte == b',');
             for name in names.filter(|name| !name.is_empty()) {
-                let bit = Flags::NAMES.iter().position(|it| it.as_bytes() == name);
+                let bit = Flags::NAMES.iter().position(|known| known.as_bytes() == name);
                 let unknown = || error("Unexpected flag in script shebang: ", name, "");
                 flags.0 |= 1 << bit.ok_or_else(unknown)?;
             }
@@ -91,6 +92,7 @@ impl<'a> Script<'a> {
         if self.code().is_empty() {
             return Err(Value::error("ERR Invalid library metadata"));
         }
+
         let mut name = None;
         for option in options {
             let parts = option.split_at_checked(5);
@@ -102,6 +104,7 @@ impl<'a> Script<'a> {
                 ));
             }
         }
+
         let name = match name.ok_or(Value::error("ERR Library name was not given"))? {
             [b'"', name @ .., b'"'] | [b'\'', name @ .., b'\''] | name => name,
         };

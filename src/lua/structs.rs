@@ -42,10 +42,11 @@ impl<'a> Format<'a> {
     }
 
     fn number(&mut self, default: usize) -> Result<usize> {
-        let len = self.rest.iter().take_while(|it| it.is_ascii_digit()).count();
+        let len = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let (digits, rest) = self.rest.split_at(len);
         self.rest = rest;
-        let add = |sum: i32, it: &u8| sum.checked_mul(10)?.checked_add((it - b'0').into());
+
+        let add = |sum: i32, digit: &u8| sum.checked_mul(10)?.checked_add((digit - b'0').into());
         let number = digits.iter().try_fold(0, add);
         let number = number.ok_or_else(|| Error::runtime("integral size overflow"))?;
         Ok(if len == 0 { default } else { number as usize })
@@ -73,6 +74,7 @@ impl<'a> Format<'a> {
                     "integral size {size} is larger than limit of {MAX_INTEGER}"
                 )));
             }
+
             let unit = size.min(self.alignment).max(1);
             let padding = (unit - (offset & (unit - 1))) & (unit - 1);
             return Ok(Some(Field {
@@ -96,6 +98,7 @@ impl<'a> Format<'a> {
                 return Err(self.bad(1, &why));
             }
         }
+
         if !self.alignment.is_power_of_two() {
             let why = format!("alignment {} is not a power of 2", self.alignment);
             return Err(Error::runtime(why));
@@ -139,6 +142,7 @@ fn pack(lua: &Lua, mut format: Format, mut values: MultiValue) -> Result<LuaStri
         if letter == b'x' {
             continue;
         }
+
         place += 1;
         let value = values.pop_front().unwrap_or(Value::Nil);
         if matches!(letter, b'c' | b's') {
@@ -153,6 +157,7 @@ fn pack(lua: &Lua, mut format: Format, mut values: MultiValue) -> Result<LuaStri
             out.extend((letter == b's').then_some(0));
             continue;
         }
+
         let number = lua.coerce_number(value)?;
         let number = number.ok_or_else(|| format.bad(place, "number expected"))?;
         let bits = match letter {
@@ -163,6 +168,7 @@ fn pack(lua: &Lua, mut format: Format, mut values: MultiValue) -> Result<LuaStri
         };
         format.put(bits, size, &mut out);
     }
+
     check_size(&out)?;
     lua.create_string(out)
 }
@@ -173,11 +179,13 @@ fn unpack(lua: &Lua, mut format: Format, data: &[u8], start: f64) -> Result<Mult
     if offset > data.len() && !format.rest.is_empty() {
         return Err(format.bad(2, "data string too short"));
     }
+
     let mut values = MultiValue::new();
     while let Some(field) = format.field(offset)? {
         if values.len() == MAX_RESULTS {
             return Err(Error::runtime("too many results"));
         }
+
         offset = offset.saturating_add(field.padding);
         let too_short = || format.bad(2, "data string too short");
         let rest = data.get(offset..).ok_or_else(too_short)?;
@@ -193,6 +201,7 @@ fn unpack(lua: &Lua, mut format: Format, data: &[u8], start: f64) -> Result<Mult
             },
             (_, size) => size,
         };
+
         let bytes = rest.get(..size).ok_or_else(too_short)?;
         offset += size + usize::from(field.letter == b's');
         match field.letter {
@@ -201,6 +210,7 @@ fn unpack(lua: &Lua, mut format: Format, data: &[u8], start: f64) -> Result<Mult
             letter => values.push_back(Value::Number(format.get(letter, bytes))),
         }
     }
+
     values.push_back(Value::Number(offset as f64 + 1.0));
     Ok(values)
 }
@@ -223,6 +233,7 @@ pub fn library(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
         pack(lua, Format::new(&shared, "pack", &format.as_bytes()), values)
     };
     library.set("pack", lua.create_function(packer)?)?;
+
     let shared = run.clone();
     let unpacker = move |lua: &Lua, (format, data, start): (LuaString, LuaString, Option<f64>)| {
         let (format, data) = (format.as_bytes(), data.as_bytes());
@@ -230,8 +241,10 @@ pub fn library(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
         unpack(lua, format, &data, start.unwrap_or(1.0))
     };
     library.set("unpack", lua.create_function(unpacker)?)?;
+
     let shared = run.clone();
-    let sizer = move |_: &Lua, it: LuaString| size(Format::new(&shared, "size", &it.as_bytes()));
+    let sizer =
+        move |_: &Lua, format: LuaString| size(Format::new(&shared, "size", &format.as_bytes()));
     library.set("size", lua.create_function(sizer)?)?;
     Ok(library)
 }

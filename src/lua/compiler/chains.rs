@@ -9,9 +9,9 @@ use crate::resp::sha1_hex;
 /// The operators of one statement.
 const OPERATORS: usize = 16;
 
-/// From how many operators on chains are split, in the order to try. The inserted function reads a
-/// local variable before a call in the same operation can change it, and Lua 5.1 reads it
-/// afterwards. So shorter chains are left alone if the script compiles that way.
+/// The minimum lengths of the chains to split, in operators, in the order to try. The inserted
+/// function reads a local variable before a call in the same operation can change it, and Lua 5.1
+/// reads it afterwards. So shorter chains are left alone if the script compiles that way.
 pub const LENGTHS: [usize; 2] = [12 * OPERATORS, OPERATORS];
 
 #[derive(Clone, Copy, PartialEq)]
@@ -37,10 +37,10 @@ enum Token {
 /// The length of the long string or comment with which `text` begins.
 fn long_brackets(text: &[u8]) -> Option<usize> {
     let rest = text.strip_prefix(b"[")?;
-    let level = rest.iter().take_while(|it| **it == b'=').count();
+    let level = rest.iter().take_while(|byte| **byte == b'=').count();
     let end = [b"]", &rest[..level], b"]"].concat();
     let mut windows = rest[level..].strip_prefix(b"[")?.windows(end.len());
-    let inner = windows.position(|it| it[0] == b']' && it == end);
+    let inner = windows.position(|window| window[0] == b']' && window == end);
     Some(inner.map_or(text.len(), |len| len + 2 * end.len()))
 }
 
@@ -50,21 +50,22 @@ fn next_token(text: &[u8]) -> (usize, Option<Token>) {
     if let Some(len) = long_brackets(text) {
         return (len, Some(Token::String));
     }
+
     let (len, token) = match *text {
         [b'-', b'-', ref rest @ ..] => {
-            let line = || rest.iter().take_while(|it| !b"\r\n".contains(it)).count();
+            let line = || rest.iter().take_while(|byte| !b"\r\n".contains(byte)).count();
             return (2 + long_brackets(rest).unwrap_or_else(line), None);
         }
         [b' ' | b'\t'..=b'\r', ..] => return (1, None),
         [quote @ (b'"' | b'\''), ..] => {
             let mut len = 1;
-            while let Some(byte) = text.get(len).filter(|it| **it != quote) {
+            while let Some(byte) = text.get(len).filter(|byte| **byte != quote) {
                 len += 1 + usize::from(*byte == b'\\');
             }
             (text.len().min(len + 1), Token::String)
         }
         [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => {
-            let digits = text.iter().take_while(|it| b"0123456789._".contains(it));
+            let digits = text.iter().take_while(|byte| b"0123456789._".contains(byte));
             let mut len = digits.count();
             if let [b'e' | b'E', b'+' | b'-', ..] = text[len..] {
                 len += 2;
@@ -146,16 +147,18 @@ impl Splitter {
         let Some(start) = start.filter(|_| operators >= self.length) else {
             return false;
         };
+
         let has_vararg = self.last_vararg >= Some(start);
         let (name, vararg) = (&self.name, if has_vararg { "..." } else { "" });
         let head = (start, format!("(function({vararg}) local {name} = "));
         let cuts = cuts.into_iter().map(|cut| (cut, format!("; {name} = {name} ")));
         let tail = (self.end, format!("; return {name} end)({vararg})"));
+
         // The chains within this one have ended already, and its head must precede theirs.
-        let place = self.insertions.partition_point(|it| it.0 < start);
+        let place = self.insertions.partition_point(|insertion| insertion.0 < start);
         self.insertions.insert(place, head);
         self.insertions.extend(cuts.chain([tail]));
-        self.insertions[place..].sort_by_key(|it| it.0);
+        self.insertions[place..].sort_by_key(|insertion| insertion.0);
         true
     }
 
@@ -189,6 +192,7 @@ impl Splitter {
                 level.product.start.get_or_insert(place);
             }
         }
+
         level.is_prefix = matches!(token, Token::Name | Token::Open(b'('));
         level.has_operand =
             level.is_prefix || matches!(token, Token::Literal | Token::String | Token::Open(_));
@@ -206,6 +210,7 @@ pub fn split(text: &[u8], length: usize) -> Option<Vec<u8>> {
         end: 0,
         last_vararg: None,
     };
+
     let (mut level, mut outer, mut place) = (Level::default(), Vec::new(), 0);
     while place < text.len() {
         let (len, token) = next_token(&text[place..]);
@@ -228,6 +233,7 @@ pub fn split(text: &[u8], length: usize) -> Option<Vec<u8>> {
         place += len;
     }
     splitter.finish_level(&mut level);
+
     let (mut out, mut copied) = (Vec::new(), 0);
     for (place, inserted) in &splitter.insertions {
         out.extend_from_slice(text.get(copied..*place)?);

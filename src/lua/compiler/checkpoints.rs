@@ -148,6 +148,7 @@ impl Code {
                 _ if is_jump => Some((place + 1).checked_add_signed((word as i32 >> 16) as isize)?),
                 _ => None,
             };
+
             let plain = |word| Instruction::plain(word, lines[place]);
             indexes[place] = instructions.len();
             cost = cost.max(arriving[place]);
@@ -173,6 +174,7 @@ impl Code {
                     ..plain(word)
                 });
             }
+
             if let Some(target) = target {
                 arriving[target] = cost.max(*arriving.get(target)?);
             }
@@ -185,30 +187,32 @@ impl Code {
     fn assemble(mut self) -> Option<Vec<(u32, i32)>> {
         // An instruction has at most four words.
         const NEAR: usize = i16::MAX as usize / 4 - 1;
+
         let (mut places, mut len) = (Vec::with_capacity(self.instructions.len()), 0);
-        for (index, it) in self.instructions.iter_mut().enumerate() {
-            let distance = it.target.map_or(0, |to| self.indexes[to].abs_diff(index));
-            it.is_far = distance > NEAR && it.word & 0xff != JUMPX;
+        for (index, instruction) in self.instructions.iter_mut().enumerate() {
+            let distance = instruction.target.map_or(0, |to| self.indexes[to].abs_diff(index));
+            instruction.is_far = distance > NEAR && instruction.word & 0xff != JUMPX;
             places.push(len);
-            len += it.len();
+            len += instruction.len();
         }
+
         // The offset of `JUMPX` has 24 bits.
         let mut out = (len < 1 << 23).then(|| Vec::with_capacity(len))?;
-        for it in &self.instructions {
-            let target = it.target.map(|to| places[self.indexes[to]]);
+        for instruction in &self.instructions {
+            let target = instruction.target.map(|to| places[self.indexes[to]]);
             let offset = |from: usize| target.map(|to| to.wrapping_sub(from + 1) as u32);
             let word = match offset(out.len()) {
-                None => it.word,
-                Some(offset) if it.word & 0xff == JUMPX => JUMPX | offset << 8,
-                Some(_) if it.is_far => {
-                    out.push((JUMP | 1 << 16, it.line));
-                    out.push((JUMPX | offset(out.len())? << 8, it.line));
-                    it.word & 0xffff | (-2_i32 as u32) << 16
+                None => instruction.word,
+                Some(offset) if instruction.word & 0xff == JUMPX => JUMPX | offset << 8,
+                Some(_) if instruction.is_far => {
+                    out.push((JUMP | 1 << 16, instruction.line));
+                    out.push((JUMPX | offset(out.len())? << 8, instruction.line));
+                    instruction.word & 0xffff | (-2_i32 as u32) << 16
                 }
-                Some(offset) => it.word & 0xffff | offset << 16,
+                Some(offset) => instruction.word & 0xffff | offset << 16,
             };
-            out.push((word, it.line));
-            out.extend(it.extra.map(|extra| (extra, it.line)));
+            out.push((word, instruction.line));
+            out.extend(instruction.extra.map(|extra| (extra, instruction.line)));
         }
         Some(out)
     }
@@ -257,7 +261,7 @@ impl<'a> Reader<'a> {
             3 | 6 => self.number().map(drop),
             // A table's keys, without and with values.
             5 => self.list(Self::number),
-            8 => self.list(|it| it.number().and_then(|_| it.bytes(4))),
+            8 => self.list(|reader| reader.number().and_then(|_| reader.bytes(4))),
             _ => None,
         }
     }
@@ -271,6 +275,7 @@ impl<'a> Reader<'a> {
         for place in 1..bases.len() {
             bases[place] = bases[place].wrapping_add(bases[place - 1]);
         }
+
         let mut offset = 0_u8;
         let line = |(place, step): (usize, &u8)| {
             offset = offset.wrapping_add(*step);
@@ -285,16 +290,18 @@ fn rewrite_function(input: &mut Reader<'_>, name: usize, out: &mut Vec<u8>) -> O
     let registers = input.byte()?;
     out.push(registers.saturating_add(1));
     // The other sizes and flags, and the type information.
-    out.extend(input.span(|it| it.bytes(4).and_then(|_| it.list(Reader::byte)))?);
+    out.extend(input.span(|reader| reader.bytes(4).and_then(|_| reader.list(Reader::byte)))?);
+
     let len = input.number()?;
     let words = input.words(len)?;
     let count = input.number()?;
-    let constants = input.span(|it| (0..count).try_for_each(|_| it.skip_constant()))?;
+    let constants = input.span(|reader| (0..count).try_for_each(|_| reader.skip_constant()))?;
     // The inner functions, the first line and the name.
-    let middle = input.span(|it| {
-        it.list(Reader::number)?;
-        it.number().and_then(|_| it.number())
+    let middle = input.span(|reader| {
+        reader.list(Reader::number)?;
+        reader.number().and_then(|_| reader.number())
     })?;
+
     let operands = (registers < u8::MAX).then_some(count as u32);
     let code = Code::with_checkpoints(&words, &input.lines(len)?, operands)?.assemble()?;
     // The names of local variables would refer to places in the code.
@@ -302,11 +309,14 @@ fn rewrite_function(input: &mut Reader<'_>, name: usize, out: &mut Vec<u8>) -> O
 
     put_number(out, code.len() as u64);
     out.extend(code.iter().flat_map(|(word, _)| word.to_le_bytes()));
+
     put_number(out, count as u64 + 1);
     out.extend(constants);
+    // The added constant is a string (tag 3).
     out.push(3);
     put_number(out, name as u64);
     out.extend(middle);
+
     // Each word gets a base line of its own, and no offset from it.
     out.extend([1, 0]);
     out.resize(out.len() + code.len(), 0);
@@ -322,12 +332,14 @@ fn rewrite_function(input: &mut Reader<'_>, name: usize, out: &mut Vec<u8>) -> O
 pub fn insert(bytecode: &[u8]) -> Option<Vec<u8>> {
     let (mut input, mut out) = (Reader(bytecode), Vec::new());
     out.extend(input.bytes(2).filter(|versions| *versions == VERSIONS)?);
+
     let strings = input.number()?;
     put_number(&mut out, strings as u64 + 1);
     for _ in 0..strings {
-        out.extend(input.span(|it| it.number().and_then(|len| it.bytes(len)))?);
+        out.extend(input.span(|reader| reader.number().and_then(|len| reader.bytes(len)))?);
     }
     put_string(&mut out, OPERANDS.as_bytes());
+
     // The list of userdata types is empty.
     out.push(input.byte().filter(|end| *end == 0)?);
     let functions = input.number()?;
@@ -335,6 +347,7 @@ pub fn insert(bytecode: &[u8]) -> Option<Vec<u8>> {
     for _ in 0..functions {
         rewrite_function(&mut input, strings + 1, &mut out)?;
     }
+
     // The number of the main function.
     out.extend(input.span(Reader::number)?);
     input.0.is_empty().then_some(out)

@@ -17,7 +17,7 @@ use mlua::chunk::Compiler;
 pub use checkpoints::OPERANDS;
 pub use process::isolate_script_compiler;
 
-/// Bytecode, or the reason for the client why there is none.
+/// Bytecode, or the error message for the client.
 type Compiled = Result<Vec<u8>, String>;
 
 const TOO_SLOW: &str = "the script takes too long to compile; simplify or split it";
@@ -39,7 +39,7 @@ fn translate(text: &[u8]) -> Compiled {
         let is_too_long = why.contains("Out of registers") || why.contains("recursion depth");
         let lengths = chains::LENGTHS.into_iter().filter(|_| is_too_long);
         let mut texts = lengths.filter_map(|length| chains::split(text, length));
-        texts.find_map(|it| translate_as_is(&it).ok()).ok_or(why)
+        texts.find_map(|rewritten| translate_as_is(&rewritten).ok()).ok_or(why)
     })
 }
 
@@ -53,11 +53,13 @@ fn translate_as_is(text: &[u8]) -> Compiled {
             other => other.to_string(),
         })
     };
+
     if text.contains(&b'@') && text.windows(6).any(|word| word == b"native") {
         // `$` is valid only in strings and comments, where `@` is no attribute.
-        let masked = text.iter().map(|it| if *it == b'@' { b'$' } else { *it });
+        let masked = text.iter().map(|byte| if *byte == b'@' { b'$' } else { *byte });
         compile(&masked.collect::<Vec<_>>()).map_err(|why| why.replace("'$'", "'@'"))?;
     }
+
     checkpoints::insert(&compile(text)?)
         .ok_or_else(|| "the compiler's output is not supported".into())
 }

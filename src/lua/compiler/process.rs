@@ -69,8 +69,9 @@ pub fn compile(text: &[u8], time_limit: Duration) -> Option<Compiled> {
     if !IS_ENABLED.load(Ordering::Relaxed) {
         return None;
     }
+
     let mut running = COMPILER.take();
-    running.take_if(|it| !matches!(it.child.try_wait(), Ok(None)));
+    running.take_if(|compiler| !matches!(compiler.child.try_wait(), Ok(None)));
     let mut compiler = match running.map_or_else(|| Compiler::start(time_limit), Ok) {
         Ok(compiler) => compiler,
         Err(error) if is_timeout(&error) => {
@@ -81,6 +82,7 @@ pub fn compile(text: &[u8], time_limit: Duration) -> Option<Compiled> {
             return None;
         }
     };
+
     let answer = compiler.ask(text, time_limit);
     if answer.is_ok() && text.len() <= LARGE {
         COMPILER.set(Some(compiler));
@@ -120,6 +122,7 @@ impl Compiler {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
+
         let mut compiler = Self { child, socket };
         compiler.socket.set_read_timeout(Some(time_limit))?;
         compiler.socket.read_exact(&mut [0])?;
@@ -130,6 +133,7 @@ impl Compiler {
         self.socket.set_write_timeout(Some(time_limit))?;
         self.socket.set_read_timeout(Some(time_limit))?;
         self.socket.write_all(&framed(&[], text))?;
+
         let mut is_ok = [0];
         self.socket.read_exact(&mut is_ok)?;
         let answer = read_frame(&mut self.socket)?;
@@ -168,6 +172,7 @@ fn serve() -> io::Result<()> {
     let mut socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     confine()?;
     socket.write_all(&[1])?;
+
     loop {
         let text = read_frame(&mut socket)?;
         let compiled = translate(&text).and_then(|bytecode| match text.len() {
@@ -195,17 +200,20 @@ fn try_loading(bytecode: &[u8]) -> Result<(), String> {
 /// Limits the memory of this process, and makes its crash harmless.
 fn confine() -> io::Result<()> {
     let lower = |resource, bytes: u64| {
-        let limit = getrlimit(resource).current.map_or(bytes, |it| it.min(bytes));
+        let limit = getrlimit(resource).current.map_or(bytes, |current| current.min(bytes));
         let (current, maximum) = (Some(limit), Some(limit));
         setrlimit(resource, Rlimit { current, maximum })
     };
+
     lower(Resource::Core, 0)?;
+
     // On top of what the executable and the allocator have mapped so far.
     let sizes = fs::read_to_string("/proc/self/statm").unwrap_or_default();
     if let Some(Ok(pages)) = sizes.split(' ').next().map(str::parse::<usize>) {
         let bytes = pages * rustix::param::page_size() + MAX_MEMORY;
         lower(Resource::As, bytes as u64)?;
     }
+
     #[cfg(target_os = "linux")]
     {
         use rustix::process::{self, DumpableBehavior, Signal};

@@ -22,16 +22,18 @@ thread_local! {
 
 pub fn compile(text: &[u8], time_limit: Duration) -> Compiled {
     let is_long = text.len() > SHORT;
-    if is_long && let Some(overdue) = OVERDUE.take().filter(|it| !it.is_finished()) {
+    if is_long && let Some(overdue) = OVERDUE.take().filter(|handle| !handle.is_finished()) {
         OVERDUE.set(Some(overdue));
         return Err("an earlier script is still being compiled; try again later".into());
     }
+
     let ((sender, receiver), text) = (sync_channel(1), text.to_vec());
     let thread = thread::Builder::new()
         .name("compile".into())
         .stack_size(BASE_STACK + STACK_PER_BYTE * text.len())
         .spawn(move || drop(sender.send(translate(&text))))
         .map_err(|error| format!("cannot start a thread for the compiler: {error}"))?;
+
     receiver.recv_timeout(time_limit).unwrap_or_else(|_| {
         if is_long {
             OVERDUE.set(Some(thread));
