@@ -99,11 +99,13 @@ pub(crate) fn serve(
     if let Some(classes) = options.keyspace_events {
         notifier.keyspace_events.set(classes);
     }
+
     let mut server = new_server(frontend.clone(), notifier);
     server.outage_errors = options.outage_errors;
     server.has_open_sentinel = options.has_open_sentinel;
     server.is_always_primary = options.is_always_primary;
     let server = Arc::new(server);
+
     // If a thread cannot be started, dropping this stops the others.
     let mut acceptor = Acceptor { server: server.clone(), threads: Vec::new() };
     acceptor.threads.push(coordinator::start(&server, peers)?);
@@ -119,7 +121,7 @@ pub(crate) fn serve(
 }
 
 pub(super) fn new_server(frontend: Arc<Frontend>, notifier: Arc<Notifier>) -> Server {
-    let stats = Stats::new(all_commands().map(|it| (it.number, it.spec.name)));
+    let stats = Stats::new(all_commands().map(|command| (command.number, command.spec.name)));
     let records = Records::new(&frontend.context, stats, SlowLog::new(redact));
     Server::new(frontend, notifier, records)
 }

@@ -1,4 +1,4 @@
-//! Enters a client's replies into the statistics, the slow log, the latency monitor and the log of
+//! Records a client's replies in the statistics, the slow log, the latency monitor and the log of
 //! denials.
 
 use std::collections::VecDeque;
@@ -37,7 +37,7 @@ impl Records {
         }
     }
 
-    /// Enters the error for a command that was not started. An unknown command has no label.
+    /// Records the error for a command that was not started. An unknown command has no label.
     pub fn refused(&self, label: Option<Label>, reply: &Value) {
         if let Some(text) = reply.error_text() {
             self.stats.count_error(text);
@@ -117,22 +117,25 @@ pub struct Account<'a> {
 }
 
 impl Account<'_> {
-    /// Enters the next replies to commands that were started.
+    /// Records the next replies to commands that were started.
     fn replied(&self, started: &mut Started, replies: &[Value]) {
         let first = started.answered;
         started.answered += replies.len();
-        let Some(labels) = started.commands.get(first..).filter(|it| !it.is_empty()) else {
+        let Some(labels) = started.commands.get(first..).filter(|labels| !labels.is_empty()) else {
             return replies.iter().for_each(|reply| self.records.refused(None, reply));
         };
+
         let timing = self.timing(started.commands.len() + started.queued);
         self.count(labels, replies, timing, "toplevel");
         let end = started.answered;
-        while let Some((place, queued)) = started.transactions.pop_front_if(|it| it.0 < end) {
+        while let Some((place, queued)) =
+            started.transactions.pop_front_if(|transaction| transaction.0 < end)
+        {
             self.count_queued(&queued, &replies[place - first], timing);
         }
     }
 
-    /// Enters the reply to a command that needed no request.
+    /// Records the reply to a command that needed no request.
     pub fn replied_locally(&self, command: &Executed, reply: &Value) {
         let timing = self.timing(1 + command.queued.len());
         self.count(&[command.label], std::slice::from_ref(reply), timing, "toplevel");
@@ -146,7 +149,7 @@ impl Account<'_> {
         Timing { waited_us, share_us: waited_us / count as u64 }
     }
 
-    /// Enters the commands of a transaction, given the reply to its `EXEC`.
+    /// Records the commands of a transaction, given the reply to its `EXEC`.
     fn count_queued(&self, queued: &[Label], reply: &Value, timing: Timing) {
         match reply {
             Value::Array(results) => self.count(queued, results, timing, "multi"),
@@ -193,6 +196,7 @@ impl Account<'_> {
         let Some((reason, object)) = Reason::of(command, error) else {
             return;
         };
+
         let stats = &self.records.stats;
         let counter = match reason {
             Reason::Auth => &stats.denied_logins,
@@ -201,6 +205,7 @@ impl Account<'_> {
             Reason::Channel => &stats.denied_channels,
         };
         counter.add(1);
+
         let users = (self.records.users)();
         let user = self.client.user_name(&users);
         let (id, address) = (self.client.id, self.client.conn.address());
@@ -222,7 +227,7 @@ impl Account<'_> {
 
 /// The user name in `AUTH` or `HELLO`.
 fn attempted_user(args: &[Bytes]) -> String {
-    let mut login = args.windows(3).filter(|it| it[0].eq_ignore_ascii_case(b"AUTH"));
-    let name = login.next().map_or(DEFAULT_USER.as_bytes(), |it| shown(&it[1]));
+    let mut login = args.windows(3).filter(|words| words[0].eq_ignore_ascii_case(b"AUTH"));
+    let name = login.next().map_or(DEFAULT_USER.as_bytes(), |words| shown(&words[1]));
     name.escape_ascii().to_string()
 }

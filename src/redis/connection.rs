@@ -112,6 +112,7 @@ impl Connection {
         let (budget, mut is_used_up) = (&self.client.server.word_budget, None);
         let bytes = input.bytes();
         let most = if self.client.needs_auth() { MAX_LOGIN_BACKLOG } else { MAX_BACKLOG };
+
         while found.len() < most && (found.is_empty() || len < MAX_BACKLOG_BYTES) {
             match self.parser.next(&bytes[len..]) {
                 // An earlier command may block, and would keep this one's admission permit.
@@ -147,20 +148,24 @@ impl Connection {
                 Err(error) => return Err(error),
             }
         }
+
         if len == 0 {
             return Ok(());
         }
         self.client.info.attrs.lock().input_bytes = bytes.len();
+
         // The first command may have got a permit on too high an estimate of its length. The later
         // ones would keep that for as long as they wait.
         if found.get(1).map_or(len, |(start, _)| *start) <= LARGE_REQUEST {
             drop(input.take_permit());
         }
+
         // A blocked command would otherwise keep megabytes of leading empty lines in memory.
         let skipped = found.first().map_or(0, |(start, _)| *start);
         input.consume(skipped);
         let block = input.take(len - skipped);
         self.client.server.records.stats.input_bytes.add(len as u64);
+
         let commands = found.into_iter().map(|(start, args)| match args {
             Words::Line(args) => args.into_iter().map(Bytes::from).collect(),
             Words::Places(places) => {
@@ -169,6 +174,7 @@ impl Connection {
                 places.into_iter().map(arg).collect::<Vec<_>>()
             }
         });
+
         self.authenticator.forget_failure();
         self.backlog.extend(commands);
         let is_large = self.backlog.len() == 1 && block.len() > LARGE_REQUEST;
@@ -198,6 +204,7 @@ impl Connection {
         let now = Instant::now();
         let mut gathered = Gathered::new(now);
         let next = self.gather(confirmation, &mut gathered);
+
         if let Some(queue) = &mut self.client.queue {
             queue.detach();
         }
@@ -205,6 +212,7 @@ impl Connection {
         if gathered.batch.is_empty() {
             gathered.send_local(&self.client);
         }
+
         match next {
             Next::Batch => self.start_batch(gathered),
             Next::Alone(plan, args) => {
@@ -254,10 +262,12 @@ impl Connection {
         let Some(first) = &gathered.batch.first else {
             return;
         };
+
         let others = self.started.commands.len() - 1;
         let timer = self.timer(gathered.since, gathered.first_args, others);
         let mut responder = self.client.responder(timer);
         responder.set_order(gathered.order);
+
         // The replies up to `EXEC` wait for its result, which saves a write to the socket.
         let invalidations = gathered.early_invalidations;
         if !is_transaction(&first.job) || !invalidations.is_empty() {
@@ -335,7 +345,7 @@ impl Connection {
         self.client.reply_mode = match self.client.reply_mode {
             ReplyMode::SkipNext => ReplyMode::Skip,
             ReplyMode::Skip => ReplyMode::All,
-            answers => answers,
+            mode => mode,
         };
     }
 }
@@ -345,6 +355,7 @@ impl ConnectionHandler for Connection {
         if self.client.is_closing {
             return ReadOutcome::Farewell(None);
         }
+
         self.may_block = false;
         let confirmation = match mem::replace(&mut self.state, State::Ready) {
             State::Ready | State::Paused => None,
@@ -354,6 +365,7 @@ impl ConnectionHandler for Connection {
             }
             State::Confirming => self.authenticator.take_confirmation(),
         };
+
         if self.backlog.is_empty()
             && let Err(error) = self.read(input)
         {
@@ -362,6 +374,7 @@ impl ConnectionHandler for Connection {
             }
             return self.await_subscriptions(node);
         }
+
         if matches!(self.state, State::Paused) {
             return ReadOutcome::Message;
         }

@@ -34,6 +34,7 @@ impl Cursors {
             Some(former) => state.bytes -= former.len(),
             None => state.order.push_back(cursor),
         }
+
         while state.bytes > MAX_CURSORS.0 || state.order.len() > MAX_CURSORS.1 {
             let forgotten = state.order.pop_front().and_then(|oldest| state.keys.remove(&oldest));
             state.bytes -= forgotten.map_or(0, |key| key.len());

@@ -60,11 +60,13 @@ impl Reason {
         let Some((_, what)) = error.strip_prefix("NOPERM ")?.split_once("\" may not ") else {
             return Some((Self::Command, command.into()));
         };
+
         // The permission precedes a quoted name or a range of names.
         let (_, names) = what.split_once(' ')?;
-        let name = names.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
+        let name = names.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
         let object = String::from_utf8_lossy(shown(name.unwrap_or(names).as_bytes()));
-        let is_channel = ["publish", "subscribe", "pubsub"].iter().any(|it| command.contains(it));
+        let is_channel =
+            ["publish", "subscribe", "pubsub"].iter().any(|word| command.contains(word));
         Some((if is_channel { Self::Channel } else { Self::Key }, object.into()))
     }
 
@@ -87,15 +89,16 @@ impl Default for Denials {
 impl Denials {
     pub fn record(&self, denial: Denial, client: String) {
         let (log, now) = (&mut *self.0.lock(), now_ms());
-        let is_same = |it: &Entry| it.denial == denial && now - it.updated_ms < MERGED_MS;
+        let is_same = |entry: &Entry| entry.denial == denial && now - entry.updated_ms < MERGED_MS;
         let place = log.entries.iter().take(MERGED_ENTRIES).position(is_same);
         let earlier = place.and_then(|place| log.entries.remove(place));
+
         log.entries.push_front(Entry {
             denial,
-            id: earlier.as_ref().map_or(log.next_id, |it| it.id),
-            count: earlier.as_ref().map_or(1, |it| it.count + 1),
+            id: earlier.as_ref().map_or(log.next_id, |entry| entry.id),
+            count: earlier.as_ref().map_or(1, |entry| entry.count + 1),
             client,
-            created_ms: earlier.as_ref().map_or(now, |it| it.created_ms),
+            created_ms: earlier.as_ref().map_or(now, |entry| entry.created_ms),
             updated_ms: now,
         });
         log.next_id += i64::from(earlier.is_none());

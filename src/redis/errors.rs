@@ -20,6 +20,7 @@ pub fn unknown_command(args: &[Bytes]) -> Value {
     let shown =
         |arg: &[u8], room: usize| String::from_utf8_lossy(&arg[..arg.len().min(room)]).into_owned();
     let name = args.first().map_or(String::new(), |name| shown(name, SHOWN));
+
     let mut rest = String::new();
     for arg in args.iter().skip(1) {
         if rest.len() >= SHOWN {
@@ -28,6 +29,7 @@ pub fn unknown_command(args: &[Bytes]) -> Value {
         let arg = shown(arg, SHOWN - rest.len());
         rest += &format!("'{arg}' ");
     }
+
     Value::error(format!("ERR unknown command '{name}', with args beginning with: {rest}"))
 }
 

@@ -26,7 +26,9 @@ impl KnownLeader {
         let Some(old) = self.0.replace(new.clone()).filter(|old| old != new) else {
             return Vec::new();
         };
-        let [(old_host, old_port), (host, port)] = [&old, new].map(|it| host_and_port(it));
+
+        let [(old_host, old_port), (host, port)] =
+            [&old, new].map(|address| host_and_port(address));
         let mut names = vec![status.cluster.as_str(), "mymaster"];
         names.dedup();
         let message = |name| format!("{name} {old_host} {old_port} {host} {port}");

@@ -139,11 +139,13 @@ impl Parser {
             if count > MAX_WORDS {
                 return Err(ProtocolError::Words);
             }
+
             let missing = usize::try_from(count).unwrap_or(0);
             // The count is untrusted, so allocate as arguments arrive.
             let words = Vec::with_capacity(missing.min(16));
             self.array = Some(Array { missing, words, at, next_end: 0 });
         }
+
         let array = self.array.as_mut().expect("the header was parsed above");
         if !array.advance(bytes)? {
             return Ok(None);
@@ -171,10 +173,12 @@ impl Array {
             let Some((length, start)) = length else {
                 return Ok(false);
             };
+
             let length = usize::try_from(length).map_err(|_| ProtocolError::Length)?;
             if length > MAX_ARGUMENT.min(MAX_COMMAND.saturating_sub(start)) {
                 return Err(ProtocolError::TooLong);
             }
+
             let end = start + length;
             self.next_end = end;
             if bytes.len() < end + 2 {
@@ -230,6 +234,7 @@ fn split(mut rest: &[u8]) -> Option<Vec<Vec<u8>>> {
             return Some(words);
         };
         rest = &rest[start..];
+
         let mut word = Vec::new();
         while let Some((&first, after)) = rest.split_first() {
             if is_space(&first) {
@@ -262,6 +267,7 @@ fn quotation<'a>(mut rest: &'a [u8], quote: u8, word: &mut Vec<u8>) -> Option<&'
             word.push(first);
             continue;
         }
+
         if quote == b'\'' {
             match rest.strip_prefix(b"'") {
                 Some(after) => {
@@ -272,6 +278,7 @@ fn quotation<'a>(mut rest: &'a [u8], quote: u8, word: &mut Vec<u8>) -> Option<&'
             }
             continue;
         }
+
         let hex = |at: usize| rest.get(at).and_then(|byte| char::from(*byte).to_digit(16));
         if rest.first() == Some(&b'x')
             && let (Some(high), Some(low)) = (hex(1), hex(2))
@@ -280,6 +287,7 @@ fn quotation<'a>(mut rest: &'a [u8], quote: u8, word: &mut Vec<u8>) -> Option<&'
             rest = &rest[3..];
             continue;
         }
+
         let (&escaped, after) = rest.split_first()?;
         word.push(match escaped {
             b'n' => b'\n',

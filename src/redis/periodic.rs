@@ -25,6 +25,7 @@ pub fn run(server: &Server) {
             return;
         }
         server.saves.poll(status);
+
         let elapsed = sampled_at.elapsed();
         if elapsed >= SAMPLE_INTERVAL {
             sampled_at = Instant::now();
@@ -43,6 +44,7 @@ fn sample(server: &Server, before: Traffic, elapsed: Duration) -> Traffic {
         input_bytes: stats.input_bytes.get() as f64,
         output_bytes: stats.output_bytes.load(Relaxed) as f64,
     };
+
     // `CONFIG RESETSTAT` lowers the totals.
     let rate = |now: f64, before: f64| (now - before).max(0.0) / elapsed.as_secs_f64();
     *server.upkeep.rates.lock() = Traffic {
@@ -61,16 +63,19 @@ fn close_idle(server: &Server, busy: &HashMap<u64, Instant>) -> HashMap<u64, Ins
     if timeout.is_zero() {
         return seen;
     }
+
     for client in server.clients() {
         let attrs = client.attrs.lock();
         let last_command = attrs.last.map_or(client.since, |last| last.at);
         let is_listening = attrs.is_monitor || client.has_subscribed();
         drop(attrs);
+
         let active_at = if is_listening || client.conn.is_held() || client.conn.queued() > 0 {
             now + SAMPLE_INTERVAL
         } else {
             busy.get(&client.id).map_or(last_command, |at| last_command.max(*at))
         };
+
         if now.saturating_duration_since(active_at) > timeout {
             client.conn.cut("it was idle for longer than CONFIG SET timeout allows");
         }

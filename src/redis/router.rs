@@ -183,8 +183,9 @@ impl Task {
         task.exec = first.exec;
         task.tail = batch.tail;
         task.later = batch.later;
-        let later = task.later.iter_mut().map(|it| &mut it.job);
-        for step in later.chain([&mut task.job]).flat_map(|it| &mut it.steps) {
+
+        let later = task.later.iter_mut().map(|part| &mut part.job);
+        for step in later.chain([&mut task.job]).flat_map(|job| &mut job.steps) {
             if let request::Step::Call(call) = step {
                 call.prefer_read(bytes::Bytes::from_static);
             }
@@ -202,7 +203,7 @@ impl Task {
 
     /// Gives the task a log entry of its own if its client's tracking needs that.
     pub fn tracked_by(mut self, tracking: Option<Arc<Tracking>>) -> Self {
-        self.tracking = tracking.filter(|it| it.needs_own_revision());
+        self.tracking = tracking.filter(|tracking| tracking.needs_own_revision());
         self
     }
 
@@ -215,14 +216,16 @@ impl Task {
         let calls = || self.jobs().flat_map(Job::calls);
         let flags = calls().fold(0, |all, call| all | call.flags().unwrap_or(0));
         let logged = if self.is_logged { WRITE } else { 0 };
+
         // The cost of a write depends on its words, not its bytes. In a batch with expensive
         // transactions, a SET of one large value would wait for all of its user's earlier ones.
         let is_long = match flags & WRITE {
             0 => self.jobs().map(Job::size).sum::<usize>() > HARMLESS_BYTES,
-            _ => calls().map(|it| it.words.len()).sum::<usize>() > FEW_WORDS,
+            _ => calls().map(|call| call.words.len()).sum::<usize>() > FEW_WORDS,
         };
         let long = if is_long { SLOW } else { 0 };
-        let has_reading_scripts = flags & SCRIPT == SCRIPT && calls().all(|it| it.only_reads());
+
+        let has_reading_scripts = flags & SCRIPT == SCRIPT && calls().all(|call| call.only_reads());
         let reading = if has_reading_scripts { READ } else { 0 };
         flags & (SCRIPT | SINCE_V7 | WRITE | SLOW) | logged | long | reading
     }
@@ -231,7 +234,8 @@ impl Task {
     fn is_harmless(&self) -> bool {
         let is_cheap = |flags: Flags| flags & SLOW == 0 && flags & SCRIPT != SCRIPT;
         self.jobs().all(|job| {
-            job.size() <= HARMLESS_BYTES && job.calls().all(|it| it.flags().is_some_and(is_cheap))
+            job.size() <= HARMLESS_BYTES
+                && job.calls().all(|call| call.flags().is_some_and(is_cheap))
         })
     }
 
@@ -243,13 +247,13 @@ impl Task {
     }
 
     fn presence(&self) -> Option<Presence> {
-        let waiter = self.waiter.as_ref().map(|it| &it.conn);
+        let waiter = self.waiter.as_ref().map(|client| &client.conn);
         let connection = self.responder().map(Responder::connection).or(waiter)?;
         Some(Presence { connection: connection.clone(), is_blocked: waiter.is_some() })
     }
 
     fn has_left(&self, is_outage: bool) -> bool {
-        self.presence().is_some_and(|it| it.has_left(is_outage))
+        self.presence().is_some_and(|presence| presence.has_left(is_outage))
     }
 
     /// The request that logs this body for the task.
@@ -301,13 +305,16 @@ impl Router {
         };
         let steps: usize = task.jobs().map(steps_of).sum();
         let bytes = task.jobs().map(Job::size).sum();
+
         if task.is_large(steps, bytes) {
             return self.run_large(task);
         }
-        task.responder().inspect(|it| it.renew_words());
+
+        task.responder().inspect(|responder| responder.renew_words());
         if let Some(read) = task.local.take() {
             return self.local.lock().push((read, task));
         }
+
         // A logged read gets its own entry, so that no later change shares its revision.
         // So does a long blocking command: at cluster version 5 its response, which repeats it,
         // could push the replies of other clients out of the message.
@@ -321,6 +328,7 @@ impl Router {
         } else {
             steps
         };
+
         let mut groups = self.groups.lock();
         let open = groups.iter_mut().rev().take(8).find(|group| {
             (group.principal, group.needs) == (principal, needs)
@@ -349,6 +357,7 @@ impl Router {
         let resumed: Vec<Task> = self.paused.lock().extract_if(.., is_ready).collect();
         resumed.into_iter().for_each(|task| self.run(task));
         self.start_large();
+
         let local = mem::take(&mut *self.local.lock());
         let groups = mem::take(&mut *self.groups.lock());
         let has_work = !groups.is_empty() || !local.is_empty();
@@ -377,6 +386,7 @@ impl Router {
                     Ok(_) => group.tasks,
                     Err(error) => router.resend_for_present_clients(sent, group.tasks, error),
                 };
+
                 let tasks = tasks.into_iter();
                 match answer {
                     Ok(_) => {
@@ -416,12 +426,14 @@ impl Router {
     }
 
     fn send(self: &Arc<Self>, principal: Principal, needs: Flags, mut tasks: Vec<Task>) {
+        // Move the jobs into the request to encode it, and back into their tasks for a retry.
         let jobs = tasks.iter_mut().flat_map(Task::jobs_mut);
         let request = new_request(jobs.map(|job| mem::replace(job, Job::empty())).collect());
         let body = request.encode();
         for (place, job) in tasks.iter_mut().flat_map(Task::jobs_mut).zip(request.jobs) {
             *place = job;
         }
+
         let is_brief = needs & (SLOW | WRITE) == SLOW && self.can_read_locally();
         let needs = if is_brief { needs } else { needs & !SLOW };
         let outgoing = if is_brief {
@@ -433,6 +445,7 @@ impl Router {
         } else {
             tasks[0].as_write(body)
         };
+
         let router = self.clone();
         let (has_left, began) = (has_left(needs, &tasks), self.forwarder.now());
         self.forwarder.request_for(principal, outgoing, has_left, move |answer, replies| {
@@ -450,8 +463,8 @@ impl Router {
 
     /// Whether no task needs a revision of its own, or a reply that its session keeps.
     fn may_bypass_log(&self, tasks: &[Task]) -> bool {
-        let needs_entry = |it: &Task| {
-            it.once.is_some() || it.tracking.is_some() || it.is_logged || it.must_keep_reply
+        let needs_entry = |task: &Task| {
+            task.once.is_some() || task.tracking.is_some() || task.is_logged || task.must_keep_reply
         };
         let now = self.forwarder.now();
         !tasks.iter().any(needs_entry)
@@ -473,11 +486,15 @@ impl Router {
     ) -> Vec<Task> {
         let is_unexecuted = matches!(error.kind(), Kind::Unavailable | Kind::Refused);
         let is_outage = self.forwarder.has_met_outage(began);
-        if needs & WRITE == 0 || !is_unexecuted || !tasks.iter().any(|it| it.has_left(is_outage)) {
+        if needs & WRITE == 0
+            || !is_unexecuted
+            || !tasks.iter().any(|task| task.has_left(is_outage))
+        {
             return tasks;
         }
+
         let (departed, present): (Vec<_>, _) =
-            tasks.into_iter().partition(|it| it.has_left(is_outage));
+            tasks.into_iter().partition(|task| task.has_left(is_outage));
         for task in present {
             self.run_and_wake(task);
         }
@@ -504,11 +521,12 @@ fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
     if needs & WRITE == 0 {
         return None;
     }
+
     let clients: Vec<_> = tasks.iter().filter_map(Task::presence).collect();
     let count = tasks.len();
     Some(Box::new(move |delay| {
         let needed = if delay.is_in_doubt { count } else { 1 };
-        let departed = clients.iter().filter(|it| it.has_left(delay.is_outage));
+        let departed = clients.iter().filter(|client| client.has_left(delay.is_outage));
         departed.count() >= needed
     }))
 }

@@ -76,6 +76,7 @@ impl Saves {
         let Some(up_to) = up_to else {
             return;
         };
+
         let (status, mut replies) = (status(), Replies::new());
         let is_saved = |index: u64| index <= status.snapshot_index;
         let has_ended = |index: u64| is_saved(index) || !status.snapshot_pending;
@@ -86,6 +87,7 @@ impl Saves {
             let reply = if is_saved(index) { Value::OK } else { Value::error(FAILED) };
             responder.send(&[reply], &mut replies);
         }
+
         if !has_ended(up_to) {
             let mut pending = self.pending.lock();
             pending.up_to.get_or_insert(up_to);

@@ -77,12 +77,14 @@ impl SlowLog {
         if took_us < limit_us {
             return;
         }
+
         let Some(mut args) = (self.redact)(args) else {
             return;
         };
         if others > 0 {
             args.push(format!("... ({others} more commands)").into());
         }
+
         let entry = Entry {
             id: 0,
             at_s: now_us() / 1_000_000,

@@ -96,14 +96,15 @@ pub struct Stats {
 impl Stats {
     /// Takes the number and the name of each command.
     pub fn new(commands: impl Iterator<Item = (usize, &'static str)>) -> Self {
-        let mut names: Vec<_> = subcommands::ALL.iter().map(|it| it.name).collect();
+        let mut names: Vec<_> = subcommands::ALL.iter().map(|subcommand| subcommand.name).collect();
         for (number, name) in commands {
             let index = subcommands::ALL.len() + number;
             names.resize(names.len().max(index + 1), "");
             names[index] = name;
         }
+
         Self {
-            commands: names.into_iter().map(|it| (it, Mutex::default())).collect(),
+            commands: names.into_iter().map(|name| (name, Mutex::default())).collect(),
             percentiles: Mutex::new(vec![50.0, 99.0, 99.9]),
             ..Self::default()
         }
@@ -133,10 +134,12 @@ impl Stats {
     /// Counts an error reply. Returns whether it says that the command was not executed.
     pub fn count_error(&self, text: &str) -> bool {
         self.error_replies.add(1);
+
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-';
         let is_code =
-            |it: &&str| (1..=MAX_CODE_LEN).contains(&it.len()) && it.bytes().all(is_plain);
+            |word: &&str| (1..=MAX_CODE_LEN).contains(&word.len()) && word.bytes().all(is_plain);
         let code = text.split(' ').next().filter(is_code).unwrap_or("ERR");
+
         let mut errors = self.errors.lock();
         if let Some(count) = errors.get_mut(code) {
             *count += 1;
@@ -173,7 +176,7 @@ impl Stats {
     }
 
     pub fn executed(&self) -> u64 {
-        self.commands.iter().map(|(_, it)| it.lock().executed).sum()
+        self.commands.iter().map(|(_, calls)| calls.lock().executed).sum()
     }
 
     /// The number of error replies by their code.
@@ -196,6 +199,7 @@ impl Stats {
         self.errors.lock().clear();
         *self.baselines.lock() = baselines;
         self.output_bytes.store(0, Relaxed);
+
         for counter in [
             &self.error_replies,
             &self.hits,

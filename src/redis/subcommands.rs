@@ -164,8 +164,8 @@ fn places(spec: &Spec) -> std::ops::Range<usize> {
     if spec.syntax.starts_with("key") || matches!(spec.keys, Keys::Counted(_)) {
         return 0..0;
     }
-    let start = ALL.partition_point(|it| it.parts().0 < spec.name);
-    let own = ALL[start..].iter().take_while(|it| it.parts().0 == spec.name);
+    let start = ALL.partition_point(|subcommand| subcommand.parts().0 < spec.name);
+    let own = ALL[start..].iter().take_while(|subcommand| subcommand.parts().0 == spec.name);
     start..start + own.count()
 }
 
@@ -189,5 +189,5 @@ pub fn help(spec: &Spec) -> Value {
         lines.push(format!("{name} {}", subcommand.syntax).trim_end().into());
         lines.push(format!("    {}.", subcommand.summary));
     }
-    Value::Array(lines.into_iter().map(|it| Value::Simple(it.into())).collect())
+    Value::Array(lines.into_iter().map(|line| Value::Simple(line.into())).collect())
 }

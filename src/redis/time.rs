@@ -1,4 +1,4 @@
-//! The wall clock, and random numbers. Each request brings both along. The store uses that time
+//! The wall clock, and random numbers. Each request carries both. The store uses that time
 //! only while the cluster has no clock of its own.
 
 use std::hash::{BuildHasher, RandomState};

@@ -70,7 +70,7 @@ pub(super) fn check_later(notifier: &Arc<Notifier>, id: Id) -> impl Fn() + Send 
     let notifier = Arc::downgrade(notifier);
     move || {
         if let Some(notifier) = notifier.upgrade() {
-            notifier.submit(move |it, _| it.blocked.check(id));
+            notifier.submit(move |listeners, _| listeners.blocked.check(id));
         }
     }
 }
@@ -97,8 +97,8 @@ impl Client {
     }
 
     fn bytes(&self) -> usize {
-        let words = self.call.words.iter().map(|it| WORD_BYTES + it.len());
-        let keys = self.wait.keys.iter().map(|it| KEY_BYTES + 3 * it.len());
+        let words = self.call.words.iter().map(|word| WORD_BYTES + word.len());
+        let keys = self.wait.keys.iter().map(|key| KEY_BYTES + 3 * key.len());
         CLIENT_BYTES + words.chain(keys).sum::<usize>()
     }
 
@@ -106,6 +106,7 @@ impl Client {
         if let Some(unseen) = self.found_nothing(&result) {
             return Outcome::Empty(unseen);
         }
+
         let (revision, reply) = (result.revision, only_reply(Ok(result)));
         let named = match &reply {
             Value::Error(_) | Value::Failed(..) => return Outcome::Failed(reply),
@@ -129,10 +130,11 @@ impl Client {
             Purpose::First => Job::of(Mode::Blocking, [self.call.clone()]),
             Purpose::Woken => Job::of(Mode::Woken, [self.call.clone()]),
         };
+
         let id = self.id;
         Task::new(self.info.principal(), job, move |result, _| {
-            notifier.submit(move |it, replies| {
-                it.blocked.on_result(id, purpose, result, replies);
+            notifier.submit(move |listeners, replies| {
+                listeners.blocked.on_result(id, purpose, result, replies);
             });
         })
         .awaited_by(self.info.clone())
@@ -219,6 +221,7 @@ impl BlockedClients {
         let Some(memory) = pool.claim_for(client.info.principal().user(), client.bytes()) else {
             return client.responder.send(&[no_memory()], replies);
         };
+
         client.responder.resume_invalidations(replies);
         let deadline = client.timeout.map(|timeout| now.saturating_add(timeout));
         self.waiters.block(client.id, client.wait.clone(), deadline, unseen);
@@ -240,7 +243,7 @@ impl BlockedClients {
     /// Ends the waits of the matching clients with a reply. Returns how many there are.
     pub fn unblock(&mut self, matches: impl Fn(&ClientInfo) -> bool, reply: &Value) -> usize {
         let mut count = 0;
-        for (client, _) in self.clients.values().filter(|it| matches(&it.0.info)) {
+        for (client, _) in self.clients.values().filter(|entry| matches(&entry.0.info)) {
             self.waiters.unblock(client.id, reply.clone());
             count += 1;
         }
@@ -269,6 +272,7 @@ impl BlockedClients {
         }
         self.waiters.set_leader(self.notifier.has_leader());
         self.waiters.time_out(now);
+
         let mut has_sent = false;
         let mut consumers = Vec::new();
         while let outputs @ [_, ..] = &mut self.waiters.poll()[..] {
@@ -281,15 +285,17 @@ impl BlockedClients {
                 self.carry_out(output, replies);
             }
         }
+
         if let Some(node) = self.notifier.node().filter(|_| !consumers.is_empty()) {
             // The node keeps the callback, and the notifier keeps the node.
             let notifier = Arc::downgrade(&self.notifier);
             groups::check(node, consumers, move |consumers| {
                 if let Some(notifier) = notifier.upgrade() {
-                    notifier.submit(move |it, _| it.blocked.on_checked(&consumers));
+                    notifier.submit(move |listeners, _| listeners.blocked.on_checked(&consumers));
                 }
             });
         }
+
         // One wake-up, so that the attempts share a request and keep their order.
         if has_sent {
             (self.router.context.wake)();
@@ -309,16 +315,20 @@ impl BlockedClients {
     /// Sends the attempts that the check has not shown to be useless.
     fn on_checked(&mut self, consumers: &[Consumer]) {
         // One bound for all, or a later consumer could be sent without an earlier one.
-        let known = consumers.iter().filter_map(|it| self.waiters.known_revision(it.id)).max();
+        let known =
+            consumers.iter().filter_map(|consumer| self.waiters.known_revision(consumer.id)).max();
+
         let mut has_sent = false;
         for consumer in consumers {
-            if let Some(revision) = consumer.drained_at.filter(|it| Some(*it) >= known) {
+            if let Some(revision) = consumer.drained_at.filter(|revision| Some(*revision) >= known)
+            {
                 self.waiters.result(consumer.id, Outcome::Empty(revision + 1));
             } else {
                 self.send(consumer.id, Purpose::Woken);
                 has_sent = true;
             }
         }
+
         if has_sent {
             (self.router.context.wake)();
         }
@@ -363,6 +373,7 @@ impl BlockedClients {
         let Some((client, _)) = self.clients.get_mut(&id) else {
             return;
         };
+
         let outcome = match result {
             Ok(result) if purpose == Purpose::Probe => probed(&client.wait.demand, result),
             Ok(result) => client.attempted(result),
@@ -373,6 +384,7 @@ impl BlockedClients {
                 None => Outcome::Failed(error),
             },
         };
+
         if !matches!(outcome, Outcome::Served { .. }) {
             client.responder.resume_invalidations(replies);
         }
@@ -387,6 +399,7 @@ impl BlockedClients {
         client.registration = None;
         client.info.set_blocked(false);
         client.responder.restart_timer();
+
         match reply {
             Some(reply) => client.responder.send(std::slice::from_ref(reply), replies),
             None if client.info.conn.has_hung_up() => client.responder.close(LEFT),

@@ -1,7 +1,7 @@
 //! Reads from a blocking command what it would wait for, without the store. No I/O.
 //!
 //! A command that is queued behind others, or sent without a leader, waits before the store has
-//! seen it. Anything that is not plainly valid goes to the store first, which words the error.
+//! seen it. Anything that is not plainly valid goes to the store first, which produces the error.
 
 use bytes::Bytes;
 
@@ -119,6 +119,7 @@ impl Blocking {
             }
             _ => return None,
         };
+
         let wait = Wait { database, keys: keys.to_vec(), demand };
         (timeout_ms <= MAX_TIMEOUT_MS).then_some(Self { wait, timeout_ms })
     }

@@ -35,7 +35,7 @@ pub(super) fn check(
     (node.events)(
         0,
         Box::new(move |_, _| {
-            if let Some(state) = copy().and_then(|it| it.downcast::<Kv>().ok()) {
+            if let Some(state) = copy().and_then(|state| state.downcast::<Kv>().ok()) {
                 for consumer in &mut consumers {
                     consumer.drained_at = drained_at(&state, &consumer.wait);
                 }

@@ -65,6 +65,7 @@ pub fn plan(state: &mut ClientState, args: &[Bytes]) -> Plan {
     let Some(command) = command.filter(|_| call.size() <= MAX_COMMAND) else {
         return without_waiting(state, call);
     };
+
     let must_wait = !server.notifier.has_leader() || is_behind_others(state, &call, &command);
     let id = server.notifier.next_wait_id();
     let input = Arc::new(Input {
@@ -73,6 +74,7 @@ pub fn plan(state: &mut ClientState, args: &[Bytes]) -> Plan {
     });
     state.read_ahead = ReadAhead(Arc::downgrade(&input));
     let can_move = state.is_cluster_aware || state.can_be_redirected;
+
     Plan::handoff(move |responder| {
         let client = Client {
             id,
@@ -101,6 +103,7 @@ fn is_behind_others(state: &ClientState, call: &Call<Bytes>, command: &Blocking)
     {
         return false;
     }
+
     // A probe only reads, so it would not notice that the user may not pop.
     let (users, principal) = ((server.context.users)(), state.info.principal());
     let may_write = |key: &Bytes| {
@@ -135,6 +138,7 @@ fn attempt(server: &Arc<Server>, mut client: Client) {
     let job = Job::of(Mode::Blocking, [client.call.clone()]);
     let (shared, principal, began) = (server.clone(), client.info.principal(), Instant::now());
     let info = client.info.clone();
+
     let task = Task::new(principal, job, move |result, replies| {
         if let Ok(result) = &result
             && let Some(unseen) = client.found_nothing(result)
@@ -143,15 +147,18 @@ fn attempt(server: &Arc<Server>, mut client: Client) {
             client.registration = Some(shared.notifier.blocking_keys.register(&client.wait));
             return client.enqueue(&shared.notifier, Some(unseen));
         }
+
         match result.as_ref().err().and_then(Value::failure) {
             Some(Failure::Unknown | Failure::Withdrawn) => client.responder.close(UNKNOWN_OUTCOME),
             // A leader that refuses may never accept, for example during an upgrade.
             Some(failure) if failure == Failure::NoLeader || !shared.notifier.has_leader() => {
-                client.timeout = client.timeout.map(|it| it.saturating_sub(began.elapsed()));
+                client.timeout =
+                    client.timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
                 client.enqueue(&shared.notifier, None);
             }
             _ => client.responder.send(&[only_reply(result)], replies),
         }
     });
+
     server.router.run(task.awaited_by(info));
 }

@@ -281,6 +281,7 @@ impl<R> Waiters<R> {
             }
             queues[place].waiters.insert(id);
         }
+
         self.deadlines.extend(deadline.map(|at| (at, id)));
         let waiter = Waiter {
             wait,
@@ -294,6 +295,7 @@ impl<R> Waiters<R> {
         };
         self.all.insert(id, waiter);
         self.unsettled.insert(id);
+
         if let Some(unseen) = unseen {
             self.result(id, Outcome::Empty(unseen));
         }
@@ -305,7 +307,7 @@ impl<R> Waiters<R> {
         let Some(queues) = self.queues.get_mut(key) else {
             return;
         };
-        for queue in queues.iter_mut().filter(|it| it.database == database) {
+        for queue in queues.iter_mut().filter(|queue| queue.database == database) {
             queue.change(revision, change);
         }
         self.to_check.insert(Bytes::copy_from_slice(key));
@@ -324,8 +326,8 @@ impl<R> Waiters<R> {
     fn skip(&mut self, skipped: Revision, is_concerned: impl Fn(&Queue) -> bool) {
         self.skipped = self.skipped.max(skipped);
         for (key, queues) in &mut self.queues {
-            let queues = queues.iter_mut().filter(|it| it.unseen <= skipped);
-            for queue in queues.filter(|it| is_concerned(it)) {
+            let queues = queues.iter_mut().filter(|queue| queue.unseen <= skipped);
+            for queue in queues.filter(|queue| is_concerned(queue)) {
                 queue.changed = queue.changed.max(skipped);
                 queue.supply = queue.waiters.len() as u64;
                 self.to_check.insert(key.clone());
@@ -346,6 +348,7 @@ impl<R> Waiters<R> {
         if let Outcome::Empty(unseen) | Outcome::Probed { unseen, .. } = &outcome {
             waiter.first_seen.get_or_insert(*unseen);
         }
+
         let was_probing = waiter.state == State::Probing;
         waiter.state = State::Waiting;
         let (wait, queues) = (&waiter.wait, &mut self.queues);
@@ -378,6 +381,7 @@ impl<R> Waiters<R> {
                 }
             }
         }
+
         self.to_check.extend(waiter.wait.keys.iter().cloned());
         self.unsettled.insert(id);
     }
@@ -399,7 +403,7 @@ impl<R> Waiters<R> {
     /// Ends the wait of a client that has left or must leave. It makes no further attempt.
     pub fn disconnect(&mut self, id: Id) {
         if let Some(waiter) = self.all.get_mut(&id) {
-            waiter.ending.take_if(|it| matches!(it, Output::TimedOut(_)));
+            waiter.ending.take_if(|ending| matches!(ending, Output::TimedOut(_)));
         }
         self.interrupt(id, Output::Close(id));
     }
@@ -446,6 +450,7 @@ impl<R> Waiters<R> {
         let mut outputs = Vec::new();
         let mut unsettled = std::mem::take(&mut self.unsettled);
         unsettled.retain(|id| !self.end_if_due(*id, &mut outputs));
+
         if self.has_leader {
             let supplied = self.supplied();
             self.to_check.clear();
@@ -453,6 +458,7 @@ impl<R> Waiters<R> {
                 outputs.extend(self.start(*id, supplied.contains(id)));
             }
         }
+
         for id in unsettled {
             self.announce(id, &mut outputs);
         }
@@ -463,7 +469,7 @@ impl<R> Waiters<R> {
     pub(crate) fn known_revision(&self, id: Id) -> Option<Revision> {
         let waiter = self.all.get(&id)?;
         let queues = self.queues_of(&waiter.wait);
-        let revisions = queues.map(|it| it.changed.max(it.unseen.saturating_sub(1)));
+        let revisions = queues.map(|queue| queue.changed.max(queue.unseen.saturating_sub(1)));
         revisions.chain(waiter.first_seen).max()
     }
 
@@ -478,6 +484,7 @@ impl<R> Waiters<R> {
         if waiter.ending.is_none() || waiter.is_in_flight() || needs_attempt {
             return false;
         }
+
         outputs.extend(waiter.ending.take());
         self.remove(id);
         true
@@ -490,6 +497,7 @@ impl<R> Waiters<R> {
         if let Some(at) = waiter.deadline {
             self.deadlines.remove(&(at, id));
         }
+
         for key in waiter.wait.keys {
             let Some(queues) = self.queues.get_mut(&key) else {
                 continue;
@@ -537,6 +545,7 @@ impl<R> Waiters<R> {
             let ahead = queue.ahead_of(id);
             ahead.is_some_and(|ahead| self.all[&ahead].state != State::Attempting)
         });
+
         let waiter = self.all.get_mut(&id)?;
         match waiter.state {
             State::Probing | State::Attempting => None,
@@ -558,13 +567,14 @@ impl<R> Waiters<R> {
 
     /// Reports a client as blocked, unless its next request is imminent.
     fn announce(&mut self, id: Id, outputs: &mut Vec<Output<R>>) {
-        let Some(waiter) = self.all.get(&id).filter(|it| !it.is_in_flight()) else {
+        let Some(waiter) = self.all.get(&id).filter(|waiter| !waiter.is_in_flight()) else {
             return;
         };
         let has_enough = |queue: &Queue| {
             queue.demand != Demand::Entries && queue.supply >= queue.waiters.len() as u64
         };
         let is_imminent = self.has_leader && self.queues_of(&waiter.wait).any(has_enough);
+
         let is_due = !waiter.is_announced && !is_imminent;
         if waiter.state != State::Waiting || !waiter.is_announced && is_imminent {
             self.unsettled.insert(id);

@@ -156,6 +156,7 @@ impl Worker {
             let has_room = self.in_flight.len() < MAX_IN_FLIGHT;
             let operation = jobs.operations.pop_front_if(|_| has_room);
             drop(jobs);
+
             for (request, reply) in requests {
                 self.serve(&request, reply);
             }
@@ -163,15 +164,18 @@ impl Worker {
             if let Some((operation, then)) = operation {
                 self.begin(&operation, then);
             }
+
             let (pause, monitors) = (&self.server.pause, &self.server.monitors);
             let waits = [again, pause.check(), monitors.check(self.server.notifier.node())];
             let wait = waits.into_iter().flatten().min();
             let until = wait.map_or(Duration::MAX, |wait| self.multiplexer.now() + wait);
             self.multiplexer.wait(until, &mut completions)?;
+
             for completion in completions.drain(..) {
                 let sum = self.in_flight.remove(&completion.tag);
                 let answered = self.fence.check(completion.server, completion.result);
-                if let (Some(sum), Ok(Answer::Reply(reply))) = (sum, answered.map(|it| it.answer))
+                if let (Some(sum), Ok(Answer::Reply(reply))) =
+                    (sum, answered.map(|response| response.answer))
                     && let Some(outcome) = decode(&reply)
                 {
                     sum.add(&outcome);
@@ -193,6 +197,7 @@ impl Worker {
         let sum = Arc::new(Sum(Mutex::new((Outcome::default(), Some(then)))));
         let (overview, request) = ((self.server.context.look)(), encode(operation));
         self.fence.learn(&overview.members);
+
         let dial_address = self.server.frontend.forwarder.dial_address.get();
         for (place, (id, address)) in overview.status.members.iter().enumerate() {
             if *id == overview.status.id || !operation.concerns(*id) {
@@ -200,11 +205,12 @@ impl Worker {
             }
             self.last_tag += 1;
             self.in_flight.insert(self.last_tag, sum.clone());
-            let dialled = dial_address.and_then(|it| it(address));
+            let dialled = dial_address.and_then(|dial| dial(address));
             let target = (place, dialled.as_deref().unwrap_or(address));
             let ask = (Ask::Query(request.clone()), Fence::KNOWN);
             self.multiplexer.ask(0, target, self.last_tag, ask, TIMEOUT);
         }
+
         operation.start(&self.server, move |outcome| sum.add(&outcome));
     }
 }

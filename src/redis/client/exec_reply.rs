@@ -30,6 +30,7 @@ impl ExecReply {
         if self.known.is_empty() {
             return from_store;
         }
+
         let mut all = Vec::with_capacity(from_store.len() + self.known.len());
         let mut from_store = from_store.into_iter();
         let mut taken = 0;

@@ -89,15 +89,18 @@ pub fn describe(client: &ClientInfo, users: &Users, is_running: bool, out: &mut 
     let is_busy = is_running || client.conn.is_held();
     let input = if is_busy { attrs.input_bytes } else { 0 };
     let output = client.conn.queued();
+
     let watched = attrs.watched.0.lock();
     let (watched_keys, watched_bytes) = (watched.keys.len(), watched.memory());
     drop(watched);
-    let redirect = attrs.tracking.as_ref().map(|it| it.options().redirect);
+
+    let redirect = attrs.tracking.as_ref().map(|tracking| tracking.options().redirect);
     let command = attrs.last.map_or("NULL".into(), |last| match last.subcommand {
         Some(subcommand) => format!("{}|{}", last.name, subcommand.to_ascii_lowercase()),
         None => last.name.into(),
     });
     let idle_since = attrs.last.map_or(client.since, |last| last.at);
+
     // Writing into memory does not fail.
     let _ = writeln!(
         out,
@@ -120,7 +123,7 @@ pub fn describe(client: &ClientInfo, users: &Users, is_running: bool, out: &mut 
         input + output + attrs.queued_bytes + watched_bytes,
         if output > 0 { "rw" } else { "r" },
         name_as_field(client.user_name(users)),
-        redirect.map_or(-1, |it| it.map_or(0, |it| it.id as i64)),
+        redirect.map_or(-1, |redirect| redirect.map_or(0, |redirect| redirect.id as i64)),
         2 + u8::from(attrs.version == Version::Three),
         String::from_utf8_lossy(&attrs.library.0),
         String::from_utf8_lossy(&attrs.library.1),
@@ -128,20 +131,21 @@ pub fn describe(client: &ClientInfo, users: &Users, is_running: bool, out: &mut 
 }
 
 fn flags(client: &ClientInfo, attrs: &Attributes) -> String {
-    let tracking = attrs.tracking.as_ref().map(|it| it.options());
-    let redirect = tracking.as_ref().and_then(|it| it.redirect.as_ref());
+    let tracking = attrs.tracking.as_ref().map(|tracking| tracking.options());
+    let redirect = tracking.as_ref().and_then(|options| options.redirect.as_ref());
     let flags = [
         ('O', attrs.is_monitor),
         ('P', client.has_subscribed()),
         ('x', attrs.queued.is_some()),
         ('b', client.is_blocked()),
         ('t', tracking.is_some()),
-        ('R', redirect.is_some_and(|it| it.is_broken)),
-        ('B', tracking.as_ref().is_some_and(|it| it.is_broadcast)),
+        ('R', redirect.is_some_and(|redirect| redirect.is_broken)),
+        ('B', tracking.as_ref().is_some_and(|options| options.is_broadcast)),
         ('r', attrs.is_readonly),
         ('e', client.conn.is_protected()),
         ('T', attrs.is_no_touch),
     ];
+
     let set = flags.iter().filter(|(_, is_set)| *is_set);
     let set: String = set.map(|(flag, _)| flag).collect();
     if set.is_empty() { "N".into() } else { set }

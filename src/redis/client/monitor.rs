@@ -83,6 +83,7 @@ impl Monitors {
             state.asked_at = Some(now);
         }
         drop(state);
+
         if is_stale {
             self.retain(|client| {
                 let why = "this node cannot confirm who may use MONITOR";
@@ -116,16 +117,19 @@ pub fn write_line(
     let (seconds, micros) = (now / 1_000_000, now % 1_000_000);
     // Writing into memory does not fail.
     let _ = write!(out, "+{seconds}.{micros:06} [{database} {source}]");
+
     let mut room = MAX_SHOWN;
     for (place, word) in words.iter().enumerate() {
         if room == 0 {
             let _ = write!(out, " \"... ({} more arguments)\"", words.len() - place);
             break;
         }
+
         let is_secret = secret.is_some_and(|first| place >= first);
         let word = if is_secret { b"(redacted)" } else { &word[..] };
         let (shown, rest) = word.split_at(word.len().min(room));
         room = room.saturating_sub(shown.len() + 3);
+
         out.extend_from_slice(b" \"");
         escape(shown, out);
         if !rest.is_empty() {

@@ -47,7 +47,9 @@ impl Operation {
     /// Whether it can have an effect at this node.
     pub fn concerns(&self, node: NodeId) -> bool {
         match self {
-            Self::List(filters) | Self::Kill(filters) => filters.iter().all(|it| it.concerns(node)),
+            Self::List(filters) | Self::Kill(filters) => {
+                filters.iter().all(|filter| filter.concerns(node))
+            }
             Self::Unblock { id, .. } => base_of(*id) == id_base(node),
             Self::Pause { .. } | Self::Unpause => true,
         }
@@ -58,13 +60,14 @@ impl Operation {
         let Self::Unblock { id, is_error } = *self else {
             return then(self.run(server));
         };
+
         let reply = if is_error {
             Value::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
         } else {
             Value::NullArray
         };
         server.notifier.submit(move |listeners, replies| {
-            let count = listeners.blocked.unblock(|it| it.id == id, &reply);
+            let count = listeners.blocked.unblock(|client| client.id == id, &reply);
             // The client is no longer blocked when the administrator gets the reply.
             listeners.blocked.advance(listeners.now, replies);
             then(Outcome { count: count as u64, ..Outcome::default() });
@@ -79,6 +82,7 @@ impl Operation {
             clients.retain(|client| filters.iter().all(|filter| filter.matches(client)));
             clients
         };
+
         match self {
             Self::List(filters) => {
                 let users = (server.context.users)();

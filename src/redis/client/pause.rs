@@ -64,7 +64,7 @@ impl Pause {
         if !self.is_active.load(Ordering::SeqCst) {
             return None;
         }
-        self.current.lock().as_ref().map(|it| it.scope)
+        self.current.lock().as_ref().map(|current| current.scope)
     }
 
     /// Calls `resume` when the pause has ended, on any thread. Until then the client counts as
@@ -93,6 +93,7 @@ impl Pause {
         };
         self.is_active.store(false, Ordering::SeqCst);
         drop(current);
+
         let had_waiters = !ended.waiting.is_empty();
         for waiter in ended.waiting {
             waiter.client.set_blocked(false);
@@ -107,16 +108,19 @@ impl Pause {
     /// connections must not use up the client limit.
     pub fn check(&self) -> Option<Duration> {
         self.end_if(|current| current.until <= Instant::now());
+
         let mut guard = self.current.lock();
         let current = guard.as_mut()?;
         let left = current.until.saturating_duration_since(Instant::now());
         if !current.has_departures.swap(false, Ordering::SeqCst) {
             return Some(left.min(SWEEP));
         }
+
         let waiters = mem::take(&mut current.waiting).into_iter();
         let gone: Vec<Waiter>;
-        (gone, current.waiting) = waiters.partition(|it| it.client.conn.has_hung_up());
+        (gone, current.waiting) = waiters.partition(|waiter| waiter.client.conn.has_hung_up());
         drop(guard);
+
         for waiter in gone {
             waiter.client.conn.cut("it hung up during CLIENT PAUSE");
         }

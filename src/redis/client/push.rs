@@ -74,6 +74,7 @@ impl ClientInfo {
         let part = output.parts.pop_front().unwrap_or_default();
         output.bytes -= part.len();
         drop(output);
+
         let write = |out: &mut Vec<u8>| {
             out.extend(part);
             // Under the buffer's lock, so that the reply to the next command comes behind.
@@ -88,6 +89,7 @@ impl ClientInfo {
         if self.conn.is_closed() {
             return;
         }
+
         let version = self.attrs.lock().version;
         let encoded = message.encoded(version);
         if encoded.bytes.len() > SharedBytes::SHORT
@@ -108,6 +110,7 @@ impl ClientInfo {
             let why = format!("subscriber output buffer limit exceeded: {unread} bytes unread");
             return self.conn.cut(&why);
         }
+
         match output.parts.back_mut() {
             Some(part) => {
                 let before = part.len();

@@ -77,6 +77,7 @@ impl Queue {
         // The node answers some subcommands of the store's commands, such as `MEMORY STATS`.
         let is_local = !command.is_of_store() && subcommands::find(command.spec, &args).is_some();
         let is_encoded = is_long && Command::of_store(&args[0]).is_some() && !is_local;
+
         if is_encoded {
             self.tail_bytes += size + 4 * args.len();
         } else {
@@ -88,10 +89,12 @@ impl Queue {
         if self.len() == MAX_QUEUED {
             return Err(format!("{MAX_QUEUED} commands"));
         }
+
         if is_encoded {
             self.tail.push(self.database, &args);
             return Ok(());
         }
+
         if self.commands.len() == MAX_QUEUED_LOCAL {
             return Err(format!("{MAX_STEPS} commands about the connection or the node"));
         }
@@ -122,7 +125,7 @@ impl Queue {
 
     /// The commands that are kept as words.
     pub fn commands(&self) -> impl Iterator<Item = (&Command, &Vec<Bytes>)> {
-        self.commands.iter().map(|it| (&it.command, &it.args))
+        self.commands.iter().map(|queued| (&queued.command, &queued.args))
     }
 
     pub fn len(&self) -> usize {

@@ -30,7 +30,7 @@ impl ReplyOrder {
     /// Reserves the place after the replies so far for a reply of the store.
     pub fn reserve(&mut self, is_muted: bool) {
         let offset = self.local.len();
-        if is_muted || offset > self.marks.back().map_or(0, |it| it.offset) {
+        if is_muted || offset > self.marks.back().map_or(0, |mark| mark.offset) {
             self.marks.push_back(Mark { place: self.expected, offset, is_muted });
         }
         self.expected += 1;
@@ -43,7 +43,7 @@ impl ReplyOrder {
 
     /// Whether the store's reply after the next `skipped` ones is suppressed.
     pub fn is_muted(&self, skipped: usize) -> bool {
-        self.marks.iter().any(|it| it.is_muted && it.place == self.answered + skipped)
+        self.marks.iter().any(|mark| mark.is_muted && mark.place == self.answered + skipped)
     }
 
     /// The unwritten local replies that wait for no reply of the store.
@@ -59,8 +59,8 @@ impl ReplyOrder {
     pub fn write(&mut self, values: &[Value], version: Version, out: &mut Vec<u8>) {
         self.write_due(out);
         for value in values {
-            let mark = self.marks.pop_front_if(|it| it.place == self.answered);
-            if !mark.is_some_and(|it| it.is_muted) {
+            let mark = self.marks.pop_front_if(|mark| mark.place == self.answered);
+            if !mark.is_some_and(|mark| mark.is_muted) {
                 value.write(version, out);
             }
             self.answered += 1;

@@ -39,7 +39,7 @@ impl Encoder {
         match &mut self.order {
             Some(order) => order.write(values, self.version, out),
             None if self.is_muted => {}
-            None => values.iter().for_each(|it| it.write(self.version, out)),
+            None => values.iter().for_each(|value| value.write(self.version, out)),
         }
     }
 }
@@ -65,7 +65,7 @@ impl Responder {
         responder
     }
 
-    pub fn with(mut self, outage_errors: OutageErrors) -> Self {
+    pub fn with_outage_errors(mut self, outage_errors: OutageErrors) -> Self {
         self.outage_errors = outage_errors;
         self
     }
@@ -96,7 +96,7 @@ impl Responder {
     /// Sends the replies that are ready, and the batch's local replies up to the next missing one.
     pub fn send_partial(&mut self, values: &[Value]) {
         let order = self.encoder.order.as_ref();
-        if values.is_empty() && order.is_none_or(|it| it.due().is_empty()) {
+        if values.is_empty() && order.is_none_or(|order| order.due().is_empty()) {
             return;
         }
         let Some(values) = self.outage_errors.translate(values) else {
@@ -116,7 +116,7 @@ impl Responder {
     /// redirect until its replies have ended.
     pub fn can_stream(&self, skipped: usize) -> bool {
         let order = self.encoder.order.as_ref();
-        let is_muted = order.map_or(self.encoder.is_muted, |it| it.is_muted(skipped));
+        let is_muted = order.map_or(self.encoder.is_muted, |order| order.is_muted(skipped));
         !is_muted && !self.client().has_subscribed() && self.client().begin_streaming()
     }
 
@@ -157,6 +157,7 @@ impl Responder {
         self.is_answered = true;
         self.timer.replied(values);
         self.timer.answered();
+
         let write = |out: &mut Vec<u8>| {
             self.encoder.write(values, out);
             if let Some(tracking) = &self.tracking {

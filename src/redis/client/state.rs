@@ -99,7 +99,8 @@ impl ClientState {
     pub fn responder(&self, timer: Timer) -> Responder {
         let is_muted = self.reply_mode != ReplyMode::All;
         let errors = self.outage_errors(timer.args.first().map_or(&[], |name| name));
-        Responder::new(self.version, is_muted, self.tracking.clone(), timer).with(errors)
+        Responder::new(self.version, is_muted, self.tracking.clone(), timer)
+            .with_outage_errors(errors)
     }
 
     /// The errors for the command with this name. Cluster clients and users of `ONCE` know the
@@ -160,9 +161,11 @@ impl ClientState {
         (attrs.version, attrs.name) = (Version::Two, Bytes::new());
         attrs.is_no_touch = false;
         drop(attrs);
+
         self.info.conn.set_protected(false);
         self.server.monitors.remove(self.info.id);
         self.is_monitor = false;
+
         self.reply_mode = ReplyMode::All;
         self.queue = None;
         self.watched = Watched::default();

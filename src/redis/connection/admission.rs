@@ -44,17 +44,20 @@ pub fn admit(
     if args[0].eq_ignore_ascii_case(b"POST") || args[0].eq_ignore_ascii_case(b"Host:") {
         return Verdict::Close(Value::error("ERR this is not HTTP"));
     }
+
     // Whatever refuses this SELECT, even a missing login, the client means another database.
     let selected = guards::selected(args);
     let is_refused = |number: Option<u8>| {
-        number.is_none_or(|it| it != client.info.database() && client.needs_auth())
+        number.is_none_or(|number| number != client.info.database() && client.needs_auth())
     };
     client.has_no_database |= selected.is_some_and(is_refused);
+
     let command = match command {
         Ok(command) => command,
         Err(error) => return reject(client, error),
     };
     let name = command.spec.name;
+
     if client.needs_auth() && !matches!(name, "auth" | "hello" | "quit" | "reset") {
         return lookups::admit(client, command, args);
     }
@@ -67,15 +70,18 @@ pub fn admit(
     if selected == Some(None) && client.queue.is_some() {
         return reject(client, Value::error("ERR DB index is out of range"));
     }
+
     if client.queue.is_some() && !controls_transaction(name) {
         return Verdict::Queue(command);
     }
+
     if let Some(redirect) = redirect(client, command.spec, args) {
         return Verdict::Refuse(redirect);
     }
     if is_paused(client, command, args) {
         return Verdict::Pause;
     }
+
     match authenticator.clearance(client, command, args, confirmation) {
         Clearance::Granted => Verdict::Run(command),
         Clearance::Unknown => Verdict::Confirm(command),
@@ -119,7 +125,8 @@ fn is_paused(client: &ClientState, command: Command, args: &[Bytes]) -> bool {
             let queue = client.queue.as_ref().filter(|queue| !queue.is_broken);
             queue.is_some_and(|queue| {
                 let mut queued = queue.commands();
-                queue.tail.count() > 0 || queued.any(|(it, args)| guards::may_write(*it, args))
+                queue.tail.count() > 0
+                    || queued.any(|(command, args)| guards::may_write(*command, args))
             })
         }
         // The leader knows the flags of a cached script.
@@ -152,6 +159,7 @@ fn redirect(client: &ClientState, spec: &Spec, args: &[Bytes]) -> Option<Value> 
     if client.is_readonly && spec.is(READ) {
         return None;
     }
+
     let key = spec.keys(args).next()?;
     let leader = (client.server.context.leader_elsewhere)()?;
     let (host, port) = host_and_port(&leader);

@@ -38,8 +38,8 @@ pub fn is_independent(client: &ClientState, command: Command, args: &[Bytes]) ->
             let mut queued = queue.commands();
             queue.is_broken
                 || queue.database() == client.info.database()
-                    && queued.all(|(it, args)| {
-                        is_store_call(*it, args) || is_independent(client, *it, args)
+                    && queued.all(|(command, args)| {
+                        is_store_call(*command, args) || is_independent(client, *command, args)
                     })
         }),
         _ => false,
@@ -48,7 +48,7 @@ pub fn is_independent(client: &ClientState, command: Command, args: &[Bytes]) ->
 
 /// The reads of streams block only with an option.
 fn may_block(command: Command, args: &[Bytes]) -> bool {
-    let has_option = || args.iter().any(|it| it.eq_ignore_ascii_case(b"BLOCK"));
+    let has_option = || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"BLOCK"));
     command.spec.is(BLOCK) && (command.spec.group != "stream" || has_option())
 }
 

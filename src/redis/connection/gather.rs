@@ -34,7 +34,7 @@ const MAX_GATHERED: usize = 256 << 10;
 /// be slow.
 const MAX_GATHER_TIME: Duration = Duration::from_millis(5);
 
-/// What a connection does with what it has gathered. Except for the first, the batch is empty.
+/// What a connection does with what it has gathered. Except for `Batch`, the batch is empty.
 pub enum Next {
     /// Run the batch, unless it is empty.
     Batch,
@@ -105,16 +105,19 @@ impl Connection {
     ) -> ControlFlow<Next> {
         let args = &self.backlog[0];
         let command = Command::find(args);
+
         let unconfirmed = self.client.info.unconfirmed.weight();
         if unconfirmed > 0 {
             if !gathered.batch.is_empty() {
                 return Break(Next::Batch);
             }
-            let may_overtake = command.as_ref().is_ok_and(|it| it.changes_subscriptions());
+            let may_overtake =
+                command.as_ref().is_ok_and(|command| command.changes_subscriptions());
             if unconfirmed >= MAX_UNCONFIRMED || !may_overtake {
                 return Break(Next::AwaitSubscriptions);
             }
         }
+
         let authenticator = &mut self.authenticator;
         let plan = match admit(&mut self.client, authenticator, command, args, confirmation) {
             Verdict::Run(command) => return self.run_first(command, gathered),
@@ -143,24 +146,29 @@ impl Connection {
         if !(gathered.batch.is_empty() || is_independent && gathered.batch.has_room_for(size)) {
             return Break(Next::Batch);
         }
+
         // Tasks that share the connection read their cache as soon as their own write has its
         // reply. Only the invalidations of the last command can follow the replies, as in Redis.
         if let Some(tracking) = client.tracking.as_ref().filter(|_| !gathered.batch.is_empty()) {
             tracking.write_early_invalidations(client.version, &mut gathered.early_invalidations);
         }
+
         self.may_block = !is_independent && command.spec.is(BLOCK);
         // A blocked command would keep the buffer that it shares. A large one has its own.
         if self.may_block && args.iter().map(Bytes::len).sum::<usize>() <= LARGE_REQUEST {
             *args = detached(args);
         }
+
         observers::admitted(client, command, args, gathered.since);
         observers::running(client, command, args, traced.is_some());
         let mut executed = Executed { label: command.label(args), queued: Vec::new() };
+
         if is_independent && command.is_of_store() {
             let args = self.start_first(executed, gathered);
             self.add_call(self.client.call(args), size, gathered);
             return Continue(());
         }
+
         let since = Instant::now();
         let plan = match traced {
             Some(wanted) => traced_scripts::plan(client, args, wanted),
@@ -171,6 +179,7 @@ impl Connection {
         } else if client.queue.is_none() {
             self.queued = Vec::new();
         }
+
         match plan {
             Plan::Call(call) => {
                 self.start_first(executed, gathered);
@@ -179,12 +188,13 @@ impl Connection {
             Plan::Transaction(transaction, tail) => {
                 self.start_first(executed, gathered);
                 let known = transaction.exec.known.iter();
-                gathered.known_bytes += known.map(|(_, it)| it.weight()).sum::<usize>();
+                gathered.known_bytes += known.map(|(_, reply)| reply.weight()).sum::<usize>();
                 gathered.batch.add_transaction(transaction, tail, size);
             }
             Plan::LogIn(login) => return Break(Next::LogIn(login)),
             plan => self.finish_first(plan, Some(executed), since, gathered)?,
         }
+
         let has_time = || !time_slice::is_over(gathered.since.elapsed(), MAX_GATHER_TIME);
         if is_independent || gathered.batch.is_empty() && has_time() {
             Continue(())
@@ -216,6 +226,7 @@ impl Connection {
             let expected = self.expected_commands();
             self.started.commands.reserve_exact(expected);
         }
+
         self.started.add(executed);
         gathered.order.reserve(self.client.reply_mode != ReplyMode::All);
         self.advance_reply_mode();
@@ -260,6 +271,7 @@ impl Connection {
                 return Break(Next::Alone(plan, args));
             }
         };
+
         // The notifier thread will write the next replies.
         gathered.send_local(&self.client);
         let bytes = args.iter().map(|arg| arg.len() + 64).sum();
@@ -285,7 +297,7 @@ impl Connection {
         self.advance_reply_mode();
     }
 
-    /// Enters a local reply into the statistics.
+    /// Records a local reply in the statistics.
     fn account(&self, executed: Option<Executed>, args: &[Bytes], since: Instant, reply: &Value) {
         let account = Account {
             records: &self.client.server.records,
@@ -296,7 +308,7 @@ impl Connection {
         if let Some(executed) = executed {
             account.replied_locally(&executed, reply);
         } else if let Value::Error(_) = reply {
-            let label = Command::named(&args[0]).map(|it| it.label(args));
+            let label = Command::named(&args[0]).map(|command| command.label(args));
             account.records.refused(label, reply);
         }
     }

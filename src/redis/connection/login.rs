@@ -125,6 +125,7 @@ impl Authenticator {
         if !guards::needs_confirmation(client, command, args) || is_covered() {
             return Clearance::Granted;
         }
+
         match confirmation {
             Some(Ok(who)) => {
                 client.info.set_user(who);
@@ -137,6 +138,7 @@ impl Authenticator {
             Some(Err(LoginError::NotNow(why))) => self.failure = Some(why),
             None => {}
         }
+
         self.failure.as_ref().map_or(Clearance::Unknown, |why| {
             let errors = client.outage_errors(&args[0]);
             Clearance::Unavailable(errors.not_executed("CLUSTERDOWN", why))

@@ -27,7 +27,8 @@ pub fn admit(client: &mut ClientState, command: Command, args: &[Bytes]) -> Verd
         && client.queue.is_none()
         && args.iter().map(Bytes::len).sum::<usize>() <= MAX_BYTES;
     let is_lookup =
-        |word: &Bytes| LOOKUPS.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
+        |word: &Bytes| LOOKUPS.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+
     let verdict = match (command.spec.name, &args[1..]) {
         ("sentinel", [word, ..]) if is_open && is_lookup(word) => Verdict::Run(command),
         // Libraries check their connections with this.
@@ -36,6 +37,7 @@ pub fn admit(client: &mut ClientState, command: Command, args: &[Bytes]) -> Verd
         ("client", _) if is_open => Verdict::Refuse(Value::error("ERR CLIENT needs a login")),
         _ => return Verdict::Refuse(Value::error(NO_AUTH)),
     };
+
     if client.lookups == MAX_COMMANDS {
         return Verdict::Close(Value::error(NO_AUTH));
     }

@@ -29,8 +29,10 @@ fn subcommand(spec: &'static Spec, args: &[Bytes]) -> Option<&'static str> {
     {
         return None;
     }
+
     let names = first.split([' ', ']']).next()?.split('|');
-    let mut names = names.filter(|name| name.starts_with(|it: char| it.is_ascii_uppercase()));
+    let mut names =
+        names.filter(|name| name.starts_with(|letter: char| letter.is_ascii_uppercase()));
     names.find(|name| name.as_bytes().eq_ignore_ascii_case(given))
 }
 
@@ -41,13 +43,15 @@ pub fn running(client: &ClientState, command: Command, args: &[Bytes], is_traced
     if !is_monitored && client.tracking.is_none() {
         return;
     }
+
     let queue = client.queue.as_ref();
-    let queue = queue.filter(|it| command.spec.name == "exec" && !it.is_broken);
+    let queue = queue.filter(|queue| command.spec.name == "exec" && !queue.is_broken);
     let commands = || {
         let queued = queue.into_iter().flat_map(|queue| queue.commands());
         let queued = queued.map(|(command, args)| (*command, &args[..]));
         queued.chain([(command, args)])
     };
+
     if let Some(tracking) = &client.tracking {
         track(client, tracking, commands(), is_traced);
         // The end of a long transaction is encoded already.
@@ -55,6 +59,7 @@ pub fn running(client: &ClientState, command: Command, args: &[Bytes], is_traced
             tracking.will_read_any();
         }
     }
+
     // A command that has waited for its login was shown before.
     let logs_in = matches!(command.spec.name, "auth" | "hello");
     if is_monitored && !(logs_in && client.auth_result.lock().is_some()) {
@@ -81,6 +86,7 @@ fn track<'a>(
                 Selection::All => {}
             }
         }
+
         // The trace of a script will show what it has written.
         if !is_traced {
             tracking.invalidate_with_reply(&key_specs::written_keys(args));
@@ -105,6 +111,7 @@ fn monitor<'a>(client: &ClientState, commands: impl Iterator<Item = (Command, &'
         if command.spec.is(ADMIN) || guards::administers_clients(command, args) {
             continue;
         }
+
         let secret = guards::first_secret(command, args);
         write_line(database, address, args, secret, &mut line);
         server.monitors.show(&server.context, &line);

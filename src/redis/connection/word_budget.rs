@@ -15,7 +15,7 @@ use crate::net::ReadPause;
 /// The memory of a parsed word, besides its text.
 const WORD_BYTES: usize = 100;
 
-/// So many words of a connection are not counted, and never wait.
+/// Up to this many words of a connection are not counted, and never wait.
 pub const FEW_WORDS: usize = 256;
 
 pub struct WordBudget {

@@ -107,7 +107,9 @@ impl<'a> Outcomes<'a> {
     pub fn found(&mut self) -> Result<Option<Versioned>, Value> {
         match self.next()? {
             Outcome::Found(found) => Ok(found),
-            Outcome::Records { records, .. } => Ok(records.into_iter().next().map(|(_, it)| it)),
+            Outcome::Records { records, .. } => {
+                Ok(records.into_iter().next().map(|(_, found)| found))
+            }
             _ => Err(unexpected_reply("expected a get result")),
         }
     }
@@ -187,10 +189,10 @@ pub fn life(left_ms: i64) -> Option<Life> {
 }
 
 /// The condition that the key exists, or that it does not.
-pub fn exists(key: &Bytes, there: bool) -> Condition {
+pub fn exists(key: &Bytes, must_exist: bool) -> Condition {
     Condition {
         key: key.clone(),
-        is: if there { Comparison::NotEqual } else { Comparison::Equal },
+        is: if must_exist { Comparison::NotEqual } else { Comparison::Equal },
         // A missing key has the version 0.
         test: Test::Version(0),
     }

@@ -81,6 +81,7 @@ pub fn copy(args: &[Bytes]) -> Translated {
     if from == to {
         return Value::error("ERR source and destination objects are the same").into();
     }
+
     let missing = if replaces { Vec::new() } else { vec![exists(&to, false)] };
     let fragment = TxnFragment::new(vec![Step::Copy { from, to }], |done| {
         Ok(Value::flag(done.held && done.existed()?))
@@ -136,6 +137,7 @@ impl ExpireFlags {
                 }
             }
         }
+
         let message = match only {
             Self { without: true, .. } if only.with || only.longer || only.shorter => {
                 "ERR NX and XX, GT or LT options at the same time are not compatible"
@@ -176,6 +178,7 @@ fn expire_in(args: &[Bytes], unit: Unit, command: &str) -> Translated {
         Ok(left) => left,
         Err(error) => return error.into(),
     };
+
     let fragment = TxnFragment::new(vec![set_ttl(key, left)], |done| {
         Ok(Value::flag(done.held && done.existed()?))
     });
@@ -196,8 +199,8 @@ pub fn persist(args: &[Bytes]) -> Translated {
     let steps = vec![peek(key), fragment::expire(key, Life::UntilDeleted)];
     let fragment = TxnFragment::new(steps, |done| {
         let found = done.found()?;
-        let had_a_time = found.is_some_and(|found| found.expiry != Expiry::Never);
-        Ok(Value::flag(had_a_time))
+        let had_ttl = found.is_some_and(|found| found.expiry != Expiry::Never);
+        Ok(Value::flag(had_ttl))
     });
     fragment.into()
 }

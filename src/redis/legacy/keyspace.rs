@@ -41,6 +41,7 @@ pub fn run(router: &Arc<Router>, task: Task, replies: &mut Replies) -> Option<Ta
     else {
         return Some(task);
     };
+
     let start: Result<(Query, Next), Value> = match &call.words[0].to_ascii_lowercase()[..] {
         b"dbsize" => Ok((
             Query::Size,
@@ -53,6 +54,7 @@ pub fn run(router: &Arc<Router>, task: Task, replies: &mut Replies) -> Option<Ta
         b"scanfrom" => scan(&call.words),
         _ => return Some(task),
     };
+
     match start {
         Ok((query, next)) => repeat(router.clone(), task, query, next),
         Err(error) => router.deliver(task, JobResult::of(0, vec![error], End::Stopped), replies),
@@ -103,6 +105,7 @@ fn random() -> (Query, Next) {
 fn scan(words: &[Bytes]) -> Result<(Query, Next), Value> {
     let cursor = str::from_utf8(&words[2]).ok().and_then(|text| text.parse::<u64>().ok());
     let cursor = cursor.ok_or(Value::error("ERR invalid cursor"))?;
+
     let (mut pattern, mut count, mut is_string) = (&b"*"[..], 10, true);
     for option in words[3..].chunks(2) {
         match (&option[0].to_ascii_uppercase()[..], option.get(1)) {
@@ -114,11 +117,13 @@ fn scan(words: &[Bytes]) -> Result<(Query, Next), Value> {
             _ => return Err(Value::error(SYNTAX)),
         }
     }
+
     let pattern = Pattern::new(pattern)?;
     let (first, end) = pattern.range();
     let mut sought = (cursor != 0 && words[1].is_empty()).then_some(cursor % (1 << 43));
     let scan = Scan::range(first.clone().max(words[1].clone()), end)
         .with_limit(sought.map_or(count, |_| PAGE));
+
     Ok(paged(scan, move |page, scan| {
         let mut keys = page.items.into_iter().map(|item| item.key);
         if let Some(hash) = sought {
@@ -129,6 +134,7 @@ fn scan(words: &[Bytes]) -> Result<(Query, Next), Value> {
             scan.start = found.or(page.next).unwrap_or(first.clone());
             return None;
         }
+
         let found = keys.filter(|key| is_string && pattern.matches(key)).map(Value::Bulk);
         let cursor = Value::text(page.next.as_deref().map_or(0, cursor_of).to_string());
         let reply = Value::Array(vec![cursor, Value::Array(found.collect())]);

@@ -47,7 +47,7 @@ impl State {
     }
 }
 
-/// `None` for a command that needs cluster version 5, or the [`optimistic`] way.
+/// `None` for a command that needs cluster version 5, or that must run in [`optimistic`].
 fn translate(call: &Call<Bytes>) -> Option<TxnFragment> {
     let translate: fn(&[Bytes]) -> Translated = match &call.words[0].to_ascii_lowercase()[..] {
         _ if call.database != 0 => return None,
@@ -110,10 +110,10 @@ fn unchanged(watched: &[Watched<Bytes>]) -> Vec<Condition> {
 /// Executes as much of a job as one transaction can.
 pub fn run(router: &Arc<Router>, task: Task, replies: &mut Replies) {
     let mut fragments: Vec<TxnFragment> = task.job.calls().map_while(translate).collect();
-    let plain = fragments.iter().take_while(|it| it.conditions.is_empty()).count();
+    let plain = fragments.iter().take_while(|fragment| fragment.conditions.is_empty()).count();
     let (conditions, is_translated) = match &task.job.mode {
         Mode::Transaction(watched) => {
-            let is_first_database = watched.iter().all(|it| it.database == 0);
+            let is_first_database = watched.iter().all(|watched| watched.database == 0);
             (unchanged(watched), plain == task.job.steps.len() && is_first_database)
         }
         _ => {
@@ -126,6 +126,7 @@ pub fn run(router: &Arc<Router>, task: Task, replies: &mut Replies) {
         return keyspace::run(router, task, replies)
             .map_or((), |task| optimistic::run(router, task, replies));
     }
+
     let mut transaction =
         Transaction { conditions, on_failure: OnFailure::GoOn, ..Transaction::default() };
     for fragment in &fragments {
@@ -145,6 +146,7 @@ fn send(router: &Arc<Router>, task: Task, transaction: Transaction, fragments: V
         }
         (request, _) => request,
     };
+
     let shared = router.clone();
     router.forwarder.request(task.principal, Outgoing::Native(request), move |answer, replies| {
         match answer.map(|reply| finish(&task, fragments, reply)) {
@@ -170,6 +172,7 @@ fn finish(task: &Task, fragments: Vec<TxnFragment>, reply: Reply) -> Option<JobR
         Mode::Transaction(_) => End::Committed,
         _ => End::Stopped,
     };
+
     let mut outcomes = outcomes.into_iter();
     let replies = fragments.into_iter().map(|fragment| {
         let count = if held { fragment.then.len() } else { fragment.otherwise.len() };
@@ -193,6 +196,7 @@ fn to_request(mut transaction: Transaction) -> RequestKind {
             _ => {}
         }
     }
+
     if !only_reads {
         return RequestKind::Write(Op::Transact(transaction));
     }

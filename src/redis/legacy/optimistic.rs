@@ -43,6 +43,7 @@ impl ScriptCache {
     fn load(&self, body: &[u8], time: &mut TimeBudget) -> Result<String, Value> {
         let name = sha1_hex(body);
         time.compile(Script { name: &name, body })?;
+
         let mut all = self.0.lock();
         if all.values().map(|body| body.len() + 1024).sum::<usize>() > MAX_SCRIPT_BYTES {
             all.clear();
@@ -85,6 +86,7 @@ impl Sandbox<'_> {
         let level = self.store.newest_level();
         self.apply(|_| Command::OpenSession.to_bytes());
         self.apply(|_| Command::Raise { level }.to_bytes());
+
         for (key, found) in self.read.iter().filter_map(|(key, found)| Some((key, found.as_ref()?)))
         {
             let life = match found.expiry {
@@ -112,9 +114,11 @@ impl Sandbox<'_> {
         {
             return Err(Interrupted::NeedsUpgrade);
         }
+
         if keys.iter().any(|key| !self.read.contains_key(key)) {
             return Err(Interrupted::Missing(keys));
         }
+
         match spec.name {
             // This cluster version has no function libraries.
             "flushlibraries" => return Ok(Value::OK),
@@ -125,6 +129,7 @@ impl Sandbox<'_> {
         if spec.group == "scripting" {
             return self.scripting(spec.name, &call.words).unwrap_or_else(Ok);
         }
+
         let body = new_request(vec![Job::of(Mode::Pipeline, [call.clone()])]).encode();
         let reply =
             self.apply(|seq| SessionSeq { session: 1, seq, lowest_unanswered: seq }.command(&body));
@@ -152,16 +157,18 @@ impl Sandbox<'_> {
             "loadscript" => {
                 return time
                     .and_then(|time| self.scripts.load(&words[1], time))
-                    .map(|it| Ok(Value::text(it)));
+                    .map(|name| Ok(Value::text(name)));
             }
             "evalsha" | "evalsha_ro" => String::from_utf8_lossy(&words[1]).to_ascii_lowercase(),
             _ => self.scripts.load(&words[1], time?)?,
         };
+
         let words: Vec<&[u8]> = words[2..].iter().map(|word| &word[..]).collect();
         let input = keys_and_arguments(&words)?;
         let body = self.scripts.get(name.as_bytes()).ok_or(Value::error(NO_SCRIPT))?;
         let script = Script { name: &name, body: &body };
         let is_read_only = command.ends_with("_ro") || script.is_read_only();
+
         let (mut database, mut interrupted, unix_us) = (0, None, new_request(Vec::new()).unix_us);
         let mut time = self.time.take().ok_or(Value::error(SCRIPTS_OFF))?;
         let reply = time.run(script, input, &mut |words| {
@@ -169,7 +176,7 @@ impl Sandbox<'_> {
                 || {
                     self.call(&Call {
                         database,
-                        words: words.iter().map(|it| Bytes::copy_from_slice(it)).collect(),
+                        words: words.iter().map(|word| Bytes::copy_from_slice(word)).collect(),
                     })
                 },
                 Ok,
@@ -190,6 +197,7 @@ impl Sandbox<'_> {
             else {
                 return old.as_ref().map(|_| delete(key));
             };
+
             let life = match new.expiry {
                 now if old
                     .as_ref()
@@ -200,6 +208,7 @@ impl Sandbox<'_> {
                 Expiry::In(left_ms) => Life::For(left_ms),
                 _ => Life::UntilDeleted,
             };
+
             match new.modified > filled {
                 true => Some(put(key, &new.value, life)),
                 false => (life != Life::AsBefore).then(|| expire(key, life)),
@@ -216,7 +225,7 @@ fn found(outcome: Outcome) -> Option<Versioned> {
     }
 }
 
-/// A transaction, or the first command of a pipeline, on its way.
+/// A transaction, or the first command of a pipeline, in progress.
 struct Attempt {
     router: Arc<Router>,
     task: Task,
@@ -228,10 +237,11 @@ pub fn run(router: &Arc<Router>, task: Task, replies: &mut Replies) {
     let mut attempt =
         Attempt { router: router.clone(), task, keys: BTreeSet::new(), began: Instant::now() };
     let keys = |call: &Call<Bytes>| {
-        table::spec(&call.words[0]).map(|it| it.keys(&call.words).cloned().collect::<Vec<_>>())
+        table::spec(&call.words[0]).map(|spec| spec.keys(&call.words).cloned().collect::<Vec<_>>())
     };
     attempt.keys = attempt.calls().filter_map(keys).flatten().collect();
-    let is_first_database = attempt.watched().iter().all(|it| it.database == 0);
+    let is_first_database = attempt.watched().iter().all(|watched| watched.database == 0);
+
     // A failed condition would use up the number of a `ONCE` write.
     if attempt.task.once.is_some() || !is_first_database {
         return router.send_anyway(attempt.task);
@@ -263,7 +273,7 @@ impl Attempt {
         };
         self.router.deliver(
             self.task,
-            JobResult::of(0, replies.unwrap_or_else(|it| vec![it]), end),
+            JobResult::of(0, replies.unwrap_or_else(|error| vec![error]), end),
             out,
         );
     }
@@ -295,6 +305,7 @@ impl Attempt {
                 replies,
             );
         }
+
         let read = Transaction {
             conditions: unchanged(self.watched()),
             then: self.keys.iter().map(get).collect(),
@@ -306,6 +317,7 @@ impl Attempt {
             }
             let read =
                 attempt.keys.iter().cloned().zip(done.outcomes.into_iter().map(found)).collect();
+
             // Lua must not run on the event loop.
             let (router, user) = (attempt.router.clone(), attempt.task.principal);
             let job = move |replies: &mut Replies| {
@@ -330,6 +342,7 @@ impl Attempt {
             Sandbox { store, index: 0, read, scripts, time: time_limit.map(TimeBudget::new) };
         sandbox.fill();
         let filled = sandbox.index;
+
         let replies = self.calls().map(|call| sandbox.call(call)).collect();
         let then = sandbox.changes(filled);
         let replies = match replies {
@@ -342,11 +355,13 @@ impl Attempt {
             Err(Interrupted::NeedsUpgrade) => return self.router.send_anyway(self.task),
             Err(Interrupted::Limit(why)) => return self.finish(Err(Value::error(why)), out),
         };
+
+        // Write the changes only if no key that was read or watched has changed.
         let seen = read.iter().map(|(key, found)| Watched {
             database: 0,
             key: key.clone(),
             revision,
-            left_ms: found.as_ref().map(|it| it.expiry.left_ms()),
+            left_ms: found.as_ref().map(|found| found.expiry.left_ms()),
         });
         let conditions = unchanged(&seen.chain(self.watched().iter().cloned()).collect::<Vec<_>>());
         let write = Transaction { conditions, then, ..Transaction::default() };

@@ -29,7 +29,7 @@ pub fn set(args: &[Bytes]) -> Translated {
 #[derive(Default)]
 struct Options {
     /// Whether the key must exist (`XX`) or not (`NX`).
-    there: Option<bool>,
+    must_exist: Option<bool>,
     /// Whether to return the former value.
     get: bool,
     /// `None` without a TTL option.
@@ -44,6 +44,7 @@ enum TtlOption {
 fn set_with(args: &[Bytes]) -> Result<TxnFragment, Value> {
     let (key, value) = (&args[1], &args[2]);
     let options = options(&args[3..])?;
+
     let mut then = if options.get { vec![get(key)] } else { Vec::new() };
     then.push(match options.ttl {
         None => put(key, value, Life::UntilDeleted),
@@ -51,22 +52,24 @@ fn set_with(args: &[Bytes]) -> Result<TxnFragment, Value> {
         // An expiry time in the past deletes the key.
         Some(TtlOption::For(left)) => life(left).map_or(delete(key), |life| put(key, value, life)),
     });
-    let finish = move |done: &mut Outcomes<'_>| match (options.get, options.there, done.held) {
+
+    let finish = move |done: &mut Outcomes<'_>| match (options.get, options.must_exist, done.held) {
         (true, Some(true), false) => Ok(Value::Null),
         (true, Some(false), true) => Ok(Value::Null),
         (true, ..) => done.value(),
         (false, _, true) => done.next().map(|_| Value::OK),
         (false, _, false) => Ok(Value::Null),
     };
-    let Some(there) = options.there else {
+
+    let Some(must_exist) = options.must_exist else {
         return Ok(TxnFragment::new(then, finish));
     };
     // With NX GET, there is an old value to read only if the condition fails.
-    let (then, otherwise) = match (there, options.get) {
+    let (then, otherwise) = match (must_exist, options.get) {
         (false, true) => (then.split_off(1), then),
         _ => (then, Vec::new()),
     };
-    Ok(TxnFragment::new(then, finish).only_if(vec![exists(key, there)], otherwise))
+    Ok(TxnFragment::new(then, finish).only_if(vec![exists(key, must_exist)], otherwise))
 }
 
 fn options(mut args: &[Bytes]) -> Result<Options, Value> {
@@ -76,10 +79,10 @@ fn options(mut args: &[Bytes]) -> Result<Options, Value> {
         args = rest;
         let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
         let is_free = options.ttl.is_none();
-        if is("NX") && options.there != Some(true) {
-            options.there = Some(false);
-        } else if is("XX") && options.there != Some(false) {
-            options.there = Some(true);
+        if is("NX") && options.must_exist != Some(true) {
+            options.must_exist = Some(false);
+        } else if is("XX") && options.must_exist != Some(false) {
+            options.must_exist = Some(true);
         } else if is("GET") {
             options.get = true;
         } else if is("KEEPTTL") && is_free {
@@ -152,6 +155,7 @@ pub fn get_and_expire(args: &[Bytes]) -> Translated {
         }
         _ => return Value::error(SYNTAX).into(),
     };
+
     let steps = [get(key)].into_iter().chain(expire);
     TxnFragment::new(steps.collect(), |done| done.value()).into()
 }

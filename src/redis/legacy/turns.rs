@@ -30,6 +30,7 @@ pub fn submit(turns: &Arc<Turns>, user: Principal, job: Job) {
     if let Some(queue) = queues.get(&user).and_then(Weak::upgrade) {
         return queue.lock().push_back(job);
     }
+
     let queue = Arc::new(Mutex::new(VecDeque::from([job])));
     queues.insert(user, Arc::downgrade(&queue));
     drop(queues);
@@ -43,6 +44,7 @@ fn take_turn(owner: &Arc<Turns>, user: Principal, queue: Arc<Queue>) {
         job.into_iter().for_each(|job| job(replies));
         // The next job may take a second.
         replies.flush();
+
         let mut queues = turns.queues.lock();
         if queue.lock().is_empty() {
             queues.remove(&user);

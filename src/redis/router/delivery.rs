@@ -72,13 +72,16 @@ impl Router {
             }
             return;
         };
-        let is_unexecuted = |it: &JobResult| it.end == End::Stopped && it.replies.is_empty();
+
+        let is_unexecuted =
+            |result: &JobResult| result.end == End::Stopped && result.replies.is_empty();
         let is_left_out = |result: &JobResult| sent.0 & SLOW != 0 && is_unexecuted(result);
         // A later job may only have found the response full.
         let has_made_no_progress = is_unexecuted(&results[0]);
         let revision = results[0].revision;
         // Only the first job has had the whole budget of a brief query.
         let mut local = is_left_out(&results[0]).then_some(LocalRead::At(revision));
+
         let mut results = results.into_iter();
         for mut task in tasks {
             task.local = local.take();
@@ -87,6 +90,7 @@ impl Router {
                 tracking.has_written(revision);
             }
             task.must_keep_reply = has_made_no_progress;
+
             let mut own = results.by_ref().take(1 + task.joined);
             let counted = own.by_ref().inspect(|result| {
                 if !is_left_out(result) {
@@ -104,21 +108,25 @@ impl Router {
             let why = format!("{RESPONSE_LOST}; the command may have been executed");
             return task.fail(failed(Failure::Unknown, why), replies);
         }
+
         // Below cluster version 5, `legacy` sends commands as native string operations. If the
         // version rises meanwhile and the key becomes a collection, the store refuses a valid
         // command, so run it again. A `ONCE` write would only get its recorded refusal back.
         if error.refusal() == Some(Cause::WrongType) && task.once.is_none() {
             return self.run_and_wake(task);
         }
+
         let is_withdrawn = error.refusal() == Some(Cause::LeaderDied);
         // Such a task was not executed, and has only shared a batch with the suspect.
         if is_withdrawn && task.is_harmless() {
             return self.run_and_wake(task);
         }
+
         let is_definite = matches!(error, Error::No { .. } | Error::Denied { .. });
         if !is_definite || task.responder().is_none() || is_withdrawn {
             return task.fail(cluster_error(error), replies);
         }
+
         // One unit may be at fault. For example, a full disk still accepts deletes.
         let count: usize = task.jobs().map(units).sum();
         task.max_units = count.div_ceil(2);
@@ -162,15 +170,18 @@ impl Router {
         task.is_logged = false;
         task.max_units = task.max_units.saturating_mul(2);
         let mut values = Vec::new();
+
         for mut result in results {
             self.records.stats.count_lookups(result.lookups);
             self.last_revision.fetch_max(result.revision, Ordering::SeqCst);
+
             if self.must_stream(&mut task, &result, values.len()) {
                 result.replies.pop();
                 task.job.steps.drain(..result.replies.len());
                 append(&mut values, result.replies);
                 return self.retry_as_stream(task, &values);
             }
+
             if !task.advance(&result) {
                 if result.end == End::Overdue {
                     self.prepare_expiry(&mut task);
@@ -178,6 +189,7 @@ impl Router {
                 append(&mut values, result.replies);
                 break;
             }
+
             match task.sink {
                 Sink::Callback(then, earlier) => {
                     result.replies.splice(..0, earlier);
@@ -193,10 +205,12 @@ impl Router {
                 }
                 Sink::Client(_) => append(&mut values, result.replies),
             }
+
             if !task.next_job() {
                 return self.finish_job(task, values, replies);
             }
         }
+
         self.resume(task, values);
     }
 

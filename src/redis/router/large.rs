@@ -84,8 +84,8 @@ impl Task {
     fn is_streamable(&self, unsent: usize) -> bool {
         let mut calls = self.job.calls().take(self.streamed_steps());
         !self.tail.writes()
-            && calls.all(|call| call.flags().is_some_and(|it| it & WRITE == 0))
-            && self.responder().is_some_and(|it| it.can_stream(unsent))
+            && calls.all(|call| call.flags().is_some_and(|flags| flags & WRITE == 0))
+            && self.responder().is_some_and(|responder| responder.can_stream(unsent))
     }
 }
 
@@ -98,7 +98,8 @@ impl Router {
     /// Queues a task for [`start_large`](Self::start_large), unless it exceeds a limit.
     pub(super) fn run_large(&self, mut task: Task) {
         task.joined = 0;
-        task.responder().inspect(|it| it.release_words());
+        task.responder().inspect(|responder| responder.release_words());
+
         let bytes = task.job.size() + task.tail.size();
         let words = task.job.calls().flat_map(|call| &call.words);
         // No argument can be that long, and a node without consensus has no threads.
@@ -111,6 +112,7 @@ impl Router {
             let error = format!("ERR the request has {bytes} bytes; the limit is {most}");
             return task.fail(Value::error(error), &mut Replies::new());
         }
+
         self.large.lock().push((bytes, task));
     }
 
@@ -123,19 +125,22 @@ impl Router {
                 task.fail(Value::error(error), &mut Replies::new());
                 continue;
             }
+
             let (user, most) = (task.principal.user(), self.max_request());
             let bytes = most.min(bytes + task.words() * size_of::<Bytes>());
             let Some(claim) = self.large_requests.claim_for(user, bytes) else {
                 task.fail(try_again(NO_ROOM), &mut Replies::new());
                 continue;
             };
+
             let (router, is_stream) = (self.clone(), task.is_streamable(0));
-            let conn = task.responder().map(|it| it.connection().clone());
+            let conn = task.responder().map(|responder| responder.connection().clone());
             let owner = Owner {
                 user,
                 client: conn.as_ref().map(ConnectionHandle::address),
                 kind: if is_stream { Kind::Stream } else { Kind::Wait },
             };
+
             let began = self.forwarder.now();
             let work = move || {
                 match is_stream {
@@ -161,12 +166,15 @@ impl Router {
         if must_not_stream || !needs_streaming(last) || self.forwarder.node().is_none() {
             return false;
         }
+
         if is_transaction(&task.job) {
             return result.end == End::Aborted && task.is_streamable(unsent);
         }
         let step = task.job.steps.get(earlier.len());
         matches!(step, Some(Step::Call(call)) if can_stream(&call.words[0]))
-            && task.responder().is_some_and(|it| it.can_stream(unsent + earlier.len()))
+            && task
+                .responder()
+                .is_some_and(|responder| responder.can_stream(unsent + earlier.len()))
     }
 
     /// Sends the `earlier` replies, and runs the task's first unit again as a stream.
@@ -202,6 +210,7 @@ impl Router {
         let mut request = new_request(vec![std::mem::replace(&mut task.job, Job::empty())]);
         let body = request.encode_with(&std::mem::take(&mut task.tail));
         task.job = request.jobs.remove(0);
+
         let (name, deadline) = (Name::of(random_number(), &body), Instant::now() + PATIENCE);
         for part in name.parts(&body) {
             let error = loop {
@@ -224,11 +233,13 @@ impl Router {
                 return task.fail(error, replies);
             }
         }
+
         // Parts use no session. The execution would discard them if its session had ended.
         let logged = self.log_empty_write(&task);
         if let Err(error) = logged.and_then(|_| self.check_awaited(&task, began)) {
             return task.fail(error, replies);
         }
+
         let execution = task.as_write(name.execution(&body));
         drop(body);
         match self.ask(&task, execution) {
@@ -249,16 +260,18 @@ impl Router {
     fn stream(self: &Arc<Self>, mut task: Task) {
         let replies = &mut Replies::new();
         let revision = self.log_empty_write(&task);
-        let state = match revision.map(|it| self.driver(&task, it).state()) {
+        let state = match revision.map(|revision| self.driver(&task, revision).state()) {
             Ok(Ok(state)) => state,
             Ok(Err(why)) => return local::refuse(task, why, replies),
             Err(error) => return task.fail(error, replies),
         };
+
         let later = task.job.steps.split_off(task.streamed_steps());
         let mut request = new_request(vec![std::mem::replace(&mut task.job, Job::empty())]);
         let body = request.encode_with(&std::mem::take(&mut task.tail)).into();
         task.job = request.jobs.remove(0);
         task.job.steps.extend(later);
+
         // The replies to `MULTI` and the queued commands may still be unsent.
         task.send_partial(&[]);
         let responder = task.responder().expect("a streamed task has a client");
@@ -272,6 +285,7 @@ impl Router {
         let (revision, streamed) =
             (state.revision(), state.stream_redis(task.principal, &body, stream));
         drop(state);
+
         let reply = match streamed {
             Streamed::Sent => Value::Encoded(Bytes::new()),
             Streamed::Refused(reply) if is_transaction(&task.job) => {
@@ -281,6 +295,7 @@ impl Router {
             // Dropping the task closes the connection.
             Streamed::Interrupted => return,
         };
+
         if is_transaction(&task.job) {
             return self.finish_job(task, vec![reply], replies);
         }
@@ -295,6 +310,7 @@ impl Router {
         let memory = self.forwarder.memory_plan().memory();
         let (mut unread, mut progressed) = (conn.queued(), Instant::now());
         let mut is_slow = false;
+
         loop {
             if conn.is_closed() || self.workers.is_stopping() {
                 return false;
@@ -307,6 +323,7 @@ impl Router {
                 conn.say(|out| out.extend_from_slice(piece));
                 return true;
             }
+
             if began.elapsed() > SLOW_READER {
                 if !std::mem::replace(&mut is_slow, true) {
                     conn.release_permit();
@@ -320,6 +337,7 @@ impl Router {
                     return false;
                 }
             }
+
             thread::sleep(SHORT_POLL);
             if std::mem::replace(&mut unread, conn.queued()) != unread {
                 progressed = Instant::now();

@@ -38,6 +38,7 @@ impl Router {
         if let LocalRead::At(revision) = state {
             return read.start(revision);
         }
+
         self.forwarder.request(principal, empty_write(), move |reply, replies| {
             let reply = reply.map_err(|error| not_executed(&error));
             match reply.and_then(|reply| revision_of(&reply)) {
@@ -48,13 +49,13 @@ impl Router {
     }
 
     pub(super) fn driver(&self, task: &Task, revision: Revision) -> Driver {
-        let connection = task.responder().map(|it| it.connection().clone());
+        let connection = task.responder().map(|responder| responder.connection().clone());
         Driver {
             forwarder: self.forwarder.clone(),
             workers: self.workers.clone(),
             client: Arc::new(move || match &connection {
-                Some(it) if it.is_closed() => Client::Closed,
-                Some(it) if it.has_hung_up() => Client::HalfClosed,
+                Some(connection) if connection.is_closed() => Client::Closed,
+                Some(connection) if connection.has_hung_up() => Client::HalfClosed,
                 _ => Client::Waiting,
             }),
             position: Position::Revision(revision),
@@ -67,7 +68,7 @@ impl RedisRead {
     fn start(self, revision: Revision) {
         let owner = Owner {
             user: self.task.principal.user(),
-            client: self.task.responder().map(|it| it.connection().address()),
+            client: self.task.responder().map(|responder| responder.connection().address()),
             kind: Kind::Read,
         };
         self.router.driver(&self.task, revision).start(owner, self);
@@ -81,6 +82,7 @@ impl Read for RedisRead {
         let mut request = new_request(vec![mem::replace(&mut self.task.job, Job::empty())]);
         let body = request.encode().into();
         self.task.job = request.jobs.remove(0);
+
         let node = self.router.forwarder.node();
         let node = node.filter(|_| matches!(self.state, LocalRead::At(_)));
         let now_ms = node.map(|node| (node.time_ms)());

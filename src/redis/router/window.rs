@@ -25,7 +25,7 @@ pub(super) fn units(job: &Job) -> usize {
 /// For each unit of the job, whether it writes.
 fn writes(job: &Job) -> impl DoubleEndedIterator<Item = bool> {
     let is_write = |step: &Step<Bytes>| match step {
-        Step::Call(call) => call.flags().is_some_and(|it| it & WRITE != 0),
+        Step::Call(call) => call.flags().is_some_and(|flags| flags & WRITE != 0),
         Step::Effects(_) => true,
     };
     (0..units(job)).map(move |place| {
@@ -40,7 +40,7 @@ fn writes(job: &Job) -> impl DoubleEndedIterator<Item = bool> {
 impl Task {
     /// The jobs that have no result yet.
     pub(super) fn all_jobs(&self) -> impl DoubleEndedIterator<Item = &Job> + Clone {
-        iter::once(&self.job).chain(self.later.iter().map(|it| &it.job))
+        iter::once(&self.job).chain(self.later.iter().map(|part| &part.job))
     }
 
     /// The jobs of the window.
@@ -50,7 +50,7 @@ impl Task {
 
     pub(super) fn jobs_mut(&mut self) -> impl Iterator<Item = &mut Job> {
         let joined = self.later.iter_mut().take(self.joined);
-        iter::once(&mut self.job).chain(joined.map(|it| &mut it.job))
+        iter::once(&mut self.job).chain(joined.map(|part| &mut part.job))
     }
 
     /// Goes on to the next job. Returns false if there is none.
@@ -70,11 +70,13 @@ impl Task {
         if count.min(self.max_units) <= FEW_READS || self.is_logged {
             return count;
         }
+
         let all = || self.all_jobs().flat_map(writes);
         let leading = all().take_while(|is_write| !is_write).count();
         if leading > FEW_READS {
             return leading;
         }
+
         let trailing = all().rev().take_while(|is_write| !is_write).count();
         count - if trailing > FEW_READS { trailing } else { 0 }
     }
@@ -91,6 +93,7 @@ impl Task {
             last = &mut next.job;
             self.joined += 1;
         }
+
         if count < units(last) {
             let rest = Part::pipeline(last.steps.split_off(count));
             // Repeated splits would otherwise keep the capacity of each longer job.
