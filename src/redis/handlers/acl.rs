@@ -37,9 +37,13 @@ pub fn acl(client: &mut ClientState, args: &[Bytes]) -> Plan {
         {
             error
         }
-        (b"USERS", []) => Value::Array(accounts(&users).map(|it| Value::text(it.name())).collect()),
-        (b"LIST", []) => Value::Array(accounts(&users).map(|it| it.line()).collect()),
-        (b"GETUSER", [name]) => account(&users, name).map_or(Value::Null, |it| it.described()),
+        (b"USERS", []) => {
+            Value::Array(accounts(&users).map(|account| Value::text(account.name())).collect())
+        }
+        (b"LIST", []) => Value::Array(accounts(&users).map(|account| account.line()).collect()),
+        (b"GETUSER", [name]) => {
+            account(&users, name).map_or(Value::Null, |account| account.described())
+        }
         (b"DRYRUN", [name, call @ ..]) if !call.is_empty() => {
             dry_run(&users, name, client.info.database(), call)
         }
@@ -64,6 +68,7 @@ fn commands_in(category: &[u8]) -> Value {
         let category = shown(category).escape_ascii();
         return Value::error(format!("ERR Unknown category '{category}'"));
     }
+
     let entries = catalog::entries().filter(|entry| entry.is_in(category));
     Value::Array(entries.map(|entry| Value::text(entry.name())).collect())
 }
@@ -73,10 +78,12 @@ fn password(bits: Option<&Bytes>) -> Value {
     let Some(bits @ 1..=4096) = bits.map_or(Some(256), |bits| integer(bits)) else {
         return Value::error("ERR ACL GENPASS argument must be a number of bits from 1 to 4096");
     };
+
     let mut random = vec![0; (bits as usize).div_ceil(4)];
     if SystemRandom::new().fill(&mut random).is_err() {
         return Value::error("ERR the system provides no random numbers");
     }
+
     let digit = |byte: &u8| b"0123456789abcdef"[usize::from(byte & 15)];
     Value::Bulk(random.iter().map(digit).collect())
 }
@@ -118,11 +125,12 @@ impl<'a> Account<'a> {
         self.restricted().map_or("+@all", |_| "+@all -@admin")
     }
 
-    /// A pattern for each grant, after `read` or `write` for its permission.
+    /// A pattern for each grant, prefixed with `read` or `write` according to its permission.
     fn patterns(self, read: &str, write: &str) -> String {
         let Some(user) = self.restricted() else {
             return format!("{write}*");
         };
+
         let on_keys = user.grants.iter().filter(|grant| !grant.is_backup());
         let patterns = on_keys.map(|grant| pattern(grant, read, write));
         patterns.collect::<Vec<_>>().join(" ")
@@ -134,6 +142,7 @@ impl<'a> Account<'a> {
         let name = name_as_field(self.name());
         let mut parts =
             vec!["user", name.as_str(), self.flags(), &keys, &channels, self.commands()];
+
         let commands = self.commands();
         let selector = |DatabaseGrant { database, grant }: &DatabaseGrant| {
             let keys = pattern(grant, "%R~", "~");
@@ -142,6 +151,7 @@ impl<'a> Account<'a> {
         };
         let selectors: Vec<_> = self.database_grants.iter().map(selector).collect();
         parts.extend(selectors.iter().map(String::as_str));
+
         parts.retain(|part| !part.is_empty());
         Value::text(parts.join(" "))
     }
@@ -156,6 +166,7 @@ impl<'a> Account<'a> {
                 ("databases", Value::text(format!("db={database}"))),
             ])
         };
+
         Value::map([
             ("flags", Value::Set(self.flags().split(' ').map(Value::text).collect())),
             ("passwords", Value::Array(Vec::new())),
@@ -167,7 +178,7 @@ impl<'a> Account<'a> {
     }
 }
 
-/// A grant as a glob pattern, after `read` or `write` for its permission.
+/// A grant as a glob pattern, prefixed with `read` or `write` according to its permission.
 fn pattern(grant: &Grant, read: &str, write: &str) -> String {
     let mut pattern = String::from(if grant.right == Right::Read { read } else { write });
     for byte in &grant.prefix {
@@ -195,6 +206,7 @@ fn dry_run(users: &Users, name: &[u8], database: u8, call: &[Bytes]) -> Value {
     if let Err(error) = check_names(call.len(), "arguments") {
         return error;
     }
+
     let principal = user.map_or(Principal::Nobody, |user| Principal::User(user.id));
     match check(users, (principal, database), entry, call) {
         Ok(()) => Value::OK,
@@ -214,50 +226,51 @@ fn check(
     let place = (!is_shared).then_some(database);
     let allow = |right, range: Range<'_>| users.allow_in(place, principal, right, range);
     let write_in = |number, range| users.allow_in(Some(number), principal, Right::Write, range);
-    let number = |word: &Bytes| integer(word).and_then(|it| u8::try_from(it).ok());
-    let each = |right, names: &[Bytes]| {
-        names
-            .iter()
-            .try_for_each(|it| users.allow_channel(database, principal, right, it).map(drop))
+    let number = |word: &Bytes| integer(word).and_then(|number| u8::try_from(number).ok());
+    let allow_channels = |right, names: &[Bytes]| {
+        names.iter().try_for_each(|channel| {
+            users.allow_channel(database, principal, right, channel).map(drop)
+        })
     };
-    let matching = |pattern: &[u8]| {
+    let allow_pattern = |pattern: &[u8]| {
         let pattern = Pattern::new(pattern).or(Err("the pattern is too complex"))?;
         let (start, end) = pattern.range();
         allow(Right::Read, Range::new(&start, end.as_deref()))
     };
+
     match entry.name() {
         _ if entry.is_admin() => users.allow_all(principal),
         "dbsize" => users.allow_database(principal, database),
         "flushdb" => write_in(database, Range::ALL),
-        "flushall" => (0..DATABASES).try_for_each(|it| write_in(it, Range::ALL)),
-        "swapdb" => {
-            call[1..].iter().try_for_each(|it| write_in(number(it).unwrap_or(database), Range::ALL))
-        }
+        "flushall" => (0..DATABASES).try_for_each(|number| write_in(number, Range::ALL)),
+        "swapdb" => call[1..]
+            .iter()
+            .try_for_each(|word| write_in(number(word).unwrap_or(database), Range::ALL)),
         "move" => [database, number(&call[2]).unwrap_or(database)]
             .into_iter()
-            .try_for_each(|it| write_in(it, Range::one(&call[1]))),
+            .try_for_each(|number| write_in(number, Range::one(&call[1]))),
         "copy" => {
-            let option = call[3..].windows(2).rfind(|it| it[0].eq_ignore_ascii_case(b"DB"));
-            let target = option.and_then(|it| number(&it[1]));
+            let option = call[3..].windows(2).rfind(|pair| pair[0].eq_ignore_ascii_case(b"DB"));
+            let target = option.and_then(|pair| number(&pair[1]));
             allow(Right::Read, Range::one(&call[1]))?;
             write_in(target.unwrap_or(database), Range::one(&call[2]))
         }
-        "function|list" if call.iter().any(|it| it.eq_ignore_ascii_case(b"WITHCODE")) => {
+        "function|list" if call.iter().any(|word| word.eq_ignore_ascii_case(b"WITHCODE")) => {
             allow(Right::Read, Range::ALL)
         }
         "function|dump" | "randomkey" => allow(Right::Read, Range::ALL),
-        "keys" => matching(&call[1]),
+        "keys" => allow_pattern(&call[1]),
         "scan" => {
             let (options, _) = call[2..].as_chunks::<2>();
             let found = options.iter().rfind(|[name, _]| name.eq_ignore_ascii_case(b"MATCH"));
-            matching(found.map_or(&b"*"[..], |[_, pattern]| pattern))
+            allow_pattern(found.map_or(&b"*"[..], |[_, pattern]| pattern))
         }
-        "publish" | "spublish" => each(Right::Write, &call[1..2]),
+        "publish" | "spublish" => allow_channels(Right::Write, &call[1..2]),
         "subscribe" | "psubscribe" | "ssubscribe" => {
             let databases = 1 << database;
             access::allow_command(users, Subscriber { principal, databases }, call)
         }
-        "pubsub|numsub" | "pubsub|shardnumsub" => each(Right::Read, &call[2..]),
+        "pubsub|numsub" | "pubsub|shardnumsub" => allow_channels(Right::Read, &call[2..]),
         "once" => match call.get(3..).and_then(catalog::called) {
             Some(inner) if inner.name() != "once" && inner.accepts(call.len() - 3) => {
                 check(users, (principal, database), inner, &call[3..])

@@ -27,6 +27,7 @@ pub fn track(client: &mut ClientState, args: &[Bytes]) -> Plan {
         Ok(arguments) => arguments,
         Err(error) => return error.into(),
     };
+
     match &args[0].to_ascii_uppercase()[..] {
         b"OFF" if client.tracking.is_none() => Value::OK.into(),
         b"ON" | b"OFF" if client.is_in_exec() => Value::error(NOT_IN_TRANSACTION).into(),
@@ -61,22 +62,27 @@ fn configure(client: &ClientState, arguments: Arguments) -> Result<Arc<Tracking>
             )?)
         }
     };
-    if let Some(target) = options.redirect.as_ref().and_then(|it| it.client.upgrade())
+
+    if let Some(target) = options.redirect.as_ref().and_then(|redirect| redirect.client.upgrade())
         && !(target.join_redirect() && client.info.join_redirect())
     {
         return Err("TRYAGAIN the client to redirect to is receiving a large reply");
     }
+
     tracking.configure(options, &prefixes)?;
     Ok(tracking)
 }
 
-/// Has the notifier report changes to the client, then replies.
+/// Makes the notifier report changes to the client, then replies.
 fn register(client: &mut ClientState, tracking: Arc<Tracking>) -> Plan {
     client.has_subscribed = true;
     client.is_after_caching = false;
     client.tracking = Some(tracking.clone());
+
     let (server, info) = (client.server.clone(), client.info.clone());
+    // Refreshes the cached cluster version, which decides whether scripts are traced.
     server.has_reached(cluster_version::BUDGET);
+
     // The leader's revision comes first, so that even a lagging node reports only later changes.
     let (principal, job) = (info.principal(), Job::of(Mode::Pipeline, []));
     Plan::handoff(move |responder| {
@@ -93,7 +99,7 @@ fn register(client: &mut ClientState, tracking: Arc<Tracking>) -> Plan {
 
                 // Tracking is on even after an error, so the client must get invalidations.
                 let known = server.router.last_revision();
-                let after = result.as_ref().map_or(known, |it| it.revision);
+                let after = result.as_ref().map_or(known, |result| result.revision);
                 listeners.subscriptions.trackers.add(info, tracking, after);
                 responder.send(&[result.err().unwrap_or(Value::OK)], replies);
             });
@@ -109,6 +115,7 @@ pub fn caching(client: &mut ClientState, choice: &Bytes) -> Value {
              or OPTOUT mode enabled",
         );
     };
+
     let (choice, needed, mode) = match &choice.to_ascii_uppercase()[..] {
         b"YES" => ("YES", Selection::OptIn, "OPTIN"),
         b"NO" => ("NO", Selection::OptOut, "OPTOUT"),
@@ -119,6 +126,7 @@ pub fn caching(client: &mut ClientState, choice: &Bytes) -> Value {
             "ERR CLIENT CACHING {choice} is only valid when tracking is enabled in {mode} mode."
         ));
     }
+
     client.is_after_caching = true;
     Value::OK
 }
@@ -133,22 +141,22 @@ pub fn limit_keys(server: &Server, limit: i64) {
 pub fn totals(server: &Server) -> (usize, usize) {
     let tracking = |client: Arc<ClientInfo>| client.attrs.lock().tracking.clone();
     let all: Vec<_> = server.clients().into_iter().filter_map(tracking).collect();
-    (all.len(), all.iter().map(|it| it.prefix_count()).sum())
+    (all.len(), all.iter().map(|tracking| tracking.prefix_count()).sum())
 }
 
 /// `CLIENT GETREDIR`
 pub fn redirect(client: &ClientState) -> Value {
-    let redirect = client.tracking.as_ref().map(|it| it.options().redirect);
-    Value::Int(redirect.map_or(-1, |it| it.map_or(0, |it| it.id as i64)))
+    let redirect = client.tracking.as_ref().map(|tracking| tracking.options().redirect);
+    Value::Int(redirect.map_or(-1, |redirect| redirect.map_or(0, |target| target.id as i64)))
 }
 
 /// `CLIENT TRACKINGINFO`
 pub fn info(client: &ClientState) -> Value {
     let tracking = client.tracking.as_ref();
-    let options = tracking.map(|it| it.options()).unwrap_or_default();
+    let options = tracking.map(|tracking| tracking.options()).unwrap_or_default();
     let is_opt_in = options.selection == Selection::OptIn;
     let is_opt_out = options.selection == Selection::OptOut;
-    let is_broken = options.redirect.is_some_and(|it| it.is_broken);
+    let is_broken = options.redirect.is_some_and(|redirect| redirect.is_broken);
     let flags = [
         ("off", tracking.is_none()),
         ("on", tracking.is_some()),
@@ -160,9 +168,10 @@ pub fn info(client: &ClientState) -> Value {
         ("noloop", options.is_noloop),
         ("broken_redirect", is_broken),
     ];
+
     let flags = flags.into_iter().filter(|(_, is_set)| *is_set);
     let flags = flags.map(|(flag, _)| Value::text(flag));
-    let prefixes = tracking.into_iter().flat_map(|it| it.prefixes());
+    let prefixes = tracking.into_iter().flat_map(|tracking| tracking.prefixes());
     Value::map([
         ("flags", Value::Set(flags.collect())),
         ("redirect", redirect(client)),
@@ -217,6 +226,7 @@ impl Arguments {
         if self.has_both_selections {
             return Err("ERR You can't specify both OPTIN mode and OPTOUT mode");
         }
+
         if is_broadcast && self.prefixes.is_empty() {
             self.prefixes.push(Bytes::new());
         }
@@ -234,10 +244,12 @@ fn target(client: &ClientState, id: &Bytes) -> Result<Redirect, Value> {
         let hint = if is_elsewhere { hint } else { "" };
         return Err(Value::error(format!("{MISSING}{hint}")));
     };
+
     // Invalidations reveal key names, and could disturb another user's client.
     if target.principal() != client.info.principal() {
         let error = "NOPERM invalidations can be redirected only to a client of the same user";
         return Err(Value::error(error));
     }
+
     Ok(Redirect { id, client: Arc::downgrade(&target), is_broken: false })
 }

@@ -49,20 +49,20 @@ pub fn commands() -> impl Iterator<Item = Entry> {
 /// Looks up a name such as `get` or `config|get`, ignoring case.
 pub fn named(name: &[u8]) -> Option<Entry> {
     const LONGEST: usize = 64;
-    let name = str::from_utf8(name).ok().filter(|it| it.len() <= LONGEST)?;
+    let name = str::from_utf8(name).ok().filter(|name| name.len() <= LONGEST)?;
     ENTRIES.get(&*name.to_ascii_lowercase()).copied()
 }
 
 /// The command or subcommand that a call names.
 pub fn called(args: &[Bytes]) -> Option<Entry> {
-    let Entry { spec, .. } = named(args.first()?).filter(|it| it.subcommand.is_none())?;
+    let Entry { spec, .. } = named(args.first()?).filter(|entry| entry.subcommand.is_none())?;
     let subcommand = subcommands::find(spec, args);
     Some(Entry { spec, subcommand })
 }
 
 impl Entry {
     pub fn name(self) -> &'static str {
-        self.subcommand.map_or(self.spec.name, |it| it.name)
+        self.subcommand.map_or(self.spec.name, |subcommand| subcommand.name)
     }
 
     pub fn arity(self) -> i64 {
@@ -83,13 +83,13 @@ impl Entry {
     }
 
     pub fn has_keys(self) -> bool {
-        let has_key = |it: &Subcommand| it.syntax.starts_with("key");
+        let has_key = |subcommand: &Subcommand| subcommand.syntax.starts_with("key");
         !matches!(self.spec.keys, Keys::Range(0, ..)) && self.subcommand.is_none_or(has_key)
     }
 
     pub fn is_admin(self) -> bool {
         let is_simple = subcommands::of(self.spec).is_empty();
-        self.subcommand.map_or(is_simple && self.spec.is(ADMIN), |it| it.is_admin)
+        self.subcommand.map_or(is_simple && self.spec.is(ADMIN), |subcommand| subcommand.is_admin)
     }
 
     /// Whether it reads or writes keys, given `READ` or `WRITE`.
@@ -125,7 +125,7 @@ impl Entry {
         ])
     }
 
-    /// Those of [`CATEGORIES`] that it belongs to.
+    /// The [`CATEGORIES`] that the command belongs to.
     pub fn categories(self) -> impl Iterator<Item = &'static str> {
         let spec = self.spec;
         let group = match spec.group {
@@ -135,6 +135,7 @@ impl Entry {
             "transactions" => "transaction",
             group => group,
         };
+
         CATEGORIES.into_iter().filter(move |category| match *category {
             "read" => self.accesses(READ),
             "write" => self.accesses(WRITE),

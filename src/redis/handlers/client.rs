@@ -43,7 +43,7 @@ pub fn client(client: &mut ClientState, args: &[Bytes]) -> Plan {
         (b"NO-TOUCH", [arg]) => switch(arg, |is_on| client.info.attrs.lock().is_no_touch = is_on),
         (b"REPLY", [arg]) => return reply(client, arg),
         (b"CAPA", options) if !options.is_empty() => {
-            let redirect = options.iter().any(|it| it.eq_ignore_ascii_case(b"redirect"));
+            let redirect = options.iter().any(|option| option.eq_ignore_ascii_case(b"redirect"));
             client.can_be_redirected |= redirect;
             Value::OK
         }
@@ -72,6 +72,7 @@ pub fn refused_name(name: &[u8]) -> Option<Value> {
         let error = format!("ERR Client names are limited to {MAX_NAME} bytes.");
         return Some(Value::error(error));
     }
+
     let is_plain = name.iter().all(|byte| (b'!'..=b'~').contains(byte));
     let error = "ERR Client names cannot contain spaces, newlines or special characters.";
     (!is_plain).then(|| Value::error(error))
@@ -80,6 +81,7 @@ pub fn refused_name(name: &[u8]) -> Option<Value> {
 fn set_info(info: &ClientInfo, what: &Bytes, text: &Bytes) -> Value {
     let what = shown(what);
     let name = what.to_ascii_lowercase();
+
     if text.len() > MAX_NAME {
         let name = name.escape_ascii();
         return Value::error(format!("ERR {name} is limited to {MAX_NAME} bytes."));
@@ -90,6 +92,7 @@ fn set_info(info: &ClientInfo, what: &Bytes, text: &Bytes) -> Value {
             "ERR {name} cannot contain spaces, newlines or special characters."
         ));
     }
+
     let library = &mut info.attrs.lock().library;
     match &name[..] {
         b"lib-name" => library.0 = Bytes::copy_from_slice(text),

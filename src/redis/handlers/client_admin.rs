@@ -20,6 +20,7 @@ pub fn administer(client: &mut ClientState, subcommand: &[u8], args: &[Bytes]) -
     if let Err(error) = client.check_admin() {
         return error.into();
     }
+
     let plan = match (subcommand, args) {
         (b"LIST", options) => list(client, options),
         (b"KILL", [_, ..]) => kill(client, args),
@@ -72,6 +73,7 @@ fn list(client: &ClientState, options: &[Bytes]) -> Result<Plan, Value> {
         }
         _ => return Err(Value::error(SYNTAX)),
     };
+
     Ok(where_possible(client, Operation::List(filters), |outcome| {
         if outcome.is_too_long {
             return Value::error(format!(
@@ -102,10 +104,12 @@ fn kill(client: &mut ClientState, args: &[Bytes]) -> Result<Plan, Value> {
             }
         }
     }
+
     // Closing its own connection at once would lose the reply.
-    let kills_itself = !spares_itself && filters.iter().all(|it| it.matches(&client.info));
+    let kills_itself = !spares_itself && filters.iter().all(|filter| filter.matches(&client.info));
     client.is_closing |= kills_itself;
     filters.push(Filter::Except(client.info.id));
+
     let to_reply = move |outcome: Outcome| match outcome.count + u64::from(kills_itself) {
         0 if is_by_address => Value::error("ERR No such client"),
         _ if is_by_address => Value::OK,
@@ -131,7 +135,7 @@ fn filter(client: &ClientState, name: &[u8], value: &Bytes) -> Result<Filter, Va
     Err(Value::error(error))
 }
 
-/// An address is much shorter than what this keeps.
+/// An argument as text. It is truncated, but to far more than the length of an address.
 fn text(arg: &Bytes) -> String {
     String::from_utf8_lossy(shown(arg)).into_owned()
 }
@@ -154,6 +158,7 @@ fn user(client: &ClientState, name: &Bytes) -> Result<Filter, Value> {
     let known = known.chain([(DEFAULT_USER, 0)]);
     let ids = known.filter(|(known, _)| known.as_bytes() == &name[..]);
     let ids: Vec<_> = ids.map(|(_, id)| id).collect();
+
     if ids.is_empty() {
         let name = shown(name).escape_ascii();
         return Err(Value::error(format!("ERR No such user '{name}'")));
@@ -171,18 +176,20 @@ fn unblock(client: &ClientState, id: &Bytes, how: Option<&Bytes>) -> Result<Plan
             return Err(Value::error(error));
         }
     };
+
     let id = integer_arg(id)? as u64;
     let operation = Operation::Unblock { id, is_error };
-    Ok(everywhere(client, operation, |it| Value::Int(it.count as i64)))
+    Ok(everywhere(client, operation, |outcome| Value::Int(outcome.count as i64)))
 }
 
 /// Reads `CLIENT PAUSE milliseconds [WRITE | ALL]`.
 fn pause(ms: &Bytes, scope: Option<&Bytes>) -> Result<Operation, Value> {
-    let scope = match scope.map(|it| it.to_ascii_uppercase()).as_deref() {
+    let scope = match scope.map(|scope| scope.to_ascii_uppercase()).as_deref() {
         None | Some(b"ALL") => Scope::All,
         Some(b"WRITE") => Scope::Writes,
         Some(_) => return Err(Value::error("ERR CLIENT PAUSE mode must be WRITE or ALL")),
     };
+
     let ms = integer(ms).ok_or(Value::error("ERR timeout is not an integer or out of range"))?;
     let ms = u64::try_from(ms).map_err(|_| Value::error("ERR timeout is negative"))?;
     Ok(Operation::Pause { ms, scope })
@@ -192,12 +199,14 @@ fn change_pause(client: &ClientState, operation: Operation) -> Result<Plan, Valu
     if !client.is_in_exec() {
         return Ok(everywhere(client, operation, |_| Value::OK));
     }
+
     // A transaction cannot wait, so the other nodes follow a moment later.
     let server = &client.server;
     if server.coordinator.is_busy() {
         let error = "TRYAGAIN too many CLIENT commands wait for other nodes";
         return Err(Value::error(error));
     }
+
     operation.run(server);
     server.coordinator.run(server, operation, drop);
     Ok(Value::OK.into())
@@ -211,7 +220,9 @@ pub fn monitor(client: &mut ClientState, _: &[Bytes]) -> Plan {
     if std::mem::replace(&mut client.is_monitor, true) {
         return Value::OK.into();
     }
+
     let (server, info) = (client.server.clone(), client.info.clone());
+    // Refreshes the cached cluster version, which decides whether scripts are traced.
     server.has_reached(cluster_version::BUDGET);
     // The reply comes before the first line.
     Plan::handoff(move |responder| {

@@ -26,12 +26,13 @@ fn with_health(
 ) -> Plan {
     let overview = (client.server.context.look)();
     let members = overview.members.members.iter();
-    let down = members.filter(|it| it.silent_ms >= DOWN_AFTER_MS);
-    let mut down: Vec<NodeId> = down.map(|it| it.id).collect();
+    let down = members.filter(|member| member.silent_ms >= DOWN_AFTER_MS);
+    let mut down: Vec<NodeId> = down.map(|member| member.id).collect();
     let to_reply = move |status: &Status| {
         down.retain(|id| status.role == RoleName::Leader && !status.active.contains(id));
         to_reply(status, &down)
     };
+
     // Only `--open-sentinel` admits such a client, and the node would deny it the status.
     if client.needs_auth() {
         return to_reply(&overview.status).into();
@@ -76,6 +77,7 @@ fn slots(status: &Status, down: &[NodeId]) -> Value {
     let Some(members) = leader_first(status) else {
         return Value::Array(Vec::new());
     };
+
     let up = members.into_iter().filter(|(id, _)| !down.contains(id));
     let nodes = up.map(|(id, address)| {
         let (host, port) = host_and_port(&address);
@@ -86,6 +88,7 @@ fn slots(status: &Status, down: &[NodeId]) -> Value {
             Value::Array(Vec::new()),
         ])
     });
+
     let range = [Value::Int(0), Value::Int(i64::from(SLOTS) - 1)];
     Value::Array(vec![Value::Array(range.into_iter().chain(nodes).collect())])
 }
@@ -94,6 +97,7 @@ fn shards(status: &Status, down: &[NodeId]) -> Value {
     let Some(members) = leader_first(status) else {
         return Value::Array(Vec::new());
     };
+
     let nodes = members.into_iter().enumerate().map(|(index, (id, address))| {
         let (host, port) = host_and_port(&address);
         Value::map([
@@ -106,6 +110,7 @@ fn shards(status: &Status, down: &[NodeId]) -> Value {
             ("health", Value::text(if down.contains(&id) { "failed" } else { "online" })),
         ])
     });
+
     let range = [Value::Int(0), Value::Int(i64::from(SLOTS) - 1)];
     Value::Array(vec![Value::map([
         ("slots", Value::Array(range.into())),
@@ -116,6 +121,7 @@ fn shards(status: &Status, down: &[NodeId]) -> Value {
 fn nodes(status: &Status, down: &[NodeId]) -> String {
     let members = leader_first(status).unwrap_or_default();
     let leader = members.first().map(|(id, _)| node_name(*id)).unwrap_or_default();
+
     let lines = members.into_iter().enumerate().map(|(index, (id, address))| {
         let (own, name) = (if id == status.id { "myself," } else { "" }, node_name(id));
         let (host, port) = host_and_port(&address);
@@ -127,6 +133,7 @@ fn nodes(status: &Status, down: &[NodeId]) -> String {
             true => (",fail", "disconnected"),
             false => ("", "connected"),
         };
+
         let (flags, term) = (format!("{own}{role}{fail}"), status.term);
         format!("{name} {host}:{port}@{port} {flags} {master} 0 0 {term} {link}{slots}\n")
     });
@@ -162,9 +169,11 @@ pub fn role(client: &mut ClientState, _: &[Bytes]) -> Plan {
             let others = Value::Array(others.collect());
             return Value::Array(vec![Value::text("master"), Value::Int(commit), others]);
         }
+
         let leader = leader_first(status).and_then(|members| members.into_iter().next());
         let state = if leader.is_some() { "connected" } else { "connect" };
-        let (host, port) = leader.map_or((String::new(), 0), |(_, at)| host_and_port(&at));
+        let (host, port) =
+            leader.map_or((String::new(), 0), |(_, address)| host_and_port(&address));
         Value::Array(vec![
             Value::text("slave"),
             Value::text(host),
@@ -177,7 +186,7 @@ pub fn role(client: &mut ClientState, _: &[Bytes]) -> Plan {
 
 /// `SENTINEL subcommand ...`: acts as a sentinel for this cluster, under any master name.
 pub fn sentinel(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    let called = args.get(2).cloned().unwrap_or_default();
+    let master_name = args.get(2).cloned().unwrap_or_default();
     match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"GET-MASTER-ADDR-BY-NAME", [_]) => with_health(client, |status, _| {
             let leader = leader_first(status).and_then(|members| members.into_iter().next());
@@ -188,16 +197,16 @@ pub fn sentinel(client: &mut ClientState, args: &[Bytes]) -> Plan {
         }),
         (b"MASTERS", []) => with_health(client, |status, _| masters(status)),
         (b"MASTER", [_]) => with_health(client, move |status, _| {
-            match listed(status, &called, Listing::Master, &[]) {
+            match listed(status, &master_name, Listing::Master, &[]) {
                 Value::Array(mut masters) if !masters.is_empty() => masters.remove(0),
                 _ => Value::error("ERR No such master with that name"),
             }
         }),
         (b"REPLICAS" | b"SLAVES", [_]) => with_health(client, move |status, down| {
-            listed(status, &called, Listing::Replicas, down)
+            listed(status, &master_name, Listing::Replicas, down)
         }),
         (b"SENTINELS", [_]) => with_health(client, move |status, down| {
-            listed(status, &called, Listing::Sentinels, down)
+            listed(status, &master_name, Listing::Sentinels, down)
         }),
         _ => Plan::UnknownSubcommand,
     }
@@ -228,16 +237,18 @@ fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Va
     let members = leader_first(status).unwrap_or_default();
     let master = members.first().map(|(_, address)| host_and_port(address));
     let master = master.filter(|_| listing == Listing::Replicas);
+
     let members = members.into_iter().enumerate();
     let wanted = members.filter(|(index, (id, _))| match listing {
         Listing::Master => *index == 0,
         Listing::Replicas => *index > 0,
         Listing::Sentinels => *id != status.id,
     });
+
     let name = String::from_utf8_lossy(name).into_owned();
     let nodes = wanted.map(|(_, (id, address))| {
         let (host, port) = host_and_port(&address);
-        let (role, called) = match listing {
+        let (role, shown_name) = match listing {
             Listing::Master => ("master", name.clone()),
             Listing::Replicas => ("slave", address),
             Listing::Sentinels => ("sentinel", node_name(id)),
@@ -249,8 +260,9 @@ fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Va
         let master = master.iter().flat_map(|(host, port)| {
             [("master-host", Value::text(host)), ("master-port", Value::text(port.to_string()))]
         });
+
         let fields = [
-            ("name", Value::text(called)),
+            ("name", Value::text(shown_name)),
             ("ip", Value::text(host)),
             ("port", Value::text(port.to_string())),
             ("runid", Value::text(node_name(id))),
@@ -277,7 +289,7 @@ pub fn wait(_: &mut ClientState, args: &[Bytes]) -> Plan {
     Plan::status(other_copies)
 }
 
-/// The number of nodes in a majority, without one.
+/// The size of a majority of the voters, minus one.
 fn other_copies(status: &Status) -> Value {
     let voters = status.members.len() - status.learners.len().min(status.members.len());
     Value::count(voters / 2)
@@ -297,6 +309,7 @@ pub fn wait_for_disks(_: &mut ClientState, args: &[Bytes]) -> Plan {
             Ok(_) => {}
         }
     }
+
     Plan::status(|status| Value::Array(vec![Value::Int(1), other_copies(status)]))
 }
 
@@ -307,6 +320,7 @@ pub fn raft(_: &mut ClientState, args: &[Bytes]) -> Plan {
         Answer::NotLeader(_) => Value::error("ERR this node is not the leader"),
         _ => Value::error("TRYAGAIN the node cannot do this now"),
     };
+
     match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"STATUS", []) => Plan::status(|status| {
             let leader = status.leader.map_or(Value::Null, |leader| Value::Int(leader as i64));

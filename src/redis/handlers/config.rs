@@ -177,11 +177,13 @@ fn shown_percentiles(server: &Server) -> String {
 fn percentiles(value: &[u8]) -> Result<Change, String> {
     // `INFO` searches each command's histogram once for each percentile.
     const MOST: usize = 16;
-    let parse = |word: &str| word.parse().ok().filter(|it| (0.0..=100.0).contains(it));
+    let parse =
+        |word: &str| word.parse().ok().filter(|percentile| (0.0..=100.0).contains(percentile));
     let text = str::from_utf8(value).ok().filter(|text| text.len() <= 32 * MOST);
-    let all: Option<Vec<f64>> = text.and_then(|it| it.split_whitespace().map(parse).collect());
+    let all: Option<Vec<f64>> = text.and_then(|text| text.split_whitespace().map(parse).collect());
     let all = all.filter(|all| all.len() <= MOST);
     let all = all.ok_or(format!("argument must be up to {MOST} numbers between 0 and 100"))?;
+
     Ok(Change::local(|server| *server.records.stats.percentiles.lock() = all))
 }
 
@@ -214,13 +216,15 @@ fn get(server: &Server, patterns: &[Bytes]) -> Result<Value, Value> {
         let error = format!("ERR the patterns are limited to {MAX_PATTERN} bytes together");
         return Err(Value::error(error));
     }
+
     let compile = |text: &Bytes| Pattern::new(&text.to_ascii_lowercase());
     let patterns: Vec<Pattern> = patterns.iter().map(compile).collect::<Result<_, _>>()?;
+
     let mut found = Vec::new();
     for (name, setting) in SETTINGS {
         let mut names = vec![name.to_string(), name.replace("listpack", "ziplist")];
         names.dedup();
-        names.retain(|name| patterns.iter().any(|it| it.matches(name.as_bytes())));
+        names.retain(|name| patterns.iter().any(|pattern| pattern.matches(name.as_bytes())));
         for alias in names {
             found.push((Value::text(alias), Value::text(setting.value(name, server))));
         }
@@ -234,6 +238,7 @@ fn set(client: &ClientState, args: &[Bytes]) -> Plan {
         Ok(changes) => changes,
         Err(error) => return error.into(),
     };
+
     let (mut local, mut shared) = (Vec::new(), Vec::new());
     for change in changes {
         match change {
@@ -242,6 +247,7 @@ fn set(client: &ClientState, args: &[Bytes]) -> Plan {
             Change::Shared(pair) => shared.push(pair),
         }
     }
+
     let (server, principal) = (client.server.clone(), client.info.principal());
     match maxmemory::set(client, shared) {
         // The store may refuse its part, so this node's settings wait for the reply.
@@ -270,6 +276,7 @@ fn changes(server: &Server, args: &[Bytes]) -> Result<Vec<Change>, Value> {
     if !rest.is_empty() {
         return Err(wrong_arity("config|set"));
     }
+
     let (mut changes, mut seen) = (Vec::new(), BTreeSet::new());
     for [name, value] in pairs {
         let name = String::from_utf8_lossy(shown(name)).to_ascii_lowercase();
@@ -280,6 +287,7 @@ fn changes(server: &Server, args: &[Bytes]) -> Result<Vec<Change>, Value> {
                 "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
             )));
         };
+
         let change = if seen.insert(known) {
             setting.check(known, server, value)
         } else {

@@ -78,6 +78,7 @@ pub fn auth(client: &mut ClientState, args: &[Bytes]) -> Plan {
         [password] => (&default, password),
         _ => return Value::error(SYNTAX).into(),
     };
+
     match authenticate(client, user, password) {
         Continue(()) => Value::OK.into(),
         Break(plan) => plan,
@@ -89,6 +90,7 @@ fn authenticate(client: &ClientState, user: &Bytes, password: &Bytes) -> Control
     if !client.server.context.turns_strangers_away() && &user[..] == DEFAULT_USER.as_bytes() {
         return Continue(());
     }
+
     let result = client.auth_result.lock().take();
     let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
     match result {
@@ -117,7 +119,7 @@ fn record_empty_password(client: &ClientState, name: &[u8]) {
     let (users, reason) = ((client.server.context.users)(), "the password is empty");
     let record = match users.iter().find(|user| user.name.as_bytes() == name) {
         Some(user) => Record::failed_login(&user.name, reason),
-        // The only text that the client gave may well be its password.
+        // An unknown name may be the client's password, so it is not recorded.
         None => Record::failed_login_as("", true, reason),
     };
     let record = record.client(client.info.conn.address(), REDIS);
@@ -138,6 +140,7 @@ pub fn hello(client: &mut ClientState, args: &[Bytes]) -> Plan {
             }
             _ => return Value::error("NOPROTO unsupported protocol version").into(),
         };
+
         let (mut rest, mut has_auth) = (&args[2..], false);
         while let Some((option, after)) = rest.split_first() {
             rest = match (&option.to_ascii_uppercase()[..], after) {
@@ -163,6 +166,7 @@ pub fn hello(client: &mut ClientState, args: &[Bytes]) -> Plan {
             };
         }
     }
+
     // Sentinel clients choose their protocol before a lookup.
     if client.needs_auth() && !(client.server.has_open_sentinel && args.len() <= 2) {
         return Value::error(
@@ -172,6 +176,7 @@ pub fn hello(client: &mut ClientState, args: &[Bytes]) -> Plan {
         )
         .into();
     }
+
     greet(client, version, name).into()
 }
 
@@ -183,6 +188,7 @@ fn greet(client: &mut ClientState, version: Version, name: Option<&Bytes>) -> Va
     if let Some(name) = name {
         attrs.name = Bytes::copy_from_slice(name);
     }
+
     let server = &client.server;
     let role = if !server.is_always_primary && (server.context.leader_elsewhere)().is_some() {
         "replica"

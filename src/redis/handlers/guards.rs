@@ -32,7 +32,7 @@ pub fn uses_keys(command: Command) -> bool {
 }
 
 pub fn has_subcommand(args: &[Bytes], names: &[&str]) -> bool {
-    let is_named = |arg: &Bytes| names.iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes()));
+    let is_named = |arg: &Bytes| names.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes()));
     args.get(1).is_some_and(is_named)
 }
 
@@ -75,8 +75,9 @@ pub fn needs_confirmation(client: &ClientState, command: Command, args: &[Bytes]
     if command.is_of_store() {
         return false;
     }
+
     let is = |index: usize, arg: &str| {
-        args.get(index).is_some_and(|it| it.eq_ignore_ascii_case(arg.as_bytes()))
+        args.get(index).is_some_and(|word| word.eq_ignore_ascii_case(arg.as_bytes()))
     };
     // These are authorized against this node's users, or served from its state.
     match spec.name {
@@ -96,13 +97,14 @@ pub fn needs_confirmation(client: &ClientState, command: Command, args: &[Bytes]
     }
 }
 
-/// The place from which a command's words may be secret.
+/// The index of the first argument that may be secret. All later ones may be secret too.
 pub fn first_secret(command: Command, args: &[Bytes]) -> Option<usize> {
     if command.is_of_store() {
         return None;
     }
+
     let is_before_secret =
-        |arg: &Bytes| BEFORE_SECRETS.iter().any(|it| arg.eq_ignore_ascii_case(it));
+        |arg: &Bytes| BEFORE_SECRETS.iter().any(|marker| arg.eq_ignore_ascii_case(marker));
     args.iter().position(is_before_secret).map(|place| place + 1)
 }
 
@@ -119,6 +121,7 @@ pub fn redact(args: &[Bytes]) -> Option<Vec<Bytes>> {
         }
         _ => Bytes::copy_from_slice(arg),
     };
+
     let copied = if args.len() > most { most - 1 } else { most };
     let mut shown: Vec<Bytes> = args.iter().enumerate().take(copied).map(copy).collect();
     if args.len() > most {

@@ -29,6 +29,7 @@ pub fn time(client: &mut ClientState, _: &[Bytes]) -> Plan {
     if server.has_reached(cluster_version::BUDGET) {
         return Plan::Call(client.call(vec!["clock".into()]));
     }
+
     let now = now_us();
     let parts = [now / 1_000_000, now % 1_000_000];
     Value::Array(parts.map(|part| Value::text(part.to_string())).into()).into()
@@ -39,10 +40,12 @@ pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
     if let Err(error) = check_names(args.len() - 1, "sections") {
         return error.into();
     }
+
     let (server, mut text) = (&client.server, String::new());
     let mut overview = (server.context.look)();
     // Job queues check `maxmemory_policy`, which must be the one that applies to their keys.
     overview.status = overview.status.for_database(client.info.database());
+
     let is_named =
         |name: &str| args[1..].iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let wants_all = is_named("all") || is_named("everything");
@@ -54,6 +57,7 @@ pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
             let _ = write!(text, "{gap}# {name}\r\n{}", lines(server, &overview));
         }
     }
+
     Value::Text(text).into()
 }
 
@@ -99,7 +103,7 @@ static RUN_ID: LazyLock<String> = LazyLock::new(|| {
 
 fn clients(server: &Server, status: &Status) -> String {
     let all = server.clients();
-    let watched = all.iter().map(|it| it.attrs.lock().watched.0.lock().keys.len());
+    let watched = all.iter().map(|client| client.attrs.lock().watched.0.lock().keys.len());
     let watched: Vec<usize> = watched.filter(|keys| *keys > 0).collect();
     info_lines(&[
         ("connected_clients", &all.len()),
@@ -127,6 +131,7 @@ fn memory(server: &Server, status: &Status) -> String {
     ];
     let sizes =
         sizes.map(|(name, bytes)| format!("{name}:{bytes}\r\n{name}_human:{}\r\n", human(bytes)));
+
     let policy = Policy::from_gauge(status.gauge(Policy::GAUGE));
     let fragmentation = format!("{:.2}", ratio(usage.resident, usage.used));
     let details = info_lines(&[
@@ -148,11 +153,12 @@ fn memory(server: &Server, status: &Status) -> String {
 fn stats(server: &Server, status: &Status) -> String {
     let (stats, rates) = (&server.records.stats, *server.upkeep.rates.lock());
     let kbps = |bytes: f64| format!("{:.2}", bytes / 1024.0);
-    let of_store = STORE_COUNTERS.map(|name| {
+    let store_lines = STORE_COUNTERS.map(|name| {
         let count = stats.since_reset(name, status.gauge(name).unwrap_or(0));
         format!("{name}:{count}\r\n")
     });
-    let own = info_lines(&[
+
+    let node_lines = info_lines(&[
         ("total_connections_received", &stats.connections.get()),
         ("total_commands_processed", &stats.executed()),
         ("instantaneous_ops_per_sec", &rates.commands.round()),
@@ -172,7 +178,7 @@ fn stats(server: &Server, status: &Status) -> String {
         ("acl_access_denied_key", &stats.denied_keys.get()),
         ("acl_access_denied_channel", &stats.denied_channels.get()),
     ]);
-    own + &of_store.concat()
+    node_lines + &store_lines.concat()
 }
 
 fn cpu() -> String {
@@ -204,7 +210,9 @@ fn latency_stats(server: &Server) -> String {
     let percentiles = server.records.stats.percentiles.lock().clone();
     let lines = server.records.stats.commands(|name, calls| {
         let latencies = calls.latencies.as_ref().filter(|_| !percentiles.is_empty())?;
-        let shown = |it: &f64| format!("p{it}={}.000", latencies.value_at_percentile(*it));
+        let shown = |percentile: &f64| {
+            format!("p{percentile}={}.000", latencies.value_at_percentile(*percentile))
+        };
         let shown: Vec<_> = percentiles.iter().map(shown).collect();
         Some(format!("latency_percentiles_usec_{name}:{}\r\n", shown.join(",")))
     });
@@ -299,8 +307,9 @@ fn replication(server: &Server, node: &Overview) -> String {
         for (number, (id, address)) in others.enumerate() {
             let (host, port) = split(address);
             let state = if status.active.contains(id) { "online" } else { "wait_bgsave" };
-            let progress = node.members.members.iter().find(|it| it.id == *id);
-            let (offset, lag) = progress.map_or((0, 0), |it| (it.matched, it.silent_ms / 1000));
+            let progress = node.members.members.iter().find(|member| member.id == *id);
+            let (offset, lag) =
+                progress.map_or((0, 0), |member| (member.matched, member.silent_ms / 1000));
             let _ = write!(
                 lines,
                 "slave{number}:ip={host},port={port},state={state},offset={},lag={lag}\r\n",
@@ -311,7 +320,7 @@ fn replication(server: &Server, node: &Overview) -> String {
         let leader = status.members.iter().find(|(id, _)| Some(*id) == status.leader);
         let (host, port) = leader.map_or(("?".into(), 0), |(_, address)| split(address));
         let link = if leader.is_some() { "up" } else { "down" };
-        let follows: [(&str, &dyn Display); 7] = [
+        let fields: [(&str, &dyn Display); 7] = [
             ("role", &"slave"),
             ("master_host", &host),
             ("master_port", &port),
@@ -320,8 +329,9 @@ fn replication(server: &Server, node: &Overview) -> String {
             ("slave_read_only", &0),
             ("connected_slaves", &0),
         ];
-        lines += &info_lines(&follows);
+        lines += &info_lines(&fields);
     }
+
     let _ = write!(lines, "master_repl_offset:{}\r\n", status.commit);
     lines
 }

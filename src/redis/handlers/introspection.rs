@@ -26,8 +26,9 @@ static DESCRIPTIONS: LazyLock<BTreeMap<&'static str, [Bytes; 2]>> = LazyLock::ne
             Bytes::from(out)
         })
     };
+
     let all = catalog::entries();
-    all.map(|it| (it.name(), encoded(described(it)))).collect()
+    all.map(|entry| (entry.name(), encoded(described(entry)))).collect()
 });
 
 /// `COMMAND [subcommand ...]`
@@ -35,9 +36,11 @@ pub fn command(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let version = usize::from(client.version == Version::Three);
     let info = |entry: Entry| Value::Encoded(DESCRIPTIONS[entry.name()][version].clone());
     let all = || Value::Array(catalog::commands().map(info).collect());
+
     let Some(subcommand) = args.get(1) else {
         return all().into();
     };
+
     let names = &args[2..];
     let value = match (&subcommand.to_ascii_uppercase()[..], names) {
         (b"COUNT", []) => Value::count(catalog::commands().count()),
@@ -46,12 +49,12 @@ pub fn command(client: &mut ClientState, args: &[Bytes]) -> Plan {
         (b"INFO", []) => all(),
         (b"INFO", names) => {
             let found = names.iter().map(|name| catalog::named(name));
-            Value::Array(found.map(|it| it.map_or(Value::Null, info)).collect())
+            Value::Array(found.map(|entry| entry.map_or(Value::Null, info)).collect())
         }
         (b"DOCS", []) => documented(catalog::commands()),
         (b"DOCS", names) => {
             let found = names.iter().filter_map(|name| catalog::named(name));
-            let found: BTreeMap<_, _> = found.map(|it| (it.name(), it)).collect();
+            let found: BTreeMap<_, _> = found.map(|entry| (entry.name(), entry)).collect();
             documented(found.into_values())
         }
         (b"GETKEYS", [_, ..]) => keys(names, |key, _| key),
@@ -66,7 +69,7 @@ pub fn command(client: &mut ClientState, args: &[Bytes]) -> Plan {
 /// The `HELP` subcommand of any command.
 pub fn help(_: &mut ClientState, args: &[Bytes]) -> Plan {
     let entry = catalog::named(&args[0]);
-    entry.map_or(Plan::UnknownSubcommand, |it| subcommands::help(it.spec).into())
+    entry.map_or(Plan::UnknownSubcommand, |entry| subcommands::help(entry.spec).into())
 }
 
 /// `MODULE LIST`
@@ -102,6 +105,7 @@ fn list(options: &[Bytes]) -> Result<Value, Value> {
         }
         _ => return Err(Value::error(SYNTAX)),
     }
+
     let names = entries.iter().map(|entry| Value::text(entry.name()));
     Ok(Value::Array(names.collect()))
 }
@@ -117,12 +121,14 @@ fn keys(args: &[Bytes], shown: fn(Value, &'static str) -> Value) -> Value {
     if !entry.accepts(args.len()) {
         return Value::error("ERR Invalid number of arguments specified for command");
     }
+
     let keys = key_specs::keys(entry.spec, args);
     // A destination alone means that the number of source keys is invalid.
     let least = 1 + usize::from(matches!(entry.spec.keys, Keys::StoreCounted));
     if keys.len() < least && !entry.spec.is(SCRIPT) {
         return Value::error("ERR Invalid arguments specified for command");
     }
+
     let keys = keys.into_iter();
     Value::Array(keys.map(|(key, flags)| shown(Value::Bulk(key.clone()), flags)).collect())
 }
@@ -135,10 +141,11 @@ fn described(entry: Entry) -> Value {
     };
     let [first, last, step] = key_specs::range(keys).map(Value::Int);
     let category = |name| Value::Simple(format!("@{name}").into());
+
     Value::Array(vec![
         Value::text(entry.name()),
         Value::Int(entry.arity()),
-        Value::Set(entry.flags().map(|it| Value::Simple(it.into())).collect()),
+        Value::Set(entry.flags().map(|flag| Value::Simple(flag.into())).collect()),
         first,
         last,
         step,
@@ -156,12 +163,13 @@ fn documented(entries: impl Iterator<Item = Entry>) -> Value {
 
 fn documentation(entry: Entry) -> Value {
     let (spec, subcommand) = (entry.spec, entry.subcommand);
-    let summary = subcommand.map_or(spec.summary, |it| it.summary);
-    let syntax = subcommand.map_or(spec.syntax, |it| it.syntax);
+    let summary = subcommand.map_or(spec.summary, |subcommand| subcommand.summary);
+    let syntax = subcommand.map_or(spec.syntax, |subcommand| subcommand.syntax);
     let details = match entry.children().next() {
         Some(_) => ("subcommands", documented(entry.children())),
         None => ("arguments", arguments(syntax)),
     };
+
     Value::map([
         ("summary", Value::text(summary)),
         ("since", Value::text("1.0.0")),
@@ -174,7 +182,7 @@ fn documentation(entry: Entry) -> Value {
 /// The argument descriptions from which `redis-cli` builds its hints.
 fn arguments(args: &str) -> Value {
     let mut depth = 0;
-    let ends = |letter| {
+    let is_separator = |letter| {
         match letter {
             '[' => depth += 1,
             ']' => depth -= 1,
@@ -182,9 +190,10 @@ fn arguments(args: &str) -> Value {
         }
         letter == ' ' && depth == 0
     };
-    let args = args.split(ends).filter(|arg| !arg.is_empty());
+    let args = args.split(is_separator).filter(|arg| !arg.is_empty());
+
     let described = args.map(|arg| {
-        let inner = arg.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+        let inner = arg.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         let flags = inner.map(|_| Value::Simple("optional".into()));
         Value::map([
             ("name", Value::text(inner.unwrap_or(arg))),

@@ -81,6 +81,7 @@ pub fn keys<'a>(spec: &Spec, args: &'a [Bytes]) -> Vec<(&'a Bytes, &'static str)
     if spec.name == "set" && !args.iter().skip(3).any(|arg| is(arg, "GET")) {
         first = OVERWRITES;
     }
+
     let (options, start) = store_options(spec);
     let (mut rest, mut stored) = (args.iter().skip(start), None);
     while let Some(arg) = rest.next().filter(|_| !options.is_empty()) {
@@ -90,6 +91,7 @@ pub fn keys<'a>(spec: &Spec, args: &'a [Bytes]) -> Vec<(&'a Bytes, &'static str)
             rest.next();
         }
     }
+
     let most = if options.is_empty() { usize::MAX } else { 1 };
     let flags = std::iter::once(first).chain(std::iter::repeat(others));
     spec.keys(args).take(most).chain(stored).zip(flags).collect()
@@ -97,10 +99,12 @@ pub fn keys<'a>(spec: &Spec, args: &'a [Bytes]) -> Vec<(&'a Bytes, &'static str)
 
 /// The keys that a call names and may change.
 pub fn written_keys(args: &[Bytes]) -> Vec<&Bytes> {
+    // `ONCE client number` wraps another command.
     let args = match args {
         [name, _, _, inner @ ..] if name.eq_ignore_ascii_case(b"ONCE") => inner,
         _ => args,
     };
+
     let Some(command) = args.first().and_then(|name| Command::of_store(name)) else {
         return Vec::new();
     };
@@ -108,13 +112,14 @@ pub fn written_keys(args: &[Bytes]) -> Vec<&Bytes> {
     if !(spec.is(WRITE) && spec.accepts(args.len()) && guards::may_write(command, args)) {
         return Vec::new();
     }
+
     let written = keys(spec, args).into_iter().filter(|(_, flags)| !flags.starts_with("RO"));
     written.map(|(key, _)| key).collect()
 }
 
 /// Space-separated flags as a reply.
 pub fn flags(flags: &'static str) -> Value {
-    Value::Set(flags.split(' ').map(|it| Value::Simple(it.into())).collect())
+    Value::Set(flags.split(' ').map(|flag| Value::Simple(flag.into())).collect())
 }
 
 fn step<const N: usize>(kind: &str, fields: [(&str, Value); N]) -> Value {
@@ -142,7 +147,7 @@ fn span(last: isize, key_step: usize, limit: i64) -> Value {
 
 fn counted() -> Value {
     let fields = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
-    step("keynum", fields.map(|(name, it)| (name, Value::Int(it))))
+    step("keynum", fields.map(|(name, number)| (name, Value::Int(number))))
 }
 
 /// The key specifications of `COMMAND INFO`.
@@ -156,12 +161,14 @@ pub fn specifications(spec: &Spec) -> Vec<Value> {
         let last = if last < 0 { last } else { last - start as isize };
         one(uses, at(start), span(last, step, 0))
     };
+
     let (options, options_start) = store_options(spec);
     if !options.is_empty() {
         let stored = |option: &&str| one(others, after(option, options_start), span(0, 1, 0));
         let source = std::iter::once(single(first, 1));
         return source.chain(options.iter().map(stored)).collect();
     }
+
     match spec.keys {
         Keys::Range(0, ..) => Vec::new(),
         Keys::Range(start, last, step) if first == others => vec![from(first, start, last, step)],

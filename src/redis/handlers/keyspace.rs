@@ -1,5 +1,5 @@
 //! `SCAN`, `KEYS` and `FLUSHDB`. The last two take a request for each page of keys, so that other
-//! clients are served between.
+//! clients are served in between.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ const MAX_ANSWER: usize = 64 << 20;
 /// A reply, and the revision of its request if that was executed.
 type Step = (Value, Option<Revision>);
 
-/// Sends a call again and again. `next` takes each reply or error; it changes the call for the next
+/// Sends a call repeatedly. `next` takes each reply or error; it changes the call for the next
 /// request, or returns the client's reply.
 fn repeat<F>(
     server: Arc<Server>,
@@ -42,7 +42,7 @@ fn repeat<F>(
         principal,
         job,
         move |result: Result<JobResult, Value>, replies: &mut Replies| {
-            let revision = result.as_ref().ok().map(|it| it.revision);
+            let revision = result.as_ref().ok().map(|result| result.revision);
             match next(&mut call, (only_reply(result), revision)) {
                 Some(reply) => client.send(&[reply], replies),
                 None => repeat(shared, (principal, call), client, next),
@@ -65,6 +65,7 @@ fn page(reply: Value) -> Result<(Bytes, Vec<Value>, Option<Bytes>), Value> {
     if reply.error_text().is_some() {
         return Err(reply);
     }
+
     if let Value::Array(mut parts) = reply
         && let [Value::Array(scan), next] = &mut parts[..]
         && let [Value::Bulk(cursor), Value::Array(keys)] = &mut scan[..]
@@ -81,6 +82,7 @@ pub fn scan(client: &mut ClientState, args: &[Bytes]) -> Plan {
         (client.server.clone(), client.info.principal(), client.info.database());
     let from = server.cursors.key(&(principal, database, args[1].clone()));
     let words = ["scanfrom".into(), from].into_iter().chain(args[1..].iter().cloned());
+
     repeated(client, words.collect(), move |_, (reply, _)| {
         let reply = page(reply).map(|(cursor, keys, next)| {
             if let Some(key) = next {
@@ -106,12 +108,14 @@ pub fn keys(client: &mut ClientState, args: &[Bytes]) -> Plan {
                 Ok(page) => page,
                 Err(error) => return Some(error),
             };
+
             for key in keys {
                 if let Value::Bulk(key) = key {
                     bytes += key.len() + 8;
                     found.push(&key);
                 }
             }
+
             match next {
                 _ if bytes > MAX_ANSWER => {
                     Some(Value::error("ERR too many keys for one reply: use SCAN"))
@@ -133,10 +137,12 @@ pub fn flush(client: &mut ClientState, args: &[Bytes]) -> Plan {
     if args.len() > 2 || !args[1..].iter().all(is_known) {
         return Value::error(SYNTAX).into();
     }
+
     let words = vec!["flushsome".into(), args[0].clone()];
     // Only this node knows the client's address, and which steps belong to one command.
     let (mut record, mut has_started) = (flush_record(client, &args[0]), false);
     let server = client.server.clone();
+
     repeated(client, words, move |_, (left, revision)| {
         // A recovery must leave out all steps, so every record names the first.
         if let Some(revision) = revision.filter(|_| !has_started) {
@@ -146,6 +152,7 @@ pub fn flush(client: &mut ClientState, args: &[Bytes]) -> Plan {
                 record = record.clone().at_entry(lineage, index);
             }
         }
+
         match left {
             Value::Int(0) => {
                 record.clone().write();

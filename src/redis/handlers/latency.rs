@@ -31,7 +31,8 @@ pub fn latency(client: &mut ClientState, args: &[Bytes]) -> Plan {
         (b"HISTOGRAM", names) => histograms(server, names).unwrap_or_else(|error| error),
         (b"HISTORY", [event]) => {
             let spikes = history.spikes.iter().filter(|_| is_event(event));
-            let pair = |it: &Spike| Value::Array([it.at_s, it.took_ms].map(Value::Int).into());
+            let pair =
+                |spike: &Spike| Value::Array([spike.at_s, spike.took_ms].map(Value::Int).into());
             Value::Array(spikes.map(pair).collect())
         }
         (b"LATEST", []) => {
@@ -71,6 +72,7 @@ fn graph(history: &History) -> Value {
     let (high, low) = (times().max().unwrap_or(1), times().min().unwrap_or(1));
     let ever = history.highest_ms;
     let mut text = format!("{EVENT} - high {high} ms, low {low} ms (all time high {ever} ms)\n");
+
     for Spike { at_s, took_ms } in &history.spikes {
         let bar = "#".repeat((took_ms * BAR / high).max(1) as usize);
         text += &format!("{:>7} s ago {took_ms:>7} ms {bar}\n", now_ms() / 1000 - at_s);
@@ -81,12 +83,13 @@ fn graph(history: &History) -> Value {
 /// `LATENCY HISTOGRAM`. A command's name also selects its subcommands.
 fn histograms(server: &Server, names: &[Bytes]) -> Result<Value, Value> {
     check_names(names.len(), "names")?;
-    let is_named = |name: &str| names.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let is_named = |name: &str| names.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let mut found = server.records.stats.commands(|name, calls| {
         let command = name.split('|').next().unwrap_or(name);
         let is_wanted = names.is_empty() || is_named(name) || is_named(command);
         calls.latencies.as_deref().filter(|_| is_wanted).map(cumulative)
     });
+
     // The named commands come first, in the order of the arguments.
     let named = names.iter().filter_map(|name| {
         let name = str::from_utf8(shown(name)).ok()?.to_ascii_lowercase();
@@ -102,11 +105,12 @@ fn cumulative(latencies: &Histogram<u64>) -> Value {
     let mut recorded = latencies.iter_recorded().peekable();
     while let Some(first) = recorded.peek() {
         let bound = first.value_iterated_to().next_power_of_two();
-        while let Some(step) = recorded.next_if(|it| it.value_iterated_to() <= bound) {
+        while let Some(step) = recorded.next_if(|step| step.value_iterated_to() <= bound) {
             below += step.count_at_value();
         }
         buckets.push((Value::Int(bound as i64), Value::Int(below as i64)));
     }
+
     Value::map([
         ("calls", Value::Int(latencies.len() as i64)),
         ("histogram_usec", Value::Map(buckets)),

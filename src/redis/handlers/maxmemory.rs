@@ -29,7 +29,8 @@ const UNITS: [(&str, u64); 8] = [
 
 /// Parses a size with the units of Redis.
 fn size(text: &[u8]) -> Option<u64> {
-    let (digits, unit) = text.split_at(text.iter().take_while(|it| it.is_ascii_digit()).count());
+    let (digits, unit) =
+        text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count());
     let mut units = UNITS.iter();
     let (_, factor) = units.find(|(name, _)| unit.eq_ignore_ascii_case(name.as_bytes()))?;
     let number: u64 = str::from_utf8(digits).ok()?.parse().ok()?;
@@ -69,7 +70,7 @@ pub fn record_denial(client: &ClientState, args: &[Bytes], error: &Value) {
     }
 }
 
-/// Ends a `CONFIG SET` that has these changes left.
+/// Completes a `CONFIG SET` with its changes to shared settings.
 pub fn set(client: &ClientState, mut changes: Vec<Pair>) -> Plan {
     // Below cluster version 6 the settings have their defaults, which clients may confirm.
     let is_default = |[_, value]: &Pair| value == "0" || value == Policy::default().name();
@@ -77,15 +78,17 @@ pub fn set(client: &ClientState, mut changes: Vec<Pair>) -> Plan {
     if changes.is_empty() || changes.iter().all(is_default) && is_old() {
         return Value::OK.into();
     }
+
     // The leader writes the audit record.
     let address = client.info.conn.address().to_string();
     changes.push(["client".into(), address.into()]);
     call(client, "setmemory", changes)
 }
 
-/// Ends a `CONFIG GET` that has found `reply` at this node. If the client asks for shared settings
-/// only, the leader answers, because this node may not have applied the client's `CONFIG SET` yet.
-/// Other requests, and those at a node without a leader, must work without a quorum.
+/// Completes a `CONFIG GET` that has found `reply` at this node. If the client asks for shared
+/// settings only, the leader answers, because this node may not have applied the client's
+/// `CONFIG SET` yet. Other requests, and those at a node without a leader, must work without a
+/// quorum.
 pub fn get(client: &ClientState, reply: Value) -> Plan {
     let shared = |pair: &(Value, Value)| match pair {
         (Value::Bulk(name), Value::Bulk(value)) if name == MAXMEMORY || name == POLICY => {
@@ -93,6 +96,7 @@ pub fn get(client: &ClientState, reply: Value) -> Plan {
         }
         _ => None,
     };
+
     if let Value::Map(found) = &reply
         && let Some(pairs) = found.iter().map(shared).collect::<Option<Vec<_>>>()
         && !pairs.is_empty()

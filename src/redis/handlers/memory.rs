@@ -35,7 +35,7 @@ impl Usage {
             dataset: gauge(gauge::BYTES),
             resident: crate::memory::process::resident_bytes().unwrap_or(0),
             quota: gauge(gauge::QUOTA_BYTES),
-            clients: clients.iter().map(|it| it.conn.queued() as u64).sum(),
+            clients: clients.iter().map(|client| client.conn.queued() as u64).sum(),
         }
     }
 
@@ -69,12 +69,14 @@ pub fn human(bytes: u64) -> String {
 pub fn stats(client: &mut ClientState, _: &[Bytes]) -> Plan {
     let status = (client.server.context.look)().status;
     let usage = Usage::of(&client.server, &status);
+
     let is_key_count = |name: &str| {
-        let database = name.strip_prefix("db").and_then(|it| it.split_once('_'));
+        let database = name.strip_prefix("db").and_then(|rest| rest.split_once('_'));
         database.map_or(name, |(_, rest)| rest) == "keys"
     };
     let counts = status.gauges.iter().filter(|(name, _)| is_key_count(name));
     let keys: u64 = counts.map(|(_, count)| count).sum();
+
     let int = |number: u64| Value::Int(number as i64);
     let percentage = |part, whole| Value::Double(100.0 * ratio(part, whole));
     Value::map([
@@ -103,6 +105,7 @@ pub fn doctor(client: &mut ClientState, _: &[Bytes]) -> Plan {
             format!("{percent:.0}% of its quota of {}", human(quota))
         }
     };
+
     let (used, resident) = (human(usage.used), human(usage.resident));
     Value::Text(format!(
         "The store takes {used}, {share}. The process takes {resident}.\n\

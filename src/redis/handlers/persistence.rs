@@ -51,10 +51,10 @@ fn request(client: &ClientState, started: Option<&'static str>) -> Plan {
 pub fn flush(server: &Arc<Server>, node: &mut dyn Service) {
     let requested = mem::take(&mut *server.saves.requested.lock());
     for save in requested {
-        let (own, who) = (server.clone(), save.who);
+        let (shared, who) = (server.clone(), save.who);
         let reply = ReplyTo::function(move |answer, replies| {
-            own.saves.answered(save, answer, replies);
-            own.upkeep.wake();
+            shared.saves.answered(save, answer, replies);
+            shared.upkeep.wake();
         });
         server.frontend.forwarder.ask_node(Ask::Snapshot, node, reply.made_for(who));
     }

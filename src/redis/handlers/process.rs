@@ -19,6 +19,7 @@ pub fn cpu_times() -> impl Iterator<Item = (&'static str, f64)> {
         "used_cpu_sys_main_thread",
         "used_cpu_user_main_thread",
     ];
+
     let process = stat("/proc/self/stat", [15, 14, 17, 16]);
     let ticks = process.into_iter().chain(stat("/proc/thread-self/stat", [15, 14]));
     let per_second = rustix::param::clock_ticks_per_second() as f64;

@@ -26,11 +26,13 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
     if names.iter().map(Name::weight).sum::<usize>() > MAX_NAMES {
         return too_many_names().into();
     }
+
     let users = (client.server.context.users)();
     let subscriber = client.info.subscriber();
     if let Err(why) = access::allow_command(&users, subscriber, args) {
         return denied(&why).into();
     }
+
     client.has_subscribed = true;
     let (server, info) = (client.server.clone(), client.info.clone());
     // No message may be older than a reply that this node has sent. Before a client's first
@@ -41,7 +43,8 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
         if !server.is_connected(info.id) {
             return Vec::new();
         }
-        // So may the review of subscriptions, if the users have changed.
+
+        // If the users have changed, the review of subscriptions may have run already too.
         let current = (server.context.users)();
         let allow = |name: &Name| access::allow(&current, subscriber, name.0, &name.1);
         if !current.is_same(&users)
@@ -49,11 +52,12 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
         {
             return vec![denied(&why)];
         }
+
         listeners.subscriptions.subscribe(&info, names, after)
     }))
 }
 
-/// Passes the client's subscriptions on to the user as whom it has just logged in.
+/// Transfers the client's subscriptions to the user that it has just logged in as.
 pub fn logged_in(client: &ClientState) {
     if client.info.has_subscribed() {
         let users = client.server.context.users.clone();
@@ -99,6 +103,7 @@ pub fn on_notifier(
             let answers = change(&mut listeners.subscriptions, info.id);
             let after = listeners.subscriptions.count(info.id);
             info.set_subscribed(after);
+
             if before == after && info.unconfirmed.weight() == 0 {
                 return responder.send(&answers, replies);
             }

@@ -44,12 +44,14 @@ pub fn function(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let has_reached = |version| client.server.has_reached(version);
     let is_v5_or_older =
         || !has_reached(cluster_version::BUDGET) && has_reached(cluster_version::REDIS);
+
     match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"LOAD", [options @ .., code]) => {
-            let is_unknown = |it: &&Bytes| !it.eq_ignore_ascii_case(b"REPLACE");
+            let is_unknown = |option: &&Bytes| !option.eq_ignore_ascii_case(b"REPLACE");
             if let Some(option) = options.iter().find(is_unknown) {
                 return Value::error(format!("ERR Unknown option given: {}", text(option))).into();
             }
+
             let policy = options.first().map_or("append", |_| "replace");
             call(client, "loadlibrary", &[code.clone(), policy.into()])
         }

@@ -13,6 +13,7 @@ pub fn slow_log(client: &mut ClientState, args: &[Bytes]) -> Plan {
     if let Err(error) = client.check_admin() {
         return error.into();
     }
+
     let log = &client.server.records.slow_log;
     let value = match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"GET", []) => log.newest(10),

@@ -156,6 +156,7 @@ impl Command {
         if let Some(handler) = local_subcommand(command.spec, args) {
             command.handler = Some(handler);
         }
+
         if !command.spec.accepts(args.len()) {
             return Err(wrong_arity(command.spec.name));
         }

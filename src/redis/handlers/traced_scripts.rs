@@ -34,9 +34,10 @@ pub fn wanted(client: &ClientState, command: Command) -> Option<Wanted> {
     if !command.spec.is(SCRIPT) || server.router.version.last() < cluster_version::BUDGET {
         return None;
     }
+
     let tracking = client.tracking.as_ref();
     let wanted = Wanted {
-        reads: tracking.is_some_and(|it| it.selects(client.is_after_caching)),
+        reads: tracking.is_some_and(|tracking| tracking.selects(client.is_after_caching)),
         calls: server.monitors.is_active(),
         only_if_read_only: server.pause.scope().is_some(),
     };
@@ -50,6 +51,7 @@ pub fn plan(client: &ClientState, args: &[Bytes], mut wanted: Wanted) -> Plan {
     let has_cached_key =
         tracking.is_some_and(|tracking| tracking.would_invalidate(&written_keys(args)));
     wanted.calls |= has_cached_key;
+
     let run = Run {
         server: client.server.clone(),
         client: client.info.clone(),
@@ -78,7 +80,7 @@ impl Run {
         let job = Job::of(Mode::Pipeline, [self.wanted.wrap(&self.call)]);
         let (server, tracking) = (self.server.clone(), self.tracking.clone());
         let task = Task::new(self.client.principal(), job, move |result, replies| {
-            let revision = result.as_ref().map_or(0, |it| it.revision);
+            let revision = result.as_ref().map_or(0, |result| result.revision);
             self.finish(only_reply(result), revision, responder, replies);
         });
         server.router.run_and_wake(task.tracked_by(tracking));
@@ -92,18 +94,21 @@ impl Run {
         replies: &mut Replies,
     ) {
         let Some(traced) = Traced::decode(reply) else {
+            // The script may write and was not run. Retry after the pause of writes.
             let (server, client) = (self.server.clone(), self.client.clone());
             return server.pause.wait(&client, move || {
                 self.wanted.only_if_read_only = self.server.pause.scope().is_some();
                 self.send(responder);
             });
         };
+
         if let Some(tracking) = self.tracking.as_ref().filter(|_| self.wanted.reads) {
             // Later commands of the same log entry share the script's revision.
             let is_shared = !tracking.needs_own_revision();
             let seen = revision.saturating_sub(is_shared.into());
             tracking.has_read(traced.reads.as_deref(), seen);
         }
+
         if let Some(tracking) = &self.tracking
             && self.has_cached_key
         {
@@ -116,6 +121,7 @@ impl Run {
                 tracking.invalidate_with_reply(&written_keys(&call.words));
             }
         }
+
         if self.is_monitored && !traced.calls.is_empty() {
             let mut lines = Vec::new();
             for call in &traced.calls {
@@ -123,6 +129,7 @@ impl Run {
             }
             self.server.monitors.show(&self.server.context, &lines);
         }
+
         responder.send(&[traced.reply], replies);
     }
 }

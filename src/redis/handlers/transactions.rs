@@ -104,6 +104,7 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
     if let Err(error) = check_node_wide(&queue) {
         return error.into();
     }
+
     let selected = client.info.database();
     let (mut known, mut calls, mut bytes) = (Vec::new(), Vec::new(), 0);
     // The calls that were kept as words, whether they precede the tail or were inserted into it.
@@ -128,6 +129,7 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
             Plan::Reply(value) | Plan::Close(value) => value,
             _ => Value::error("ERR Command not allowed inside a transaction"),
         };
+
         // The store limits its own replies, but not those of `COMMAND` or `CLIENT LIST`.
         bytes += value.weight();
         known.push((kept + queued.after, value));
@@ -137,9 +139,11 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
             return Value::error(error).into();
         }
     }
+
     if calls.is_empty() && queue.tail.count() == 0 && watched.keys.is_empty() {
         return Value::Array(known.into_iter().map(|(_, value)| value).collect()).into();
     }
+
     let job = Job::of(Mode::Transaction(watched.keys.into_values().collect()), calls);
     let selected = (selected != client.info.database()).then_some(selected);
     let exec = ExecReply { known, selected };
@@ -150,6 +154,7 @@ fn check_node_wide(queue: &Queue) -> Result<(), Value> {
     if queue.len() <= MAX_NODE_WIDE {
         return Ok(());
     }
+
     let is_node_wide = |command: &Command, args: &[Bytes]| match command.spec.name {
         // A filter searches all commands, and its reply may be too short for the limit on replies.
         "command" => args.len() > 2 && args[1].eq_ignore_ascii_case(b"LIST"),
@@ -160,6 +165,7 @@ fn check_node_wide(queue: &Queue) -> Result<(), Value> {
     if commands.count() <= MAX_NODE_WIDE {
         return Ok(());
     }
+
     let names = NODE_WIDE.join(", ").to_ascii_uppercase();
     Err(Value::error(format!(
         "ERR a transaction takes at most {MAX_NODE_WIDE} commands of {names}, MEMORY STATS \
@@ -172,6 +178,7 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
     if client.queue.is_some() {
         return Value::error("ERR WATCH inside MULTI is not allowed").into();
     }
+
     let watched = client.watched.clone();
     let database = client.info.database();
     let Some(keys) = unwatched(&watched.0.lock(), database, &args[1..]) else {
@@ -180,10 +187,12 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
         let error = format!("ERR a client can watch at most {keys} keys of {bytes} bytes together");
         return Value::error(error).into();
     };
+
     // A read has a revision of its own: every later change has a higher one.
     let calls = keys.iter().map(|key| client.call(vec!["pttl".into(), key.clone()]));
     let (job, server, principal) =
         (Job::of(Mode::Pipeline, calls), client.server.clone(), client.info.principal());
+
     let remember = move |result: Result<JobResult, Value>| {
         let mut watched = watched.0.lock();
         // A client that pipelines may not see the error, and its EXEC would be unguarded.
@@ -194,12 +203,14 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
                 return error;
             }
         };
+
         for (key, reply) in keys.into_iter().zip(result.replies) {
-            let Value::Int(left) = reply else {
+            let Value::Int(pttl) = reply else {
                 watched.is_broken = true;
                 return reply;
             };
-            let (revision, left_ms) = (result.revision, (left != -2).then_some(left as u64));
+            // `PTTL` replies -2 for a missing key.
+            let (revision, left_ms) = (result.revision, (pttl != -2).then_some(pttl as u64));
             watched.bytes += key.len();
             watched.keys.insert(
                 (database, key.clone()),
@@ -208,6 +219,7 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
         }
         Value::OK
     };
+
     Plan::handoff(move |responder| {
         let router = &server.router;
         router.run(Task::new(principal, job, |result, replies| {
@@ -228,6 +240,7 @@ fn unwatched(watched: &WatchedKeys, database: u8, keys: &[Bytes]) -> Option<Vec<
             return None;
         }
     }
+
     // A slice would keep the whole input buffer alive.
     Some(new.into_iter().map(Bytes::copy_from_slice).collect())
 }
@@ -247,6 +260,7 @@ pub fn once(state: &mut ClientState, args: &[Bytes]) -> Plan {
     if args.len() < 4 {
         return wrong_arity("once").into();
     }
+
     let client = str::from_utf8(&args[1]).ok().and_then(|text| session_of(text.parse().ok()?));
     let (Some(client), Ok(seq @ 1..)) = (client, integer_arg(&args[2])) else {
         let error = "ERR ONCE needs a client id from ONCE OPEN and a positive sequence number";
@@ -258,6 +272,7 @@ pub fn once(state: &mut ClientState, args: &[Bytes]) -> Plan {
     if Command::of_store(&args[3]).is_none() {
         return Value::error("ERR ONCE supports only key commands").into();
     }
+
     let job = Job::single(state.info.database(), args[3..].to_vec());
     let (server, principal) = (state.server.clone(), state.info.principal());
     Plan::handoff(move |responder| {

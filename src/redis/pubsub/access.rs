@@ -34,6 +34,7 @@ pub fn allow(
         Some((start, rest)) => Channels { start, is_prefix: !rest.is_empty() },
         None => Channels { start: text, is_prefix: false },
     };
+
     (0..DATABASES)
         .filter(|number| subscriber.databases & (1 << *number) != 0)
         .try_for_each(|number| users.allow_subscription(number, subscriber.principal, channels))

@@ -13,6 +13,7 @@ pub fn submit(client: &ClientState, bytes: usize, change: Change) {
     let (info, version, weight) = (client.info.clone(), client.version, bytes + 256);
     let is_muted = client.reply_mode != ReplyMode::All;
     info.unconfirmed.add(weight);
+
     client.server.notifier.submit(move |listeners, replies| {
         let before = listeners.subscriptions.edits();
         let mut part = Vec::new();
@@ -24,6 +25,7 @@ pub fn submit(client: &ClientState, bytes: usize, change: Change) {
             .for_each(|value| value.write(version, &mut part));
         let after = listeners.subscriptions.edits();
         info.set_subscribed(listeners.subscriptions.count(info.id));
+
         let is_ready = info.unconfirmed.hold(part) && before == after;
         match is_ready {
             true => info.confirm(weight, replies),

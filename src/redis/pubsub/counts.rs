@@ -74,6 +74,7 @@ impl Listeners {
         {
             return;
         }
+
         let is_first = !counts.is_known;
         if is_first {
             counts.changed = subscriptions.counters().collect();
@@ -81,6 +82,7 @@ impl Listeners {
         counts.reports += 1;
         counts.is_reporting = true;
         counts.renew_at = self.now + RENEWAL;
+
         let mut words = vec![Bytes::from("subscribers")];
         let numbers = [counts.node, counts.reports, is_first.into()];
         words.extend(numbers.map(|number| Bytes::from(number.to_string())));
@@ -94,6 +96,8 @@ impl Listeners {
             }
             weight += counter.name.weight();
         }
+
+        // The callbacks wait for the report that has the last of the changed names.
         let covered = if counts.changed.is_empty() { counts.callbacks.len() } else { 0 };
         let notifier = self.notifier.clone();
         self.router.run_and_wake(Task::new(
@@ -118,6 +122,7 @@ impl Listeners {
             Some(error @ (Value::Error(_) | Value::Failed(..))) => Err(error),
             reply => Ok(reply == Some(Value::Int(1))),
         });
+
         let counts = &mut self.counts;
         (counts.is_reporting, counts.is_known) = (false, matches!(result, Ok(true)));
         match result {

@@ -1,4 +1,4 @@
-//! The invalidations that a tracking client has yet to get, and their messages.
+//! The invalidations that a tracking client has not received yet, and their messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,6 +70,7 @@ impl Outbox {
         if self.is_everything {
             return vec![Value::Null];
         }
+
         self.invalidations.retain(is_wanted);
         let mut messages = Vec::new();
         for revision in self.invalidations.chunk_by(|a, b| a.revision == b.revision) {

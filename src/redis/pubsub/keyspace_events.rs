@@ -79,7 +79,7 @@ impl KeyspaceEvents {
 
     /// The value for `CONFIG GET`.
     pub fn text(&self) -> String {
-        self.0.load().map_or("AKE".into(), |it| it.to_string())
+        self.0.load().map_or("AKE".into(), |classes| classes.to_string())
     }
 
     /// Calls `publish` with each event of a change, once for each channel that is turned on.
@@ -93,12 +93,14 @@ impl KeyspaceEvents {
                 }
             }
         };
+
         if classes.is_none() {
             if let Some(event) = effect_name(notice.effect) {
                 emit(event);
             }
             return;
         }
+
         let cause = notice.cause;
         if cause.is_new && is_on(b'n') {
             emit(b"new");

@@ -80,6 +80,7 @@ impl Liveness {
         if self.failing_since.is_some() && is_stalled() {
             return Some(Action::CloseAll);
         }
+
         let since = |time: Option<Duration>| now.saturating_sub(time.unwrap_or(now));
         let (leaderless, failing) = (since(self.leaderless_since), since(self.failing_since));
         if leaderless >= MAX_LEADERLESS || failing >= MAX_UNCONFIRMED {

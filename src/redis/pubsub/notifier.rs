@@ -168,6 +168,7 @@ impl Notifier {
         listeners.now = clock();
         let has_jobs = !jobs.is_empty();
         jobs.into_iter().for_each(|job| job(listeners, replies));
+
         // Before any confirmation is sent, so that the feed keeps what follows it.
         listeners.start_or_stop_reading();
         listeners.report_counts();
@@ -199,15 +200,18 @@ impl Notifier {
             self.run_jobs(&mut listeners, &mut replies, || multiplexer.now());
             let now = listeners.now;
             listeners.deliver(&router.context, &mut replies);
+
             if now >= check_at {
                 check_at = now + CHECK;
                 announce(&mut leader, &router.context, &listeners.subscriptions, &mut replies);
                 listeners.check_liveness(&mut replies);
             }
+
             listeners.blocked.advance(now, &mut replies);
             let is_active = listeners.reader.delivered().is_some() || !listeners.is_empty();
             replies.flush();
             listeners.request_feed();
+
             let due = [
                 listeners.reader.has_undelivered().then_some(now),
                 is_active.then_some(check_at),
@@ -239,6 +243,7 @@ fn announce(
         *leader = KnownLeader::default();
         return;
     }
+
     for text in leader.update(&(context.look)().status) {
         let mut message = Message::new(vec![
             Value::text("message"),
@@ -281,6 +286,7 @@ impl Listeners {
         if self.reader.delivered().is_some() && self.now <= self.needed_at + LINGER {
             return;
         }
+
         let subscribed = self.subscriptions.after().map(|after| after + 1);
         let blocked = self.blocked.waiters().first_unseen();
         self.reader.restart(subscribed.into_iter().chain(blocked).min());
@@ -305,6 +311,7 @@ impl Listeners {
         let Some(index) = self.reader.request() else {
             return;
         };
+
         // The node keeps the callback, and the notifier keeps the node.
         let notifier = Arc::downgrade(&self.notifier);
         (node.events)(
@@ -323,7 +330,7 @@ impl Listeners {
         );
     }
 
-    /// Only subscribers cannot make up for missed notices.
+    /// Handles a gap in the feed. Only subscribers cannot recover from it, so they are closed.
     fn recover(&mut self, gap: &Gap, replies: &mut Replies) {
         let why = "this node fell too far behind, so the client may have missed messages";
         self.subscriptions.close_subscribers(gap.lost, why);
@@ -335,12 +342,15 @@ impl Listeners {
         let Some(node) = self.notifier.node.get().filter(|_| !self.is_empty()) else {
             return self.liveness.reset();
         };
+
         if self.liveness.begin_confirmation(self.now) {
             let (notifier, began) = (self.notifier.clone(), self.now);
             (node.confirm)(Box::new(move |is_current| {
-                notifier.submit(move |it, _| it.liveness.confirmed(began, is_current));
+                notifier
+                    .submit(move |listeners, _| listeners.liveness.confirmed(began, is_current));
             }));
         }
+
         let why = "this node does not follow the log, so the client would miss changes";
         let has_leader = (node.has_leader)();
         match self.liveness.check(self.now, has_leader, &*node.is_stalled) {
@@ -380,6 +390,7 @@ fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replie
     if notice.effect == Effect::Swapped {
         return invalidate_caches(subscriptions, replies);
     }
+
     let is_message = matches!(notice.effect, Effect::Message(_));
     // Read permission is checked at delivery time, once for each user.
     let mut allowed = BTreeMap::new();
@@ -398,11 +409,13 @@ fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replie
         };
         *allowed.entry(subscriber).or_insert_with(allow)
     };
+
     subscriptions.publish(notice, |client, subscriber, message| {
         if may_read(client, subscriber) {
             client.push_message(message, replies);
         }
     });
+
     if is_message || notice.effect == Effect::StreamEvent || subscriptions.trackers.is_empty() {
         return;
     }

@@ -68,6 +68,7 @@ impl FeedReader {
     pub fn receive(&mut self, applied: u64, feed: &Feed, last: Revision) -> Option<Gap> {
         (self.is_requesting, self.wanted, self.last) = (false, applied + 1, last);
         let cursor = self.cursor.replace(feed.cursor().clone());
+
         let delivered = self.delivered.as_mut()?;
         let gap = (delivered.end <= feed.forgotten()).then(|| {
             let lost = cursor.map_or(feed.forgotten(), |cursor| feed.lost_for(&cursor));
@@ -75,6 +76,7 @@ impl FeedReader {
             *delivered = feed.forgotten() + 1..feed.forgotten() + 1;
             Gap { lost }
         });
+
         self.blocks = feed.blocks(delivered.end).collect();
         feed.cursor().set(Some(delivered.end.max(last + 1)));
         gap
@@ -85,6 +87,7 @@ impl FeedReader {
         let Some(delivered) = &mut self.delivered else {
             return;
         };
+
         let (mut room, began) = (PAGE, Instant::now());
         while let Some(block) = self.blocks.front() {
             let mut notices = Notices(Reader(&block[self.offset..]));
@@ -94,6 +97,7 @@ impl FeedReader {
                     delivered.end = notice.revision;
                     deliver(&notice);
                 }
+
                 let offset = block.len() - notices.0.0.len();
                 room = room.saturating_sub(offset - self.offset);
                 self.offset = offset;
@@ -101,9 +105,11 @@ impl FeedReader {
                     return;
                 }
             }
+
             self.blocks.pop_front();
             self.offset = 0;
         }
+
         delivered.end = delivered.end.max(self.last + 1);
     }
 }

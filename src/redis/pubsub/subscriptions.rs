@@ -84,7 +84,7 @@ pub struct Subscriptions {
     /// The counters that have changed since the last report.
     changed: BTreeSet<Counter>,
     edits: u64,
-    /// The users who allow all present subscriptions.
+    /// The users against which all present subscriptions have been checked.
     reviewed: Users,
     memory: Pool,
     /// The room for this node's names in the replicated counts.
@@ -163,8 +163,8 @@ impl Subscriptions {
 
     /// The oldest revision after which a client needs changes; `None` without subscribers.
     pub fn after(&self) -> Option<Revision> {
-        let names = self.names.values().flat_map(|it| it.subscribers.values());
-        names.map(|it| it.after).chain(self.trackers.after()).min()
+        let names = self.names.values().flat_map(|subscribed| subscribed.subscribers.values());
+        names.map(|subscription| subscription.after).chain(self.trackers.after()).min()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -192,10 +192,11 @@ impl Subscriptions {
     /// The number to report to the cluster.
     pub fn counted(&self, counter: &Counter) -> usize {
         if counter.subscriber.is_some() {
-            return self.by_subscriber.get(counter).map_or(0, |it| it.0);
+            return self.by_subscriber.get(counter).map_or(0, |count| count.0);
         }
-        let counted = self.names.get(&counter.name).filter(|it| it.counted.is_some());
-        counted.map_or(0, |it| it.subscribers.len())
+        let counted =
+            self.names.get(&counter.name).filter(|subscribed| subscribed.counted.is_some());
+        counted.map_or(0, |subscribed| subscribed.subscribers.len())
     }
 
     /// How often a subscription has begun, changed or ended.
@@ -209,7 +210,8 @@ impl Subscriptions {
 
     /// The reply to a subscribe or an unsubscribe.
     fn confirm(&self, id: u64, (topic, verb): (Topic, &str), text: Value) -> Value {
-        let (all, shards) = self.clients.get(&id).map_or((0, 0), |it| (it.names.len(), it.shards));
+        let (all, shards) =
+            self.clients.get(&id).map_or((0, 0), |client| (client.names.len(), client.shards));
         let (letter, left) = match topic {
             Topic::Channel => ("", all - shards),
             Topic::Pattern => ("p", all - shards),
@@ -230,6 +232,7 @@ impl Subscriptions {
         if present + names.iter().map(Name::weight).sum::<usize>() > MAX_NAMES {
             return vec![too_many_names()];
         }
+
         let (mut added, mut confirmations) = (Vec::new(), Vec::new());
         for name in &names {
             match self.add(info, name, after) {
@@ -246,6 +249,7 @@ impl Subscriptions {
             ));
         }
         self.changed.extend(added.into_iter().map(Counter::total));
+
         // The connection runs no `SELECT` before it has the confirmations.
         let selected = info.subscriber().databases;
         for name in &names {
@@ -266,6 +270,7 @@ impl Subscriptions {
         let name = client.names.get(name)?;
         let principal = client.principal;
         let subscription = self.names.get_mut(name)?.subscribers.get_mut(&id)?;
+
         let old = subscription.databases;
         let new = change(old);
         if new == old {
@@ -277,6 +282,7 @@ impl Subscriptions {
             name: name.clone(),
             subscriber: Some(Subscriber { principal, databases }),
         };
+
         if std::mem::take(&mut subscription.is_counted)
             && let Entry::Occupied(mut entry) = self.by_subscriber.entry(counter(old))
         {
@@ -286,12 +292,14 @@ impl Subscriptions {
             }
             self.changed.insert(counter(old));
         }
+
         let count = match self.by_subscriber.entry(counter(new)) {
             Entry::Occupied(entry) => Some(entry.into_mut()),
             Entry::Vacant(place) => {
                 let key = place.key().key().filter(|_| new != 0);
                 let weight = key.map(|key| Topic::Channel.weight(key.len()));
-                let room = weight.and_then(|it| self.countable.claim_for(principal.user(), it));
+                let room =
+                    weight.and_then(|weight| self.countable.claim_for(principal.user(), weight));
                 room.map(|room| place.insert((0, room)))
             }
         };
@@ -305,15 +313,19 @@ impl Subscriptions {
 
     /// Counts and authorizes a client's subscriptions for another principal.
     pub fn change_user(&mut self, id: u64, principal: Principal, users: &Users) {
-        let Some(client) = self.clients.get(&id).filter(|it| it.principal != principal) else {
+        let Some(client) = self.clients.get(&id).filter(|client| client.principal != principal)
+        else {
             return;
         };
+
+        // Moves the subscriptions from the old principal's counters to the new one's.
         let names = client.names.clone();
-        let taken = Vec::from_iter(names.iter().map(|it| self.set_databases(id, it, |_| 0)));
-        self.clients.entry(id).and_modify(|it| it.principal = principal);
+        let taken = Vec::from_iter(names.iter().map(|name| self.set_databases(id, name, |_| 0)));
+        self.clients.entry(id).and_modify(|client| client.principal = principal);
         for (name, databases) in names.iter().zip(taken) {
             self.set_databases(id, name, |_| databases.unwrap_or(0));
         }
+
         self.close_if_forbidden(id, users);
     }
 
@@ -354,6 +366,7 @@ impl Subscriptions {
         if client.is_some_and(|client| client.names.contains(name)) {
             return Ok(None);
         }
+
         let room = (self.memory.maximum() / CLIENT_SHARE)
             .saturating_sub(client.map_or(0, |client| client.name_bytes));
         // All subscribers share one copy of the text.
@@ -361,6 +374,7 @@ impl Subscriptions {
             Some(known) => known,
             None => (name.clone(), self.create(name, principal)?),
         };
+
         let name_bytes = subscribed.memory.amount();
         let client = (name_bytes <= room).then(|| self.admit(info)).flatten();
         let result = client.ok_or_else(no_memory).map(|client| {
@@ -374,12 +388,14 @@ impl Subscriptions {
                 .insert(info.id, Subscription { after, ..Subscription::default() });
             Some(name.clone())
         });
+
         if result.is_ok() && subscribed.counted.is_none() {
             // Every replica compiles the pattern too, which may take more than its weight.
-            let compiled = subscribed.pattern.as_ref().map_or(0, |it| it.0.memory());
+            let compiled = subscribed.pattern.as_ref().map_or(0, |pattern| pattern.0.memory());
             let weight = name.0.weight(name.1.len()).max(compiled);
             subscribed.counted = self.countable.claim_for(principal.user(), weight);
         }
+
         self.put_back(name, subscribed);
         result
     }
@@ -408,7 +424,7 @@ impl Subscriptions {
     fn create(&mut self, name: &Name, principal: Principal) -> Result<Subscribed, Value> {
         let pattern = (name.0 == Topic::Pattern).then(|| Pattern::new(&name.1).map(Arc::new));
         let pattern = pattern.transpose()?;
-        let compiled = pattern.as_ref().map_or(0, |it| INDEX_BYTES + it.memory());
+        let compiled = pattern.as_ref().map_or(0, |pattern| INDEX_BYTES + pattern.memory());
         let memory = self.memory.claim_for(principal.user(), NAME_BYTES + name.1.len() + compiled);
         let mut subscribed = Subscribed {
             subscribers: BTreeMap::new(),
@@ -417,6 +433,7 @@ impl Subscriptions {
             counted: None,
             unselective: None,
         };
+
         if let Some(pattern) = pattern {
             let anchor = self.patterns.insert(pattern.clone(), name.clone());
             if self.patterns.sharing(anchor) > SELECTIVE {
@@ -431,6 +448,7 @@ impl Subscriptions {
             }
             subscribed.pattern = Some((pattern, anchor));
         }
+
         self.keyspace_channels += usize::from(name.is_keyspace_channel());
         Ok(subscribed)
     }
@@ -441,6 +459,7 @@ impl Subscriptions {
             self.names.insert(name, subscribed);
             return;
         }
+
         if let Some((pattern, anchor)) = &subscribed.pattern {
             self.patterns.remove(pattern, *anchor);
         }
@@ -457,6 +476,7 @@ impl Subscriptions {
         if names.is_empty() {
             return vec![self.confirm(id, (topic, "unsubscribe"), Value::Null)];
         }
+
         let end = |name: Name| {
             let removed = self.remove(id, &name);
             self.changed.extend(removed.map(Counter::total));
@@ -471,6 +491,7 @@ impl Subscriptions {
         let client = self.clients.get_mut(&id)?;
         client.names.take(name)?;
         let (name, mut subscribed) = self.names.remove_entry(name)?;
+
         *client.info.attrs.lock().subscriptions_of(name.0) -= 1;
         client.weight -= name.weight();
         client.name_bytes -= subscribed.memory.amount();
@@ -479,6 +500,7 @@ impl Subscriptions {
         if client.names.is_empty() {
             self.clients.remove(&id);
         }
+
         subscribed.subscribers.remove(&id);
         self.put_back(name.clone(), subscribed);
         Some(name)
@@ -496,8 +518,8 @@ impl Subscriptions {
 
     /// Disconnects the clients that have a subscription from before this revision.
     pub fn close_subscribers(&mut self, revision: Revision, why: &str) {
-        let all = self.names.values().flat_map(|it| &it.subscribers);
-        let older = all.filter(|(_, it)| it.after < revision);
+        let all = self.names.values().flat_map(|subscribed| &subscribed.subscribers);
+        let older = all.filter(|(_, subscription)| subscription.after < revision);
         for id in older.map(|(id, _)| *id).collect::<BTreeSet<_>>() {
             self.clients[&id].info.conn.cut(why);
             self.leave(id);
@@ -517,8 +539,8 @@ impl Subscriptions {
         name: &Name,
         revision: Revision,
     ) -> impl Iterator<Item = (&ClientInfo, Subscriber)> + use<'_> {
-        let all = self.names.get(name).into_iter().flat_map(|it| &it.subscribers);
-        let notified = all.filter(move |(_, it)| it.after < revision);
+        let all = self.names.get(name).into_iter().flat_map(|subscribed| &subscribed.subscribers);
+        let notified = all.filter(move |(_, subscription)| subscription.after < revision);
         notified.filter_map(|(id, subscription)| {
             let info = &*self.clients.get(id)?.info;
             let subscriber =
@@ -538,21 +560,24 @@ impl Subscriptions {
         };
         match notice.effect {
             _ if self.names.is_empty() => return,
-            Effect::Message(it) if it.is_sharded => {
-                return send(Topic::Shard, notice.name.into(), it.text);
+            Effect::Message(message) if message.is_sharded => {
+                return send(Topic::Shard, notice.name.into(), message.text);
             }
-            Effect::Message(it) => return send(Topic::Channel, notice.name.into(), it.text),
+            Effect::Message(message) => {
+                return send(Topic::Channel, notice.name.into(), message.text);
+            }
             _ if self.keyspace_channels == 0 && self.patterns.is_empty() => return,
             _ => {}
         }
+
         self.events.each(notice, |channel, event| {
-            let (kind, of, text) = match channel {
+            let (kind, subject, text) = match channel {
                 Channel::Keyspace => ("keyspace", notice.name, event),
                 Channel::Keyevent => ("keyevent", event, notice.name),
             };
             send(
                 Topic::Channel,
-                [format!("__{kind}@{}__:", notice.database).as_bytes(), of].concat(),
+                [format!("__{kind}@{}__:", notice.database).as_bytes(), subject].concat(),
                 text,
             );
         });
@@ -572,6 +597,7 @@ impl Subscriptions {
         if names.is_empty() {
             return;
         }
+
         names.sort();
         let text = Value::copied(text);
         for name in names {

@@ -87,6 +87,7 @@ impl TrackedKeys {
             tables.push(Arc::downgrade(&table));
             table
         });
+
         let column = table.taken.load(Ordering::SeqCst).trailing_ones();
         table.taken.fetch_or(1 << column, Ordering::SeqCst);
         let memory = self.memory.claim_for(principal.user(), 0);
@@ -161,6 +162,7 @@ impl ReadKeys {
             reads.last = reads.last.max(seen);
             return true;
         }
+
         if !self.memory.grow(KEY_OVERHEAD + key.len()) {
             return false;
         }
@@ -180,7 +182,7 @@ impl ReadKeys {
 
     /// Whether the client may have a value from before this revision.
     pub fn is_outdated(&self, key: &[u8], revision: Revision) -> bool {
-        self.keys.get(key).is_some_and(|it| it.first < revision)
+        self.keys.get(key).is_some_and(|reads| reads.first < revision)
     }
 
     /// Forgets the reads that an invalidation of this revision ends.

@@ -71,17 +71,19 @@ impl Trackers {
     pub fn add(&mut self, info: Arc<ClientInfo>, tracking: Arc<Tracking>, after: Revision) {
         // A client that is already tracking still needs its undelivered changes.
         let id = info.id;
-        let after = self.unlist(id).map_or(Cell::new(after), |it| it.after);
+        let after = self.unlist(id).map_or(Cell::new(after), |tracker| tracker.after);
+
         let prefixes = tracking.prefixes();
         for prefix in &prefixes {
             self.prefixes.entry(prefix.clone()).or_default().insert(id);
         }
         if let Some((table, column)) = tracking.column() {
-            match self.tables.iter_mut().find(|it| Arc::ptr_eq(&it.0, &table)) {
+            match self.tables.iter_mut().find(|known| Arc::ptr_eq(&known.0, &table)) {
                 Some((_, clients)) => _ = clients.insert(column, id),
                 None => self.tables.push((table, [(column, id)].into())),
             }
         }
+
         let tracker = Tracker { info, tracking, after, prefixes };
         self.clients.insert(id, tracker);
     }
@@ -95,20 +97,23 @@ impl Trackers {
 
     fn unlist(&mut self, id: u64) -> Option<Tracker> {
         let tracker = self.clients.remove(&id)?;
+
         for prefix in &tracker.prefixes {
             let others = self.prefixes.get_mut(prefix);
             if others.is_some_and(|others| others.remove(&id) && others.is_empty()) {
                 self.prefixes.remove(prefix);
             }
         }
+
         if let Some((table, column)) = tracker.tracking.column() {
-            self.tables.retain_mut(|(it, clients)| {
-                if Arc::ptr_eq(it, &table) {
+            self.tables.retain_mut(|(known, clients)| {
+                if Arc::ptr_eq(known, &table) {
                     clients.remove(&column);
                 }
                 !clients.is_empty()
             });
         }
+
         Some(tracker)
     }
 
@@ -126,6 +131,7 @@ impl Trackers {
             let readers = table.change(slot, notice.revision);
             ids.extend(readers.filter_map(|column| clients.get(&column)));
         }
+
         for id in ids {
             let tracker = &self.clients[&id];
             if tracker.after.get() < notice.revision && may_read(&tracker.info) {
@@ -145,7 +151,7 @@ impl Trackers {
     /// Stops tracking `count` keys, of the clients that have the most.
     pub fn evict(&self, mut count: usize, replies: &mut Replies) {
         while count > 0
-            && let Some(tracker) = self.all().max_by_key(|it| it.tracking.key_count())
+            && let Some(tracker) = self.all().max_by_key(|tracker| tracker.tracking.key_count())
         {
             let evicted = tracker.tracking.evict(count);
             if evicted == 0 {
@@ -160,7 +166,7 @@ impl Trackers {
 impl Tracker {
     fn invalidate(&self, notice: &Notice, replies: &mut Replies) {
         // A `FLUSHALL` changes keys faster than any client reads their names.
-        if self.receiver().is_some_and(|it| it.conn.queued() > MAX_UNREAD) {
+        if self.receiver().is_some_and(|receiver| receiver.conn.queued() > MAX_UNREAD) {
             self.after.set(notice.revision);
             self.invalidate_all(replies);
         } else if self.tracking.changed(notice) {
@@ -198,6 +204,7 @@ impl Tracker {
         if self.tracking.options().redirect.is_some() {
             return self.send(self.tracking.take_messages(), replies);
         }
+
         // Taken under the buffer's lock, so that they cannot get between the pieces of a reply.
         let write = |version, out: &mut Vec<u8>| {
             let messages = self.tracking.take_messages();

@@ -127,6 +127,7 @@ impl Tracking {
             blocking_reads: Vec::new(),
             own_writes: BTreeSet::new(),
         };
+
         Ok(Self {
             client: Arc::downgrade(client),
             feed,
@@ -146,6 +147,7 @@ impl Tracking {
         if old != new && old != Selection::All && new != Selection::All {
             return Err(OTHER_SELECTION);
         }
+
         if options.is_broadcast {
             state.add_prefixes(prefixes)?;
         }
@@ -168,7 +170,7 @@ impl Tracking {
     /// Where the client's reads are recorded, unless in `BCAST` mode.
     pub fn column(&self) -> Option<(Arc<Table>, u32)> {
         let state = self.state.lock();
-        state.keys.as_ref().map(|it| (it.table.clone(), it.column))
+        state.keys.as_ref().map(|keys| (keys.table.clone(), keys.column))
     }
 
     /// Whether a read is tracked, given whether `CLIENT CACHING` came before it.
@@ -218,6 +220,7 @@ impl Tracking {
         let Some(keys) = keys else {
             return state.outbox.add_everything();
         };
+
         for key in keys {
             state.record(key, seen);
             if let Some(read) = &mut state.keys
@@ -227,6 +230,7 @@ impl Tracking {
                 state.outbox.add(Invalidation::untracked(key.clone()));
             }
         }
+
         drop(guard);
         shrink_if_needed(&self.all, &*self.feed);
     }
@@ -248,10 +252,12 @@ impl Tracking {
         if !state.would_invalidate(keys) {
             return;
         }
+
         let request = state.request.get_or_insert_default();
         if keys.len() > MAX_REQUEST_READS {
             return state.outbox.add_everything();
         }
+
         for key in keys {
             if let Some(read) = state.keys.as_mut().filter(|read| read.contains(key)) {
                 read.remove(key);
@@ -286,13 +292,13 @@ impl Tracking {
     /// their changes.
     pub fn needs_own_revision(&self) -> bool {
         let state = self.state.lock();
-        state.request.as_ref().is_some_and(|it| !it.writes.is_empty())
+        state.request.as_ref().is_some_and(|request| !request.writes.is_empty())
     }
 
     /// The pending writes were made at this revision, and no other client's were.
     pub fn has_written(&self, revision: Revision) {
         let state = &mut *self.state.lock();
-        let writes = state.request.iter().flat_map(|it| &it.writes);
+        let writes = state.request.iter().flat_map(|request| &request.writes);
         state.own_writes.extend(writes.map(|key| (revision, *key)));
         while state.own_writes.len() > MAX_OWN_WRITES {
             state.own_writes.pop_first();
@@ -324,6 +330,7 @@ impl Tracking {
         }
         let (messages, is_redirected) = (state.take_messages(), state.options.redirect.is_some());
         drop(state);
+
         if messages.is_empty() {
             return;
         }
@@ -353,6 +360,7 @@ impl Tracking {
         if prefix.is_none() && !state.keys.as_ref().is_some_and(is_outdated) {
             return false;
         }
+
         let hash = (state.options.is_noloop && is_by_command(notice)).then(|| crc32c::crc32c(name));
         if hash.is_some_and(|hash| state.own_writes.contains(&(revision, hash))) {
             return false;
@@ -360,6 +368,7 @@ impl Tracking {
         let may_be_own = hash
             .zip(state.request.as_ref())
             .is_some_and(|(hash, request)| request.writes.contains(&hash));
+
         // A client that is not told of its own change keeps the key in its cache.
         if let Some(keys) = state.keys.as_mut().filter(|_| !may_be_own) {
             keys.invalidate(name, revision);
@@ -415,7 +424,7 @@ impl Tracking {
     }
 }
 
-/// Has the notifier remove the keys beyond `tracking-table-max-keys`.
+/// Makes the notifier remove the keys beyond `tracking-table-max-keys`.
 pub fn shrink_if_needed(all: &Arc<TrackedKeys>, feed: &dyn FeedThread) {
     if all.excess() > 0 && !all.is_shrinking.swap(true, Ordering::SeqCst) {
         let all = all.clone();
@@ -463,6 +472,7 @@ impl State {
             // A slice would keep the whole input buffer alive.
             all.insert(Bytes::copy_from_slice(prefix), ());
         }
+
         let more = bytes + all.len() * PREFIX_OVERHEAD - self.memory.amount();
         if !self.memory.grow(more) {
             return Err(NO_MEMORY);
@@ -480,7 +490,10 @@ impl State {
             return false;
         }
         request.read_keys.insert(crc32c::crc32c(key));
-        let insert = |state: &mut Self| state.keys.as_mut().is_none_or(|it| it.insert(key, seen));
+
+        // Without memory for the key, another key is evicted to make room.
+        let insert =
+            |state: &mut Self| state.keys.as_mut().is_none_or(|keys| keys.insert(key, seen));
         let is_tracked = insert(self) || self.evict() && insert(self);
         if !is_tracked {
             let key = Bytes::copy_from_slice(key);
@@ -498,8 +511,9 @@ impl State {
     }
 
     fn take_messages(&mut self) -> Vec<Value> {
-        mem::take(&mut self.outbox).into_messages(|it| {
-            !it.may_be_own || !self.own_writes.contains(&(it.revision, crc32c::crc32c(&it.key)))
+        mem::take(&mut self.outbox).into_messages(|change| {
+            !change.may_be_own
+                || !self.own_writes.contains(&(change.revision, crc32c::crc32c(&change.key)))
         })
     }
 }
