@@ -127,6 +127,7 @@ impl<S: StateMachine> Cluster<S> {
             adjust(&mut config);
             (id, config)
         };
+
         let cluster = Self {
             configs: RwLock::new((1..=size).map(config).collect()),
             machine: Box::new(machine),
@@ -136,6 +137,7 @@ impl<S: StateMachine> Cluster<S> {
             network: Network::new(size),
             blanks: AtomicU64::new(size + 1),
         };
+
         cluster.ids().for_each(|id| cluster.restart(id));
         cluster
     }
@@ -192,6 +194,7 @@ impl<S: StateMachine> Cluster<S> {
             disk.stop_at(0);
             *disk = disk.crash();
         }
+
         self.network.disconnect(id);
         let node = self.nodes.write().remove(&id);
         if let Some(node) = node {
@@ -205,11 +208,13 @@ impl<S: StateMachine> Cluster<S> {
     /// If it does not start, or is up.
     pub fn restart(&self, id: NodeId) {
         assert!(!self.is_up(id), "node {id} is up");
+
         let (disk, config) = (self.disk(id), self.configs.read()[&id].clone());
         let disk = (self.disk_for)(id, disk);
         let transport = Arc::new(PeerTransport::new(id, &self.network, &self.nodes));
         let started = Node::start_on(config, (self.machine)(), disk, transport);
         let node = Arc::new(started.unwrap_or_else(|error| panic!("node {id}: {error}")));
+
         let target = Arc::downgrade(&node);
         self.nodes.write().insert(id, node);
         self.network.connect(
@@ -244,9 +249,10 @@ impl<S: StateMachine> Cluster<S> {
     fn start_blank(&self, id: NodeId, role: MemberRole) {
         let join = self.ids().filter(|other| *other != id).map(address);
         let join: Vec<String> = join.collect();
+
         let mut configs = self.configs.write();
-        let like = configs.get(&id).or(configs.values().next()).cloned();
-        let like = like.expect("a cluster has a node");
+        let template = configs.get(&id).or(configs.values().next()).cloned();
+        let template = template.expect("a cluster has a node");
         configs.insert(
             id,
             Config {
@@ -255,10 +261,11 @@ impl<S: StateMachine> Cluster<S> {
                 address: Some(address(id)),
                 join,
                 joins_as: role,
-                ..like
+                ..template
             },
         );
         drop(configs);
+
         // The directory ids are drawn from the seed of the disk: each disk has its own.
         let seed = self.blanks.fetch_add(1, Ordering::Relaxed);
         self.disks.write().insert(id, SimDisk::new(seed));
@@ -278,9 +285,9 @@ impl<S: StateMachine> Cluster<S> {
                 Answer::Changed { index, .. } => Some(index),
                 Answer::Busy | Answer::NotLeader(_) | Answer::Unknown(_) => None,
                 // The change before this one is not done yet.
-                Answer::Invalid(sentence) if sentence.contains("is in progress") => None,
+                Answer::Invalid(message) if message.contains("is in progress") => None,
                 // A new leader may not have heard from every follower yet.
-                Answer::Invalid(sentence) if sentence.contains("voters are reachable") => None,
+                Answer::Invalid(message) if message.contains("voters are reachable") => None,
                 other => panic!("{change:?}: {other:?}"),
             }
         })
@@ -302,6 +309,7 @@ impl<S: StateMachine> Cluster<S> {
                     let members = members.filter(move |member| member.role == role);
                     members.map(|member| member.id).collect::<Vec<_>>()
                 };
+
                 let is_stable = report.committed == logged.index && !configuration.is_joint();
                 (is_stable
                     && with(MemberRole::Voter) == voters
@@ -387,13 +395,16 @@ impl<S: StateMachine> Cluster<S> {
     pub fn wait_for_leader(&self) -> NodeId {
         self.wait_for("a leader that a majority follows", |cluster| {
             let statuses: Vec<_> = cluster.up().iter().map(|node| node.status()).collect();
-            let leaders = statuses.iter().filter(|s| s.role == RoleName::Leader);
-            let leader = leaders.max_by_key(|s| s.term)?;
+            let leaders = statuses.iter().filter(|status| status.role == RoleName::Leader);
+            let leader = leaders.max_by_key(|status| status.term)?;
+
             let voters = leader.members.iter().map(|(id, _)| *id);
             let voters = voters.filter(|id| !leader.learners.contains(id));
             let voters: BTreeSet<NodeId> = voters.collect();
-            let followers = statuses.iter().filter(|s| s.leader == Some(leader.id));
-            let followers = followers.filter(|s| s.term == leader.term && voters.contains(&s.id));
+
+            let followers = statuses.iter().filter(|status| status.leader == Some(leader.id));
+            let followers = followers
+                .filter(|status| status.term == leader.term && voters.contains(&status.id));
             (2 * followers.count() > voters.len()).then_some(leader.id)
         })
     }
@@ -411,6 +422,7 @@ impl<S: StateMachine> Cluster<S> {
             let before = cluster.applied();
             let digests = cluster.up().into_iter().map(|node| node.with_machine(S::digest));
             let digests: BTreeSet<u64> = digests.collect();
+
             // All digests belong to one index only if no node has applied anything since `before`.
             let settled = before.len() == 1 && before.first() >= Some(&target);
             if !settled || cluster.applied() != before {

@@ -30,7 +30,7 @@ pub fn begin<T>(request: &Request, dispatcher: &mut Dispatcher<T>, now: Duration
 
 /// The session and sequence number of a command; `None` unless it is an etcd request.
 pub fn number_of(command: &[u8]) -> Option<(SessionId, u64)> {
-    Envelope::open(command).map(|it| (it.numbers.session, it.numbers.seq))
+    Envelope::open(command).map(|envelope| (envelope.numbers.session, envelope.numbers.seq))
 }
 
 /// The request in a command; `None` unless it is an etcd request.

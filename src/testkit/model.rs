@@ -82,6 +82,7 @@ impl Model {
         if self.raised > 0 {
             return;
         }
+
         self.raised = at.index;
         self.changes.clear();
         for record in self.keys.values_mut() {
@@ -103,12 +104,12 @@ impl Model {
 
     /// Sorts the store's changes like [`changes`](Self::changes). The store expires the keys of one
     /// revision in any order.
-    pub fn in_order(mut told: Vec<Change>) -> Vec<Change> {
-        told.sort_by_key(|change| {
+    pub fn in_order(mut changes: Vec<Change>) -> Vec<Change> {
+        changes.sort_by_key(|change| {
             let expired = change.now == Changed::Expired;
             (change.revision, expired.then(|| change.key.clone()))
         });
-        told
+        changes
     }
 
     /// All keys, in ascending order.
@@ -139,6 +140,7 @@ impl Model {
             Until::Time(end) => over(end),
             Until::Lease(id) => leases.contains(&id),
         };
+
         let keys = self.keys.iter().filter(|(_, record)| ends(record));
         let keys: Vec<Bytes> = keys.map(|(key, _)| key.clone()).collect();
         self.leases.retain(|id, _| !leases.contains(id));
@@ -149,7 +151,8 @@ impl Model {
 
     /// Executes an operation, and returns what the store must answer.
     pub fn execute(&mut self, at: At, op: &Op) -> Reply {
-        let value_of = |model: &Self, key| model.keys.get(key).map(|it: &Record| it.value.clone());
+        let value_of =
+            |model: &Self, key| model.keys.get(key).map(|record: &Record| record.value.clone());
         match op {
             Op::Get { key } => Reply::Value(value_of(self, key)),
             Op::Put { key, value } => {
@@ -178,14 +181,16 @@ impl Model {
         let contents = self.contents();
         let usage = self.usage();
         let reply = self.execute(at, op);
+
         let is_bounded =
             !self.is_v8_or_newer || self.usage() <= usage.max(quota.saturating_add(quota / 8));
         if self.contents() <= contents && is_bounded || self.usage() <= quota {
             return Some(reply);
         }
-        let told;
-        (self.keys, self.leases, told) = before;
-        self.changes.truncate(told);
+
+        let change_count;
+        (self.keys, self.leases, change_count) = before;
+        self.changes.truncate(change_count);
         None
     }
 
@@ -206,8 +211,9 @@ impl Model {
             4096.. if self.is_v8_or_newer => 96 + 256,
             _ => 96_usize,
         };
-        let keys =
-            keys.map(|(key, it)| overhead(key.len(), it.value.len()) + key.len() + it.value.len());
+        let keys = keys.map(|(key, record)| {
+            overhead(key.len(), record.value.len()) + key.len() + record.value.len()
+        });
         (keys.sum::<usize>() + 256 * self.leases.len()) as u64
     }
 
@@ -226,8 +232,9 @@ impl Model {
     }
 
     fn transact(&mut self, at: At, transaction: &Transaction) -> Reply {
-        let held = transaction.conditions.iter().all(|it| self.holds(at, it));
+        let held = transaction.conditions.iter().all(|condition| self.holds(at, condition));
         let steps = if held { &transaction.then } else { &transaction.otherwise };
+
         let before = (self.keys.clone(), self.leases.clone(), self.changes.len());
         let mut outcomes = Vec::new();
         for (number, step) in (1..).zip(steps) {
@@ -238,14 +245,15 @@ impl Model {
                     outcomes.push(Outcome::Failed(failure));
                 }
                 Err(failure) => {
-                    let told;
-                    (self.keys, self.leases, told) = before;
-                    self.changes.truncate(told);
+                    let change_count;
+                    (self.keys, self.leases, change_count) = before;
+                    self.changes.truncate(change_count);
                     let step = number;
                     return Reply::Failed { step, failure };
                 }
             }
         }
+
         Reply::Transacted(Transacted { revision: at.index, held, outcomes })
     }
 
@@ -258,7 +266,7 @@ impl Model {
     ) -> Outcome {
         let all = self.keys.iter().filter(|(key, _)| in_range(key, start, end));
         let mut records: Vec<_> =
-            all.map(|(key, record)| (key.clone(), told(at, record, keys_only))).collect();
+            all.map(|(key, record)| (key.clone(), versioned(at, record, keys_only))).collect();
         let limit = if limit == 0 { usize::MAX } else { limit as usize };
         let next = records.get(limit).map(|(key, _)| key.clone());
         records.truncate(limit);
@@ -274,8 +282,9 @@ impl Model {
         if number.to_string() != text {
             return Err(Failure::NotANumber);
         }
+
         let sum = number.checked_add(amount).ok_or(Failure::Overflow)?;
-        self.set(at, key, sum.to_string().into(), self.stays(key));
+        self.set(at, key, sum.to_string().into(), self.present_expiry(key));
         Ok(sum)
     }
 
@@ -287,9 +296,11 @@ impl Model {
             let (whole, part) = text.split_once('.').unwrap_or((text, ""));
             format!("{whole}{part:0<PLACES$}").parse().ok()
         };
-        let present = self.keys.get(key).map_or(&b"0"[..], |it| &it.value);
+
+        let present = self.keys.get(key).map_or(&b"0"[..], |record| &record.value);
         let units = units(present).filter(|_| !present.is_empty()).zip(units(amount));
         let (present, amount) = units.ok_or(Failure::NotADecimal)?;
+
         let sum = present + amount;
         let digits = format!("{:0>18}", sum.unsigned_abs());
         let (whole, part) = digits.split_at(digits.len() - PLACES);
@@ -297,22 +308,24 @@ impl Model {
         let part = part.trim_end_matches('0');
         let point = if part.is_empty() { "" } else { "." };
         let sum = Bytes::from(format!("{sign}{whole}{point}{part}"));
-        self.set(at, key, sum.clone(), self.stays(key));
+
+        self.set(at, key, sum.clone(), self.present_expiry(key));
         Ok(sum)
     }
 
     fn overwrite(&mut self, at: At, key: &Bytes, offset: u64, part: &Bytes) -> u64 {
-        let present = self.keys.get(key).map_or(&b""[..], |it| &it.value);
+        let present = self.keys.get(key).map_or(&b""[..], |record| &record.value);
         if part.is_empty() {
             return present.len() as u64;
         }
+
         let byte = |place: usize| match place.checked_sub(offset as usize) {
             Some(place) if place < part.len() => part[place],
             _ => present.get(place).copied().unwrap_or(0),
         };
         let len = present.len().max(offset as usize + part.len());
         let value: Vec<u8> = (0..len).map(byte).collect();
-        self.set(at, key, value.into(), self.stays(key));
+        self.set(at, key, value.into(), self.present_expiry(key));
         len as u64
     }
 
@@ -320,6 +333,7 @@ impl Model {
         let Some(copied) = self.keys.get(from) else {
             return false;
         };
+
         let (value, until) = (copied.value.clone(), copied.until);
         if from != to {
             if !keeps {
@@ -334,7 +348,7 @@ impl Model {
         let present = self.keys.get(key).map_or(&b""[..], |record| &record.value);
         let grown = [present, value].concat();
         let len = grown.len() as u64;
-        self.set(at, key, grown.into(), self.stays(key));
+        self.set(at, key, grown.into(), self.present_expiry(key));
         len
     }
 
@@ -371,9 +385,9 @@ impl Model {
                 Some(record) => record.value[..].cmp(&wanted[..]),
                 None => return false,
             },
-            Test::Version(wanted) => record.map_or(0, |it| it.version).cmp(wanted),
-            Test::Modified(wanted) => record.map_or(0, |it| it.modified).cmp(wanted),
-            Test::Created(wanted) => record.map_or(0, |it| it.created).cmp(wanted),
+            Test::Version(wanted) => record.map_or(0, |record| record.version).cmp(wanted),
+            Test::Modified(wanted) => record.map_or(0, |record| record.modified).cmp(wanted),
+            Test::Created(wanted) => record.map_or(0, |record| record.created).cmp(wanted),
             Test::TimeLeft(wanted) => {
                 let left = record.map_or(0, |record| match record.until {
                     Until::Time(end) => end.saturating_sub(at.time_ms),
@@ -382,6 +396,7 @@ impl Model {
                 left.cmp(wanted)
             }
         };
+
         match condition.is {
             Comparison::Equal => order.is_eq(),
             Comparison::NotEqual => order.is_ne(),
@@ -393,7 +408,7 @@ impl Model {
     fn step(&mut self, at: At, step: &Step) -> Result<Outcome, Failure> {
         Ok(match step {
             Step::Get { key } => {
-                Outcome::Found(self.keys.get(key).map(|record| told(at, record, false)))
+                Outcome::Found(self.keys.get(key).map(|record| versioned(at, record, false)))
             }
             Step::Range { start, end, limit, keys_only } => {
                 self.page(at, (start, end), *limit, *keys_only)
@@ -434,7 +449,7 @@ impl Model {
         })
     }
 
-    fn stays(&self, key: &Bytes) -> Until {
+    fn present_expiry(&self, key: &Bytes) -> Until {
         let record = self.keys.get(key);
         record.map_or(Until::Deleted, |record| record.until)
     }
@@ -449,7 +464,7 @@ impl Model {
         };
         match life {
             Life::UntilDeleted => Ok(Until::Deleted),
-            Life::AsBefore => Ok(self.stays(key)),
+            Life::AsBefore => Ok(self.present_expiry(key)),
             Life::For(ttl_ms) => Ok(Until::Time(at.time_ms + ttl_ms)),
             Life::Lease(id) => lease(id),
             Life::Granted => lease(at.index),
@@ -466,6 +481,7 @@ impl Model {
             modified: at.index,
             until,
         };
+
         self.changes.push(Change {
             revision: at.index,
             key: key.clone(),
@@ -494,7 +510,7 @@ fn in_range(key: &Bytes, start: &Bytes, end: &Option<Bytes>) -> bool {
     key >= start && end.as_ref().is_none_or(|end| key < end)
 }
 
-fn told(at: At, record: &Record, keys_only: bool) -> Versioned {
+fn versioned(at: At, record: &Record, keys_only: bool) -> Versioned {
     Versioned {
         value: if keys_only { Bytes::new() } else { record.value.clone() },
         version: record.version,

@@ -121,9 +121,10 @@ impl Network {
             changed: Condvar::new(),
             thread: Mutex::new(None),
         });
-        let carrier = shared.clone();
+
+        let running = shared.clone();
         let thread = thread::Builder::new().name("network".to_string());
-        let thread = thread.spawn(move || carrier.run());
+        let thread = thread.spawn(move || running.run());
         *shared.thread.lock() = Some(thread.expect("the system has a thread to give"));
         Self { shared }
     }
@@ -199,6 +200,7 @@ impl State {
         if filtered || link.cut || self.chance(link.loss_permille) {
             return;
         }
+
         if self.chance(link.twice_permille) {
             self.enqueue(link, envelope.clone());
         }
@@ -214,6 +216,7 @@ impl State {
         if self.in_flight.len() >= CAPACITY {
             return;
         }
+
         let (least, most) = if self.chance(link.late_permille) {
             (link.max_delay, link.late_delay)
         } else {
@@ -222,6 +225,7 @@ impl State {
         let spread = most.saturating_sub(least).as_micros();
         let extra = self.random.next_u64() % (spread as u64 + 1);
         let delay = least + Duration::from_micros(extra);
+
         self.in_flight.push(Reverse(Due {
             at: Instant::now() + delay,
             number: self.numbers,
@@ -263,6 +267,7 @@ impl SharedNetwork {
                 }
                 continue;
             }
+
             // Messages are delivered without the lock, because a node that takes a message sends
             // others.
             drop(state);

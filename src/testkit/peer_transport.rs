@@ -30,6 +30,7 @@ impl<S: StateMachine> PeerTransport<S> {
         let nodes = self.nodes.upgrade();
         let nodes = nodes.ok_or_else(|| "the cluster has ended".to_string())?;
         let nodes = nodes.read();
+
         let host = |address: &str| address.split(':').next().map(str::to_string);
         let found = nodes.iter().find(|(id, _)| host(&address(**id)) == host(at));
         let reached = found.filter(|(to, _)| {

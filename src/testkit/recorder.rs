@@ -124,6 +124,7 @@ impl StateMachine for Recorder {
         let mut bytes = Vec::new();
         input.read_to_end(&mut bytes)?;
         let executed: Vec<Executed> = codec::decode(&bytes).map_err(io::Error::other)?;
+
         // The snapshot may come from another replica. Its commands count as executed by this one.
         for (place, executed) in executed.iter().enumerate() {
             self.journal.note(place, executed);

@@ -89,8 +89,8 @@ impl RedisNode {
     /// # Errors
     /// If the system refuses a file descriptor.
     pub fn connect(&mut self) -> io::Result<usize> {
-        let visit = TestConnection::new(&*self.host, &mut self.leader)?;
-        self.clients.push(visit);
+        let connection = TestConnection::new(&*self.host, &mut self.leader)?;
+        self.clients.push(connection);
         Ok(self.clients.len() - 1)
     }
 
@@ -99,7 +99,7 @@ impl RedisNode {
         self.clients[client].send(bytes);
     }
 
-    /// Carries out all commands that have come, those of several clients together.
+    /// Executes all commands that have arrived, those of several clients together.
     ///
     /// # Panics
     /// If that does not end.
@@ -203,11 +203,13 @@ impl Leader {
         if is_too_new && Kv::raise(level).as_ref() != Some(&command) {
             return Answer::Invalid("this command needs a higher cluster version".into());
         }
+
         let at = At { index: self.log.len() as u64 + 1, time_ms: self.now_ms };
         let commands = match Kv::needs_evaluation(&command) {
             true => self.kv.evaluate_in_parts(at, &command),
             false => vec![command],
         };
+
         let mut reply = Reply::Done;
         for (index, command) in (at.index..).zip(commands) {
             let at = At { index, ..at };

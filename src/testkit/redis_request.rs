@@ -60,7 +60,7 @@ impl RedisRequest {
     /// Whether a command has that mark. The network may delay such a command, but not repeat it.
     #[cfg(feature = "unstable")]
     pub fn is_sole_copy(command: &[u8]) -> bool {
-        Envelope::open(command).is_some_and(|it| it.is_sole)
+        Envelope::open(command).is_some_and(|envelope| envelope.is_sole)
     }
 
     /// The names of all commands of the store, including those that only nodes send.
@@ -95,7 +95,7 @@ impl RedisRequest {
 
     /// The session and sequence number of a command; `None` unless it is a Redis request.
     pub fn number_of(command: &[u8]) -> Option<(SessionId, u64)> {
-        Envelope::open(command).map(|it| (it.numbers.session, it.numbers.seq))
+        Envelope::open(command).map(|envelope| (envelope.numbers.session, envelope.numbers.seq))
     }
 
     /// The cluster time at which a command's scripts ran, if that need not be its entry's.
@@ -107,7 +107,7 @@ impl RedisRequest {
     /// Whether a command is a Redis request without commands. The leader logs one in place of a
     /// script that it has executed already.
     pub fn is_empty(command: &[u8]) -> bool {
-        let body = Envelope::open(command).and_then(|it| Body::open(it.body));
+        let body = Envelope::open(command).and_then(|envelope| Body::open(envelope.body));
         // The visit stops at the first job that has a step.
         let visit =
             |body: Body| body.for_each(&|_| Bytes::new(), |job| job.steps.is_empty().then_some(()));
@@ -126,6 +126,7 @@ impl RedisRequest {
         if matches!(result.end, End::Blocked(_)) {
             return Some(b"*-1\r\n".to_vec());
         }
+
         let mut out = Vec::new();
         result.replies.first()?.write(Default::default(), &mut out);
         Some(out)
@@ -133,7 +134,7 @@ impl RedisRequest {
 }
 
 fn call(database: u8, words: &[impl AsRef<[u8]>]) -> Call<Bytes> {
-    let words = words.iter().map(|it| Bytes::copy_from_slice(it.as_ref()));
+    let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref()));
     let words = words.collect();
     Call { database, words }
 }

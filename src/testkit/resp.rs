@@ -61,6 +61,7 @@ impl Element {
         if line.pop() != Some('\n') {
             return Err(ErrorKind::UnexpectedEof.into());
         }
+
         let is_one_line = line.pop() == Some('\r') && !line.contains('\r');
         let invalid = || {
             let why = format!("not RESP (version {version:?}): {line:?}");
@@ -69,6 +70,7 @@ impl Element {
         let parts = line.split_at_checked(1).filter(|_| is_one_line);
         let (kind, text) = parts.ok_or_else(invalid)?;
         let count = || text.parse::<u32>().map(u64::from).map_err(|_| invalid());
+
         let mut string = None;
         let mut children = None;
         match kind {
@@ -82,13 +84,15 @@ impl Element {
             "#" if text == "t" || text == "f" => {}
             "," | "(" if text.parse::<f64>().is_ok() => {}
             "=" => {
-                let verbatim = read_string(input, count()?)?.filter(|it| it.get(3) == Some(&b':'));
+                let verbatim =
+                    read_string(input, count()?)?.filter(|bytes| bytes.get(3) == Some(&b':'));
                 string = Some(verbatim.ok_or_else(invalid)?);
             }
             "~" | ">" => children = Some(count()?),
             "%" => children = Some(2 * count()?),
             _ => return Err(invalid()),
         }
+
         Ok(Self { line, string, children })
     }
 
@@ -140,6 +144,7 @@ impl Resp {
             let items = (0..count).map(|_| Self::read(input));
             return items.collect::<Result<_, _>>().map(Self::Array);
         }
+
         let text = io::read_to_string(element.content())?;
         Ok(match (&element.line[..1], text.parse()) {
             _ if element.is_null() => Self::Null,

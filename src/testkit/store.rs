@@ -33,7 +33,7 @@ pub fn last_notices(store: &Kv) -> Vec<u8> {
     for block in feed.blocks(revision) {
         let mut rest = Notices(Reader(&block));
         let mut start = rest.0.0;
-        while rest.next().is_some_and(|it| it.revision < revision) {
+        while rest.next().is_some_and(|notice| notice.revision < revision) {
             start = rest.0.0;
         }
         found.extend_from_slice(start);

@@ -50,6 +50,7 @@ impl<S: StateMachine> Transport for InProcess<S> {
             return Err(CallError::NotSent(format!("{server} is down")));
         };
         drop(nodes);
+
         match node.ask(ask, timeout) {
             // A real client would see its connection break after the request was sent.
             Answer::Unknown(Doubt::ShuttingDown) => {
@@ -109,6 +110,7 @@ impl Transport for Unreliable {
         if !delay.is_zero() {
             let _ = channel::after(delay).recv();
         }
+
         let lost = || CallError::Lost(format!("the connection to {server} broke"));
         if request_lost {
             return Err(lost());

@@ -17,10 +17,12 @@ impl Feed {
         if is_starting {
             self.0.restart(waiters.first_unseen());
         }
+
         let has_gap = self.0.receive(0, &feed, last).is_some();
         if let Some(delivered) = self.0.delivered().filter(|_| is_starting || has_gap) {
             waiters.skip_to(delivered.start);
         }
+
         loop {
             self.0.deliver(|notice| record(notice, waiters));
             if !self.0.has_undelivered() {

@@ -85,6 +85,7 @@ impl ProcessCluster {
             nodes.insert(id, Member::at(address));
             founders.insert(id, address);
         }
+
         let cluster = Self {
             program: program.into(),
             nodes,
@@ -92,6 +93,7 @@ impl ProcessCluster {
             links: BTreeMap::new(),
             folder: Box::new(folder),
         };
+
         for id in cluster.ids() {
             fs::create_dir_all(cluster.path(&format!("node-{id}")))?;
         }
@@ -191,22 +193,24 @@ impl ProcessCluster {
         let member = self.member(id);
         let mut words: Vec<&OsStr> = member.under.iter().map(OsStr::new).collect();
         words.push(member.program.as_ref().unwrap_or(&self.program).as_os_str());
+
         let mut command = program(words[0]);
         command.args(&words[1..]);
         command.args(["--id", &id.to_string()]);
-        command.args(self.way_in(id));
+        command.args(self.address_options(id));
         command.arg("--data").arg(self.data(id));
         command.args(&member.options);
         command
     }
 
     /// The options that say where a node listens and how it finds the others.
-    fn way_in(&self, id: NodeId) -> Vec<String> {
+    fn address_options(&self, id: NodeId) -> Vec<String> {
         let member = self.member(id);
         let mut options = match &member.joins[..] {
             [] => {
                 let founders = self.founders.iter();
-                let founders: Vec<_> = founders.map(|(id, at)| format!("{id}={at}")).collect();
+                let founders: Vec<_> =
+                    founders.map(|(id, address)| format!("{id}={address}")).collect();
                 vec!["--cluster".to_string(), founders.join(",")]
             }
             by => {
@@ -215,9 +219,11 @@ impl ProcessCluster {
                 vec!["--join".to_string(), addresses.join(",")]
             }
         };
+
         if member.announced != member.address || !member.joins.is_empty() {
             options.extend(["--listen".to_string(), member.address.to_string()]);
         }
+
         let links = self.links.range((id, 0)..=(id, NodeId::MAX));
         let links: Vec<_> =
             links.map(|((_, to), link)| format!("{to}={}", link.address())).collect();
@@ -236,6 +242,7 @@ impl ProcessCluster {
             if self.is_up(id) {
                 return Err(io::Error::other(format!("node {id} is up")));
             }
+
             let mut log = OpenOptions::new();
             let log = log.create(true).append(true).open(self.log(id))?;
             let process = Process::spawn_with_log(&mut self.command(id), Some(log))?;
@@ -251,10 +258,11 @@ impl ProcessCluster {
     pub fn restart(&mut self, ids: impl IntoIterator<Item = NodeId>) -> io::Result<()> {
         let ids: Vec<_> = ids.into_iter().collect();
         self.launch(ids.iter().copied())?;
+
         for id in ids {
             if self.node(id).line_if_any(READY).is_none() {
-                let sentence = format!("node {id} does not start: {:?}", self.node(id).lines());
-                return Err(io::Error::other(sentence));
+                let message = format!("node {id} does not start: {:?}", self.node(id).lines());
+                return Err(io::Error::other(message));
             }
         }
         Ok(())

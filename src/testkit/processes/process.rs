@@ -57,6 +57,7 @@ impl Process {
         let streams = command.stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = streams.spawn()?;
         let pipe = child.stderr.take();
+
         // From here on the child is killed if an error ends this function.
         let mut process = Self { child, errors: Arc::default(), reader: None };
         let errors = process.errors.clone();
@@ -126,6 +127,7 @@ impl Process {
             let message = format!("it has not ended within {TIMEOUT:?}; its last line: {last}");
             return Err(io::Error::new(io::ErrorKind::TimedOut, message));
         }
+
         let lines = std::mem::take(&mut errors.lines);
         drop(errors);
         let status = self.child.wait()?;
@@ -156,11 +158,12 @@ impl SharedErrors {
             self.state.lock().lines.push(line);
             self.changed.notify_all();
         }
+
         self.state.lock().closed = true;
         self.changed.notify_all();
     }
 
-    /// Waits until `holds` returns true, but not for ever.
+    /// Waits until `holds` returns true, or until the timeout.
     fn wait(&self, holds: impl Fn(&Errors) -> bool) -> MutexGuard<'_, Errors> {
         let deadline = Instant::now() + TIMEOUT;
         let mut errors = self.state.lock();
@@ -186,6 +189,7 @@ pub fn signal(pid: u32, name: &str) -> io::Result<()> {
         let message = format!("cannot send SIG{name} to process {pid}");
         return Err(io::Error::other(message));
     }
+
     let deadline = Instant::now() + TIMEOUT;
     while name == "STOP" && can_run(pid) {
         if Instant::now() > deadline {

@@ -180,6 +180,7 @@ impl Cable {
             change(&mut state);
             state.mend()
         };
+
         for connection in broken {
             connection.end();
         }

@@ -74,12 +74,14 @@ impl Connection {
                 Way::Back => (&self.target, &self.caller),
             };
             let (from, to) = (from.try_clone()?, to.try_clone()?);
+
             let direction = Direction {
                 connection: self.clone(),
                 cable: cable.clone(),
                 way,
                 random: ChaCha8Rng::seed_from_u64(seed.wrapping_mul(2) + way as u64),
             };
+
             threads.push(spawn("proxy-read", move || read(from, &sender))?);
             threads.push(spawn("proxy-write", move || {
                 direction.deliver(&receiver, to);
@@ -122,6 +124,7 @@ impl Direction {
                 _ => return self.give_up(),
             }
         }
+
         // The end of the stream waits like its bytes. If bytes have vanished, the other side must
         // not see the end: no stream has a hole.
         let is_over = || self.connection.is_over();
@@ -145,6 +148,7 @@ impl Direction {
         let due = (*free_at).max(chunk.read_at + delay);
         let is_over = || self.connection.is_over();
         let quality = self.cable.pass(self.way, due, is_over)?;
+
         if quality.flow == Flow::Vanishes {
             self.connection.holes[self.way as usize].store(true, Ordering::SeqCst);
             self.cable.count(|counts| counts.lost += 1);
@@ -154,14 +158,18 @@ impl Direction {
             self.cable.count(|counts| counts.lost += 1);
             return None;
         }
+
         if self.happens(quality.corrupted_permille) {
             let at = self.random.next_u64() as usize % chunk.bytes.len();
             let change = 1 + (self.random.next_u64() % 255) as u8;
             chunk.bytes[at] ^= change;
             self.cable.count(|counts| counts.corrupted += 1);
         }
+
         self.cable.count(|counts| counts.chunks += 1);
         self.cable.hear(&chunk.bytes);
+
+        // The bandwidth limit delays the next chunk.
         *free_at = Instant::now();
         let len = chunk.bytes.len() as u64;
         if let Some(nanos) = (len * 1_000_000_000).checked_div(quality.bytes_per_second) {

@@ -74,6 +74,7 @@ impl Proxy {
             closed: AtomicBool::new(false),
             open: Mutex::new(Vec::new()),
         });
+
         let accepting = inner.clone();
         let accept = thread::Builder::new()
             .name("proxy-accept".into())
@@ -95,11 +96,13 @@ impl Drop for Proxy {
         if let Some(accept) = self.accept.take() {
             let _ = accept.join();
         }
+
         let open = std::mem::take(&mut *self.inner.open.lock());
         for open in &open {
             open.connection.end();
         }
         self.inner.cable.wake();
+
         for thread in open.into_iter().flat_map(|open| open.threads) {
             let _ = thread.join();
         }
@@ -113,6 +116,7 @@ impl Inner {
             if self.closed.load(Ordering::SeqCst) {
                 return;
             }
+
             let mut open = self.open.lock();
             open.retain(|open| !open.is_over());
             // A caller that cannot be connected with the target sees its connection end, and tries

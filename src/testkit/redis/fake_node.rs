@@ -87,19 +87,22 @@ impl Service for FakeNode {
         self.requester = Some(reply.who());
         if self.is_disk_full
             && let Ask::Submit(command) = &request.ask
-            && request::Envelope::open(command).is_some_and(|it| it.traits.are(GROW))
+            && request::Envelope::open(command).is_some_and(|envelope| envelope.traits.are(GROW))
         {
             return reply.send(Answer::Invalid(DISK_FULL.into()));
         }
+
         if self.lost_replies > 0
             && let Ask::Submit(command) = &request.ask
-            && let Some(envelope) = request::Envelope::open(command).filter(|it| it.is_sole)
+            && let Some(envelope) =
+                request::Envelope::open(command).filter(|envelope| envelope.is_sole)
         {
             self.lost_replies -= 1;
             let empty: request::Request =
                 request::Request { unix_us: 0, seed: 0, jobs: vec![request::Job::empty()] };
             return reply.send(self.execute(envelope.numbers.command(&empty.encode())));
         }
+
         self.leader.lock().request(request, reply);
     }
 
