@@ -22,6 +22,7 @@ impl Chunks {
             ..=MAX_HEAD => Ok(None),
             _ => Err(malformed()),
         };
+
         loop {
             let rest = &encoded[self.used..];
             // The parser would take an empty line for the last chunk.
@@ -32,10 +33,12 @@ impl Chunks {
             let Parsed::Complete((start, size)) = parsed else {
                 return incomplete(rest);
             };
+
             // The framing stays buffered until the body is complete.
             if size > (limit - self.body.len()) as u64 || self.used + start > 2 * limit {
                 return Err(too_large(limit));
             }
+
             if size == 0 {
                 let mut trailers = [EMPTY_HEADER; 16];
                 return match httparse::parse_headers(&rest[start..], &mut trailers) {
@@ -44,6 +47,7 @@ impl Chunks {
                     Err(_) => Err(malformed()),
                 };
             }
+
             let end = start + size as usize;
             match rest.get(end..end + 2) {
                 None => return Ok(None),

@@ -101,6 +101,7 @@ impl Connection {
         {
             return self.refuse(&refusal);
         }
+
         if head.expects_continue && !self.sent_continue {
             self.sent_continue = true;
             self.conn.say(|out| out.extend_from_slice(CONTINUE));
@@ -121,6 +122,7 @@ impl ConnectionHandler for Connection {
         if self.has_ended {
             return ReadOutcome::Farewell(None);
         }
+
         let head = match request::parse(input.bytes()) {
             Ok(Some(head)) => head,
             Ok(None) => {
@@ -129,6 +131,7 @@ impl ConnectionHandler for Connection {
             }
             Err(response) => return self.refuse(&response),
         };
+
         let received = &input.bytes()[head.len..];
         let body = match head.body {
             Some(len) if received.len() >= len => input.take(head.len + len).slice(head.len..),
@@ -145,15 +148,18 @@ impl ConnectionHandler for Connection {
                 Err(response) => return self.refuse(&response),
             },
         };
+
         (self.has_begun, self.sent_continue) = (false, false);
         self.body_bytes = body.len();
         self.is_etcd_call = head.request.method == Method::Post;
+
         // No keep-alive without credentials, to free the connection slot.
         self.has_ended = head.request.is_last
             || self.conn.is_probe()
             || is_watch(&head.request.path)
             || self.is_etcd_call && !head.request.accepts_chunks
             || lacks_credentials(self.worker.context(), &head.request);
+
         let request = Request { body, is_last: self.has_ended, ..head.request };
         let (conn, stream) = (self.conn.clone(), None);
         let output = Output { conn, stream };

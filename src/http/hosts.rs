@@ -20,23 +20,28 @@ pub fn host(address: &str) -> &str {
 
 /// Accepts IP addresses, this machine's names, member names and `--http-host` names. Clients other
 /// than browsers may omit the header.
-pub fn is_known(asked: &str, context: &NodeContext, overview: &Overview) -> bool {
-    let asked = host(asked).trim_end_matches('.').to_ascii_lowercase();
-    let is_address = asked.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    if asked.is_empty() || is_address || asked == "localhost" || asked.ends_with(".localhost") {
+pub fn is_known(requested: &str, context: &NodeContext, overview: &Overview) -> bool {
+    let requested = host(requested).trim_end_matches('.').to_ascii_lowercase();
+    let is_address = requested.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    if requested.is_empty()
+        || is_address
+        || requested == "localhost"
+        || requested.ends_with(".localhost")
+    {
         return true;
     }
+
     let members = overview.status.members.iter();
     let members = members.map(|(_, address)| host(address));
     let settings = context.names.iter().map(String::as_str);
     let mut names = members.chain(settings).chain([host(&context.address)]);
-    names.any(|name| name.eq_ignore_ascii_case(&asked))
-        || uname().nodename().to_bytes().eq_ignore_ascii_case(asked.as_bytes())
+    names.any(|name| name.eq_ignore_ascii_case(&requested))
+        || uname().nodename().to_bytes().eq_ignore_ascii_case(requested.as_bytes())
 }
 
 /// The error text for an unknown host.
-pub fn explain(asked: &str) -> String {
-    let name = host(asked).escape_default();
+pub fn explain(requested: &str) -> String {
+    let name = host(requested).escape_default();
     format!(
         "unknown host \"{name}\", rejected to prevent DNS rebinding. Start the node with \
          --http-host {name}, or use its IP address\n"

@@ -44,14 +44,15 @@ impl KeyRequest {
             StoreRequest::Write(Some(database), op) => Outgoing::Write(database.write(&op)),
             StoreRequest::Redis(query) => Outgoing::Query(query),
         };
+
         let (frontend, worker) = (&worker.frontend, worker.clone());
         let sent = Sent { writes, is_wrapped, at: frontend.forwarder.now() };
         let output = self.exchange.output.clone();
-        let has_left = Box::new(move |delay: Delay| delay.is_outage && output.has_hung_up());
+        let is_abandoned = Box::new(move |delay: Delay| delay.is_outage && output.has_hung_up());
         frontend.forwarder.request_for(
             self.principal,
             outgoing,
-            Some(has_left),
+            Some(is_abandoned),
             move |result, _| {
                 worker.queue(Job::Result(Box::new(self), sent, result));
             },
@@ -72,6 +73,7 @@ impl KeyRequest {
         }
         let outcome = result.as_ref().err().map_or(Outcome::Ok, outcome_of);
         worker.frontend.forwarder.count(Protocol::Http, sent.writes, sent.at, outcome);
+
         let response = match (self.op, result) {
             (KeyOp::Watch(watch), Ok(Reply::Transacted(read))) => {
                 return streams.open(self.exchange, self.principal, watch, read.revision);

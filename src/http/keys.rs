@@ -53,6 +53,7 @@ fn watch(request: &Request, target: Target) -> Result<(KeyOp, StoreRequest), Str
         let why = "watches exist only in database 0: in others, use Redis keyspace notifications";
         return Err(why.into());
     }
+
     let from = match text_parameter(request, "from").map(|text| text.parse()) {
         None => 0,
         Some(Ok(revision @ 1..)) => revision,
@@ -63,6 +64,7 @@ fn watch(request: &Request, target: Target) -> Result<(KeyOp, StoreRequest), Str
         (Some(key), None) => Watch::key(key, from),
         (None, prefix) => Watch::prefix(prefix.unwrap_or_default(), from),
     };
+
     let step = Step::Range {
         start: watch.start.clone(),
         end: watch.end.clone(),
@@ -78,6 +80,7 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
     if is_watch(&request.path) {
         return watch(request, target);
     }
+
     let database = target.database;
     let writes = matches!(request.method, Method::Put | Method::Patch | Method::Delete);
     let Some(key) = target.key else {
@@ -88,6 +91,7 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
         let read = listing.read();
         return Ok((KeyOp::List(listing), read));
     };
+
     let is_preview = parameter(request, "preview").is_some();
     let step = match request.method {
         _ if writes && is_preview => return Err("preview is for GET only".into()),
@@ -109,6 +113,7 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
             return Ok((KeyOp::Value(request.if_none_match.clone()), read));
         }
     };
+
     let change = Transaction {
         conditions: conditions(request, &key)?,
         then: vec![step],
@@ -155,31 +160,34 @@ fn life(request: &Request) -> Result<Life, String> {
 
 /// The preconditions from `If-Match`, `If-None-Match` and `if_ttl_ms`.
 fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> {
-    let there = |is| Condition { key: key.clone(), is, test: Test::Version(0) };
-    let mut all = Vec::new();
+    let version_against_0 = |is| Condition { key: key.clone(), is, test: Test::Version(0) };
+    let mut conditions = Vec::new();
+
     match request.if_match.as_deref() {
         None => {}
-        Some("*") => all.push(there(Comparison::NotEqual)),
+        Some("*") => conditions.push(version_against_0(Comparison::NotEqual)),
         Some(tags) => {
             let revision =
                 |tag: &str| tag.trim().strip_prefix('"')?.strip_suffix('"')?.parse().ok();
             let revisions: Option<Vec<u64>> = tags.split(',').map(revision).collect();
             // A key's revision only rises, so of its ETags only the highest can be current.
-            let revision = revisions.and_then(|all| all.into_iter().max());
+            let revision = revisions.and_then(|revisions| revisions.into_iter().max());
             let revision = revision.ok_or("If-Match must be ETags or *")?;
-            all.push(Condition::unchanged(key.clone(), revision));
+            conditions.push(Condition::unchanged(key.clone(), revision));
         }
     }
+
     match request.if_none_match.as_deref() {
         None => {}
-        Some("*") => all.push(there(Comparison::Equal)),
+        Some("*") => conditions.push(version_against_0(Comparison::Equal)),
         Some(_) => return Err("If-None-Match must be * (the key must not exist)".into()),
     }
+
     // A change of the expiry keeps the key's revision, so the ETag does not show it.
-    let left = |is, ms| Condition { key: key.clone(), is, test: Test::TimeLeft(ms) };
+    let time_left = |is, ms| Condition { key: key.clone(), is, test: Test::TimeLeft(ms) };
     match text_parameter(request, "if_ttl_ms").as_deref() {
         None => {}
-        Some("none") => all.push(left(Comparison::Equal, u64::MAX)),
+        Some("none") => conditions.push(time_left(Comparison::Equal, u64::MAX)),
         Some(range) => {
             let (low, high) = range.split_once('-').unwrap_or_default();
             let bounds = low.parse::<u64>().ok().zip(high.parse::<u64>().ok());
@@ -187,12 +195,12 @@ fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> 
                 return Err("if_ttl_ms must be none, or a range such as 50000-60000".into());
             };
             // A missing key has 0 ms left, and a PUT would create it again without a TTL.
-            all.push(there(Comparison::NotEqual));
-            all.extend(low.checked_sub(1).map(|ms| left(Comparison::Greater, ms)));
-            all.push(left(Comparison::Less, high.saturating_add(1)));
+            conditions.push(version_against_0(Comparison::NotEqual));
+            conditions.extend(low.checked_sub(1).map(|ms| time_left(Comparison::Greater, ms)));
+            conditions.push(time_left(Comparison::Less, high.saturating_add(1)));
         }
     }
-    Ok(all)
+    Ok(conditions)
 }
 
 /// Builds the response to a get or a change from the store's result.
@@ -202,10 +210,11 @@ pub fn answer(op: &KeyOp, result: Result<Reply, Error>) -> Response {
         Ok(other) => return unexpected(&other),
         Err(error) => return failed(&error),
     };
+
     let missing = || Response::text(Status::NotFound, "key not found\n");
     match (op, outcomes.into_iter().next()) {
         (KeyOp::Value(Some(known)), Some(Outcome::Found(Some(found))))
-            if lists(known, found.modified) =>
+            if matches_revision(known, found.modified) =>
         {
             Response::text(Status::NotModified, "").with("etag", tag(found.modified))
         }
@@ -240,18 +249,18 @@ fn tag(revision: u64) -> String {
 }
 
 /// Whether `If-None-Match` covers this revision. Its comparison is weak (RFC 9110, 13.1.2).
-fn lists(tags: &str, revision: u64) -> bool {
-    let mut tags = tags.split(',').map(|it| it.trim().trim_start_matches("W/"));
-    tags.any(|it| it == "*" || it == tag(revision))
+fn matches_revision(tags: &str, revision: u64) -> bool {
+    let mut tags = tags.split(',').map(|etag| etag.trim().trim_start_matches("W/"));
+    tags.any(|etag| etag == "*" || etag == tag(revision))
 }
 
 /// A value is never served as HTML, so stored scripts cannot run.
 fn value(found: Versioned) -> Response {
-    let kind = match std::str::from_utf8(&found.value) {
+    let media_type = match std::str::from_utf8(&found.value) {
         Ok(_) => "text/plain; charset=utf-8",
         Err(_) => "application/octet-stream",
     };
-    let response = Response::new(Status::Ok, kind, found.value)
+    let response = Response::new(Status::Ok, media_type, found.value)
         .with("etag", tag(found.modified))
         .with("kv-version", found.version);
     match found.expiry {

@@ -46,14 +46,17 @@ impl Listing {
             Some(Ok(limit @ 1..)) => PAGE.1.min(limit),
             Some(_) => return Err("limit must be a positive integer".into()),
         };
+
         let last = parameter(request, "after");
-        if last.as_ref().is_some_and(|it| !it.starts_with(&prefix)) {
+        if last.as_ref().is_some_and(|key| !key.starts_with(&prefix)) {
             return Err("the key in \"after\" does not begin with the prefix".into());
         }
+
         let delimiters = parameter(request, "delimiters").unwrap_or_default();
         if !delimiters.is_ascii() || delimiters.len() > 16 {
             return Err("delimiters must be at most 16 ASCII characters, such as /:".into());
         }
+
         Ok(Self {
             database,
             prefix,
@@ -70,8 +73,8 @@ impl Listing {
 
     /// The prefix into which a key is folded, if any.
     fn fold(&self, key: &Bytes) -> Option<Bytes> {
-        let mut places = self.prefix.len()..key.len();
-        let end = places.find(|place| self.delimiters.contains(&key[*place]))?;
+        let mut offsets = self.prefix.len()..key.len();
+        let end = offsets.find(|offset| self.delimiters.contains(&key[*offset]))?;
         Some(key.slice(..=end))
     }
 
@@ -108,10 +111,11 @@ impl Listing {
         let Some(Outcome::Records { records, next }) = outcome else {
             return Err(unexpected(&outcome));
         };
+
         self.reads += 1;
         for (key, found) in records {
             self.read_bytes += key.len();
-            if self.folded.last().is_some_and(|it| key.starts_with(it)) {
+            if self.folded.last().is_some_and(|prefix| key.starts_with(prefix)) {
                 continue;
             }
             if self.is_full() {
@@ -125,6 +129,7 @@ impl Listing {
                 None => self.records.push((key, found)),
             }
         }
+
         self.has_more = next.is_some();
         // Without delimiters, a page is a single read, and therefore consistent.
         let has_enough = self.is_full() || self.delimiters.is_empty();
@@ -164,13 +169,15 @@ impl Listing {
 
     /// A key without a preview has no type: it was deleted between the two reads.
     pub fn response(&self, previews: &[Option<Preview>]) -> Response {
-        let keys = self.records.iter().enumerate().map(|(place, record)| {
-            self.entry(record, previews.get(place).and_then(Option::as_ref))
+        let keys = self.records.iter().enumerate().map(|(index, record)| {
+            self.entry(record, previews.get(index).and_then(Option::as_ref))
         });
+
         let next = self.has_more.then(|| self.url(&self.prefix, self.last.as_ref()));
         let mut page = json!({"keys": keys.collect::<Value>(), "next": next});
         if !self.delimiters.is_empty() {
-            let entry = |it: &Bytes| json!({"prefix": shown(it), "path": self.url(it, None)});
+            let entry =
+                |prefix: &Bytes| json!({"prefix": shown(prefix), "path": self.url(prefix, None)});
             page["prefixes"] = self.folded.iter().map(entry).collect();
         }
         Response::new(Status::Ok, "application/json", page.to_string())
@@ -185,8 +192,8 @@ impl Listing {
         json!({
             "key": shown(key),
             "path": path_of(self.database, key),
-            "type": preview.map(|it| &it.kind),
-            "length": preview.map(|it| it.length),
+            "type": preview.map(|preview| &preview.kind),
+            "length": preview.map(|preview| preview.length),
             "version": found.version,
             "revision": found.modified,
             "ttl_ms": ttl_ms,

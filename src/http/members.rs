@@ -37,7 +37,7 @@ const IDLE: Duration = Duration::from_secs(30);
 pub struct StatusRequest {
     pub id: NodeId,
     /// Whether the client has not logged in. The member decides whether it must: a node that has
-    /// lost its data has no users, and admits everybody.
+    /// lost its data has no users, and admits every client.
     pub is_anonymous: bool,
 }
 
@@ -85,10 +85,12 @@ impl Members {
             Some(Fetch::Overdue) => return exchange.respond(unavailable(request.id, "timed out")),
             Some(Fetch::Idle { .. }) | None => {}
         }
+
         let connections = match self.0.remove(&request) {
             Some(Fetch::Idle { connections, .. }) => Ok(*connections),
             _ => Connections::new(worker.context()),
         };
+
         // The thread can block in a DNS lookup. A strong reference would keep the worker and its
         // front end from being dropped when the node stops.
         let worker = Arc::downgrade(worker);
@@ -103,6 +105,7 @@ impl Members {
         if let Err(error) = started {
             return exchange.respond(unavailable(request.id, &error.to_string()));
         }
+
         let running = Fetch::Running { until: now + TIMEOUT, clients: vec![exchange] };
         self.0.insert(request, running);
     }
@@ -113,6 +116,7 @@ impl Members {
         let Some(Fetch::Running { clients, .. }) = self.0.insert(fetched.request, idle) else {
             return;
         };
+
         for client in clients {
             client.respond(match &fetched.result {
                 Ok(json) => Response::new(Status::Ok, "application/json", json.clone()),
@@ -187,6 +191,7 @@ impl Connections {
         {
             return Ok(reply.slice(MAGIC.len()..));
         }
+
         // A node of 0.5.0, or one without the HTTP front end, has only the native reports.
         let link = if request.is_anonymous { &mut self.anonymous } else { &mut self.as_node };
         let status = call(link, address, Ask::Status)?;
@@ -207,10 +212,11 @@ fn call(link: &mut Multiplexer, address: &str, ask: Ask) -> Result<Answer, Failu
     // Drops the connection if the member has closed it since the last call.
     link.wait(Duration::ZERO, &mut completions).map_err(failed)?;
     link.ask(0, (0, address), 0, (ask, 0), TIMEOUT);
+
     loop {
         link.wait(Duration::MAX, &mut completions).map_err(failed)?;
         if let Some(completion) = completions.pop() {
-            return match completion.result.map(|it| it.answer) {
+            return match completion.result.map(|answered| answered.answer) {
                 Ok(Answer::Denied(why)) => Err(Failure::Denied(why)),
                 Ok(answer) => Ok(answer),
                 Err(error) => Err(Failure::Unavailable(error.to_string())),

@@ -41,7 +41,7 @@ pub(super) fn text_with(
     page.raft(overview);
     page.health(overview);
     page.members(overview);
-    page.requests(overview, node.map(|it| &*it.requests));
+    page.requests(overview, node.map(|node| &*node.requests));
     page.disk(overview);
     page.access(overview);
     page.audit();
@@ -49,8 +49,9 @@ pub(super) fn text_with(
     page.backups(overview);
     page.store(overview);
     page.databases(&overview.status);
-    page.pools(&node.map_or_else(Vec::new, |it| it.memory.usage()));
+    page.pools(&node.map_or_else(Vec::new, |node| node.memory.usage()));
     page.process();
+
     if let Some(calls) = calls {
         page.etcd(overview, node);
         page.calls(calls);
@@ -98,8 +99,8 @@ impl Page {
         values: impl IntoIterator<Item = (L, V)>,
     ) {
         self.head((name, kind_of(name), help));
-        for (of, value) in values {
-            self.line(&format_args!("{name}{{{label}={}}} {value}", quoted(&of)));
+        for (label_value, value) in values {
+            self.line(&format_args!("{name}{{{label}={}}} {value}", quoted(&label_value)));
         }
     }
 
@@ -108,11 +109,11 @@ impl Page {
         &mut self,
         (name, label, help): (&str, &str, &str),
         unit: f64,
-        all: impl IntoIterator<Item = (&'a str, &'a Buckets<FIRST>)>,
+        series: impl IntoIterator<Item = (&'a str, &'a Buckets<FIRST>)>,
     ) {
-        let labelled = all.into_iter().map(|(of, buckets)| match label {
+        let labelled = series.into_iter().map(|(label_value, buckets)| match label {
             "" => (String::new(), *buckets),
-            label => (format!("{label}=\"{of}\""), *buckets),
+            label => (format!("{label}=\"{label_value}\""), *buckets),
         });
         self.labelled_histogram((name, help), unit, labelled);
     }
@@ -122,22 +123,23 @@ impl Page {
         &mut self,
         (name, help): (&str, &str),
         unit: f64,
-        all: impl IntoIterator<Item = (String, Buckets<FIRST>)>,
+        series: impl IntoIterator<Item = (String, Buckets<FIRST>)>,
     ) {
         self.head((name, "histogram", help));
-        for (labels, buckets) in all {
-            let (own, all) = match &*labels {
+        for (labels, buckets) in series {
+            let (before_le, braced) = match &*labels {
                 "" => (String::new(), String::new()),
                 labels => (format!("{labels},"), format!("{{{labels}}}")),
             };
             for (bound, below) in buckets.cumulative() {
                 let bound = bound as f64 / unit;
-                self.line(&format_args!("{name}_bucket{{{own}le=\"{bound}\"}} {below}"));
+                self.line(&format_args!("{name}_bucket{{{before_le}le=\"{bound}\"}} {below}"));
             }
+
             let (sum, count) = (buckets.sum() as f64 / unit, buckets.count());
             self.line(&format_args!(
-                "{name}_bucket{{{own}le=\"+Inf\"}} {count}\n{name}_sum{all} {sum}\n\
-                 {name}_count{all} {count}"
+                "{name}_bucket{{{before_le}le=\"+Inf\"}} {count}\n{name}_sum{braced} {sum}\n\
+                 {name}_count{braced} {count}"
             ));
         }
     }
@@ -154,6 +156,7 @@ impl Page {
         self.line(&format_args!(
             "raftkv_build_info{{version={version},cluster={cluster},id={id}}} 1"
         ));
+
         let uptime = status.uptime_ms as f64 / MS;
         self.one("raftkv_uptime_seconds", "How long the node has been running.", uptime);
     }
@@ -164,6 +167,7 @@ impl Page {
         let has_leader = u8::from(status.leader.is_some());
         self.one("raftkv_is_leader", "1 if this node is the leader.", is_leader);
         self.one("raftkv_has_leader", "1 if this node knows a leader.", has_leader);
+
         self.one(
             "raftkv_leader_changes_total",
             "Leader changes seen by this node.",
@@ -171,6 +175,7 @@ impl Page {
         );
         self.one("raftkv_elections_total", "Elections started by this node.", totals.elections);
         self.one("raftkv_term", "The term of this node.", status.term);
+
         self.one("raftkv_last_index", "Last log index.", status.last_index);
         let help = "Last log index synced to this node's disk.";
         self.one("raftkv_durable_index", help, overview.durable);
@@ -185,6 +190,7 @@ impl Page {
         let help = "1 for the state of the cluster as this node sees it.";
         let states = State::ALL.map(|state| (state.name(), u8::from(state == health.state)));
         self.each(("raftkv_health", "state", help), states);
+
         let help = "After a majority lost its data, the id of the node with the only or the newest \
                     copy; else 0.";
         let id = health.recover_from().unwrap_or(0);
@@ -200,34 +206,37 @@ impl Page {
             ("raftkv_members", "role", "Cluster members by role."),
             [("voter", voters), ("learner", status.learners.len())],
         );
+
         let help = "Voters that answer the leader, itself included. 0 at other nodes.";
         let active = status.active.iter();
         let active = active.filter(|id| !status.learners.contains(id));
         self.one("raftkv_active_voters", help, active.count());
+
         let help = "Largest distance of a member's clock from the majority's. 0 at followers.";
         let skew = status.gauge(gauge::CLOCK_SKEW_MS).unwrap_or(0) as f64 / MS;
         self.one("raftkv_clock_skew_seconds", help, skew);
+
         let help = "Log entries that a follower has not acknowledged. Leader only.";
         let lag = |matched: u64| report.last_index.saturating_sub(matched);
-        let members = report.members.iter();
-        let members = members.filter(|it| it.id != status.id && !it.is_departing);
+        let followers = report.members.iter();
+        let followers = followers.filter(|member| member.id != status.id && !member.is_departing);
         self.each(
             ("raftkv_follower_lag_entries", "follower", help),
-            members.clone().map(|it| (it.id, lag(it.matched))),
+            followers.clone().map(|member| (member.id, lag(member.matched))),
         );
         let help = "Time since a follower last responded. Leader only.";
         self.each(
             ("raftkv_follower_silent_seconds", "follower", help),
-            members.map(|it| (it.id, it.silent_ms as f64 / MS)),
+            followers.map(|member| (member.id, member.silent_ms as f64 / MS)),
         );
     }
 
     fn pools(&mut self, pools: &[PoolUsage]) {
         let help = "Memory that clients hold, by pool.";
-        let used = pools.iter().map(|it| (it.name, it.used));
+        let used = pools.iter().map(|pool| (pool.name, pool.used));
         self.each(("raftkv_memory_pool_bytes", "pool", help), used);
         let help = "The most that each pool can hold beside the store and the other pools.";
-        let limits = pools.iter().map(|it| (it.name, it.limit));
+        let limits = pools.iter().map(|pool| (pool.name, pool.limit));
         self.each(("raftkv_memory_pool_limit_bytes", "pool", help), limits);
     }
 
@@ -236,12 +245,12 @@ impl Page {
         let labels = |kind, outcome| format!("kind=\"{kind}\",outcome=\"{outcome}\"");
         let totals = &overview.totals;
         if let Some(requests) = requests {
-            for (protocol, kind, all) in requests.all() {
+            for (protocol, kind, series) in requests.all() {
                 let protocol = format!("protocol=\"{protocol}\"");
-                for (outcome, count) in OUTCOMES.into_iter().zip(all.outcomes) {
+                for (outcome, count) in OUTCOMES.into_iter().zip(series.outcomes) {
                     counts.push((format!("{},{protocol}", labels(kind, outcome)), count));
                 }
-                times.push((format!("kind=\"{kind}\",{protocol}"), all.times));
+                times.push((format!("kind=\"{kind}\",{protocol}"), series.times));
             }
         } else {
             for (kind, executed) in &totals.executed {
@@ -252,6 +261,7 @@ impl Page {
                 totals.ended.iter().map(|(kind, outcome, count)| (labels(kind, outcome), *count)),
             );
         }
+
         self.head((
             "raftkv_requests_total",
             "counter",
@@ -260,17 +270,21 @@ impl Page {
         for (labels, count) in counts {
             self.line(&format_args!("raftkv_requests_total{{{labels}}} {count}"));
         }
+
         let help = "Latency of successful requests, from arrival to reply.";
         self.labelled_histogram(("raftkv_request_duration_seconds", help), NS, times);
+
         let (writes, reads) = overview.waiting;
         self.each(
             ("raftkv_requests_waiting", "kind", "Requests in flight."),
             [("write", writes), ("read", reads)],
         );
+
         let help = "Client connections, across all protocols.";
         self.one("raftkv_clients", help, overview.clients);
         let limit = overview.status.gauge(gauge::MAX_CLIENTS).unwrap_or(0);
         self.one("raftkv_max_clients", "The limit on client connections.", limit);
+
         let help = "Batch latency by pipeline stage. The sync stage is disk sync latency.";
         self.histogram(
             ("raftkv_stage_duration_seconds", "stage", help),
@@ -312,6 +326,7 @@ impl Page {
             "Age of the log write in flight.",
             disk.write_ms as f64 / MS,
         );
+
         self.one("raftkv_log_bytes", "Log size on disk.", status.log_bytes);
         if let Some(free) = disk.free_bytes {
             self.one("raftkv_disk_free_bytes", "Free disk space.", free);
@@ -320,6 +335,7 @@ impl Page {
         self.one("raftkv_disk_full", help, u8::from(disk.no_space.is_some()));
         let help = "1 if the log or a snapshot has unrepaired corruption.";
         self.one("raftkv_disk_damaged", help, u8::from(disk.damage.is_some()));
+
         self.one(
             "raftkv_verified_bytes_total",
             "Log and snapshot bytes verified by the scrubber.",
@@ -337,10 +353,12 @@ impl Page {
             ),
             overview.totals.snapshots,
         );
+
         let name = "raftkv_snapshot_duration_seconds";
         let help = "Time to write and sync a local snapshot, including throttling.";
         let times = &overview.totals.snapshot_times;
         self.histogram((name, "", help), MS, [("", times)]);
+
         let help = "Last log index in the newest snapshot.";
         self.one("raftkv_snapshot_index", help, status.snapshot_index);
         let help = "The size of the newest snapshot.";
@@ -364,6 +382,7 @@ impl Page {
         let help = "Failed attempts at a scheduled backup.";
         let failures = status.gauge(gauge::BACKUP_FAILURES);
         self.optional("raftkv_backup_failures_total", help, failures);
+
         let help = "The time that the log archive covers without a gap; absent without an archive.";
         self.optional("raftkv_archive_window_seconds", help, seconds(gauge::ARCHIVE_WINDOW_MS));
         let help = "The time since the log archive last held all that this node has committed.";
@@ -400,9 +419,11 @@ impl Page {
             "What the quotas of single databases leave to the others; 0 if there is no limit.",
             shared.gauge(gauge::QUOTA_BYTES),
         );
-        let all = status.databases();
+
+        let databases = status.databases();
         for (name, help, value) in DATABASE_METRICS {
-            let values = all.iter().filter_map(|it| Some((it.number, value(it)?)));
+            let values =
+                databases.iter().filter_map(|database| Some((database.number, value(database)?)));
             self.each((name, "db", help), values);
         }
     }
@@ -422,22 +443,22 @@ type DatabaseMetric = (&'static str, &'static str, fn(&DatabaseUsage) -> Option<
 
 /// The name, help text and value of each metric of a database.
 const DATABASE_METRICS: &[DatabaseMetric] = &[
-    ("raftkv_database_keys", "Keys in a database.", |it| Some(it.keys)),
+    ("raftkv_database_keys", "Keys in a database.", |database| Some(database.keys)),
     (
         "raftkv_database_used_bytes",
         "What a database counts against its quota, or the shared one.",
-        |it| Some(it.used),
+        |database| Some(database.used),
     ),
-    ("raftkv_database_quota_bytes", "A database's own quota.", |it| it.quota),
+    ("raftkv_database_quota_bytes", "A database's own quota.", |database| database.quota),
     (
         "raftkv_database_evictable_percent",
         "The share of a database's keys that its eviction policy can remove.",
-        |it| Some(it.evictable_percent),
+        |database| Some(database.evictable_percent),
     ),
     (
         "raftkv_database_evicted_keys_total",
         "Keys that a database's own policy has evicted.",
-        |it| it.policy.map(|_| it.evicted),
+        |database| database.policy.map(|_| database.evicted),
     ),
 ];
 

@@ -129,7 +129,7 @@ impl ProtocolServer for Acceptor {
         const PATHS: [&[u8]; 5] = [b"/livez", b"/readyz", b"/status", b"/metrics", b"/health"];
         let mut words = first.split(|byte| b" ?".contains(byte));
         let is_probe = |path: &[u8]| {
-            let mut rests = PATHS.iter().filter_map(|it| path.strip_prefix(*it));
+            let mut rests = PATHS.iter().filter_map(|probe| path.strip_prefix(*probe));
             rests.any(|rest| matches!(rest, [] | [b'/', ..]))
         };
         matches!(words.next(), Some(b"GET" | b"HEAD")) && words.next().is_some_and(is_probe)

@@ -27,8 +27,9 @@ impl Output {
         let body = response.body().filter(|_| request.method != Method::Head);
         let Some(stream) = &self.stream else {
             let head = response.bytes(true, request.is_last);
-            return self.queue(&[&head, body.map_or(&[], |it| it)], replies);
+            return self.queue(&[&head, body.map_or(&[], |body| body)], replies);
         };
+
         let mut fields = vec![(":status", (response.status as u16).to_string())];
         fields.extend(response.fields());
         stream.send_fields(&fields, replies);
@@ -41,7 +42,7 @@ impl Output {
             Some(stream) => stream.send_joined([pieces.concat().into(), Bytes::new()], replies),
             None => self
                 .conn
-                .queue(|out| pieces.iter().for_each(|it| out.extend_from_slice(it)), replies),
+                .queue(|out| pieces.iter().for_each(|piece| out.extend_from_slice(piece)), replies),
         }
     }
 

@@ -13,6 +13,7 @@ pub fn metrics() -> Vec<(&'static str, &'static str, f64)> {
         "User and system CPU time.",
         used.tv_sec as f64 + used.tv_nsec as f64 / 1e9,
     )];
+
     // Metrics from /proc are omitted on systems other than Linux.
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let field = |name: &str| {
@@ -26,15 +27,16 @@ pub fn metrics() -> Vec<(&'static str, &'static str, f64)> {
     if let Some(threads) = field("Threads:") {
         metrics.push(("process_threads", "Threads of this process.", threads));
     }
+
     if let Ok(files) = fs::read_dir("/proc/self/fd") {
         // One descriptor is this directory listing.
         let open = files.count().saturating_sub(1);
         let help = "Open file descriptors.";
         metrics.push(("process_open_fds", help, open as f64));
     }
-    if let Some(most) = getrlimit(Resource::Nofile).current {
+    if let Some(limit) = getrlimit(Resource::Nofile).current {
         let help = "File descriptor limit.";
-        metrics.push(("process_max_fds", help, most as f64));
+        metrics.push(("process_max_fds", help, limit as f64));
     }
     metrics
 }

@@ -77,7 +77,7 @@ pub struct Head {
 impl Request {
     /// Whether the query has this `name=value`.
     pub fn has_parameter(&self, parameter: &str) -> bool {
-        self.query.split('&').any(|it| it == parameter)
+        self.query.split('&').any(|pair| pair == parameter)
     }
 }
 
@@ -101,10 +101,10 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
         Ok(Parsed::Complete(len)) if len <= MAX_HEAD => len,
         Ok(Parsed::Partial) if bytes.len() <= MAX_HEAD => return Ok(None),
         Ok(_) | Err(Error::TooManyHeaders) => {
-            let most = format!("{MAX_HEAD} bytes and {MAX_HEADERS} headers");
+            let limits = format!("{MAX_HEAD} bytes and {MAX_HEADERS} headers");
             return Err(Response::text(
                 Status::HeadersTooLarge,
-                format!("request headers are limited to {most}\n"),
+                format!("request headers are limited to {limits}\n"),
             ));
         }
         Err(Error::Version) => {
@@ -118,11 +118,13 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
             ));
         }
     };
+
     let (authority, target) = split_authority(head.path.unwrap_or_default());
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let method = method(head.method.unwrap_or_default(), path)?;
     let body = body(head.headers, method, path)?;
     check_whole_value(head.headers, method, body)?;
+
     let text = |name| text(head.headers, name);
     let connection = text("connection").unwrap_or_default().to_ascii_lowercase();
     let request = Request {
@@ -146,6 +148,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
         if_none_match: text("if-none-match"),
         body: Bytes::new(),
     };
+
     Ok(Some(Head {
         request,
         len,
@@ -158,7 +161,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
 /// The absolute form, as sent to proxies, has a host that overrides `Host` (RFC 9112, 3.2.2).
 fn split_authority(target: &str) -> (Option<&str>, &str) {
     let mut schemes = ["http://", "https://"].iter();
-    let absolute = schemes.find_map(|it| target.strip_prefix(it));
+    let absolute = schemes.find_map(|scheme| target.strip_prefix(scheme));
     match absolute.map(|rest| (rest, rest.find('/'))) {
         None => (None, target),
         Some((rest, None)) => (Some(rest), "/"),
@@ -209,6 +212,7 @@ fn check_whole_value(
     if !matches!(method, Method::Put | Method::Delete) {
         return Ok(());
     }
+
     for name in ["Content-Range", "Range"] {
         let mut ranges = headers.chunks(1).filter_map(|header| text(header, name));
         if ranges.any(|range| !is_whole(&range.to_ascii_lowercase(), body_len)) {
@@ -224,7 +228,7 @@ fn check_whole_value(
 
 /// Whether a range is the whole value, as in `bytes=0-` or, for a body of 10 bytes, `bytes 0-9/10`.
 fn is_whole(range: &str, body_len: Option<usize>) -> bool {
-    let total = range.rsplit_once('/').and_then(|it| it.1.parse().ok());
+    let total = range.rsplit_once('/').and_then(|(_, total)| total.parse().ok());
     match body_len.or(total) {
         Some(len @ 1..) if range == format!("bytes 0-{}/{len}", len - 1) => true,
         _ => range == "bytes=0-",
@@ -242,12 +246,15 @@ fn body(headers: &[Header<'_>], method: Method, path: &str) -> Result<Option<usi
     const LENGTH: &str = "content-length";
     const ENCODING: &str = "transfer-encoding";
     let refuse = |status, why: &str| Err(Response::text(status, format!("{why}\n")));
-    let is_framing = |name: &str| [LENGTH, ENCODING].iter().any(|it| name.eq_ignore_ascii_case(it));
+    let is_framing =
+        |name: &str| [LENGTH, ENCODING].iter().any(|header| name.eq_ignore_ascii_case(header));
+
     // A proxy might use the other of two length headers, which allows request smuggling.
-    if headers.iter().filter(|it| is_framing(it.name)).count() > 1 {
+    if headers.iter().filter(|header| is_framing(header.name)).count() > 1 {
         let why = "duplicate Content-Length or Transfer-Encoding";
         return refuse(Status::BadRequest, why);
     }
+
     let has_body = method == Method::Put || is_etcd_with_body(method, path);
     match text(headers, ENCODING) {
         None => {}
@@ -257,6 +264,7 @@ fn body(headers: &[Header<'_>], method: Method, path: &str) -> Result<Option<usi
         Some(encoding) if encoding.eq_ignore_ascii_case("chunked") => return Ok(None),
         Some(_) => return refuse(Status::NotImplemented, "Transfer-Encoding must be chunked"),
     }
+
     let length = match text(headers, LENGTH) {
         Some(text) if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) => {
             return refuse(Status::BadRequest, "invalid Content-Length");
@@ -268,6 +276,7 @@ fn body(headers: &[Header<'_>], method: Method, path: &str) -> Result<Option<usi
         }
         None => 0,
     };
+
     match length {
         1.. if !has_body => refuse(Status::BadRequest, "only a PUT has a body here"),
         _ if length > max_body(method) => Err(too_large(max_body(method))),
@@ -277,15 +286,15 @@ fn body(headers: &[Header<'_>], method: Method, path: &str) -> Result<Option<usi
 
 /// Parses an etcd token, which stands alone or after `Bearer`.
 fn token(text: &str) -> Option<String> {
-    let (kind, token) = text.split_once(' ').unwrap_or(("bearer", text));
-    (kind.eq_ignore_ascii_case("bearer") && !token.is_empty()).then(|| token.trim().to_string())
+    let (scheme, token) = text.split_once(' ').unwrap_or(("bearer", text));
+    (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then(|| token.trim().to_string())
 }
 
 /// Parses `Authorization: Basic`. Other schemes count as no credentials.
 fn login(text: &str) -> Option<Login> {
-    let (kind, proof) = text.split_once(' ')?;
-    let decoded = BASE64_STANDARD.decode(proof.trim());
-    let decoded = decoded.ok().filter(|_| kind.eq_ignore_ascii_case("basic"))?;
+    let (scheme, credentials) = text.split_once(' ')?;
+    let decoded = BASE64_STANDARD.decode(credentials.trim());
+    let decoded = decoded.ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let text = String::from_utf8(decoded).ok()?;
     let (user, password) = text.split_once(':')?;
     // An empty password would be taken for a verified client certificate.
@@ -298,6 +307,7 @@ pub(super) fn split_at_user(login: &mut Login, users: &Users) {
     if !login.password.contains(':') {
         return;
     }
+
     let text = format!("{}:{}", login.user, login.password);
     let splits = users.iter().filter_map(|user| {
         let password = text.strip_prefix(user.name.as_str())?.strip_prefix(':')?;

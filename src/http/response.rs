@@ -116,11 +116,11 @@ impl Response {
     /// Adds the challenge to a 401. The web page has its own login form, so it gets a scheme other
     /// than `Basic`, which would open the browser's dialog.
     pub fn with_challenge(self, is_from_page: bool) -> Self {
-        let kind = if is_from_page { "Form" } else { "Basic" };
+        let scheme = if is_from_page { "Form" } else { "Basic" };
         match self.status {
             Status::Unauthorized => self.with(
                 "www-authenticate",
-                format_args!("{kind} realm=\"raftkv\", charset=\"UTF-8\""),
+                format_args!("{scheme} realm=\"raftkv\", charset=\"UTF-8\""),
             ),
             _ => self,
         }
@@ -135,6 +135,7 @@ impl Response {
                 (!self.is_endless).then(|| ("content-length", self.body.len().to_string())),
             );
         }
+
         let fixed = [
             ("cache-control", "no-store"),
             ("x-content-type-options", "nosniff"),
@@ -156,6 +157,7 @@ impl Response {
             text += "connection: close\r\n";
         }
         text += "\r\n";
+
         let mut bytes = text.into_bytes();
         if !is_head {
             bytes.extend_from_slice(&self.body);

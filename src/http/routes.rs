@@ -56,6 +56,7 @@ impl Route {
         let is_verbose = request.query.split('&').any(|word| word.starts_with("verbose"));
         // No Host check: a supervisor may use any name, and kills the process if the probe fails.
         let live = Err(Response::text(Status::Ok, "ok\n"));
+
         let route = match &*request.path {
             _ if request.method == Method::Options && !is_at_metrics_port => Self::Preflight,
             // etcd's probes can name one check, or exclude the one that needs a quorum.

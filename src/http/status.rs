@@ -18,15 +18,15 @@ use crate::wire::usage::DatabaseUsage;
 
 /// The node's `kvcli -o json status` fields, plus health, member progress and latencies.
 pub fn json(context: &NodeContext, overview: &Overview) -> Value {
-    let mut all = of_reports(&overview.status, &overview.members);
-    all["version"] = json!(env!("CARGO_PKG_VERSION"));
-    all["http_port"] = json!(context.admin.map(|it| it.port()));
-    all["durable"] = json!(overview.durable);
-    all["clients"] = json!(overview.clients);
+    let mut object = of_reports(&overview.status, &overview.members);
+    object["version"] = json!(env!("CARGO_PKG_VERSION"));
+    object["http_port"] = json!(context.admin.map(|admin| admin.port()));
+    object["durable"] = json!(overview.durable);
+    object["clients"] = json!(overview.clients);
     let executed = overview.totals.executed.iter();
     let requests = executed.map(|(kind, times)| (kind.to_string(), durations(times)));
-    all["requests"] = Value::Object(requests.collect());
-    all
+    object["requests"] = Value::Object(requests.collect());
+    object
 }
 
 /// The fields that follow from a node's native reports.
@@ -39,34 +39,37 @@ pub fn of_reports(status: &Status, report: &MembersReport) -> Value {
             "id": id,
             "address": address,
             "votes": !status.learners.contains(id),
-            "matched": of(|it| it.matched).map(|index| index + offset),
-            "silent_ms": of(|it| it.silent_ms),
+            "matched": of(|progress| progress.matched).map(|index| index + offset),
+            "silent_ms": of(|progress| progress.silent_ms),
         })
     };
-    let mut all = fields(status);
-    all.insert("id".into(), json!(status.id));
+
+    let mut object = fields(status);
+    object.insert("id".into(), json!(status.id));
     let members: Vec<Value> = status.members.iter().map(member).collect();
-    all.insert("members".into(), json!(members));
-    all.insert("health".into(), Health::seen_by(status).json());
-    all.insert("keys".into(), json!(status.keys()));
+    object.insert("members".into(), json!(members));
+    object.insert("health".into(), Health::seen_by(status).json());
+    object.insert("keys".into(), json!(status.keys()));
     let is_near_quota = health::near_quota(status).is_some();
-    all.insert("near_quota".into(), json!(is_near_quota));
-    let database = |it: &DatabaseUsage| {
-        let policy = Policy::from_gauge(it.policy.or(status.gauge(Policy::GAUGE)));
-        let is_near_quota = health::near_its_quota(&status.for_database(it.number)).is_some();
+    object.insert("near_quota".into(), json!(is_near_quota));
+
+    let database = |usage: &DatabaseUsage| {
+        let policy = Policy::from_gauge(usage.policy.or(status.gauge(Policy::GAUGE)));
+        let is_near_quota = health::near_its_quota(&status.for_database(usage.number)).is_some();
         json!({
-            "db": it.number,
-            "keys": it.keys,
-            "used": it.used,
-            "quota": it.quota,
+            "db": usage.number,
+            "keys": usage.keys,
+            "used": usage.used,
+            "quota": usage.quota,
             "policy": policy.name(),
             "near_quota": is_near_quota,
         })
     };
     let databases = status.databases().iter().map(database).collect();
-    all.insert("databases".into(), databases);
-    all.insert("change".into(), json!(report.blocker));
-    all.into()
+    object.insert("databases".into(), databases);
+
+    object.insert("change".into(), json!(report.blocker));
+    object.into()
 }
 
 /// A cumulative latency histogram since startup, with bounds in nanoseconds.
@@ -93,6 +96,7 @@ pub fn checks(overview: &Overview, answer: Result<Answer, CallError>) -> [Check;
         Some(id) => Ok(format!("node {id} leads term {}", status.term)),
         None => Err("no known leader: is a majority of the voters up?".to_string()),
     };
+
     let read = match answer {
         Ok(Answer::Reply(_)) => Ok("confirmed by a quorum".to_string()),
         Ok(Answer::NotLeader(refusal)) => Err(format!("node {} is not the leader", refusal.id)),
@@ -105,6 +109,7 @@ pub fn checks(overview: &Overview, answer: Result<Answer, CallError>) -> [Check;
         Ok(_) => Err("unexpected reply from the leader".to_string()),
         Err(CallError::NotSent(why)) => Err(format!("cannot reach the leader: {why}")),
     };
+
     let check = |name, result| Check { name, result };
     [check("leader", leader), check("read", read)]
 }
@@ -115,15 +120,17 @@ pub fn user(users: &Users, principal: Principal, request: &Request) -> Value {
         let name = request.login.as_ref().map(|login| &login.user);
         return json!({"user": name, "grants": []});
     }
+
     let user = principal.user().and_then(|id| users.get(id));
     let grant = |grant: &Grant| {
-        let prefix = String::from_utf8_lossy(grant.key_prefix().map_or(&[][..], |it| &it[..]));
+        let prefix =
+            String::from_utf8_lossy(grant.key_prefix().map_or(&[][..], |prefix| &prefix[..]));
         json!({"right": grant.right_name(), "prefix": prefix})
     };
     let grants = user.map(|user| {
-        let limited = users.database_grants(user.id).iter().map(|it| {
-            let mut object = grant(&it.grant);
-            object["db"] = it.database.into();
+        let limited = users.database_grants(user.id).iter().map(|scoped| {
+            let mut object = grant(&scoped.grant);
+            object["db"] = scoped.database.into();
             object
         });
         Vec::from_iter(user.grants.iter().map(grant).chain(limited))
@@ -141,21 +148,23 @@ pub fn allowed_origin(
     is_encrypted: bool,
 ) -> Option<String> {
     let origin = request.origin.as_ref()?;
-    let (scheme, place) = origin.split_once("://")?;
+    let (scheme, authority) = origin.split_once("://")?;
     // A page served without TLS may have been tampered with.
     if is_encrypted && scheme != "https" {
         return None;
     }
+
     // All members are assumed to use the same admin port.
     let admin_port = context.admin.map(|admin| admin.port().to_string());
     let is_of = |address: &str| {
         let port = admin_port.as_deref().or(port(address));
         let hosts = [machine(&request.host), machine(address)];
-        port == self::port(place) && hosts.contains(&machine(place))
+        port == self::port(authority) && hosts.contains(&machine(authority))
     };
+
     let mut members = overview.status.members.iter();
     let is_member = members.any(|(_, address)| is_of(address));
-    (is_member || place == request.host).then(|| origin.clone())
+    (is_member || authority == request.host).then(|| origin.clone())
 }
 
 fn port(address: &str) -> Option<&str> {
@@ -163,8 +172,8 @@ fn port(address: &str) -> Option<&str> {
 }
 
 /// The host of an address, with loopback addresses normalised to `localhost`.
-fn machine(place: &str) -> &str {
-    match host(place) {
+fn machine(address: &str) -> &str {
+    match host(address) {
         "[::1]" => "localhost",
         name if name.starts_with("127.") => "localhost",
         name => name,

@@ -56,7 +56,9 @@ impl Requests {
 
     /// Whether a request with credentials is sending its body.
     pub fn awaits_body_of_user(&self) -> bool {
-        self.awaiting_body.values().any(|(_, it, _)| it.login.is_some() || it.token.is_some())
+        self.awaiting_body
+            .values()
+            .any(|(_, request, _)| request.login.is_some() || request.token.is_some())
     }
 
     pub fn waiting(&self) -> usize {
@@ -74,9 +76,10 @@ impl Requests {
                 return refuse(&call, head.http_method.as_deref() == Some("HEAD"), &refusal);
             }
         };
-        let most = len.unwrap_or(if request.method == Method::Put { usize::MAX } else { 0 });
-        let refusal = refusal_without_credentials(self.worker.context(), &request, most);
-        match refusal.filter(|_| most > MAX_ANONYMOUS_BODY) {
+
+        let max_len = len.unwrap_or(if request.method == Method::Put { usize::MAX } else { 0 });
+        let refusal = refusal_without_credentials(self.worker.context(), &request, max_len);
+        match refusal.filter(|_| max_len > MAX_ANONYMOUS_BODY) {
             Some(refusal) => refuse(&call, false, &refusal),
             None => _ = self.awaiting_body.insert(call.id(), (call, request, len)),
         }
@@ -86,17 +89,19 @@ impl Requests {
         let Some((call, request, len)) = self.awaiting_body.remove(&id) else {
             return;
         };
-        let (is_head, most) = (request.method == Method::Head, request::max_body(request.method));
+
+        let (is_head, limit) = (request.method == Method::Head, request::max_body(request.method));
         if len.is_some_and(|len| len != body.len()) {
             let why = "the body does not have its Content-Length\n";
             return refuse(&call, is_head, &Response::text(Status::BadRequest, why));
-        } else if body.len() > most {
-            return refuse(&call, is_head, &request::too_large(most));
+        } else if body.len() > limit {
+            return refuse(&call, is_head, &request::too_large(limit));
         } else if request.method == Method::Patch && !body.is_empty() {
             // The parser has not seen a body whose length was not announced.
             let why = "only a PUT has a body here\n";
             return refuse(&call, is_head, &Response::text(Status::BadRequest, why));
         }
+
         let awaits_login = !self.is_authenticated() && self.worker.context().turns_strangers_away();
         let is_read = matches!(request.method, Method::Get | Method::Head);
         let request = Request { body, ..request };
@@ -146,18 +151,21 @@ fn refuse(call: &Call, is_head: bool, refusal: &Response) {
 fn parse(head: &Head) -> Result<(Request, Option<usize>), Response> {
     let (method, path) = (head.http_method.as_deref().unwrap_or(""), &head.path);
     let mut text = format!("{method} {path} HTTP/1.1\r\n").into_bytes();
+
     let has_length = head.metadata("content-length").is_some();
     // A PUT with neither a length nor a body gets 411, as in HTTP/1.1. It must not empty the key.
     if !has_length && !head.ends_stream && method == "PUT" {
         text.extend_from_slice(b"transfer-encoding:chunked\r\n");
     }
+
     // No route reads cookies. Browsers send one header per cookie in HTTP/2, so keeping them could
     // exceed the parser's limit on headers and cause a 431.
-    for field in head.fields().filter(|it| !it.starts_with(b"cookie:")) {
+    for field in head.fields().filter(|field| !field.starts_with(b"cookie:")) {
         text.extend_from_slice(field);
         text.extend_from_slice(b"\r\n");
     }
     text.extend_from_slice(b"\r\n");
+
     let malformed = || Response::text(Status::BadRequest, "malformed request\n");
     let parsed = request::parse(&text)?.ok_or_else(malformed)?;
     let request = Request { accepts_chunks: false, ..parsed.request };

@@ -23,6 +23,7 @@ impl Target {
             Some(Ok(number @ ..DATABASES)) => number,
             Some(_) => return Err("db must be a number from 0 to 15".into()),
         };
+
         let in_path = request.path.splitn(3, '/').nth(2);
         let in_path = in_path.filter(|key| !key.is_empty()).map(decoded);
         // A proxy may have its own `key` parameter, so the path and `prefix` take precedence.

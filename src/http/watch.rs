@@ -96,29 +96,31 @@ impl Streams {
             .then(|| format!("the admin port serves at most {MAX_ON_ADMIN_PORT} watches"))
     }
 
-    /// Sends the response's head. The body lasts until the connection closes. `now` is the current
-    /// revision.
+    /// Sends the response's head. The body lasts until the connection closes. `revision` is the
+    /// current one.
     pub fn open(
         &mut self,
         exchange: Exchange,
         principal: Principal,
         mut watch: Watch,
-        now: Revision,
+        revision: Revision,
     ) {
         if watch.from.revision == 0 {
-            watch.from.revision = now + 1;
-        } else if watch.from.revision > now + 1 {
-            let why = format!("from lies in the future: the current revision is {now}");
+            watch.from.revision = revision + 1;
+        } else if watch.from.revision > revision + 1 {
+            let why = format!("from lies in the future: the current revision is {revision}");
             return exchange.refuse(Status::BadRequest, &why);
         }
         if let Some(why) = self.refusal() {
             return exchange.refuse(Status::Unavailable, &why);
         }
+
         let head = Response::new(Status::Ok, "application/x-ndjson", "").endless();
         if exchange.request.method == Method::Head {
             return exchange.respond(head);
         }
         exchange.send(head);
+
         let stream = Stream {
             exchange,
             principal,
@@ -152,6 +154,7 @@ impl Streams {
         let Stream { principal, watch, is_ahead, .. } = &self.open[&id];
         let request = |from| principal.with_header(&Watch { from, ..watch.clone() }.to_bytes());
         let key = (request(Position::before(0)), watch.from);
+
         // Changes can be filtered by revision only.
         let may_filter = !is_ahead && watch.from.skip == 0;
         let earliest = if may_filter { Position::before(0) } else { watch.from };
@@ -161,6 +164,7 @@ impl Streams {
             send_poll(worker, self.last_id, request(watch.from));
             self.last_id
         });
+
         let (_, streams) = self.polls.entry(tag).or_insert_with(|| {
             self.tags.insert(key.clone(), tag);
             (key, Vec::new())
@@ -178,16 +182,19 @@ impl Streams {
             return;
         };
         self.tags.remove(&key);
+
         let reply = match answer {
             Answer::Reply(bytes) => codec::decode(&bytes).ok(),
             Answer::Denied(why) => Some(Reply::Denied(why)),
             _ => None,
         };
+
         if let Some(Reply::Changes(changes)) = &reply {
             self.leaderless_since = None;
             self.deliver(&ids, changes);
             return self.idle.extend(ids.into_iter().map(|id| (at, id)));
         }
+
         let is_cut_off = self.is_cut_off(at) || self.frontend.is_removed();
         let is_stalled = !is_cut_off && self.frontend.is_stalled();
         for id in ids {
@@ -240,12 +247,14 @@ impl Streams {
     fn deliver(&mut self, ids: &[usize], Changes { changes, next }: &Changes) {
         // A client cannot resume within a revision.
         let progress = (next.skip == 0).then(|| json!({"next": next.revision}));
+        // The lines are encoded once. Each stream gets them from the offset of its first change.
         let (mut text, mut starts) = (Vec::new(), Vec::new());
         for line in changes.iter().map(event).chain(progress) {
             starts.push(text.len());
             text.extend_from_slice(format!("{line}\n").as_bytes());
         }
         starts.push(text.len());
+
         let (text, mut replies) = (Bytes::from(text), Replies::new());
         let mut shared = BTreeMap::new();
         for id in ids {
@@ -257,11 +266,11 @@ impl Streams {
             }
             stream.watch.from = *next;
             let start = starts[changes.partition_point(|change| change.revision < from.revision)];
-            let (own, output) = (text.slice(start..), &stream.exchange.output);
-            let split = || self.sent.split(&own).map(|(part, _)| part);
+            let (lines, output) = (text.slice(start..), &stream.exchange.output);
+            let split = || self.sent.split(&lines).map(|(part, _)| part);
             match shared.entry(start).or_insert_with(split) {
-                Some(part) => output.queue_shared(&own, part, &mut replies),
-                None => output.queue(&[&own], &mut replies),
+                Some(part) => output.queue_shared(&lines, part, &mut replies),
+                None => output.queue(&[&lines], &mut replies),
             }
         }
     }

@@ -103,9 +103,11 @@ impl Worker {
             waker: multiplexer.waker()?,
             is_stopping: AtomicBool::new(false),
         });
+
         if let Some(gateway) = &mut gateway {
             gateway.attach(Http2(worker.clone()));
         }
+
         let shared = worker.clone();
         let thread = thread::Builder::new().name("http".into()).spawn(move || {
             if let Err(error) = shared.run(multiplexer, gateway) {
@@ -194,15 +196,16 @@ impl Worker {
         mut multiplexer: Multiplexer,
         mut gateway: Option<Box<dyn Gateway>>,
     ) -> io::Result<()> {
-        let (mut completions, mut waiting, mut last) = (Vec::new(), Waiting::new(), 0);
+        let (mut completions, mut waiting, mut last_tag) = (Vec::new(), Waiting::new(), 0);
         let mut streams = Streams::new(&self.frontend);
         let mut members = Members::default();
+
         while !self.is_stopping.load(Ordering::SeqCst) {
             let jobs = std::mem::take(&mut *self.inbox.lock());
-            let mut inbox = Vec::new();
+            let mut requests = Vec::new();
             for job in jobs {
                 match job {
-                    Job::Request(request) => inbox.push(*request),
+                    Job::Request(request) => requests.push(*request),
                     Job::Result(request, sent, result) => {
                         request.finish(self, &mut streams, sent, result)
                     }
@@ -214,7 +217,8 @@ impl Worker {
                     }
                 }
             }
-            if !inbox.is_empty() {
+
+            if !requests.is_empty() {
                 let overview = (self.context().look)();
                 let mut batch = Batch {
                     worker: self,
@@ -227,18 +231,22 @@ impl Worker {
                     metrics: None,
                     status: None,
                 };
-                inbox.into_iter().for_each(|(it, exchange)| batch.authorize(it, exchange));
+                requests.into_iter().for_each(|(route, exchange)| batch.authorize(route, exchange));
+
                 let ready = batch.ready;
                 if !ready.is_empty() {
-                    last += 1;
-                    self.ask_leader(&overview, last, read_timeout(&ready), &mut multiplexer);
-                    waiting.insert(last, (overview, ready));
+                    last_tag += 1;
+                    self.ask_leader(&overview, last_tag, read_timeout(&ready), &mut multiplexer);
+                    waiting.insert(last_tag, (overview, ready));
                 }
             }
+
             streams.poll(multiplexer.now(), self);
-            let due = gateway.as_mut().map_or(Duration::MAX, |it| it.poll(multiplexer.now()));
+            let due =
+                gateway.as_mut().map_or(Duration::MAX, |gateway| gateway.poll(multiplexer.now()));
             let due = due.min(members.poll(multiplexer.now()));
             multiplexer.wait(due.min(streams.due()), &mut completions)?;
+
             for completion in completions.drain(..) {
                 if let Some((overview, probes)) = waiting.remove(&completion.tag) {
                     respond_to_probes(&overview, completion, probes);
@@ -254,7 +262,7 @@ impl Worker {
             return self.context().listens.to_string();
         }
         let other = self.frontend.forwarder.dial_address.get();
-        let other = other.and_then(|it| it(address));
+        let other = other.and_then(|dial_address| dial_address(address));
         other.unwrap_or_else(|| address.to_string())
     }
 
@@ -270,10 +278,12 @@ impl Worker {
         let mut members = status.members.iter();
         let leader = members.find(|(id, _)| Some(*id) == status.leader && *id != status.id);
         let address = &self.dialled(leader.map_or(&self.context().address, |(_, address)| address));
+
         let query = Query::Get { key: Bytes::from_static(b"readyz") };
         let principal =
             if (self.context().users)().is_empty() { Principal::Nobody } else { Principal::Node };
         let ask = Ask::Query(principal.with_header(&codec::to_bytes(&query)));
+
         multiplexer.ask(0, (0, address), tag, (ask, 0), timeout);
     }
 }
@@ -299,6 +309,7 @@ impl Batch<'_> {
         let host = &exchange.request.host;
         let conn = &exchange.output.conn;
         let (is_encrypted, is_at_metrics_port) = (conn.is_encrypted(), conn.is_at_metrics_port());
+
         // These routes return no data without a token. A page cannot log in unnoticed, because a
         // browser sends its origin with every POST.
         let takes_any_host = context.turns_strangers_away()
@@ -309,6 +320,7 @@ impl Batch<'_> {
             let why = hosts::explain(host);
             return exchange.respond(Response::text(Status::Misdirected, why));
         }
+
         exchange.allowed_origin =
             status::allowed_origin(context, overview, &exchange.request, is_encrypted);
         let is_foreign = exchange.request.origin.is_some() && exchange.allowed_origin.is_none();
@@ -316,9 +328,11 @@ impl Batch<'_> {
             let why = "cross-origin request denied: the origin is not a member of this cluster";
             return exchange.refuse(Status::Forbidden, why);
         }
+
         if !context.turns_strangers_away() || route.is_public() || is_at_metrics_port {
             return self.answer(route, Principal::Nobody, exchange);
         }
+
         if let Some(login) = &mut exchange.request.login {
             split_at_user(login, &(context.users)());
         }
@@ -359,7 +373,7 @@ impl Batch<'_> {
             Route::Metrics => {
                 let node = self.worker.frontend.forwarder.node();
                 let text = self.metrics.get_or_insert_with(|| {
-                    let calls = self.gateway.as_ref().map(|it| it.calls());
+                    let calls = self.gateway.as_ref().map(|gateway| gateway.calls());
                     metrics::text_with(overview, node, calls.as_deref()).into()
                 });
                 Response::new(Status::Ok, metrics::MEDIA_TYPE, text.clone())
@@ -402,6 +416,7 @@ impl Batch<'_> {
         if may_wait && let Some(why) = streams.refusal() {
             return exchange.refuse(Status::Unavailable, &why);
         }
+
         let place = may_wait.then(|| streams.etcd_places.clone());
         let request = exchange.request.clone();
         exchange.request.body = Bytes::new();
@@ -423,7 +438,7 @@ impl Batch<'_> {
 /// not silent, but it may be distant.
 fn read_timeout(probes: &[(Verbosity, Exchange)]) -> Duration {
     let mut confirmations = probes.iter().map(|(_, exchange)| &exchange.is_current);
-    if confirmations.any(|it| matches!(it, Some(Ok(_)))) {
+    if confirmations.any(|confirmation| matches!(confirmation, Some(Ok(_)))) {
         allowance(MAX_ROUND_TRIP)
     } else {
         PROBE_TIMEOUT
@@ -437,26 +452,29 @@ fn respond_to_probes(
 ) {
     let checks = status::checks(overview, completion.result.map(|answered| answered.answer));
     let is_ready = checks.iter().all(|check| check.result.is_ok());
-    let mut all = String::new();
+
+    let mut report = String::new();
     for check in &checks {
         let (mark, text) = match &check.result {
             Ok(text) => ('+', text),
             Err(text) => ('-', text),
         };
-        all += &format!("[{mark}] {}: {text}\n", check.name);
+        report += &format!("[{mark}] {}: {text}\n", check.name);
     }
+
     for (verbosity, exchange) in probes {
-        let (mut all, mut is_ready) = (all.clone(), is_ready);
+        let (mut report, mut is_ready) = (report.clone(), is_ready);
         // The leader also answers a node that was removed, or that does not apply its log.
         if is_ready && let Some(Err(LoginError::NotNow(why))) = &exchange.is_current {
-            all += &format!("[-] log: {why}\n");
+            report += &format!("[-] log: {why}\n");
             is_ready = false;
         }
+
         let (status, word) =
             if is_ready { (Status::Ok, "ready\n") } else { (Status::Unavailable, "not ready\n") };
         let text = if verbosity == Verbosity::All || verbosity == Verbosity::OnFailure && !is_ready
         {
-            format!("{all}{word}")
+            format!("{report}{word}")
         } else {
             word.to_string()
         };

@@ -54,6 +54,7 @@ impl Page {
         let (used, flag) = (store.gauge(gauge::USED_BYTES), |is: bool| Some(u64::from(is)));
         let offset = status.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
         let index = |revision: u64| Some(revision.saturating_sub(offset));
+
         #[rustfmt::skip]
         let values = [
             ("etcd_server_has_leader", "As raftkv_has_leader.", flag(status.leader.is_some())),
@@ -79,22 +80,25 @@ impl Page {
         for (name, help, value) in values {
             self.optional(name, help, value);
         }
+
         // This is a gauge, but Prometheus reserves its suffix for counters.
         let name = "etcd_debugging_mvcc_keys_total";
         self.head((name, "untyped", "Keys in database 0."));
         // The databases are listed only if another one is in use.
         let keys = match status.databases().is_empty() {
             true => status.gauge(gauge::KEYS),
-            false => status.database(0).map(|it| it.keys),
+            false => status.database(0).map(|database| database.keys),
         };
         self.line(&format_args!("{name} {}", keys.unwrap_or(0)));
+
         let syncs = totals.stages.iter().filter(|(stage, _)| *stage == "sync");
         let name = "etcd_disk_wal_fsync_duration_seconds";
         let help = "The sync stage of raftkv_stage_duration_seconds.";
         self.histogram((name, "", help), NS, syncs.map(|(_, times)| ("", times)));
+
         let name = "etcd_network_peer_round_trip_time_seconds";
         let help = "Round trips of heartbeats, measured while this node leads.";
-        let peers = node.into_iter().flat_map(|it| (it.round_trips)());
+        let peers = node.into_iter().flat_map(|node| (node.round_trips)());
         let peers = peers.map(|(id, times)| (format!("To=\"{id:x}\""), times));
         self.labelled_histogram((name, help), NS, peers);
     }
@@ -102,21 +106,23 @@ impl Page {
     pub(super) fn calls(&mut self, calls: &[MethodCounts]) {
         let name = "grpc_server_started_total";
         self.head((name, "counter", "Calls of the etcd API that have begun."));
-        for it in calls {
-            self.line(&format_args!("{name}{{{}}} {}", it.labels(), it.started));
+        for method in calls {
+            self.line(&format_args!("{name}{{{}}} {}", method.labels(), method.started));
         }
+
         let name = "grpc_server_handled_total";
         self.head((name, "counter", "Calls of the etcd API that have ended, by status code."));
-        for it in calls {
-            let labels = it.labels();
+        for method in calls {
+            let labels = method.labels();
             // A rate misses the first failures unless their series exists before them.
-            for (code, count) in CODES.iter().zip(it.handled) {
+            for (code, count) in CODES.iter().zip(method.handled) {
                 self.line(&format_args!("{name}{{grpc_code=\"{code}\",{labels}}} {count}"));
             }
         }
-        let unary = calls.iter().filter(|it| it.kind == "unary");
+
+        let unary = calls.iter().filter(|method| method.kind == "unary");
         let help = "Latency of the unary calls of the etcd API.";
-        let times = unary.map(|it| (it.labels(), it.times));
+        let times = unary.map(|method| (method.labels(), method.times));
         self.labelled_histogram(("grpc_server_handling_seconds", help), NS, times);
     }
 }
