@@ -71,13 +71,13 @@ impl Archived {
     /// The addresses of the members in the newest backup.
     pub fn addresses(&self) -> Vec<&str> {
         let members = self.newest().info.meta.configuration.configuration.members();
-        members.iter().map(|it| it.address.as_str()).collect()
+        members.iter().map(|member| member.address.as_str()).collect()
     }
 
     /// Whether the files' names promise the state before this entry.
     pub fn has_state_before(&self, index: Index) -> bool {
         let windows = Self::windows(self.archive.bases().iter(), &self.archive.spans());
-        windows.iter().any(|it| it.contains(&index.saturating_sub(1)))
+        windows.iter().any(|window| window.contains(&index.saturating_sub(1)))
     }
 
     /// The entries after which the state can be rebuilt from these backups and entries.
@@ -91,7 +91,7 @@ impl Archived {
     /// Says which points can be chosen, for an error.
     pub fn choices(&self) -> String {
         let windows = Self::windows(self.archive.bases().iter(), &self.archive.spans());
-        let range = |it: &Span| format!("{} to {}", it.start() + 1, it.end() + 1);
+        let range = |window: &Span| format!("{} to {}", window.start() + 1, window.end() + 1);
         let ranges = Vec::from_iter(windows.iter().map(range)).join(", ");
         format!("--before-index can be {ranges}; kvnode inspect shows the times")
     }
@@ -105,17 +105,21 @@ impl Archived {
             let advice = format!("To go on without that directory, use --before-index {next}");
             return Err((Exit::Folder, format!("{damage}. {advice}. Nothing was changed")));
         }
+
         let last = cut.map_or(end, |index| index.saturating_sub(1));
         let logged = self.archive.spans();
         let leads_there = |base: &&Base| {
             let windows = Self::windows([*base].into_iter(), &logged);
-            windows.iter().any(|it| it.contains(&last))
+            windows.iter().any(|window| window.contains(&last))
         };
+
         let mut failure = None;
+        // The newest intact backup that leads there has the fewest entries to replay.
         for base in self.archive.bases().iter().rev().filter(leads_there) {
             match load(base) {
                 Ok(state) => {
                     let mut replayed = self.replay_from(base, state, last)?;
+
                     replayed.report += &describe_cut_in(&log, last + 1, end);
                     if !logged.iter().any(|run| *run.end() >= end) && last == end {
                         let time = UnixMs(base.info.created_ms);
@@ -127,6 +131,7 @@ impl Archived {
                     for damage in self.archive.damage() {
                         eprintln!("kvnode: warning: {damage}");
                     }
+
                     return Ok(replayed);
                 }
                 Err((exit, why)) => {
@@ -135,6 +140,7 @@ impl Archived {
                 }
             }
         }
+
         let (directory, choices) = (self.directory.display(), self.choices());
         let problem = match cut {
             Some(index) => format!("it does not have the state before entry {index}"),
@@ -152,15 +158,17 @@ impl Archived {
     ) -> Result<Replayed<'a>, Failure> {
         let (mut meta, mut result) = (base.info.meta.clone(), Ok(()));
         let mut execute = offline::executor(&mut state);
-        let mut next = |entry: &Entry| {
+        let mut execute_next = |entry: &Entry| {
             // The same index in another term belongs to another history.
             if entry.id == meta.last {
                 return ControlFlow::Continue(());
             }
+
             let follows = entry.id.index == meta.last.index + 1 && entry.id.term >= meta.last.term;
             if !follows || entry.id.index > last {
                 return ControlFlow::Break(());
             }
+
             result = execute(entry).map_err(of_offline);
             (meta.last, meta.time_ms) = (entry.id, entry.time_ms);
             if let Payload::Configuration(members) = &entry.payload {
@@ -169,14 +177,17 @@ impl Archived {
                     configuration: (**members).clone(),
                 };
             }
+
             match result {
                 Ok(()) => ControlFlow::Continue(()),
                 Err(_) => ControlFlow::Break(()),
             }
         };
-        self.archive.for_each(base.index(), &mut next);
+
+        self.archive.for_each(base.index(), &mut execute_next);
         drop(execute);
         result?;
+
         if meta.last.index < last {
             let (directory, next) = (self.directory.display(), meta.last.index + 1);
             let damage = self.archive.damage().join("; ");
@@ -190,6 +201,7 @@ impl Archived {
             );
             return Err((Exit::Folder, message));
         }
+
         let (path, count) = (base.path.display(), last - base.index());
         let report = format!("made from  {path} and {count} archived entries\n");
         Ok(Replayed { base, state, meta, report })
@@ -203,6 +215,7 @@ impl Archived {
         };
         line("cluster", format!("{:?}", bases[0].identity.cluster));
         line("members", self.addresses().join(", "));
+
         let (mut intact, mut damage) = (Vec::new(), Vec::new());
         for base in bases {
             let path = base.path.strip_prefix(&self.directory).unwrap_or(&base.path);
@@ -213,8 +226,9 @@ impl Archived {
                 Err(error) => damage.push(error.to_string()),
             }
         }
+
         // The times of the backups' last entries, and of the last entry of each run.
-        let created = |it: &Base| (it.index(), UnixMs(it.info.created_ms));
+        let created = |base: &Base| (base.index(), UnixMs(base.info.created_ms));
         let mut times = BTreeMap::from_iter(bases.iter().map(created));
         let (mut logged, mut ends) = (Vec::<Span>::new(), Vec::new());
         let mut previous = None;
@@ -225,6 +239,7 @@ impl Archived {
             {
                 line("clock", format!("set back {}", interval.describe()));
             }
+
             let index = listed.entry.id.index;
             let run = logged.pop_if(|run| run.end() + 1 == index);
             ends.truncate(logged.len());
@@ -237,6 +252,7 @@ impl Archived {
         });
         listed.map_err(failed)?;
         times.extend(ends.into_iter().flatten());
+
         let point = |index: &Index| match times.get(index) {
             Some(time) => format!("entry {index} ({time})"),
             None => format!("entry {index}"),
@@ -252,8 +268,9 @@ impl Archived {
         if let Some(next) = next.filter(|next| *next <= self.archive.last()) {
             line("gap", format!("entries {next} to {}", self.archive.last()));
         }
+
         damage.extend(self.archive.damage());
-        damage.iter().for_each(|it| line("damage", it.clone()));
+        damage.iter().for_each(|problem| line("damage", problem.clone()));
         let (verdict, exit) = match damage.is_empty() {
             true => ("sound: all checksums hold\n", Exit::Stopped),
             false => ("damaged: see above\n", Exit::Folder),

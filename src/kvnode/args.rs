@@ -217,7 +217,7 @@ fn id(text: &str) -> Result<NodeId, String> {
 
 fn ordinal_id(host: &str) -> Result<NodeId, String> {
     let name = host.split('.').next().unwrap_or(host);
-    let ordinal = name.rsplit_once('-').and_then(|(_, it)| it.parse().ok());
+    let ordinal = name.rsplit_once('-').and_then(|(_, suffix)| suffix.parse().ok());
     let id = ordinal.map(|ordinal: u32| NodeId::from(ordinal) + 1);
     id.ok_or_else(|| format!("the host name {host:?} does not end in an ordinal, as in raftkv-0"))
 }
@@ -265,6 +265,7 @@ fn memory_size(text: &str) -> Result<u64, String> {
             .ok_or("this machine's memory is unknown: give a size such as 4GiB")?;
         return Ok((whole / 100 * percent).max(MIN_MEMORY));
     }
+
     match parse_size::parse_size(text).map_err(|_| "expected a size such as 4GiB")? {
         bytes @ 1..MIN_MEMORY => Err(format!(
             "{bytes} bytes is less than the 64MiB that a node needs: add a unit, as in 4GiB"
@@ -283,6 +284,7 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
     let list = args.cluster.as_deref();
     let members = list.map(|list| members(list, args.id)).transpose();
     let members = members?.unwrap_or_default();
+
     let limits = Limits {
         max_key_bytes: args.max_key_bytes,
         max_value_bytes: args.max_value_bytes,
@@ -290,6 +292,7 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
         ..Limits::default()
     };
     limits.validate().map_err(|error| error.to_string())?;
+
     let mut config = Config::new(args.id, members, args.data);
     config.cluster = args.cluster_name;
     config.listen = args.listen;
@@ -306,12 +309,14 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
     }
     // -1 becomes `None`: snapshots only on request.
     config.snapshot_log_bytes = u64::try_from(args.snapshot_log_bytes).ok();
+
     config.tls = args.tls.credentials(&config.cluster)?;
     config.requires_login = args.auth.requires_login();
     config.danger = args.auth.danger(&config);
     config.allows_danger = args.auth.is_insecure();
     auth::check(&config)?;
     tls::check(&config)?;
+
     config.scrub = (args.scrub > 0).then(|| Duration::from_secs(args.scrub));
     let slow = Duration::from_millis(args.slow_request);
     config.slow_request = (!slow.is_zero()).then_some(slow);
@@ -320,6 +325,7 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
         election: Duration::from_millis(args.election_ms),
         ..Timing::default()
     };
+
     Node::check(&config).map_err(|error| error.to_string())?;
     Ok((config, limits))
 }
@@ -332,6 +338,7 @@ fn clean_addresses(args: &mut Args) -> Result<(), String> {
     for address in single.into_iter().flatten() {
         *address = input::address(address).to_string();
     }
+
     let options = [
         ("--join", &args.join[..]),
         ("--address", args.address.as_slice()),
@@ -339,7 +346,7 @@ fn clean_addresses(args: &mut Args) -> Result<(), String> {
         ("--metrics-listen", args.metrics_listen.as_slice()),
     ];
     for (option, addresses) in options {
-        let checked = addresses.iter().try_for_each(|it| check_address(it));
+        let checked = addresses.iter().try_for_each(|address| check_address(address));
         checked.map_err(|message| format!("{option}: {message}"))?;
     }
     Ok(())
@@ -373,13 +380,16 @@ pub(super) fn front_end_options(args: &Args) -> front_ends::Options {
     front_ends::Options {
         redis,
         has_local_reads: args.etcd_local_reads,
-        metrics_listen: args.metrics_listen.as_deref().map(|it| input::address(it).into()),
+        metrics_listen: args
+            .metrics_listen
+            .as_deref()
+            .map(|address| input::address(address).into()),
     }
 }
 
 fn script_millis(text: &str) -> Result<u64, String> {
-    let (limit, most) = (millis(text)?, Kv::MAX_SCRIPT_TIME_LIMIT.as_millis() as u64);
-    (limit <= most).then_some(limit).ok_or(format!("a script may run for at most {most} ms"))
+    let (limit, max) = (millis(text)?, Kv::MAX_SCRIPT_TIME_LIMIT.as_millis() as u64);
+    (limit <= max).then_some(limit).ok_or(format!("a script may run for at most {max} ms"))
 }
 
 #[cfg(test)]

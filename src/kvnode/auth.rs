@@ -45,7 +45,7 @@ pub(super) struct AuthArgs {
     /// passwords or impersonate a node.
     #[arg(long, env = "RAFTKV_INSECURE")]
     insecure: bool,
-    #[arg(skip = std::env::var(PASSWORD).ok().filter(|it| !it.is_empty()))]
+    #[arg(skip = std::env::var(PASSWORD).ok().filter(|password| !password.is_empty()))]
     pub admin_password: Option<String>,
 }
 
@@ -70,6 +70,7 @@ impl AuthArgs {
         if self.reset_admin_password && password.is_none() {
             return Err("--reset-admin-password needs --admin-password-file".into());
         }
+
         let begin = |password: String| {
             let password = hash(&password);
             let password = password.map_err(|why| format!("the administrator's password: {why}"));
@@ -84,6 +85,7 @@ impl AuthArgs {
         let certificates = tls.and_then(|tls| tls.settings());
         let are_clients_known = certificates.is_some_and(|tls| tls.asks_clients);
         let are_nodes_known = tls.is_some_and(|tls| !tls.takes_plain(false));
+
         let what = if !self.requires_login() && !are_clients_known {
             "anyone who reaches this port has full access: enable authentication with \
              --admin-password-file (--require-login if users exist) or --tls-client-auth"
@@ -107,8 +109,8 @@ impl AuthArgs {
 pub(super) fn check(config: &Config) -> Result<(), String> {
     let listens = config.listens_at(None).into_iter();
     // An address that does not resolve fails when the node binds it.
-    for listens in listens.chain(config.admin_listen.clone()) {
-        for address in listens.to_socket_addrs().into_iter().flatten() {
+    for listen in listens.chain(config.admin_listen.clone()) {
+        for address in listen.to_socket_addrs().into_iter().flatten() {
             config.danger_at(address)?;
         }
     }
@@ -123,6 +125,7 @@ pub(super) fn create_admin(node: &Handle<Kv>, begin: &Command) {
     {
         node.expect_users(first);
     }
+
     let users = || node.with_machine(StateMachine::users);
     let leads = |raft: &Raft| raft.role() == RoleName::Leader;
     while !node.is_stopping() {
@@ -134,15 +137,17 @@ pub(super) fn create_admin(node: &Handle<Kv>, begin: &Command) {
         if !node.with_raft(leads) {
             // A follower must return as soon as it has users: `reset_admin` runs next, and would
             // not notice a password that was changed during this wait.
-            node.wait_until(Duration::MAX, |it| leads(it) || it.applied_index() > applied);
+            node.wait_until(Duration::MAX, |raft| leads(raft) || raft.applied_index() > applied);
             continue;
         }
+
         match node.start(begin.to_bytes(), TIMEOUT) {
             Ok(pending) => drop(pending.wait(TIMEOUT)),
             // The cluster version is still too low, or leadership was lost. Retry.
             Err(_) => drop(node.wait_until(Duration::from_millis(200), |_| false)),
         }
     }
+
     if let Some(admin) = users().named(ADMIN) {
         log::info!("this cluster has users; the first administrator is \"{}\"", admin.name);
     }
@@ -158,21 +163,27 @@ pub(super) fn reset_admin(node: &Handle<Kv>, begin: &Command) {
     };
     log::warn!("the password of \"{name}\" will be reset if this node leads within {RESET_TIME:?}");
     let admin = || node.with_machine(StateMachine::users).named(name).cloned();
+
     let (began, mut before) = (Instant::now(), None);
     while !node.is_stopping() {
-        let leads = node.wait_until(Duration::from_millis(100), |it| it.role() == RoleName::Leader);
-        if began.elapsed() > RESET_TIME || before.as_ref().is_some_and(|it| *it != admin()) {
+        let leads =
+            node.wait_until(Duration::from_millis(100), |raft| raft.role() == RoleName::Leader);
+        if began.elapsed() > RESET_TIME
+            || before.as_ref().is_some_and(|earlier| *earlier != admin())
+        {
             return log::info!("this node will not reset the password of \"{name}\"");
         }
+
         if !leads {
             // While the node replays its log, the user may change for earlier reasons.
             let has_caught_up =
-                |it: &Raft| it.leader().is_some() && it.applied_index() >= it.last().index;
+                |raft: &Raft| raft.leader().is_some() && raft.applied_index() >= raft.last().index;
             if before.is_none() && node.wait_until(Duration::from_millis(100), has_caught_up) {
                 before = Some(admin());
             }
             continue;
         }
+
         // This node's own changes must not end its attempts.
         before = None;
         match try_reset(node, name, password) {
@@ -197,10 +208,12 @@ fn try_reset(node: &Handle<Kv>, name: &str, password: &str) -> Option<Reply> {
             _ => None,
         }
     };
+
     // Once this is applied, so are all earlier changes of the users.
     let Reply::Opened(session) = submit(Command::OpenSession)? else {
         return None;
     };
+
     let (name, password) = (name.to_owned(), password.to_owned());
     let (right, prefix) = (Right::Admin, Default::default());
     let grant = Grant { right, prefix };
@@ -212,6 +225,7 @@ fn try_reset(node: &Handle<Kv>, name: &str, password: &str) -> Option<Reply> {
             [Change::Password { name, password }].into_iter().chain(grant).collect()
         }
     };
+
     let mut replies = (1..).zip(changes).map(|(seq, change)| {
         submit(Command::Execute {
             session,
@@ -220,7 +234,7 @@ fn try_reset(node: &Handle<Kv>, name: &str, password: &str) -> Option<Reply> {
             op: Op::ChangeUsers(change),
         })
     });
-    replies.find(|it| *it != Some(Reply::Done)).unwrap_or(Some(Reply::Done))
+    replies.find(|reply| *reply != Some(Reply::Done)).unwrap_or(Some(Reply::Done))
 }
 
 // The name must be one that the store takes.

@@ -48,6 +48,7 @@ pub(super) fn with_defaults(mut command: Command, listen: Option<&str>) -> Resul
         Ok(SocketAddr::V6(any)) if any.ip().is_unspecified() => format!("[::1]:{}", any.port()),
         _ => listen.to_string(),
     };
+
     for (id, value) in [
         ("id", "1"),
         ("cluster", &format!("1={address}")),
@@ -94,6 +95,7 @@ fn check_directory(data: &Path) -> Result<(), (Exit, String)> {
         // A node deletes the files named `*.new` in its directory.
         "it is not empty".to_string()
     };
+
     let message = format!(
         "--dev cannot use {}: {problem}. Nothing was changed. Choose another directory with --data",
         data.display()
@@ -108,6 +110,7 @@ pub(super) fn announce(node: &Handle<Kv>, config: &Config) {
     // The change does nothing if the address is current, and only a leader accepts it.
     let change = ChangeRequest::Move { id: config.id, address: address.to_string() };
     let ask = Ask::Change { change, force: false };
+
     let is_applied = |index| {
         let status = node.status();
         status.applied >= status.commit.max(index)
@@ -135,10 +138,12 @@ fn banner(config: &Config, address: &str, has_users: bool) -> String {
     if env::var_os("RAFTKV_CLUSTER_NAME").is_some() {
         kvcli += &format!(" --cluster-name {NAME}");
     }
+
     if has_users {
         kvcli += " --user admin";
         redis += " --user admin --askpass";
     }
+
     let http = config.admin_listen.as_deref().unwrap_or(address);
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
     format!(

@@ -64,8 +64,10 @@ impl Selection {
 
     /// An entry of unknown time passes, because it may be the one that is sought.
     fn admits(&self, listed: &Listed<'_>) -> bool {
-        let is_within =
-            |time| self.since.is_none_or(|it| it <= time) && self.until.is_none_or(|it| time < it);
+        let is_within = |time| {
+            self.since.is_none_or(|since| since <= time)
+                && self.until.is_none_or(|until| time < until)
+        };
         let is_user = |name: &String| {
             let shown = listed.user();
             shown == *name || shown == format!("\"{}\"", name.as_bytes().escape_ascii())
@@ -81,7 +83,7 @@ impl Selection {
             !rest.is_empty() && rest.starts_with(&shown.escape_ascii().to_string())
         };
         let has_words = |words: &String| {
-            let after = rest.rsplit_once('"').map_or("", |it| it.1);
+            let after = rest.rsplit_once('"').map_or("", |(_, after)| after);
             format!(" {before}{after} ").contains(&format!(" {} ", words.trim().to_lowercase()))
         };
         self.key.as_ref().is_none_or(has_key) && self.command.as_ref().is_none_or(has_words)
@@ -114,14 +116,14 @@ impl<'a> Log<'a> {
     pub fn path(&self) -> &Path {
         match self {
             Self::Node(path, ..) => path,
-            Self::Archived(it) => &it.directory,
+            Self::Archived(archived) => &archived.directory,
         }
     }
 
     fn last(&self) -> Index {
         match self {
             Self::Node(_, reader, _) => reader.last().index,
-            Self::Archived(it) => it.archive.last(),
+            Self::Archived(archived) => archived.archive.last(),
         }
     }
 
@@ -129,8 +131,8 @@ impl<'a> Log<'a> {
     fn snapshot_from(&self, index: Index) -> Option<SnapshotReader> {
         match self {
             Self::Node(_, reader, _) => reader.oldest_snapshot(),
-            Self::Archived(it) => {
-                let bases = it.archive.bases().iter();
+            Self::Archived(archived) => {
+                let bases = archived.archive.bases().iter();
                 let mut later = bases.filter(|base| index > 1 && base.index() + 1 >= index);
                 later.find_map(|base| base.read().ok())
             }
@@ -145,35 +147,43 @@ impl<'a> Log<'a> {
     ) -> Result<(), StorageError> {
         let (machine, mut clock) = match self {
             Self::Node(_, reader, clock) => (&reader.identity().machine, clock.clone()),
-            Self::Archived(it) => (&it.archive.bases()[0].identity.machine, WallClock::default()),
+            Self::Archived(archived) => {
+                (&archived.archive.bases()[0].identity.machine, WallClock::default())
+            }
         };
+
         let (store, mut names, mut next) = (Kv::of_identity(machine), None, 0);
         let mut term = 0;
         let visit = |entry: &Entry| {
             let (index, time_ms) = (entry.id.index, entry.time_ms);
+            // At the first entry and after a gap, the names are read again, from a snapshot.
             if std::mem::replace(&mut next, index + 1) != index {
                 names = store.as_ref().map(|store| {
-                    let read = |mut it| LogContext::of(&mut it, store.limits()).ok();
+                    let read = |mut snapshot| LogContext::of(&mut snapshot, store.limits()).ok();
                     self.snapshot_from(index).and_then(read).unwrap_or_default()
                 });
             }
+
             let mut sent_ms = None;
             if let (Some(names), Payload::Command(command)) = (&mut names, &entry.payload) {
                 names.follow(index, command);
                 sent_ms = describe::sent_ms(command);
             }
+
             let (local, names) = (clock.time_of(entry, sent_ms), names.as_ref());
             // The cluster's clock comes first, so that a time means the same entry on every node.
-            let common = names.and_then(|it| it.unix_ms(At { index, time_ms }));
+            let common = names.and_then(|names| names.unix_ms(At { index, time_ms }));
             let time = common.map(|ms| UnixMs::near(ms, sent_ms)).or(local);
+
             let starts_term = std::mem::replace(&mut term, entry.id.term) != entry.id.term;
             visit(Listed { entry, time, names, starts_term })
         };
+
         match self {
             Self::Node(_, reader, _) => reader.for_each(visit),
-            Self::Archived(it) => {
-                let base = it.archive.bases().iter().rfind(|base| base.index() <= from);
-                it.archive.for_each(base.map_or(0, |base| base.index()), visit);
+            Self::Archived(archived) => {
+                let base = archived.archive.bases().iter().rfind(|base| base.index() <= from);
+                archived.archive.for_each(base.map_or(0, |base| base.index()), visit);
                 Ok(())
             }
         }
@@ -224,6 +234,7 @@ impl Listed<'_> {
                 printed = writeln!(out, "{head} {part}").map(|()| true);
             }
         };
+
         if let (Payload::Command(command), Some(_)) = (&self.entry.payload, self.names) {
             describe::each_part(command, &mut |part| {
                 has_parts = true;
@@ -246,6 +257,7 @@ pub(super) fn list(log: &Log<'_>, selection: &Selection) -> Done {
     let to = selection.to.unwrap_or(last).min(last);
     let tail = selection.tail.map(|count| (to + 1).saturating_sub(count));
     let from = selection.from.or(tail).unwrap_or(0);
+
     let mut out = BufWriter::new(io::stdout().lock());
     let mut printed = writeln!(out, "{} command", columns("index", "term", "time", "user"));
     let (mut first, mut is_empty, mut next) = (None, true, None);
@@ -253,10 +265,11 @@ pub(super) fn list(log: &Log<'_>, selection: &Selection) -> Done {
         let index = listed.entry.id.index;
         first.get_or_insert(index);
         if let Some(next) =
-            next.replace(index + 1).filter(|it| *it < index && index > from && *it <= to)
+            next.replace(index + 1).filter(|next| *next < index && index > from && *next <= to)
         {
             eprintln!("kvnode: warning: entries {next} to {} are missing", index - 1);
         }
+
         if index > to || printed.is_err() {
             return ControlFlow::Break(());
         }
@@ -265,6 +278,7 @@ pub(super) fn list(log: &Log<'_>, selection: &Selection) -> Done {
         }
         ControlFlow::Continue(())
     });
+
     // The reader of a pipe may close it early.
     if let Err(error) = printed.and_then(|()| out.flush())
         && error.kind() != io::ErrorKind::BrokenPipe
@@ -272,8 +286,9 @@ pub(super) fn list(log: &Log<'_>, selection: &Selection) -> Done {
         return Err((Exit::Failed, format!("cannot write the list: {error}")));
     }
     listed.map_err(failed)?;
-    if let Log::Archived(it) = log {
-        it.archive.damage().iter().for_each(|damage| eprintln!("kvnode: warning: {damage}"));
+
+    if let Log::Archived(archived) = log {
+        archived.archive.damage().iter().for_each(|damage| eprintln!("kvnode: warning: {damage}"));
     }
     if selection.key.is_some() {
         eprintln!("kvnode: note: --key compares only the first key of each command");

@@ -33,19 +33,21 @@ impl Lineages {
     /// Opens a backup directory, or the lineage of this archive directory. `None` for any other
     /// path.
     pub fn open(path: &Path) -> Option<Self> {
-        let real = path.canonicalize().ok().filter(|it| !it.join("identity").exists())?;
+        let real = path.canonicalize().ok().filter(|real| !real.join("identity").exists())?;
         let wanted = Lineage::of_archive(&real);
         let directory = wanted.as_ref().and(real.parent()).unwrap_or(path);
+
         let mut all = Vec::new();
         for (number, lineage) in Lineage::all_in(directory) {
-            if wanted.as_ref().is_some_and(|it| *it != number) {
+            if wanted.as_ref().is_some_and(|wanted| *wanted != number) {
                 continue;
             }
             let archived = Archived::open(directory, &lineage);
-            let newest = archived.as_ref().ok().map(|it| &it.newest().path);
+            let newest = archived.as_ref().ok().map(|archived| &archived.newest().path);
             let path = lineage.archives.first().or(newest).or(lineage.backups.last())?.clone();
             all.push(Candidate { number, path, archived });
         }
+
         let directory = directory.into();
         (!all.is_empty()).then_some(Self { directory, all })
     }
@@ -66,6 +68,7 @@ impl Lineages {
         if self.all.len() == 1 {
             return self.all.remove(0).archived;
         }
+
         let Some(position) = self.only_holder(stop) else {
             return Err((Exit::Usage, self.list(stop)));
         };
@@ -86,15 +89,18 @@ impl Lineages {
             let archived = candidate.archived.as_ref().ok()?;
             places.push((archived, stop.place_in(archived)?));
         }
-        let position = places.iter().position(|(_, it)| matches!(it, Place::Entry(_)))?;
+        let position = places.iter().position(|(_, place)| matches!(place, Place::Entry(_)))?;
         let (holder, _) = places.remove(position);
+
         // Each restore raises the offset of the revisions, so it orders the lineages by age.
-        let offset = |it: &Archived| context_of(it.newest()).map(|context| context.offset);
+        let offset =
+            |archived: &Archived| context_of(archived.newest()).map(|context| context.offset);
         let holder_offset = offset(holder)?;
         let is_excluded = |(other, place): &(&Archived, Place)| {
             let is_namesake = other.newest().identity.cluster == holder.newest().identity.cluster;
             // A cluster whose log ends earlier may have been idle, unless another had its address.
-            let was_replaced = other.addresses().iter().any(|it| holder.addresses().contains(it));
+            let was_replaced =
+                other.addresses().iter().any(|address| holder.addresses().contains(address));
             match place {
                 // An older cluster may have had the point in files that have expired.
                 Place::BeforeStart => is_namesake && offset(other) >= Some(holder_offset),
@@ -126,15 +132,16 @@ impl Lineages {
         if self.all.len() == 1 {
             return self.all.remove(0).archived?.inspect();
         }
+
         let mut worst = Exit::Stopped;
         for candidate in self.all {
             say(&format!("lineage    {}: {}\n", candidate.number, candidate.path.display()));
-            let done = candidate.archived.and_then(|it| it.inspect());
+            let done = candidate.archived.and_then(|archived| archived.inspect());
             let exit = done.unwrap_or_else(|(exit, message)| {
                 say(&format!("damage     {message}\n"));
                 exit
             });
-            worst = std::cmp::max_by_key(worst, exit, |it| *it as u8);
+            worst = std::cmp::max_by_key(worst, exit, |exit| *exit as u8);
             say("\n");
         }
         Ok(worst)
@@ -149,7 +156,7 @@ fn summary(archived: &Archived, stop: &StopPoint) -> String {
         archived.archive.last()
     );
     let search = search_in(&Log::Archived(archived), UnixMs(0)).ok();
-    if let Some((first, last)) = search.and_then(|it| it.first.zip(it.last)) {
+    if let Some((first, last)) = search.and_then(|search| search.first.zip(search.last)) {
         text += &format!(", from {} to {}", first.time, last.time);
     }
     let info = &archived.newest().info;

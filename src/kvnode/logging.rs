@@ -37,9 +37,11 @@ struct Logger {
 /// Installs the logger. `RUST_LOG` sets the filter; the default is `info`.
 pub fn init(format: LogFormat, node: u64) -> io::Result<()> {
     stderr::start()?;
+
     let filtered = Builder::from_env(Env::default().default_filter_or("info"));
     let ordinary = build(filtered, Stderr, format, node);
     log::set_max_level(ordinary.filter());
+
     let unfiltered = |out: Audit| {
         let mut builder = Builder::new();
         builder.filter_level(LevelFilter::Info);
@@ -51,6 +53,7 @@ pub fn init(format: LogFormat, node: u64) -> io::Result<()> {
         refusals: unfiltered(Audit::Refusals),
     }));
     log::set_logger(logger).expect("the program sets one logger, here");
+
     let report = move || {
         loop {
             thread::sleep(REPORT_INTERVAL);
@@ -73,6 +76,7 @@ fn build(
     if io::stderr().is_terminal() && !is_styled {
         builder.write_style(WriteStyle::Always);
     }
+
     match format {
         LogFormat::Text => builder.format_timestamp_millis(),
         LogFormat::Json => builder.format(move |out, record| {
@@ -112,6 +116,7 @@ impl Log for Logger {
             (true, Level::Info) => &self.changes,
             (true, _) => &self.refusals,
         };
+
         let mut escaped = Record::builder();
         escaped.metadata(record.metadata().clone());
         escaped.file_static(record.file_static());

@@ -1,9 +1,15 @@
 //! The `kvnode` server and its offline commands.
 //!
 //! `args` declares the options, with `auth` and `tls`; `settings` merges flags, environment and
-//! config file; `dev` adds the defaults of `--dev`. This file starts the node and handles signals.
-//! `backups` writes the scheduled backups. `offline`, `recover`, `entries` and `stop_point` work on
-//! data directories without a node, and `archived` on backup directories.
+//! config file; `dev` adds the defaults of `--dev`. This file starts the node with its
+//! `front_ends`, and handles signals. `backups` writes the scheduled backups.
+//!
+//! `resource_limits`, `purge` and `systemd` adapt the process to its limits, its allocator and its
+//! supervisor. `logging` writes through `throttle` and `stderr`. `exit` has the exit codes, and
+//! `output` the messages that several commands print.
+//!
+//! `offline`, `recover`, `entries` and `stop_point` work on data directories without a node;
+//! `archived` and `lineages` work on backup directories.
 //!
 //! The program is a library function so that tests can run it on a disk that loses unsynced writes.
 
@@ -79,6 +85,7 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
     if let Some(command) = offline::Command::from_args() {
         return offline::run(command).into();
     }
+
     let args = match settings::read() {
         Ok(Action::Run(args)) => args,
         Ok(Action::Check(args)) => return check_config(args).into(),
@@ -91,6 +98,7 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
             return Exit::Usage.into();
         }
     };
+
     resource_limits::raise();
     // Exceeding `ulimit -f` raises SIGXFSZ, which kills the process silently. With a handler, the
     // write fails instead and the node reports it.
@@ -103,6 +111,7 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
         eprintln!("kvnode: {}", StartError::Thread(error));
         return Exit::Failed.into();
     }
+
     let ended = run(args, open_disk);
     log::logger().flush();
     let exit = ended.unwrap_or_else(|(exit, message)| {
@@ -118,16 +127,20 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
 
 fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     resource_limits::check();
+
     let (is_dev, max_clients) = (args.dev, args.max_clients as usize);
     let admin = args.auth.first_administrator();
     let admin = admin.map_err(|message| (Exit::Usage, message))?;
-    let admin = admin.map(|begin| (begin, args.auth.reset_admin_password));
-    let interval = Some(Duration::from_secs(args.verify_interval)).filter(|it| !it.is_zero());
+    let admin = admin.map(|command| (command, args.auth.reset_admin_password));
+    let interval =
+        Some(Duration::from_secs(args.verify_interval)).filter(|interval| !interval.is_zero());
     let script_time =
-        Some(Duration::from_millis(args.script_time_limit)).filter(|it| !it.is_zero());
+        Some(Duration::from_millis(args.script_time_limit)).filter(|limit| !limit.is_zero());
+
     let memory = resource_limits::memory(args.memory_limit);
     memory.inspect(|bytes| crate::kv::fit_scripts_into(*bytes));
     purge::start(memory);
+
     let schedule = args.backups.schedule(&args.data);
     let schedule = schedule.map_err(|message| (Exit::Usage, message))?;
     let options = args::front_end_options(&args);
@@ -135,6 +148,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     if is_dev {
         dev::check(&config)?;
     }
+
     // Registered first, so that a signal during startup still leads to a clean shutdown.
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
         .map_err(|error| (Exit::Failed, format!("cannot listen for signals: {error}")))?;
@@ -143,6 +157,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     if !await_own_names(&config, &mut signals) {
         return Ok(Exit::Stopped);
     }
+
     let store = Kv::new(limits).with_verify_interval(interval).with_script_time_limit(script_time);
     let store = store.with_memory_limit(memory);
     let front_ends = FrontEnds {
@@ -152,13 +167,16 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     };
     let node = Node::start_serving(config.clone(), store, max_clients, Some(front_ends), open_disk);
     let node = Arc::new(node.map_err(explain)?);
-    let backups = schedule.map(|it| it.start(node.clone())).transpose();
+
+    let backups = schedule.map(|schedule| schedule.start(node.clone())).transpose();
     let backups =
         backups.map_err(|error| (Exit::Failed, format!("cannot start backups: {error}")))?;
+
     let ended = serve(&node, &config, admin, is_dev, signals, files);
     if let Some(backups) = backups {
         backups.stop();
     }
+
     if options.has_local_reads && ended.is_ok() {
         node.record_clean_stop();
     }
@@ -203,6 +221,7 @@ fn restart() -> (Exit, String) {
     log::warn!("restarting to rebuild this replica from the others");
     log::logger().flush();
     stderr::drain();
+
     let mut args = std::env::args_os();
     let program = args.next().unwrap_or_default();
     let error = std::process::Command::new(program).args(args).exec();
@@ -213,6 +232,7 @@ fn restart() -> (Exit, String) {
 fn check_config(args: Args) -> Exit {
     // For the warnings that a start would log.
     let _ = logging::init(args.log_format, args.id);
+
     let schedule = args.backups.schedule(&args.data);
     if let Ok(Some(schedule)) = &schedule {
         schedule.warn_if_unusable();
@@ -222,6 +242,7 @@ fn check_config(args: Args) -> Exit {
     if let Some(why) = checked.as_ref().ok().and_then(|(config, _)| unresolved(config)) {
         log::warn!("this node's address {why}: it would wait until it does");
     }
+
     stderr::drain();
     match checked {
         Ok(_) => {
@@ -248,17 +269,19 @@ fn serve(
     let closer = signals.handle();
     let (running, stopped) = crossbeam::channel::bounded::<()>(0);
     let stopped = &stopped;
+
     let initialize = move || {
-        if let Some((begin, resets)) = admin {
-            auth::create_admin(node, &begin);
+        if let Some((command, resets)) = admin {
+            auth::create_admin(node, &command);
             if resets {
-                auth::reset_admin(node, &begin);
+                auth::reset_admin(node, &command);
             }
         }
         if is_dev {
             dev::announce(node, config);
         }
     };
+
     let mut tasks: Vec<Box<dyn FnOnce() + Send + '_>> = vec![
         Box::new(move || systemd::report(node, stopped)),
         Box::new(move || handle_signals(node, config, signals)),
@@ -267,6 +290,7 @@ fn serve(
         tasks.push(Box::new(move || files.watch(node, tls, stopped)));
     }
     tasks.push(Box::new(initialize));
+
     let ended = thread::scope(|scope| {
         let started = tasks
             .into_iter()
@@ -279,6 +303,7 @@ fn serve(
         closer.close();
         started.map(|()| ended)
     });
+
     match ended.map_err(|error| explain(StartError::Thread(error)))? {
         Ok(()) => Ok(Exit::Stopped),
         Err(NodeError::Fault(fault @ Fault::AcknowledgedEntriesLost { .. })) => {
@@ -295,10 +320,11 @@ fn serve(
 /// Reloads the certificates on SIGHUP, and stops the node on any other signal.
 fn handle_signals(node: &Handle<Kv>, config: &Config, mut signals: Signals) {
     let tls = config.tls.as_deref();
-    let signal = signals.forever().find(|it| !tls::reload_on_sighup(*it, node, tls));
+    let signal = signals.forever().find(|signal| !tls::reload_on_sighup(*signal, node, tls));
     let Some(signal) = signal else {
         return;
     };
+
     log::info!(
         "signal {signal}: transferring leadership and stopping; a second signal stops at once"
     );
@@ -308,6 +334,7 @@ fn handle_signals(node: &Handle<Kv>, config: &Config, mut signals: Signals) {
             std::process::exit(Exit::Failed as i32);
         }
     });
+
     systemd::stopping();
     // If the transfer fails, the others elect a leader after their election timeout.
     node.resign(Duration::from_secs(1));

@@ -231,6 +231,7 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     if let Some(lineages) = Lineages::open(folder) {
         return back_up_archived(&lineages.choose(stop)?, file, stop);
     }
+
     let mut stored = offline::read(folder).map_err(failed)?;
     warn_of_quarantine(folder, stored.quarantined());
     let (committed, end) = (stored.committed(), stored.last().index);
@@ -242,15 +243,17 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
         Ok(index) => index,
         Err((exit, message)) => {
             drop(stored);
+            // The log archive may still have a point that the node's own log does not.
             let archived = Lineages::of_node(folder).ok_or((exit, message.clone()))?;
             let done = back_up_archived(&archived, file, stop);
-            return done.map_err(|(exit, more)| {
-                let mut lines = vec![message, more];
+            return done.map_err(|(exit, archive_message)| {
+                let mut lines = vec![message, archive_message];
                 lines.extend(Lineages::beside_node(folder, stop));
                 (exit, lines.join("\nkvnode: "))
             });
         }
     };
+
     let may_copy = stored.has_snapshot() && stop.is_none();
     let give_up = |stored: &StoredState, reason: String| {
         if !may_copy {
@@ -263,6 +266,7 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
         }
         Ok(done)
     };
+
     let Some(empty) = Kv::of_identity(&stored.identity().machine) else {
         return give_up(
             &stored,
@@ -278,6 +282,7 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
         Err(offline::Error::Storage(error)) => return Err(failed(error)),
         Err(error) => return give_up(&stored, error.to_string()),
     };
+
     let last = stored.last().index;
     let committed = committed.min(last);
     report(file, &format!("{}: {}\n", file.display(), Described(&info)));
@@ -295,6 +300,7 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
             ),
         );
     }
+
     for damage in stored.damage() {
         eprintln!("kvnode: warning: {damage}");
     }
@@ -335,6 +341,7 @@ fn run_restore(
 ) -> Done {
     let members = members(list, id).map_err(|message| (Exit::Usage, message))?;
     let founding = Configuration::founding(members);
+
     let restored = match Lineages::open(from) {
         Some(lineages) => {
             // The replay may take long.
@@ -362,6 +369,7 @@ fn run_restore(
         None if stop.is_given() && is_one_backup(from)? => return Err(has_no_log(from)),
         None => restore(from, data, name, id, founding),
     };
+
     let info = restored.map_err(failed)?;
     let (path, info) = (data.display(), Described(&info));
     say(&format!("{path}: node {id} of cluster {name:?}, from the {info}\n"));
@@ -418,6 +426,7 @@ fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String)
             writeln!(out, "term       {term}, vote for node {id}")?;
         }
     }
+
     for segment in &inspection.segments {
         let entries = match &segment.entries {
             None => "no entries".into(),
@@ -440,6 +449,7 @@ fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String)
     for name in &inspection.unused {
         writeln!(out, "unused     {name}")?;
     }
+
     describe_history(inspection, disk, out)?;
     describe_start(inspection, out)?;
     for command in inspection.inadmissible.iter().take(MAX_COMMANDS) {
@@ -448,12 +458,14 @@ fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String)
     if Kv::of_identity(&identity.machine).is_none() {
         writeln!(out, "note       kvnode cannot check the commands of this state machine")?;
     }
+
     for note in &inspection.notes {
         writeln!(out, "note       {note}")?;
     }
     for damage in &inspection.damage {
         writeln!(out, "damage     {damage}")?;
     }
+
     match (inspection.damage.len(), inspection.inadmissible.len()) {
         (0, 0) => writeln!(out, "sound: all checksums hold"),
         (0, count) => {
@@ -477,6 +489,7 @@ fn describe_history(
     if let Ok(Some(quarantined)) = quarantine_of(disk.clone()) {
         writeln!(out, "quarantine {quarantined}")?;
     }
+
     if let Some(mark) = ApplyMark::left_in(disk.clone()).filter(|mark| mark.deaths > 0) {
         let (index, term) = (mark.suspect.index, mark.suspect.term);
         writeln!(
@@ -485,8 +498,9 @@ fn describe_history(
             mark.deaths
         )?;
     }
+
     // A directory on which no node starts may still be the best one to recover or back up.
-    let readable = || StoredState::read_abridged(disk.clone(), 0).ok().map(|it| it.last());
+    let readable = || StoredState::read_abridged(disk.clone(), 0).ok().map(|stored| stored.last());
     if let Some(last) = inspection.start.map(|(_, last)| last).or_else(readable) {
         writeln!(out, "last entry term {}, index {}", last.term, last.index)?;
     }

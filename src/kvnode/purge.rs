@@ -22,6 +22,7 @@ const OWNED_PAGES: std::ffi::c_long = 4;
 
 pub(super) fn start(limit: Option<u64>) {
     mimalloc::option_set(mimalloc::sys::mi_option_page_max_reclaim, OWNED_PAGES);
+
     let run = move || {
         let mut waited = Duration::ZERO;
         loop {
@@ -31,6 +32,7 @@ pub(super) fn start(limit: Option<u64>) {
                 mimalloc::collect(true);
                 waited = Duration::ZERO;
             }
+
             let pause = match used {
                 50..UNENFORCED => SHORT_INTERVAL,
                 _ => INTERVAL,

@@ -24,16 +24,22 @@ pub(super) fn recover(
             return Ok(Exit::Stopped);
         }
     }
+
     let (folder, mut survivor) = choose(folders)?;
     let address = offline::address_of(&survivor, address.as_deref()).map_err(of_offline)?;
-    let stop = stop.index(folder).map_err(|it| with_archive_hint(folder, it))?;
+    let stop = stop.index(folder).map_err(|failure| with_archive_hint(folder, failure))?;
     let end = survivor.last().index;
     if let Some(index) = stop {
-        survivor.stop_before(index).map_err(failed).map_err(|it| with_archive_hint(folder, it))?;
+        survivor
+            .stop_before(index)
+            .map_err(failed)
+            .map_err(|failure| with_archive_hint(folder, failure))?;
     }
+
     let store = Kv::of_identity(&survivor.identity().machine);
     let state = store.map(|empty| offline::state_of(&survivor, empty));
     let state = state.transpose().map_err(of_offline)?;
+
     say(&describe(folder, &survivor, &address, end));
     if let Some(index) = stop {
         say(&describe_cut(folder, index, end));
@@ -41,6 +47,7 @@ pub(super) fn recover(
     if !yes && !is_confirmed() {
         return Err(not_confirmed());
     }
+
     let done = match &state {
         Some(state) => survivor
             .recover(&address, |out| Kv::write_snapshot(state, out))
@@ -48,6 +55,7 @@ pub(super) fn recover(
         None => survivor.recover_unexecuted(&address),
     };
     let (aside, new) = done.map_err(failed)?;
+
     let next = if state.is_some() {
         "start it with its --id and --data; then each other node, empty, with --join"
     } else {
@@ -90,6 +98,7 @@ fn choose(named: &[PathBuf]) -> Result<(&Path, Survivor), (Exit, String)> {
         folders.push(folder);
         survivors.push(survivor);
     }
+
     let best = Survivor::choose(&survivors).map_err(failed)?;
     if survivors.len() > 1 {
         for (folder, survivor) in folders.iter().zip(&survivors) {
@@ -160,6 +169,7 @@ fn refused(error: StorageError) -> (Exit, String) {
 fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64) -> String {
     let (identity, last) = (survivor.identity(), survivor.last());
     let id = identity.node;
+
     let mut text = String::new();
     let mut line = |name: &str, value: String| {
         writeln!(text, "{name:<10} {value}").expect("writing into a string does not fail");
@@ -167,6 +177,7 @@ fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64) -> Stri
     line("node", format!("{id} of cluster {:?}", identity.cluster));
     line("members", members(survivor.members().as_ref(), id));
     line("log", format!("up to entry {} of term {}", last.index, last.term));
+
     let certain = survivor.snapshot().map_or(0, |info| info.meta.last.index);
     line(
         "committed",
@@ -183,6 +194,7 @@ fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64) -> Stri
         );
         line("included", message);
     }
+
     let message = format!(
         "what the lost nodes acknowledged after entry {end}; this directory cannot tell how much \
          that is"

@@ -63,7 +63,7 @@ impl Minimum {
     /// Raises a lower soft limit to the minimum, and returns whether it did.
     fn ensure(&self) -> Result<bool, String> {
         let limit = getrlimit(self.resource);
-        let Some(bytes) = limit.current.filter(|it| *it < self.bytes) else {
+        let Some(bytes) = limit.current.filter(|current| *current < self.bytes) else {
             return Ok(false);
         };
         if set_soft(self.resource, Some(self.bytes)).is_ok() {
@@ -101,7 +101,7 @@ pub(super) fn raise() {
     // The kernel shortens a write at the limit. A direct write would then be misaligned, and fail
     // with an error that does not count as a full disk.
     let file_size = getrlimit(Resource::Fsize).maximum;
-    let _ = set_soft(Resource::Fsize, file_size.map(|it| it - it % 4096));
+    let _ = set_soft(Resource::Fsize, file_size.map(|bytes| bytes - bytes % 4096));
 }
 
 /// Warns of the limits that the node may reach. A low one is no reason to refuse the start, because
@@ -119,6 +119,7 @@ pub(super) fn check() {
             Err(too_low) => log::warn!("{too_low}"),
         }
     }
+
     if let Some(bytes) = getrlimit(Resource::Fsize).current {
         log::warn!(
             "ulimit -f is {} KiB: a larger snapshot fails as on a full disk, and the log then \
@@ -147,14 +148,15 @@ pub(super) fn memory(configured: Option<u64>) -> Option<u64> {
             bytes / MIB
         );
     }
-    let wanted = configured.or(available).filter(|it| *it > 0);
+
+    let wanted = configured.or(available).filter(|bytes| *bytes > 0);
     match memory_within_rlimits() {
-        Some(most) if wanted.is_none_or(|it| it > most) => {
+        Some(allowed) if wanted.is_none_or(|bytes| bytes > allowed) => {
             log::warn!(
                 "--memory-limit is more than ulimit -d or -v allows, so this node uses {} MiB",
-                most / MIB
+                allowed / MIB
             );
-            Some(most)
+            Some(allowed)
         }
         _ => wanted,
     }

@@ -30,22 +30,26 @@ pub(super) enum Action {
 pub(super) fn read() -> Result<Action, String> {
     let words: Vec<OsString> = env::args_os().collect();
     let mut command = Args::command().mut_args(with_lenient_variable);
+
     let is_dev = words.iter().any(|word| word == "--dev");
     if is_dev {
         command = dev::without_environment(command);
-        let listen =
-            leniently(&command, &words).and_then(|mut it| it.remove_one::<String>("listen"));
+        let listen = leniently(&command, &words)
+            .and_then(|mut matches| matches.remove_one::<String>("listen"));
         command = dev::with_defaults(command, listen.as_deref())?;
     }
+
     let file = file_of(&command, &words).filter(|_| !is_dev);
     if let Some(path) = &file {
         command = with_file(command, path)?;
     }
+
     if is_asked_to_print(&command, &words) {
         command = command.mut_args(|arg| arg.required(false));
         let matches = command.clone().get_matches_from(words);
         return Ok(Action::Print(printed(&command, &matches)));
     }
+
     let matches = command.try_get_matches_from(words).unwrap_or_else(|error| {
         let is_mistake = error.use_stderr();
         let _ = error.print();
@@ -56,6 +60,7 @@ pub(super) fn read() -> Result<Action, String> {
         }
         std::process::exit(error.exit_code());
     });
+
     let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if is_dev {
         args.auth.admin_password = None;
@@ -96,15 +101,17 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
     let shown = path.display();
     let text = fs::read(path).and_then(crate::input::text);
     let text = text.map_err(|error| format!("cannot read {shown}: {error}"))?;
-    let at = |place: Range<usize>| {
-        let line = text[..place.start].matches('\n').count() + 1;
+    let at = |span: Range<usize>| {
+        let line = text[..span.start].matches('\n').count() + 1;
         format!("{shown}, line {line}")
     };
+
     // Parsed twice: once for the keys' positions, once for the values.
     let mistake = |error: toml::de::Error| format!("{shown} is not valid TOML: {error}");
-    let places = DeTable::parse(&text).map_err(mistake)?;
+    let positions = DeTable::parse(&text).map_err(mistake)?;
     let mut values: toml::Table = text.parse().map_err(mistake)?;
-    for (name, _) in places.get_ref() {
+
+    for (name, _) in positions.get_ref() {
         let place = at(name.span());
         let id = name.get_ref().replace('-', "_");
         let is_option = |arg: &&Arg| arg.get_id() == id.as_str() && arg.get_long().is_some();
@@ -118,6 +125,7 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
                 names.collect::<Vec<_>>().join(", ")
             ));
         };
+
         let value = values.remove(&**name.get_ref());
         let words = value.and_then(|value| words_of(&value, option));
         let words = words.ok_or_else(|| {
@@ -156,13 +164,15 @@ fn words_of(value: &toml::Value, option: &Arg) -> Option<Vec<String>> {
         }
         _ => None,
     };
+
     if takes_no_value(option) {
         return value.as_bool().map(|flag| vec![flag.to_string()]);
     }
     let words = match value {
-        toml::Value::Array(all) => all.iter().map(word).collect::<Option<Vec<_>>>()?,
+        toml::Value::Array(elements) => elements.iter().map(word).collect::<Option<Vec<_>>>()?,
         one => vec![word(one)?],
     };
+
     Some(match option.get_value_delimiter() {
         // An option with a list of its own kind, such as --cluster, takes it as one word.
         None => vec![words.join(",")],
@@ -183,12 +193,14 @@ fn printed(command: &Command, matches: &ArgMatches) -> String {
         for line in wrapped(&help.unwrap_or_default()) {
             out.push_str(&format!("# {line}\n"));
         }
+
         let values = matches.get_raw(id);
         let values = values.into_iter().flatten();
         let values: Vec<String> = match takes_no_value(option) {
             true => vec![matches.get_flag(id).to_string()],
-            false => values.map(|it| it.to_string_lossy().into_owned()).collect(),
+            false => values.map(|value| value.to_string_lossy().into_owned()).collect(),
         };
+
         // clap sees settings from a file or --dev as defaults, so compare with the built-in ones.
         let is_default = match matches.value_source(id) {
             None => true,
@@ -198,7 +210,7 @@ fn printed(command: &Command, matches: &ArgMatches) -> String {
         let mark = if is_default { "# " } else { "" };
         let value = match &values[..] {
             [] => in_toml(&placeholder(option)),
-            all => in_toml(&all.join(",")),
+            values => in_toml(&values.join(",")),
         };
         out.push_str(&format!("{mark}{name} = {value}\n"));
     }

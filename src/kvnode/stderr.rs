@@ -82,6 +82,7 @@ fn run() {
         queue.is_writing = true;
         // There is nowhere to report a failure.
         let _ = MutexGuard::unlocked(&mut queue, || io::stderr().write_all(&bytes));
+
         // A full queue would drop this warning too, and the count with it.
         if queue.dropped > 0 && queue.bytes.len() < MAX_QUEUED {
             let dropped = mem::take(&mut queue.dropped);
@@ -89,6 +90,7 @@ fn run() {
                 log::warn!("{dropped} log lines were dropped: standard error was not being read");
             });
         }
+
         queue.is_writing = false;
         WRITTEN.notify_all();
     }

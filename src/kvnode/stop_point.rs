@@ -82,6 +82,7 @@ impl StopPoint {
             Some(time) => Some(first_at(&Log::open(folder).map_err(failed)?, time)?),
             None => self.before_index,
         };
+
         // Applying the entry may kill this process too, so the warning comes first.
         if let Some(mark) = ApplyMark::left_in(Arc::new(ReadOnlyDisk::new(folder)))
             && mark.deaths > 0
@@ -101,17 +102,18 @@ impl StopPoint {
 pub(super) fn search_in(log: &Log<'_>, time: UnixMs) -> Result<Search, (Exit, String)> {
     let bases: &[Base] = match log {
         Log::Node(..) => &[],
-        Log::Archived(it) => it.archive.bases(),
+        Log::Archived(archived) => archived.archive.bases(),
     };
     let earliest = match log {
         Log::Node(_, reader, _) => reader.earliest_stop().map_err(failed)?.unwrap_or(0),
         Log::Archived(_) => bases[0].index() + 1,
     };
+
     let mut search = Search::new(time, earliest);
     let mut backups = bases.iter().filter_map(last_point).peekable();
     let read = log.for_each(0, |listed| {
         let index = listed.entry.id.index;
-        while let Some(point) = backups.next_if(|it| it.index < index) {
+        while let Some(point) = backups.next_if(|point| point.index < index) {
             search.add(point);
         }
         match listed.point() {
@@ -121,6 +123,7 @@ pub(super) fn search_in(log: &Log<'_>, time: UnixMs) -> Result<Search, (Exit, St
         ControlFlow::Continue(())
     });
     backups.for_each(|point| search.add(point));
+
     // The state before an entry does not need the log after it.
     if !matches!(search.place(), Place::Entry(_)) {
         read.map_err(failed)?;
@@ -151,6 +154,7 @@ fn first_at(log: &Log<'_>, time: UnixMs) -> Result<Index, (Exit, String)> {
             setback.describe()
         );
     }
+
     let problem = match (search.place(), log) {
         (Place::Entry(index), _) => return Ok(index),
         (Place::Ambiguous(indexes), _) => {
@@ -169,9 +173,11 @@ fn first_at(log: &Log<'_>, time: UnixMs) -> Result<Index, (Exit, String)> {
              entries, omit --before-time",
             last.index, last.time
         ),
-        (_, Log::Archived(it)) => format!("it does not have the state at {time}: {}", it.choices()),
+        (_, Log::Archived(archived)) => {
+            format!("it does not have the state at {time}: {}", archived.choices())
+        }
         (_, Log::Node(..)) => {
-            let after = search.first.map(|it| format!(", or after {}", it.time));
+            let after = search.first.map(|first| format!(", or after {}", first.time));
             format!(
                 "it does not have the state at {time}: the earliest point is before entry {}{}",
                 search.earliest,
@@ -179,6 +185,7 @@ fn first_at(log: &Log<'_>, time: UnixMs) -> Result<Index, (Exit, String)> {
             )
         }
     };
+
     let folder = log.path().display();
     let advice = "Choose an entry with kvnode inspect --entries, and use --before-index";
     let message = format!("{folder}: {problem}. {advice}. Nothing was changed");
@@ -208,6 +215,7 @@ pub(super) fn describe_cut_in(log: &Log<'_>, index: Index, last: Index) -> Strin
             false => ControlFlow::Break(()),
         }
     });
+
     match log {
         // Unlike a node's log, an archive may end before the cluster's last write.
         Log::Archived(_) if index > last => {

@@ -25,10 +25,12 @@ pub(super) fn report(node: &Handle<Kv>, ended: &Receiver<()>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
+
     let logged = node.with_raft(|raft| raft.last().index);
     let mut serves = false;
     let mut ticks = 0;
     let interval = sd_notify::watchdog_enabled().map_or(STATUS, |time| time / 2);
+
     loop {
         let (is_served, line) = node.with_raft(|raft| readiness(raft, logged));
         let mut states = vec![NotifyState::Status(&line)];
@@ -36,12 +38,13 @@ pub(super) fn report(node: &Handle<Kv>, ended: &Receiver<()>) {
             serves = true;
             states.push(NotifyState::Ready);
         }
-        let now = node.ticks();
-        if now > ticks {
-            ticks = now;
+        let current_ticks = node.ticks();
+        if current_ticks > ticks {
+            ticks = current_ticks;
             states.push(NotifyState::Watchdog);
         }
         notify(&states);
+
         let pause = if serves { interval } else { POLL };
         if ended.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             return;

@@ -44,6 +44,7 @@ impl Throttle {
         if repeats.suppressed == 0 && now.saturating_duration_since(repeats.since) >= WINDOW {
             *repeats = Repeats::new(now);
         }
+
         if repeats.written < BURST {
             repeats.written += 1;
             return true;

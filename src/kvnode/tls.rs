@@ -64,12 +64,13 @@ impl TlsArgs {
                 "--tls-common-name-users requires --tls-cert, --tls-key and --tls-ca".into()
             );
         }
+
         if let Some(path) = self.cluster_secret_file {
             let files = [&self.tls_ca, &self.tls_cert, &self.tls_key];
             if self.tls_client_auth || files.iter().any(|file| file.is_some()) {
-                let one = "--cluster-secret-file cannot be used with --tls-cert, --tls-key, \
+                let message = "--cluster-secret-file cannot be used with --tls-cert, --tls-key, \
                     --tls-ca or --tls-client-auth";
-                return Err(one.into());
+                return Err(message.into());
             }
             let secret = ClusterSecret {
                 path,
@@ -78,15 +79,17 @@ impl TlsArgs {
             };
             return Credentials::of_secret(secret).map(Some);
         }
+
         let (authority, own) = match (self.tls_ca, self.tls_cert, self.tls_key) {
             (Some(authority), Some(certificate), Some(key)) => (authority, (certificate, key)),
             (None, None, None) if !self.tls_client_auth && !self.tls_optional => return Ok(None),
             _ => {
-                let all = "TLS requires all of --tls-cert, --tls-key and --tls-ca, or \
+                let message = "TLS requires all of --tls-cert, --tls-key and --tls-ca, or \
                      --cluster-secret-file";
-                return Err(all.into());
+                return Err(message.into());
             }
         };
+
         let settings = Settings {
             authority,
             own: Some(own),

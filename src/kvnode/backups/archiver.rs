@@ -134,10 +134,12 @@ impl Archiver {
                 Err(error) if !is_failing => log::error!("the log is not archived: {error}"),
                 _ => {}
             }
+
             if !matches!(result, Ok(Progress::Waiting)) {
                 is_failing = !matches!(result, Ok(Progress::UpToDate));
             }
             self.report(open.as_ref());
+
             if is_last {
                 return;
             }
@@ -169,6 +171,7 @@ impl Archiver {
         let own = series.of_archive();
         series.create_directory()?;
         own.create_directory()?;
+
         let writer = shared_disk(own.directory()).and_then(ArchiveWriter::open);
         if let Err(error) = archive::note_location(&self.schedule.data, own.directory()) {
             log::debug!("cannot record where the log archive is: {error}");
@@ -177,7 +180,7 @@ impl Archiver {
         let newest = writer.spans().last();
         Ok(Open {
             series,
-            unconfirmed: newest.and_then(|it| writer.read_last(&it).ok()?),
+            unconfirmed: newest.and_then(|span| writer.read_last(&span).ok()?),
             is_foreign: false,
             writer,
             pending: Vec::new(),
@@ -203,10 +206,12 @@ impl Archiver {
                 self.survey(open)?;
                 open.writing.clone_from(&link.writing);
             }
+
             if let Some(progress) = self.confirm_history(open, last)? {
                 self.make_room(open, &link)?;
                 return Ok(progress);
             }
+
             let has_more = self.read(open, last)?;
             let plan = self.make_room(open, &link)?;
             if !has_more && !is_due {
@@ -216,6 +221,7 @@ impl Archiver {
                 let awaits_backup = plan.wants_backup || link.writing.is_some();
                 return Ok(if awaits_backup { Progress::Waiting } else { Progress::NoRoom });
             }
+
             self.append(open, plan.file_bytes)?;
             if !has_more {
                 self.reached = self.reached.max(last.index);
@@ -236,9 +242,9 @@ impl Archiver {
         if let Some(end) = open.unconfirmed.as_ref().filter(|_| !open.is_foreign) {
             if last.index >= end.id.index {
                 let own = self.log.read_committed(end.id.index, last, 1)?;
-                let own = own.first().filter(|it| it.id.index == end.id.index);
+                let own = own.first().filter(|entry| entry.id.index == end.id.index);
                 open.is_foreign =
-                    own.is_some_and(|it| it.id != end.id || it.time_ms != end.time_ms);
+                    own.is_some_and(|entry| entry.id != end.id || entry.time_ms != end.time_ms);
                 open.unconfirmed = None;
             } else {
                 let status = self.node.status();
@@ -257,13 +263,14 @@ impl Archiver {
     fn read(&mut self, open: &mut Open, last: EntryId) -> Result<bool, String> {
         while open.pending_bytes < open.frame_bytes / 2 {
             let written = open.writer.last().max(self.dropped);
-            let known = open.pending.last().map_or(written, |it| it.id.index);
+            let known = open.pending.last().map_or(written, |entry| entry.id.index);
             if known >= last.index {
                 return Ok(false);
             }
+
             let room = (open.frame_bytes - open.pending_bytes) as usize;
             let entries = self.log.read_committed(known + 1, last, room)?;
-            let Some(first) = entries.first().map(|it| it.id.index) else {
+            let Some(first) = entries.first().map(|entry| entry.id.index) else {
                 return Ok(false);
             };
             if first > known + 1 && known > 0 {
@@ -277,6 +284,7 @@ impl Archiver {
                     first - 1
                 );
             }
+
             open.pending_bytes += entries.iter().map(Entry::weight).sum::<usize>() as u64;
             open.pending.extend(entries);
         }
@@ -298,19 +306,22 @@ impl Archiver {
         if !open.writer.is_unchanged() {
             *open = self.open(open.series.clone())?;
         }
+
         let newest = self.catalog.backups.last().cloned();
         self.catalog.refresh(&open.series, self.node.now_ms())?;
         let lineage = open.series.lineage();
         open.other_nodes = lineage.archives.len().saturating_sub(1) as u64;
         open.next_survey = Instant::now() + survey_pause(started.elapsed());
+
         if self.catalog.backups.last() != newest.as_ref() {
-            // Otherwise a quiet cluster would keep deleted data in one file for ever.
+            // Otherwise a quiet cluster would keep deleted data in one file forever.
             open.writer.complete_file().map_err(failed)?;
         }
         if let Some(oldest) = self.catalog.backups.first().filter(|_| !self.catalog.is_partial) {
             // The backup's own last entry stays, for the time of the earliest point.
             open.writer.delete_before(oldest.index).map_err(failed)?;
         }
+
         self.inspected.refresh(open.writer.complete_files(), |path| {
             let last = open.writer.read_last(&archive::span_of(path)?).ok()?;
             if last.is_none() {
@@ -318,6 +329,7 @@ impl Archiver {
             }
             Some(last.is_some())
         });
+
         // The other archives are known only by their names, and may have the same damage.
         if merged(open.writer.spans()).len() <= 1 || self.inspected.damaged().next().is_some() {
             open.others.clear();
@@ -332,7 +344,7 @@ impl Archiver {
     fn intact_spans(&self, open: &Open) -> impl Iterator<Item = Span> {
         let damaged: HashSet<Span> =
             self.inspected.damaged().filter_map(archive::span_of).collect();
-        open.writer.spans().filter(move |it| !damaged.contains(it))
+        open.writer.spans().filter(move |span| !damaged.contains(span))
     }
 
     /// Whether a replay of `runs` leads from this backup to the last entry that was archived.
@@ -344,33 +356,37 @@ impl Archiver {
 
     /// The bytes of the log files and the extra backups.
     fn held_bytes(&self, open: &Open) -> u64 {
-        open.writer.bytes_after(0) + self.catalog.extra().map(|it| it.bytes).sum::<u64>()
+        open.writer.bytes_after(0) + self.catalog.extra().map(|backup| backup.bytes).sum::<u64>()
     }
 
     fn measure(&self, open: &Open, link: &Link) -> Volume {
         let runs = merged(self.intact_spans(open));
         let newest = self.catalog.backups.last();
-        let base = newest.filter(|it| self.leads_to_end(it, &runs, open));
+        let base = newest.filter(|backup| self.leads_to_end(backup, &runs, open));
+
         // Without a base, the backup in progress becomes one if the log after it is kept.
-        let from = base.map(|it| it.index).or(link.writing.as_ref().map(|it| it.index));
-        let current = from.map_or(0, |it| open.writer.bytes_after(it.saturating_sub(1)))
-            + base.filter(|it| !it.is_scheduled).map_or(0, |it| it.bytes);
+        let from =
+            base.map(|base| base.index).or(link.writing.as_ref().map(|writing| writing.index));
+        let current = from.map_or(0, |index| open.writer.bytes_after(index.saturating_sub(1)))
+            + base.filter(|base| !base.is_scheduled).map_or(0, |base| base.bytes);
+
         let free = open.writer.free_bytes().unwrap_or(u64::MAX).min(u64::MAX / 2);
-        let backup = link.measured_backup.or(newest.map(|it| it.bytes)).unwrap_or(0);
-        let written = link.writing.as_ref().map_or(0, |it| written_bytes(&it.path));
+        let backup = link.measured_backup.or(newest.map(|newest| newest.bytes)).unwrap_or(0);
+        let written = link.writing.as_ref().map_or(0, |writing| written_bytes(&writing.path));
+
         Volume {
             free,
             reserve: self.node.reserve_beside(open.series.directory()),
             other_nodes: open.other_nodes,
             backup: backup.saturating_sub(written),
             next_backup: match link.shortage {
-                Some(it) if it.last - it.since >= LASTING => NextBackup::Blocked,
+                Some(shortage) if shortage.last - shortage.since >= LASTING => NextBackup::Blocked,
                 None if link.writing.is_none() => NextBackup::NotDue,
                 _ => NextBackup::Due,
             },
             limit: self.schedule.archive_bytes,
             log: open.writer.bytes_after(0),
-            tail: base.map_or(0, |it| open.writer.bytes_after(it.index)),
+            tail: base.map_or(0, |base| open.writer.bytes_after(base.index)),
             current,
             history: self.held_bytes(open) - current,
             pending: open.pending_bytes + FRAME_OVERHEAD * u64::from(open.pending_bytes > 0),
@@ -382,7 +398,8 @@ impl Archiver {
     fn make_room(&mut self, open: &mut Open, link: &Link) -> Result<Plan, String> {
         let mut volume = self.measure(open, link);
         let plan = space::plan(volume);
-        let failure = link.shortage.map(|it| it.last);
+
+        let failure = link.shortage.map(|shortage| shortage.last);
         if std::mem::replace(&mut self.seen_failure, failure) < failure {
             self.is_full |= volume.reserve == 0 && volume.free >= volume.backup;
         }
@@ -390,14 +407,16 @@ impl Archiver {
             volume.free = 0;
             volume.reserve = 0;
         }
+
         let deletion = space::plan(volume);
         // A backup in progress frees the space of an older one when it ends.
         let is_short = deletion.delete_if_lasting > deletion.delete && link.writing.is_none();
         self.short_since = is_short.then(|| self.short_since.unwrap_or_else(Instant::now));
-        let bytes = match self.short_since.take_if(|it| it.elapsed() >= LASTING) {
+        let bytes = match self.short_since.take_if(|since| since.elapsed() >= LASTING) {
             Some(_) => deletion.delete_if_lasting,
             None => deletion.delete,
         };
+
         let kept = volume.current + volume.history - bytes.max(plan.delete);
         let log = volume.log.saturating_sub(plan.excess_log);
         while open.writer.bytes_after(0) > log {
@@ -407,6 +426,7 @@ impl Archiver {
             self.delete_oldest(open)?;
             self.is_full = false;
         }
+
         self.link.lock().wants_backup = plan.wants_backup && !open.is_foreign;
         open.frame_bytes = plan.file_bytes.min(FRAME_BYTES);
         open.wants_compaction = plan.wants_compaction;
@@ -415,19 +435,19 @@ impl Archiver {
 
     /// Deletes the log file or the extra backup that ends first.
     fn delete_oldest(&mut self, open: &mut Open) -> Result<(), String> {
-        let log_end = open.writer.spans().next().map_or(Index::MAX, |it| *it.end());
-        let is_older = |it: &Backup| !it.is_scheduled && it.index <= log_end;
+        let log_end = open.writer.spans().next().map_or(Index::MAX, |span| *span.end());
+        let is_older = |backup: &Backup| !backup.is_scheduled && backup.index <= log_end;
         match self.catalog.backups.iter().position(is_older) {
-            Some(place) => delete(&self.catalog.backups.remove(place).path),
+            Some(position) => delete(&self.catalog.backups.remove(position).path),
             None => self.delete_oldest_log(open),
         }
     }
 
     fn delete_oldest_log(&mut self, open: &mut Open) -> Result<(), String> {
-        let last = open.writer.spans().next().map_or(0, |it| *it.end());
+        let last = open.writer.spans().next().map_or(0, |span| *span.end());
         open.writer.delete_before(last + 1).map_err(failed)?;
         let newest = self.catalog.scheduled().next_back();
-        if newest.is_some_and(|it| (self.dropped..last).contains(&it.index)) {
+        if newest.is_some_and(|backup| (self.dropped..last).contains(&backup.index)) {
             log::warn!(
                 "the log archive no longer reaches back to the newest scheduled backup. Raise \
                  --backup-archive-size, make room on its disk, or shorten --backup-interval"
@@ -439,24 +459,26 @@ impl Archiver {
 
     /// An archive that is closed after an error promises nothing.
     fn report(&self, open: Option<&Open>) {
-        let status = open.map_or(ArchiveStatus::empty(self.reached_at), |it| self.status(it));
-        self.node.update_backup_status(|all| all.archive = Some(status));
+        let status = open.map_or(ArchiveStatus::empty(self.reached_at), |open| self.status(open));
+        self.node.update_backup_status(|backups| backups.archive = Some(status));
     }
 
     /// Another node's archive in the same directory fills a gap.
     fn status(&self, open: &Open) -> ArchiveStatus {
-        let start = open.writer.spans().next().map_or(Index::MAX, |it| *it.start());
+        let start = open.writer.spans().next().map_or(Index::MAX, |span| *span.start());
         let mut runs = merged(self.intact_spans(open).chain(open.others.iter().cloned()));
         runs.retain(|run| *run.end() >= start && *run.start() <= open.writer.last());
+
         let backups = &self.catalog.backups;
-        let oldest = backups.iter().find(|it| self.leads_to_end(it, &runs, open));
+        let oldest = backups.iter().find(|backup| self.leads_to_end(backup, &runs, open));
         let oldest = oldest.filter(|_| !open.is_foreign);
         let scheduled = self.catalog.scheduled().next_back();
-        let is_trimmed = scheduled.is_some_and(|it| it.index < self.dropped.min(start - 1));
-        let unfinished = open.writing.as_ref().map_or(0, |it| written_bytes(&it.path));
+        let is_trimmed = scheduled.is_some_and(|backup| backup.index < self.dropped.min(start - 1));
+        let unfinished = open.writing.as_ref().map_or(0, |writing| written_bytes(&writing.path));
         let holds_space = self.held_bytes(open) + unfinished > 0;
+
         ArchiveStatus {
-            window_ms: oldest.map_or(0, |it| self.window_ms(it)),
+            window_ms: oldest.map_or(0, |backup| self.window_ms(backup)),
             reached_at: self.reached_at,
             reported_at: Instant::now(),
             gaps: runs.len().saturating_sub(1) as u64 + u64::from(is_trimmed),
@@ -474,7 +496,7 @@ impl Archiver {
         let by_log = self.node.cluster_ms().saturating_sub(oldest.cluster_ms);
         let by_name = self.node.now_ms().checked_sub(oldest.time_ms);
         let lag_ms = self.reached_at.elapsed().as_millis() as u64;
-        by_name.map_or(by_log, |it| it.min(by_log)).saturating_sub(lag_ms).max(1)
+        by_name.map_or(by_log, |age_ms| age_ms.min(by_log)).saturating_sub(lag_ms).max(1)
     }
 }
 

@@ -43,16 +43,18 @@ impl Catalog {
     /// the catalog is empty.
     pub fn refresh(&mut self, series: &Series, now_ms: u64) -> Result<(), String> {
         let known = std::mem::take(self).backups.into_iter();
-        let mut known = BTreeMap::from_iter(known.map(|it| (it.path.clone(), it)));
+        let mut known = BTreeMap::from_iter(known.map(|backup| (backup.path.clone(), backup)));
         let scheduled = series.files()?;
         // The archiver reports an archive that it cannot use. Scheduled backups go on without it.
         let extra = series.of_archive().files().unwrap_or_default();
+
         for (time_ms, path) in scheduled.into_iter().chain(extra) {
-            let bytes = path.metadata().map_or(0, |it| it.len());
-            if let Some(backup) = known.remove(&path).filter(|it| it.bytes == bytes) {
+            let bytes = path.metadata().map_or(0, |metadata| metadata.len());
+            if let Some(backup) = known.remove(&path).filter(|backup| backup.bytes == bytes) {
                 self.backups.push(backup);
                 continue;
             }
+
             match Base::open(&path) {
                 Ok(base) => self.backups.push(Backup {
                     index: base.index(),
@@ -70,24 +72,28 @@ impl Catalog {
                 }
             }
         }
-        let order = |it: &Backup| (it.index, it.is_scheduled, it.time_ms <= now_ms, it.time_ms);
+
+        let order = |backup: &Backup| {
+            (backup.index, backup.is_scheduled, backup.time_ms <= now_ms, backup.time_ms)
+        };
         self.backups.sort_by_key(order);
         self.rejected.sort_unstable();
         Ok(())
     }
 
     pub fn scheduled(&self) -> impl DoubleEndedIterator<Item = &Backup> {
-        self.backups.iter().filter(|it| it.is_scheduled)
+        self.backups.iter().filter(|backup| backup.is_scheduled)
     }
 
     pub fn extra(&self) -> impl DoubleEndedIterator<Item = &Backup> {
-        self.backups.iter().filter(|it| !it.is_scheduled)
+        self.backups.iter().filter(|backup| !backup.is_scheduled)
     }
 
     /// The backups to delete now that `new` is verified.
     pub fn obsolete(&self, new: &Backup, retention: Retention) -> Vec<&Backup> {
-        let mut kept = Vec::from_iter(self.scheduled().filter(|it| it.index <= new.index));
-        kept.sort_by_key(|it| *it == new);
+        let mut kept = Vec::from_iter(self.scheduled().filter(|backup| backup.index <= new.index));
+        kept.sort_by_key(|backup| *backup == new);
+
         let mut obsolete = Vec::new();
         if new.is_scheduled && kept.len() > retention.keep {
             let surplus = kept.len() - retention.keep;
@@ -95,11 +101,12 @@ impl Catalog {
             let covered = Duration::from_millis(new.cluster_ms.saturating_sub(kept[1].cluster_ms));
             // A backup that only the wall clock has made due replaces its predecessor. Otherwise a
             // few starts with a wrong clock would delete the whole history.
-            let place = if retention.is_early(covered) { kept.len() - 2 } else { 0 };
-            obsolete.push(kept.remove(place));
+            let position = if retention.is_early(covered) { kept.len() - 2 } else { 0 };
+            obsolete.push(kept.remove(position));
         }
-        let oldest = kept.first().map_or(0, |it| it.index);
-        let extra = self.extra().rev().filter(|it| it.index <= new.index);
+
+        let oldest = kept.first().map_or(0, |backup| backup.index);
+        let extra = self.extra().rev().filter(|backup| backup.index <= new.index);
         for (newer, backup) in extra.enumerate() {
             if newer >= EXTRA_BACKUPS || backup.index <= oldest && retention.has_waited() {
                 obsolete.push(backup);

@@ -45,12 +45,12 @@ impl Inspected {
             let mut result = known.get(&path).copied();
             if read < REFRESH_BYTES
                 && let Some(stamp) = Stamp::of(&path)
-                && result.is_none_or(|it| it.0 != stamp)
+                && result.is_none_or(|(earlier, _)| earlier != stamp)
             {
                 read += stamp.bytes + OPEN_BYTES;
-                result = is_intact(&path).map(|it| (stamp, it));
+                result = is_intact(&path).map(|intact| (stamp, intact));
             }
-            self.0.extend(result.map(|it| (path, it)));
+            self.0.extend(result.map(|result| (path, result)));
         }
     }
 

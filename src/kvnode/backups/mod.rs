@@ -87,6 +87,7 @@ impl BackupArgs {
             }
             return Err("--backup-interval and --backup-keep need --backup-dir".into());
         };
+
         if self.backup_interval == 0 {
             let message = "--backup-interval must be at least 1s. To turn backups off, remove it \
                            and --backup-dir";
@@ -95,6 +96,7 @@ impl BackupArgs {
         if (1..MIN_ARCHIVE_BYTES).contains(&self.backup_archive_size) {
             return Err("--backup-archive-size must be 0 or at least 1MiB: add a unit".into());
         }
+
         let (directory, data) = (absolute(directory), absolute(data));
         check_outside(&directory, &data)?;
         Ok(Some(Schedule {
@@ -164,18 +166,20 @@ impl Schedule {
     /// `None` until the node belongs to a cluster.
     fn series(&self, node: &Handle<Kv>) -> Option<Series> {
         let status = node.status();
-        let lineage = status.gauge(gauge::LINEAGE).filter(|it| *it != 0)?;
+        let lineage = status.gauge(gauge::LINEAGE).filter(|lineage| *lineage != 0)?;
         Some(Series::new(&self.directory, &status.cluster, status.id, lineage))
     }
 
     pub fn start(self, node: Arc<Handle<Kv>>) -> io::Result<BackupThread> {
         let (stop, stopped) = bounded(0);
         let (running, ended) = bounded(0);
+
         // Before the directory is touched, so that the alerts also fire if that hangs.
         node.update_backup_status(|status| {
             status.interval_ms = u64::try_from(self.interval.as_millis()).unwrap_or(u64::MAX);
             status.archive = (self.archive_bytes > 0).then(|| ArchiveStatus::empty(Instant::now()));
         });
+
         let link = Arc::new(Mutex::new(Link::default()));
         if self.archive_bytes > 0 {
             let archiver = Archiver::new(self.clone(), node.clone(), link.clone());
@@ -185,6 +189,7 @@ impl Schedule {
                 drop(running);
             })?;
         }
+
         thread::Builder::new().name("backup".into()).spawn(move || {
             Scheduler::new(self, node, link).run(&stopped);
             drop(running);

@@ -49,7 +49,7 @@ impl DirectoryId {
         Some(Self {
             device: metadata.dev(),
             inode: metadata.ino(),
-            created: created.and_then(|it| it.duration_since(UNIX_EPOCH).ok()),
+            created: created.and_then(|time| time.duration_since(UNIX_EPOCH).ok()),
         })
     }
 }
@@ -62,13 +62,13 @@ struct Backoff {
 }
 
 impl Backoff {
-    fn start(&mut self, most: Duration) {
+    fn start(&mut self, max_delay: Duration) {
         self.started = Some(Instant::now());
-        self.delay = self.delay.saturating_mul(2).max(MIN_RETRY).min(most);
+        self.delay = self.delay.saturating_mul(2).max(MIN_RETRY).min(max_delay);
     }
 
     fn is_over(&self) -> bool {
-        self.started.is_none_or(|it| it.elapsed() >= self.delay)
+        self.started.is_none_or(|started| started.elapsed() >= self.delay)
     }
 }
 
@@ -135,6 +135,7 @@ impl Scheduler {
         let started = Instant::now();
         let surveyed = self.survey(series);
         let pause = survey_pause(started.elapsed());
+
         if !self.retry.is_over() {
             return pause;
         }
@@ -148,13 +149,14 @@ impl Scheduler {
                 log::error!("the scheduled backup failed: {error}. Next attempt in {wait:?}");
             }
         }
-        let left = self.scheduled_age.and_then(|it| self.schedule.interval.checked_sub(it.now()));
+
+        let left = self.scheduled_age.and_then(|age| self.schedule.interval.checked_sub(age.now()));
         left.map_or(pause, |left| left.min(pause))
     }
 
     /// Renames damaged backups, so that neither thread nor a restore counts on them.
     fn set_damaged_aside(&mut self) {
-        let files = self.catalog.backups.iter().rev().map(|it| it.path.clone());
+        let files = self.catalog.backups.iter().rev().map(|backup| backup.path.clone());
         self.inspected.refresh(files, |path| {
             let verified = Base::open(path).ok()?.verify();
             match &verified {
@@ -176,9 +178,10 @@ impl Scheduler {
         let rejected = std::mem::take(&mut self.catalog.rejected);
         let had_backups = !self.catalog.backups.is_empty();
         let listed = self.catalog.refresh(series, self.node.now_ms());
-        for why in self.catalog.rejected.iter().filter(|it| !rejected.contains(it)) {
+        for why in self.catalog.rejected.iter().filter(|why| !rejected.contains(why)) {
             log::warn!("a file does not count as a backup: {why}");
         }
+
         let directory = DirectoryId::of(series.directory());
         if directory != self.directory {
             self.directory = directory;
@@ -189,6 +192,7 @@ impl Scheduler {
             // What a crash has left may take the room of the next backup, which reports errors.
             let _ = series.delete_unfinished();
         }
+
         let age = self.age();
         if self.catalog.scheduled().next().is_some() {
             self.scheduled_age = age;
@@ -201,6 +205,7 @@ impl Scheduler {
             status.age = age;
             status.are_lost = is_empty && (had_backups || status.are_lost);
         });
+
         listed?;
         if self.earlier != Some(0) {
             self.look_for_earlier(series)?;
@@ -215,7 +220,7 @@ impl Scheduler {
         let newest = self.catalog.scheduled().next_back().or(backups.last())?;
         let own = if newest.is_scheduled { &self.last_scheduled } else { &self.last_extra };
         if let Some(own) = own
-            && backups.iter().any(|it| it.path == own.path)
+            && backups.iter().any(|backup| backup.path == own.path)
         {
             return Some(Age::of(own.at.elapsed()));
         }
@@ -225,11 +230,12 @@ impl Scheduler {
 
     fn back_up_if_due(&mut self, series: &Series) -> Result<(), String> {
         let interval = self.schedule.interval;
-        let is_old = |age: Option<Age>| age.is_none_or(|it| it.now() >= interval);
+        let is_old = |age: Option<Age>| age.is_none_or(|age| age.now() >= interval);
         let is_missing = is_old(self.age());
         let is_due = is_old(self.scheduled_age);
         let is_wanted = self.link.lock().wants_backup;
-        if is_due && self.last_scheduled.as_ref().is_none_or(|it| it.at.elapsed() >= interval) {
+
+        if is_due && self.last_scheduled.as_ref().is_none_or(|last| last.at.elapsed() >= interval) {
             self.back_up(series, Kind::Scheduled)?;
             self.replacement = Backoff::default();
         } else if (is_due || is_missing) && self.replacement.is_over() {
@@ -250,6 +256,7 @@ impl Scheduler {
     fn back_up(&mut self, series: &Series, kind: Kind) -> Result<(), String> {
         self.schedule.check_links()?;
         series.prepare()?;
+
         let target = match kind {
             Kind::Scheduled => series.clone(),
             Kind::Extra => series.of_archive(),
@@ -257,15 +264,17 @@ impl Scheduler {
         target.create_directory()?;
         let path = target.path(self.node.now_ms());
         let written = Some(Written { path: path.clone(), at: Instant::now() });
-        let previous = self.last_scheduled.as_ref().map_or(self.started, |it| it.at);
+
+        let previous = self.last_scheduled.as_ref().map_or(self.started, |last| last.at);
         let retention = Retention {
             keep: self.schedule.keep,
             interval: self.schedule.interval,
             waited: previous.elapsed(),
         };
+
         self.link.lock().writing = Some(Writing {
             path: path.clone(),
-            index: self.node.durable_commit().map_or(0, |it| it.index),
+            index: self.node.durable_commit().map_or(0, |commit| commit.index),
         });
         let result = self.write(&path).and_then(|()| {
             self.inspected.note_intact(&path);
@@ -275,8 +284,9 @@ impl Scheduler {
             }
             self.survey(series)
         });
+
         if result.is_ok()
-            && let Some(new) = self.catalog.backups.iter().find(|it| it.path == path)
+            && let Some(new) = self.catalog.backups.iter().find(|backup| backup.path == path)
         {
             delete_all(self.catalog.obsolete(new, retention));
         }
@@ -294,12 +304,14 @@ impl Scheduler {
             // There is no archiver to make room.
             delete_all(self.catalog.extra());
         }
+
         let mut link = self.link.lock();
-        let since = link.shortage.map_or_else(Instant::now, |it| it.since);
+        let since = link.shortage.map_or_else(Instant::now, |shortage| shortage.since);
         link.shortage = is_full.then(|| Shortage { since, last: Instant::now() });
         link.measured_backup = measured;
         link.wants_backup &= written.is_err();
         drop(link);
+
         self.audit(path, &written.map_err(describe)?);
         Ok(())
     }
@@ -314,6 +326,7 @@ impl Scheduler {
         } else {
             series.count_earlier(&status.cluster, self.founded_ms())?
         };
+
         if self.earlier.replace(count).is_none() && count > 0 {
             let directory = self.schedule.directory.display();
             log::warn!(
@@ -329,10 +342,10 @@ impl Scheduler {
     /// and this node may have joined later, so each gives only a bound.
     fn founded_ms(&self) -> u64 {
         let identity = self.schedule.data.join("identity").metadata();
-        let created = identity.and_then(|it| it.modified()).ok();
-        let created = created.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+        let created = identity.and_then(|metadata| metadata.modified()).ok();
+        let created = created.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         let by_log = self.node.now_ms().saturating_sub(self.node.cluster_ms());
-        created.map_or(by_log, |it| by_log.min(it.as_millis() as u64))
+        created.map_or(by_log, |created| by_log.min(created.as_millis() as u64))
     }
 
     fn audit(&self, file: &Path, info: &SnapshotInfo) {

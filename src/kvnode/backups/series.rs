@@ -104,7 +104,7 @@ impl Series {
     /// The files of all nodes of this cluster.
     pub fn lineage(&self) -> Lineage {
         let number = Lineage::of_archive(self.of_archive().directory());
-        let lineage = number.and_then(|it| Lineage::all_in(&self.directory).remove(&it));
+        let lineage = number.and_then(|number| Lineage::all_in(&self.directory).remove(&number));
         lineage.unwrap_or_default()
     }
 
@@ -114,12 +114,14 @@ impl Series {
         let lineage = |name: &str| Some(name.rsplit_once('-')?.1.to_owned());
         let is_earlier = |name: &&String| {
             let rest = name.strip_prefix(&self.prefix).unwrap_or_default();
-            let time = rest.split_once("-node").map(|it| it.0.parse::<Timestamp>());
-            time.is_some_and(|it| it.is_ok_and(|time| time.as_millisecond() <= founded_ms as i64))
+            let time = rest.split_once("-node").map(|(time, _)| time.parse::<Timestamp>());
+            time.is_some_and(|parsed| {
+                parsed.is_ok_and(|time| time.as_millisecond() <= founded_ms as i64)
+            })
                 && name.ends_with(BACKUP)
                 && lineage(name) != lineage(&self.suffix)
                 // Different names can have the same prefix.
-                && cluster_of_backup(&self.directory.join(name)).is_ok_and(|it| it == cluster)
+                && cluster_of_backup(&self.directory.join(name)).is_ok_and(|owner| owner == cluster)
         };
         Ok(self.names()?.iter().filter(is_earlier).count() as u64)
     }
@@ -175,19 +177,21 @@ impl Lineage {
             paths.sort_unstable();
             paths
         };
-        let mut all = BTreeMap::<String, Self>::new();
+
+        let mut lineages = BTreeMap::<String, Self>::new();
         for path in paths(directory) {
             if let Some(number) = Self::number_in(&path, BACKUP) {
-                all.entry(number).or_default().backups.push(path);
+                lineages.entry(number).or_default().backups.push(path);
             } else if let Some(number) = Self::of_archive(&path) {
-                let is_own = |it: &PathBuf| Self::number_in(it, BACKUP).as_ref() == Some(&number);
+                let is_own =
+                    |file: &PathBuf| Self::number_in(file, BACKUP).as_ref() == Some(&number);
                 let extra = Vec::from_iter(paths(&path).into_iter().filter(is_own));
-                let lineage = all.entry(number).or_default();
+                let lineage = lineages.entry(number).or_default();
                 lineage.backups.extend(extra);
                 lineage.archives.push(path);
             }
         }
-        all
+        lineages
     }
 
     /// The archives, for reading.
@@ -221,7 +225,7 @@ pub(super) fn written_bytes(file: &Path) -> u64 {
     let mut unfinished = file.as_os_str().to_owned();
     unfinished.push(UNFINISHED);
     let metadata = fs::metadata(unfinished).or_else(|_| fs::metadata(file));
-    metadata.map_or(0, |it| it.len())
+    metadata.map_or(0, |metadata| metadata.len())
 }
 
 pub(super) fn failure(action: &str, path: &Path, error: &io::Error) -> String {

@@ -71,60 +71,61 @@ pub(super) struct Plan {
     pub file_bytes: u64,
 }
 
-pub(super) fn plan(it: Volume) -> Plan {
-    let lack = |wanted: u64| wanted.saturating_sub(it.free);
-    let held = it.current + it.history;
+pub(super) fn plan(volume: Volume) -> Plan {
+    let lack = |wanted: u64| wanted.saturating_sub(volume.free);
+    let held = volume.current + volume.history;
 
     // The free space that each use needs. A backup stops at 1.5 reserves, so the node's margin is
     // lower: a backup that fails must not cost the current files.
-    let for_node = it.reserve + it.reserve / 4;
-    let for_backup = it.reserve + it.reserve / 2 + it.backup;
+    let for_node = volume.reserve + volume.reserve / 4;
+    let for_backup = volume.reserve + volume.reserve / 2 + volume.backup;
     // Another node cannot ask this one to make room for its backup.
-    let for_others = it.backup * it.other_nodes.min(1);
+    let for_others = volume.backup * volume.other_nodes.min(1);
     let for_extra = for_backup + for_others;
-    let for_entries = for_node + for_others + it.pending;
+    let for_entries = for_node + for_others + volume.pending;
 
     // An extra backup turns the current files into history. It is wanted when the tail has half of
     // its room, unless it would free much less than it writes.
-    let is_worthwhile = it.current >= it.backup && it.tail > it.backup / 8;
-    let is_crowded = lack(for_extra + it.tail + it.pending) > it.history;
-    let is_long = it.tail > it.limit / 2 || is_worthwhile && is_crowded;
-    let wants_backup = (it.has_gap || is_long) && lack(for_extra) <= it.history;
+    let is_worthwhile = volume.current >= volume.backup && volume.tail > volume.backup / 8;
+    let is_crowded = lack(for_extra + volume.tail + volume.pending) > volume.history;
+    let is_long = volume.tail > volume.limit / 2 || is_worthwhile && is_crowded;
+    let wants_backup = (volume.has_gap || is_long) && lack(for_extra) <= volume.history;
     // Nothing is deleted for a backup that would not fit anyway.
-    let is_due = it.next_backup != NextBackup::NotDue && lack(for_backup) <= held;
+    let is_due = volume.next_backup != NextBackup::NotDue && lack(for_backup) <= held;
     let for_append = if wants_backup {
-        for_extra + it.pending
+        for_extra + volume.pending
     } else if is_due {
-        for_backup + it.pending
+        for_backup + volume.pending
     } else {
         for_entries
     };
 
     let required =
-        if is_due && it.next_backup == NextBackup::Blocked { for_backup } else { for_node };
+        if is_due && volume.next_backup == NextBackup::Blocked { for_backup } else { for_node };
     // The other nodes append the same entries, and the node's own files can grow quickly.
-    let wanted = (for_append + it.other_nodes * it.pending).max(2 * it.reserve);
-    let delete = lack(wanted).min(it.history).max(lack(required).min(held));
+    let wanted = (for_append + volume.other_nodes * volume.pending).max(2 * volume.reserve);
+    let delete = lack(wanted).min(volume.history).max(lack(required).min(held));
 
-    let is_stuck = it.pending > 0 && lack(for_entries) > it.history;
-    let lasting = if is_stuck && lack(for_extra + it.pending) <= held {
+    let is_stuck = volume.pending > 0 && lack(for_entries) > volume.history;
+    let lasting = if is_stuck && lack(for_extra + volume.pending) <= held {
         // Only a new backup in place of the current files lets the archive continue.
         held
     } else {
         // Each archive leaves a seventh of its history free, which divides a shared volume evenly.
-        let ample = 2 * it.reserve + (1 + it.other_nodes) * it.backup;
-        (lack(ample + it.history / 7) * 7).div_ceil(8).min(it.history)
+        let ample = 2 * volume.reserve + (1 + volume.other_nodes) * volume.backup;
+        (lack(ample + volume.history / 7) * 7).div_ceil(8).min(volume.history)
     };
 
-    let room = (it.free + held).saturating_sub(for_node);
+    let room = (volume.free + held).saturating_sub(for_node);
     Plan {
-        excess_log: (it.log + it.pending).saturating_sub(it.limit),
+        excess_log: (volume.log + volume.pending).saturating_sub(volume.limit),
         delete,
         delete_if_lasting: lasting.max(delete),
         may_append: lack(for_append) <= delete,
         wants_backup,
-        wants_compaction: it.reserve > 0 && lack(for_extra + it.reserve / 4 + it.pending) > held,
-        file_bytes: (room / 16).min(it.limit / 8).clamp(MIN_FILE_BYTES, MAX_FILE_BYTES),
+        wants_compaction: volume.reserve > 0
+            && lack(for_extra + volume.reserve / 4 + volume.pending) > held,
+        file_bytes: (room / 16).min(volume.limit / 8).clamp(MIN_FILE_BYTES, MAX_FILE_BYTES),
     }
 }
 

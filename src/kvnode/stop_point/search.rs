@@ -130,12 +130,14 @@ impl Search {
         if to.index < self.earliest {
             *self = Self::new(self.time, self.earliest);
         }
+
         self.advance(to.index);
         self.first.get_or_insert(to);
         let obstacle = self.obstacle.take();
         let is_reached = to.time >= self.time;
         let from = self.last.replace(to);
         let interval = Interval { from: from.unwrap_or(to), to };
+
         if is_reached && !self.has_passed && (from.is_some() || obstacle.is_some()) {
             self.crossings.push(Crossing { interval, obstacle });
         }
@@ -156,15 +158,17 @@ impl Search {
     /// The first setback that leaves doubt about the time.
     pub fn setback(&self) -> Option<&Interval> {
         self.setbacks.iter().find(|setback| {
-            let is_cancelled =
-                |it: &Crossing| it.interval.jumps_over(self.time) && setback.cancels(&it.interval);
+            let is_cancelled = |crossing: &Crossing| {
+                crossing.interval.jumps_over(self.time) && setback.cancels(&crossing.interval)
+            };
             setback.to.time < self.time && self.time <= setback.from.time
                 || self.crossings.iter().any(is_cancelled)
         })
     }
 
     pub fn place(&self) -> Place {
-        let runs = self.crossings.iter().filter(|it| !it.interval.jumps_over(self.time));
+        let runs =
+            self.crossings.iter().filter(|crossing| !crossing.interval.jumps_over(self.time));
         let crossing = match (&Vec::from_iter(runs)[..], &self.crossings[..]) {
             ([only], _) => *only,
             ([], [outage]) if self.setback().is_none() => outage,
@@ -176,8 +180,10 @@ impl Search {
                     (None, None) => Place::Unknown(Obstacle::Gap),
                 };
             }
-            (_, all) => {
-                return Place::Ambiguous(all.iter().map(|it| it.interval.to.index).collect());
+            (_, crossings) => {
+                return Place::Ambiguous(
+                    crossings.iter().map(|crossing| crossing.interval.to.index).collect(),
+                );
             }
         };
         let found = Place::Entry(crossing.interval.to.index);
