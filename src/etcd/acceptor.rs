@@ -29,6 +29,7 @@ pub(crate) fn serve(
         name: crate::audit::ETCD,
         ..grpc::Limits::default()
     };
+
     // If the gateway cannot be started, dropping this stops the server.
     let acceptor = Acceptor {
         server: server.clone(),

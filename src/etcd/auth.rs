@@ -59,7 +59,7 @@ impl Identity {
 }
 
 fn now_s() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs())
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs())
 }
 
 /// A token takes precedence over a certificate. Without users, both are ignored.
@@ -72,6 +72,7 @@ pub(super) fn identify(
     if users.is_empty() && !server.context.requires_login {
         return Ok(Identity::Known(Principal::Nobody));
     }
+
     let names_user = credentials.token.is_some() || credentials.has_certificate;
     // A node that has yet to receive the client's user must let the client try another node.
     let refuse = |refusal: Status| {
@@ -81,20 +82,23 @@ pub(super) fn identify(
             refusal
         }
     };
-    let Some(token) = credentials.token.as_deref().filter(|it| !it.is_empty()) else {
+
+    let Some(token) = credentials.token.as_deref().filter(|token| !token.is_empty()) else {
         return match credentials.certificate.and_then(|id| users.get(id)) {
             Some(user) => Ok(Identity::Known(Principal::NodeFor(user.id))),
             None if needs_login => Err(refuse(status::USER_EMPTY)),
             None => Ok(Identity::Known(Principal::Nobody)),
         };
     };
+
     let (token, now_s) = (token.strip_prefix("Bearer ").unwrap_or(token), now_s());
-    if let Some(known) = server.tokens.verified.lock().get(token)
-        && now_s < known.expires_s
-        && known.has_password_of(&users)
+    if let Some(cached) = server.tokens.verified.lock().get(token)
+        && now_s < cached.expires_s
+        && cached.has_password_of(&users)
     {
-        return Ok(Identity::Token(Box::new(Token { claim: known.clone(), unverified: None })));
+        return Ok(Identity::Token(Box::new(Token { claim: cached.clone(), unverified: None })));
     }
+
     let find = |id| users.get(id);
     let (user, expires_s, proof) = match token::verify(token, find, now_s) {
         Some(signed) => (signed.user, signed.expires_s, Proof::Key(signed.key)),
@@ -126,7 +130,8 @@ impl Token {
             Some((text, Proof::Password(login))) => (Some(text), None, Some(login)),
             None => (None, None, None),
         };
-        let permits = caller.admit(|it| &it.tokens, text.as_ref().map_or(0, String::len))?;
+        let permits = caller.admit(|loads| &loads.tokens, text.as_ref().map_or(0, String::len))?;
+
         let user = claim.user;
         let checked = move |mut caller: Caller, user: Result<Option<UserId>, Status>| {
             drop(permits);
@@ -140,6 +145,7 @@ impl Token {
                 Ok(_) => return caller.sink.finish(status::INVALID_TOKEN),
                 Err(status) => return caller.sink.finish(status),
             }
+
             if let Some(text) = text {
                 let mut tokens = caller.server.tokens.verified.lock();
                 // Verifying a token again is cheap.
@@ -150,6 +156,7 @@ impl Token {
             }
             then(caller);
         };
+
         let (frontend, client) = (caller.server.frontend.clone(), client_of(&caller, address));
         let then = resume(caller, outlasts_outages, checked);
         match login {
@@ -173,7 +180,7 @@ fn client_of(caller: &Caller, address: Option<SocketAddr>) -> Client {
 /// Returns a callback that continues a call with its user, or with `None` for a wrong password. The
 /// verdict may arrive on the thread that applies the log, so the call moves to the event loop.
 ///
-/// The Go client ends its watches for good at "no leader", but resumes them after any other
+/// The Go client ends its watches permanently at "no leader", but resumes them after any other
 /// `Unavailable`. A call therefore gets "no leader" only if the node has none, and never if the
 /// call `outlasts_outages`.
 fn resume(
@@ -198,9 +205,10 @@ fn resume(
 }
 
 pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message: Bytes) -> Started {
-    let connection = caller.sink.connection().map(|it| &it.loads);
+    let connection = caller.sink.connection().map(|connection| &connection.loads);
     let permits = caller.server.loads.admit_login(connection, message.len());
     let permits = permits.ok_or(status::TOO_MANY_REQUESTS)?;
+
     let pb::AuthenticateRequest { name, password } = decode(message)?;
     if !caller.server.context.turns_strangers_away() {
         return Err(status::AUTH_NOT_ENABLED);
@@ -209,6 +217,7 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
     if password.is_empty() {
         return Err(status::AUTH_FAILED);
     }
+
     let login = Login { user: name, password: password.clone() };
     let (frontend, client) = (caller.server.frontend.clone(), client_of(&caller, address));
     let then = resume(caller, false, move |caller, user| {
@@ -229,14 +238,16 @@ fn issue(caller: Caller, user: &User, users: &Users, password: &str) {
     let (node, header) = cluster::look(&caller);
     let respond = move |token: Result<String, Status>| match token {
         Ok(token) => {
-            caller.sink.connection().inspect(|it| it.trust());
+            caller.sink.connection().inspect(|connection| connection.trust());
             caller.respond(&pb::AuthenticateResponse { header, token });
         }
         Err(status) => caller.sink.finish(status),
     };
+
     if node.level < cluster_version::DATABASES {
         return respond(sealed::seal(user, password, expires_s).ok_or(status::AUTH_FAILED));
     }
+
     let Some(signer) = server.tokens.signer.get_or_init(Signer::generate) else {
         let why = "raftkv: the system provides no random numbers";
         return respond(Err(status::other(Code::Internal, why)));
@@ -245,6 +256,7 @@ fn issue(caller: Caller, user: &User, users: &Users, password: &str) {
     if users.token_keys().contains(&signer.key()) {
         return respond(Ok(token));
     }
+
     let command = Administration::AddTokenKey(signer.key()).to_bytes();
     let request = Outgoing::Native(RequestKind::Submit(command));
     server.frontend.forwarder.request(Principal::Node, request, move |reply, _| {

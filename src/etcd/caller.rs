@@ -67,7 +67,7 @@ impl Caller {
             let claim = kind(loads).claim_for(user, bytes);
             claim.ok_or(status::TOO_MANY_REQUESTS)
         };
-        let own = self.sink.connection().map(|it| admit(&it.loads, None));
+        let own = self.sink.connection().map(|connection| admit(&connection.loads, None));
         let user = self.principal.user();
         Ok((own.transpose()?, admit(&self.server.loads, user)?))
     }
@@ -99,15 +99,17 @@ impl Caller {
             caller.server.frontend.forwarder.count(Protocol::Etcd, writes, began, outcome);
             then(caller, result, replies);
         };
+
         let body = request.encode();
         let permits = match body.len() {
             bytes if bytes > MAX_REQUEST => Err(status::TOO_LARGE),
-            bytes => self.admit(|it| &it.requests, bytes),
+            bytes => self.admit(|loads| &loads.requests, bytes),
         };
         let permits = match permits {
             Ok(permits) => permits,
             Err(status) => return then(self, Err(status), &mut Replies::new()),
         };
+
         let (outgoing, read) = match writes {
             true => (Outgoing::Etcd(body), None),
             false => (Outgoing::Query(request::query(&body)), Some(body)),
@@ -115,19 +117,22 @@ impl Caller {
         let (server, principal) = (self.server.clone(), self.principal);
         let sink = self.sink.clone();
         let has_left = Box::new(move |delay: Delay| {
-            let has_hung_up = || sink.connection().is_some_and(|it| it.client.has_hung_up());
+            let has_hung_up =
+                || sink.connection().is_some_and(|connection| connection.client.has_hung_up());
             (in_doubt == InDoubt::GiveUp || !delay.is_in_doubt)
                 && (sink.is_closed() || delay.is_outage && has_hung_up())
         });
+
         server.frontend.forwarder.request_for(
             principal,
             outgoing,
             Some(has_left),
             move |reply, replies| {
                 drop(permits);
+
                 let is_large =
-                    matches!(&reply, Ok(Reply::Value(Some(it))) if it.len() > LARGE_REPLY);
-                let result = match (reply.map(|it| response::decode(&it)), read) {
+                    matches!(&reply, Ok(Reply::Value(Some(value))) if value.len() > LARGE_REPLY);
+                let result = match (reply.map(|reply| response::decode(&reply)), read) {
                     (Ok(Some(Err(Refusal::ReadLocally { index }))), Some(body)) => {
                         return large_reads::start(
                             self,

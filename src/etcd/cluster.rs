@@ -44,6 +44,7 @@ pub(super) fn member_list(caller: Caller, message: Bytes) -> Started {
     let urls = |address: &str| {
         Vec::from_iter((!address.is_empty()).then(|| format!("{scheme}://{address}")))
     };
+
     let members = node.members.iter().map(|(id, address)| pb::Member {
         id: *id,
         name: format!("node{id}"),
@@ -76,6 +77,7 @@ pub(super) fn status(caller: Caller, message: Bytes) -> Started {
     let usage = node.for_database(0);
     let bytes = |name| usage.gauge(name).unwrap_or(0) as i64;
     let leader = node.leader.filter(|_| caller.server.has_leader());
+
     let mut errors = Vec::new();
     if leader.is_none() {
         errors.push(status::NO_LEADER.message.to_string());
@@ -83,6 +85,7 @@ pub(super) fn status(caller: Caller, message: Bytes) -> Started {
     if is_full(&node) {
         errors.push(format!("memberID:{} alarm:NOSPACE ", node.id));
     }
+
     caller.respond(&pb::StatusResponse {
         header,
         version: VERSION.into(),
@@ -113,6 +116,7 @@ pub(super) fn alarm(caller: Caller, message: Bytes) -> Started {
             return Err(status::other(Code::Unimplemented, why));
         }
     };
+
     let alarm = (is_listed && is_full(&node))
         .then_some(pb::AlarmMember { member_id: node.id, alarm: pb::AlarmType::NoSpace as i32 });
     let alarms = alarm.into_iter().collect();
@@ -130,8 +134,9 @@ pub(super) fn defragment(caller: Caller, message: Bytes) -> Started {
 
 pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
     let pb::MoveLeaderRequest { target_id } = decode(message)?;
-    let permits = caller.admit(|it| &it.requests, 0)?;
+    let permits = caller.admit(|loads| &loads.requests, 0)?;
     let server = caller.server.clone();
+
     // The node checks that this is an administrator.
     let user = caller.principal.user();
     let who = user.map_or(ConnectionIdentity::Nobody, ConnectionIdentity::User);
@@ -155,6 +160,7 @@ pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
             _ => status::TIMED_OUT,
         });
     });
+
     let (forwarder, ask) = (server.frontend.forwarder.clone(), Ask::Transfer(Some(target_id)));
     server.frontend.on_event_loop(move |node| forwarder.ask_node(ask, node, reply.made_for(who)));
     Ok(None)

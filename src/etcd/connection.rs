@@ -19,9 +19,9 @@ use crate::net::{ConnectionHandle, Replies};
 use crate::users::{UserId, Users};
 
 /// The most calls of a client that has yet to authenticate.
-const MAX_STRANGER_CALLS: usize = 64;
+const MAX_UNAUTHENTICATED_CALLS: usize = 64;
 /// The most plain HTTP requests of such a client that may wait besides those calls.
-const MAX_STRANGER_WAITING: usize = 256;
+const MAX_UNAUTHENTICATED_WAITING: usize = 256;
 
 pub(super) struct Calls {
     server: Server,
@@ -33,17 +33,17 @@ pub(super) struct Calls {
     /// A request's body counts against the limits on waiting requests until its stream ends.
     streams: HashMap<u32, (Call, Option<(Claim, Claim)>)>,
     has_certificate: bool,
-    /// The user whom the client's certificate names, and the users among whom it was sought.
+    /// The user whom the client's certificate names, and the users that were searched.
     certified: (Option<UserId>, Users),
 }
 
 impl Calls {
     fn open_http(&mut self, call: Call, head: &Head) {
         if self.http.is_none() {
-            self.http = self.server.http.get().map(|it| it.requests(&self.conn));
+            self.http = self.server.http.get().map(|http| http.requests(&self.conn));
         }
-        let is_crowded = self.is_crowded_by_stranger();
-        match self.http.as_mut().filter(|_| !is_crowded) {
+        let is_at_limit = self.is_at_unauthenticated_limit();
+        match self.http.as_mut().filter(|_| !is_at_limit) {
             Some(requests) => {
                 self.streams.insert(call.id(), (call.clone(), None));
                 requests.open(call, head);
@@ -57,6 +57,7 @@ impl Calls {
         else {
             return;
         };
+
         let claim = |loads: &Loads| loads.requests.claim_for(None, body.len());
         *claims = claim(&self.shared.loads).zip(claim(&self.server.loads));
         match claims {
@@ -65,10 +66,11 @@ impl Calls {
         }
     }
 
-    fn is_crowded_by_stranger(&self) -> bool {
+    fn is_at_unauthenticated_limit(&self) -> bool {
         let waiting = self.http.as_ref().map_or(0, Requests::waiting);
         let others = self.open.len() + self.streams.len() - waiting;
-        (others >= MAX_STRANGER_CALLS || waiting >= MAX_STRANGER_WAITING) && self.must_hurry()
+        (others >= MAX_UNAUTHENTICATED_CALLS || waiting >= MAX_UNAUTHENTICATED_WAITING)
+            && self.must_hurry()
     }
 
     pub fn new(server: &Server, conn: &ConnectionHandle) -> Self {
@@ -110,18 +112,20 @@ impl grpc::Service for Calls {
         if head.http_method.is_some() {
             return self.open_http(call, &head);
         }
+
         let token = head.metadata("token").or_else(|| head.metadata("authorization"));
         let credentials = Credentials {
-            token: token.map(|it| String::from_utf8_lossy(it).into_owned()),
+            token: token.map(|token| String::from_utf8_lossy(token).into_owned()),
             certificate: self.certified_user(),
             has_certificate: self.has_certificate,
             address: Some(self.conn.address()),
             requires_leader: head.metadata("hasleader") == Some(b"true"),
         };
+
         let (id, connection) = (call.id(), self.shared.clone());
         let sink = Arc::new(CallSink { call, connection });
         let call = while_reading(|| self.server.open(&head.path, credentials, sink.clone()));
-        if self.is_crowded_by_stranger() {
+        if self.is_at_unauthenticated_limit() {
             return sink.finish(status::TOO_MANY_REQUESTS);
         }
         self.open.insert(id, call);
@@ -162,7 +166,7 @@ impl grpc::Service for Calls {
     }
 
     /// As in HTTP/1, a request with credentials may send its body before they are checked.
-    fn stranger_allowance(&self) -> usize {
+    fn unauthenticated_allowance(&self) -> usize {
         let has_credentials = self.http.as_ref().is_some_and(Requests::awaits_body_of_user);
         // A buffer takes up to twice its content.
         usize::from(has_credentials) * 2 * MAX_GATEWAY_BODY

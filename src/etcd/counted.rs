@@ -28,8 +28,8 @@ impl Counts {
 
     /// The methods that were called.
     pub fn used(&self) -> Vec<MethodCounts> {
-        let all = self.0.iter().map(|it| *it.lock());
-        all.filter(|it| it.started > 0).collect()
+        let all = self.0.iter().map(|counts| *counts.lock());
+        all.filter(|counts| counts.started > 0).collect()
     }
 
     /// Counts the start of a call, and returns a sink that counts its end.

@@ -32,8 +32,9 @@ pub(super) fn proclaim(caller: Caller, message: Bytes) -> Started {
     let pb::ProclaimRequest { leader, value } = decode(message)?;
     let not_leader = || status::other(Code::Unknown, "election: not leader");
     // The revision 0 would match a missing key.
-    let leader = Some(required(leader)?).filter(|it| it.rev > 0);
+    let leader = Some(required(leader)?).filter(|leader| leader.rev > 0);
     let leader = leader.ok_or_else(not_leader)?;
+
     let put = queue::put(leader.key.clone(), Some(value), leader.lease);
     let request = queue::if_created(leader.key, leader.rev, vec![put], Vec::new());
     caller.answer(&request, move |header, outcome| match outcome {
@@ -123,7 +124,7 @@ impl Observer {
     fn report(self: &Arc<Self>, sent: Sent, response: Response) -> Result<(), Status> {
         let Caller { server, sink, .. } = &self.caller;
         let leader = queue::first(Some(response.outcome))?;
-        let current = leader.as_ref().map(|it| (it.key.clone(), it.modified));
+        let current = leader.as_ref().map(|leader| (leader.key.clone(), leader.modified));
         if leader.is_some() && current != sent {
             if sink.queued_bytes() > MAX_UNREAD || self.caller.is_behind() {
                 return Err(status::TOO_MANY_REQUESTS);
@@ -132,12 +133,16 @@ impl Observer {
             let header = Some(header);
             sink.send(encode(&pb::LeaderResponse { header, kv }));
         }
+
+        // Only a change of its own key can replace a leader. Without a leader, any contender's key
+        // can make one.
         let keys = match &current {
             Some((key, _)) => Keys::one(key.clone()),
             None => self.keys.clone(),
         };
         let observer = self.clone();
         let then = Box::new(move || observer.read(current));
+
         // Locked first, so that this wait cannot replace the next one.
         let mut state = self.state.lock();
         if !state.is_cancelled {

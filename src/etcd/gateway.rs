@@ -35,6 +35,7 @@ pub(super) fn start(server: Server) -> io::Result<Box<dyn http::Gateway>> {
         open: Vec::new(),
         next_sweep: Duration::ZERO,
     };
+
     for (lane, name) in ["etcd-json", "etcd-json-large"].into_iter().enumerate() {
         let (lanes, server) = (gateway.lanes.clone(), gateway.server.clone());
         let thread = thread::Builder::new().name(name.into());
@@ -109,6 +110,7 @@ impl http::Gateway for Gateway {
                 return self.open.push(relay);
             }
         };
+
         responder.respond(status, json);
     }
 

@@ -56,6 +56,7 @@ impl Headers {
             self.lineage.store(lineage, Relaxed);
             self.fresh_until.store(now + FRESH_US, Release);
         }
+
         pb::ResponseHeader {
             // A restored cluster has another lineage, so clients forget the terms of the old one.
             cluster_id: self.name ^ self.lineage.load(Relaxed),

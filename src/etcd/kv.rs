@@ -33,6 +33,7 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
         && caller.server.has_local_reads
         && caller.principal == Principal::Nobody;
     let op = requests::range(request)?;
+
     let Some(node) = caller.server.headers.node.get().filter(|_| is_local) else {
         return answer!(caller, op, Range);
     };
@@ -44,9 +45,10 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
         (node.confirm)(Box::new(drop));
         return answer!(caller, op, Range);
     };
+
     let then = |caller: Caller, result: Result<Response, Status>, replies: &mut Replies| {
-        let message = result.and_then(|it| {
-            match response(Some(caller.server.headers.at(it.revision)), it.outcome)? {
+        let message = result.and_then(|read| {
+            match response(Some(caller.server.headers.at(read.revision)), read.outcome)? {
                 pb::Response::Range(response) => Ok(encode(&response)),
                 _ => Err(status::unexpected()),
             }
@@ -111,9 +113,10 @@ fn response(header: Option<pb::ResponseHeader>, outcome: Outcome) -> Result<pb::
         }
         Outcome::Txn { succeeded, outcomes } => {
             // Kubernetes reads the revision from the header of a step.
-            let inner = header
-                .as_ref()
-                .map(|it| pb::ResponseHeader { revision: it.revision, ..Default::default() });
+            let inner = header.as_ref().map(|header| pb::ResponseHeader {
+                revision: header.revision,
+                ..Default::default()
+            });
             let responses = outcomes.into_iter().map(|outcome| {
                 let response = Some(response(inner.clone(), outcome)?);
                 Ok(pb::ResponseOp { response })

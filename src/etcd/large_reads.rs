@@ -30,14 +30,15 @@ pub(super) fn start(caller: Caller, body: Bytes, position: Position, then: Then)
     let slot = caller.server.large_reads.claim_for(caller.principal.user(), 1);
     let permits = slot
         .ok_or(status::TOO_MANY_REQUESTS)
-        .and_then(|slot| Ok((slot, caller.admit(|it| &it.reads, body.len())?)));
+        .and_then(|slot| Ok((slot, caller.admit(|loads| &loads.reads, body.len())?)));
     let permits = match permits {
         Ok(permits) => permits,
         Err(status) => return then(caller, Err(status), &mut Replies::new()),
     };
+
     let owner = Owner {
         user: caller.principal.user(),
-        client: caller.sink.connection().map(|it| it.client.address()),
+        client: caller.sink.connection().map(|connection| connection.client.address()),
         kind: Kind::Read,
     };
     let frontend = &caller.server.frontend;
@@ -49,6 +50,7 @@ pub(super) fn start(caller: Caller, body: Bytes, position: Position, then: Then)
         position,
         began: frontend.forwarder.now(),
     };
+
     let read = EtcdRead { caller, body, permits, then };
     driver.start(owner, read);
 }

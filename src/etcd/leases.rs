@@ -99,6 +99,7 @@ impl KeepAlive {
         if state.is_renewing || (state.waiting.is_empty() && !state.is_half_closed) {
             return;
         }
+
         let count = state.waiting.len().min(MAX_OPS);
         let ids: Vec<_> = state.waiting.drain(..count).collect();
         // A long-lived stream does not keep the memory of a burst.
@@ -108,6 +109,7 @@ impl KeepAlive {
         if ids.is_empty() {
             return self.caller.sink.finish(Status::OK);
         }
+
         let (stream, request) = (self.clone(), Request::Renew(ids.clone()));
         self.caller.clone().execute(&request, move |caller, result, _| {
             match result.and_then(|response| stream.send(ids, response)) {
@@ -127,6 +129,7 @@ impl KeepAlive {
         let Outcome::Renewed(ttls) = response.outcome else {
             return Err(status::unexpected());
         };
+
         let header = self.caller.server.headers.at(response.revision);
         for (id, ttl) in ids.into_iter().zip(ttls) {
             let header = Some(header.clone());

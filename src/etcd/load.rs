@@ -49,8 +49,8 @@ impl Loads {
         }
     }
 
-    /// Admits a watch or keep-alive stream to this node. A shortage of memory must not keep ordinary
-    /// clients from renewing their leases.
+    /// Admits a watch or keep-alive stream to this node. A shortage of memory must not keep
+    /// ordinary clients from renewing their leases.
     pub fn admit_stream(&self, connection: Option<&Self>) -> Option<Vec<Claim>> {
         let Some(Self { streams, .. }) = connection else {
             return Some(Vec::new());

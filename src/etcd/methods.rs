@@ -73,10 +73,10 @@ pub(super) const METHODS: &[(&str, Method)] = &[
     ("/etcdserverpb.Auth/RoleRevokePermission", Private(roles::role_revoke_permission)),
 ];
 
-/// The method's place in [`METHODS`].
+/// The method's index in [`METHODS`].
 pub(super) fn find(path: &str) -> Result<usize, Status> {
-    let place = METHODS.iter().position(|(known, _)| *known == path);
-    place.ok_or_else(|| unimplemented(path))
+    let index = METHODS.iter().position(|(known, _)| *known == path);
+    index.ok_or_else(|| unimplemented(path))
 }
 
 /// The label `grpc_type` of the method's metrics.
@@ -96,7 +96,7 @@ const ALTERNATIVES: &[(&str, &str)] = &[
 
 fn unimplemented(path: &str) -> Status {
     let path: String = path.chars().take(128).collect();
-    let message = match ALTERNATIVES.iter().find(|it| path.starts_with(it.0)) {
+    let message = match ALTERNATIVES.iter().find(|alternative| path.starts_with(alternative.0)) {
         Some((_, command)) => format!("raftkv does not serve {path}: use `{command}`"),
         None => format!("raftkv does not serve {path}"),
     };

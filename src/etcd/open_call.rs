@@ -62,10 +62,10 @@ struct Backlog {
 impl Server {
     /// Begins a call of the method with this gRPC path.
     pub fn open(&self, path: &str, credentials: Credentials, sink: Arc<dyn Sink>) -> OpenCall {
-        let (mut call, place) = (OpenCall { sink, state: DONE }, methods::find(path));
-        let begun = place.and_then(|place| {
-            call.sink = self.counts.start(place, call.sink.clone());
-            let method = methods::METHODS[place].1;
+        let (mut call, index) = (OpenCall { sink, state: DONE }, methods::find(path));
+        let begun = index.and_then(|index| {
+            call.sink = self.counts.start(index, call.sink.clone());
+            let method = methods::METHODS[index].1;
             let needs_leader =
                 matches!(method, Method::Private(_) | Method::Watch | Method::KeepAlive);
             // Clients repeat a read at another node, and a local read needs no leader.
@@ -75,6 +75,7 @@ impl Server {
                 call.begin(self, method, credentials)
             }
         });
+
         if let Err(status) = begun {
             call.fail(status);
         }
@@ -91,7 +92,7 @@ impl State {
             }
             Method::Authenticate => Self::Authenticate(caller, credentials.address),
             Method::KeepAlive | Method::Watch => {
-                let own = caller.sink.connection().map(|it| &it.loads);
+                let own = caller.sink.connection().map(|connection| &connection.loads);
                 let Some(_permits) = caller.server.loads.admit_stream(own) else {
                     static WARNING: Once = Once::new();
                     WARNING.call_once(|| {
@@ -100,6 +101,7 @@ impl State {
                     caller.sink.finish(status::other(Code::ResourceExhausted, TOO_MANY_STREAMS));
                     return DONE;
                 };
+
                 let (hub, sink) = (&caller.server.hub, caller.sink.clone());
                 match method {
                     Method::Watch => Self::Watch {
@@ -128,19 +130,22 @@ impl OpenCall {
         // The node's users are those of its snapshot, so a refusal must not be final.
         let identity = auth::identify(server, &credentials, true).or(Err(status::STARTING))?;
         if !matches!(identity, Identity::Known(Principal::Nobody)) {
-            self.sink.connection().inspect(|it| it.trust());
+            self.sink.connection().inspect(|connection| connection.trust());
         }
+
         let caller = Caller {
             server: server.clone(),
             principal: Principal::Nobody,
             sink: self.sink.clone(),
         };
         let backlog = Arc::new(Mutex::new(Backlog::default()));
-        let wanted = Arc::downgrade(&backlog);
+        // The call owns the backlog, so a call that is dropped meanwhile never begins.
+        let weak_backlog = Arc::downgrade(&backlog);
         self.state = State::Waiting(caller.clone(), backlog);
+
         let token_bytes = credentials.token.as_ref().map_or(0, String::len);
         starting::hold(caller, token_bytes, move |Caller { server, sink, .. }| {
-            if let Some(backlog) = wanted.upgrade() {
+            if let Some(backlog) = weak_backlog.upgrade() {
                 let mut call = Self { sink, state: DONE };
                 if let Err(status) = call.begin(&server, method, credentials) {
                     call.fail(status);
@@ -165,6 +170,7 @@ impl OpenCall {
                 return Err(refusal);
             }
         }
+
         let mut caller = Caller {
             server: server.clone(),
             principal: Principal::Nobody,
@@ -181,8 +187,9 @@ impl OpenCall {
             _ => identity,
         };
         if !matches!(identity, Identity::Known(Principal::Nobody)) {
-            self.sink.connection().inspect(|it| it.trust());
+            self.sink.connection().inspect(|connection| connection.trust());
         }
+
         self.state = match identity {
             Identity::Known(principal) => {
                 caller.principal = principal;
@@ -190,7 +197,7 @@ impl OpenCall {
             }
             Identity::Token(token) => {
                 let backlog = Arc::new(Mutex::new(Backlog::default()));
-                let wanted = Arc::downgrade(&backlog);
+                let weak_backlog = Arc::downgrade(&backlog);
                 let outlasts_outages =
                     matches!(method, Method::Watch) && !credentials.requires_leader;
                 token.verify(
@@ -198,7 +205,7 @@ impl OpenCall {
                     credentials.address,
                     outlasts_outages,
                     move |caller| {
-                        if let Some(backlog) = wanted.upgrade() {
+                        if let Some(backlog) = weak_backlog.upgrade() {
                             backlog.lock().resume(Self {
                                 sink: caller.sink.clone(),
                                 state: State::new(method, caller, &credentials),
@@ -244,7 +251,7 @@ impl OpenCall {
                 match &mut backlog.call {
                     Some(call) => call.message(message),
                     None => {
-                        let permits = caller.admit(|it| &it.requests, message.len())?;
+                        let permits = caller.admit(|loads| &loads.requests, message.len())?;
                         backlog.messages.push((message, permits));
                     }
                 }

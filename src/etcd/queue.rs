@@ -40,7 +40,7 @@ pub(super) fn contenders(name: &[u8]) -> Result<Keys, Status> {
 
 /// Takes room for a call that waits on these keys.
 pub(super) fn admit(caller: &Caller, keys: &Keys) -> Result<Permits, Status> {
-    caller.admit(|it| &it.waits, NAME_COPIES * keys.key.len())
+    caller.admit(|loads| &loads.waits, NAME_COPIES * keys.key.len())
 }
 
 /// Reads the holder's key.
@@ -105,7 +105,7 @@ struct Contender {
 
 #[derive(Default)]
 struct State {
-    /// Its key and the revision of its write, while the call is to delete that unless it succeeds.
+    /// The key and the revision of this call's write, while a failure must delete the key.
     claim: Option<(Bytes, Revision)>,
     waiting: Option<[watch::Waiting; 2]>,
     is_cancelled: bool,
@@ -143,11 +143,12 @@ pub(super) fn join(
         answer,
         state: Mutex::default(),
     });
+
     if lease == 0 {
         // The value waits for the lease. A slice would keep the whole message.
         let value = value.as_deref().map(Bytes::copy_from_slice);
         let bytes = value.as_ref().map_or(0, Bytes::len);
-        let permits = contender.caller.admit(|it| &it.requests, bytes)?;
+        let permits = contender.caller.admit(|loads| &loads.requests, bytes)?;
         let (id, ttl_s) = (0, DEFAULT_TTL_S);
         contender.step(&Request::Grant { id, ttl_s }, |contender, response| {
             let Outcome::Granted { id, .. } = response.outcome else {
@@ -160,6 +161,7 @@ pub(super) fn join(
     } else {
         contender.enter(lease, value);
     }
+
     Ok(Some(Box::new(Cancel(contender))))
 }
 
@@ -181,20 +183,23 @@ impl Contender {
 
     fn enter(self: &Arc<Self>, lease: i64, value: Option<Bytes>) {
         let key = key_of(&self.keys.key, lease);
+        // Read the holder's key and this contender's in the same transaction as the write.
         let reads = [self.keys.clone(), Keys::one(key.clone())].map(peek);
         let write = |value| put(key.clone(), value, lease);
         let create = [write(Some(value.clone().unwrap_or_default()))];
         let create = create.into_iter().chain(reads.clone()).collect();
         let update = [write(value)].into_iter().chain(reads).collect();
         let request = if_created(key.clone(), 0, create, update);
+
         self.step(&request, move |contender, response| {
             let Outcome::Txn { succeeded, mut outcomes } = response.outcome else {
                 return Err(status::unexpected());
             };
             let own = first(outcomes.pop())?.ok_or_else(status::unexpected)?;
-            let is_first = first(outcomes.pop())?.is_some_and(|it| it.key == key);
+            let is_first = first(outcomes.pop())?.is_some_and(|holder| holder.key == key);
             let place =
                 pb::LeaderKey { name: contender.name.clone(), key, rev: own.created as i64, lease };
+
             // If an earlier call has won, the client holds the lock whatever becomes of this one.
             if succeeded || !is_first {
                 contender.state.lock().claim = Some((place.key.clone(), own.modified));
@@ -208,11 +213,12 @@ impl Contender {
         });
     }
 
-    /// Looks for the contender ahead. The same read verifies that the own key still exists.
+    /// Looks for the contender ahead. The same read verifies that this one's key still exists.
     fn check(self: &Arc<Self>, place: pb::LeaderKey) {
         if self.state.lock().is_cancelled {
             return self.leave();
         }
+
         let ahead = Op::Range(Range {
             is_descending: true,
             keys_only: true,
@@ -221,6 +227,7 @@ impl Contender {
         });
         let reads = vec![ahead, peek(Keys::one(place.key.clone()))];
         let request = if_created(place.key.clone(), place.rev, reads, Vec::new());
+
         self.step(&request, move |contender, response| {
             let mut outcomes = while_queued(response.outcome)?;
             let own = first(outcomes.pop())?.ok_or_else(status::unexpected)?;
@@ -245,7 +252,7 @@ impl Contender {
         });
     }
 
-    /// Waits for a change of the key ahead, or of the own key, which ends with its lease.
+    /// Waits for a change of the key ahead, or of this contender's, which expires with its lease.
     fn wait(self: &Arc<Self>, place: pb::LeaderKey, ahead: Bytes, after: Revision) {
         let keys = [ahead, place.key.clone()].map(Keys::one);
         // Only the first of the two changes leads to a check.
@@ -260,6 +267,7 @@ impl Contender {
             });
             self.caller.server.hub.on_change(keys, after, then)
         };
+
         // Locked first, so that this wait cannot replace the next one.
         let mut state = self.state.lock();
         if !state.is_cancelled {
@@ -278,6 +286,7 @@ impl Contender {
         }
         state.claim = None;
         drop(state);
+
         let header = Some(self.caller.server.headers.at(revision));
         self.caller.sink.respond(Ok((self.answer)(header, place)));
     }

@@ -23,6 +23,7 @@ pub(super) fn range(request: pb::RangeRequest) -> Result<Op, Status> {
         ..0 => (u64::MAX, 0),
         _ => (unsigned(min), unsigned(max)),
     };
+
     Ok(Op::Range(Range {
         keys: keys(request.key, request.range_end),
         limit: unsigned(request.limit),
@@ -52,6 +53,7 @@ pub(super) fn put(request: pb::PutRequest) -> Result<Op, Status> {
     if request.ignore_lease && request.lease != 0 {
         return Err(status::LEASE_PROVIDED);
     }
+
     Ok(Op::Put(Put {
         key: request.key,
         value: (!request.ignore_value).then_some(request.value),
@@ -96,20 +98,22 @@ fn compare(compare: pb::Compare) -> Result<Compare, Status> {
         Is::Less => Comparison::Less,
         Is::NotEqual => Comparison::NotEqual,
     };
+
     let target = Target::try_from(compare.target).map_err(invalid)?;
     // An operand for another target counts as missing.
     let test = match (target, compare.target_union) {
-        (Target::Version, Some(Operand::Version(it))) => Test::Version(it),
+        (Target::Version, Some(Operand::Version(version))) => Test::Version(version),
         (Target::Version, _) => Test::Version(0),
-        (Target::Create, Some(Operand::CreateRevision(it))) => Test::Created(it),
+        (Target::Create, Some(Operand::CreateRevision(revision))) => Test::Created(revision),
         (Target::Create, _) => Test::Created(0),
-        (Target::Mod, Some(Operand::ModRevision(it))) => Test::Modified(it),
+        (Target::Mod, Some(Operand::ModRevision(revision))) => Test::Modified(revision),
         (Target::Mod, _) => Test::Modified(0),
-        (Target::Lease, Some(Operand::Lease(it))) => Test::Lease(it),
+        (Target::Lease, Some(Operand::Lease(lease))) => Test::Lease(lease),
         (Target::Lease, _) => Test::Lease(0),
-        (Target::Value, Some(Operand::Value(it))) => Test::Value(it),
+        (Target::Value, Some(Operand::Value(value))) => Test::Value(value),
         (Target::Value, _) => Test::Value(Bytes::new()),
     };
+
     let keys = keys(compare.key, compare.range_end);
     Ok(Compare { keys, is, test })
 }

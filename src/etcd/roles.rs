@@ -53,11 +53,12 @@ fn send<M: Message>(
     if node.level < cluster_version::DATABASES {
         return Err(refused("users and roles need cluster version 7 here: use kvcli user"));
     }
-    let (permits, server) = (caller.admit(|it| &it.requests, 0)?, caller.server.clone());
+
+    let (permits, server) = (caller.admit(|loads| &loads.requests, 0)?, caller.server.clone());
     server.frontend.forwarder.request(caller.principal, request, move |reply, replies| {
         drop(permits);
         let result = match reply {
-            Ok(reply) => answer(header, reply).map(|it| encode(&it)),
+            Ok(reply) => answer(header, reply).map(|response| encode(&response)),
             Err(Error::No { reason, .. }) => Err(refused(&reason)),
             Err(error) => Err(status::status_of_error(&error)),
         };
@@ -73,6 +74,7 @@ fn change(caller: Caller, change: RoleChange) -> Started {
     } else if change.role() == Some("") {
         return Err(status::ROLE_EMPTY);
     }
+
     change.check().map_err(invalid)?;
     if !change.user().is_none_or(is_plain_name)
         && cluster::look(&caller).0.level < cluster_version::ISOLATION
@@ -95,12 +97,14 @@ fn change_with_password(
     let Some(password) = password else {
         return change(caller, make(String::new()));
     };
-    let permits = caller.admit(|it| &it.requests, password.len())?;
+
+    let permits = caller.admit(|loads| &loads.requests, password.len())?;
     let owner = Owner {
         user: caller.principal.user(),
-        client: caller.sink.connection().map(|it| it.client.address()),
+        client: caller.sink.connection().map(|connection| connection.client.address()),
         kind: Kind::Read,
     };
+
     let workers = caller.server.frontend.workers.clone();
     workers.submit(owner, move || {
         let sink = caller.sink.clone();
@@ -119,14 +123,16 @@ fn list<M: Message>(
 ) -> Started {
     let query = Outgoing::Query(Bytes::from_static(ROLES_QUERY));
     send(caller, query, |header, reply| match reply {
-        Reply::Value(Some(bytes)) if let Ok(all) = codec::decode(&bytes) => answer(header, all),
+        Reply::Value(Some(bytes)) if let Ok(listing) = codec::decode(&bytes) => {
+            answer(header, listing)
+        }
         _ => Err(status::unexpected()),
     })
 }
 
 /// The refusal of a name that the listing lacks.
-fn absent(all: &RoleListing, why: &str) -> Status {
-    match all.is_complete {
+fn absent(listing: &RoleListing, why: &str) -> Status {
+    match listing.is_complete {
         true => refused(why),
         false => status::PERMISSION_DENIED,
     }
@@ -151,9 +157,11 @@ pub(super) fn disable(caller: Caller, _: Bytes) -> Started {
 
 pub(super) fn user_add(caller: Caller, message: Bytes) -> Started {
     let request: pb::AuthUserAddRequest = decode(message)?;
-    let (name, has_none) = (request.name, request.options.is_some_and(|it| it.no_password));
+    let (name, has_no_password) =
+        (request.name, request.options.is_some_and(|options| options.no_password));
     // etcd accepts an empty password here, and then refuses every login with it.
-    let password = Some(request.password).filter(|it| !has_none && !it.is_empty());
+    let password =
+        Some(request.password).filter(|password| !has_no_password && !password.is_empty());
     let add = |password| RoleChange::AddUser { name, password };
     change_with_password(caller, (password, &request.hashed_password), add)
 }
@@ -182,16 +190,17 @@ pub(super) fn user_revoke_role(caller: Caller, message: Bytes) -> Started {
 
 pub(super) fn user_get(caller: Caller, message: Bytes) -> Started {
     let pb::AuthNameRequest { name } = decode(message)?;
-    list(caller, move |header, mut all| {
-        let roles = all.users.remove(&name).ok_or_else(|| absent(&all, refusal::NO_USER))?;
+    list(caller, move |header, mut listing| {
+        let roles =
+            listing.users.remove(&name).ok_or_else(|| absent(&listing, refusal::NO_USER))?;
         let roles = Vec::from_iter(roles);
         Ok(pb::AuthRolesResponse { header, roles })
     })
 }
 
 pub(super) fn user_list(caller: Caller, _: Bytes) -> Started {
-    list(caller, |header, all| {
-        let users = all.is_complete.then(|| all.users.into_keys().collect());
+    list(caller, |header, listing| {
+        let users = listing.is_complete.then(|| listing.users.into_keys().collect());
         let users = users.ok_or(status::PERMISSION_DENIED)?;
         Ok(pb::AuthUserListResponse { header, users })
     })
@@ -209,11 +218,13 @@ pub(super) fn role_delete(caller: Caller, message: Bytes) -> Started {
 
 pub(super) fn role_get(caller: Caller, message: Bytes) -> Started {
     let pb::AuthRoleRequest { role } = decode(message)?;
-    list(caller, move |header, mut all| {
-        let mut grants = all.roles.remove(&role).ok_or_else(|| absent(&all, refusal::NO_ROLE))?;
+    list(caller, move |header, mut listing| {
+        let mut grants =
+            listing.roles.remove(&role).ok_or_else(|| absent(&listing, refusal::NO_ROLE))?;
         if role == ROOT {
             grants = [(Bytes::new(), Right::Write)].into();
         }
+
         let perm = grants.into_iter().map(|(key, right)| pb::Permission {
             perm_type: match right {
                 Right::Read => pb::PermissionType::Read as i32,
@@ -228,8 +239,8 @@ pub(super) fn role_get(caller: Caller, message: Bytes) -> Started {
 }
 
 pub(super) fn role_list(caller: Caller, _: Bytes) -> Started {
-    list(caller, |header, all| {
-        let roles = all.is_complete.then(|| all.roles.into_keys().collect());
+    list(caller, |header, listing| {
+        let roles = listing.is_complete.then(|| listing.roles.into_keys().collect());
         let roles = roles.ok_or(status::PERMISSION_DENIED)?;
         Ok(pb::AuthRolesResponse { header, roles })
     })
@@ -245,6 +256,7 @@ pub(super) fn role_grant_permission(caller: Caller, message: Bytes) -> Started {
             return Err(invalid("the right to write includes reading: grant readwrite"));
         }
     };
+
     let why = "a permission covers a prefix, and not a single key or another range. KEY --prefix \
                grants access to every key that starts with KEY";
     let prefix = prefix_of(permission.key, permission.range_end).ok_or_else(|| invalid(why))?;

@@ -47,15 +47,17 @@ impl Server {
     pub(super) fn start(frontend: Arc<Frontend>, has_local_reads: bool) -> io::Result<Self> {
         let context = frontend.context.clone();
         let headers = Arc::new(Headers::new(&context.cluster));
-        let (led, named) = (headers.clone(), headers.clone());
+        let (for_leader, for_header) = (headers.clone(), headers.clone());
         let hub = Hub::start(
-            Arc::new(move || led.has_leader()),
-            Arc::new(move |revision| named.at(revision)),
+            Arc::new(move || for_leader.has_leader()),
+            Arc::new(move |revision| for_header.at(revision)),
         )?;
+
         if has_local_reads {
             // Local reads need one confirmation, and the quorum may be gone by the first read.
             frontend.after_catching_up(Duration::MAX, || {});
         }
+
         Ok(Self(Arc::new(Shared {
             loads: Loads::of_node(|purpose| frontend.forwarder.pool(purpose)),
             context,

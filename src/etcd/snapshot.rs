@@ -34,11 +34,12 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
         // etcdctl would retry `Unavailable` for ever.
         return Err(status::other(Code::FailedPrecondition, status::REMOVED.message));
     }
-    let permits = caller.admit(|it| &it.reads, 0)?;
+
+    let permits = caller.admit(|loads| &loads.reads, 0)?;
     let start = move |caller: Caller, revision| {
         let owner = Owner {
             user: caller.principal.user(),
-            client: caller.sink.connection().map(|it| it.client.address()),
+            client: caller.sink.connection().map(|connection| connection.client.address()),
             kind: Kind::Stream,
         };
         let workers = caller.server.frontend.workers.clone();
@@ -48,6 +49,7 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
             drop(permits);
         });
     };
+
     caller.execute(&Request::Revision, |caller, result, _| match result {
         Ok(response) => start(caller, response.revision),
         // etcdctl would retry `Unavailable` for ever.
@@ -64,11 +66,13 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
 fn send(caller: &Caller, revision: Revision) -> Result<(), Status> {
     let node = || (caller.server.context.look)().status;
     wait(caller, || (node().applied >= revision).then_some(()), || false)?;
+
     let Answer::Snapshot { up_to, .. } = ask(caller, Ask::Snapshot)? else {
         return Err(status::unexpected());
     };
-    let taken = |node: client::Status| Some(node.snapshot_index).filter(|it| *it >= up_to);
-    let snapshot = wait(caller, || taken(node()), || node().snapshot_pending)?;
+    let finished = |node: client::Status| Some(node.snapshot_index).filter(|index| *index >= up_to);
+    let snapshot = wait(caller, || finished(node()), || node().snapshot_pending)?;
+
     let (header, mut hash) = (Some(caller.server.headers.at(snapshot)), Context::new(&SHA256));
     let send = |blob: Bytes, remaining_bytes| {
         caller.sink.send(encode(&pb::SnapshotResponse {
@@ -78,12 +82,15 @@ fn send(caller: &Caller, revision: Revision) -> Result<(), Status> {
             version: VERSION.into(),
         }));
     };
+
     let mut offset = 0;
     loop {
         wait(caller, || (caller.sink.queued_bytes() < MAX_UNREAD).then_some(()), || false)?;
         let Answer::Piece { bytes, length } = ask(caller, Ask::Fetch { snapshot, offset })? else {
             return Err(status::unexpected());
         };
+
+        // After the file, `etcdctl` expects padding and then a hash of the file and the padding.
         let (padding, is_end) = (Bytes::from(padding(length)), bytes.is_empty());
         offset += bytes.len() as u64;
         let (blob, remaining) = match is_end {
@@ -126,6 +133,7 @@ fn ask(caller: &Caller, ask: Ask) -> Result<Answer, Status> {
     let reply = reply.made_for(user.map_or(ConnectionIdentity::Nobody, ConnectionIdentity::User));
     let (frontend, forwarder) = (&caller.server.frontend, caller.server.frontend.forwarder.clone());
     frontend.on_event_loop(move |node| forwarder.ask_node(ask, node, reply));
+
     match wait(caller, || answers.recv_timeout(10 * POLL).ok(), || false)? {
         Answer::Denied(_) => Err(status::PERMISSION_DENIED),
         Answer::Busy => Err(status::TOO_MANY_REQUESTS),

@@ -52,14 +52,16 @@ pub(super) fn hold(
     token_bytes: usize,
     then: impl FnOnce(Caller) + Send + 'static,
 ) -> Result<(), Status> {
-    let permits = caller.admit(|it| &it.tokens, token_bytes);
+    let permits = caller.admit(|loads| &loads.tokens, token_bytes);
     let permits = permits.or(Err(status::STARTING))?;
+
     let frontend = caller.server.frontend.clone();
     let began = frontend.forwarder.now();
     frontend.after_catching_up(HOLD.saturating_sub(began), move || {
         drop(permits);
         let is_late = caller.server.frontend.forwarder.now() >= began + OUTAGE;
-        let has_hung_up = caller.sink.connection().is_some_and(|it| it.client.has_hung_up());
+        let has_hung_up =
+            caller.sink.connection().is_some_and(|connection| connection.client.has_hung_up());
         if caller.sink.is_closed() || is_late && has_hung_up {
             caller.sink.finish(status::STARTING);
         } else {

@@ -97,6 +97,7 @@ pub(super) fn verify<'a>(
     let (id, rest) = head.split_first_chunk()?;
     let (expires_s, key) = rest.split_first_chunk()?;
     let (user, expires_s) = (find(u64::from_le_bytes(*id))?, u64::from_le_bytes(*expires_s));
+
     let verifier = UnparsedPublicKey::new(&ED25519, key);
     verifier.verify(&message(head, user), signature).ok()?;
     (now_s < expires_s).then_some(Signed { user, expires_s, key: key.try_into().ok()? })

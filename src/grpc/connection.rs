@@ -13,7 +13,7 @@ use super::session::{Event, KEPT_EVENTS};
 use crate::net::{self, ConnectionHandler, ReadBuffer, ReadOutcome};
 
 /// The memory of a connection whose client has yet to authenticate.
-const MAX_STRANGER_BYTES: usize = 256 << 10;
+const MAX_UNAUTHENTICATED_BYTES: usize = 256 << 10;
 /// After this time, the event loop may serve other connections before the rest of the input.
 const MAX_DELIVERY: Duration = Duration::from_millis(2);
 
@@ -36,8 +36,9 @@ impl Connection {
         // The link owns the handle, so a strong reference would form a cycle.
         let weak = Arc::downgrade(&link);
         link.conn.keep_while_idle(move || {
-            weak.upgrade().is_some_and(|it| it.state.lock().session.is_idle())
+            weak.upgrade().is_some_and(|link| link.state.lock().session.is_idle())
         });
+
         Self {
             link,
             service,
@@ -63,6 +64,7 @@ impl Connection {
             state.session.take_events(&mut self.events);
             drop(state);
             input.consume(used);
+
             if !self.events.is_empty() || self.compressed.is_some() {
                 (has_delivered, is_batch_open) = (true, true);
                 self.dispatch(now + MAX_DELIVERY);
@@ -77,6 +79,7 @@ impl Connection {
                 self.has_started_batch = has_delivered;
                 return Ok(ReadOutcome::Incomplete);
             }
+
             if used > 0 && !input.bytes().is_empty() && now.elapsed() >= MAX_DELIVERY {
                 self.service.end_of_input();
                 return Ok(ReadOutcome::Message);
@@ -96,7 +99,7 @@ impl Connection {
                 Event::Message(id, Message::Plain(message)) => self.service.message(id, message),
                 Event::Message(id, Message::Compressed(message)) => {
                     let limit = match self.service.must_hurry() {
-                        true => MAX_STRANGER_BYTES,
+                        true => MAX_UNAUTHENTICATED_BYTES,
                         false => self.link.state.lock().session.limits().max_message,
                     };
                     self.compressed = Some((id, Box::new(Decompression::new(message, limit))));
@@ -105,6 +108,7 @@ impl Connection {
                 Event::Close(id) => self.service.close(id),
             }
         }
+
         let waiting = Vec::from_iter(rest);
         events.extend(waiting);
         self.events = events;
@@ -136,10 +140,12 @@ impl Connection {
         state.is_hurried = is_hurried;
         state.session.trim();
         state.reported = state.session.memory();
+
         self.is_established = state.session.is_established();
         self.next_deadline = state.session.next_deadline();
         let (has_output, has_events) = (state.session.has_output(), state.session.has_events());
         drop(state);
+
         link.conn.flush();
         if has_events || (has_output && link.has_room()) {
             link.conn.request_turn();
@@ -156,7 +162,7 @@ impl ConnectionHandler for Connection {
             Ok(_)
                 if self.service.must_hurry()
                     && self.held_bytes()
-                        > MAX_STRANGER_BYTES + self.service.stranger_allowance() =>
+                        > MAX_UNAUTHENTICATED_BYTES + self.service.unauthenticated_allowance() =>
             {
                 ReadOutcome::Farewell(Some("HTTP/2: too much data before a login".into()))
             }
@@ -186,7 +192,7 @@ impl ConnectionHandler for Connection {
             Event::Message(_, Message::Plain(bytes) | Message::Compressed(bytes)) => bytes.len(),
             _ => 0,
         });
-        let compressed = self.compressed.as_ref().map_or(0, |(_, it)| it.memory());
+        let compressed = self.compressed.as_ref().map_or(0, |(_, message)| message.memory());
         self.link.state.lock().session.memory() + compressed + waiting.sum::<usize>()
     }
 

@@ -66,7 +66,7 @@ pub(crate) trait Service: Send + 'static {
 
     /// How many more bytes such a client may send. The service checks its credentials only once its
     /// request is complete.
-    fn stranger_allowance(&self) -> usize {
+    fn unauthenticated_allowance(&self) -> usize {
         0
     }
 }

@@ -25,7 +25,7 @@ const LARGE: usize = 64 << 10;
 const MANY_OBJECTS: usize = 256;
 
 /// The largest body that is parsed without credentials. A login fits.
-const MAX_STRANGER_BODY: usize = 8 << 10;
+const MAX_UNAUTHENTICATED_BODY: usize = 8 << 10;
 
 /// The relays that wait for a thread: those with a small next step, and those with a large one.
 #[derive(Default)]
@@ -76,6 +76,7 @@ impl Lanes {
             Step::Message(message) => message.len(),
             _ => 0,
         };
+
         let mut state = self.state.lock();
         state.backlog += bytes;
         state.waiting[lane].push_back((relay, bytes));
@@ -166,6 +167,7 @@ impl Relay {
         if self.queue.lock().has_ended {
             return false;
         }
+
         if self.has_lost_client() {
             self.push([Step::Cancel]);
         } else if self.route.may_wait() {
@@ -193,6 +195,7 @@ impl Relay {
         if queue.has_ended {
             return;
         }
+
         for step in steps {
             queue.bytes += step.len();
             queue.steps.push_back(step);
@@ -238,24 +241,26 @@ impl Relay {
         self.schedule(&mut queue);
     }
 
-    /// Returns the ends unless the call is over.
+    /// Returns the call's two sides, or `None` if the call is over.
     fn take_step(self: &Arc<Self>, step: Step, mut ends: Ends, server: &Server) -> Option<Ends> {
         match step {
             Step::Begin(body, credentials) => {
-                // Credentials come first, so that a stranger cannot keep the thread busy.
+                // Credentials come first, so that an unauthenticated client cannot keep the thread
+                // busy.
                 let mut call = server.open(self.route.method, credentials, self.clone());
                 let is_trusted = self.shared.is_trusted.load(Ordering::Relaxed);
-                let is_stranger = !is_trusted && server.context.turns_strangers_away();
+                let is_unauthenticated = !is_trusted && server.context.turns_strangers_away();
                 let requests = if call.is_refused() {
                     Ok(Vec::new())
-                } else if is_stranger && body.len() > MAX_STRANGER_BODY {
+                } else if is_unauthenticated && body.len() > MAX_UNAUTHENTICATED_BODY {
                     Err("etcdserver: request is too large".into())
                 } else {
                     self.route.requests(&body)
                 };
+
                 match requests {
                     Ok(requests) => {
-                        requests.into_iter().for_each(|it| call.message(it));
+                        requests.into_iter().for_each(|request| call.message(request));
                         call.half_close();
                         ends.call = Some(call);
                         if self.shared.is_trusted.load(Ordering::Relaxed) {
@@ -328,7 +333,7 @@ impl Sink for Relay {
     /// Includes the responses of all calls that wait for a thread, since no connection is charged
     /// for those.
     fn connection_queued_bytes(&self) -> usize {
-        let backlog = self.lanes.upgrade().map_or(0, |it| it.state.lock().backlog);
+        let backlog = self.lanes.upgrade().map_or(0, |lanes| lanes.state.lock().backlog);
         self.queued_bytes() + backlog
     }
 

@@ -165,10 +165,11 @@ impl Route {
     /// Converts a body. As in etcd, a call with one request ignores what follows the first value,
     /// and takes an empty body for a request without fields.
     pub fn requests(&self, body: &[u8]) -> Result<Vec<Bytes>, String> {
-        let most = if self.name == "kv/txn" { MAX_TXN_OBJECTS } else { MAX_OBJECTS };
-        if count_objects(body) > most {
+        let max_objects = if self.name == "kv/txn" { MAX_TXN_OBJECTS } else { MAX_OBJECTS };
+        if count_objects(body) > max_objects {
             return Err(TOO_MANY_OPS.message.into_owned());
         }
+
         let mut requests = Deserializer::from_slice(body).into_iter().map(|value| {
             match value.map_err(|error| format!("invalid JSON: {error}"))? {
                 Value::Null => Ok(Bytes::new()),
@@ -178,6 +179,7 @@ impl Route {
         if !matches!(self.kind, Kind::Renewals | Kind::Watch) {
             return Ok(vec![requests.next().transpose()?.unwrap_or_default()]);
         }
+
         let requests: Vec<_> = requests.take(MAX_REQUESTS + 1).collect::<Result<_, _>>()?;
         if requests.len() > MAX_REQUESTS {
             return Err(format!("a body may hold at most {MAX_REQUESTS} requests"));

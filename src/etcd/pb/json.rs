@@ -62,6 +62,7 @@ impl Json for Bytes {
     /// Accepts both alphabets, with or without padding.
     fn from_json(value: &Value) -> Result<Self, String> {
         let text = value.as_str().ok_or_else(|| expected("base64"))?;
+
         // Go's decoder skips line breaks, which the `base64` program inserts.
         let joined;
         let text = if text.contains('\n') {
@@ -71,6 +72,7 @@ impl Json for Bytes {
             text
         };
         let text = text.trim_end_matches('=');
+
         STANDARD_NO_PAD
             .decode(text)
             .or_else(|_| URL_SAFE_NO_PAD.decode(text))
@@ -128,6 +130,7 @@ fn find<'a>(object: &'a Object, name: &str) -> Option<&'a Value> {
             _ => byte,
         })
     };
+
     let mut members = object.iter().filter(|(_, value)| !value.is_null());
     let found = members.find(|(key, _)| *key == name || key.bytes().eq(camel_case()));
     found.map(|(_, value)| value)

@@ -27,7 +27,7 @@ pub(in crate::etcd) struct Opened<'a> {
 
 fn key(user: &User) -> Option<LessSafeKey> {
     // A user without a password has no secret to derive a key from.
-    let hash = Some(user.password.as_bytes()).filter(|it| !it.is_empty())?;
+    let hash = Some(user.password.as_bytes()).filter(|hash| !hash.is_empty())?;
     let secret = Salt::new(HKDF_SHA256, b"raftkv etcd token").extract(hash);
     let key = secret.expand(&[], &CHACHA20_POLY1305).ok()?;
     Some(LessSafeKey::new(UnboundKey::from(key)))
@@ -37,6 +37,7 @@ pub(in crate::etcd) fn seal(user: &User, password: &str, expires_s: u64) -> Opti
     let head = [user.id.to_le_bytes(), expires_s.to_le_bytes()].concat();
     let mut nonce = [0; NONCE_LEN];
     SystemRandom::new().fill(&mut nonce).ok()?;
+
     let mut sealed = [password.as_bytes(), &[END]].concat();
     sealed.resize(sealed.len().next_multiple_of(BLOCK), 0);
     let unique = Nonce::assume_unique_for_key(nonce);
@@ -50,16 +51,18 @@ pub(in crate::etcd) fn open<'a>(
     find: impl FnOnce(UserId) -> Option<&'a User>,
     now_s: u64,
 ) -> Option<Opened<'a>> {
-    let token = Some(token).filter(|it| it.len() <= MAX_TOKEN)?;
+    let token = Some(token).filter(|token| token.len() <= MAX_TOKEN)?;
     let mut bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
     let (head, rest) = bytes.split_first_chunk_mut::<16>()?;
     let (nonce, sealed) = rest.split_first_chunk_mut::<NONCE_LEN>()?;
     let user = find(UserId::from_le_bytes(*head.first_chunk()?))?;
     let expires_s = u64::from_le_bytes(*head.last_chunk()?);
+
     let nonce = Nonce::assume_unique_for_key(*nonce);
     let padded = key(user)?.open_in_place(nonce, Aad::from(head), sealed).ok()?;
     let end = padded.iter().rposition(|byte| *byte == END)?;
     let password = String::from_utf8(padded[..end].to_vec()).ok()?;
+
     // An empty password would be taken for a verified client certificate.
     (now_s < expires_s && !password.is_empty()).then_some(Opened { user, password, expires_s })
 }

@@ -17,11 +17,11 @@ const COHORT: usize = 4096;
 /// The most ranges that are verified with one copy. Each reads the stamps of its keys.
 const RANGES: usize = 64;
 
-/// What came of a page.
+/// The result of sending a page.
 struct Sent {
     /// The revision after the page.
     next: Revision,
-    /// The watches that have not got their events.
+    /// The watches that have not received their events.
     skipped: BTreeSet<Id>,
     /// The waits that have an event.
     fired: Vec<Id>,
@@ -37,11 +37,13 @@ impl Engine {
         let Some(events) = events.or_else(|| self.take_copy()) else {
             return false;
         };
+
         let (from, last) = (self.next, events.revision());
         if self.current.is_empty() || from > last {
             self.next = from.max(last + 1);
             return true;
         }
+
         let sent = self.send_page(&events, from..=last, &self.current, None);
         self.end_watches(&sent);
         self.next = sent.next;
@@ -68,6 +70,7 @@ impl Engine {
             Some(old) if old.users() != events.users() => self.authorize_all(events.users()),
             Some(_) => {}
         }
+
         if !self.current.is_empty() && self.next <= events.revision() {
             self.cancel_overtaken(&events);
         }
@@ -89,6 +92,7 @@ impl Engine {
             let current = self.watches.iter().filter(|(_, watch)| watch.is_current);
             suspects.extend(current.map(|(id, _)| *id));
         }
+
         for id in suspects {
             self.can_continue(id, self.next, events);
         }
@@ -116,6 +120,7 @@ impl Engine {
             let Some(id) = (ranges < RANGES).then(|| self.unverified.pop_first()).flatten() else {
                 return;
             };
+
             let Watch { keys, next, .. } = &self.watches[&id];
             let resumption = known.entry((keys.key.clone(), keys.end.clone()));
             let resumption = resumption.or_insert_with(|| {
@@ -132,28 +137,32 @@ impl Engine {
 
     /// Advances some of the watches that are behind. Returns whether there were any with room.
     ///
-    /// Streams take turns to lead, and so do the watches of a stream. The page begins where the
-    /// leader is, so it always advances. Others come along if they are not further behind.
+    /// Streams take turns to go first, and so do the watches of a stream. The page begins at the
+    /// first watch's position, so that watch always advances. Others join unless they are further
+    /// behind.
     pub(super) fn catch_up(&mut self) -> bool {
         let Some(events) = self.events.clone() else {
             return false;
         };
         let mut cohort = self.choose_cohort();
-        let Some(&leader) = cohort.first() else {
+        let Some(&first) = cohort.first() else {
             return false;
         };
+
         let Self { watches, .. } = &*self;
-        let (stream, from) = (watches[&leader].stream, watches[&leader].next);
+        let (stream, from) = (watches[&first].stream, watches[&first].next);
         self.last_served = stream;
         if let Some(stream) = self.streams.get_mut(&stream) {
-            stream.last_served = leader;
+            stream.last_served = first;
         }
+
         cohort.retain(|id| self.watches[id].next >= from && self.can_continue(*id, 0, &events));
         let mut index = WatchIndex::default();
         for id in &cohort {
             index.insert(self.watches[id].keys.names(), *id);
         }
-        let sent = self.send_page(&events, from..=self.next - 1, &index, Some(leader));
+
+        let sent = self.send_page(&events, from..=self.next - 1, &index, Some(first));
         self.end_watches(&sent);
         for id in cohort.into_iter().filter(|id| !sent.skipped.contains(id)) {
             self.move_to(id, sent.next);
@@ -161,7 +170,7 @@ impl Engine {
         true
     }
 
-    /// Watches that are behind and whose streams have room, beginning with the next leader.
+    /// Watches that are behind and whose streams have room, in the order of their turns.
     fn choose_cohort(&mut self) -> Vec<Id> {
         let mut cohort = Vec::new();
         for id in in_turn(&self.lagging, self.last_served) {
@@ -189,6 +198,7 @@ impl Engine {
         let start = *revisions.start();
         let (page, matches) = Page::read(events, revisions, index, first);
         let (mut skipped, mut fired, mut overrun) = (BTreeSet::new(), Vec::new(), Vec::new());
+
         // Flushed when it is dropped, so the watches of a connection share one system call.
         let mut replies = Replies::new();
         for found in matches {
@@ -196,7 +206,8 @@ impl Engine {
                 skipped.extend(found.group);
                 continue;
             };
-            // By format, with the revision from which they have the events.
+
+            // The responses for each format, with the revision at which their events begin.
             let mut shared = BTreeMap::new();
             let first = first.filter(|id| found.group.contains(id));
             let others = found.group.iter().copied().filter(|id| Some(*id) != first);
@@ -204,6 +215,7 @@ impl Engine {
                 let watch = &self.watches[&id];
                 let (from, format) = (watch.next.max(start), watch.format);
                 let stream = &self.streams[&watch.stream];
+
                 if !page.has_any(&places, from, format) {
                     continue;
                 }
@@ -215,10 +227,11 @@ impl Engine {
                     skipped.insert(id);
                     continue;
                 }
-                let divide = || (from, page.responses(&places, from, format, &self.header));
-                let responses = shared.entry(format).or_insert_with(divide);
+
+                let make_responses = || (from, page.responses(&places, from, format, &self.header));
+                let responses = shared.entry(format).or_insert_with(make_responses);
                 if responses.0 != from {
-                    *responses = divide();
+                    *responses = make_responses();
                 }
                 let Some(responses) = &mut responses.1 else {
                     overrun.push(id);

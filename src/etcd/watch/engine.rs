@@ -73,9 +73,9 @@ pub(super) struct Stream {
     pub next_watch_id: i64,
     pub key_bytes: usize,
     pub behind: BTreeSet<Id>,
-    /// The watch that last led the catching up.
+    /// The watch that went first in this stream's last turn to catch up.
     pub last_served: Id,
-    /// The watches that were created before their start revisions, with those.
+    /// The watches that were created with a future start revision, by that revision.
     pub early: BTreeSet<(Revision, Id)>,
     pub owes_progress: bool,
 }
@@ -115,7 +115,7 @@ pub(super) struct Engine {
     pub lagging: BTreeSet<Id>,
     /// The watches that are behind and wait for a complete copy.
     pub unverified: BTreeSet<Id>,
-    /// The stream that last led the catching up.
+    /// The stream that went first in the last turn to catch up.
     pub last_served: Id,
     /// Whether this turn has left work for a stream that must drain first.
     pub is_blocked: bool,
@@ -230,14 +230,17 @@ impl Engine {
         if now >= self.sweep_at {
             self.sweep(now);
         }
+
         // In this order, a busy watch cannot use up a stream's room before the others get any.
         let is_busy = self.serve() | self.catch_up() | self.deliver();
+
         if self.asking.is_empty() {
             self.source.forget_tickets();
         }
         if self.is_idle() {
             self.events = None;
         }
+
         let due = [
             (is_busy || self.source.has_newer()).then_some(now),
             self.is_blocked.then_some(now + POLL),
@@ -274,11 +277,13 @@ impl Engine {
     /// and elections, whose calls then ask the leader.
     pub fn give_up_on_node(&mut self, why: &Status) {
         // Renewals are forwarded, so they do not need this node's state.
-        let is_watch = |it: &Stream| it.client.as_ref().is_some_and(|it| !it.is_keep_alive);
-        let ended = self.streams.iter().filter(|(_, it)| is_watch(it));
+        let is_watch =
+            |stream: &Stream| stream.client.as_ref().is_some_and(|client| !client.is_keep_alive);
+        let ended = self.streams.iter().filter(|(_, stream)| is_watch(stream));
         for id in Vec::from_iter(ended.map(|(id, _)| *id)) {
             self.close(id, Some(why.clone()));
         }
+
         for id in Vec::from_iter(self.watches.keys().copied()) {
             self.fire(id);
         }
@@ -297,9 +302,11 @@ impl Engine {
         if !self.has_clients() {
             return;
         }
+
         let since = self.leaderless_since.unwrap_or(now);
         self.leaderless_since = (!(self.has_leader)()).then_some(since);
         let is_cut_off = self.leaderless_since.is_some() && now >= since + LEADERLESS;
+
         let mut ended = Vec::new();
         for (id, stream) in &self.streams {
             let Some(client) = &stream.client else {
@@ -314,6 +321,7 @@ impl Engine {
         for (id, status) in ended {
             self.close(id, status);
         }
+
         if now >= self.progress_at {
             self.progress_at = now + PROGRESS;
             self.notify_progress();
@@ -345,6 +353,7 @@ impl Engine {
         if watch.start > self.next {
             stream.early.insert((watch.start, id));
         }
+
         let next = watch.next;
         self.watches.insert(id, watch);
         self.move_to(id, next);
@@ -358,10 +367,12 @@ impl Engine {
         let Some(stream) = self.streams.get_mut(&watch.stream) else {
             return;
         };
+
         watch.next = watch.next.max(next);
         let is_current =
             self.events.is_some() && watch.next >= self.next && !self.unverified.contains(&id);
         let was_current = mem::replace(&mut watch.is_current, is_current);
+
         if is_current {
             self.current.insert(watch.keys.names(), id);
             if stream.behind.remove(&id) && stream.behind.is_empty() {
@@ -383,6 +394,7 @@ impl Engine {
         if watch.is_current {
             self.current.remove(watch.keys.names(), &id);
         }
+
         if let Some(stream) = self.streams.get_mut(&watch.stream) {
             stream.watches.remove(&watch.watch_id);
             stream.key_bytes -= key_bytes(&watch.keys);

@@ -79,6 +79,7 @@ impl Hub {
             last_id: Arc::default(),
             queued: Pool::of(Purpose::EtcdWatchRequests),
         });
+
         let engine = Engine::new(has_leader, header, shared.last_id.clone());
         let for_thread = shared.clone();
         let builder = thread::Builder::new().name("etcd-watch".into());
@@ -178,13 +179,15 @@ fn run(shared: &Arc<Shared>, mut engine: Engine) {
     while is_open {
         let inputs;
         (inputs, is_open) = shared.inbox.take(due);
+
         let now = began.elapsed();
-        inputs.into_iter().for_each(|it| engine.take(it, now));
+        inputs.into_iter().for_each(|input| engine.take(input, now));
         if is_open {
             due = engine.turn(now).map(|due| began + due);
         } else {
             engine.stop();
         }
+
         if let Some(node) = shared.node.get().filter(|_| is_open) {
             if !engine.is_idle() {
                 if began + now >= check_at {
@@ -201,6 +204,7 @@ fn run(shared: &Arc<Shared>, mut engine: Engine) {
                 forward(ask, node, shared);
             }
         }
+
         engine.take_fired().into_iter().for_each(|then| then());
     }
 }
@@ -215,10 +219,11 @@ fn forward(ask: Ask, node: &LocalNode, shared: &Arc<Shared>) {
         }
     };
     if let Ask::Copy(_, purpose @ source::Purpose::Complete) = ask
-        && let Some(kv) = (node.copy)().and_then(|it| it.downcast::<Kv>().ok())
+        && let Some(kv) = (node.copy)().and_then(|state| state.downcast::<Kv>().ok())
     {
         return answer(Input::Copy(purpose, 0, Box::new(kv.events_with_keys())));
     }
+
     match ask {
         Ask::Confirm => (node.confirm)(Box::new(move |is_ok| answer(Input::Confirmed(is_ok)))),
         Ask::Copy(index, purpose) => (node.events)(

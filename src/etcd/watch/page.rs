@@ -69,9 +69,12 @@ impl<'a> Page<'a> {
         let (mut last, mut entries) = (*revisions.end(), Vec::<Entry>::new());
         let mut matches = BTreeMap::new();
         let (mut work, mut bytes, mut matched) = (0, 0, 0);
+        // `in_revision` maps each key matched in this revision to its place and the number of its
+        // write.
         let (mut revision, mut in_revision) = (0, BTreeMap::<&[u8], (usize, usize)>::new());
         let mut write = 0;
         let is_first = |group: &Group| first.is_some_and(|id| group.contains(&id));
+
         for change in events.changes(*revisions.start()) {
             if change.revision() != revision {
                 revision = change.revision();
@@ -81,15 +84,17 @@ impl<'a> Page<'a> {
                 }
                 in_revision.clear();
             }
+
             write += usize::from(change.begins_write());
             let is_excess = bytes >= MAX_UNMERGED_BYTES && change.bytes(true) >= LARGE_CHANGE;
             // Native and Redis transactions can change a key twice, which etcd's cannot.
-            if let Some((place, its_write)) = in_revision.get(change.key())
-                && (*its_write == write || is_excess)
+            if let Some((place, earlier_write)) = in_revision.get(change.key())
+                && (*earlier_write == write || is_excess)
             {
                 entries[*place].change.merge(change);
                 continue;
             }
+
             let (place, matched_before) = (entries.len(), matched);
             work += index.find(change.key(), |group| {
                 let places = Some(Vec::new());
@@ -109,8 +114,9 @@ impl<'a> Page<'a> {
                 entries.push(Entry { change, encoded });
             }
         }
+
         let mut matches: Vec<_> = matches.into_values().collect();
-        if let Some(place) = matches.iter().position(|it| is_first(it.group)) {
+        if let Some(place) = matches.iter().position(|found| is_first(found.group)) {
             matches.swap(0, place);
         }
         (Self { last, entries }, matches)
@@ -127,7 +133,7 @@ impl<'a> Page<'a> {
         from: Revision,
         format: Format,
     ) -> impl Iterator<Item = &Entry<'a>> {
-        let early = places.partition_point(|it| self.entries[*it].change.revision() < from);
+        let early = places.partition_point(|place| self.entries[*place].change.revision() < from);
         let entries = places[early..].iter().map(|place| &self.entries[*place]);
         entries.filter(move |Entry { change, .. }| {
             if change.is_put() { !format.no_puts } else { !format.no_deletes && !change.is_void() }
@@ -143,11 +149,13 @@ impl<'a> Page<'a> {
         header: &Header,
     ) -> Option<Responses> {
         let select = || self.select(places, from, format);
-        let sizes = select().map(|it| it.change.bytes(format.with_previous));
+        let sizes = select().map(|entry| entry.change.bytes(format.with_previous));
         if sizes.sum::<usize>() > MAX_REVISION_BYTES {
             return None;
         }
-        let events = select().map(|it| (it.change.revision(), it.encoded(format.with_previous)));
+
+        let events =
+            select().map(|entry| (entry.change.revision(), entry.encoded(format.with_previous)));
         let events: Vec<_> = events.collect();
         let mut parts = Vec::new();
         let mut close = |events: &[(Revision, &Bytes)], fragment: bool| {
@@ -166,9 +174,11 @@ impl<'a> Page<'a> {
                 parts.push((response, joined));
             }
         };
+
+        // A response ends between revisions, unless the watch accepts fragments.
         let (mut start, mut end, mut bytes) = (0, 0, 0);
         for revision in events.chunk_by(|a, b| a.0 == b.0) {
-            if bytes + revision.iter().map(|(_, it)| it.len()).sum::<usize>() > MAX_BYTES {
+            if bytes + revision.iter().map(|(_, event)| event.len()).sum::<usize>() > MAX_BYTES {
                 close(&events[start..end], false);
                 (start, bytes) = (end, 0);
             }
@@ -180,6 +190,7 @@ impl<'a> Page<'a> {
                 (end, bytes) = (end + 1, bytes + event.len());
             }
         }
+
         close(&events[start..], false);
         Some(Responses { parts })
     }
@@ -213,13 +224,13 @@ impl Responses {
     }
 }
 
-fn key_value(it: KeyValue) -> pb::KeyValue {
+fn key_value(found: KeyValue) -> pb::KeyValue {
     pb::KeyValue {
-        key: it.key,
-        create_revision: it.created as i64,
-        mod_revision: it.modified as i64,
-        version: it.version as i64,
-        value: it.value,
-        lease: it.lease,
+        key: found.key,
+        create_revision: found.created as i64,
+        mod_revision: found.modified as i64,
+        version: found.version as i64,
+        value: found.value,
+        lease: found.lease,
     }
 }

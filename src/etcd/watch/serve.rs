@@ -36,6 +36,7 @@ impl Engine {
         let Some(events) = events.filter(|events| self.next > events.revision()) else {
             return false;
         };
+
         let mut is_busy = false;
         for id in Vec::from_iter(self.asking.iter().copied()) {
             is_busy |= (0..REQUESTS_PER_TURN).all(|_| self.serve_one(id, &events));
@@ -52,11 +53,15 @@ impl Engine {
         let Some(stream) = self.streams.get_mut(&id) else {
             return false;
         };
+
         // The requests of a client that does not read pile up, until their bound ends the stream.
         if stream.is_full() {
             self.is_blocked = true;
             return false;
         }
+
+        // Progress holds for the whole stream, so it waits while any watch is behind or has yet to
+        // start.
         let has_started = |(start, _): &(_, _)| *start <= self.next;
         if stream.owes_progress
             && stream.behind.is_empty()
@@ -65,7 +70,8 @@ impl Engine {
             stream.owes_progress = false;
             stream.send((self.header)((self.next - 1).max(1)), about(NO_WATCH));
         }
-        let is_ready = stream.requests.front().is_some_and(|it| it.0 <= self.confirmed);
+
+        let is_ready = stream.requests.front().is_some_and(|queued| queued.0 <= self.confirmed);
         match is_ready.then(|| stream.requests.pop_front()).flatten() {
             None => {
                 stream.requests.shrink_to(2 * stream.requests.len() + 4);
@@ -94,6 +100,7 @@ impl Engine {
             };
             return stream.send((self.header)(events.revision()), refusal);
         }
+
         let watch_id = match (create.watch_id, self.streams.get_mut(&stream_id)) {
             (0, Some(stream)) => stream.choose_watch_id(),
             (chosen, _) => chosen,
@@ -113,10 +120,12 @@ impl Engine {
             is_current: false,
             then: None,
         };
+
         let created = pb::WatchResponse { created: true, ..about(watch_id) };
         self.streams[&stream_id].send(self.header_for(&watch), created);
         let id = next_id(&self.last_id);
         self.add(id, watch);
+
         if let Some(first) = events.compacted_for(self.streams[&stream_id].principal(), start) {
             self.cancel(id, first, "");
         }
@@ -126,6 +135,7 @@ impl Engine {
         let Create { keys, watch_id, .. } = create;
         events.first_watchable().ok_or(NOT_UPGRADED)?;
         allow(events.users(), stream, keys)?;
+
         let exceeds = |watches: usize, bytes: usize, limits: (usize, usize)| {
             watches >= limits.0 || bytes + key_bytes(keys) > limits.1
         };
@@ -171,7 +181,7 @@ impl Engine {
 
 impl Stream {
     fn principal(&self) -> Principal {
-        self.client.as_ref().map_or(Principal::Node, |it| it.principal)
+        self.client.as_ref().map_or(Principal::Node, |client| client.principal)
     }
 
     fn choose_watch_id(&mut self) -> i64 {

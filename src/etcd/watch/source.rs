@@ -120,6 +120,7 @@ impl Source {
             }
             _ => {}
         }
+
         let purpose = need.filter(|_| self.newer.is_none())?;
         let (is_awaited, index) = match purpose {
             Purpose::Next => (&mut self.awaits_next, self.applied + 1),

@@ -125,6 +125,7 @@ impl WatchStream {
             let copy = Box::new(node.clone());
             self.inputs.push(Input::Copy(purpose, applied, copy));
         }
+
         self.inputs.drain(..).for_each(|input| self.engine.take(input, now));
         self.engine.turn(now);
         while let Some(ask) = self.engine.ask(now) {
@@ -133,6 +134,7 @@ impl WatchStream {
                 Ask::Copy(index, purpose) => self.copies.push((index, purpose)),
             }
         }
+
         let sent = mem::take(&mut *self.responses.sent.lock());
         sent.into_iter().map(decode).collect()
     }
@@ -140,7 +142,7 @@ impl WatchStream {
     fn request(&mut self, request: pb::WatchUnion) {
         let request_union = Some(request);
         let request = Request::new(pb::WatchRequest { request_union });
-        self.inputs.extend(request.map(|it| Input::Request(STREAM, it, Charge::none())));
+        self.inputs.extend(request.map(|request| Input::Request(STREAM, request, Charge::none())));
     }
 }
 
@@ -182,13 +184,13 @@ fn decode(message: Bytes) -> WatchResponse {
     }
 }
 
-fn key_value(it: pb::KeyValue) -> KeyValue {
+fn key_value(encoded: pb::KeyValue) -> KeyValue {
     KeyValue {
-        key: it.key,
-        value: it.value,
-        version: it.version.cast_unsigned(),
-        created: it.create_revision.cast_unsigned(),
-        modified: it.mod_revision.cast_unsigned(),
-        lease: it.lease,
+        key: encoded.key,
+        value: encoded.value,
+        version: encoded.version.cast_unsigned(),
+        created: encoded.create_revision.cast_unsigned(),
+        modified: encoded.mod_revision.cast_unsigned(),
+        lease: encoded.lease,
     }
 }
