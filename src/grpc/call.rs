@@ -40,14 +40,14 @@ impl Call {
     /// It shares one write with the rest of `replies`.
     pub fn send_joined(&self, message: [Bytes; 2], replies: &mut Replies) {
         let Inner { link, id, .. } = &*self.0;
-        link.update(Notice::Eventually, Some(replies), |it| it.send_joined(*id, message));
+        link.update(Notice::Eventually, Some(replies), |session| session.send_joined(*id, message));
     }
 
     /// Sends the headers of a plain HTTP response, beginning with `:status`. Its body follows as
     /// messages, and [`Status::OK`] ends it.
     pub fn send_fields(&self, fields: &[(&str, String)], replies: &mut Replies) {
         let Inner { link, id, .. } = &*self.0;
-        link.update(Notice::Eventually, Some(replies), |it| it.send_fields(*id, fields));
+        link.update(Notice::Eventually, Some(replies), |session| session.send_fields(*id, fields));
     }
 
     /// Ends the call after its queued messages. Later messages and statuses are ignored.

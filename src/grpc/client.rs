@@ -83,6 +83,7 @@ impl<S: Read + Write> Connection<S> {
         let settings = [(setting::ENABLE_PUSH, 0), (setting::INITIAL_WINDOW_SIZE, WINDOW)];
         frame::put_settings(&mut out, &settings);
         frame::put_window_update(&mut out, 0, WINDOW - DEFAULT_WINDOW);
+
         Self {
             socket,
             out,
@@ -104,6 +105,7 @@ impl<S: Read + Write> Connection<S> {
         self.call = Call { stream, ..Call::default() };
         self.call.limits.max_message = max_bytes;
         self.call.request.push([request, Bytes::new()]);
+
         let mut block = Vec::new();
         hpack::put_field(&mut block, ":method", b"POST");
         for (name, value) in headers {
@@ -111,6 +113,7 @@ impl<S: Read + Write> Connection<S> {
         }
         hpack::put_field(&mut block, "content-type", b"application/grpc");
         hpack::put_field(&mut block, "te", b"trailers");
+
         let mut pieces = block.chunks(MAX_PAYLOAD).peekable();
         let mut frame_kind = kind::HEADERS;
         while let Some(piece) = pieces.next() {
@@ -139,6 +142,7 @@ impl<S: Read + Write> Connection<S> {
                     _ => Err(Error::NotGrpc),
                 };
             }
+
             self.send()?;
             let mut bytes = vec![0; HEADER];
             self.socket.read_exact(&mut bytes)?;
@@ -160,6 +164,7 @@ impl<S: Read + Write> Connection<S> {
             if len == 0 {
                 return self.socket.write_all(&std::mem::take(&mut self.out));
             }
+
             let is_last = len == request.unsent() && !*stays_open;
             let flags = if is_last { flag::END_STREAM } else { 0 };
             frame::put(&mut self.out, kind::DATA, flags, *stream, |out| request.write(len, out));
@@ -213,6 +218,7 @@ impl<S: Read + Write> Connection<S> {
         if self.block.len() > MAX_HEADERS {
             return Err(Error::NotGrpc);
         }
+
         if frame.has(flag::END_HEADERS) {
             let block = std::mem::take(&mut self.block);
             self.decoder.decode(&block, MAX_HEADERS, |name, value| {
@@ -237,6 +243,7 @@ impl<S: Read + Write> Connection<S> {
                 frame::put_window_update(&mut self.out, stream, std::mem::take(received));
             }
         }
+
         let mut data = frame.content()?;
         while !data.is_empty() {
             match call.inbox.next(&mut data, false, &call.limits) {

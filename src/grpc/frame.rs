@@ -78,6 +78,7 @@ impl<'a> Frame<'a> {
         else {
             return Ok(None);
         };
+
         let len = u32::from_be_bytes([0, a, b, c]) as usize;
         if len > MAX_PAYLOAD {
             return Err(Violation(Reason::FrameSize, "a frame is too large"));

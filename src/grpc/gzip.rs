@@ -71,6 +71,7 @@ impl Decompression {
             let why = "the gzip data takes too long to decompress: send it uncompressed";
             return Some(Err(Status::new(Code::ResourceExhausted, why)));
         }
+
         let began = Instant::now();
         let mut buffer = [0; STEP_OUTPUT];
         loop {
@@ -90,6 +91,7 @@ impl Decompression {
                     return Some(Err(Status::new(Code::Internal, why)));
                 }
             }
+
             if Instant::now() >= until {
                 self.spent += began.elapsed();
                 return None;

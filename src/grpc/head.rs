@@ -98,9 +98,11 @@ impl HeadBuilder {
     }
 
     fn add_metadata(&mut self, name: &[u8], value: &[u8]) {
-        let fits_name = |it: &u8| it.is_ascii_graphic() && !it.is_ascii_uppercase() && *it != b':';
-        let breaks_value = |it: &u8| matches!(it, 0 | b'\r' | b'\n');
+        let fits_name =
+            |byte: &u8| byte.is_ascii_graphic() && !byte.is_ascii_uppercase() && *byte != b':';
+        let breaks_value = |byte: &u8| matches!(byte, 0 | b'\r' | b'\n');
         self.is_malformed |= !name.iter().all(fits_name) || value.iter().any(breaks_value);
+
         let metadata = &mut self.head.metadata;
         // Enough for the usual headers, so that the buffer does not grow.
         metadata.reserve(if metadata.is_empty() { 256 } else { 0 });
@@ -134,6 +136,7 @@ fn parse_timeout(value: &[u8]) -> Option<Duration> {
     if !(1..=9).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
+
     let count = digits.iter().fold(0, |count, digit| count * 10 + u64::from(digit - b'0'));
     Some(match unit {
         b'H' => Duration::from_secs(count * 3600),

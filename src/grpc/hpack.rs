@@ -40,11 +40,13 @@ impl Decoder {
         while let Some(&first) = block.first() {
             if first & 0xe0 == 0x20 {
                 // A change of the table's size must precede all fields.
-                let capacity = integer(&mut block, 5).filter(|it| *it <= MAX_TABLE && size == 0);
+                let capacity =
+                    integer(&mut block, 5).filter(|capacity| *capacity <= MAX_TABLE && size == 0);
                 self.capacity = capacity.ok_or(INVALID)?;
                 self.evict();
                 continue;
             }
+
             let (name, value) = self.next_field(first, &mut block).ok_or(INVALID)?;
             size += name.len() + value.len() + FIELD_OVERHEAD;
             if size > max_size {
@@ -52,6 +54,7 @@ impl Decoder {
             }
             field(name, value);
         }
+
         if self.literal.capacity() > MAX_TABLE {
             self.literal = Vec::new();
         }
@@ -62,6 +65,7 @@ impl Decoder {
         if first & 0x80 != 0 {
             return look_up(&self.table, integer(block, 7)?);
         }
+
         let is_added = first & 0x40 != 0;
         self.literal.clear();
         match integer(block, if is_added { 6 } else { 4 })? {
@@ -70,6 +74,7 @@ impl Decoder {
         }
         let name_len = self.literal.len();
         string(block, &mut self.literal)?;
+
         if is_added {
             self.table.push_front((self.literal[..].into(), name_len));
             self.size += self.literal.len() + FIELD_OVERHEAD;
@@ -103,6 +108,7 @@ fn integer(input: &mut &[u8], bits: u32) -> Option<usize> {
     if value < mask {
         return Some(value);
     }
+
     for shift in [0, 7, 14, 21] {
         let byte = *input.split_off_first()?;
         value += usize::from(byte & 0x7f) << shift;

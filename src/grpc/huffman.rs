@@ -37,6 +37,7 @@ pub fn decode(input: &[u8], out: &mut Vec<u8>) -> Option<()> {
             window |= u64::from(byte) << (56 - count);
             count += 8;
         }
+
         let mut complete = groups.iter().take_while(|group| group.bits <= count);
         let found = complete.find_map(|group| {
             let code = (window >> (64 - group.bits)) as u32;
@@ -47,6 +48,7 @@ pub fn decode(input: &[u8], out: &mut Vec<u8>) -> Option<()> {
             // Only padding may remain: less than a byte, all ones.
             return (count < 8 && window.leading_ones() == count).then_some(());
         };
+
         // Symbol 256 marks the end, and must not be sent.
         out.push(u8::try_from(symbol).ok()?);
         window <<= bits;

@@ -63,6 +63,7 @@ impl Link {
         if state.is_in_turn {
             return;
         }
+
         let has_written = self.fill_writer(&mut state.session);
         let needs_turn = state.session.has_output()
             || state.is_hurried
@@ -70,6 +71,7 @@ impl Link {
             || (notice == Notice::Promptly && state.session.has_events());
         let must_wake = needs_turn && !std::mem::replace(&mut state.wants_turn, true);
         drop(state);
+
         match replies {
             _ if !has_written => {}
             Some(replies) => self.conn.flush_with(replies),
@@ -90,10 +92,12 @@ impl Link {
         if !session.has_output() {
             return false;
         }
+
         let backlog = self.conn.queued();
         if backlog > MAX_BACKLOG {
             self.conn.cut("it does not read the answers to its frames");
         }
+
         let (room, mut is_accepted) = (WRITER_ROOM.saturating_sub(backlog), false);
         self.conn.buffer(|out| {
             session.write(out, room);

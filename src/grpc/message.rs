@@ -41,6 +41,7 @@ impl Inbox {
         if self.prefix_len < PREFIX {
             return Ok(None);
         }
+
         let [flag, len @ ..] = self.prefix;
         let len = u32::from_be_bytes(len) as usize;
         match flag {
@@ -52,6 +53,7 @@ impl Inbox {
             0 | 1 => return Err(limits.too_large.clone()),
             _ => return Err(Status::new(Code::Internal, "a message has an invalid flag")),
         }
+
         let received = self.content.len();
         let piece = take(data, len - received);
         if self.content.capacity() - received < piece.len() {
@@ -63,6 +65,7 @@ impl Inbox {
         if self.content.len() < len {
             return Ok(None);
         }
+
         Ok(Some(match flag {
             0 => Message::Plain(self.take_body()),
             _ => Message::Compressed(self.take_body()),
@@ -88,9 +91,9 @@ impl Inbox {
     }
 }
 
-fn take<'a>(data: &mut &'a [u8], most: usize) -> &'a [u8] {
+fn take<'a>(data: &mut &'a [u8], max_len: usize) -> &'a [u8] {
     let piece;
-    (piece, *data) = data.split_at(most.min(data.len()));
+    (piece, *data) = data.split_at(max_len.min(data.len()));
     piece
 }
 
@@ -148,6 +151,7 @@ impl Outbox {
                 out.extend_from_slice(&piece[within(from)..within(to)]);
                 start += piece.len();
             }
+
             count -= to - from;
             self.sent = to;
             if to == len {
@@ -155,6 +159,7 @@ impl Outbox {
                 (self.sent, self.total) = (0, self.total - len);
             }
         }
+
         // A long-lived stream does not keep the memory of a burst.
         if self.messages.is_empty() {
             self.messages.shrink_to(16);

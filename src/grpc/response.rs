@@ -34,6 +34,7 @@ impl Encoder {
             if alone {
                 out.extend_from_slice(GRPC_HEADERS);
             }
+
             let code = status.code as u8;
             let digits = [b'0' + code / 10, b'0' + code % 10];
             put_field(out, "grpc-status", &digits[usize::from(code < 10)..]);

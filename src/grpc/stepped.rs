@@ -58,6 +58,7 @@ impl Http2Session {
                 Err(Violation(_, why)) => return Err(why),
             }
         }
+
         let mut events = Vec::new();
         self.session.take_events(&mut events);
         let convert = |event| match event {

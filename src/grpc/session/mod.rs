@@ -1,7 +1,8 @@
 //! One HTTP/2 connection without I/O: bytes and times go in, events and bytes come out.
 //!
 //! [`receive`] handles the connection's frames, [`requests`] those that carry calls, and [`send`]
-//! schedules the output. This file has the state, and the ways in which a stream ends.
+//! schedules the output. [`concurrency`] decides how many streams a client may open. This file has
+//! the state, and the ways in which a stream ends.
 
 mod concurrency;
 mod receive;
@@ -126,6 +127,7 @@ impl Session {
         ];
         frame::put_settings(&mut urgent, &settings);
         frame::put_window_update(&mut urgent, 0, CONNECTION_WINDOW - DEFAULT_WINDOW);
+
         Self {
             flood: FloodGuard::new(now),
             concurrency: concurrency::Concurrency::new(limits.max_streams),
@@ -180,7 +182,7 @@ impl Session {
 
     /// The bytes that the client's requests and unread responses occupy.
     pub fn memory(&self) -> usize {
-        let block = self.block.as_ref().map_or(0, |it| it.bytes.capacity());
+        let block = self.block.as_ref().map_or(0, |block| block.bytes.capacity());
         let streams = self.streams.capacity() * size_of::<Stream>();
         self.inbox_memory + self.outbox_memory + self.urgent.len() + block + streams
     }
@@ -204,10 +206,13 @@ impl Session {
         if self.next_deadline.is_none_or(|next| next > now) {
             return;
         }
-        let deadlines = self.streams.iter().filter_map(|(id, it)| Some((it.deadline?, *id)));
+
+        let deadlines =
+            self.streams.iter().filter_map(|(id, stream)| Some((stream.deadline?, *id)));
         let (due, later): (Vec<_>, Vec<_>) = deadlines.partition(|(deadline, _)| *deadline <= now);
         let next = later.into_iter().map(|(deadline, _)| deadline).min();
         self.next_deadline = next.map(|next| next.max(now + EXPIRY_INTERVAL));
+
         // Go's text, so that a client reports the same error whichever side notices first.
         let status = Status::new(Code::DeadlineExceeded, "context deadline exceeded");
         due.into_iter().for_each(|(_, id)| self.fail(id, &status));
@@ -253,16 +258,19 @@ impl Session {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
+
         self.inbox_memory -= std::mem::take(&mut stream.inbox).memory();
         let outbox = std::mem::take(&mut stream.outbox);
         self.outbox_memory -= outbox.memory();
         self.unsent -= outbox.unsent();
+
         if std::mem::take(&mut stream.is_ready) {
             self.ready.retain(|ready| *ready != id);
         }
         if std::mem::take(&mut stream.is_streaming) {
             self.concurrency.end_streaming(&mut self.urgent);
         }
+
         stream.deadline = None;
         match std::mem::replace(&mut stream.state, State::Abandoned) {
             State::Open => self.events.push(Event::Close(id)),
@@ -316,6 +324,7 @@ impl Stream {
             }
             (true, false) => encoder.put_http_error(out, id, "503", &status.message),
         }
+
         if !self.is_half_closed {
             frame::put_reset(out, id, Reason::NoError);
         }

@@ -34,9 +34,10 @@ impl Session {
             Phase::Preface => return Err(Violation(Reason::Protocol, "the preface is invalid")),
             Phase::FirstSettings | Phase::Open => {}
         }
-        let enough = self.events.len() + MAX_EVENTS;
+
+        let max_events = self.events.len() + MAX_EVENTS;
         self.step_cost = 0;
-        while self.events.len() < enough
+        while self.events.len() < max_events
             && self.step_cost < MAX_STEP_COST
             && let Some(frame) = Frame::parse(&input[used..])?
         {
@@ -80,6 +81,7 @@ impl Session {
             _ => 1,
         };
         self.charge(cost, now)?;
+
         match frame.kind {
             kind::DATA => self.on_data(frame)?,
             kind::HEADERS => self.on_headers(frame, now)?,
@@ -121,6 +123,8 @@ impl Session {
                 _ => {}
             }
         }
+
+        // A new initial window also changes the windows of the streams that are already open.
         let change = initial_window - std::mem::replace(&mut self.initial_window, initial_window);
         for (id, stream) in &mut self.streams {
             stream.window += change;
@@ -129,6 +133,7 @@ impl Session {
             }
             stream.schedule(*id, &mut self.ready);
         }
+
         self.phase = Phase::Open;
         frame::put(&mut self.urgent, kind::SETTINGS, flag::ACK, 0, |_| {});
         Ok(())
@@ -139,6 +144,7 @@ impl Session {
         if increment == 0 {
             return Err(Violation(Reason::Protocol, "a window update is empty"));
         }
+
         if id == 0 {
             self.window += increment;
             if self.window > MAX_WINDOW {

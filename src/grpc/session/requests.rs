@@ -24,6 +24,7 @@ impl Session {
         if frame.has(flag::END_HEADERS) {
             return self.on_block(frame.stream, bytes, ends_stream, now);
         }
+
         self.block = Some(PartialBlock {
             stream: frame.stream,
             ends_stream,
@@ -45,6 +46,7 @@ impl Session {
         if block.bytes.len() > max_bytes || block.frames > MAX_CONTINUATIONS {
             return Err(TOO_LARGE);
         }
+
         if frame.has(flag::END_HEADERS) {
             return self.on_block(block.stream, &block.bytes, block.ends_stream, now);
         }
@@ -64,11 +66,13 @@ impl Session {
         let add = |name: &[u8], value: &[u8]| builder.add(name, value);
         let size = self.decoder.decode(block, HEADER_TOLERANCE * limit, add)?;
         self.charge(size / HEADER_BYTES_PER_FRAME, now)?;
+
         if id <= self.last_stream {
             self.on_trailers(id, ends_stream);
             return Ok(());
         }
         self.last_stream = id;
+
         let head = match size > limit {
             true => Err(Rejection::Http("431", "the headers are too large")),
             false => builder.finish(self.limits.max_http_body.is_some()),
@@ -97,6 +101,7 @@ impl Session {
         };
         let deadline = timeout.and_then(|timeout| now.checked_add(timeout));
         self.next_deadline = self.next_deadline.into_iter().chain(deadline).min();
+
         self.streams.insert(id, Stream::new(&head, self.initial_window, deadline));
         self.events.push(Event::Open(id, head));
         if ends_stream {
@@ -118,15 +123,17 @@ impl Session {
         let (id, data, len) = (frame.stream, frame.content()?, frame.payload.len() as u32);
         self.received += len;
         refill(&mut self.received, CONNECTION_WINDOW, 0, &mut self.urgent);
+
         // The client may have sent this before it learned of the stream's end.
         let stream = self.streams.get_mut(&id);
-        let Some(stream) = stream.filter(|it| !matches!(it.state, State::Abandoned)) else {
+        let Some(stream) = stream.filter(|stream| !matches!(stream.state, State::Abandoned)) else {
             return Ok(());
         };
         if stream.is_half_closed {
             self.reset(id, Reason::StreamClosed);
             return Ok(());
         }
+
         stream.received += len;
         refill(&mut stream.received, STREAM_WINDOW, id, &mut self.urgent);
         if let Err(status) = self.read_messages(id, data) {
@@ -139,9 +146,10 @@ impl Session {
 
     fn read_messages(&mut self, id: u32, mut data: &[u8]) -> Result<(), Status> {
         let stream = self.streams.get_mut(&id);
-        let Some(stream) = stream.filter(|it| matches!(it.state, State::Open)) else {
+        let Some(stream) = stream.filter(|stream| matches!(stream.state, State::Open)) else {
             return Ok(());
         };
+
         if stream.is_http {
             let before = stream.inbox.memory();
             let len = stream.inbox.add_to_body(std::mem::take(&mut data));
@@ -150,6 +158,7 @@ impl Session {
                 return Err(Status::new(Code::OutOfRange, "the body is too large"));
             }
         }
+
         while !data.is_empty() {
             let before = stream.inbox.memory();
             let message = stream.inbox.next(&mut data, stream.accepts_gzip, &self.limits)?;
@@ -163,6 +172,7 @@ impl Session {
                 self.events.push(Event::Message(id, message));
             }
         }
+
         if self.inbox_memory > self.limits.max_partial {
             let why = "too many large messages are being received on this connection";
             return Err(Status::new(Code::ResourceExhausted, why));

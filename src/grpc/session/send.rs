@@ -15,7 +15,7 @@ impl Session {
     /// Sends the headers of a plain HTTP response. Its body follows as messages.
     pub fn send_fields(&mut self, id: u32, fields: &[(&str, String)]) {
         let stream = self.streams.get_mut(&id);
-        if let Some(stream) = stream.filter(|it| matches!(it.state, State::Open)) {
+        if let Some(stream) = stream.filter(|stream| matches!(stream.state, State::Open)) {
             stream.has_sent_headers = true;
             self.encoder.put_fields(&mut self.urgent, id, fields);
         }
@@ -24,9 +24,10 @@ impl Session {
     /// As [`send`](Self::send), for a message in two pieces.
     pub fn send_joined(&mut self, id: u32, message: [Bytes; 2]) {
         let stream = self.streams.get_mut(&id);
-        let Some(stream) = stream.filter(|it| matches!(it.state, State::Open)) else {
+        let Some(stream) = stream.filter(|stream| matches!(stream.state, State::Open)) else {
             return;
         };
+
         // The call has had its effect, and clients take `ResourceExhausted` for a refusal.
         if u32::try_from(message[0].len() + message[1].len()).is_err() {
             let why = "the response exceeds 4 GiB";
@@ -36,6 +37,7 @@ impl Session {
             let why = "a response was dropped, because too many on this connection are unread";
             return self.fail(id, &Status::new(Code::Unknown, why));
         }
+
         if !std::mem::replace(&mut stream.is_streaming, true) {
             self.concurrency.begin_streaming(&mut self.urgent);
         }
@@ -55,6 +57,7 @@ impl Session {
         if std::mem::take(&mut stream.is_streaming) {
             self.concurrency.end_streaming(&mut self.urgent);
         }
+
         match stream.state {
             State::Open => {
                 self.events.push(Event::Close(id));
@@ -82,7 +85,7 @@ impl Session {
     }
 
     pub fn unsent_of(&self, id: u32) -> usize {
-        self.streams.get(&id).map_or(0, |it| it.outbox.unsent())
+        self.streams.get(&id).map_or(0, |stream| stream.outbox.unsent())
     }
 
     /// Whether [`write`](Self::write) has anything to do, given room.
@@ -112,6 +115,7 @@ impl Session {
         if count == 0 {
             return;
         }
+
         if !std::mem::replace(&mut stream.has_sent_headers, true) {
             self.encoder.put_headers(out, id);
         }
@@ -123,6 +127,7 @@ impl Session {
         self.window -= count as i64;
         stream.window -= count as i64;
         self.flood.note_progress();
+
         match &stream.state {
             State::Finishing(status) if stream.outbox.unsent() == 0 => {
                 stream.put_end(id, status, &mut self.encoder, out);
