@@ -55,7 +55,8 @@ struct LoadError(Error);
 impl Transient for LoadError {
     fn is_transient(&self) -> bool {
         let signs = ["; try again", "takes too long to compile"];
-        matches!(&self.0, Error::No { reason, .. } if signs.iter().any(|it| reason.contains(it)))
+        matches!(&self.0, Error::No { reason, .. }
+            if signs.iter().any(|sign| reason.contains(sign)))
     }
 }
 
@@ -72,6 +73,7 @@ pub(super) fn load(clerk: &Clerk, words: Vec<Bytes>) -> Result<(), Error> {
         Err(error) if matches!(error.kind(), Kind::No | Kind::Usage) => error,
         other => return other.map(drop),
     };
+
     let status = leader_status(clerk).ok().flatten();
     let reason = status.and_then(|status| unsupported_at(status.level));
     let server = clerk.leader().unwrap_or_default();
@@ -81,7 +83,7 @@ pub(super) fn load(clerk: &Clerk, words: Vec<Bytes>) -> Result<(), Error> {
 /// The names of a store's libraries.
 pub fn names(clerk: &Clerk) -> Result<Vec<Vec<u8>>, Error> {
     let libraries = read(clerk)?;
-    let names = libraries.iter().filter_map(|it| Library::name_in(&it.code));
+    let names = libraries.iter().filter_map(|library| Library::name_in(&library.code));
     Ok(names.map(|name| name.to_vec()).collect())
 }
 
@@ -123,12 +125,14 @@ pub fn import(code: Bytes, sink: &Sink) -> Result<(), Failure> {
     if !sink.prefix.is_empty() {
         return Ok(());
     }
+
     let Some(name) = Library::name_in(&code) else {
         let why = "its code must begin with a line such as #!lua name=NAME";
         sink.report.skip("a library", why);
         return Ok(());
     };
     let what = format!("library {}", name.escape_ascii());
+
     if sink.loader.is_none() {
         // Like loading a library, this query needs an administrator.
         let is_denied = sink.forecast.is_some()
@@ -140,6 +144,7 @@ pub fn import(code: Bytes, sink: &Sink) -> Result<(), Failure> {
         }
         return Ok(());
     }
+
     let words = vec!["loadlibrary".into(), code, "replace".into()];
     match load(sink.clerk, words) {
         Ok(()) => sink.report.note(&format!("{what} imported")),
@@ -156,6 +161,7 @@ pub fn of_redis(redis: &mut Client, sink: &Sink) -> io::Result<Vec<Bytes>> {
     if !sink.prefix.is_empty() {
         return Ok(codes);
     }
+
     let count = match redis.call(&[b"FUNCTION", b"LIST", b"WITHCODE"])? {
         Reply::Array(count) => count,
         // The import of the keys reports this.
@@ -174,6 +180,7 @@ pub fn of_redis(redis: &mut Client, sink: &Sink) -> io::Result<Vec<Bytes>> {
         }
         other => return Err(unexpected(other)),
     };
+
     for _ in 0..count {
         // The code is the last element of a library's description.
         match last_element(redis)? {

@@ -116,6 +116,7 @@ impl Open {
     fn check(&mut self, row_type: RowType, row: &[Bytes], max_bytes: u64) -> Result<(), String> {
         let longest = row.iter().map(Bytes::len).max().unwrap_or(0);
         Limits::default().check_put(&self.key.name, longest)?;
+
         let new = || Collection::new(row_type.kind());
         let built = self.built.get_or_insert_with(new);
         if built.size() as u64 > max_bytes {
@@ -131,6 +132,7 @@ impl Sink<'_> {
         let Some((key, life)) = self.admit(key, expiry)? else {
             return Ok(());
         };
+
         if let Some(loader) = &mut self.loader {
             loader.put(key, value, life)?;
         } else if let Err(why) = self.check_string(&key, value.len()) {
@@ -157,6 +159,7 @@ impl Sink<'_> {
         if self.loader.is_none() && self.forecast.is_none() {
             return Ok(None);
         }
+
         let targets: Vec<Key> = keys
             .iter()
             .filter(|(key, _)| key.name.starts_with(self.prefix))
@@ -166,6 +169,7 @@ impl Sink<'_> {
                 name: key.name.clone(),
             })
             .collect();
+
         for batch in targets.chunks(LOOKUP_KEYS) {
             self.check_interrupt()?;
             let jobs = batch
@@ -175,6 +179,7 @@ impl Sink<'_> {
                 Err(Error::No { .. }) => return Ok(batch.first().cloned()),
                 results => results?,
             };
+
             for (key, replies) in batch.iter().zip(results) {
                 match replies {
                     Ok(replies) if matches!(replies.as_slice(), [Value::Int(0)]) => {}
@@ -203,6 +208,7 @@ impl Sink<'_> {
             return Ok(());
         };
         open.has_rows = true;
+
         if let Some(why) = unsupported_row(self.version, row_type, row.len()) {
             self.report.skip_key(&open.key, why);
             self.abandon();
@@ -214,6 +220,7 @@ impl Sink<'_> {
             self.abandon();
             return Ok(());
         }
+
         if let Some(loader) = &mut self.loader {
             return loader.row(row_type, row);
         }
@@ -230,6 +237,7 @@ impl Sink<'_> {
             self.abandon();
             return Ok(());
         };
+
         self.count();
         if let Some(built) = open.built {
             let footprint = Footprint::of_collection(&open.key, &built, open.life);
@@ -272,6 +280,7 @@ impl Sink<'_> {
         if !key.name.starts_with(self.prefix) {
             return Ok(None);
         }
+
         let life = match (expiry, self.leased_ttl) {
             (Expiry::Never, _) => Life::UntilDeleted,
             (Expiry::In(ms), _) => Life::For(ms.max(1)),
@@ -282,6 +291,7 @@ impl Sink<'_> {
                 return Ok(None);
             }
         };
+
         if let Some(origins) = &mut self.origins {
             let hash = origins.hasher().hash_one(&key.name);
             let first = *origins.entry(hash).or_insert(key.database);
@@ -294,6 +304,7 @@ impl Sink<'_> {
                 return Ok(None);
             }
         }
+
         key.database = self.database.unwrap_or(key.database);
         Ok(Some((key, life)))
     }

@@ -30,6 +30,7 @@ impl Spool {
             if (read as u64) < CHUNK_BYTES {
                 break;
             }
+
             spool.incomplete = if interrupt.is_set() {
                 Some("cancelled".into())
             } else if spool.len() > limit {
@@ -61,6 +62,7 @@ impl Spool {
             Some(file) => file,
             none => none.insert(unlinked_file()?),
         };
+
         check_space(file, bytes)?;
         file.write_all(&self.tail)?;
         self.file_bytes = bytes;

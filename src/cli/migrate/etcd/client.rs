@@ -57,13 +57,15 @@ impl Url {
             (Some(("etcd", rest)), None) | (Some(("etcds", rest)), Some(_)) => rest,
             _ => return Err("etcds:// and --etcd-ca FILE must be used together".into()),
         };
+
         let (login, host) = rest.rsplit_once('@').unwrap_or(("", rest));
         let host = host.strip_suffix('/').unwrap_or(host);
         if host.contains(['/', '?', ',']) {
             return Err("the URL must end in one HOST or HOST:PORT; see also --prefix".into());
         }
         let addresses = [host.to_string(), format!("{host}:2379")];
-        let address = addresses.into_iter().find(|it| dial::is_valid(it));
+        let address = addresses.into_iter().find(|address| dial::is_valid(address));
+
         let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let has_percent = login.contains('%');
         let login = match (login.split_once(':'), std::env::var("ETCDCTL_PASSWORD")) {
@@ -74,6 +76,7 @@ impl Url {
                 return Err("give USER:PASSWORD in the URL, or set ETCDCTL_PASSWORD".into());
             }
         };
+
         Ok(Self {
             address: address.ok_or("the URL has no valid HOST or HOST:PORT")?,
             login,
@@ -141,7 +144,7 @@ impl From<client::Error> for Error {
             client::Error::TooLarge => Self::TooLarge,
             client::Error::NotGrpc => Self::Malformed,
             client::Error::Status { code, message } => {
-                Self::of_server(message, TRANSIENT.iter().any(|it| *it as u8 == code))
+                Self::of_server(message, TRANSIENT.iter().any(|transient| *transient as u8 == code))
             }
         }
     }
@@ -177,7 +180,7 @@ impl Error {
     }
 
     pub fn says(&self, text: &str) -> bool {
-        matches!(self, Self::Refused(it) | Self::Unavailable(it) if it.contains(text))
+        matches!(self, Self::Refused(why) | Self::Unavailable(why) if why.contains(text))
     }
 
     pub fn closed() -> Self {
@@ -232,15 +235,18 @@ impl Client {
             cluster_id: 0,
             outages: Arc::default(),
         };
+
         let request = pb::StatusRequest {};
-        let mut answer = etcd.exchange::<pb::StatusResponse>(PROBE, &request);
-        if matches!(answer, Err(Error::Io(_) | Error::Malformed)) {
+        let mut reply = etcd.exchange::<pb::StatusResponse>(PROBE, &request);
+        if matches!(reply, Err(Error::Io(_) | Error::Malformed)) {
             etcd.gateway = Some(Gateway::new(url, timeout));
-            answer = etcd.exchange(STATUS, &request);
+            reply = etcd.exchange(STATUS, &request);
         }
-        if !matches!(answer, Err(Error::Refused(_) | Error::Unavailable(_))) {
-            answer?;
+        // An error from etcd itself, as for the probe's unknown method, shows that it is there.
+        if !matches!(reply, Err(Error::Refused(_) | Error::Unavailable(_))) {
+            reply?;
         }
+
         retry::run(&|| true, || etcd.log_in())?;
         Ok(etcd)
     }
@@ -277,7 +283,7 @@ impl Client {
         const STALE: [&str; 3] = ["invalid auth token", "auth store is old", "name is empty"];
         retry::run(&|| true, || {
             let mut result = self.exchange::<T>(method, request);
-            let is_stale = |error: &Error| STALE.iter().any(|it| error.says(it));
+            let is_stale = |error: &Error| STALE.iter().any(|text| error.says(text));
             if result.as_ref().is_err_and(is_stale) {
                 result = self.log_in().and_then(|()| self.exchange(method, request));
             }
@@ -292,7 +298,8 @@ impl Client {
     /// back as a cluster of its own, while the application continues on the other members.
     pub fn range(&mut self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
         let reply: pb::RangeResponse = self.call(RANGE, request)?;
-        let id = reply.header.as_ref().map_or(0, |it| it.cluster_id);
+        let id = reply.header.as_ref().map_or(0, |header| header.cluster_id);
+
         let first = self.cluster_id;
         if first != 0 && id != first {
             return Err(Error::Refused(format!(
@@ -301,6 +308,7 @@ impl Client {
                  and import again"
             )));
         }
+
         self.cluster_id = id;
         Ok(reply)
     }
@@ -309,6 +317,7 @@ impl Client {
         let Some((name, password)) = self.url.login.clone() else {
             return Ok(());
         };
+
         self.token = None;
         let request = pb::AuthenticateRequest { name, password };
         match self.exchange::<pb::AuthenticateResponse>(AUTHENTICATE, &request) {
@@ -334,6 +343,7 @@ impl Client {
         if let Some(gateway) = &mut self.gateway {
             return gateway.call(method.1, self.token.as_deref(), request);
         }
+
         let mut connection = self.start(method, request, MAX_REPLY)?;
         let (Some(reply), None) = (connection.response()?, connection.response()?) else {
             return Err(Error::Malformed);
@@ -350,9 +360,11 @@ impl Client {
     ) -> Result<(), Error> {
         let request_union = Some(pb::WatchUnion::Create(request));
         let request = pb::WatchRequest { request_union };
+
         if let Some(gateway) = &self.gateway {
             return gateway.stream(WATCH.1, self.token.as_deref(), &request, each);
         }
+
         let mut connection = self.start(WATCH, &request, MAX_WATCH_RESPONSE)?;
         // etcd's gRPC proxy ends a watch with its requests.
         connection.keep_open();
@@ -372,6 +384,7 @@ impl Client {
             Some(connection) => connection,
             None => Connection::new(Duplex(self.url.connect(&["h2"], self.timeout)?)),
         };
+
         let path = format!("/etcdserverpb.{}", method.0);
         let mut headers = vec![
             (":scheme", self.url.tls.as_ref().map_or("http", |_| "https")),
@@ -381,6 +394,7 @@ impl Client {
             ("hasleader", "true"),
         ];
         headers.extend(self.token.as_deref().map(|token| ("token", token)));
+
         connection.start(&headers, request.encode_to_vec().into(), max_bytes);
         Ok(connection)
     }

@@ -127,15 +127,19 @@ impl<'a> Copy<'a> {
                 other => break other.map_err(|error| self.failed(error))?,
             }
         };
+
         // In the same history, a deletion or a new key would have a later revision than the copy.
-        if saved.created.iter().chain([&saved.revision]).any(|it| *it <= self.revision) {
+        if saved.created.iter().chain([&saved.revision]).any(|revision| *revision <= self.revision)
+        {
             crate::cli::migrate::follow::check_loss(saved.deleted.len(), self.inventory.len())?;
         }
         self.revision = saved.revision;
+
         // Deletions come first, to make room. Their revisions are unknown.
         for key in saved.deleted {
             self.delete(key, 0)?;
         }
+
         let first = self.last_created + 1;
         let raised = self.plan_creation(saved.created);
         saved.places.sort_unstable();
@@ -145,15 +149,18 @@ impl<'a> Copy<'a> {
             let read = saved.file.read_exact_at(&mut bytes, offset);
             let read = read.and_then(|()| codec::decode(&bytes).map_err(io::Error::other));
             let found: KeyValue = read.map_err(|error| self.failed(error))?;
+
             let place = raised.binary_search(&found.created);
-            let created = place.map_or(found.created, |it| first + it as u64);
+            let created = place.map_or(found.created, |rank| first + rank as u64);
             has_moved_lock |= found.lease != 0 && created != found.created;
             let is_new = self.is_new(&found);
             self.put(found, is_new.then_some(created))?;
+
             if interrupt.is_set() {
                 return Err(Failure::Interrupted);
             }
         }
+
         if has_moved_lock {
             self.report.note(
                 "warning: this cluster's history starts after some leased keys were created, so \
@@ -172,17 +179,20 @@ impl<'a> Copy<'a> {
         let mut created = Vec::new();
         let mut deleted = Vec::new();
         let mut offset = 0;
+
         while let Some(start) = pages.start.clone() {
             let mut page = match pages.read(&mut self.etcd) {
                 Ok(page) => page.unwrap_or_default(),
                 Err(error) => return Ok(Err(error)),
             };
+
             for (key, _) in between(&self.inventory, start, pages.start.clone()) {
-                if page.binary_search_by(|it| it.key.cmp(key)).is_err() {
+                if page.binary_search_by(|found| found.key.cmp(key)).is_err() {
                     deleted.push(key.clone());
                 }
             }
-            page.retain(|it| self.inventory.get(&it.key) != Some(&Summary::of(it)));
+
+            page.retain(|found| self.inventory.get(&found.key) != Some(&Summary::of(found)));
             for found in page {
                 let bytes = codec::to_bytes(&found);
                 file.write_all(&bytes).map_err(|error| self.failed(error))?;
@@ -190,18 +200,20 @@ impl<'a> Copy<'a> {
                 created.extend(self.is_new(&found).then_some(found.created));
                 offset += bytes.len() as u64;
             }
+
             self.renew_leases()?;
             self.report.bar.set_position(places.len() as u64);
             if interrupt.is_set() {
                 return Err(Failure::Interrupted);
             }
         }
-        let file = file.into_inner().map_err(|it| self.failed(it.into_error()))?;
+
+        let file = file.into_inner().map_err(|error| self.failed(error.into_error()))?;
         Ok(Ok(Saved { revision: pages.revision, file: file.file, places, created, deleted }))
     }
 
     fn is_new(&self, found: &KeyValue) -> bool {
-        self.inventory.get(&found.key).is_none_or(|it| it.created != found.created)
+        self.inventory.get(&found.key).is_none_or(|known| known.created != found.created)
     }
 
     /// Returns the revisions of creation that are too low, ascending. They become those after
@@ -236,6 +248,7 @@ impl<'a> Copy<'a> {
             // A shared name would keep its whole reply in memory.
             self.inventory.insert(Bytes::copy_from_slice(&found.key), Summary::of(&found));
         }
+
         let Some(value) = found.value else {
             self.skip_key(&found.key, TOO_LARGE);
             return Ok(());
@@ -246,14 +259,15 @@ impl<'a> Copy<'a> {
             (id, None) => {
                 if !self.held.contains_key(&id) {
                     // A long lease must not end early if the import is interrupted.
-                    let own = self.etcd.lease(id).map_err(|error| self.failed(error))?;
-                    let ttl = own.map_or(HELD_TTL, |it| it.granted.max(HELD_TTL));
+                    let at_source = self.etcd.lease(id).map_err(|error| self.failed(error))?;
+                    let ttl = at_source.map_or(HELD_TTL, |lease| lease.granted.max(HELD_TTL));
                     self.held.insert(id, ttl);
                     self.queue(Step::Lease(lease(id, ttl, ttl)))?;
                 }
                 Life::Lease(id)
             }
         };
+
         self.queue(Step::Put(Put {
             key: found.key,
             value,
@@ -287,12 +301,14 @@ impl<'a> Copy<'a> {
         if self.held.is_empty() || self.renewed.elapsed() < RENEWAL_INTERVAL {
             return Ok(());
         }
+
         self.renewed = Instant::now();
         // A lease that has ended at the source gets its last renewal, which outlasts the lag.
         let held = self.held.clone();
         if let Some(existing) = self.leases_of_source()? {
             self.held.retain(|id, _| existing.contains(id));
         }
+
         for (id, ttl) in held {
             self.queue(Step::Lease(lease(id, ttl, ttl)))?;
         }
@@ -304,13 +320,16 @@ impl<'a> Copy<'a> {
         let Some(first) = steps.first() else {
             return Ok(());
         };
+
         let error = match self.clerk.import(steps) {
             Ok(()) => {
-                self.written += steps.iter().filter(|it| matches!(it, Step::Put(_))).count() as u64;
+                self.written +=
+                    steps.iter().filter(|step| matches!(step, Step::Put(_))).count() as u64;
                 return Ok(());
             }
             Err(error) => error,
         };
+
         let is_refused = is_about_keys(&error) || error.kind() == Kind::Usage;
         match first {
             _ if is_refused && steps.len() > 1 => {
@@ -367,16 +386,19 @@ impl<'a> Copy<'a> {
         let held = BTreeSet::from_iter(std::mem::take(&mut self.held).into_keys());
         let newer = Vec::from_iter(held.iter().copied().filter(|id| !leases.contains_key(id)));
         leases.extend(self.look_up(newer)?);
+
         // Afterwards, because a member that has just been cut off still answers those lookups.
         let head = self.head().map_err(|error| self.failed(error))?;
         self.queue(Step::Compact(head.saturating_add(HEADROOM)))?;
         self.flush()?;
+
         for (id, found) in leases {
-            let own = found.map(|it| lease(id, it.granted, it.left.max(TIME_TO_RECONNECT)));
+            let at_source =
+                found.map(|found| lease(id, found.granted, found.left.max(TIME_TO_RECONNECT)));
             let ended = lease(id, Duration::ZERO, Duration::ZERO);
-            match own {
-                _ if held.contains(&id) => self.queue(Step::Lease(own.unwrap_or(ended)))?,
-                Some(own) => self.queue(Step::NewLease(own))?,
+            match at_source {
+                _ if held.contains(&id) => self.queue(Step::Lease(at_source.unwrap_or(ended)))?,
+                Some(at_source) => self.queue(Step::NewLease(at_source))?,
                 None => {}
             }
         }

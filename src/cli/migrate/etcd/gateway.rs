@@ -38,6 +38,7 @@ impl Gateway {
             Err(Error::Io(_)) if is_reused => self.exchange(&request)?,
             other => other?,
         };
+
         match status {
             200 => T::from_json(&parse(&body)?).or(Err(Error::Malformed)),
             _ => Err(refusal(status, &body)),
@@ -48,7 +49,7 @@ impl Gateway {
         let host = &self.url.address;
         let mut body = String::new();
         message.write_json(&mut body);
-        let token = token.map_or(String::new(), |it| format!("Authorization: {it}\r\n"));
+        let token = token.map_or(String::new(), |token| format!("Authorization: {token}\r\n"));
         format!(
             "POST /v3/{method} HTTP/1.1\r\nHost: {host}\r\nContent-Type: application/json\r\n\
              {token}Content-Length: {}\r\n\r\n{body}",
@@ -70,14 +71,17 @@ impl Gateway {
         if head.status != 200 || !head.is_chunked {
             return Err(refusal(head.status, &head.read_body(&mut input)?));
         }
+
         let mut line = Vec::new();
         while let size @ 1.. = read_chunk_size(&mut input)? {
             let start = line.len();
             read_more(&mut input, size, (&mut line, MAX_WATCH_RESPONSE))?;
             read_line(&mut input)?;
+
+            // Each response is one line, which may span chunks.
             if let Some(end) = line[start..].iter().rposition(|byte| *byte == b'\n') {
                 let rest = line.split_off(start + end + 1);
-                for complete in line.split(|byte| *byte == b'\n').filter(|it| !it.is_empty()) {
+                for complete in line.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
                     let fields = parse(complete)?;
                     let failed = || Error::Unavailable(fields["error"]["message"].to_string());
                     let result = fields.get("result").ok_or_else(failed)?;
@@ -138,15 +142,17 @@ impl Head {
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut response = httparse::Response::new(&mut headers);
         response.parse(&head).or(Err(Error::Malformed))?;
+
         let header = |name: &str| {
             let mut headers = response.headers.iter();
-            let found = headers.find(|it| it.name.eq_ignore_ascii_case(name));
-            found.map(|it| String::from_utf8_lossy(it.value))
+            let found = headers.find(|header| header.name.eq_ignore_ascii_case(name));
+            found.map(|header| String::from_utf8_lossy(header.value))
         };
         if header("server").is_some_and(|name| name == "raftkv") {
             return Err(Error::NotEtcd);
         }
-        let length = header("content-length").map(|it| it.parse().or(Err(Error::Malformed)));
+
+        let length = header("content-length").map(|text| text.parse().or(Err(Error::Malformed)));
         Ok(Self {
             status: response.code.ok_or(Error::Malformed)?,
             is_chunked: header("transfer-encoding").is_some(),

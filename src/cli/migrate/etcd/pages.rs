@@ -64,6 +64,7 @@ impl Pages {
         let Some(key) = self.start.clone() else {
             return Ok(None);
         };
+
         let mut request =
             RangeRequest { key, revision: self.revision as i64, ..range(&self.scope) };
         let page = loop {
@@ -74,13 +75,15 @@ impl Pages {
                 other => break other?,
             }
         };
+
         if self.revision == 0 {
             self.revision = revision_of(&page)?;
         }
-        let largest = page.kvs.iter().map(|it| it.key.len() + it.value.len()).max();
+        let largest = page.kvs.iter().map(|entry| entry.key.len() + entry.value.len()).max();
         if let Some(bytes) = largest {
             self.limit = (PAGE_BYTES / bytes.max(1)).clamp(1, MAX_LIMIT.min(self.limit * 2));
         }
+
         match page.kvs.last() {
             _ if !page.more => self.leave_scope(),
             Some(last) if last.key >= request.key => {
@@ -93,7 +96,8 @@ impl Pages {
             // The import would read the same pages forever.
             _ => return Err(Error::Malformed),
         }
-        let keys = page.kvs.into_iter().map(|it| KeyValue::of(it, !request.keys_only));
+
+        let keys = page.kvs.into_iter().map(|entry| KeyValue::of(entry, !request.keys_only));
         Ok(Some(keys.collect()))
     }
 

@@ -17,7 +17,7 @@ use crate::kv::Expiry;
 
 /// How many leases are remembered, at most.
 const MAX_LEASES: usize = 100_000;
-/// How many connections look up leases, which etcd tells only one by one.
+/// How many connections look up leases, for which etcd needs one request each.
 const LEASE_CONNECTIONS: usize = 8;
 const MIN_LEASES_PER_CONNECTION: usize = 32;
 
@@ -60,7 +60,7 @@ pub fn revision_of(reply: &pb::RangeResponse) -> Result<u64, Error> {
     Ok(header.revision.unsigned_abs())
 }
 
-/// `None` for what etcd does not tell, as it may to root only.
+/// `None` if etcd refuses the request, which may need root, or if the reply is too large.
 fn optional<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
         Err(Error::Refused(_) | Error::TooLarge) => Ok(None),
@@ -89,14 +89,14 @@ impl Client {
 
     pub fn database_bytes(&mut self) -> Result<Option<u64>, Error> {
         let status = self.call::<pb::StatusResponse>(STATUS, &pb::StatusRequest {});
-        Ok(optional(status)?.map(|it| it.db_size.unsigned_abs()))
+        Ok(optional(status)?.map(|status| status.db_size.unsigned_abs()))
     }
 
     pub fn lease_ids(&mut self, prefix: &[u8]) -> Result<Option<BTreeSet<i64>>, Error> {
         // A member lists its own state, which a linearizable read brings up to date.
         self.head(prefix, 0)?;
         let reply = self.call::<pb::LeaseLeasesResponse>(LEASES, &pb::LeaseLeasesRequest {});
-        Ok(optional(reply)?.map(|reply| reply.leases.iter().map(|it| it.id).collect()))
+        Ok(optional(reply)?.map(|reply| reply.leases.iter().map(|lease| lease.id).collect()))
     }
 
     /// `None` if the lease has ended.
@@ -123,6 +123,7 @@ impl Client {
                 };
                 workers.push(thread::Builder::new().spawn_scoped(scope, work)?);
             }
+
             let mut found = Vec::new();
             for worker in workers {
                 found.extend(worker.join().expect("a lookup does not panic")?);
@@ -138,6 +139,7 @@ pub fn read(source: &Client, sink: &mut Sink) -> Result<(), Failure> {
     let mut etcd = source.fork();
     let mut pages = Pages::new(sink.prefix);
     let mut leases = Leases::default();
+
     loop {
         let page = match pages.read(&mut etcd) {
             Ok(Some(page)) => page,
@@ -154,12 +156,14 @@ pub fn read(source: &Client, sink: &mut Sink) -> Result<(), Failure> {
             }
             Err(error) => return Err(failed(error)),
         };
+
         for found in page {
             let key = Key { database: 0, name: found.key };
             let Some(value) = found.value else {
                 sink.report.skip_key(&key, TOO_LARGE);
                 continue;
             };
+
             let expiry = match found.lease {
                 0 => Some(Expiry::Never),
                 _ if sink.leased_ttl.is_some() => Some(Expiry::Lease(0)),
@@ -172,6 +176,7 @@ pub fn read(source: &Client, sink: &mut Sink) -> Result<(), Failure> {
         }
         sink.check_interrupt()?;
     }
+
     let head = etcd.head(sink.prefix, pages.revision).map_err(failed)?;
     warn_of_changes(pages.revision, head, sink.report);
     Ok(())
@@ -218,7 +223,7 @@ impl Leases {
     }
 
     fn look_up(&mut self, etcd: &mut Client, id: i64) -> Result<(Instant, Duration), Error> {
-        let left = etcd.lease(id)?.map_or(Duration::ZERO, |it| it.left);
+        let left = etcd.lease(id)?.map_or(Duration::ZERO, |lease| lease.left);
         let found = (Instant::now(), left);
         if self.0.len() == MAX_LEASES {
             self.0.clear();

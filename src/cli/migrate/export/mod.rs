@@ -86,6 +86,7 @@ impl Args {
             None | Some(b"jsonl") => return Err("--for and --leased-ttl need --format rdb".into()),
             Some(_) => return Err("--format must be jsonl or rdb".into()),
         };
+
         let prefix = arguments.take("--prefix").unwrap_or_default();
         Ok(Self {
             file: arguments.operand().and_then(|word| path(&word)),
@@ -168,6 +169,7 @@ impl Keys<'_> {
             }
             Ok(())
         };
+
         let began_ms = self.began_ms;
         let (machine, state) = match &mut self.source {
             Source::Backup(backup) => {
@@ -175,16 +177,18 @@ impl Keys<'_> {
                 return Ok(backup.revision());
             }
             Source::Page(records, revision) => {
-                records.iter().try_for_each(|it| pass_on(it, began_ms))?;
+                records.iter().try_for_each(|record| pass_on(record, began_ms))?;
                 return Ok(*revision);
             }
             Source::Snapshot(passes) => passes.pop().expect("there are at most two passes"),
         };
+
         let invalid = |why: io::Error| Failure::Input(format!("cannot read the snapshot: {why}"));
         let store = Kv::of_identity(&machine);
         let store = store.ok_or_else(|| invalid(io::Error::other("kvcli is too old for it")))?;
         let mut state = without_newer_extension(state).map_err(invalid)?;
         let records = Records::new(&mut state, store.limits()).map_err(invalid)?;
+
         let revision = records.revision();
         let now_ms = records.unix_ms().unwrap_or(began_ms);
         for record in records {
@@ -210,10 +214,11 @@ impl Export<'_> {
     /// Writes a temporary file and renames it, so that a failed export never looks complete.
     pub fn to_file(&self, path: &Path) -> Result<Exported, Failure> {
         check_absent(path)?;
-        if self.args.rdb.is_none() && path.extension().is_some_and(|it| it == "rdb") {
+        if self.args.rdb.is_none() && path.extension().is_some_and(|extension| extension == "rdb") {
             let warning = "warning: writing JSON Lines. For an RDB file, add --format rdb";
             write_line(&mut io::stderr(), warning);
         }
+
         let unfinished = path.with_added_extension(random_name());
         let write = || {
             let mut options = File::options();
@@ -224,6 +229,7 @@ impl Export<'_> {
             fs::rename(&unfinished, path)?;
             Ok(exported)
         };
+
         write().map_err(|failure| {
             let _ = fs::remove_file(&unfinished);
             match failure {
@@ -253,9 +259,11 @@ impl Export<'_> {
         };
         let read = self.args.has_libraries.then(|| libraries::read(self.clerk));
         let functions = read.transpose()?.unwrap_or_default();
+
         if let Some(options) = self.args.rdb {
             return rdb::write(&mut keys, &functions, options, out, bar);
         }
+
         let revision = keys.visit(|record, _| {
             bar.inc(1);
             lines::write(out, record)
@@ -280,28 +288,32 @@ impl Export<'_> {
         if self.is_in_other_databases()? == Some(true) {
             return Ok(None);
         }
+
         let scan = Scan::prefix(self.args.prefix.clone());
         let read = self.clerk.txn().scan(scan).commit()?;
         let Some(Outcome::Records { records, next }) = read.outcomes.into_iter().next() else {
             return Err(Error::BadAnswer("a range was answered without records".into()));
         };
+
         let elsewhere = self.is_in_other_databases()?;
         if next.is_some() || elsewhere == Some(true) {
             return Ok(None);
         }
+
         if elsewhere.is_some() {
             // A scan returns a collection or a long string as an empty string.
             let empty = records.iter().filter(|(_, record)| record.value.is_empty());
             let empty: Vec<Bytes> = empty.map(|(key, _)| key.clone()).collect();
             let mut previews = self.clerk.previews(0, &empty, 0)?.into_iter();
-            if !previews.all(|it| {
-                it.is_some_and(|it| {
-                    it.is_string() && it.length == 0 && it.modified <= read.revision
+            if !previews.all(|preview| {
+                preview.is_some_and(|preview| {
+                    preview.is_string() && preview.length == 0 && preview.modified <= read.revision
                 })
             }) {
                 return Ok(None);
             }
         }
+
         let records = records.into_iter().map(|(key, record)| Record {
             database: 0,
             key,
@@ -321,6 +333,7 @@ impl Export<'_> {
             Err(Error::No { .. }) => return Ok(None),
             results => results?,
         };
+
         let end = vec![resp::Value::text("0"), resp::Value::Array(Vec::new())];
         let nothing = [resp::Value::Array(end)];
         for replies in results {
@@ -339,11 +352,13 @@ impl Export<'_> {
             let folder = folder.display();
             Failure::Input(format!("cannot create {folder}: {error}. Set TMPDIR"))
         })?;
+
         let file = folder.join("snapshot");
         let downloaded = download(self.clerk, &file, None, self.interrupt);
         let opened = downloaded.and_then(|_| Ok(vec![open_backup(&file)?, open_backup(&file)?]));
         // The open file stays readable, and cannot be left behind.
         let _ = fs::remove_dir_all(&folder);
+
         opened.map(Source::Snapshot).map_err(|failure| match failure {
             Failure::Unfinished { sentence, code } => {
                 Failure::Unfinished { sentence: format!("{FROM_SNAPSHOT}: {sentence}"), code }

@@ -37,6 +37,7 @@ impl Options {
                 .filter(|ms| *ms > 0)
                 .ok_or("--leased-ttl must be a time such as 30s or 1h")
         };
+
         Ok(Self {
             dialect: arguments.take("--for").map(server).transpose()?,
             leased_ttl_ms: arguments.take("--leased-ttl").map(time).transpose()?,
@@ -45,8 +46,8 @@ impl Options {
 
     /// A key's TTL in the file, or why the file cannot hold the key.
     fn admit(self, record: &Record) -> Result<Option<u64>, &'static str> {
-        if matches!(&record.content, Content::Collection(all) if all.has_field_ttls())
-            && self.dialect.is_some_and(|it| it < Dialect::Redis7_4)
+        if matches!(&record.content, Content::Collection(collection) if collection.has_field_ttls())
+            && self.dialect.is_some_and(|dialect| dialect < Dialect::Redis7_4)
         {
             return Err("the TTLs of its fields need Redis 7.4 or Valkey 9.0: see HPERSIST");
         }
@@ -76,8 +77,10 @@ fn oldest_dialect(keys: &mut Keys, bar: &ProgressBar) -> Result<Dialect, Failure
         let needed = match &record.content {
             Content::String(_) => Dialect::Redis5,
             // As for `DUMP`: a server that would crash on the key refuses this version.
-            Content::Collection(all) if disputed_len(all).is_some() => Dialect::Redis8_8,
-            Content::Collection(all) => Dialect::for_type_of(all),
+            Content::Collection(collection) if disputed_len(collection).is_some() => {
+                Dialect::Redis8_8
+            }
+            Content::Collection(collection) => Dialect::for_type_of(collection),
         };
         if needed > oldest {
             oldest = needed;
@@ -85,6 +88,7 @@ fn oldest_dialect(keys: &mut Keys, bar: &ProgressBar) -> Result<Dialect, Failure
         }
         Ok(())
     })?;
+
     if let Some(key) = cause.filter(|_| oldest >= Dialect::Redis7_4) {
         let what = if oldest == Dialect::Redis7_4 { "the field TTLs" } else { "a string" };
         let warning = format!(
@@ -99,16 +103,16 @@ fn oldest_dialect(keys: &mut Keys, bar: &ProgressBar) -> Result<Dialect, Failure
 
 /// What the user must know of a key that is written.
 fn caveat(record: &Record, dialect: Dialect) -> Option<String> {
-    let Content::Collection(all) = &record.content else {
+    let Content::Collection(collection) = &record.content else {
         return None;
     };
-    if let Some(len) = disputed_len(all) {
+    if let Some(len) = disputed_len(collection) {
         return Some(format!(
             "has a string of {len} bytes, whose encoding changed in Redis 8.8 and Valkey 9.1. \
              Load the file only into the version that it is for: another may crash on this key"
         ));
     }
-    (all.kind == Kind::Stream && dialect < Dialect::Redis7_0)
+    (collection.kind == Kind::Stream && dialect < Dialect::Redis7_0)
         .then(|| "loses its counts of added and read entries, which need Redis 7.0".into())
 }
 
@@ -125,11 +129,13 @@ pub(super) fn write(
         None => oldest_dialect(keys, bar)?.max(Dialect::Redis7_0),
     };
     let mut writer = Writer::new(out, dialect)?;
+
     let mut skipped = 0;
     let mut skip = |what: String, why: &str| {
         skipped += 1;
         note(bar, &format!("skipped {what}: {why}"));
     };
+
     for library in libraries.iter() {
         let what = format!("library {}", library.name);
         if dialect < Dialect::Redis7_0 {
@@ -140,6 +146,7 @@ pub(super) fn write(
             note(bar, &format!("{what} exported. {limit}"));
         }
     }
+
     let revision = keys.visit(|record, now_ms| {
         match options.admit(record) {
             Ok(ttl_ms) => {
@@ -153,6 +160,7 @@ pub(super) fn write(
         }
         Ok(())
     })?;
+
     writer.finish()?;
     Ok(Exported { keys: bar.position(), revision, dialect: Some(dialect), skipped })
 }

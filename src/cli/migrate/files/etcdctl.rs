@@ -58,12 +58,14 @@ pub fn read(
         let invalid = format!("{name} is not the whole output of one etcdctl get: {error}");
         return Err(response.failure.unwrap_or(Failure::Input(invalid)));
     }
+
     if response.count > 0 && !response.has_keys {
         return Err(Failure::Input(format!(
             "{name} counts {} keys but has none: run etcdctl without --count-only",
             response.count
         )));
     }
+
     if response.has_keys && response.held.is_some() {
         response.put_held_if_harmless()?;
         response.sink.report.note(
@@ -84,6 +86,7 @@ impl Response<'_, '_> {
             }
             return Ok(());
         }
+
         for (key, expiry) in self.held.take().unwrap_or_default() {
             self.sink.put(key, Bytes::new(), expiry)?;
         }
@@ -99,6 +102,7 @@ impl Response<'_, '_> {
                  --keys-only. If the values are really empty, add --empty-values"
             )));
         }
+
         for (key, expiry) in held {
             self.sink.put(key, Bytes::new(), expiry)?;
         }

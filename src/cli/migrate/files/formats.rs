@@ -61,9 +61,10 @@ pub fn saved(mut input: impl Read, interrupt: &Interrupt) -> io::Result<Option<F
 
 /// Why a file with these first bytes is not read, and what to do, if its format is a known one.
 pub fn advice(head: &[u8]) -> Option<String> {
-    if let Some((_, command)) = COMPRESSED.iter().find(|it| head.starts_with(it.0)) {
+    if let Some((_, command)) = COMPRESSED.iter().find(|format| head.starts_with(format.0)) {
         return Some(format!("it is compressed. Run: {command} FILE | kvcli import -"));
     }
+
     let what = match head {
         [b'*', b'1'..=b'9', ..] | [b'#', b'T', b'S', b':', ..] => "an append-only file",
         _ if head.starts_with(b"file ") => "the manifest of an append-only file",
@@ -77,8 +78,9 @@ pub fn refuse_directory(path: &Path) -> Failure {
     let has_aof = entries.any(|entry| {
         let name = entry.file_name();
         let endings = [".aof", ".manifest", "appendonlydir"];
-        endings.into_iter().any(|it| name.to_string_lossy().ends_with(it))
+        endings.into_iter().any(|ending| name.to_string_lossy().ends_with(ending))
     });
+
     // An RDB file beside an append-only file is usually older.
     let why = if has_aof {
         format!("it holds an append-only file (AOF). {AOF_ADVICE}")

@@ -78,6 +78,7 @@ pub fn write(out: &mut dyn Write, record: &Record) -> io::Result<()> {
         Expiry::In(ms) => format!(",\"ttl_ms\":{ms}"),
         Expiry::Lease(id) => format!(",\"lease\":{id}"),
     };
+
     match &record.content {
         // As text, each zero of a bitmap would take six bytes.
         Content::String(value) if value.len() > MAX_PAYLOAD / 2 => {
@@ -100,7 +101,9 @@ fn write_collection(
     let (mut rows, mut number) = (collection.rows().peekable(), 1);
     while let Some(&(row_type, _)) = rows.peek() {
         let mut value = String::new();
-        while let Some((_, row)) = rows.next_if(|it| it.0 == row_type && value.len() < FULL_LINE) {
+        while let Some((_, row)) =
+            rows.next_if(|next| next.0 == row_type && value.len() < FULL_LINE)
+        {
             let row = match &row[..] {
                 [word] => text(word),
                 words => words.iter().map(|word| text(word)).collect(),
@@ -108,6 +111,7 @@ fn write_collection(
             value += if value.is_empty() { "" } else { "," };
             value += &row.to_string();
         }
+
         let (part, expiry) = match number {
             1 => (String::new(), expiry),
             _ => (format!(",\"part\":{number}"), ""),
@@ -125,6 +129,7 @@ pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), 
     let unreadable = |error| Failure::Input(format!("cannot read {name}: {error}"));
     let (mut line, mut bad_start) = (Vec::new(), Some(0));
     let mut assembler = Assembler::default();
+
     for number in 1_u64.. {
         line.clear();
         let read = (&mut *input).take(MAX_LINE as u64).read_until(b'\n', &mut line);
@@ -142,6 +147,7 @@ pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), 
             }
             _ => parse(line.trim_ascii_end()),
         };
+
         match parsed {
             Ok(parsed) => {
                 bad_start = None;
@@ -152,6 +158,7 @@ pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), 
                 bad_start = bad_start.map(|count| count + 1);
             }
         }
+
         if bad_start == Some(MAX_BAD_START) {
             return Err(Failure::Input(format!(
                 "cannot import {name}: expected the output of kvcli export (one JSON object per \
@@ -159,6 +166,7 @@ pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), 
             )));
         }
     }
+
     assembler.give_up("the end of the input", sink);
     Ok(())
 }
@@ -182,6 +190,7 @@ impl Assembler {
                 return sink.put(key, value, expiry);
             }
         };
+
         let kind = part.row_type.kind();
         if self.expected != Some((key.clone(), kind, part.number)) {
             self.give_up(format_args!("line {line}"), sink);
@@ -194,6 +203,7 @@ impl Assembler {
             self.broken = None;
             sink.begin(key.clone(), expiry)?;
         }
+
         for row in part.rows {
             sink.row(part.row_type, row)?;
         }
@@ -235,18 +245,21 @@ fn parse(line: &[u8]) -> Result<Parsed, String> {
         }
         why.replace(" at line 1 column ", " at column ")
     })?;
+
     let expiry = match (line.ttl_ms, line.lease) {
         (None, None) => Expiry::Never,
         (Some(0), _) => return Err("ttl_ms is 0: leave it out for no expiry".into()),
         (Some(ms), _) => Expiry::In(ms),
         (None, Some(id)) => Expiry::Lease(id),
     };
+
     let database = u8::try_from(line.db.unwrap_or(0)).ok();
-    let database = database.filter(|it| *it < DATABASES);
+    let database = database.filter(|number| *number < DATABASES);
     let key = Key {
         name: bytes("key", line.key)?,
         database: database.ok_or("db must be a number from 0 to 15")?,
     };
+
     let (number, has_more) = (line.part.unwrap_or(1), line.more.unwrap_or(false));
     let body = match line.kind.as_deref() {
         _ if number == 0 => return Err("part counts from 1".into()),
@@ -277,18 +290,20 @@ fn rows(row_type: RowType, value: Value) -> Result<Vec<Vec<Bytes>>, String> {
         Value::Array(rows) if !rows.is_empty() => rows,
         _ => return Err(format!("the value of a {name} must be a non-empty array")),
     };
-    let row = |row| {
+
+    let parse_row = |row| {
         let words = match row {
             Value::Array(words) => words,
             word => vec![word],
         };
         let words = words.into_iter().map(|word| bytes("each item", word));
         let words = words.collect::<Result<Vec<_>, _>>()?;
-        row_type.parse(&words.iter().map(|it| &it[..]).collect::<Vec<_>>())?;
+        row_type.parse(&words.iter().map(|word| &word[..]).collect::<Vec<_>>())?;
         Ok(words)
     };
-    let rows = (1..).zip(rows).map(|(place, it): (u64, _)| {
-        row(it).map_err(|why: String| format!("element {place} of the {name}: {why}"))
+
+    let rows = (1..).zip(rows).map(|(place, element): (u64, _)| {
+        parse_row(element).map_err(|why: String| format!("element {place} of the {name}: {why}"))
     });
     rows.collect()
 }

@@ -27,11 +27,11 @@ pub struct Selection {
 }
 
 pub fn unix_ms() -> i64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |it| it.as_millis() as i64)
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as i64)
 }
 
 fn open<R: Read>(name: &str, input: R) -> Result<File<BufReader<R>>, Failure> {
-    File::open(BufReader::with_capacity(256 << 10, input)).map_err(|it| invalid(name, 0, &it))
+    File::open(BufReader::with_capacity(256 << 10, input)).map_err(|error| invalid(name, 0, &error))
 }
 
 fn invalid(name: &str, position: u64, error: &Error) -> Failure {
@@ -83,11 +83,12 @@ pub fn read(
             "warning: RDB version {version} is newer than this kvcli, but all its types are known"
         ));
     }
+
     loop {
         sink.check_interrupt()?;
         let record = file.next_record();
         let (database, key, end_ms) = match record
-            .map_err(|it| invalid(name, file.position(), &it))?
+            .map_err(|error| invalid(name, file.position(), &error))?
         {
             None => return Ok(()),
             Some(Record::Key { database, name, end_ms }) => (database, Bytes::from(name), end_ms),
@@ -104,6 +105,7 @@ pub fn read(
                 continue;
             }
         };
+
         let mut value = Value::new(sink, selection, (database, key), end_ms);
         let decoded = file.value(&mut value);
         value.finish()?;
@@ -147,15 +149,17 @@ impl<'a, 'b> Value<'a, 'b> {
         end_ms: Option<i64>,
     ) -> Self {
         let now_ms = unix_ms() + selection.clock_ahead_ms;
-        let is_selected = selection.database.is_none_or(|it| it == database)
+        let is_selected = selection.database.is_none_or(|selected| selected == database)
             && end_ms.is_none_or(|end| end > now_ms)
             && name.starts_with(sink.prefix);
+
         let is_lost = database >= DATABASES.into() && sink.database.is_none();
         if is_selected && is_lost {
             let what = format!("key {} in database {database}", name.escape_ascii());
             let why = "the cluster has databases 0 to 15: choose one with --db";
             sink.report.skip(&what, why);
         }
+
         let database = u8::try_from(database).unwrap_or(u8::MAX);
         Self {
             sink,
@@ -196,6 +200,7 @@ impl Visitor for Value<'_, '_> {
             let begun = self.sink.begin(key.clone(), self.expiry);
             self.keep(begun)?;
         }
+
         let mut words = Vec::from_iter(row.iter().copied().map(Bytes::copy_from_slice));
         match row_type.parse(row) {
             Ok(Parsed::ExpiringField(.., end)) => match end.saturating_add_signed(-self.now_ms) {
@@ -205,6 +210,7 @@ impl Visitor for Value<'_, '_> {
             Ok(_) => {}
             Err(why) => self.refuse(why),
         }
+
         let added = self.sink.row(row_type, words);
         self.keep(added)
     }

@@ -228,6 +228,7 @@ impl<S: Source> Driver<'_, S> {
                 Err(Stop::Failed(failure)) => return Err(failure),
                 Err(Stop::Lost(why)) => why,
             };
+
             self.losses += 1;
             if self.losses > MAX_LOSSES {
                 return Err(Failure::Input(format!(
@@ -235,6 +236,7 @@ impl<S: Source> Driver<'_, S> {
                      delete the imported keys, and import again"
                 )));
             }
+
             self.report.note(&format!("{why}; copying again"));
             self.copies += 1;
             // Without a signal, the wait for an idle source starts over.
@@ -246,20 +248,22 @@ impl<S: Source> Driver<'_, S> {
     /// Applies changes and compares keys until it is time to switch.
     fn keep_up(&mut self) -> Result<(), Stop> {
         self.report.note("copied; following and comparing");
-        let activity = |it: Progress| (it.writes, it.outages);
+        let activity = |progress: Progress| (progress.writes, progress.outages);
         let mut active = Instant::now();
         let mut reported: Option<Instant> = None;
         let mut last_line = String::new();
         let mut compared = Compared::Partly;
+
         while !self.interrupt.is_set() {
             let before = activity(self.source.progress());
-            let is_idle = self.until.idle.is_some_and(|it| active.elapsed() >= it);
+            let is_idle = self.until.idle.is_some_and(|idle| active.elapsed() >= idle);
             if is_idle {
                 // The stream is also silent while it lags, or while the source is down.
                 self.source.catch_up()?;
             } else {
                 compared = self.advance(compared)?;
             }
+
             if reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
                 let line = self.progress_line()?;
                 reported = Some(Instant::now());
@@ -268,6 +272,7 @@ impl<S: Source> Driver<'_, S> {
                     last_line = line;
                 }
             }
+
             if activity(self.source.progress()) != before {
                 active = Instant::now();
             } else if is_idle {
@@ -282,6 +287,7 @@ impl<S: Source> Driver<'_, S> {
         let has_time = before == Compared::Fully;
         self.source.step(if has_time { POLL } else { Duration::ZERO })?;
         let compared = self.source.compare_some()?;
+
         match (before, compared) {
             (Compared::Partly, Compared::Partly) => {}
             (Compared::Partly, _) => {
@@ -310,15 +316,18 @@ impl<S: Source> Driver<'_, S> {
         let mut doubt = self.source.doubt()?;
         self.source.catch_up()?;
         let catch_up = asked.elapsed();
+
         let writes = self.source.progress().writes;
         let seconds = catch_up.as_secs_f64();
         report.note(&format!("caught up in {seconds:.2} s; comparing"));
+
         let mut comparison = Comparison { report, compared: 0, differing: 0 };
         self.source.compare_rest(&mut comparison)?;
         if doubt.is_none() {
             // The source may have been replaced during the comparison.
             doubt = self.source.doubt()?;
         }
+
         self.source.catch_up()?;
         let is_source_busy = self.source.progress().writes > writes;
         if is_source_busy {
@@ -327,6 +336,7 @@ impl<S: Source> Driver<'_, S> {
         if let Some(why) = &doubt {
             report.note(why);
         }
+
         Ok(Followed {
             changes: self.source.progress().changes,
             catch_up,

@@ -71,11 +71,14 @@ impl Source {
     fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let word = arguments.required("FILE")?;
         let (redis_tls, etcd_tls) = (tls(arguments, "redis")?, tls(arguments, "etcd")?);
-        let url = str::from_utf8(&word).ok().filter(|it| it.contains("://"));
-        let is_etcd = url.is_some_and(|it| it.starts_with("etcd://") || it.starts_with("etcds://"));
+
+        let url = str::from_utf8(&word).ok().filter(|text| text.contains("://"));
+        let is_etcd =
+            url.is_some_and(|url| url.starts_with("etcd://") || url.starts_with("etcds://"));
         if redis_tls.is_some() && (is_etcd || url.is_none()) {
             return Err("--redis-ca is for rediss:// only".into());
         }
+
         Ok(match url {
             Some(url) if is_etcd => Self::Etcd(etcd::client::Url::parse(url, etcd_tls)?),
             _ if etcd_tls.is_some() => return Err("--etcd-ca is for etcds:// only".into()),
@@ -88,7 +91,7 @@ impl Source {
 /// The options `--SERVER-ca`, `--SERVER-cert` and `--SERVER-key`.
 fn tls(arguments: &mut Arguments, server: &str) -> Result<Option<Settings>, String> {
     let files = ["ca", "cert", "key"].map(|file| arguments.take(&format!("--{server}-{file}")));
-    let (authority, own) = match files.map(|file| file.and_then(|it| path(&it))) {
+    let (authority, own) = match files.map(|file| file.and_then(|word| path(&word))) {
         [None, None, None] => return Ok(None),
         [Some(ca), None, None] => (ca, None),
         [Some(ca), Some(certificate), Some(key)] => (ca, Some((certificate, key))),
@@ -104,6 +107,7 @@ fn tls(arguments: &mut Arguments, server: &str) -> Result<Option<Settings>, Stri
 impl Args {
     pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let source = Source::parse(arguments)?;
+
         let mut time = |option: &str| {
             let parse = |text: Bytes| {
                 let time = input::duration(&String::from_utf8_lossy(&text), Duration::from_secs(1));
@@ -113,15 +117,17 @@ impl Args {
             arguments.take(option).map(parse).transpose()
         };
         let (leased_ttl, idle) = (time("--leased-ttl")?, time("--until-idle")?);
+
         let args = Self {
             source,
             prefix: arguments.take("--prefix").unwrap_or_default(),
-            database: arguments.take("--db").map(|it| database(&it)).transpose()?,
+            database: arguments.take("--db").map(|word| database(&word)).transpose()?,
             is_dry_run: arguments.flag("--dry-run"),
             leased_ttl,
             allows_empty_values: arguments.flag("--empty-values"),
             follow: arguments.flag("--follow").then_some(Until { idle }),
         };
+
         match (&args.source, args.follow) {
             (_, None) if idle.is_some() => Err("--until-idle needs --follow".into()),
             (_, None) => Ok(args),
@@ -130,7 +136,7 @@ impl Args {
                 "--follow takes no --prefix for Redis, whose commands can name keys of any prefix"
                     .into(),
             ),
-            (Source::Etcd(_), _) if args.database.is_some_and(|it| it != 0) => {
+            (Source::Etcd(_), _) if args.database.is_some_and(|number| number != 0) => {
                 Err("--follow copies etcd only to database 0, where etcd's clients look".into())
             }
             _ => Ok(args),

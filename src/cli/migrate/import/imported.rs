@@ -35,8 +35,9 @@ impl Forms for Imported {
     fn raw(&self) -> Vec<String> {
         let name = if self.is_dry_run { "valid" } else { "imported" };
         let mut line = format!("{name}={} skipped={}", self.keys, self.skipped);
-        if let Some(it) = &self.followed {
-            let (changes, differing, is_equal) = (it.changes, it.differing, self.is_equal());
+        if let Some(followed) = &self.followed {
+            let (changes, differing, is_equal) =
+                (followed.changes, followed.differing, self.is_equal());
             line += &format!(" changes={changes} differing={differing} equal={is_equal}");
         }
         vec![line]
@@ -51,11 +52,12 @@ impl Forms for Imported {
         if self.is_inconsistent {
             fields["inconsistent"] = json!(true);
         }
-        if let Some(it) = &self.followed {
+        if let Some(followed) = &self.followed {
             fields["follow"] = json!({
-                "changes": it.changes, "catch_up_ms": it.catch_up.as_millis() as u64,
-                "switch_ms": it.switch.as_millis() as u64, "copies": it.copies,
-                "compared": it.compared, "differing": it.differing, "equal": self.is_equal(),
+                "changes": followed.changes, "catch_up_ms": followed.catch_up.as_millis() as u64,
+                "switch_ms": followed.switch.as_millis() as u64, "copies": followed.copies,
+                "compared": followed.compared, "differing": followed.differing,
+                "equal": self.is_equal(),
             });
         }
         fields
@@ -68,8 +70,10 @@ impl Forms for Imported {
         if let Some(count @ 1..) = self.overwritten {
             text += &format!("; {count} existing keys would be overwritten");
         }
-        if let Some(it) = &self.followed {
-            let (changes, compared, differing) = (it.changes, it.compared, it.differing);
+
+        if let Some(followed) = &self.followed {
+            let (changes, compared, differing) =
+                (followed.changes, followed.compared, followed.differing);
             text += &format!("; {changes} later changes applied\n");
             text += &match differing {
                 0 if self.is_equal() => format!("both sides are equal: {compared} keys compared"),

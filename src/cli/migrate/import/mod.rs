@@ -38,8 +38,8 @@ use imported::Imported;
 /// The output of etcdctl starts with one of these, depending on what has reformatted it.
 const ETCD_FIELDS: [&str; 4] = ["\"header\"", "\"kvs\"", "\"count\"", "\"more\""];
 
-/// At most how many times larger keys are in the store than in a file, in a compressed RDB file, in
-/// Redis and in etcd's database. A source that fits the quota even so is read only once.
+/// How many times more memory keys take in the store, at most, than in a file, in a compressed RDB
+/// file, in Redis and in etcd's database. A source that fits the quota even so is read only once.
 const FILE_EXPANSION: u64 = 8;
 const RDB_EXPANSION: u64 = 64;
 const REDIS_EXPANSION: u64 = 4;
@@ -60,20 +60,21 @@ pub fn run(
     if matches!(args.source, Source::File(_)) {
         return run_with(clerk, clerk, args, stdin_is_free, interrupt);
     }
+
     let patient = retry::patient(clerk)?;
     thread::scope(|scope| {
         let canceller = Arc::new(patient.canceller());
         // With `--follow`, a signal asks for the switch instead.
         if args.follow.is_none() {
             let canceller = Arc::downgrade(&canceller);
-            scope.spawn(move || pass_on(interrupt, &canceller));
+            scope.spawn(move || forward_interrupt(interrupt, &canceller));
         }
         run_with(clerk, &patient, args, stdin_is_free, interrupt)
     })
 }
 
 /// Cancels the calls of a Clerk that the signal handler does not know, while `canceller` exists.
-fn pass_on(interrupt: &Interrupt, canceller: &Weak<Canceller>) {
+fn forward_interrupt(interrupt: &Interrupt, canceller: &Weak<Canceller>) {
     while let Some(canceller) = canceller.upgrade() {
         if interrupt.wait(Duration::from_millis(20)) {
             return canceller.cancel();
@@ -97,6 +98,7 @@ fn run_with(
         version: None,
         is_online: false,
     };
+
     match &args.source {
         Source::Redis(url) => import.redis(url),
         Source::Etcd(url) => import.etcd(url),
@@ -109,9 +111,9 @@ fn run_with(
             let name = path.display().to_string();
             let mut file = File::open(path).map_err(|error| unreadable(&name, &error))?;
             match file.metadata() {
-                Ok(it) if it.is_dir() => Err(formats::refuse_directory(path)),
-                Ok(it) if it.is_file() && !formats::is_gzip(&file) => {
-                    import.file(&name, &file, it.len())
+                Ok(metadata) if metadata.is_dir() => Err(formats::refuse_directory(path)),
+                Ok(metadata) if metadata.is_file() && !formats::is_gzip(&file) => {
+                    import.file(&name, &file, metadata.len())
                 }
                 _ => import.pipe(&name, &mut file),
             }
@@ -140,11 +142,13 @@ impl Import<'_> {
         let capacity = self.connect()?;
         let mut server = Server::open(url, self.timeout()).map_err(failed)?;
         server.interrupt = Some(self.interrupt);
+
         let follows = args.follow.is_some();
         let report = Report::new();
         redis::checks::note_surroundings(&server, follows, &report);
         redis::role::check_peers(&mut server, &report);
-        if follows && self.version.is_some_and(|it| it < cluster_version::DATABASES) {
+
+        if follows && self.version.is_some_and(|version| version < cluster_version::DATABASES) {
             return Err(Failure::Input(format!("--follow {NEEDS_V7}")));
         }
         if follows || args.is_dry_run && !server.info.is_raftkv() {
@@ -155,11 +159,15 @@ impl Import<'_> {
             }
         }
         report.bar.finish_and_clear();
+
         if let Some(until) = args.follow.filter(|_| !args.is_dry_run) {
             return self.follow_redis(server, until);
         }
+
         let bytes = server.info.number("used_memory").unwrap_or(u64::MAX);
-        if capacity.is_some_and(|it| !it.has_room_for(bytes.saturating_mul(REDIS_EXPANSION))) {
+        if capacity
+            .is_some_and(|capacity| !capacity.has_room_for(bytes.saturating_mul(REDIS_EXPANSION)))
+        {
             self.check_quota(|sink| redis::read(&mut server, sink))?;
         }
         self.load(|sink| redis::read(&mut server, sink))
@@ -171,6 +179,7 @@ impl Import<'_> {
             clerk: self.clerk,
             database: redis::target(server.url, self.args.database)?,
         };
+
         let keys = Cell::new(0);
         let report = Report::new();
         let load = |file: &File, selection: Selection, interrupt: &Interrupt| {
@@ -181,6 +190,7 @@ impl Import<'_> {
             report.skipped.set(imported.skipped);
             Ok::<_, Failure>(selected)
         };
+
         let followed = follow::redis::follow(server, target, &load, until, self.interrupt, &report);
         report.bar.finish_and_clear();
         Ok(Imported {
@@ -205,6 +215,7 @@ impl Import<'_> {
         let selected = rdb::verify(name, rewound()?, self.interrupt)?;
         let read = |sink: &mut Sink| rdb::read(name, rewound()?, selection, sink);
         let bytes = file.metadata().map_err(failed)?.len();
+
         if let Some(capacity) = self.connect()?
             && !capacity.has_room_for(bytes.saturating_mul(RDB_EXPANSION))
         {
@@ -221,6 +232,7 @@ impl Import<'_> {
         let failed = |error| etcd::server::unreadable(url, &error);
         let capacity = self.connect()?;
         let mut etcd = etcd::client::Client::open(url, self.timeout()).map_err(failed)?;
+
         if self.args.follow.is_some() || self.args.is_dry_run {
             let why = "--follow must watch all keys, and this etcd user may not read them all";
             match etcd.count(b"", 0) {
@@ -230,6 +242,7 @@ impl Import<'_> {
                 Ok(_) => {}
             }
         }
+
         let first_revision = self.first_revision()?;
         if let Some(capacity) = capacity {
             let bytes = etcd.database_bytes().map_err(failed)?.unwrap_or(u64::MAX);
@@ -237,6 +250,7 @@ impl Import<'_> {
                 self.check_quota(|sink| etcd::server::read(&etcd, sink))?;
             }
         }
+
         match first_revision {
             Some(revision) if !self.args.is_dry_run => self.copy_etcd(etcd, revision),
             _ => self.load(|sink| etcd::server::read(&etcd, sink)),
@@ -245,16 +259,19 @@ impl Import<'_> {
 
     /// The lowest revision that a key can get; `None` if etcd's revisions cannot be kept.
     fn first_revision(&self) -> Result<Option<u64>, Failure> {
-        if !self.is_online || self.args.database.is_some_and(|it| it != 0) {
+        if !self.is_online || self.args.database.is_some_and(|database| database != 0) {
             return Ok(None);
         }
         let why = match self.clerk.first_revision() {
-            _ if self.version.is_some_and(|it| it < cluster_version::DATABASES) => NEEDS_V7,
+            _ if self.version.is_some_and(|version| version < cluster_version::DATABASES) => {
+                NEEDS_V7
+            }
             Ok(revision) => return Ok(Some(revision)),
             Err(Error::Denied { .. }) => "needs an administrator",
             Err(Error::No { .. }) => NEEDS_V7,
             Err(error) => return Err(error.into()),
         };
+
         if self.args.follow.is_some() {
             return Err(Failure::Input(format!("--follow {why}")));
         }
@@ -278,6 +295,7 @@ impl Import<'_> {
         };
         let report = Report::new();
         let mut copy = Copy::new(etcd, settings, self.clerk, &report);
+
         let mut run = || -> Result<_, Failure> {
             copy.copy_keys(self.interrupt)?;
             let keys = copy.written;
@@ -288,6 +306,7 @@ impl Import<'_> {
             let followed = follow::etcd::follow(&mut copy, until, self.interrupt, &report)?;
             Ok((keys, Some(followed)))
         };
+
         let result = run();
         report.bar.finish_and_clear();
         result.map(|(keys, followed)| Imported {
@@ -305,11 +324,13 @@ impl Import<'_> {
         if is_rdb(&head_of(name, file)?) {
             return Ok(self.rdb(name, file, Selection::default())?.0);
         }
+
         let read = |sink: &mut Sink| {
             let mut file = file;
             file.rewind().map_err(|error| unreadable(name, &error))?;
             read_file(name, file, args, sink)
         };
+
         if let Some(capacity) = self.connect()?
             && !capacity.has_room_for(bytes.saturating_mul(FILE_EXPANSION))
         {
@@ -324,20 +345,25 @@ impl Import<'_> {
         let mut input = formats::unpacked(input).map_err(failed)?;
         let head = head_of(name, &mut input)?;
         let input = &mut (&head[..]).chain(input);
+
         if is_rdb(&head) {
+            // An RDB file is read at least twice, because its checksum is verified first.
             let saved = formats::saved(input, self.interrupt).map_err(failed)?;
             let saved = saved.ok_or(Failure::Interrupted)?;
             return Ok(self.rdb(name, &saved, Selection::default())?.0);
         }
+
         let Some(capacity) = self.connect()? else {
             return self.load(|sink| read_file(name, input, args, sink));
         };
         let limit = capacity.quota.unwrap_or(MAX_COLLECTION_BYTES).saturating_mul(2);
         let spool = Spool::fill(input, limit, self.interrupt).map_err(failed)?;
+
         if spool.incomplete.is_some() || !capacity.has_room_for(spool.len() * FILE_EXPANSION) {
             let saved = spool.reader().map_err(failed)?;
             self.check_quota(|sink| read_file(name, saved, args, sink))?;
         }
+
         let saved = spool.reader().map_err(failed)?;
         let Some(why) = &spool.incomplete else {
             return self.load(|sink| read_file(name, saved, args, sink));
@@ -381,7 +407,7 @@ impl Import<'_> {
             loader,
             max_collection_bytes: self
                 .capacity
-                .and_then(|it| it.quota)
+                .and_then(|capacity| capacity.quota)
                 .unwrap_or(MAX_COLLECTION_BYTES),
             accepted: 0,
             open: None,
@@ -403,6 +429,7 @@ impl Import<'_> {
         let mut sink = self.sink(&report, None);
         let read = read(&mut sink);
         report.bar.finish_and_clear();
+
         match read {
             _ if self.interrupt.is_set() => Err(Failure::Interrupted),
             // The import reports bad input, and a spool may end anywhere.
@@ -437,6 +464,7 @@ impl Import<'_> {
         };
         let loader = Loader::new(self.clerk, interrupt, "imported", &mut on_refusal);
         let mut sink = self.sink(&report, (!is_dry_run).then_some(loader));
+
         // Ctrl-C also ends the program that feeds a pipe, which looks like the end of the input.
         let read = match read(&mut sink) {
             Ok(()) | Err(Failure::Input(_)) if interrupt.is_set() => Err(Failure::Interrupted),
@@ -444,6 +472,7 @@ impl Import<'_> {
         };
         let read = read.and_then(|()| sink.loader.as_mut().map_or(Ok(()), Loader::flush));
         report.bar.finish_and_clear();
+
         let written = sink.loader.as_ref().map(|loader| loader.written);
         if let (Err(Failure::Input(why)), Some(keys @ 1..)) = (&read, written) {
             return Err(Failure::Unfinished {
@@ -452,6 +481,7 @@ impl Import<'_> {
             });
         }
         read?;
+
         let effect = self.check_forecast(&mut sink)?;
         Ok(Imported {
             keys: written.unwrap_or(sink.accepted),
@@ -486,6 +516,7 @@ fn read_file(name: &str, mut file: impl Read, args: &Args, sink: &mut Sink) -> R
     if head.is_empty() {
         return refuse("it is empty. Did the command that wrote it fail?");
     }
+
     if let Some((problem, advice)) = foreign_snapshot(&head) {
         return refuse(&format!("{problem}. {advice}"));
     }
@@ -495,13 +526,15 @@ fn read_file(name: &str, mut file: impl Read, args: &Args, sink: &mut Sink) -> R
     if let Err(why) = input::refuse_utf16(&head) {
         return refuse(&why.to_string());
     }
+
     let head = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&head);
     if head.contains(&0) {
         return refuse("it is not JSON. For a backup, use kvcli restore");
     }
+
     let object = head.trim_ascii_start().strip_prefix(b"{");
     let fields = object.unwrap_or_default().trim_ascii_start();
-    let is_etcd = ETCD_FIELDS.iter().any(|it| fields.starts_with(it.as_bytes()));
+    let is_etcd = ETCD_FIELDS.iter().any(|field| fields.starts_with(field.as_bytes()));
     let input: &mut dyn BufRead = &mut BufReader::with_capacity(64 << 10, head.chain(file));
     match is_etcd {
         true => etcdctl::read(name, input, args.allows_empty_values, sink),

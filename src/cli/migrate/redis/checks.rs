@@ -13,9 +13,10 @@ const OVERHEAD_BYTES: u64 = 1 << 20;
 /// Points out keys that the import leaves out, and a source that is short of memory.
 pub fn note_surroundings(server: &Server, follows: bool, report: &Report) {
     let info = &server.info;
-    for (other, _) in info.databases().filter(|it| it.0 != server.url.database) {
+    for (other, _) in info.databases().filter(|listed| listed.0 != server.url.database) {
         report.note(&format!("database {other} has keys too: end the URL in /{other} for them"));
     }
+
     if server.is_shard() {
         report.note("this is one node of a Redis Cluster: import each primary");
         if server.slots.is_none() {
@@ -25,11 +26,13 @@ pub fn note_surroundings(server: &Server, follows: bool, report: &Report) {
             );
         }
     }
+
     let mut needed = OVERHEAD_BYTES;
     if follows && info.field("repl_backlog_active") == "0" {
         needed = needed.saturating_add(info.number("repl_backlog_size").unwrap_or(0));
     }
-    if info.number("maxmemory").is_some() && info.spare_bytes().is_some_and(|it| it < needed) {
+    if info.number("maxmemory").is_some() && info.spare_bytes().is_some_and(|spare| spare < needed)
+    {
         report.note(&format!(
             "warning: the source is close to its maxmemory, and may evict keys or refuse writes. \
              Raise that by {} for the import",
@@ -43,21 +46,24 @@ pub fn obstacle_to_following(server: &mut Server, report: &Report) -> io::Result
     if server.info.offset().is_none() {
         return Ok(Some("--follow needs the right to INFO".into()));
     }
+
     let mut refused = Vec::new();
     match probe_psync(server)? {
         Some(Err(why)) if !why.contains("not an integer") => refused.push(format!("PSYNC ({why})")),
         Some(_) => {}
         None => report.note("warning: PSYNC is not checked, because the source refuses MULTI"),
     }
+
     for command in ["REPLCONF capa eof", "SCAN 0 COUNT 1", "PTTL key"] {
         let words = Vec::from_iter(command.split(' ').map(str::as_bytes));
         // Rights are checked before a redirection. Those to keys are checked with the real keys.
         if let Err(why) = server.call(&words)?
-            && !["MOVED ", "ASK ", "to access"].iter().any(|it| why.contains(it))
+            && !["MOVED ", "ASK ", "to access"].iter().any(|sign| why.contains(sign))
         {
             refused.push(format!("{} ({why})", words[0].escape_ascii()));
         }
     }
+
     Ok((!refused.is_empty()).then(|| {
         format!(
             "--follow needs commands that the source refuses: {}. Allow them, or stop the writers \
@@ -72,7 +78,7 @@ pub fn obstacle_to_following(server: &mut Server, report: &Report) -> io::Result
 fn probe_psync(server: &mut Server) -> io::Result<Option<Answer>> {
     const PSYNC: &[&[u8]] = &[b"PSYNC", b"?", b"no-offset"];
     let major = server.info.field("redis_version").split('.').next();
-    if major.and_then(|it| it.parse::<u32>().ok()) >= Some(7) {
+    if major.and_then(|digits| digits.parse::<u32>().ok()) >= Some(7) {
         // A replica without a link refuses any `PSYNC`, but only after those checks.
         return server.ask(|redis| {
             redis.queue(PSYNC);
@@ -84,6 +90,7 @@ fn probe_psync(server: &mut Server) -> io::Result<Option<Answer>> {
             }
         });
     }
+
     // Older versions answer a bad offset with a transfer, but let a transaction queue the command.
     // Closing the connection discards the transaction.
     let answer = server.ask(|redis| {

@@ -26,15 +26,16 @@ pub fn ahead_ms<E>(known_ms: i64, read: impl FnOnce() -> Result<i64, E>) -> Resu
     Ok(if ahead.abs() > NEGLIGIBLE_MS { known_ms + ahead } else { known_ms })
 }
 
-/// The source's Unix time in milliseconds, or this host's if the source does not tell.
+/// The source's Unix time in milliseconds, or this host's if the source does not report it.
 pub fn of_source(redis: &mut Client) -> io::Result<i64> {
     if let Reply::Text(info) = redis.call(&[b"INFO", b"server"])? {
         let mut lines = info.split(|byte| *byte == b'\n');
-        let time = lines.find_map(|it| it.strip_prefix(b"server_time_usec:"));
-        if let Some(micros) = time.and_then(|it| integer(it.trim_ascii())) {
+        let time = lines.find_map(|line| line.strip_prefix(b"server_time_usec:"));
+        if let Some(micros) = time.and_then(|digits| integer(digits.trim_ascii())) {
             return Ok(micros / 1000);
         }
     }
+
     // `INFO` has the time from Redis 6.2 on. `TIME` needs a right of its own.
     if let Reply::Array(2) = redis.call(&[b"TIME"])?
         && let (Reply::Text(seconds), Reply::Text(micros)) = (redis.read()?, redis.read()?)

@@ -21,7 +21,7 @@ pub struct Collection {
 }
 
 fn number(word: &[u8]) -> u64 {
-    let number = str::from_utf8(word).ok().and_then(|it| it.parse().ok());
+    let number = str::from_utf8(word).ok().and_then(|digits| digits.parse().ok());
     number.unwrap_or(0)
 }
 
@@ -92,6 +92,7 @@ impl Reader<'_, '_> {
             let command = [name, self.key, first.as_bytes(), last.as_bytes()];
             let words = self.call(&[&command, options].concat())?.words();
             pages.record(words.chunks(width));
+
             for row in words.chunks(width) {
                 self.row(row_type, row.to_vec())?;
             }
@@ -119,6 +120,7 @@ impl Reader<'_, '_> {
             let [Tree::Word(next), found] = page.items() else {
                 return Err(unexpected(Reply::Null).into());
             };
+
             let words = found.words();
             pages.record(words.chunks(width));
             let new = words.chunks(width).filter(|row| seen.insert(xxh3_128(&row[0])));
@@ -129,6 +131,7 @@ impl Reader<'_, '_> {
             for row in rows {
                 self.row(row_type, row)?;
             }
+
             if self.server.run_id() != run_id {
                 // A cursor is valid only in the process that has issued it.
                 cursor = "0".into();
@@ -156,10 +159,12 @@ impl Reader<'_, '_> {
             }
             reply => reply?.words(),
         };
+
         if ttls.len() != rows.len() {
             let why = "it was deleted while it was being read: import it again";
             return Err(Stop::Key(why.into()));
         }
+
         let rows = rows.into_iter().zip(ttls).filter_map(|(mut row, ttl)| {
             match &ttl[..] {
                 b"-2" | b"0" => return None,
@@ -187,6 +192,7 @@ impl Reader<'_, '_> {
             let page = self.call(&[command, &range, count_option, &[limit.as_bytes()]].concat())?;
             let items = Vec::from_iter(page.items().iter().map(Tree::words));
             pages.record(items.iter().map(Vec::as_slice));
+
             for words in items {
                 let id = rows::id(words.first().map_or(&[], |id| id)).map_err(Stop::Key)?;
                 let next = id.next().filter(|_| page.items().len() == count);
@@ -202,6 +208,7 @@ impl Reader<'_, '_> {
         self.by_id(&[b"XRANGE", key], &[b"COUNT"], pages, |this, entry| {
             this.row(RowType::Stream, entry)
         })?;
+
         let info = self.call(&[b"XINFO", b"STREAM", key])?;
         let counters = vec![
             info.field("last-generated-id", "0-0"),
@@ -209,8 +216,9 @@ impl Reader<'_, '_> {
             info.field("entries-added", "0"),
         ];
         self.row(RowType::Counters, counters)?;
+
         let groups = self.call(&[b"XINFO", b"GROUPS", key])?;
-        groups.items().iter().try_for_each(|it| self.group(it))
+        groups.items().iter().try_for_each(|group| self.group(group))
     }
 
     fn group(&mut self, info: &Tree) -> Result<(), Stop> {
@@ -218,6 +226,7 @@ impl Reader<'_, '_> {
         let last = info.field("last-delivered-id", "0-0");
         let row = vec![group.clone(), last, info.field("entries-read", "")];
         self.row(RowType::Group, row)?;
+
         // Redis reports idle times, and rows hold Unix times.
         let clock = self.server.call(&[b"TIME"])?.unwrap_or(Tree::Null).words();
         let now_ms = match &clock[..] {
@@ -226,11 +235,13 @@ impl Reader<'_, '_> {
             _ => unix_ms().unsigned_abs(),
         };
         let time = |idle: &[u8]| Bytes::from(now_ms.saturating_sub(number(idle)).to_string());
+
         for consumer in self.call(&[b"XINFO", b"CONSUMERS", key, &group])?.items() {
             let seen = time(&consumer.field("idle", "0"));
             let row = vec![group.clone(), consumer.field("name", ""), seen];
             self.row(RowType::Consumer, row)?;
         }
+
         self.by_id(&[b"XPENDING", key, &group], &[], Pages::default(), |this, mut row| {
             if let [_id, _consumer, idle, _deliveries] = &mut row[..] {
                 *idle = time(idle);

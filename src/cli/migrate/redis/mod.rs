@@ -64,10 +64,12 @@ impl Url {
             }
             _ => return Err("only redis://, rediss://, etcd:// and etcds:// can be read".into()),
         };
+
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
         let addresses = [host.to_string(), format!("{host}:6379")];
-        let address = addresses.into_iter().find(|it| dial::is_valid(it));
+        let address = addresses.into_iter().find(|address| dial::is_valid(address));
+
         let decoded = |text| percent_decode_str(text).collect::<Vec<u8>>();
         let from_env = std::env::var_os("REDISCLI_AUTH").map(OsStringExt::into_vec);
         let (user, password) = match (login.split_once(':'), from_env) {
@@ -77,7 +79,8 @@ impl Url {
             (None, None) => (Vec::new(), decoded(login)),
         };
         let has_percent = login.contains('%');
-        let login = [user, password].into_iter().filter(|it| !it.is_empty());
+        let login = [user, password].into_iter().filter(|word| !word.is_empty());
+
         Ok(Self {
             address: address.ok_or("the URL has no valid HOST or HOST:PORT")?,
             login: login.collect(),
@@ -132,7 +135,7 @@ impl From<io::Error> for Stop {
 
 /// The database that the keys go to. `chosen` is that of `--db`.
 pub fn target(url: &Url, chosen: Option<u8>) -> Result<u8, Failure> {
-    let own = u8::try_from(url.database).ok().filter(|it| *it < DATABASES);
+    let own = u8::try_from(url.database).ok().filter(|number| *number < DATABASES);
     chosen.or(own).ok_or_else(|| {
         let number = url.database;
         Failure::Input(format!(
@@ -150,13 +153,14 @@ fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> 
     // A replica that recovers during the copy replaces keys that were read already.
     let mut doubt = role::doubt(server)?;
     let own = server.url.database;
-    let is_whole = sink.prefix.is_empty() && server.info.databases().all(|it| it.0 == own);
+    let is_whole = sink.prefix.is_empty() && server.info.databases().all(|listed| listed.0 == own);
     let mut before = Writes::of(server)?;
+
     let mut restarts = 0;
     let mut copied: Vec<Copied> = Vec::new();
     let mut earlier: HashMap<u64, i64> = HashMap::new();
     while !copy_until_restart(server, database, sink, &mut copied)? {
-        earlier.extend(copied.drain(..).map(|it| (it.name_hash, it.end_ms)));
+        earlier.extend(copied.drain(..).map(|key| (key.name_hash, key.end_ms)));
         restarts += 1;
         if restarts > MAX_RESTARTS {
             return Err(io::Error::other("it keeps restarting").into());
@@ -169,12 +173,15 @@ fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> 
         }
         before = Writes::of(server)?;
     }
+
     if let Some(why) = doubt {
         role::reject(&why, sink.report);
     } else {
         role::confirm(server, sink.report)?;
     }
     report_writes(before.zip(Writes::of(server)?), is_whole, sink);
+
+    // A key that only an earlier pass found is lost at the source, unless it has expired.
     for key in &copied {
         earlier.remove(&key.name_hash);
     }
@@ -201,6 +208,7 @@ fn copy_until_restart(
     for code in server.ask(|redis| libraries::of_redis(redis, sink))? {
         libraries::import(code, sink).map_err(Stop::Sink)?;
     }
+
     let pattern = super::pattern(sink.prefix);
     let mut cursor = Cursor::default();
     while server.run_id() == run_id
@@ -209,6 +217,7 @@ fn copy_until_restart(
         sink.check_interrupt().map_err(Stop::Sink)?;
         copied.extend(copy_keys(server, database, &keys, sink).map_err(Stop::Sink)?);
     }
+
     server.refresh()?;
     Ok(server.run_id() == run_id)
 }
@@ -229,12 +238,14 @@ pub(super) fn copy_keys(
     let mut copied = Vec::new();
     let clock_ahead_ms = server.ask(|redis| ahead_ms(0, || clocks::of_source(redis)));
     let clock_ahead_ms = clock_ahead_ms.map_err(|error| unreadable(server.url, &error))?;
+
     let result = values::read(server, keys, |server, fetched| {
         let name = keys[fetched.index].clone();
         copied.push(Copied {
             name_hash: xxh3_64(&name),
             end_ms: unix_ms().saturating_add_unsigned(fetched.ttl.left_ms().unwrap_or(u64::MAX)),
         });
+
         let key = Key { database, name };
         match copy_key(server, &key, fetched, clock_ahead_ms, sink) {
             Err(Stop::Key(why)) => {
@@ -245,6 +256,7 @@ pub(super) fn copy_keys(
             other => other,
         }
     });
+
     result.map_err(|stop| stop.into_failure(server.url))?;
     Ok(copied)
 }
@@ -267,7 +279,7 @@ fn copy_key(
         Value::Unreadable(why) => return Err(Stop::Key(why)),
         Value::Parts(value) => check_unchanged(server, sink, |server| {
             let again = values::string_in_parts(server, &key.name, value.len() as u64)?;
-            Ok(matches!(again, Some(Value::Parts(it)) if it == value))
+            Ok(matches!(again, Some(Value::Parts(parts)) if parts == value))
         })
         .and_then(|()| sink.put(key.clone(), value, expiry).map_err(Stop::Sink)),
         Value::Collection(collection) => {
@@ -275,6 +287,7 @@ fn copy_key(
             copy_rows(server, &key.name, collection, sink)
         }
     };
+
     match read {
         // The key has expired meanwhile, so parts may be missing.
         Ok(()) | Err(Stop::Key(_)) if fetched.ttl.left_ms() == Some(0) => sink.abandon(),
@@ -293,11 +306,12 @@ fn copy_rows(
         let mut fingerprint = Fingerprint::default();
         let on_row = &mut |row_type, row: Vec<Bytes>| {
             fingerprint.add_row(row_type, &row);
-            sink.as_mut().map_or(Ok(()), |it| it.row(row_type, row).map_err(Stop::Sink))
+            sink.as_mut().map_or(Ok(()), |sink| sink.row(row_type, row).map_err(Stop::Sink))
         };
         let has_parts = Reader { server, key, ttl_command: b"HPTTL", on_row }.read(collection)?;
         Ok::<_, Stop>((has_parts, fingerprint))
     };
+
     match read(server, Some(sink))? {
         (true, first) => check_unchanged(server, sink, |server| Ok(read(server, None)?.1 == first)),
         (false, _) => Ok(()),
@@ -312,10 +326,11 @@ fn check_unchanged(
     is_same: impl FnOnce(&mut Server) -> Result<bool, Stop>,
 ) -> Result<(), Stop> {
     let state = |info: &Info| {
-        Writes::shown_in(info).map(|it| (it, info.offset(), info.number("evicted_keys")))
+        Writes::shown_in(info).map(|writes| (writes, info.offset(), info.number("evicted_keys")))
     };
     let before = state(&server.info);
     server.refresh()?;
+
     // A node of raftkv can lag behind the reads that it has forwarded.
     let is_idle = before.is_some()
         && before == state(&server.info)
@@ -327,7 +342,7 @@ fn check_unchanged(
     Err(Stop::Key(values::CHANGED.into()))
 }
 
-/// What a server tells about its writes so far.
+/// What a server reports about its writes so far.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Writes {
     /// Redis's count of changes, which starts anew with each save. Before 0.6.0, raftkv counts
@@ -431,6 +446,7 @@ fn log_in(redis: &mut Client, url: &Url) -> io::Result<()> {
         let login = url.login.iter().map(Vec::as_slice);
         let words: Vec<_> = [&b"AUTH"[..]].into_iter().chain(login).collect();
         let mut reply = redis.call(&words)?;
+
         if let Reply::Error(why) = &mut reply
             && url.has_percent
             && !is_temporary(why)

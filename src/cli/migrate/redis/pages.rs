@@ -55,12 +55,12 @@ impl Pages {
         Self { count: MAX_COUNT, ..Self::default() }
     }
 
-    /// `extent` is `None` if the server does not tell it.
+    /// `extent` is `None` if the server does not report it.
     pub fn of_large(extent: Option<Extent>, info: &Info) -> Self {
         // Large elements can follow small ones without notice, so only a short page is safe.
         let max_count = match (info.spare_bytes(), extent) {
-            (Some(spare), Some(it)) if it.bytes > MAX_REPLY_BYTES.max(spare / 2) => {
-                (it.elements / CAUTIOUS_PAGES).clamp(1, CAUTIOUS_COUNT)
+            (Some(spare), Some(extent)) if extent.bytes > MAX_REPLY_BYTES.max(spare / 2) => {
+                (extent.elements / CAUTIOUS_PAGES).clamp(1, CAUTIOUS_COUNT)
             }
             (Some(_), None) => CAUTIOUS_COUNT,
             _ => MAX_COUNT,
@@ -69,7 +69,7 @@ impl Pages {
     }
 
     pub fn count(&self, reply_bytes: u64) -> usize {
-        let average = self.unread.and_then(|it| it.bytes.checked_div(it.elements));
+        let average = self.unread.and_then(|unread| unread.bytes.checked_div(unread.elements));
         let expected = self.largest_bytes.max(average.unwrap_or(0));
         (reply_bytes / expected.max(1)).clamp(1, self.count) as usize
     }

@@ -22,7 +22,7 @@ const TEMPORARY: [&str; 7] = [
 ];
 
 pub fn is_temporary(error: &str) -> bool {
-    TEMPORARY.iter().any(|it| error.starts_with(it))
+    TEMPORARY.iter().any(|start| error.starts_with(start))
 }
 
 /// An error that the retry policy waits out.
@@ -127,7 +127,7 @@ impl Info {
     /// 7.0. An append-only file that it has loaded has a base, unless the RDB preamble is off.
     pub fn has_started_empty(&self) -> bool {
         let fields = ["role", "rdb_last_load_keys_loaded", "second_repl_offset"];
-        fields.map(|it| self.field(it)) == ["master", "0", "-1"]
+        fields.map(|name| self.field(name)) == ["master", "0", "-1"]
             && matches!(self.field("aof_base_size"), "" | "0")
     }
 
@@ -146,7 +146,7 @@ impl Info {
 
     /// Empty if the field is missing.
     pub fn field(&self, name: &str) -> &str {
-        self.fields().find(|it| it.0 == name).map_or("", |it| it.1)
+        self.fields().find(|field| field.0 == name).map_or("", |field| field.1)
     }
 
     pub fn number(&self, name: &str) -> Option<u64> {
@@ -205,7 +205,7 @@ impl Info {
             // The server may be full.
             return Some(0);
         }
-        let limit = self.number("maxmemory").filter(|it| *it > 0 && !self.is_raftkv())?;
+        let limit = self.number("maxmemory").filter(|limit| *limit > 0 && !self.is_raftkv())?;
         let exempt = self.number("mem_not_counted_for_evict").unwrap_or(0);
         Some(limit.saturating_sub(self.number("used_memory")?.saturating_sub(exempt)))
     }
@@ -214,7 +214,7 @@ impl Info {
 /// A value of a line such as `a=1,b=2`.
 fn part<'a>(line: &'a str, name: &str) -> &'a str {
     let mut parts = line.split(',');
-    let found = parts.find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+    let found = parts.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
     found.unwrap_or("")
 }
 

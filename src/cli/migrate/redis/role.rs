@@ -34,7 +34,7 @@ pub struct Peers {
 
 impl Peers {
     pub fn record(&mut self, info: &Info) {
-        info.replicas().filter_map(|it| it.address).for_each(|it| self.add(it));
+        info.replicas().filter_map(|replica| replica.address).for_each(|address| self.add(address));
     }
 
     fn add(&mut self, address: String) {
@@ -76,13 +76,15 @@ pub fn doubt(server: &mut Server) -> io::Result<Option<String>> {
     if server.info.is_raftkv() {
         return Ok(None);
     }
+
     if server.info.is_link_down() {
         return Ok(Some("the source is a replica without a link to its primary".into()));
     }
     let slots = server.read_slots()?;
-    if slots != server.slots || slots.is_some_and(|it| it.is_migrating) {
+    if slots != server.slots || slots.is_some_and(|slots| slots.is_migrating) {
         return Ok(Some("hash slots have moved to or from the source, or are moving".into()));
     }
+
     let is_down = server.is_shard()
         && text(server.call(&[b"CLUSTER", b"INFO"])?).contains("cluster_state:fail");
     Ok(is_down.then(|| "the source reports that its Redis Cluster is down".into()))
@@ -95,6 +97,7 @@ pub fn confirm(server: &mut Server, report: &Report) -> io::Result<bool> {
     if server.info.number("evicted_keys") > server.first_info.number("evicted_keys") {
         report.note_once("warning: the source has evicted keys during the import");
     }
+
     match verdict {
         Verdict::Current => {}
         Verdict::Unknown(why) => warn(&why, report),
@@ -122,11 +125,13 @@ fn judge(server: &mut Server) -> io::Result<Verdict> {
     } else if server.info.field("role").is_empty() {
         return Ok(Verdict::Unknown("it does not tell its role in INFO".into()));
     }
+
     // A link is down for a moment in every failover.
     wait_for_link(server)?;
     if let Some(why) = doubt(server)? {
         return Ok(Verdict::Doubtful(why));
     }
+
     let (primary, verdict) = judge_peers(server);
     if let Some(primary) = primary
         && !catch_up(server, &primary)?
@@ -159,7 +164,9 @@ pub fn wait_for_link(server: &mut Server) -> io::Result<bool> {
 }
 
 fn catch_up(server: &mut Server, primary: &Info) -> io::Result<bool> {
-    wait_until(server, |it| it.history() == primary.history() && it.offset() >= primary.offset())
+    wait_until(server, |info| {
+        info.history() == primary.history() && info.offset() >= primary.offset()
+    })
 }
 
 /// Returns false after [`MAX_LAG`].
@@ -179,7 +186,7 @@ fn wait_until(server: &mut Server, is_done: impl Fn(&Info) -> bool) -> io::Resul
 fn ask_peer(server: &mut Server, address: &str, may_log_in: bool) -> io::Result<Info> {
     if !server.peers.unreachable.contains(address) {
         let peer = connect_to_peer(server.url, address, may_log_in, PEER_TIMEOUT);
-        match peer.and_then(|mut it| Info::read(&mut it)) {
+        match peer.and_then(|mut peer| Info::read(&mut peer)) {
             Ok(info) if info.history().is_empty() => {
                 return Err(io::Error::other("it refuses INFO"));
             }
@@ -197,17 +204,20 @@ fn find_primary(server: &mut Server) -> Result<(Info, BTreeSet<String>), String>
     let mut info = server.info.clone();
     let mut linked = BTreeSet::new();
     for _ in 0..MAX_CHAIN {
-        let heard = info.replicas().filter(|it| it.lag_seconds < SILENT_SECONDS);
-        linked.extend(heard.filter_map(|it| it.address));
+        let heard = info.replicas().filter(|replica| replica.lag_seconds < SILENT_SECONDS);
+        linked.extend(heard.filter_map(|replica| replica.address));
+
         let Some(address) = info.primary() else {
             return Ok((info, linked));
         };
+
         let next = ask_peer(server, &address, !info.is_link_down());
         let next = next.map_err(|error| format!("{address}: {error}"))?;
         // Behind NAT, the address can belong to an unrelated server.
         if !continues(&next, &info) {
             return Err(format!("{address} has other data"));
         }
+
         server.peers.record(&next);
         server.peers.add(address.clone());
         linked.insert(address);
@@ -231,6 +241,7 @@ fn judge_peers(server: &mut Server) -> (Option<Info>, Verdict) {
             return (None, Verdict::Unknown(why));
         }
     };
+
     let first = &server.first_info;
     let had_replicas = first.field("repl_backlog_active") == "1" && first.replicas().count() == 0;
     // A shard learns of its successor from the cluster.
@@ -238,8 +249,10 @@ fn judge_peers(server: &mut Server) -> (Option<Info>, Verdict) {
         let why = "it has lost a replica, which was an earlier import or may have been promoted";
         return (Some(primary), Verdict::Unknown(why.into()));
     }
+
     let lost = &server.peers.addresses - &linked;
-    let verdicts = lost.iter().map(|it| judge_peer(&primary, it, ask_peer(server, it, false)));
+    let verdicts =
+        lost.iter().map(|address| judge_peer(&primary, address, ask_peer(server, address, false)));
     let verdict = verdicts.max().unwrap_or(Verdict::Current);
     (Some(primary), verdict)
 }

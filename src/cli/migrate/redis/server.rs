@@ -57,11 +57,13 @@ impl<'a> Server<'a> {
             peers: Peers::default(),
             has_field_ttls: true,
         };
+
         match server.connect() {
             // The server has answered, so the address is right.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => server.refresh()?,
             redis => server.connection = Some(redis?),
         }
+
         server.first_info = server.info.clone();
         server.slots = server.read_slots()?;
         Ok(server)
@@ -71,6 +73,7 @@ impl<'a> Server<'a> {
         let mut redis = connect(self.url, self.timeout)?;
         self.info = Info::read(&mut redis)?;
         self.peers.record(&self.info);
+
         // The import also works if these commands are refused.
         if self.is_shard() {
             // Otherwise a replica redirects all reads.
@@ -162,12 +165,14 @@ impl<'a> Server<'a> {
             Some(next) => &next[..],
             None => &b"0"[..],
         };
+
         let count = cursor.pages.count(reply_bytes(&self.info)).to_string();
         let page = self.call(&[b"SCAN", start, b"MATCH", pattern, b"COUNT", count.as_bytes()])?;
         if cursor.next.is_some() && cursor.run_id != self.run_id() {
             *cursor = Cursor::default();
             return Ok(Some(Vec::new()));
         }
+
         let page = page.map_err(io::Error::other)?;
         let [Tree::Word(next), keys] = page.items() else {
             return Err(unexpected(Reply::Null));
@@ -214,6 +219,7 @@ impl Slots {
         let nodes: Vec<_> = lines.filter(|words| words.len() >= 8).collect();
         let own = nodes.iter().find(|words| words[2].contains("myself"))?;
         let primary = nodes.iter().find(|words| words[0] == own[3]).unwrap_or(own);
+
         let ranges = primary[8..].iter().filter_map(|&word| {
             let (first, last) = word.split_once('-').unwrap_or((word, word));
             Some(first.parse::<u16>().ok()?..=last.parse().ok()?)

@@ -112,30 +112,32 @@ pub fn read(
     for keys in batches(keys, reply_bytes(&server.info), |key| key.len() as u64 + WORD_BYTES) {
         server.refresh()?;
         let limit = reply_bytes(&server.info);
-        let measured = measure(server, keys, first)?;
+        let existing = measure(server, keys, first)?;
         first += keys.len();
-        let weight = |it: &Measured| match it.command(limit) {
-            Some(_) => it.bytes.unwrap_or(limit) + 2 * WORD_BYTES,
+
+        let weight = |measured: &Measured| match measured.command(limit) {
+            Some(_) => measured.bytes.unwrap_or(limit) + 2 * WORD_BYTES,
             None => WORD_BYTES,
         };
-        for batch in batches(&measured, limit, weight) {
+        for batch in batches(&existing, limit, weight) {
             let mut commands: Vec<[&[u8]; 2]> = Vec::new();
-            for it in batch {
-                commands.extend(it.command(limit).map(|name| [name, it.key]));
-                commands.push([b"PTTL", it.key]);
+            for measured in batch {
+                commands.extend(measured.command(limit).map(|name| [name, measured.key]));
+                commands.push([b"PTTL", measured.key]);
             }
+
             let mut answers = server.pipeline(&commands)?.into_iter();
             let read_at = Instant::now();
-            for it in batch {
-                let whole = it.command(limit).and_then(|name| Some((name, answers.next()?)));
+            for measured in batch {
+                let whole = measured.command(limit).and_then(|name| Some((name, answers.next()?)));
                 let (ms, value) = match answers.next() {
-                    Some(Ok(Tree::Number(ms @ -1..))) => (ms, value_of(server, it, whole)?),
+                    Some(Ok(Tree::Number(ms @ -1..))) => (ms, value_of(server, measured, whole)?),
                     Some(Err(why)) => (-1, Some(Value::Unreadable(why))),
                     _ => continue,
                 };
                 if let Some(value) = value {
                     let ttl = Ttl { ms: u64::try_from(ms).ok(), read_at };
-                    each(server, Fetched { index: it.index, ttl, value })?;
+                    each(server, Fetched { index: measured.index, ttl, value })?;
                 }
             }
         }
@@ -157,21 +159,23 @@ fn measure<'a>(
         type_name: text(answer),
         bytes: None,
     });
-    let mut all: Vec<_> = all.filter(|it| it.type_name != "none").collect();
+    let mut all: Vec<_> = all.filter(|measured| measured.type_name != "none").collect();
 
-    let strings = Vec::from_iter(all.iter_mut().filter(|it| it.type_name == "string"));
-    let commands = Vec::from_iter(strings.iter().map(|it| [&b"STRLEN"[..], it.key]));
-    for (it, answer) in strings.into_iter().zip(server.pipeline(&commands)?) {
-        it.bytes = count(answer);
+    let strings = Vec::from_iter(all.iter_mut().filter(|measured| measured.type_name == "string"));
+    let commands = Vec::from_iter(strings.iter().map(|measured| [&b"STRLEN"[..], measured.key]));
+    for (measured, answer) in strings.into_iter().zip(server.pipeline(&commands)?) {
+        measured.bytes = count(answer);
     }
 
-    let mut collections = Vec::from_iter(all.iter_mut().filter(|it| it.row_type().is_some()));
+    let mut collections =
+        Vec::from_iter(all.iter_mut().filter(|measured| measured.row_type().is_some()));
     for batch in collections.chunks_mut(MEASURED_TOGETHER) {
-        let commands =
-            batch.iter().map(|it| [&b"MEMORY"[..], b"USAGE", it.key, b"SAMPLES", SAMPLES]);
+        let commands = batch
+            .iter()
+            .map(|measured| [&b"MEMORY"[..], b"USAGE", measured.key, b"SAMPLES", SAMPLES]);
         let answers = server.pipeline(&Vec::from_iter(commands))?;
-        for (it, answer) in batch.iter_mut().zip(answers) {
-            it.bytes = count(answer);
+        for (measured, answer) in batch.iter_mut().zip(answers) {
+            measured.bytes = count(answer);
         }
     }
     Ok(all)
@@ -180,28 +184,28 @@ fn measure<'a>(
 /// `whole` is the [command](Measured::command) with its reply. Returns `None` if the key is gone.
 fn value_of(
     server: &mut Server,
-    it: &Measured,
+    measured: &Measured,
     whole: Option<(&[u8], Answer)>,
 ) -> io::Result<Option<Value>> {
-    Ok(match (whole, it.row_type(), it.bytes) {
+    Ok(match (whole, measured.row_type(), measured.bytes) {
         (Some((b"DUMP", Ok(Tree::Word(payload)))), ..) if Payload::is_decodable(&payload) => {
             Some(Value::Dump(payload))
         }
         // Pages also serve a user who may not run `DUMP`, and encodings of newer servers.
         (_, Some(row_type), bytes) => Some(Value::Collection(Collection { row_type, bytes })),
-        (Some((b"DUMP", _)), ..) => string(server.call(&[b"GET", it.key])?),
+        (Some((b"DUMP", _)), ..) => string(server.call(&[b"GET", measured.key])?),
         (Some((_, answer)), ..) => string(answer),
         (None, None, Some(len)) if len > MAX_STRING as u64 => string(Err(too_long(len))),
         (None, None, Some(len)) => {
             // The allocator rounds the reply up, and the application needs memory too.
             let fits = server.info.spare_bytes().is_none_or(|spare| len <= spare / 2);
-            match fits.then(|| server.call(&[b"GET", it.key])).transpose()? {
+            match fits.then(|| server.call(&[b"GET", measured.key])).transpose()? {
                 Some(Ok(whole)) => string(Ok(whole)),
-                _ => string_in_parts(server, it.key, len)?,
+                _ => string_in_parts(server, measured.key, len)?,
             }
         }
         (None, None, None) => {
-            let why = format!("the type {} is not supported", it.type_name.escape_debug());
+            let why = format!("the type {} is not supported", measured.type_name.escape_debug());
             Some(Value::Unreadable(why))
         }
     })
@@ -230,6 +234,7 @@ pub fn string_in_parts(server: &mut Server, key: &[u8], len: u64) -> io::Result<
             break;
         }
     }
+
     if bytes.len() as u64 >= len {
         return Ok(Some(Value::Parts(bytes.into())));
     }
@@ -265,6 +270,7 @@ pub fn visit<V: Visitor + Default>(
         }
         Ok(())
     });
+
     visited.map_err(|stop| match stop {
         Stop::Source(error) => error,
         other => io::Error::other(other.into_failure(server.url).to_string()),

@@ -60,6 +60,7 @@ pub fn follow(
         leases: Leases::new(),
         copy,
     };
+
     let mut followed = super::run(&mut following, until, interrupt, report)?;
     let compared = Instant::now();
     following.copy.finish_with(following.leases)?;
@@ -87,6 +88,7 @@ impl Following<'_, '_> {
         if !found.key.starts_with(self.copy.settings.prefix) {
             return Ok(());
         }
+
         self.changes += 1;
         self.target.note_change(&found.key);
         if is_deletion {
@@ -94,6 +96,7 @@ impl Following<'_, '_> {
             self.writes += u64::from(is_write);
             return Ok(self.copy.delete(found.key, revision)?);
         }
+
         self.writes += 1;
         let shares_revision = self.last_creation == revision;
         if found.version == 1 {
@@ -104,7 +107,7 @@ impl Following<'_, '_> {
 
     /// Whether a deleted key's lease has ended. A watch does not say why a key was deleted.
     fn has_expired(&mut self, key: &[u8]) -> Result<bool, Stop> {
-        let id = self.copy.inventory.get(key).map_or(0, |it| it.lease);
+        let id = self.copy.inventory.get(key).map_or(0, |known| known.lease);
         let expiry = (self.copy.revision, id);
         if id != 0 && self.last_expiry != expiry {
             let lease = self.copy.etcd.lease(id).map_err(|error| self.stop(error))?;
@@ -143,8 +146,9 @@ impl Following<'_, '_> {
         let Some((start, page)) = start.zip(self.unless_compacted(read)?.flatten()) else {
             return Ok(());
         };
+
         let known = between(&self.copy.inventory, start, self.pages.start.clone());
-        let found = page.iter().map(|it| (&it.key, Summary::of(it)));
+        let found = page.iter().map(|found| (&found.key, Summary::of(found)));
         if !found.eq(known.map(|(key, summary)| (key, *summary))) {
             return Err(Stop::Lost(REPLACED.into()));
         }
@@ -210,6 +214,7 @@ impl Source for Following<'_, '_> {
         self.responses = never();
         self.copy.copy_keys(&Interrupt::that_ends())?;
         self.responses = watch(self.copy)?;
+
         self.last_creation = 0;
         self.restart_comparison();
         self.target = Target::new(self.copy.clerk, self.copy.settings.prefix)?;

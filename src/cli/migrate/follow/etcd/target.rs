@@ -78,12 +78,14 @@ impl<'a> Target<'a> {
             self.compare_some(inventory)?;
         }
         self.read_watch(inventory)?;
+
         let only = |key: &Bytes| Scan::range(key.clone(), Some([&key[..], b"\0"].concat().into()));
         let scans = if self.watcher.is_some() {
             self.unconfirmed.iter().map(only).collect()
         } else {
             vec![Scan::prefix(self.prefix.clone())]
         };
+
         for mut rest in scans.into_iter().map(Some) {
             while let Some(scan) = rest {
                 rest = compare_page(self.clerk, &scan, inventory, |name, how| {
@@ -91,6 +93,7 @@ impl<'a> Target<'a> {
                 })?;
             }
         }
+
         comparison.count(inventory.len());
         Ok(())
     }
@@ -109,6 +112,7 @@ impl<'a> Target<'a> {
         let Some(watcher) = &mut self.watcher else {
             return Ok(());
         };
+
         let goal = self.clerk.revision()?;
         let began = Instant::now();
         let mut timeout = POLL;
@@ -125,10 +129,13 @@ impl<'a> Target<'a> {
                     break;
                 }
             };
+
             for change in changes {
                 let expected = inventory.get(&change.key);
                 let is_equal = match &change.now {
-                    Changed::Put { value, .. } => expected.is_some_and(|it| it.has_value(value)),
+                    Changed::Put { value, .. } => {
+                        expected.is_some_and(|known| known.has_value(value))
+                    }
                     Changed::Deleted | Changed::Expired => expected.is_none(),
                 };
                 if is_equal {
@@ -138,6 +145,7 @@ impl<'a> Target<'a> {
                 }
             }
         }
+
         if Watcher::position(watcher) <= goal || self.unconfirmed.len() > MAX_UNCONFIRMED {
             self.watcher = None;
             self.rest = None;
@@ -158,12 +166,13 @@ fn compare_page(
     let page = clerk.scan(scan.clone())?;
     let rest = scan.next(&page);
     let end = page.next.or_else(|| scan.end.clone());
+
     let mut items = page.items.into_iter().peekable();
     for (key, expected) in between(inventory, scan.start.clone(), end) {
-        while let Some(extra) = items.next_if(|it| it.key < *key) {
+        while let Some(extra) = items.next_if(|item| item.key < *key) {
             differs(extra.key, EXTRA);
         }
-        match items.next_if(|it| it.key == *key) {
+        match items.next_if(|item| item.key == *key) {
             None => differs(key.clone(), MISSING),
             Some(item) if expected.has_value(&item.value) => {}
             Some(item) => differs(item.key, DIFFERENT),

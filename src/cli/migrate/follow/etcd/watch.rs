@@ -51,6 +51,7 @@ impl Watch {
             if let Err(error) = etcd.head(b"", self.last) {
                 return error;
             }
+
             let request = WatchCreateRequest {
                 key: OPEN,
                 range_end: OPEN,
@@ -60,6 +61,7 @@ impl Watch {
                 ..WatchCreateRequest::default()
             };
             let ended = etcd.watch(request, &mut |response| self.take(response));
+
             let error = ended.err().unwrap_or_else(Error::closed);
             match error {
                 Error::TooLarge => return Error::Lost("etcd has too many changes to send at once"),
@@ -68,6 +70,7 @@ impl Watch {
                 _ if error.is_transient() => etcd.count_outage(),
                 _ => return error,
             }
+
             if !self.outage.pause() {
                 return error;
             }
@@ -81,6 +84,7 @@ impl Watch {
             let why = format!("--follow must watch all keys: {}", response.cancel_reason);
             return Err(Error::Refused(why));
         }
+
         let places = (response.encoded_len() / RESPONSE_BYTES).min(QUEUED_RESPONSES);
         let mut changes = Vec::new();
         for event in response.events {
@@ -90,8 +94,10 @@ impl Watch {
                 changes.push(Change { is_deletion, found });
             }
         }
-        self.last = changes.last().map_or(self.last, |it| it.found.modified);
+
+        self.last = changes.last().map_or(self.last, |change| change.found.modified);
         self.outage = Outage::default();
+
         // Each connection sends at least one response, so the thread notices the receiver's end.
         self.send(changes)?;
         // Empty responses fill the queue in proportion to this one's size, which bounds its memory.

@@ -56,6 +56,7 @@ impl Backlog {
                 state.parts.push_back(Part::File(Arc::new(new.file), 0..new.len));
             }
         }
+
         match fits {
             true => state.memory += len,
             false => state.on_disk += len as u64,
@@ -72,8 +73,9 @@ impl Backlog {
     /// The next bytes; none if they do not arrive in time.
     pub fn take(&self, timeout: Duration) -> io::Result<Vec<u8>> {
         let mut state = self.state.lock();
-        let is_empty = |it: &mut State| it.parts.is_empty() && it.end.is_none();
+        let is_empty = |state: &mut State| state.parts.is_empty() && state.end.is_none();
         self.changed.wait_while_for(&mut state, is_empty, timeout);
+
         match state.parts.pop_front() {
             None => state.end.clone().map_or(Ok(Vec::new()), |why| Err(io::Error::other(why))),
             Some(Part::Memory(bytes)) => {
@@ -87,6 +89,7 @@ impl Backlog {
                 }
                 state.on_disk -= end - start;
                 drop(state);
+
                 let mut bytes = vec![0; (end - start) as usize];
                 file.read_exact_at(&mut bytes, start).map(|()| bytes)
             }

@@ -28,12 +28,13 @@ const JOB_COMMANDS: usize = 50_000;
 const COPIED_INSTEAD: &[&str] = &[ARRIVED, "xackdel", "xdelex", "xnack"];
 
 fn is_any(word: &[u8], names: &[&str]) -> bool {
-    names.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
+    names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// A command's name and first argument.
 fn describe(words: &[Bytes]) -> String {
-    let shown = words.iter().take(2).map(|it| crate::resp::shown(it).escape_ascii().to_string());
+    let shown =
+        words.iter().take(2).map(|word| crate::resp::shown(word).escape_ascii().to_string());
     shown.collect::<Vec<_>>().join(" ")
 }
 
@@ -41,9 +42,10 @@ fn describe(words: &[Bytes]) -> String {
 fn written_keys(words: &[Bytes]) -> Vec<&Bytes> {
     if is_any(&words[0], &["sort", "georadius", "georadiusbymember"]) {
         let options = words.windows(2).skip(2);
-        let stores = options.filter(|it| is_any(&it[0], &["store", "storedist"]));
-        return stores.map(|it| &it[1]).collect();
+        let stores = options.filter(|pair| is_any(&pair[0], &["store", "storedist"]));
+        return stores.map(|pair| &pair[1]).collect();
     }
+
     match table::spec(&words[0]) {
         Some(spec) if spec.is(DERIVE) && spec.name != "copy" => spec.keys(words).take(1).collect(),
         Some(spec) => spec.keys(words).collect(),
@@ -77,6 +79,7 @@ impl Following<'_> {
     pub(super) fn apply_batch(&mut self, wait: Duration) -> Result<(), Stop> {
         self.settle_evictions();
         let units = self.read_batch(wait);
+
         let mut jobs = Vec::new();
         for unit in units.map_err(|error| self.source_failed(&error))? {
             let mut commands = Vec::new();
@@ -84,6 +87,7 @@ impl Following<'_> {
                 self.progress.changes += 1;
                 let reset = Reset::of(&words);
                 if reset.is_some() || words[0] == "loadlibrary" {
+                    // The earlier commands must take effect first.
                     self.queue(mem::take(&mut commands), &mut jobs);
                     self.apply(&mem::take(&mut jobs))?;
                     self.progress.writes += 1;
@@ -97,6 +101,7 @@ impl Following<'_> {
             }
             self.queue(commands, &mut jobs);
         }
+
         self.apply(&jobs)?;
         self.progress.position = self.stream.offset;
         Ok(())
@@ -210,6 +215,7 @@ impl Following<'_> {
                 self.libraries.remove(library);
             }
         }
+
         commands.push(words);
     }
 
@@ -247,6 +253,7 @@ impl Following<'_> {
                 self.leave_out(&call.words, "the command is too large");
                 continue;
             }
+
             if !calls.is_empty() && (bytes + call.size() > JOB_BYTES || calls.len() == JOB_COMMANDS)
             {
                 jobs.push(transaction(database, mem::take(&mut calls)));
@@ -255,6 +262,7 @@ impl Following<'_> {
             bytes += call.size();
             calls.push(call.words);
         }
+
         jobs.extend((!calls.is_empty()).then(|| transaction(database, calls)));
     }
 
@@ -269,6 +277,7 @@ impl Following<'_> {
             };
             // raftkv lists only its recent changes.
             self.notice_target_changes()?;
+
             for (job, result) in batch.iter().zip(results) {
                 match result {
                     Ok(replies) => deletions += self.lasting_deletions(job, &replies),
@@ -279,6 +288,7 @@ impl Following<'_> {
                 }
             }
         }
+
         // Redis replicates an eviction as a deletion too, and the import's own reads can cause one.
         if deletions > 0 && self.server.info.number("maxmemory") > Some(0) {
             self.refresh()?;

@@ -34,11 +34,12 @@ fn shifted(mut words: Command, shift_ms: i64) -> Command {
         b"getex" | b"hgetex" | b"hsetex" => time_option(&words, 2),
         b"expireat" | b"hexpireat" => Some((2, 1000)),
         b"pexpireat" | b"hpexpireat" => Some((2, 1)),
-        b"restore" if words.iter().skip(4).any(|it| is(it, "absttl")) => Some((2, 1)),
+        b"restore" if words.iter().skip(4).any(|word| is(word, "absttl")) => Some((2, 1)),
         _ => None,
     };
+
     if let Some((place, unit_ms)) = found
-        && let Some(time) = words.get(place).and_then(|it| integer(it))
+        && let Some(time) = words.get(place).and_then(|word| integer(word))
         && (1..FAR_MS / unit_ms).contains(&time)
     {
         words[place] = (time + shift_ms / unit_ms).max(1).to_string().into();
@@ -55,7 +56,7 @@ fn time_option(words: &[Bytes], mut place: usize) -> Option<(usize, i64)> {
             Some(Unit::AtMillis) => return Some((place + 1, 1)),
             Some(Unit::Seconds | Unit::Millis) => break,
             None if is(option, "fields") => {
-                let pairs = integer(value).and_then(|it| usize::try_from(it).ok());
+                let pairs = integer(value).and_then(|count| usize::try_from(count).ok());
                 place += 2 + 2 * pairs.unwrap_or(0).min(words.len());
             }
             None if option.len() > 2 && is(&option[..2], "if") => place += 2,
@@ -67,9 +68,10 @@ fn time_option(words: &[Bytes], mut place: usize) -> Option<(usize, i64)> {
 
 /// A `SET`, in several commands if one message could not hold its value.
 fn set(mut words: Command) -> Vec<Command> {
-    let Some(value) = words.get_mut(2).filter(|it| it.len() > 2 * STRING_PART) else {
+    let Some(value) = words.get_mut(2).filter(|value| value.len() > 2 * STRING_PART) else {
         return vec![words];
     };
+
     let (rest, key) = (value.split_off(STRING_PART), words[1].clone());
     let parts = rest.chunks(STRING_PART).map(|part| rest.slice_ref(part));
     let appends = parts.map(|part| vec!["append".into(), key.clone(), part]);
@@ -80,7 +82,7 @@ fn set(mut words: Command) -> Vec<Command> {
 fn msetex(words: &[Bytes]) -> Option<Vec<Command>> {
     let count = usize::try_from(integer(words.get(1)?)?).ok()?;
     let (pairs, options) = words[2..].split_at_checked(count.checked_mul(2)?)?;
-    let options = options.iter().filter(|it| !is(it, "nx") && !is(it, "xx"));
+    let options = options.iter().filter(|option| !is(option, "nx") && !is(option, "xx"));
     let sets = pairs.chunks(2).flat_map(|pair| {
         let words = pair.iter().chain(options.clone()).cloned();
         set(["set".into()].into_iter().chain(words).collect())
@@ -91,10 +93,11 @@ fn msetex(words: &[Bytes]) -> Option<Vec<Command>> {
 /// Spreads the items of a command over several, if one message could not hold them. Each item has
 /// `width` words, and the first is at `start`.
 fn in_parts(words: Command, start: usize, width: usize) -> Vec<Command> {
-    let size = |words: &[Bytes]| words.iter().map(|it| it.len() + 4).sum::<usize>();
+    let size = |words: &[Bytes]| words.iter().map(|word| word.len() + 4).sum::<usize>();
     if size(&words) <= STRING_PART || words.len() <= start {
         return vec![words];
     }
+
     let (mut parts, mut bytes) = (Vec::<Command>::new(), 0);
     for item in words[start..].chunks(width) {
         bytes += size(item);
@@ -110,15 +113,17 @@ fn in_parts(words: Command, start: usize, width: usize) -> Vec<Command> {
 }
 
 impl Translator {
-    /// The caller carries out `FLUSHDB`, `SWAPDB`, `FUNCTION FLUSH` and [`ARRIVED`] itself. The error
-    /// says why the import cannot continue.
+    /// The caller carries out `FLUSHDB`, `SWAPDB`, `FUNCTION FLUSH` and [`ARRIVED`] itself. The
+    /// error says why the import cannot continue.
     pub fn translate(&mut self, words: Command) -> Result<Vec<Command>, String> {
         let Some(mut words) = forms::accepted(words) else {
             return Ok(Vec::new());
         };
+
         let name = words[0].to_ascii_lowercase();
-        let number = |place: usize| words.get(place).and_then(|it| integer(it));
+        let number = |place: usize| words.get(place).and_then(|word| integer(word));
         let (own, is_selected) = (Some(self.database), self.selected == self.database);
+
         match &name[..] {
             b"select" => self.selected = number(1).unwrap_or(-1),
             b"ping" | b"replconf" | b"publish" | b"spublish" | b"script" | b"pfcount" => {}
@@ -161,7 +166,7 @@ impl Translator {
             }
             _ if is_selected => {
                 let parts = for_target(&name, words).into_iter();
-                return Ok(parts.map(|it| shifted(it, self.shift_ms)).collect());
+                return Ok(parts.map(|part| shifted(part, self.shift_ms)).collect());
             }
             _ => {}
         }
@@ -184,8 +189,8 @@ fn for_target(name: &[u8], mut words: Command) -> Vec<Command> {
         }
         b"hset" | b"hmset" => return in_parts(words, 2, 2),
         b"zadd" => {
-            let is_option = |it: &&Bytes| {
-                ["nx", "xx", "gt", "lt", "ch", "incr"].iter().any(|name| is(it, name))
+            let is_option = |word: &&Bytes| {
+                ["nx", "xx", "gt", "lt", "ch", "incr"].iter().any(|name| is(word, name))
             };
             let options = words.iter().skip(2).take_while(is_option).count();
             return in_parts(words, 2 + options, 2);
@@ -193,6 +198,7 @@ fn for_target(name: &[u8], mut words: Command) -> Vec<Command> {
         b"restore-asking" => words[0] = "restore".into(),
         _ => {}
     }
+
     // The source has checked conditions such as `GT`, against times that it did not have to round.
     if matches!(name, b"expire" | b"expireat" | b"pexpire" | b"pexpireat") {
         words.truncate(3);

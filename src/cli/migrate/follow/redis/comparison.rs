@@ -104,6 +104,7 @@ impl Following<'_> {
         if self.comparison.is_target_old {
             return Ok(());
         }
+
         for _ in 0..MAX_PAGES {
             let state = &mut self.comparison;
             let page = match self.target.clerk.changed_keys(self.target.database, state.position) {
@@ -117,21 +118,26 @@ impl Following<'_> {
                 }
                 page => page?,
             };
+
             state.position = Some(page.next);
             let before = state.clock_offset_ms.replace(page.clock_offset_ms);
-            state.drift_ms += before.map_or(0, |it| it.abs_diff(page.clock_offset_ms));
+            state.drift_ms +=
+                before.map_or(0, |offset_ms| offset_ms.abs_diff(page.clock_offset_ms));
             let has_drifted = state.drift_ms > state.corrected_drift_ms + MAX_DRIFT_MS;
             self.keys.has_unknown_changes |= page.keys.is_none() || has_drifted;
+
             let now = Instant::now();
             for key in page.keys.iter().flatten() {
                 if self.is_compared(key) {
                     self.keys.enqueue(key, now);
                 }
             }
+
             if !page.has_more {
                 return Ok(());
             }
         }
+
         self.keys.has_unknown_changes = true;
         Ok(())
     }
@@ -174,6 +180,7 @@ impl Following<'_> {
                 page.keys
             }
         };
+
         self.compare(&keys)?;
         Ok(true)
     }
@@ -194,6 +201,7 @@ impl Following<'_> {
     pub(super) fn compare_at_switch(&mut self, comparison: &mut Comparison) -> Result<(), Stop> {
         self.notice_target_changes()?;
         self.keys.has_unknown_changes |= self.comparison.is_target_old;
+
         for _ in 0..ROUNDS {
             self.plan()?;
             // Nothing else reports that a key which only raftkv had has expired.
@@ -205,6 +213,7 @@ impl Following<'_> {
                 self.compare(keys)?;
             }
         }
+
         comparison.count(self.keys.count());
         let State { differing, named, .. } = &self.comparison;
         for (name, how) in named {
@@ -218,22 +227,27 @@ impl Following<'_> {
         if keys.is_empty() {
             return Ok(());
         }
+
         self.keys.begin_comparison(keys);
         let found = values::visit::<Summary>(&mut self.server, keys);
         let mut found = found.map_err(|error| self.source_failed(&error))?;
-        let size = |it: &Option<values::Found<Summary>>| it.as_ref().map(|it| it.value.bytes);
+        let size =
+            |found: &Option<values::Found<Summary>>| found.as_ref().map(|found| found.value.bytes);
         let sizes: Vec<_> = found.iter().map(size).collect();
+
         let now = Instant::now();
         for (key, size) in keys.iter().zip(&sizes) {
             self.keys.was_read(key, size.unwrap_or(0), now);
         }
+
         self.catch_up()?;
         let mut verdicts = verdict::of(self.target, self.clocks, keys, &mut found)?;
         // Corrections have absolute times, so an outdated offset would make them all wrong.
-        let is_exact = verdicts.iter().all(|it| *it == Verdict::Equal(Vec::new()));
+        let is_exact = verdicts.iter().all(|verdict| *verdict == Verdict::Equal(Vec::new()));
         if !is_exact && self.measure_clocks()? {
             verdicts = verdict::of(self.target, self.clocks, keys, &mut found)?;
         }
+
         let mut corrections = Vec::new();
         let mut outdated = Vec::new();
         for ((key, size), verdict) in keys.iter().zip(sizes).zip(verdicts) {
@@ -259,12 +273,14 @@ impl Following<'_> {
                 }
             }
         }
-        let results = self.target.run(corrections.iter().map(|it| vec![it.clone()]))?;
+
+        let results = self.target.run(corrections.iter().map(|words| vec![words.clone()]))?;
         for (words, result) in corrections.iter().zip(results) {
             if let Err(error) = result {
                 self.comparison.differs(&words[1], format!("cannot get its TTL: {error}"));
             }
         }
+
         self.repair(outdated)?;
         // raftkv would forget its changes during a long comparison, which would then start over.
         Ok(self.notice_target_changes()?)

@@ -25,8 +25,8 @@ pub fn accepted(words: Command) -> Option<Command> {
 fn without_idle_options(mut words: Command) -> Option<Command> {
     let mut place = 2;
     let mut has_producer = false;
-    while let Some(word) = words.get(place).map(|it| it.to_ascii_lowercase()) {
-        let has_operator = matches!(words.get(place + 1).map(|it| &it[..]), Some(b"=" | b"~"));
+    while let Some(word) = words.get(place).map(|word| word.to_ascii_lowercase()) {
+        let has_operator = matches!(words.get(place + 1).map(|next| &next[..]), Some(b"=" | b"~"));
         let (kept, dropped) = match &word[..] {
             b"keepref" => (0, 1),
             // The source has replaced an approximate threshold with the one that it has reached.
@@ -38,6 +38,7 @@ fn without_idle_options(mut words: Command) -> Option<Command> {
             b"*" if has_producer => return None,
             _ => break,
         };
+
         words.drain(place..words.len().min(place + dropped));
         place += kept;
         has_producer |= word.starts_with(b"idmp");
@@ -65,7 +66,7 @@ fn xdel(words: &[Bytes]) -> Option<Command> {
 /// `GT`, which implies it.
 fn with_one_condition(words: &[Bytes]) -> Option<Command> {
     let (fields, mut conditions) = split_list(words.get(3..)?, "fields")?;
-    if conditions.iter().any(|it| is(it, "gt")) {
+    if conditions.iter().any(|condition| is(condition, "gt")) {
         conditions = vec!["gt".into()];
     }
     let count = [Bytes::from("FIELDS"), fields.len().to_string().into()];
@@ -78,8 +79,9 @@ pub fn restored_libraries(words: &[Bytes]) -> Option<Vec<Command>> {
         return None;
     };
     let payload = Payload::open(payload).filter(|_| is(action, "restore"))?;
-    let flush = policy.iter().filter(|it| is(it, "flush"));
-    let mut commands = Vec::from_iter(flush.map(|it| vec![name.clone(), it.clone()]));
+
+    let flush = policy.iter().filter(|word| is(word, "flush"));
+    let mut commands = Vec::from_iter(flush.map(|word| vec![name.clone(), word.clone()]));
     for code in payload.libraries()? {
         commands.push(vec!["loadlibrary".into(), code.into(), "replace".into()]);
     }

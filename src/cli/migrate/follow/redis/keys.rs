@@ -112,10 +112,12 @@ impl Keys {
         if !self.waiting.insert(hash(key)) {
             return;
         }
+
         let earliest = self.not_before.get(&hash(key)).copied().unwrap_or(now);
         // A slice would keep its whole message in memory.
         self.queue.insert((earliest.max(now + DELAY), Bytes::copy_from_slice(key)));
         self.waiting_bytes += key.len() + WAITING_OVERHEAD;
+
         if self.waiting_bytes > MAX_WAITING_BYTES {
             self.take_all();
             self.has_unknown_changes = true;

@@ -85,6 +85,7 @@ pub fn follow<'a>(
     let url = server.url;
     // From here on, Ctrl-C asks for the switch, which needs the source.
     server.interrupt = None;
+
     if !server.is_shard() && target.run_one(vec!["dbsize".into()])? != Value::Int(0) {
         report.note(&format!(
             "warning: database {} is not empty. Keys that the source lacks stay, and count as \
@@ -92,6 +93,7 @@ pub fn follow<'a>(
             target.database
         ));
     }
+
     let (file, stream) = download(url, interrupt, report)?;
     let mut following = Following {
         load,
@@ -109,6 +111,7 @@ pub fn follow<'a>(
         report,
         remarks: Cell::new(0),
     };
+
     following.copy(file, false, interrupt)?;
     super::run(&mut following, until, interrupt, report)
 }
@@ -163,6 +166,7 @@ impl Names {
     fn read(mut file: &File, selection: Selection, imported: &Keys) -> Result<Self, rdb::Error> {
         file.rewind().map_err(rdb::Error::Io)?;
         let mut file = rdb::file::File::open(BufReader::new(file))?;
+
         let mut names = Self::default();
         let now_ms = unix_ms() + selection.clock_ahead_ms;
         while let Some(record) = file.next_record()? {
@@ -170,7 +174,10 @@ impl Names {
                 Record::Key { database, name, end_ms } => {
                     let mut value = LastDeadline(None);
                     file.value(&mut value)?;
-                    if selection.database == Some(database) && end_ms.is_none_or(|it| it > now_ms) {
+
+                    if selection.database == Some(database)
+                        && end_ms.is_none_or(|end_ms| end_ms > now_ms)
+                    {
                         names.key_hashes.insert(hash(&name));
                         let end_ms = end_ms.into_iter().chain(value.of_all_fields()).min();
                         if let Some(end_ms) = end_ms.filter(|_| imported.owns(&name)) {
@@ -200,6 +207,7 @@ impl Following<'_> {
         self.measure_clocks()?;
         // An outage during the copy prolongs TTLs too.
         self.notice_target_changes()?;
+
         let selection = Selection {
             database: Some(url.database.into()),
             clock_ahead_ms: self.clocks.source_ahead_ms,
@@ -208,6 +216,7 @@ impl Following<'_> {
             let why = format!("its RDB file is unusable: {error}. Import without --follow");
             unreadable(url, &io::Error::other(why))
         })?;
+
         let imported = self.keys.count();
         // Deleting comes first, because it makes room for the copy.
         let gone = self.keys.replace(names.key_hashes);
@@ -218,13 +227,16 @@ impl Following<'_> {
         if count > 0 {
             self.report.note(&format!("deleting {count} keys that the source no longer has"));
         }
+
         self.target.delete(&gone)?;
         self.replace_libraries(names.libraries)?;
         self.translator.selected = (self.load)(&file, selection, interrupt)?;
+
         // The load skips a key that expires before its turn, which leaves its former value.
         let now_ms = unix_ms() + selection.clock_ahead_ms;
         let expired = names.deadlines.iter().filter(|(_, end_ms)| *end_ms <= now_ms);
         self.target.delete(&expired.map(|(key, _)| *key).collect())?;
+
         self.progress.position = self.stream.offset;
         Ok(())
     }
@@ -298,11 +310,13 @@ impl Source for Following<'_> {
         loop {
             let head = self.server.head();
             let head = head.map_err(|error| self.source_failed(&error))?;
+
             // The stream can continue after a replica's restart, but reads may have seen the older
             // data of its RDB file.
             if self.server.info.primary().is_some() && self.server.run_id() != self.run_id {
                 return Err(Stop::Lost("the source is a replica, and has restarted".into()));
             }
+
             if self.stream.is_current(self.server.history()) {
                 return Ok(head);
             } else if began.elapsed() > MAX_OUTAGE {
@@ -321,6 +335,7 @@ impl Source for Following<'_> {
         let former = std::mem::replace(&mut self.run_id, self.server.run_id());
         let never = Interrupt::that_ends();
         let (file, stream) = download(self.server.url, &never, self.report)?;
+
         // The source may also have restarted during the download.
         self.refresh()?;
         let has_restarted = self.server.run_id() != former;
@@ -328,6 +343,7 @@ impl Source for Following<'_> {
         if has_restarted && self.server.info.has_started_empty() && self.keys.count() > 0 {
             return Err(super::loss_at_source("has restarted, and reports no loaded data").into());
         }
+
         let is_new_history = has_restarted || !self.stream.is_current(self.server.history());
         self.stream = stream;
         Ok(self.copy(file, is_new_history, &never)?)

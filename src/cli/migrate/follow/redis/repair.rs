@@ -23,11 +23,14 @@ impl Following<'_> {
         for key in &keys {
             self.keys.enqueue(key, Instant::now());
         }
-        let (present, gone): (Vec<_>, Vec<_>) = keys.into_iter().partition(|it| self.keys.owns(it));
+
+        let (present, gone): (Vec<_>, Vec<_>) =
+            keys.into_iter().partition(|key| self.keys.owns(key));
         self.target.run(gone.iter().map(|key| vec![command("del", key)]))?;
         if present.is_empty() {
             return Ok(());
         }
+
         let clerk = self.target.clerk;
         let never = Interrupt::that_ends();
         let quiet = Report::quiet();
@@ -37,6 +40,7 @@ impl Following<'_> {
             refusals.push(format!("key {key} cannot be copied: {error}"));
             Ok(())
         };
+
         let mut sink = Sink {
             clerk,
             report: &quiet,
@@ -52,6 +56,7 @@ impl Following<'_> {
             accepted: 0,
             open: None,
         };
+
         copy_keys(&mut self.server, self.target.database, &present, &mut sink)?;
         sink.loader.as_mut().map_or(Ok(()), Loader::flush)?;
         drop(sink);

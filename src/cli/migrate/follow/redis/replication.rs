@@ -107,8 +107,10 @@ impl Link {
         redis.call(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
         // Valkey sends the TTLs of fields only to a replica of this version.
         redis.call(&[b"REPLCONF", b"version", b"9.0.0"])?;
+
         let socket = redis.into_socket();
         send(socket.get_ref(), psync)?;
+
         let is_streaming = Arc::new(AtomicBool::new(false));
         let watched = Arc::downgrade(&is_streaming);
         withdrawal::watch(url.clone(), socket.get_ref().handle()?, move || {
@@ -148,15 +150,18 @@ fn start_once(
     if let Some(why) = withdrawal::reason(&mut redis, &info, Phase::Copying)? {
         return Err(temporary(why));
     }
+
     let shared = Arc::new(Shared::default());
     let mut link = Link::open(url, redis, &[b"PSYNC", b"?", b"-1"], Arc::downgrade(&shared))?;
     let reply = text_line(&mut link.socket, is_wanted)?;
-    let start = reply.strip_prefix("+FULLRESYNC ").and_then(|it| it.split_once(' '));
+    let start = reply.strip_prefix("+FULLRESYNC ").and_then(|rest| rest.split_once(' '));
     let Some((id, Ok(offset))) = start.map(|(id, offset)| (id.to_string(), offset.parse())) else {
         return Err(refusal(&reply));
     };
+
     transfers.set(transfers.get() + 1);
     let file = download(&mut link.socket, is_wanted)?;
+
     shared.histories.lock().push(id.clone());
     let mut receiver = Receiver { url: url.clone(), id, offset, shared: Arc::downgrade(&shared) };
     thread::Builder::new().name("replica".into()).spawn(move || {
@@ -164,6 +169,7 @@ fn start_once(
             shared.backlog.end(error.to_string());
         }
     })?;
+
     let stream = Stream { shared, piece: Vec::new(), used: 0, offset };
     Ok((file, stream))
 }
@@ -173,9 +179,10 @@ fn download(socket: &mut impl BufRead, is_wanted: &dyn Fn() -> bool) -> io::Resu
     let header = text_line(socket, is_wanted)?;
     let (mark, len) = match header.strip_prefix("$EOF:") {
         Some(mark) => (Some(mark.as_bytes()), Some(u64::MAX)),
-        None => (None, header.strip_prefix('$').and_then(|it| it.parse().ok())),
+        None => (None, header.strip_prefix('$').and_then(|digits| digits.parse().ok())),
     };
     let len = len.ok_or_else(|| io::Error::other(header.escape_debug().to_string()))?;
+
     let (mut saved, mut tail) = (Appender::new()?, Vec::new());
     while saved.len < len && mark != Some(&tail) {
         let bytes = match socket.fill_buf() {
@@ -187,7 +194,9 @@ fn download(socket: &mut impl BufRead, is_wanted: &dyn Fn() -> bool) -> io::Resu
         if bytes.is_empty() || !is_wanted() {
             return Err(temporary("the transfer of its RDB file ended early"));
         }
+
         saved.write_all(bytes)?;
+        // The mark may span two reads, so keep as many of the last bytes as it has.
         let kept = mark.map_or(0, <[u8]>::len);
         tail.extend_from_slice(&bytes[bytes.len().saturating_sub(kept)..]);
         tail.drain(..tail.len().saturating_sub(kept));
@@ -232,6 +241,7 @@ impl Receiver {
         self.keep(link.socket.buffer())?;
         let socket = Arc::new(link.socket.into_inner());
         socket.handle()?.set_read_timeout(Some(MAX_SILENCE))?;
+
         let sender = Arc::downgrade(&socket);
         let offset = acknowledgement(self.offset).to_string();
         thread::Builder::new().name("acknowledge".into()).spawn(move || {
@@ -241,6 +251,7 @@ impl Receiver {
                 thread::sleep(ACK_INTERVAL);
             }
         })?;
+
         let mut buffer = vec![0; 64 << 10];
         loop {
             match (&*socket).read(&mut buffer) {
@@ -271,6 +282,7 @@ impl Receiver {
             let has_all = info.history() == self.id && info.offset() == Some(self.offset);
             return if has_all { Ok(None) } else { Err(temporary(why)) };
         }
+
         let next = (self.offset + 1).to_string();
         let psync = [&b"PSYNC"[..], self.id.as_bytes(), next.as_bytes()];
         let mut link = Link::open(&self.url, redis, &psync, self.shared.clone())?;
@@ -278,6 +290,7 @@ impl Receiver {
         if reply.starts_with("+FULLRESYNC") {
             return Err(io::Error::other(LOST));
         }
+
         let id = reply.strip_prefix("+CONTINUE").ok_or_else(|| refusal(&reply))?.trim();
         if !id.is_empty() && id != self.id {
             self.id = id.into();
@@ -319,14 +332,14 @@ impl Stream {
     }
 
     fn length(&mut self, kind: char) -> io::Result<u64> {
-        let length = line(self)?.strip_prefix(kind).and_then(|it| it.parse().ok());
+        let length = line(self)?.strip_prefix(kind).and_then(|digits| digits.parse().ok());
         length.ok_or_else(|| io::Error::other("its replication stream is malformed"))
     }
 
     /// Whether offsets of this history are offsets of the stream. If not, the stream will either
     /// adopt the history or lose its position.
     pub fn is_current(&self, history: &str) -> bool {
-        history.is_empty() || self.shared.histories.lock().iter().any(|it| it == history)
+        history.is_empty() || self.shared.histories.lock().iter().any(|id| id == history)
     }
 
     pub fn reconnects(&self) -> u64 {

@@ -44,7 +44,7 @@ pub fn with_fields(mut words: Command, fields: impl ExactSizeIterator<Item = Byt
 pub fn integers(reply: &Value) -> Vec<i64> {
     match reply {
         Value::Int(number) => vec![*number],
-        Value::Array(all) => all.iter().flat_map(integers).collect(),
+        Value::Array(elements) => elements.iter().flat_map(integers).collect(),
         _ => Vec::new(),
     }
 }
@@ -60,12 +60,12 @@ impl Target<'_> {
     /// Runs each list of commands as a transaction.
     pub(super) fn run(
         &self,
-        all: impl IntoIterator<Item = Vec<Command>>,
+        transactions: impl IntoIterator<Item = Vec<Command>>,
     ) -> Result<Vec<Replies>, Error> {
         let mut replies = Vec::new();
         let mut batch: Vec<Job> = Vec::new();
         let mut bytes = 0;
-        for commands in all {
+        for commands in transactions {
             let job = transaction(self.database, commands);
             if batch.len() == BATCH_JOBS || bytes + job.size() > BATCH_BYTES {
                 replies.extend(self.clerk.redis(std::mem::take(&mut batch))?);
@@ -74,6 +74,7 @@ impl Target<'_> {
             bytes += job.size();
             batch.push(job);
         }
+
         replies.extend(self.clerk.redis(batch)?);
         Ok(replies)
     }
@@ -103,7 +104,7 @@ impl Target<'_> {
             _ => None,
         };
         let names = match &reply {
-            Value::Array(all) => all.iter().map(name).collect(),
+            Value::Array(libraries) => libraries.iter().map(name).collect(),
             _ => None,
         };
         names.ok_or_else(|| Error::bad_answer(&reply, "FUNCTION LIST"))

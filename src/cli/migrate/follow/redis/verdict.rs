@@ -68,6 +68,7 @@ impl Visitor for Summary {
                 fingerprint: alone.to_integer(),
             });
         }
+
         self.bytes += row.iter().map(|word| word.len() + 8).sum::<usize>();
         self.fingerprint.add_row(row_type, row);
         Ok(())
@@ -95,18 +96,20 @@ pub fn of(
     found: &mut [Option<Found<Summary>>],
 ) -> Result<Vec<Verdict>, Error> {
     let reads = keys.iter().zip(found.iter_mut());
-    let reads: Vec<_> = reads.map(|(key, it)| reads_of(key, it.as_mut())).collect();
+    let reads: Vec<_> = reads.map(|(key, found)| reads_of(key, found.as_mut())).collect();
     let counts: Vec<_> = reads.iter().map(Vec::len).collect();
+
     let began_ms = unix_ms();
     let mut replies = target.run(reads.into_iter().flatten())?.into_iter();
     let reading = Reading { clocks, began_ms, ended_ms: unix_ms() };
+
     let mut verdicts = Vec::new();
     for ((key, found), count) in keys.iter().zip(found.iter()).zip(counts) {
-        let own: Vec<Replies> = replies.by_ref().take(count).collect();
-        verdicts.push(match own.into_iter().collect::<Result<Vec<_>, _>>() {
-            Ok(own) => {
-                let summary = found.as_ref().map(|it| &it.value);
-                let copy = Copied::of(&own.concat())?.normalized(target, key, summary)?;
+        let copy_replies: Vec<Replies> = replies.by_ref().take(count).collect();
+        verdicts.push(match copy_replies.into_iter().collect::<Result<Vec<_>, _>>() {
+            Ok(copy_replies) => {
+                let summary = found.as_ref().map(|found| &found.value);
+                let copy = Copied::of(&copy_replies.concat())?.normalized(target, key, summary)?;
                 reading.judge(key, found.as_ref(), &copy)
             }
             Err(error) => Verdict::Differs(format!("cannot be compared: {error}")),
@@ -123,7 +126,7 @@ fn reads_of(key: &Bytes, found: Option<&mut Found<Summary>>) -> Vec<Vec<Command>
         let fields = &mut found.value.expiring_fields;
         fields.sort_by_key(|field| field.end_ms);
         let mut ttls = fields.chunks(MAX_FIELDS).map(|fields| {
-            with_fields(command("hpttl", key), fields.iter().map(|it| it.name.clone()))
+            with_fields(command("hpttl", key), fields.iter().map(|field| field.name.clone()))
         });
         reads[0].extend(ttls.next());
         reads.extend(ttls.map(|command| vec![command]));
@@ -209,21 +212,24 @@ impl Reading {
                 _ => differs(EXTRA),
             };
         };
+
         let source = &found.value;
         let mut expected = source.fingerprint.to_integer();
         for (field, ttl_ms) in source.expiring_fields.iter().zip(&copy.field_ttls_ms) {
             let end_ms = field.end_ms.saturating_sub(self.clocks.source_ahead_ms);
             if *ttl_ms != ABSENT {
                 let words = self.correction("hpexpireat", key, end_ms, *ttl_ms);
-                corrections
-                    .extend(words.map(|it| with_fields(it, [field.name.clone()].into_iter())));
+                corrections.extend(
+                    words.map(|words| with_fields(words, [field.name.clone()].into_iter())),
+                );
             } else if self.is_due(end_ms) {
                 expected = expected.wrapping_sub(field.fingerprint);
             }
         }
+
         let is_same = source.problem.is_none() && expected == copy.fingerprint;
         match (copy.ttl_ms, found.end_ms) {
-            (ABSENT, end_ms) if is_same || end_ms.is_some_and(|it| self.is_due(it)) => {}
+            (ABSENT, end_ms) if is_same || end_ms.is_some_and(|end_ms| self.is_due(end_ms)) => {}
             (ABSENT, _) => return differs(MISSING),
             _ if let Some(why) = &source.problem => {
                 return differs(&format!("cannot be compared: {why}"));

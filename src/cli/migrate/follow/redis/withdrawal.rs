@@ -30,16 +30,19 @@ pub fn reason(redis: &mut Client, info: &Info, phase: Phase) -> io::Result<Optio
     if !info.field("shutdown_in_milliseconds").is_empty() {
         return Ok(Some("it is shutting down"));
     }
+
     let applies = phase != Phase::Copying && info.primary().is_none();
     let Some(counted) = info.number("min_slaves_good_slaves").filter(|_| applies) else {
         return Ok(None);
     };
+
     const SETTING: &str = "min-replicas-to-write";
     redis.queue(&[b"CONFIG", b"GET", SETTING.as_bytes()]);
-    let setting = Tree::read(redis)?.ok().and_then(|it| integer(&it.field(SETTING, "")));
+    let setting = Tree::read(redis)?.ok().and_then(|reply| integer(&reply.field(SETTING, "")));
     // `INFO` has the count only if the setting is at least 1.
     let required = setting.map_or(1, i64::unsigned_abs);
-    let imports = info.replicas().filter(|it| it.is_online && it.address.is_none());
+
+    let imports = info.replicas().filter(|replica| replica.is_online && replica.address.is_none());
     let real = counted.saturating_sub(imports.count() as u64);
     let with_imports = counted.saturating_add((phase == Phase::Reconnecting).into());
     Ok((real < required && required <= with_imports).then_some(
@@ -62,6 +65,7 @@ pub fn watch(
         connection = Some(redis);
         Ok(reason.is_some())
     };
+
     let thread = thread::Builder::new().name("withdrawal".into());
     let spawned = thread.spawn(move || {
         // The reader of the link handles outages.
