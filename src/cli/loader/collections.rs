@@ -80,13 +80,14 @@ impl Loader<'_> {
         if self.open.as_ref().is_some_and(is_full) {
             self.stage(false)?;
         }
+
         let Some(open) = &mut self.open else {
             return Ok(());
         };
         open.bytes += bytes;
         let words = [row.len().to_string().into()].into_iter().chain(row);
         match open.unsent.last_mut() {
-            Some((last, all)) if *last == Some(row_type) => all.extend(words),
+            Some((last, unsent)) if *last == Some(row_type) => unsent.extend(words),
             _ => open.unsent.push((Some(row_type), words.collect())),
         }
         Ok(())
@@ -107,6 +108,7 @@ impl Loader<'_> {
         let Some(mut open) = self.open.take_if(|open| open.staging.is_none()) else {
             return self.stage(true);
         };
+
         let name = open.key.name.clone();
         if self.existing.is_some() {
             let staging = staging_key(&name);
@@ -114,6 +116,7 @@ impl Loader<'_> {
             commands.extend(open.rename_commands(staging, true));
             return self.queue(open.key, commands);
         }
+
         let mut commands = vec![vec!["del".into(), name.clone()]];
         commands.extend(open.take_commands(&name));
         commands.extend(ttl_ms(open.life).map(|_| open.expiry_command(&name)));
@@ -133,6 +136,7 @@ impl Loader<'_> {
     /// Sends the unsent rows to the staging key, and renames that after the last ones.
     fn stage(&mut self, is_last: bool) -> Result<(), Failure> {
         self.flush()?;
+
         let unsent = self.open.as_ref().filter(|open| open.staging.is_none());
         let key = unsent.map(|open| open.key.clone());
         if self.skip_existing(key.iter())? == [true] {
@@ -141,6 +145,7 @@ impl Loader<'_> {
         let Some(open) = &mut self.open else {
             return Ok(());
         };
+
         let key = open.key.clone();
         // If the staging key has vanished, the transaction must not start it again.
         let watched = open.staging.clone().map(|staging| Watched {
@@ -149,6 +154,7 @@ impl Loader<'_> {
             revision: Revision::MAX,
             left_ms: Some(u64::MAX),
         });
+
         let staging = open.staging.get_or_insert_with(|| staging_key(&key.name)).clone();
         let mut commands = open.take_commands(&staging);
         if is_last {
@@ -158,8 +164,9 @@ impl Loader<'_> {
         }
         let mut job = transaction(key.database, commands);
         job.mode = Mode::Transaction(watched.into_iter().collect());
+
         let results = self.send(vec![job]);
-        match results.and_then(|mut all| all.pop().unwrap_or(Ok(Vec::new()))) {
+        match results.and_then(|mut results| results.pop().unwrap_or(Ok(Vec::new()))) {
             Ok(replies) if is_last => {
                 self.open = None;
                 self.count(&key, &replies);

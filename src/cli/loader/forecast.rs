@@ -55,17 +55,19 @@ impl Capacity {
         let mut shares = [None; _];
         let mut shared = u16::MAX;
         let mut caches = [None; _];
-        for it in status.databases() {
-            let number = usize::from(it.number);
-            if it.quota.is_some() {
-                shares[number] = Share::of(&status.for_database(it.number), 1 << number);
+
+        for database in status.databases() {
+            let number = usize::from(database.number);
+            if database.quota.is_some() {
+                shares[number] = Share::of(&status.for_database(database.number), 1 << number);
                 shared ^= 1 << number;
             } else {
-                let policy = it.policy.and_then(Policy::from_number).filter(evicts);
-                caches[number] =
-                    policy.map(|policy| (policy, it.used * it.evictable_percent.min(1)));
+                let policy = database.policy.and_then(Policy::from_number).filter(evicts);
+                caches[number] = policy
+                    .map(|policy| (policy, database.used * database.evictable_percent.min(1)));
             }
         }
+
         let shared = Share::of(&status.for_shared_quota(), shared);
         shares[usize::from(DATABASES)] = shared;
         let largest = shares.iter().flatten().map(|share| share.quota).max()?;
@@ -87,17 +89,19 @@ impl Capacity {
             let own = all.filter(|(number, _)| share.databases >> number & 1 == 1);
             let (mut added, mut freed, mut peak) = (0, 0, 0);
             let (mut evictable, mut cache_policy) = (0, None);
-            for (number, it) in own {
-                (added, freed, peak) = (added + it.added, freed + it.freed, peak + it.peak);
+            for (number, change) in own {
+                (added, freed, peak) =
+                    (added + change.added, freed + change.freed, peak + change.peak);
                 if let Some((policy, present)) = self.caches[number] {
                     let added = match policy.rule() {
-                        Some((Scope::Volatile, _)) => it.added_with_ttl,
-                        _ => it.added,
+                        Some((Scope::Volatile, _)) => change.added_with_ttl,
+                        _ => change.added,
                     };
-                    evictable += present.saturating_sub(it.freed) + added;
+                    evictable += present.saturating_sub(change.freed) + added;
                     cache_policy.get_or_insert(policy);
                 }
             }
+
             let growth = added.saturating_sub(freed);
             let policy = cache_policy
                 .filter(|_| share.has_room_for(growth.saturating_sub(evictable)))
@@ -127,7 +131,7 @@ impl Share {
         Some(Self {
             databases,
             used: status.gauge(gauge::USED_BYTES)?,
-            quota: status.gauge(gauge::QUOTA_BYTES).filter(|it| *it > 0)?,
+            quota: status.gauge(gauge::QUOTA_BYTES).filter(|quota| *quota > 0)?,
             policy: Policy::from_gauge(status.gauge(Policy::GAUGE)),
         })
     }
@@ -144,6 +148,7 @@ impl Share {
             }
             _ => (" in the databases without a quota".into(), String::new()),
         };
+
         if self.has_room_for(growth) {
             return Ok((!self.has_room_for(peak)).then(|| {
                 format!(
@@ -155,6 +160,7 @@ impl Share {
                 )
             }));
         }
+
         let (needed, used) = (size(self.used + growth), size(self.used));
         let (growth, quota) = (size(growth), size(self.quota));
         let sizes = format!(
@@ -296,9 +302,10 @@ impl<'a> Forecast<'a> {
         if footprint.is_short_string && self.cluster_version >= Some(DATABASES_VERSION) {
             footprint.bytes -= KEY_OVERHEAD - SHORT_KEY_OVERHEAD;
         }
-        if self.cluster_version.is_some_and(|it| it < ISOLATION_VERSION) {
+        if self.cluster_version.is_some_and(|version| version < ISOLATION_VERSION) {
             footprint.bytes -= footprint.overhead;
         }
+
         let hash = self.seen.hasher().hash_one((key.database, &key.name));
         if !(self.is_known || self.checks_rights) || self.seen.contains(&hash) {
             return Ok(());
@@ -306,6 +313,7 @@ impl<'a> Forecast<'a> {
         if self.seen.len() < MAX_REMEMBERED {
             self.seen.insert(hash);
         }
+
         self.batch_bytes += key.name.len();
         self.batch.push((key, footprint));
         if self.batch.len() == BATCH_JOBS || self.batch_bytes >= BATCH_BYTES {
@@ -337,18 +345,20 @@ impl<'a> Forecast<'a> {
             let words = vec!["setrange".into(), key.name.clone(), "0".into(), "".into()];
             transaction(key.database, [words])
         });
+
         let results = match self.clerk.redis(jobs.collect()) {
             Err(Error::No { .. }) => return Ok(()),
             results => results?,
         };
         let mut errors = results.into_iter().filter_map(Result::err);
-        errors.find(|it| matches!(it, Error::Denied { .. })).map_or(Ok(()), Err)
+        errors.find(|error| matches!(error, Error::Denied { .. })).map_or(Ok(()), Err)
     }
 
     fn look_up(&mut self) -> Result<(), Failure> {
         if self.checks_rights {
             self.check_rights()?;
         }
+
         let batch = mem::take(&mut self.batch);
         self.batch_bytes = 0;
         let jobs = batch.iter().map(|(key, _)| {
@@ -362,6 +372,7 @@ impl<'a> Forecast<'a> {
             }
             results => results?,
         };
+
         for ((key, footprint), replies) in batch.into_iter().zip(results) {
             match replies.as_deref() {
                 Ok([Value::Int(_), _]) if self.keeps_existing => self.overwritten += 1,

@@ -40,7 +40,7 @@ pub fn unsupported_row(
     row_type: RowType,
     words: usize,
 ) -> Option<&'static str> {
-    let is_old = version.is_some_and(|it| it < FIELD_TTL_VERSION);
+    let is_old = version.is_some_and(|version| version < FIELD_TTL_VERSION);
     (is_old && row_type == RowType::Hash && words > 2).then_some(
         "TTLs of hash fields need cluster version 6: upgrade all nodes to 0.4.0 or later",
     )
@@ -110,17 +110,20 @@ impl<'a> Loader<'a> {
         if value.len() > Limits::default().max_value_bytes {
             return self.put_long(key, &value, life);
         }
+
         if key.database != 0 || self.existing.is_some() {
             let mut words = vec!["set".into(), key.name.clone(), value];
             words.extend(self.existing.as_ref().map(|_| "nx".into()));
             words.extend(ttl_ms(life).into_iter().flat_map(|ms| ["px".into(), ms]));
             return self.queue(key, vec![words]);
         }
+
         let bytes = key.name.len() + value.len();
         let is_full = self.steps.len() == MAX_STEPS || self.bytes + bytes > BATCH_BYTES;
         if is_full || self.job_keys.contains(&key) {
             self.flush()?;
         }
+
         let key = key.name;
         self.steps.push(Step::Put { key, value, life });
         self.bytes += bytes;
@@ -157,13 +160,17 @@ impl<'a> Loader<'a> {
         self.job_keys.clear();
         let jobs = mem::take(&mut self.jobs);
         let is_skipped = self.skip_existing(jobs.iter().map(|(key, _)| key))?;
-        let jobs = jobs.into_iter().zip(is_skipped).filter(|it| !it.1);
-        let (keys, jobs): (Vec<_>, Vec<_>) = jobs.map(|it| it.0).unzip();
+        let jobs = jobs.into_iter().zip(is_skipped).filter(|pair| !pair.1);
+        let (keys, jobs): (Vec<_>, Vec<_>) = jobs.map(|pair| pair.0).unzip();
+
         let results = self.send(jobs);
         let results = results.unwrap_or_else(|error| vec![Err(error); keys.len()]);
+
+        // Count all written keys first, because a refusal or an error reports that number.
         for (key, result) in keys.iter().zip(&results) {
             result.iter().for_each(|replies| self.count(key, replies));
         }
+
         for (key, result) in keys.into_iter().zip(results) {
             match result {
                 Ok(_) => {}
@@ -183,13 +190,16 @@ impl<'a> Loader<'a> {
         if self.existing.is_none() {
             return Ok(keys.map(|_| false).collect());
         }
+
         let exists =
             |key: &Key| transaction(key.database, [vec!["exists".into(), key.name.clone()]]);
         let results = self.send(keys.clone().map(exists).collect());
         let results = results.map_err(|error| self.failure(error))?;
-        let found =
-            Vec::from_iter(results.iter().map(|it| matches!(it.as_deref(), Ok([Value::Int(1)]))));
-        let existing = keys.zip(&found).filter(|it| *it.1).map(|it| it.0.clone());
+
+        let found = Vec::from_iter(
+            results.iter().map(|result| matches!(result.as_deref(), Ok([Value::Int(1)]))),
+        );
+        let existing = keys.zip(&found).filter(|pair| *pair.1).map(|pair| pair.0.clone());
         self.existing.get_or_insert_default().extend(existing);
         Ok(found)
     }
@@ -226,11 +236,13 @@ impl<'a> Loader<'a> {
         if steps.is_empty() {
             return Ok(());
         }
+
         let done = if self.interrupt.is_set() {
             Err(CANCELLED)
         } else {
             self.clerk.transact(Transaction { then: steps.to_vec(), ..Transaction::default() })
         };
+
         match (done, steps) {
             (Ok(_), _) => self.written += steps.len() as u64,
             (Err(error), [Step::Put { key, .. }]) if is_about_keys(&error) => {
