@@ -164,6 +164,7 @@ impl Args {
         if self.threads {
             within("clients with --threads", self.clients, MAX_CONNECTIONS)?;
         }
+
         let in_flight = self.clients * self.in_flight;
         if in_flight > MAX_IN_FLIGHT {
             return Err(format!(
@@ -177,6 +178,7 @@ impl Args {
                  --connections"
             ));
         }
+
         self.check_keys()?;
         match self.rate {
             Some(rate) if !(0.001..=MAX_RATE).contains(&rate) => {
@@ -196,6 +198,7 @@ impl Args {
         if self.keys == 0 || self.keys > MAX_KEYS {
             return Err(format!("--keys is from 1 to {MAX_KEYS}"));
         }
+
         let needed = self.prefix.len() + (self.keys - 1).max(1).ilog10() as usize + 1;
         if self.key_size < needed {
             return Err(format!(
@@ -203,6 +206,7 @@ impl Args {
                 self.keys, self.prefix
             ));
         }
+
         if self.distribution == Distribution::Zipfian && !(0.0..=0.9999).contains(&self.theta) {
             return Err("--theta is from 0 to 0.9999".into());
         }
@@ -256,6 +260,7 @@ fn scaled(text: &str, base: u64) -> Result<u64, String> {
             (digits.to_string(), base.pow(power))
         }
     };
+
     let number: u64 = digits.parse().map_err(|_| wrong())?;
     number.checked_mul(scale).ok_or_else(wrong)
 }
@@ -274,7 +279,7 @@ fn seconds_or_none(text: &str) -> Result<Duration, String> {
     const LONGEST: f64 = 24.0 * 3600.0;
     let with_unit = crate::input::duration(text, Duration::from_secs(1));
     let number = text.strip_suffix('s').unwrap_or(text).parse::<f64>();
-    let number = number.or_else(|error| with_unit.map(|it| it.as_secs_f64()).ok_or(error));
+    let number = number.or_else(|error| with_unit.map(|time| time.as_secs_f64()).ok_or(error));
     match number {
         Ok(number) if (0.0..=LONGEST).contains(&number) => Ok(Duration::from_secs_f64(number)),
         _ => Err(format!("{text:?} is not a number of seconds from 0 to {LONGEST}")),

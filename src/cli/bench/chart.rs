@@ -46,6 +46,7 @@ fn draw(report: &Report, text: &mut String) -> Drawn {
     let title = title(report);
     let root = root.titled(&title, (FONT, 15))?;
     let (above, below) = root.split_vertically(SIZE.1 / 2);
+
     over_time(&report.measure, &above)?;
     by_percentile(&report.measure, &below)?;
     root.present()?;
@@ -62,6 +63,7 @@ fn title(report: &Report) -> String {
         Some(rate) => format!("{rate} due a second"),
         None => "closed loop".into(),
     };
+
     format!(
         "{}, {} clients over {} connections, {} keys ({}), values of {} bytes, {rate}: {:.0}/s",
         word("mix"),
@@ -91,6 +93,7 @@ fn over_time(measure: &Measure, panel: &Panel<'_>) -> Drawn {
         ("p99", points(|moment| moment.p99_us)),
         ("max", points(|moment| moment.max_us)),
     ];
+
     let span = measure.length().as_secs_f64().max(length.as_secs_f64());
     let axes = Axes {
         x: 0.0..span,
@@ -112,6 +115,7 @@ fn by_percentile(measure: &Measure, panel: &Panel<'_>) -> Drawn {
         kinds.map(|(kind, latencies)| (kind.to_string(), curve(latencies, nines))).collect();
     let lines: Vec<_> =
         names.iter().map(|(name, points)| (name.as_str(), points.clone())).collect();
+
     let axes = Axes {
         x: 0.0..nines,
         x_name: "share of the requests",
@@ -153,11 +157,13 @@ impl Axes {
         let values = || lines.iter().flat_map(|(_, points)| points.iter().map(|p| p.1));
         let lowest = values().fold(f64::INFINITY, f64::min).clamp(0.1, 1e9);
         let highest = values().fold(lowest, f64::max);
+
         let mut chart = ChartBuilder::on(panel)
             .margin(12)
             .x_label_area_size(36)
             .y_label_area_size(64)
             .build_cartesian_2d(self.x.clone(), (lowest * 0.8..highest * 1.25).log_scale())?;
+
         chart
             .configure_mesh()
             .x_desc(self.x_name)
@@ -167,6 +173,7 @@ impl Axes {
             .label_style((FONT, 13))
             .light_line_style(RGBColor(240, 240, 240))
             .draw()?;
+
         for ((name, points), colour) in lines.iter().zip(COLOURS) {
             let mut named = false;
             for piece in points.chunk_by(|a, b| self.width == 0.0 || b.0 - a.0 < 1.5 * self.width) {
@@ -179,6 +186,7 @@ impl Axes {
                 }
             }
         }
+
         chart
             .configure_series_labels()
             .position(SeriesLabelPosition::UpperLeft)

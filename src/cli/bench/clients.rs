@@ -80,6 +80,7 @@ impl Clients {
         if !self.done.is_empty() {
             until = Duration::ZERO;
         }
+
         let mut completions = std::mem::take(&mut self.completions);
         self.multiplexer.wait(until, &mut completions)?;
         for ended in completions.drain(..) {
@@ -88,6 +89,7 @@ impl Clients {
             self.take_steps(ended.at);
         }
         self.completions = completions;
+
         if self.dispatcher.due().is_some() {
             let now = self.now();
             self.dispatcher.wake(now);
@@ -142,6 +144,7 @@ impl Generator for Clients {
         let mut free: VecDeque<usize> = (0..self.slots).collect();
         let (mut busy, mut over) = (0_usize, false);
         let mut stopped: Option<Duration> = None;
+
         loop {
             let now = self.now();
             let mut until = now + TICK;
@@ -150,6 +153,7 @@ impl Generator for Clients {
                 stopped = Some(now);
                 over = true;
             }
+
             while !over && let Some(slot) = free.front().copied() {
                 match phase.pull(slot, now) {
                     Pull::Begin(work, intended) => {
@@ -164,12 +168,14 @@ impl Generator for Clients {
                     Pull::Never => over = true,
                 }
             }
+
             let grace_is_over = stopped.is_some_and(|since| now - since >= GRACE_PERIOD);
             if over && (busy == 0 || grace_is_over) {
                 // The next phase must not receive the answers of this one.
                 self.dispatcher.abandon(now);
                 return Ok(stopped.is_none());
             }
+
             self.wait(until)?;
             for done in self.done.drain(..) {
                 busy -= 1;

@@ -100,6 +100,7 @@ impl FromStr for Mix {
             weights[kind as usize] = weight
                 .ok_or_else(|| format!("the weight of {name} is a whole number up to 1000000"))?;
         }
+
         let mix = Mix(weights);
         match mix.total() {
             0 => Err("the weights sum to 0: no request would be sent".into()),
@@ -136,8 +137,10 @@ impl Load {
         let mut random = ChaCha8Rng::seed_from_u64(args.seed);
         let mut values = vec![0; args.value_size + VARIETY];
         random.fill_bytes(&mut values);
+
         let mut key = vec![b'0'; args.key_size];
         key[..args.prefix.len()].copy_from_slice(args.prefix.as_bytes());
+
         Load {
             random,
             mix: args.mix,
@@ -242,6 +245,7 @@ impl Zipf {
         };
         let total = zeta(keys);
         let eta = (1.0 - (2.0 / keys as f64).powf(1.0 - theta)) / (1.0 - zeta(2) / total);
+
         let mut stride = (keys as f64 * 0.618_033_988_749) as u64 | 1;
         while gcd(stride, keys) != 1 {
             stride += 2;
@@ -260,6 +264,7 @@ impl Zipf {
             let base = self.eta * uniform - self.eta + 1.0;
             (self.keys as f64 * base.powf(self.alpha)) as u64
         };
+
         let rank = u128::from(rank.min(self.keys - 1));
         ((rank * u128::from(self.stride)) % u128::from(self.keys)) as u64
     }

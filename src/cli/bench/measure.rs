@@ -61,6 +61,7 @@ pub struct Gap {
 }
 
 impl Gap {
+    /// Keeps the gap from `since` to `until` if it is longer. The measurement began at `start`.
     fn see(&mut self, since: Duration, until: Duration, start: Duration) {
         let length = until.saturating_sub(since);
         if length > self.length {
@@ -85,9 +86,12 @@ pub struct Measure {
     errors: BTreeMap<String, (u64, String)>,
     failures: u64,
     moments: Vec<Moment>,
+    /// The length of each moment.
     moment: Duration,
+    /// The latencies of the moment that has not ended yet.
     present: Latencies,
     present_failures: u64,
+    /// The time of each client's last success.
     seen: Vec<Duration>,
     client_gap: Gap,
     gap: Gap,
@@ -122,12 +126,14 @@ impl Measure {
                 self.close_gaps(done.client, done.at);
             }
         }
+
         if done.intended < self.start {
             return;
         }
         let Some(kind) = done.kind else {
             return;
         };
+
         match &done.result {
             Ok(()) => {
                 let latency = nanos(done.at.saturating_sub(done.intended));
@@ -144,6 +150,7 @@ impl Measure {
     fn failed(&mut self, error: &Error) {
         self.failures += 1;
         self.present_failures += 1;
+
         let name = match error.kind() {
             ErrorKind::No => "no",
             ErrorKind::Refused => "refused",
@@ -185,6 +192,7 @@ impl Measure {
             p99_us: us(present.value_at_quantile(0.99)),
             max_us: us(present.max()),
         });
+
         if !self.present.is_empty() {
             self.present.reset();
         }
@@ -199,9 +207,11 @@ impl Measure {
         if !self.present.is_empty() || self.present_failures > 0 {
             self.end_moment();
         }
+
         self.gap.see(self.last_success, end, self.start);
         let first = self.seen.iter().min().copied().unwrap_or(end);
         self.client_gap.see(first, end, self.start);
+
         if self.end.is_none() || self.end > Some(now) {
             self.end = Some(now);
         }

@@ -70,11 +70,13 @@ impl Report {
             measure.successes(),
         )?;
         writeln!(out)?;
+
         write!(out, "{:<10}{:>10}", "us", "count")?;
         for (name, _) in QUANTILES {
             write!(out, "{name:>10}")?;
         }
         writeln!(out, "{:>11}{:>10}", "max", "mean")?;
+
         let kinds = Kind::ALL.into_iter().map(|kind| (kind.to_string(), measure.kind(kind)));
         let kinds: Vec<_> = kinds.filter(|(_, latencies)| !latencies.is_empty()).collect();
         for (name, latencies) in &kinds {
@@ -83,6 +85,7 @@ impl Report {
         if kinds.len() > 1 {
             row(out, "all", &measure.all())?;
         }
+
         self.write_trouble(out)
     }
 
@@ -100,6 +103,7 @@ impl Report {
                 self.not_begun
             )?;
         }
+
         let (client, all) = measure.gaps();
         writeln!(out, "longest gap: {} of one client, {} of all", gap(client), gap(all))?;
         let Stats { attempts, retries, repeats_in_doubt, sessions, leader_changes, .. } =
@@ -126,6 +130,7 @@ impl Report {
         });
         let (client, gap) = measure.gaps();
         let ms = |gap: Gap| gap.length.as_secs_f64() * 1000.0;
+
         format!(
             "throughput={:.0} requests={} failures={} seconds={:.3} {} max_us={:.1} \
              client_gap_ms={:.1} gap_ms={:.1} retries={} leader_changes={} not_begun={} \
@@ -155,11 +160,13 @@ impl Report {
                 latency.insert(kind.to_string(), latencies_json(measure.kind(kind)));
             }
         }
+
         let errors: Map<String, Value> = measure
             .errors()
             .iter()
             .map(|(name, (count, first))| (name.clone(), json!({"count": count, "first": first})))
             .collect();
+
         let (client, all) = measure.gaps();
         let (length, moments) = measure.moments();
         let series: Vec<Value> = moments
@@ -173,6 +180,7 @@ impl Report {
                 })
             })
             .collect();
+
         json!({
             "config": self.config,
             "servers": self.servers,

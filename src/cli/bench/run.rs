@@ -89,6 +89,7 @@ pub fn run(
     format: Format,
 ) -> Result<u8, Failure> {
     args.check().map_err(Failure::Usage)?;
+
     let stop = Arc::new(AtomicBool::new(false));
     // The first Ctrl-C ends the measurement, and the report is written. The second one ends the
     // program at once.
@@ -99,9 +100,11 @@ pub fn run(
     )
     .and_then(|_| flag::register(SIGINT, Arc::clone(&stop)));
     handled.map_err(|error| Failure::System { what: "cannot handle Ctrl-C".into(), error })?;
+
     if args.prefill {
         fill(args, servers, options, &stop)?;
     }
+
     let mut clients: Box<dyn Generator> = if args.threads {
         Box::new(Threads::new(servers, options, args.clients).map_err(Failure::opening)?)
     } else {
@@ -109,6 +112,7 @@ pub fn run(
         Box::new(Clients::new(servers, options.clone(), shape).map_err(Failure::opening)?)
     };
     open(&mut *clients, &stop)?;
+
     let report = measured(args, &mut *clients, &stop)?;
     close(&mut *clients);
     write(args, &report, format)?;
@@ -139,6 +143,7 @@ fn fill(
 ) -> Result<(), Failure> {
     let mut clients = Clients::new(servers, options.clone(), FILLERS).map_err(Failure::opening)?;
     open(&mut clients, stop)?;
+
     let mut phase = Fill {
         load: Load::new(&Args { mix: Mix::only(Kind::Put), ..args.clone() }),
         progress: Progress::new("filling", args.keys),
@@ -147,6 +152,7 @@ fn fill(
     };
     let ended = clients.drive(&mut phase, stop).map_err(Failure::driving)?;
     close(&mut clients);
+
     match phase.failed {
         _ if !ended => Err(Failure::Interrupted),
         Some(error) => {
@@ -183,9 +189,11 @@ fn measured(
         measured: 0,
         before: None,
     };
+
     let ended = clients.drive(&mut phase, stop).map_err(Failure::driving)?;
     let now = clients.now();
     phase.measure.finish(now);
+
     let (before, cpu) = phase.before.unwrap_or((clients.counts(), cpu_time()));
     Ok(Report {
         config: args.describe(),
@@ -220,6 +228,7 @@ fn write(args: &Args, report: &Report, format: Format) -> Result<(), Failure> {
         let what = format!("cannot write {}", path.display());
         move |error| Failure::System { what, error }
     };
+
     let json = || format!("{:#}\n", report.json());
     let to_stdout = Path::new("-");
     let text = match format {
@@ -228,8 +237,10 @@ fn write(args: &Args, report: &Report, format: Format) -> Result<(), Failure> {
         Format::Raw => report.line(),
         Format::Table => report.text(),
     };
+
     let written = io::stdout().write_all(text.as_bytes());
     written.map_err(failed(Path::new("standard output")))?;
+
     if let Some(path) = args.json.as_deref().filter(|path| *path != to_stdout) {
         std::fs::write(path, json()).map_err(failed(path))?;
     }
@@ -348,10 +359,12 @@ impl Phase for Run {
         if is_over {
             return Pull::Never;
         }
+
         let due = self.due(now);
         if due > now {
             return Pull::Later(self.end.map_or(due, |end| due.min(end)));
         }
+
         self.pulled += 1;
         self.measured += u64::from(due >= self.start);
         let (kind, request) = self.load.next();

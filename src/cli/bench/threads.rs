@@ -73,6 +73,7 @@ impl Threads {
         let over = AtomicBool::new(false);
         let mut stopped: Option<Duration> = None;
         tick();
+
         thread::scope(|scope| {
             // Nothing is sent: the channel ends when the last thread has ended.
             let (alive, ended) = bounded::<()>(1);
@@ -89,13 +90,14 @@ impl Threads {
                 }
             }
             drop(alive);
+
             while ended.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
                 tick();
                 if stop.load(Ordering::Relaxed) {
                     over.store(true, Ordering::Relaxed);
                     let since = *stopped.get_or_insert_with(|| self.now());
                     if self.now() - since >= GRACE_PERIOD {
-                        self.clerks.iter().for_each(|it| it.canceller().cancel());
+                        self.clerks.iter().for_each(|clerk| clerk.canceller().cancel());
                     }
                 }
             }
@@ -136,6 +138,7 @@ impl Generator for Threads {
         // One client at a time waits for the next request to be due, so that in open loop each
         // request wakes one thread and not all.
         let turn = Mutex::new(());
+
         let client = |client: usize, clerk: &Clerk, over: &AtomicBool| {
             while let Some((work, intended)) = self.next(client, &phase, &turn, over) {
                 let (kind, result) = execute(clerk, work);
