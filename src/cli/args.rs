@@ -143,6 +143,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         }
         _ => {}
     }
+
     let request = args.request()?;
     if let Some(request) = &request
         && let Some(number) = database::chosen(request, args.db)
@@ -150,15 +151,17 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     {
         write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
     }
+
     // Local commands need no password and no certificates, which may not exist yet.
     let is_local = request.as_ref().is_some_and(Invocation::is_local);
     let options = args.options(!is_local && args.backup.is_none())?;
     if let Some(file) = &args.backup {
         uses_stream(file, io::stdin(), request.is_some())
-            .map_err(|it| UsageError(it.to_string()))?;
+            .map_err(|failure| UsageError(failure.to_string()))?;
     }
     let backup = args.backup.as_deref().map(Contents::open);
     let backup = backup.transpose().map_err(UsageError)?;
+
     let (stdin, stdout, mut errors) = (io::stdin(), io::stdout(), io::stderr());
     let interactive = request.is_none() && stdin.is_terminal();
     let is_operator = interactive || request.as_ref().is_some_and(Invocation::is_administrative);
@@ -167,12 +170,14 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         None => args.clerk(options, is_operator),
     };
     let session_clerk = clerk(options.clone())?;
+
     let interrupt =
         Arc::new(if interactive { Interrupt::that_stays() } else { Interrupt::that_ends() });
     if let Err(error) = interrupt.handle(session_clerk.canceller()) {
         let text = format!("kvcli: Ctrl-C ends kvcli instead of cancelling a command: {error}");
         write_line(&mut errors, &text);
     }
+
     let is_human = stdout.is_terminal() && (interactive || request.is_some());
     let default = if is_human { Format::Table } else { Format::Raw };
     let format = args.output.unwrap_or(default);
@@ -181,12 +186,14 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     session.is_terminal = stdout.is_terminal();
     session.selected = args.db;
     session.backend = backup.clone().map_or(Backend::Tcp, Backend::Backup);
+
     if request.is_none()
         && let Err(failure) = session.log_in()
     {
         write_line(&mut errors, &format!("kvcli: {failure}"));
         return Ok(failure.code());
     }
+
     let mut out = BufWriter::new(&stdout);
     let code = match request {
         Some(request) => batch::invoke(&mut session, &request, &mut out, &mut errors),
@@ -200,6 +207,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
             batch::run(&mut session, &mut input, &mut out, &mut errors, stop)
         }
     };
+
     if args.stats {
         write_line(&mut errors, &session.stats());
     }
@@ -221,10 +229,11 @@ impl Args {
         if let Some(warning) = self.check_for_bench()? {
             write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
         }
+
         let options = self.options(true)?;
         let format = self.output.unwrap_or(Format::Table);
-        let ended = bench::run(&args, &self.servers()?, &options, format);
-        Ok(ended.unwrap_or_else(|failure| {
+        let result = bench::run(&args, &self.servers()?, &options, format);
+        Ok(result.unwrap_or_else(|failure| {
             write_line(&mut io::stderr(), &format!("kvcli bench: {failure}"));
             failure.code()
         }))
@@ -249,6 +258,7 @@ impl Args {
             cluster: self.cluster_name.clone().unwrap_or_default(),
             ..Options::default()
         };
+
         if connects {
             options.tls = self.tls()?;
             let login = self.identity.login(self.tls_cert.is_some());

@@ -32,11 +32,13 @@ pub(super) fn invoke(
     let terminal = io::stdout().is_terminal();
     let mut printer = session.printer(out, Style::Single { terminal });
     let start = Instant::now();
+
     // A signal ends kvcli unless a command is running. The guard therefore outlives `report`, or a
     // late signal would end kvcli before it has written the command's error.
     let interrupt = Arc::clone(&session.interrupt);
     let _busy = interrupt.begin();
     let result = session.invoke_begun(request, &mut printer);
+
     let code = report(&result, "kvcli: ", errors);
     if session.timing {
         write_line(errors, &latency(start));
@@ -65,8 +67,9 @@ pub fn run(
     let mut printer = session.printer(out, Style::Piped);
     let mut reader = Reader::new(input);
     let mut script = Script::default();
+
     loop {
-        let place = format!("line {}: ", reader.line_number());
+        let location = format!("line {}: ", reader.line_number());
         let statement = reader.read();
         let start = Instant::now();
         let result = match statement {
@@ -77,9 +80,10 @@ pub fn run(
         let Some(result) = result else {
             continue;
         };
-        let code = report(&result, &place, errors);
+
+        let code = report(&result, &location, errors);
         if session.timing {
-            write_line(errors, &format!("{place}{}", latency(start)));
+            write_line(errors, &format!("{location}{}", latency(start)));
         }
         match result {
             Ok(Outcome { leave: true, .. }) => break,
@@ -91,31 +95,33 @@ pub fn run(
                 }
             }
         }
+
         if script.is_aborted() {
             let reason = "the script ends here, because later lines may depend on this one";
-            write_line(errors, &format!("{place}{reason}"));
+            write_line(errors, &format!("{location}{reason}"));
             break;
         }
     }
+
     failed.unwrap_or(if said_no { exit::NO } else { exit::DONE })
 }
 
 /// Writes a command's note or error to `errors`. Returns the exit code.
 pub(super) fn report(
     result: &Result<Outcome, Failure>,
-    before: &str,
+    prefix: &str,
     errors: &mut dyn Write,
 ) -> u8 {
     match result {
         Ok(outcome) => {
             if let Some(note) = &outcome.note {
-                write_line(errors, &format!("{before}{note}"));
+                write_line(errors, &format!("{prefix}{note}"));
             }
             outcome.code
         }
         Err(failure) => {
             if failure.code() != exit::DONE {
-                write_line(errors, &format!("{before}{failure}"));
+                write_line(errors, &format!("{prefix}{failure}"));
             }
             failure.code()
         }

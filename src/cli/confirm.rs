@@ -23,9 +23,9 @@ pub fn deletes_everything(command: &Command) -> bool {
     };
     match command {
         Command::DeleteRange { start, end } => is_all(start, end.as_deref()),
-        Command::Transact(txn) => txn.then.iter().chain(&txn.otherwise).any(
-            |it| matches!(it, Step::DeleteRange { start, end } if is_all(start, end.as_deref())),
-        ),
+        Command::Transact(txn) => txn.then.iter().chain(&txn.otherwise).any(|step| {
+            matches!(step, Step::DeleteRange { start, end } if is_all(start, end.as_deref()))
+        }),
         _ => false,
     }
 }
@@ -49,6 +49,7 @@ pub fn ask_to(
     if io::stderr().is_terminal() || rustix::io::write(io::stdin(), question.as_bytes()).is_err() {
         let _ = io::stderr().write_all(question.as_bytes());
     }
+
     let answer = read_line(interrupt).map_err(Failure::Unreadable)?;
     match answer.ok_or(Failure::Interrupted)?.trim() {
         "y" | "yes" => Ok(()),
@@ -64,6 +65,7 @@ fn read_line(interrupt: &Interrupt) -> io::Result<Option<String>> {
     let stdin = io::stdin();
     let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1));
     poll.registry().register(&mut SourceFd(&stdin.as_raw_fd()), Token(0), Interest::READABLE)?;
+
     while events.is_empty() {
         match poll.poll(&mut events, Some(PAUSE)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
@@ -71,6 +73,7 @@ fn read_line(interrupt: &Interrupt) -> io::Result<Option<String>> {
             _ => {}
         }
     }
+
     // A terminal returns one line per read, of at most 4096 bytes.
     let mut line = [0; 4096];
     let length = rustix::io::read(&stdin, &mut line)?;

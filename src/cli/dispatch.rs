@@ -144,6 +144,7 @@ impl Session {
         let database = database::resolve(invocation, self.selected)?;
         self.clerk.select(database);
         let chosen = database::chosen(invocation, self.selected);
+
         if !printer.is_single()
             && let Some(warning) =
                 database::check_line(invocation, self.selected, self.has_selected)?
@@ -151,6 +152,7 @@ impl Session {
             write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
         }
         lease::check_unambiguous(&self.clerk, &invocation.padded_leases)?;
+
         match &invocation.action {
             Action::Command(Command::User(command)) => {
                 let execute = match invocation.target {
@@ -225,6 +227,7 @@ impl Session {
             interrupt: &self.interrupt,
         };
         let hint = |keys: u64| globs::hint(&args.prefix).filter(|_| keys == 0);
+
         match &args.file {
             Some(file) => {
                 let exported = export.to_file(file)?;
@@ -257,6 +260,7 @@ impl Session {
         if self.confirms && confirm::deletes_everything(command) {
             confirm::ask(&self.clerk.servers(), database, &self.interrupt)?;
         }
+
         match command {
             Command::Scan(range) => return self.scan(range, database, printer),
             Command::Transact(transaction) => {
@@ -298,6 +302,7 @@ impl Session {
             }
             _ => {}
         }
+
         let answer = self.ask(command, printer)?;
         let mut outcome = Outcome {
             code: answer.code(),
@@ -313,6 +318,7 @@ impl Session {
         {
             outcome.note = Some(defaults::HINT.into());
         }
+
         printer.answer(&answer)?;
         if let Command::Lease(LeaseCommand::Keep { lease, once: false }) = command {
             return Err(lease::keep(&self.clerk, *lease, &self.interrupt));
@@ -425,6 +431,7 @@ impl Session {
                 return Err(partly(done + 1, Error::Cancelled { maybe_executed }));
             }
         }
+
         let named = Some(named as u64);
         Ok(Answer::Deleted { removed, named })
     }
@@ -460,6 +467,7 @@ impl Session {
         let mut start = range.start.clone();
         let mut is_empty = true;
         printer.scan_begins()?;
+
         let next = loop {
             let page = self.clerk.scan(Scan {
                 start,
@@ -469,9 +477,11 @@ impl Session {
                 limit_bytes: 0,
                 keys_only: range.keys_only,
             })?;
+
             let with_values = if range.keys_only { &[][..] } else { &page.items };
             let types = show::collection_types(&self.clerk, database, with_values)?;
             printer.scan_typed_items(&page.items, &types, range.keys_only)?;
+
             is_empty &= page.items.is_empty();
             left = left.saturating_sub(page.items.len() as u64);
             match page.next {
@@ -482,6 +492,7 @@ impl Session {
                 return Err(Failure::Interrupted);
             }
         };
+
         printer.scan_ends(next.as_ref())?;
         let note = next.filter(|_| range.extent == Extent::Page).map(|next| {
             let next = lexer::word(&next);

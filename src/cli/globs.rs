@@ -17,6 +17,7 @@ pub fn hint(name: &[u8]) -> Option<String> {
     let wildcard = name.iter().enumerate().position(|(at, byte)| {
         matches!(byte, b'*' | b'?') || (*byte == b'[' && Some(at) < last_bracket)
     })?;
+
     let (prefix, rest) = name.split_at(wildcard);
     let advice = if rest.iter().all(|byte| *byte == b'*') {
         let prefix = lexer::word(prefix);
@@ -51,10 +52,11 @@ pub fn for_answer(command: &Command, answer: &Answer) -> Option<String> {
 
 /// The hint for the first condition or executed step that may have found no key.
 pub fn for_transaction(transaction: &Transaction, reply: &Transacted) -> Option<String> {
-    let conditions = transaction.conditions.iter().filter(|it| {
-        let wants_missing = it.is == Comparison::Equal && it.test == Test::Version(0);
+    let conditions = transaction.conditions.iter().filter(|condition| {
+        let wants_missing = condition.is == Comparison::Equal && condition.test == Test::Version(0);
         wants_missing == reply.held
     });
+
     let steps = if reply.held { &transaction.then } else { &transaction.otherwise };
     let missed = steps.iter().zip(&reply.outcomes).filter_map(|pair| match pair {
         (Step::Get { key }, Outcome::Found(None))
@@ -66,7 +68,8 @@ pub fn for_transaction(transaction: &Transaction, reply: &Transacted) -> Option<
         }
         _ => None,
     });
-    let mut names = conditions.map(|it| &it.key).chain(missed);
+
+    let mut names = conditions.map(|condition| &condition.key).chain(missed);
     names.find_map(|name| hint(name))
 }
 

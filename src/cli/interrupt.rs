@@ -70,17 +70,20 @@ impl Interrupt {
     pub fn handle(self: &Arc<Self>, canceller: Canceller) -> io::Result<()> {
         let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
         let interrupt = Arc::clone(self);
+
         // The thread is never joined, because it has nothing to finish when the program ends.
         thread::Builder::new().name("interrupt".into()).spawn(move || {
             for signal in signals.forever() {
                 if interrupt.forward(signal) {
                     continue;
                 }
+
                 let is_caught = interrupt.catches_termination.load(Ordering::SeqCst);
                 if signal != SIGINT && !(signal == SIGTERM && is_caught) {
                     // This does not return: the default is to end.
                     let _ = emulate_default_handler(signal);
                 }
+
                 match interrupt.advance() {
                     Effect::Cancel => canceller.cancel(),
                     Effect::End => std::process::exit(i32::from(exit::INTERRUPTED)),

@@ -32,6 +32,7 @@ impl Identity {
         let Some(user) = self.user.clone().filter(|user| !user.is_empty()) else {
             return Ok(None);
         };
+
         let file = self.password_file.as_deref();
         let file = file.filter(|path| !path.as_os_str().is_empty());
         let password = match given(file, "RAFTKV_PASSWORD")? {
@@ -44,6 +45,7 @@ impl Identity {
                 ))
             })?,
         };
+
         // The server would close the connection without an error message.
         if password.len() > MAX_PASSWORD {
             let sentence = format!("a password has at most {MAX_PASSWORD} bytes");
@@ -89,6 +91,7 @@ fn first_line(path: &Path) -> io::Result<Vec<u8>> {
     } else {
         File::open(path)?
     };
+
     let mut line = Vec::new();
     let longest = MAX_PASSWORD as u64 + 2;
     BufReader::with_capacity(1, file.take(longest)).read_until(b'\n', &mut line)?;

@@ -28,7 +28,7 @@ fn subcommand(spec: &Spec) -> Command {
     let options = spec.options.iter().chain(COMMON);
     Command::new(spec.name)
         .visible_aliases(spec.aliases.iter().copied())
-        // So does each command.
+        // Each command has its own `--help`, from `COMMON`.
         .disable_help_flag(true)
         .about(spec.summary)
         .long_about(format!("{}\n\n{}", spec.summary, spec.details))

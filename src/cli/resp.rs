@@ -83,16 +83,19 @@ impl Client {
             self.input.get_ref().send(&self.queued)?;
             self.queued.clear();
         }
+
         let mut line = Vec::new();
         if (&mut self.input).take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
             return Err(closed());
         }
+
         let not_redis = || io::Error::other("the server does not speak the Redis protocol");
         let [kind, rest @ .., b'\r', b'\n'] = &line[..] else {
             let is_cut = b"+-:$*".contains(&line[0]) && !line.ends_with(b"\n");
             return Err(if is_cut { closed() } else { not_redis() });
         };
-        let number = str::from_utf8(rest).ok().and_then(|it| it.parse().ok());
+
+        let number = str::from_utf8(rest).ok().and_then(|text| text.parse().ok());
         Ok(match (kind, number) {
             (b'+', _) => Reply::Text(rest.to_vec()),
             (b'-', _) => Reply::Error(rest.escape_ascii().to_string().replace("\\'", "'")),

@@ -40,6 +40,7 @@ impl Script {
     ) -> Option<Result<Outcome, Failure>> {
         let parsed = statement.parse().transpose()?;
         let previous = self.previous.take();
+
         let result = match parsed {
             Ok(invocation) => {
                 if let Some(Command::Transact(txn)) = invocation.command()
@@ -47,7 +48,7 @@ impl Script {
                 {
                     self.previous = Some(Conditional::of(statement));
                 }
-                match previous.map_or(Successor::Command, |it| it.classify(statement)) {
+                match previous.map_or(Successor::Command, |txn| txn.classify(statement)) {
                     Successor::Command => session.invoke(&invocation, printer),
                     Successor::Misleading => {
                         self.previous =
@@ -70,6 +71,7 @@ impl Script {
                 refuse(error, session, printer)
             }
         };
+
         self.is_aborted |=
             result.is_err() && parser::intended_command(&statement.text) == Some("select");
         Some(result)
@@ -97,6 +99,7 @@ fn may_precede_steps(malformed: &Statement, follows_txn: bool) -> bool {
     if follows_txn && named.is_none_or(|spec| transaction::STEPS.contains(&spec.name)) {
         return true;
     }
+
     if malformed.is_too_long() {
         // Its last word is unknown.
         return matches!(command, None | Some("txn"));
@@ -142,11 +145,13 @@ impl Conditional {
         let Some(step) = command.filter(|name| transaction::STEPS.contains(name)) else {
             return Successor::Command;
         };
+
         let words = lexer::split(&next.text).unwrap_or_default();
         let mut after_key = words.iter().skip(2).filter(|word| !word.quoted);
         let has_connective = after_key.any(|word| parser::ends_with_connective(&word.bytes));
         let is_indented = indentation(&next.text) > self.indentation;
         let is_aligned = is_indented || self.step_indentation == Some(indentation(&next.text));
+
         // Only `delete` takes any number of keys. In other steps, surplus words are an error.
         if (step == "delete" && has_connective)
             || (is_aligned && (self.ends_with_connective || self.is_malformed))

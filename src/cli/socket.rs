@@ -28,7 +28,7 @@ impl Socket {
         protocols: &[&str],
         timeout: Duration,
     ) -> io::Result<BufReader<Self>> {
-        let session = tls.map(|it| foreign::call(it, address, protocols));
+        let session = tls.map(|settings| foreign::call(settings, address, protocols));
         let unusable = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
         Self::open(address, session.transpose().map_err(unusable)?, timeout)
     }

@@ -126,7 +126,7 @@ pub fn check_line(
     selected: Option<u8>,
     is_from_select: bool,
 ) -> Result<Option<String>, Failure> {
-    let check = |number| check_option(invocation, number).map_err(|it| Failure::Input(it.0));
+    let check = |number| check_option(invocation, number).map_err(|error| Failure::Input(error.0));
     let widens = match &invocation.action {
         Action::Quota(args) => args.changes_settings(),
         Action::Command(Command::User(UserCommand::Add { grants, .. })) => {
@@ -137,6 +137,7 @@ pub fn check_line(
         }
         _ => false,
     };
+
     match (invocation.target, selected) {
         (Target::Named(number), _) => check(number),
         (_, Some(number)) if !is_from_select => check(number),
@@ -169,6 +170,7 @@ pub fn resolve(invocation: &Invocation, selected: Option<u8>) -> Result<u8, Fail
         }
         (Target::Selected | Target::All(_), None) => 0,
     };
+
     let feature = match &invocation.action {
         Action::Show(_)
         | Action::Count
@@ -191,6 +193,7 @@ pub fn resolve(invocation: &Invocation, selected: Option<u8>) -> Result<u8, Fail
         // The others concern the whole cluster.
         _ => return Ok(0),
     };
+
     if number == 0 {
         return Ok(0);
     }

@@ -37,16 +37,19 @@ fn explain(spec: &Spec) -> String {
     let mut write_line = |part: &str| {
         writeln!(text, "{part}").expect("writing into a string does not fail");
     };
+
     if !spec.aliases.is_empty() {
         write_line(&format!("Also called {}.", spec.aliases.join(", ")));
     }
     if !spec.details.is_empty() {
         write_line(&format!("\n{}", wrap(spec.details)));
     }
+
     write_line("\nOptions:");
     for option in spec.options.iter().chain(COMMON) {
         write_line(&format!("  {:<31}{}", written(option), option.summary));
     }
+
     write_line("\nExamples:");
     for example in spec.examples {
         write_line(&format!("  {example}"));

@@ -59,7 +59,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// As the node that has applied most has it. Nodes before 0.4.0 report no size.
+    /// The usage at the node with the highest applied index. Nodes before 0.4.0 report no size.
     fn of(report: &Report) -> Option<Self> {
         let statuses = report.statuses();
         let status = statuses
@@ -78,6 +78,7 @@ pub fn run(clerk: &Clerk, args: Args) -> Result<Usage, Failure> {
     if let Args::Set(bytes) = args {
         clerk.set_history_size(bytes)?;
     }
+
     // The leader publishes its gauges before it answers a later request.
     clerk.transact(Transaction::default())?;
     Usage::of(&Report::ask(clerk)?).ok_or_else(|| Failure::Unfinished {

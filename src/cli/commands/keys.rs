@@ -231,6 +231,7 @@ fn build_scan(arguments: &mut Arguments) -> Result<Command, String> {
         }
         None => (from.unwrap_or_default(), to),
     };
+
     let limit = arguments.take("--limit");
     let extent = match (limit, arguments.flag("--all")) {
         (Some(_), true) => return Err("--limit and --all cannot be used together".into()),

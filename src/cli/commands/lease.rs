@@ -49,6 +49,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     if once && *word != *b"keep" {
         return Err("--once is for keep only".into());
     }
+
     let id = || lease_id(operand.as_ref().ok_or("the lease ID is missing")?);
     Ok(Command::Lease(match &*word {
         b"grant" => {
@@ -136,6 +137,7 @@ pub fn keep(clerk: &Clerk, lease: LeaseId, interrupt: &Interrupt) -> Failure {
         Ok(kept) => kept,
         Err(error) => return error.into(),
     };
+
     while kept.is_held() {
         if interrupt.wait(POLL_INTERVAL.min(kept.left())) {
             kept.leave();
@@ -192,14 +194,14 @@ impl Forms for LeaseReply {
                 let mut table = new_table();
                 table.set_header(["id", "ttl", "remaining", "keys"]);
                 for lease in leases {
-                    let [lasts, left] = times(lease);
-                    table.add_row([lease.id.to_string(), lasts, left, lease.keys.to_string()]);
+                    let [ttl, left] = times(lease);
+                    table.add_row([lease.id.to_string(), ttl, left, lease.keys.to_string()]);
                 }
                 table.to_string()
             }
             LeaseReply::Lease(lease, keys) => {
-                let [lasts, left] = times(lease);
-                let mut lines = vec![format!("TTL {lasts}, {left} left, {} keys", lease.keys)];
+                let [ttl, left] = times(lease);
+                let mut lines = vec![format!("TTL {ttl}, {left} left, {} keys", lease.keys)];
                 lines.extend(keys.iter().map(|key| lexer::word(key).into_owned()));
                 lines.join("\n")
             }

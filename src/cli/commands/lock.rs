@@ -123,6 +123,7 @@ fn build(name: Bytes, value: Option<Bytes>, arguments: &mut Arguments) -> Result
     if ttl < MIN_TTL {
         return Err("--ttl must be at least 1s".into());
     }
+
     let program = arguments.program();
     if program.is_empty() {
         return Err("COMMAND is missing: put it after --".into());
@@ -139,11 +140,13 @@ pub fn hold(clerk: &Clerk, args: &LockArgs, interrupt: &Interrupt) -> Result<Out
     let Some(lock) = clerk.lock(&args.name, value, args.ttl, args.wait)? else {
         return Err(wait_timed_out(clerk, args));
     };
+
     let mut command = subprocess::command(&args.program, clerk);
     subprocess::set(&mut command, "RAFTKV_LOCK", &args.name);
     subprocess::set(&mut command, "RAFTKV_LOCK_KEY", lock.key());
     command.env("RAFTKV_TOKEN", lock.token().to_string());
     let program = Program::start_guarded(command, guard_deadline(&lock, args.ttl))?;
+
     let (status, is_lost) = supervise(program, interrupt, &lock, args.ttl);
     let status = status.map_err(|error| {
         let name = String::from_utf8_lossy(&args.program[0]);
@@ -156,6 +159,7 @@ pub fn hold(clerk: &Clerk, args: &LockArgs, interrupt: &Interrupt) -> Result<Out
             code: exit::UNKNOWN,
         });
     }
+
     let note = lock.release().err().map(|error| {
         let ttl = duration::shown(args.ttl);
         format!("cannot release the lock; it expires within {ttl}: {error}")
@@ -174,6 +178,7 @@ fn supervise(
     let [mut pause, longest] = POLL_INTERVALS;
     let mut terminated_at: Option<Instant> = None;
     *interrupt.program().lock() = Some(program);
+
     loop {
         let mut slot = interrupt.program().lock();
         let running = slot.as_mut().expect("only this function takes the program out");
@@ -187,6 +192,7 @@ fn supervise(
             *slot = None;
             return (status, is_lost);
         }
+
         running.tend(guard_deadline(lock, ttl));
         match due_signal(ttl, lock.left(), terminated_at.map(|at| at.elapsed())) {
             Some(Signal::TERM) => {
@@ -198,6 +204,7 @@ fn supervise(
             Some(signal) => running.send(signal),
             None => {}
         }
+
         drop(slot);
         thread::sleep(pause);
         pause = (2 * pause).min(longest);

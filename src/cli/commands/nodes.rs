@@ -81,8 +81,9 @@ pub(crate) fn transfer(
     interrupt: &Interrupt,
 ) -> Result<(), Failure> {
     let began = Instant::now();
-    let mut from = clerk.members().ok().and_then(|it| it.leader);
+    let mut from = clerk.members().ok().and_then(|report| report.leader);
     clerk.transfer(to)?;
+
     let mut asked = Instant::now();
     while began.elapsed() < clerk.options().deadline {
         if let Ok(report) = clerk.members()
@@ -93,19 +94,24 @@ pub(crate) fn transfer(
             if is_target(report.id) {
                 return Ok(());
             }
+
             // Each attempt pauses writes, so a silent target gets only one.
-            let is_live =
-                report.members.iter().any(|it| is_target(it.id) && it.silent_ms < RETRY_MS / 2);
+            let is_live = report
+                .members
+                .iter()
+                .any(|member| is_target(member.id) && member.silent_ms < RETRY_MS / 2);
             if is_live && asked.elapsed().as_millis() > RETRY_MS.into() {
                 clerk.transfer(to)?;
                 asked = Instant::now();
             }
         }
+
         interrupt.wait(Duration::from_millis(20));
         if interrupt.is_set() {
             return Err(Failure::Interrupted);
         }
     }
+
     let who = to.map_or("no other node has".into(), |id| format!("node {id} has not"));
     Err(Failure::Unfinished {
         sentence: format!("{who} become the leader in time: check the nodes with kvcli status"),

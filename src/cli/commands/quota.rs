@@ -100,7 +100,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// As the node that has applied most has it; `None` if that runs 0.2.0.
+    /// The usage at the node with the highest applied index; `None` if that node runs 0.2.0.
     pub fn of(report: &Report) -> Option<Self> {
         Self::of_status(report.most_applied()?)
     }
@@ -125,6 +125,7 @@ impl Usage {
         if status.level < cluster_version::DATABASES {
             return Self::of_status(status);
         }
+
         let (own, limits) = (status.database(number), status.for_database(number));
         let limits = Self::of_status(&limits)?;
         // A node lists no database while all keys are in the first.
@@ -134,8 +135,8 @@ impl Usage {
         };
         Some(Self {
             database: Some(number),
-            used: own.map_or(unlisted, |it| it.used),
-            is_shared: own.is_none_or(|it| it.quota.is_none()),
+            used: own.map_or(unlisted, |usage| usage.used),
+            is_shared: own.is_none_or(|usage| usage.quota.is_none()),
             automatic: None,
             databases: Vec::new(),
             ..limits
@@ -158,10 +159,12 @@ pub fn run(clerk: &Clerk, args: Args, database: Option<u8>) -> Result<Usage, Fai
             clerk.administer(number, &DatabaseOp::SetQuota { quota, policy })?;
         }
     }
+
     // The leader publishes its gauges before it answers a later request.
     clerk.transact(Transaction::default())?;
     let report = Report::ask(clerk)?;
-    let usage = database.map_or_else(|| Usage::of(&report), |it| Usage::of_database(&report, it));
+    let usage =
+        database.map_or_else(|| Usage::of(&report), |number| Usage::of_database(&report, number));
     usage.ok_or_else(|| Failure::Unfinished {
         sentence: "no node reports a quota: see kvcli status, and upgrade nodes that run 0.2.0"
             .into(),
@@ -188,21 +191,25 @@ fn set_for_cluster(clerk: &Clerk, args: Args) -> Result<(), Failure> {
     let set_policy = |policy: Policy| {
         let words = ["setmemory", "maxmemory-policy", policy.name()].map(Into::into);
         let replies = clerk.redis(vec![transaction(0, [words.into()])])?;
-        replies.into_iter().try_for_each(|it| it.map(drop))
+        replies.into_iter().try_for_each(|reply| reply.map(drop))
     };
     let set_quota = |quota| clerk.set_quota(quota).map(drop);
+
     let (Some(quota), Some(policy)) = (args.quota, args.policy) else {
         args.policy.map_or(Ok(()), set_policy)?;
         return Ok(args.quota.map_or(Ok(()), set_quota)?);
     };
-    // A quota is refused only beside quotas of databases. The policy must then stay as it was.
+
+    // A quota can be refused only if databases have their own. The policy must then stay unchanged.
     let usage = Usage::of(&Report::ask(clerk)?);
-    let reserving = usage.filter(|it| it.databases.iter().any(|it| it.quota.is_some()));
+    let reserving =
+        usage.filter(|usage| usage.databases.iter().any(|database| database.quota.is_some()));
     let former = reserving.map(|usage| usage.policy);
     if former == Some(Policy::default()) {
         set_quota(quota)?;
         return Ok(set_policy(policy)?);
     }
+
     // Set the policy first: a lowered quota would otherwise make the old policy evict keys.
     set_policy(policy)?;
     let result = set_quota(quota);
@@ -222,14 +229,18 @@ impl Forms for Usage {
             self.policy.name(),
             self.evicted
         );
+
         if let Some(number) = self.database {
             line += &format!(" db={number} shared={}", self.is_shared);
         }
-        for it in &self.databases {
-            let (db, policy) = (it.number, self.policy_of(it).name());
-            let quota = it.quota.map_or("shared".into(), |bytes| bytes.to_string());
-            line +=
-                &format!(" db{db}_used={} db{db}_quota={quota} db{db}_policy={policy}", it.used);
+
+        for database in &self.databases {
+            let (db, policy) = (database.number, self.policy_of(database).name());
+            let quota = database.quota.map_or("shared".into(), |bytes| bytes.to_string());
+            line += &format!(
+                " db{db}_used={} db{db}_quota={quota} db{db}_policy={policy}",
+                database.used
+            );
         }
         if let Some(bytes) = self.eviction_threshold {
             line += &format!(" eviction_threshold={bytes}");
@@ -248,20 +259,22 @@ impl Forms for Usage {
         if let Some(bytes) = self.eviction_threshold {
             all["eviction_threshold"] = bytes.into();
         }
-        let database = |it: &DatabaseUsage| {
+
+        let to_json = |database: &DatabaseUsage| {
             json!({
-                "db": it.number,
-                "keys": it.keys,
-                "used": it.used,
-                "quota": it.quota,
-                "policy": self.policy_of(it).name(),
-                "evicted": it.policy.map(|_| it.evicted),
+                "db": database.number,
+                "keys": database.keys,
+                "used": database.used,
+                "quota": database.quota,
+                "policy": self.policy_of(database).name(),
+                "evicted": database.policy.map(|_| database.evicted),
             })
         };
+
         if let Some(number) = self.database {
             (all["db"], all["shared"]) = (number.into(), self.is_shared.into());
         } else if !self.databases.is_empty() {
-            all["databases"] = self.databases.iter().map(database).collect();
+            all["databases"] = self.databases.iter().map(to_json).collect();
         }
         all
     }
@@ -281,6 +294,7 @@ impl Forms for Usage {
             Some(bytes) => text += &format!("; the automatic quota would be {}", size(bytes)),
             None => {}
         }
+
         if self.policy != Policy::default() {
             text += &format!("; {} has evicted {} keys", self.policy.name(), self.evicted);
         }
@@ -290,16 +304,17 @@ impl Forms for Usage {
         if self.databases.is_empty() {
             return text;
         }
+
         let mut table = new_table();
         table.set_header(["database", "keys", "used", "quota", "policy", "evicted"]);
-        for it in &self.databases {
+        for database in &self.databases {
             table.add_row([
-                it.number.to_string(),
-                it.keys.to_string(),
-                size(it.used),
-                it.quota.map_or("shared".into(), size),
-                self.policy_of(it).name().into(),
-                it.policy.map_or("-".into(), |_| it.evicted.to_string()),
+                database.number.to_string(),
+                database.keys.to_string(),
+                size(database.used),
+                database.quota.map_or("shared".into(), size),
+                self.policy_of(database).name().into(),
+                database.policy.map_or("-".into(), |_| database.evicted.to_string()),
             ]);
         }
         format!("{text}\n{table}")

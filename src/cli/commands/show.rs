@@ -36,7 +36,7 @@ impl Args {
     pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let (default, most) = Preview::ROWS;
         let limit = arguments.take("--limit");
-        let limit: Option<u64> = limit.map(|it| number(&it, "--limit")).transpose()?;
+        let limit: Option<u64> = limit.map(|text| number(&text, "--limit")).transpose()?;
         if limit > Some(most.into()) {
             return Err(format!("--limit is at most {most}: use kvcli export for more"));
         }
@@ -71,6 +71,7 @@ pub fn collection_types(
         Err(Error::No { .. }) => return Ok(Vec::new()),
         previews => previews?.into_iter(),
     };
+
     let types = items.iter().map(|item| {
         let preview = item.value.is_empty().then(|| previews.next())???;
         (!preview.is_string() || preview.length > 0).then_some(preview.kind)
@@ -125,6 +126,7 @@ impl Forms for Shown {
         let Some(key) = &self.0 else {
             return "(missing)".into();
         };
+
         let header: &[&str] = match &*key.kind {
             "string" => &["value"],
             "hash" => &["field", "value"],
@@ -133,6 +135,7 @@ impl Forms for Shown {
             "stream" => &["id", "fields and values"],
             _ => &["element"],
         };
+
         let mut text = format!("{}, length {}", key.kind, key.length);
         match key.expiry {
             Expiry::Never => text += ", no TTL",
@@ -145,6 +148,7 @@ impl Forms for Shown {
         if !key.is_string() && (key.rows.len() as u64) < key.length {
             text += &format!("; the first {}:", key.rows.len());
         }
+
         let mut table = new_table();
         table.set_header(header);
         for row in &key.rows {

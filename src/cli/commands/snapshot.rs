@@ -63,12 +63,14 @@ pub fn take(
 ) -> Result<Vec<SnapshotResult>, Failure> {
     let timeout = clerk.options().deadline;
     let (mut all, mut writing) = begin(clerk, id)?;
-    let (mut deadline, mut before) = (Instant::now() + timeout, 0);
+
+    let (mut deadline, mut last_written) = (Instant::now() + timeout, 0);
     let bar = progress_bar(
         "{spinner} writing snapshots [{bar:24}] {pos} of {len} nodes done, {msg}, {elapsed}",
     );
     bar.set_length(all.len() as u64);
     let mut pause = POLL_INTERVALS[0];
+
     loop {
         writing.retain_mut(|node| {
             let state = poll(clerk, node);
@@ -76,13 +78,15 @@ pub fn take(
             all[node.place].state = state;
             is_pending
         });
+
         bar.set_position((all.len() - writing.len()) as u64);
         let written = writing.iter().map(|node| node.written).sum();
-        if written != before {
-            (deadline, before) = (Instant::now() + timeout, written);
+        if written != last_written {
+            (deadline, last_written) = (Instant::now() + timeout, written);
         }
         bar.set_message(size(written));
         bar.tick();
+
         if writing.is_empty() || Instant::now() >= deadline {
             break;
         }
@@ -90,9 +94,11 @@ pub fn take(
             bar.finish_and_clear();
             return Err(Failure::Interrupted);
         }
+
         thread::sleep(pause);
         pause = (2 * pause).min(POLL_INTERVALS[1]);
     }
+
     bar.finish_and_clear();
     Ok(all)
 }
@@ -104,10 +110,11 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<SnapshotResult>, Vec<
         let address = server.address;
         let known = server.result.as_ref().ok().map(|status| status.id);
         // Skip a node that was not asked for, and one that has answered at another address.
-        let is_meant = id.is_none() || known == id;
-        if !is_meant || known.is_some() && all.iter().any(|taken| taken.id == known) {
+        let is_wanted = id.is_none() || known == id;
+        if !is_wanted || known.is_some() && all.iter().any(|taken| taken.id == known) {
             continue;
         }
+
         let begun = server.result.and_then(|status| {
             let begun = clerk.take_snapshot(&address)?;
             Ok((begun, status.snapshot_bytes))
@@ -133,6 +140,7 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<SnapshotResult>, Vec<
         };
         all.push(SnapshotResult { id: known, address, state });
     }
+
     if let (Some(id), true) = (id, all.is_empty()) {
         let problem = "it does not answer: kvcli status lists the nodes that do";
         all.push(SnapshotResult {
@@ -153,6 +161,7 @@ fn poll(clerk: &Clerk, node: &mut Writing) -> State {
             return State::Pending(why);
         }
     };
+
     node.written = status.snapshot_written;
     if status.snapshot_index >= node.up_to {
         State::Durable { index: status.snapshot_index, bytes: status.snapshot_bytes, new: true }

@@ -40,7 +40,7 @@ pub struct Report {
 /// One node, or an address from which no node has answered.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
-    /// The node's id, if the node itself or another one has told it.
+    /// The node's id, if the node itself or another one has reported it.
     pub id: Option<NodeId>,
     pub address: String,
     /// The node's status, or why there is none.
@@ -105,6 +105,7 @@ fn checked(clerk: &Clerk, mut all: Vec<ServerStatus>) -> Result<Vec<ServerStatus
         // The other default addresses are not missing members.
         all.retain(|server| server.result.is_ok());
     }
+
     let denied = all.iter().find_map(|server| match &server.result {
         Err(NodeRequestError::Denied(reason)) => {
             Some(Error::Denied { server: server.address.clone(), reason: reason.clone() })
@@ -124,6 +125,7 @@ fn take_namesakes(answers: &mut [(String, Result<Status, String>)]) -> BTreeMap<
     let Some(reference) = health::reference(&statuses).cloned() else {
         return namesakes;
     };
+
     for (address, answer) in answers {
         if let Ok(status) = answer
             && health::is_namesake(status, &reference)
@@ -146,11 +148,13 @@ impl Report {
     pub(crate) fn survey(clerk: &Clerk) -> Result<Self, Error> {
         let survey = clerk.survey();
         let mut all = survey.members;
+
         let statuses = all.iter().flat_map(|server| &server.result);
         let members = statuses.clone().flat_map(|status| &status.members);
         let mut missing: BTreeSet<NodeId> = members.map(|(id, _)| *id).collect();
         missing.retain(|id| statuses.clone().all(|status| status.id != *id));
         let lineages: BTreeSet<u64> = statuses.map(health::lineage).chain([0]).collect();
+
         // Nodes that were merely removed are left out, but not members at a new address.
         let matters = |server: &ServerStatus| match &server.result {
             Ok(status) => {
@@ -162,6 +166,7 @@ impl Report {
             Err(error) => matches!(error, NodeRequestError::Denied(_)),
         };
         all.extend(survey.outsiders.into_iter().filter(matters));
+
         Ok(Self::of_servers(checked(clerk, all)?))
     }
 
@@ -179,11 +184,13 @@ impl Report {
         let statuses: Vec<&Status> = answers.iter().flat_map(|(_, answer)| answer).collect();
         let health = health::assess(&statuses, Observer::Client);
         let best = health::reference(&statuses);
-        let leader = best.filter(|it| it.role == RoleName::Leader).map(|it| it.id);
+        let leader = best.filter(|status| status.role == RoleName::Leader).map(|status| status.id);
+
         let members: BTreeMap<NodeId, String> =
             best.map_or_else(BTreeMap::new, |status| status.members.iter().cloned().collect());
         let learners = best.map_or(&[][..], |status| &status.learners);
         let learners: BTreeSet<NodeId> = learners.iter().copied().collect();
+
         let mut nodes: Vec<Node> = Vec::new();
         for (address, answer) in answers {
             let id = match &answer {
@@ -197,6 +204,7 @@ impl Report {
                 nodes.push(Node { id, address, answer });
             }
         }
+
         for (id, address) in &members {
             if !nodes.iter().any(|node| node.id == Some(*id)) {
                 let (address, reason) = match address.as_str() {
@@ -210,6 +218,7 @@ impl Report {
                 });
             }
         }
+
         nodes.sort_by_key(|node| (node.id.is_none(), node.id, node.address.clone()));
         Self {
             nodes,
@@ -240,7 +249,7 @@ impl Report {
         self.health.has_quorum()
     }
 
-    /// The servers that the verdict takes for down, although they have responded. Its advice would
+    /// The servers that the verdict counts as down, although they have responded. Its advice would
     /// be to start them, or to recover without them.
     fn rejecting(&self) -> impl Iterator<Item = &Node> {
         let counts = move |node: &&Node| match self.health.state {
@@ -305,6 +314,7 @@ impl Report {
             text.extend(self.details());
             text.extend(stages::table(self.statuses()));
         }
+
         for node in &self.nodes {
             let name = node.id.map_or("the node".into(), |id| format!("node {id}"));
             match &node.answer {
@@ -320,11 +330,13 @@ impl Report {
             }
             .expect("writing into a string does not fail");
         }
+
         text.extend(self.statuses().filter_map(snapshot_line));
         text.extend(self.nodes.iter().flat_map(disk_lines));
         text.extend(self.quota_line());
         text.extend(self.insecure_line());
         text.extend(self.version_line(verbose));
+
         text += &self.summary();
         text.extend(self.advice().map(|advice| format!("\ndo: {advice}")));
         text
@@ -335,7 +347,7 @@ impl Report {
         health::near_quota(self.most_applied()?)
     }
 
-    /// The status of the node that has applied most.
+    /// The status of the node with the highest applied index.
     pub(crate) fn most_applied(&self) -> Option<&Status> {
         self.statuses().max_by_key(|status| status.applied)
     }
@@ -365,6 +377,7 @@ impl Report {
         if !verbose && self.statuses().all(is_same) {
             return None;
         }
+
         let newest = self.statuses();
         let newest = newest.map(|status| format!("node {}: {}", status.id, status.newest_level));
         let newest: Vec<String> = newest.collect();
@@ -386,6 +399,7 @@ impl Report {
         let mut row = vec![id, escape::message(&node.address)];
         let condition = node.id.and_then(|id| self.health.condition(id));
         let is_empty = condition == Some(Condition::Empty);
+
         match &node.answer {
             Err(_) => {
                 row.push(if is_empty { "no data" } else { "no answer" }.into());
@@ -405,6 +419,7 @@ impl Report {
                 row.push(duration(status.uptime_ms));
             }
         }
+
         let align = |(column, text)| match column {
             1 | 2 => Cell::new(text),
             _ => Cell::new(text).set_alignment(CellAlignment::Right),
@@ -425,15 +440,17 @@ impl Report {
             0 => "-".into(),
             _ => text,
         };
-        add("commit", &|it| it.commit.to_string());
-        add("last index", &|it| it.last_index.to_string());
-        add("log", &|it| size(it.log_bytes));
-        add("snapshot", &|it| of_snapshot(it, it.snapshot_index.to_string()));
-        add("snapshot size", &|it| of_snapshot(it, size(it.snapshot_bytes)));
-        add("snapshot age", &|it| of_snapshot(it, duration(it.snapshot_age_ms)));
+
+        add("commit", &|status| status.commit.to_string());
+        add("last index", &|status| status.last_index.to_string());
+        add("log", &|status| size(status.log_bytes));
+        add("snapshot", &|status| of_snapshot(status, status.snapshot_index.to_string()));
+        add("snapshot size", &|status| of_snapshot(status, size(status.snapshot_bytes)));
+        add("snapshot age", &|status| of_snapshot(status, duration(status.snapshot_age_ms)));
         for name in BTreeSet::from_iter(self.gauges().filter(|name| has_row(name))) {
-            add(name, &|it| it.gauge(name).map_or("-".into(), |n| n.to_string()));
+            add(name, &|status| status.gauge(name).map_or("-".into(), |value| value.to_string()));
         }
+
         let ids = self.statuses().map(|status| status.id.to_string());
         table.set_header(std::iter::once("node".to_string()).chain(ids));
         Some(format!("{table}\n"))
@@ -458,7 +475,8 @@ impl Report {
                         format!("sending_to={to} sending_received={received} sending_bytes={bytes}")
                     }));
                     let gauges = status.gauges.iter();
-                    let gauges = gauges.filter(|it| !it.0.starts_with(health::gauges::PREFIX));
+                    let gauges =
+                        gauges.filter(|gauge| !gauge.0.starts_with(health::gauges::PREFIX));
                     words.extend(gauges.map(|(name, number)| format!("{name}={number}")));
                     let trouble = json::trouble(status).into_iter();
                     words.extend(trouble.map(|(name, sentence)| {
@@ -466,6 +484,7 @@ impl Report {
                     }));
                 }
             }
+
             words.extend(node.id.into_iter().flat_map(|id| self.health_words(id)));
             words.join(" ")
         };
@@ -476,9 +495,11 @@ impl Report {
     /// follows on the survivor's line, or on every line if there is no survivor.
     fn health_words(&self, id: NodeId) -> Vec<String> {
         let health = &self.health;
-        let lost = health.condition(id).filter(|it| it.is_lost());
-        let mut words = Vec::from_iter(lost.map(|it| format!("condition={}", it.name())));
-        if health.state.is_data_loss() && health.survivor.is_none_or(|it| it == id) {
+        let lost = health.condition(id).filter(|condition| condition.is_lost());
+        let mut words =
+            Vec::from_iter(lost.map(|condition| format!("condition={}", condition.name())));
+
+        if health.state.is_data_loss() && health.survivor.is_none_or(|survivor| survivor == id) {
             let advice = health.advice().unwrap_or_default();
             words.extend([
                 format!("health={}", health.state.name()),
@@ -505,6 +526,7 @@ impl Report {
             }
             Value::Object(fields)
         };
+
         json!({
             "leader": self.leader,
             "voters": self.voters(),
@@ -533,6 +555,7 @@ fn disk_lines(node: &Node) -> Vec<String> {
             "node {id} has a slow disk: a write of its log has not returned for {seconds:.1} s\n"
         ));
     }
+
     let trouble = json::trouble(status).into_iter();
     lines.extend(trouble.map(|(_, text)| format!("node {id}: {}\n", escape::message(text))));
     lines

@@ -66,12 +66,14 @@ impl Args {
             _ => return Err("the tls subcommands are init and renew".into()),
         };
         let folder = PathBuf::from(std::ffi::OsStr::from_bytes(&arguments.required("DIR")?));
+
         let mut list = |option| match arguments.take(option) {
             Some(list) => text(&list, option).map(|list| split(list, ',')),
             None => Ok(Vec::new()),
         };
         let hosts = list("--hosts")?;
         let users = list("--users")?;
+
         let has_names = !hosts.is_empty() || !users.is_empty();
         if is_renewal && has_names {
             return Err("tls renew takes no names: it renews every certificate in DIR".into());
@@ -82,6 +84,7 @@ impl Args {
         } else if let Err(why) = users.iter().try_for_each(|name| check_name(name)) {
             return Err(format!("--users: {why}"));
         }
+
         let nodes = TlsArgs { folder, hosts: hosts.iter().map(|host| split(host, '+')).collect() };
         Ok(Self::Init { nodes, users })
     }
@@ -96,7 +99,7 @@ impl Args {
 }
 
 fn split(list: &str, separator: char) -> Vec<String> {
-    list.split(separator).map(|it| it.trim().into()).collect()
+    list.split(separator).map(|part| part.trim().into()).collect()
 }
 
 /// The certificate files, new and existing.
@@ -121,10 +124,11 @@ pub fn init(args: &TlsArgs) -> Result<Certificates, Failure> {
 
 fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
     let folder = &args.folder;
-    let certificates = DirBuilder::new().recursive(true).mode(0o755).create(folder);
-    certificates.map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
+    let created = DirBuilder::new().recursive(true).mode(0o755).create(folder);
+    created.map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let mut certificates =
         Certificates { folder: folder.clone(), files: Vec::new(), is_renewal: false };
+
     let key = folder.join("ca-key.pem");
     let authority = match fs::read_to_string(&key) {
         Ok(key) => Authority::of(&key)?,
@@ -132,6 +136,7 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
         Err(error) => return Err(format!("cannot read {}: {error}", key.display())),
     };
     certificates.ensure("ca", "the authority: for all nodes and clients", || authority.pair())?;
+
     for hosts in &args.hosts {
         let name = hosts.first().map_or("", |host| host);
         // This validates the host name before it is used in a path.
@@ -139,6 +144,7 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
         let what = format!("for the node at {name}");
         let file = name.replace(':', "_");
         certificates.ensure(&file, &what, || Ok(pair))?;
+
         let path = folder.join(format!("{file}.pem"));
         for host in hosts.iter().filter(|host| renewal::names_host(&path, host) == Some(false)) {
             let what = format!(
@@ -148,16 +154,20 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
             warn(&path, &what);
         }
     }
+
     for name in users {
         let mut what = format!("for the user {name}");
         if ServerName::try_from(name.as_str()).is_err() {
             what += ", at nodes with --tls-common-name-users";
         }
-        let file = escape_name(name, "%", |it| !it.is_alphanumeric() && !"._-@".contains(it));
+        let file = escape_name(name, "%", |character| {
+            !character.is_alphanumeric() && !"._-@".contains(character)
+        });
         certificates.ensure(&format!("user-{file}"), &what, || authority.client(name))?;
     }
     certificates.ensure("admin", "for an administrator", || authority.client("admin"))?;
-    // Clients' certificates end with the nodes', but this run may not have named them.
+
+    // Clients' certificates expire with the nodes', but this run may not have named them.
     for (path, left_s) in lifetimes(folder).unwrap_or_default() {
         if let Some(expiry) = left_s.and_then(near_expiry) {
             warn(&path, &format!("{expiry}: run kvcli tls renew {}", folder.display()));
@@ -169,19 +179,23 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
 fn renew(folder: &Path) -> Result<Certificates, String> {
     let key = folder.join("ca-key.pem");
     let pem = fs::read_to_string(&key).map_err(|error| error.to_string());
-    let authority = pem.and_then(|it| Authority::of(&it));
+    let authority = pem.and_then(|pem| Authority::of(&pem));
     let authority = authority
         .map_err(|why| format!("renewing needs the CA's key, {}: {why}", key.display()))?;
+
     let found = lifetimes(folder);
     let found = found.map_err(|error| format!("cannot list {}: {error}", folder.display()))?;
+
     let mut files = Vec::new();
     for (path, left_s) in found {
         // Every client has a copy of the CA's certificate, so it changes only if it must.
         if path.ends_with("ca.pem") && left_s > Some(Authority::LIFETIME.as_secs()) {
             continue;
         }
+
         let renewed = renewal::renew(&authority, &path);
-        let written = renewed.and_then(|pem| replace(&path, &pem).map_err(|it| it.to_string()));
+        let written =
+            renewed.and_then(|pem| replace(&path, &pem).map_err(|error| error.to_string()));
         if let Err(why) = &written {
             warn(&path, &format!("was not renewed: {why}"));
         }
@@ -189,6 +203,7 @@ fn renew(folder: &Path) -> Result<Certificates, String> {
         let what = if is_new { "renewed" } else { "not renewed" }.to_string();
         files.push(File { path, what, is_new });
     }
+
     if files.is_empty() {
         return Err(format!(
             "{} has no certificate to renew: see kvcli help tls",
@@ -205,10 +220,11 @@ fn lifetimes(folder: &Path) -> io::Result<BTreeMap<PathBuf, Option<u64>>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
-        if path.extension().is_none_or(|it| it != "pem") || !path.is_file() {
+        if path.extension().is_none_or(|extension| extension != "pem") || !path.is_file() {
             continue;
         }
-        let left_s = renewal::expiry(&path).map(|it| it.saturating_sub(now));
+
+        let left_s = renewal::expiry(&path).map(|expiry_s| expiry_s.saturating_sub(now));
         let mut key = path.with_extension("").into_os_string();
         key.push("-key.pem");
         if left_s.is_some() || Path::new(&key).exists() {
@@ -235,12 +251,14 @@ fn warn(path: &Path, what: &str) {
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
     let old = fs::metadata(&path)?;
+
     let unfinished = path.with_extension("pem.new");
     let mut file = fs::File::create(&unfinished)?;
     file.write_all(text.as_bytes())?;
     file.set_permissions(old.permissions())?;
     // Only root may keep another user as the owner.
     let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
+
     file.sync_all()?;
     fs::rename(unfinished, path)
 }
@@ -261,6 +279,7 @@ impl Certificates {
             write(&key, &pair.key, 0o600)?;
             write(&path, &pair.certificate, 0o644)?;
         }
+
         let what = what.to_string();
         self.files.push(File { path, what, is_new });
         Ok(())
@@ -314,6 +333,7 @@ impl Forms for Certificates {
                 format!("{path:width$}  {}{was_there}", file.what)
             })
             .collect();
+
         let folder = self.folder.display();
         let advice = if self.is_renewal {
             "Copy the renewed files to their nodes and clients."

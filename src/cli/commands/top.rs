@@ -81,6 +81,7 @@ impl Frame {
                 behind: max_applied.unwrap_or(0) - status.applied,
             }
         };
+
         Self {
             nodes: report.statuses().map(sample).collect(),
             summary: match report.advice() {
@@ -118,9 +119,10 @@ impl Sample {
 
     fn row(&self) -> Vec<Cell> {
         let status = &self.status;
-        let number = |number: Option<u64>| number.map_or("-".into(), |it| it.to_string());
-        let ms = |ns: Option<u64>| ns.map_or("-".into(), |it| format!("{:.2}", it as f64 / 1e6));
+        let number = |number: Option<u64>| number.map_or("-".into(), |number| number.to_string());
+        let ms = |ns: Option<u64>| ns.map_or("-".into(), |ns| format!("{:.2}", ns as f64 / 1e6));
         let mark = if self.is_leader { " *" } else { "" };
+
         let row = [
             format!("{}{mark}", status.id),
             number(self.rate),

@@ -53,10 +53,12 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> 
         },
         other => other.into(),
     })?;
+
     let members = clerk.members()?.configuration.configuration;
     let digests = members.contacts().map(|member| (member.id, None)).collect();
     let mut comparison =
         Comparison { revision, digests, layouts: BTreeMap::new(), is_embedded: false };
+
     let began = Instant::now();
     loop {
         let report = Report::ask(clerk)?;
@@ -68,6 +70,7 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> 
                 comparison.record(status.id, found, Layout::of(status));
             }
         }
+
         let is_complete = !report.statuses().any(|status| comparison.lacks_digest_of(status.id));
         if is_complete || began.elapsed() >= clerk.options().deadline {
             return Ok(comparison);
@@ -86,13 +89,14 @@ impl Comparison {
             self.revision = found.index;
             self.digests.values_mut().for_each(|digest| *digest = None);
         }
+
         if found.index == self.revision {
             self.layouts.insert(id, layout);
-            self.digests.entry(id).and_modify(|it| *it = Some(found.digest));
+            self.digests.entry(id).and_modify(|digest| *digest = Some(found.digest));
         }
     }
 
-    /// The layouts of each two members whose digests are unequal.
+    /// The layouts of each pair of members whose digests are unequal.
     fn unequal(&self) -> impl Iterator<Item = (&Layout, &Layout)> {
         let known = self.digests.iter().filter(|(_, digest)| digest.is_some());
         known.clone().flat_map(move |(one, digest)| {

@@ -61,19 +61,21 @@ pub const SPEC: Spec = Spec {
 };
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
-    let from_one = |option, arguments: &mut Arguments| match arguments.take(option) {
+    let positive = |option, arguments: &mut Arguments| match arguments.take(option) {
         None => Ok(None),
         Some(given) => match number(&given, option)? {
             0 => Err(format!("{option} must be at least 1")),
             number => Ok(Some(number)),
         },
     };
+
     // Without a revision, the watch begins now.
-    let from = from_one("--from", arguments)?.unwrap_or(0);
+    let from = positive("--from", arguments)?.unwrap_or(0);
     let present = arguments.flag("--present");
     if present && from > 0 {
         return Err("--from and --present cannot be used together".into());
     }
+
     let mut watch = match (arguments.operand(), arguments.take("--prefix")) {
         (Some(key), None) => Watch::key(key, from),
         (None, Some(prefix)) => Watch::prefix(prefix, from),
@@ -83,10 +85,11 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     if arguments.flag("--previous") {
         watch.values = Values::NewAndPrevious;
     }
+
     Ok(Command::Watch(WatchArgs {
         watch,
         present,
-        limit: from_one("--limit", arguments)?.unwrap_or(u64::MAX),
+        limit: positive("--limit", arguments)?.unwrap_or(u64::MAX),
         program: arguments.program(),
     }))
 }
@@ -104,16 +107,18 @@ pub fn run(
     let watcher = ReadAhead::start(clerk.watch(args.watch.clone()))
         .map_err(|error| Failure::Input(format!("cannot start a thread: {error}")))?;
     let mut emitter = Emitter { clerk, args, printer, left: args.limit };
-    let read = if args.present { emitter.emit_current(interrupt)? } else { Vec::new() };
+    let scanned = if args.present { emitter.emit_current(interrupt)? } else { Vec::new() };
+
     while emitter.left > 0 {
         let next = watcher.next_within(MAX_WAIT);
         if interrupt.is_set() {
             return Err(Failure::Interrupted);
         }
+
         match next {
             Ok(changeset) => {
                 for change in changeset.changes {
-                    if !is_in_initial_scan(&read, &change) {
+                    if !is_in_initial_scan(&scanned, &change) {
                         emitter.emit(change)?;
                     }
                 }
@@ -137,10 +142,10 @@ pub fn run(
 type ScannedPage = (Option<Bytes>, Revision);
 
 /// Whether the initial scan already included this change.
-fn is_in_initial_scan(read: &[ScannedPage], change: &Change) -> bool {
-    let ends_behind = |next: &Option<Bytes>| next.as_ref().is_none_or(|next| change.key < *next);
-    let part = read.iter().find(|(next, _)| ends_behind(next));
-    part.is_some_and(|(_, revision)| change.revision <= *revision)
+fn is_in_initial_scan(scanned: &[ScannedPage], change: &Change) -> bool {
+    let ends_after_key = |next: &Option<Bytes>| next.as_ref().is_none_or(|next| change.key < *next);
+    let page = scanned.iter().find(|(next, _)| ends_after_key(next));
+    page.is_some_and(|(_, revision)| change.revision <= *revision)
 }
 
 /// Prints or handles changes, up to `--limit`.
@@ -167,18 +172,20 @@ impl Emitter<'_, '_> {
 
     /// Emits the current values as puts. Returns the revision of each page.
     fn emit_current(&mut self, interrupt: &Interrupt) -> Result<Vec<ScannedPage>, Failure> {
-        let mut parts = Vec::new();
+        let mut pages = Vec::new();
         let Watch { start, end, .. } = self.args.watch.clone();
         let mut rest = Some(Scan::range(start, end));
         while let Some(scan) = rest.take() {
             if interrupt.is_set() {
                 return Err(Failure::Interrupted);
             }
+
             let mut read = self.clerk.txn().scan(scan.clone()).commit()?;
             let Some(Found::Records { records, next }) = read.outcomes.pop() else {
                 let answer = "unexpected reply to a scan".into();
                 return Err(Error::BadAnswer(answer).into());
             };
+
             for (key, found) in records {
                 let Versioned { value, version, .. } = found;
                 self.emit(Change {
@@ -188,10 +195,11 @@ impl Emitter<'_, '_> {
                     previous: None,
                 })?;
             }
-            parts.push((next.clone(), read.revision));
+
+            pages.push((next.clone(), read.revision));
             rest = next.map(|start| Scan { start, ..scan });
         }
-        Ok(parts)
+        Ok(pages)
     }
 }
 
@@ -213,10 +221,12 @@ fn handle(clerk: &Clerk, words: &[Bytes], change: &Change) -> Result<(), Failure
     if let Some(previous) = &change.previous {
         subprocess::set(&mut command, "RAFTKV_PREVIOUS", previous);
     }
+
     let status = subprocess::feed(command, &value)?;
     if status.success() {
         return Ok(());
     }
+
     let (program, key) = (lexer::word(&words[0]), lexer::word(&change.key));
     Err(Failure::Unfinished {
         sentence: format!(

@@ -70,7 +70,7 @@ impl Forms for Conditional {
         vec![match &self.0 {
             PutOutcome::Put(version) => version.to_string(),
             PutOutcome::OtherVersion(present) => {
-                format!("(differs) {}", present.as_ref().map_or(0, |it| it.version))
+                format!("(differs) {}", present.as_ref().map_or(0, |found| found.version))
             }
         }]
     }

@@ -229,6 +229,7 @@ impl<'a> Printer<'a> {
                 items => self.line(&item_table(items, types, keys_only)),
             };
         }
+
         for (place, item) in items.iter().enumerate() {
             let kind = types.get(place).and_then(Option::as_ref);
             let separator = match (self.format, self.style) {
@@ -239,6 +240,7 @@ impl<'a> Printer<'a> {
             };
             self.begun = true;
             write!(self.out, "{separator}")?;
+
             match (self.format, keys_only) {
                 (Format::Json, true) => write!(self.out, "{}", json!({"key": text(&item.key)})),
                 (Format::Json, false) if kind.is_some() => {
@@ -333,6 +335,7 @@ fn item_table(items: &[Item], types: &[Option<String>], keys_only: bool) -> Stri
     } else {
         table.set_header(["key", "value"])
     };
+
     for (place, item) in items.iter().enumerate() {
         if keys_only {
             table.add_row([lexer::word(&item.key).into_owned()])

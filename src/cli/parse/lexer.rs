@@ -117,6 +117,7 @@ pub(crate) fn until_carriage_return(text: &[u8]) -> usize {
         let Ok((_, end)) = word else { break };
         (at, is_first_word) = (end, false);
     }
+
     let end = text[at..].iter().position(|byte| *byte == b'\r');
     end.map_or(text.len(), |end| at + end + 1)
 }
@@ -137,6 +138,7 @@ pub fn unfinished(line: &[u8]) -> Option<(Vec<Word>, Unfinished)> {
     if line.trim_ascii_start().starts_with(b"#") {
         return None;
     }
+
     // Blanks after an open quote belong to the last word. To split a line with an open quote, close
     // the quote first: one of these three endings fits.
     let closings: [&[u8]; 3] = [b"", b"'", b"\""];
@@ -144,6 +146,7 @@ pub fn unfinished(line: &[u8]) -> Option<(Vec<Word>, Unfinished)> {
         let words = places(&[line, *closing].concat()).ok()?;
         Some((words, *closing))
     })?;
+
     let nothing = (line.len(), Word::bare(""));
     let (start, word) = if closing.is_empty() && line.last().is_none_or(|byte| is_blank(*byte)) {
         nothing
@@ -197,15 +200,15 @@ fn double(line: &[u8], start: usize) -> Result<(Word, usize), GrammarError> {
 
 /// Decodes the escape after a backslash. Returns the byte that it stands for, and how many bytes of
 /// the line the escape takes up.
-fn escape(behind: &[u8]) -> Option<(u8, usize)> {
-    let byte = match behind.first()? {
+fn escape(rest: &[u8]) -> Option<(u8, usize)> {
+    let byte = match rest.first()? {
         b'n' => b'\n',
         b'r' => b'\r',
         b't' => b'\t',
         b'0' => 0,
         quoted @ (b'\\' | b'"' | b'\'') => *quoted,
         b'x' => {
-            let digit = |at: usize| char::from(*behind.get(at)?).to_digit(16);
+            let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
             let value = digit(1)? * 16 + digit(2)?;
             return Some((u8::try_from(value).ok()?, 3));
         }

@@ -40,6 +40,7 @@ impl Invocation {
         if words.is_empty() {
             return Ok(None);
         }
+
         let mut target = Target::Selected;
         let (action, format) = parse_with(words, |spec, arguments| {
             target = take_target(spec, arguments)?;
@@ -58,13 +59,14 @@ impl Invocation {
 /// in a transaction, `lease`.
 fn padded_leases(words: &[Word]) -> Vec<(LeaseId, LeaseId)> {
     let name = catalog::find(&words[0].bytes).map(|spec| (spec.name, spec.operands));
-    let is_lease = name.is_some_and(|it| it.0 == "lease");
-    let is_sentence = name.is_some_and(|it| it.1 == [Operand::Sentence]);
+    let is_lease = name.is_some_and(|command| command.0 == "lease");
+    let is_sentence = name.is_some_and(|command| command.1 == [Operand::Sentence]);
+
     let ids = words.windows(2).filter_map(|pair| {
         let (before, word) = (&pair[0].bytes[..], &pair[1].bytes[..]);
         let follows = is_lease || before == b"--lease" || is_sentence && before == b"lease";
         let id = word.strip_prefix(b"--lease=").or(follows.then_some(word))?;
-        let id = str::from_utf8(id).ok().filter(|it| it.len() == 16)?;
+        let id = str::from_utf8(id).ok().filter(|digits| digits.len() == 16)?;
         id.parse().ok().zip(LeaseId::from_str_radix(id, 16).ok())
     });
     ids.filter(|(decimal, hex)| decimal != hex).collect()
@@ -86,8 +88,8 @@ fn split(line: &[u8]) -> Result<Vec<Word>, UsageError> {
     let words = lexer::split(line).map_err(|error| UsageError(error.to_string()))?;
     // Only `delete` takes any number of keys. To other commands, a comment is a surplus argument.
     if words.contains(&Word::bare("#"))
-        && let Some(spec) = catalog::find(&words[0].bytes).filter(|it| it.name == "delete")
-        && Arguments::collect(spec, &words[1..]).is_ok_and(|it| it.operands.len() > 1)
+        && let Some(spec) = catalog::find(&words[0].bytes).filter(|spec| spec.name == "delete")
+        && Arguments::collect(spec, &words[1..]).is_ok_and(|arguments| arguments.operands.len() > 1)
     {
         let why = "nothing was deleted: put a comment on its own line, or the key # in quotes";
         return Err(UsageError(why.into()));
@@ -100,6 +102,7 @@ pub fn goes_on(line: &[u8]) -> bool {
     let Ok(words) = lexer::split(line) else {
         return false;
     };
+
     let spec = words.first().and_then(|name| catalog::find(&name.bytes));
     let Some(spec) = spec.filter(|spec| spec.operands == [Operand::Sentence]) else {
         return false;
@@ -121,15 +124,18 @@ pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
         let word = String::from_utf8_lossy(word.unwrap_or_default());
         nearest(&word, names.iter().copied()).is_some()
     };
+
     // A forgotten `and` ends a transaction early, and the next step, such as `put d 1 and`, fails
     // as a separate command. More steps follow that command.
     if ends_with_connective(line) {
         return true;
     }
+
     let first = names_in(line).next().unwrap_or_default();
     if catalog::find(first).is_some_and(|spec| spec.name != "txn") {
         return false;
     }
+
     let continues = match intended_command(line) {
         Some("txn") => resembles(names_in(line).next_back(), &["and"]),
         Some(_) => false,
@@ -149,7 +155,7 @@ pub(crate) fn is_transaction_fragment(line: &[u8]) -> bool {
 /// Whether the last word is an unquoted `and`, `then` or `else`.
 pub(crate) fn ends_with_connective(text: &[u8]) -> bool {
     let last = text.trim_ascii_end().rsplit(u8::is_ascii_whitespace).next();
-    last.is_some_and(|it| matches!(&*it.to_ascii_lowercase(), b"and" | b"then" | b"else"))
+    last.is_some_and(|word| matches!(&*word.to_ascii_lowercase(), b"and" | b"then" | b"else"))
 }
 
 /// Splits `text` at everything but letters and digits, so that stray punctuation hides no keyword.
@@ -201,6 +207,7 @@ fn parse_with<T: From<Command>>(
     }
     let spec =
         catalog::find(&name.bytes).ok_or_else(|| UsageError(catalog::unknown(&name.bytes)))?;
+
     let usage = |problem: String| {
         UsageError(format!("{problem} (usage: {}; more: help {})", spec.usage, spec.name))
     };
@@ -208,9 +215,11 @@ fn parse_with<T: From<Command>>(
     if arguments.flag("--help") {
         return Ok((Command::Help(Some(spec.name)).into(), None));
     }
+
     let format = arguments.take("--output");
     let format = format.as_deref().map(Format::parse).transpose();
     let format = format.map_err(usage)?;
+
     let given = arguments.operands.len();
     if given < spec.required {
         return Err(usage(match given {
@@ -230,10 +239,11 @@ fn parse_with<T: From<Command>>(
             spec.name
         )));
     }
+
     Ok((build(spec, &mut arguments).map_err(usage)?, format))
 }
 
-/// The hint for a command as etcdctl or redis-cli has it.
+/// The hint for a command in the syntax of etcdctl or redis-cli.
 fn equivalent(name: &Word, rest: &[Word]) -> Option<&'static str> {
     let options = rest.iter().filter(|word| !word.quoted);
     let mut options = options.take_while(|word| word.bytes != b"--");

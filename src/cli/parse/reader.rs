@@ -36,14 +36,16 @@ impl Statement {
             }
             return;
         }
+
         let mut bytes = line.iter().copied();
         while let Some(byte) = bytes.next() {
             match (self.quote, byte) {
                 (None, b'\'' | b'"') => self.quote = Some(byte),
                 (Some(b'"'), b'\\') => _ = bytes.next(),
-                (quote, _) => self.quote = quote.filter(|it| *it != byte),
+                (quote, _) => self.quote = quote.filter(|quote| *quote != byte),
             }
         }
+
         self.has_quoted_lines |= self.quote.is_some();
         self.text.extend(line);
     }
@@ -69,7 +71,7 @@ impl Statement {
             // No further line can correct the quote in `it's`.
             Some(_) => self
                 .text
-                .split(|it| b"'\"".contains(it))
+                .split(|byte| b"'\"".contains(byte))
                 .next()
                 .is_some_and(|before| before.last().is_none_or(u8::is_ascii_whitespace)),
             None => parser::goes_on(&self.text),
@@ -107,6 +109,7 @@ impl<'a> Reader<'a> {
         let Some(first) = self.next_line(false)? else {
             return Ok(None);
         };
+
         let mut statement = Statement::default();
         statement.push(&first);
         while statement.is_incomplete()
@@ -125,6 +128,7 @@ impl<'a> Reader<'a> {
         if is_quoted && !self.rest.is_empty() {
             return Ok(Some(std::mem::take(&mut self.rest).into()));
         }
+
         if self.rest.trim_ascii_start().is_empty() {
             self.rest.clear();
             let mut line = Vec::new();
@@ -132,12 +136,14 @@ impl<'a> Reader<'a> {
             if self.input.take(limit).read_until(b'\n', &mut line)? == 0 {
                 return Ok(None);
             }
+
             if line.len() > MAX_LINE || is_quoted {
                 if !line.ends_with(b"\n") {
                     self.input.skip_until(b'\n')?;
                 }
                 return Ok(Some(line));
             }
+
             // Windows editors begin a file with a byte-order mark, and no command begins with one.
             if line.starts_with(BOM.to_string().as_bytes()) {
                 line.drain(..BOM.len_utf8());
@@ -147,6 +153,7 @@ impl<'a> Reader<'a> {
             }
             self.rest = line.into();
         }
+
         let len = lexer::until_carriage_return(&self.rest);
         Ok(Some(self.rest.split_to(len).to_vec()))
     }
@@ -159,14 +166,17 @@ fn has_several_lines(text: &[u8]) -> bool {
     if !text.trim_ascii().contains(&b'\r') {
         return false;
     }
+
     let (first, mut rest) = text.split_at(lexer::until_carriage_return(text));
     if !text.ends_with(b"\n") || Invocation::parse_line(first).is_ok() {
         return true;
     }
+
     while !rest.is_empty() {
         let line = rest.split_off(..lexer::until_carriage_return(rest));
         let mut words = line.unwrap_or_default().trim_ascii().split(u8::is_ascii_whitespace);
-        if words.next().is_some_and(|it| it.starts_with(b"#") || catalog::find(it).is_some()) {
+        if words.next().is_some_and(|word| word.starts_with(b"#") || catalog::find(word).is_some())
+        {
             return true;
         }
     }

@@ -154,6 +154,7 @@ impl Arguments {
                 options_end |= is_sentence;
                 continue;
             }
+
             if word.bytes == b"--" && spec.runs_program() {
                 let program = words.map(|word| Bytes::copy_from_slice(&word.bytes));
                 arguments.program = program.collect();
@@ -163,6 +164,7 @@ impl Arguments {
                 options_end = true;
                 continue;
             }
+
             let (name, inline) = match word.bytes.iter().position(|&byte| byte == b'=') {
                 Some(at) => (&word.bytes[..at], Some(&word.bytes[at + 1..])),
                 None => (&word.bytes[..], None),
@@ -177,6 +179,7 @@ impl Arguments {
                     None => return Err(format!("{} requires a value: {what}", option.name)),
                 },
             };
+
             let mut given = arguments.options.iter();
             if !option.repeats && given.any(|(name, _)| *name == option.name) {
                 return Err(format!("{} is given twice", option.name));

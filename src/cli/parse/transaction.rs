@@ -88,6 +88,7 @@ impl<'a> Parser<'a> {
                 return Err(self.syntax_error());
             }
         }
+
         transaction.then = self.joined_by_and(Self::step)?;
         if !transaction.conditions.is_empty() && self.accept_connective("else") {
             transaction.otherwise = self.joined_by_and(Self::step)?;
@@ -116,6 +117,7 @@ impl<'a> Parser<'a> {
             "exists" => return Ok(of_version(Comparison::Greater, 0)),
             _ => {}
         }
+
         let is = match self.one_of(COMPARISONS)? {
             "=" => Comparison::Equal,
             "!=" => Comparison::NotEqual,
@@ -137,6 +139,7 @@ impl<'a> Parser<'a> {
             "scan" | "clear" => self.key("PREFIX")?,
             _ => self.key("KEY")?,
         };
+
         Ok(match what {
             "get" => Step::Get { key },
             "put" => Step::Put { key, value: self.word("VALUE")?, life: self.life()? },
@@ -218,20 +221,20 @@ impl<'a> Parser<'a> {
 
     /// Consumes this connective if it is next.
     fn accept_connective(&mut self, word: &'static str) -> bool {
-        let accept = self.accept(word);
-        self.is_joined |= accept;
-        accept
+        let is_next = self.accept(word);
+        self.is_joined |= is_next;
+        is_next
     }
 
     /// Consumes this keyword if it is next.
     fn accept(&mut self, word: &'static str) -> bool {
-        let comes = self.words.get(self.at).is_some_and(|next| is(next, word));
-        if comes {
+        let is_next = self.words.get(self.at).is_some_and(|next| is(next, word));
+        if is_next {
             self.advance()
         } else {
             self.next.push(Next::Word(word))
         }
-        comes
+        is_next
     }
 
     fn advance(&mut self) {
@@ -248,11 +251,13 @@ impl<'a> Parser<'a> {
             Some((last, others)) => format!("{} or {last}", others.join(", ")),
             None => "nothing more".into(),
         };
+
         let before = self.at.checked_sub(1).map(|before| &self.words[before]);
         let place = before.map_or("txn".into(), |before| lexer::word(before));
         let Some(word) = self.words.get(self.at) else {
             return format!("after {place}: expected {names}");
         };
+
         let advice = match before {
             _ if word.contains(&b' ') => "; do not quote the whole transaction",
             Some(before) if before.ends_with(b",") => "; separate steps with and, not with a comma",

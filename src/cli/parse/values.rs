@@ -47,7 +47,7 @@ pub(crate) fn negative(amount: i64) -> Result<i64, String> {
 
 /// Parses a database number.
 pub(crate) fn database(word: &[u8]) -> Result<u8, String> {
-    let number = str::from_utf8(word).ok().and_then(|it| it.parse().ok());
-    let number = number.filter(|it| *it < crate::kv::redis::request::DATABASES);
+    let number = str::from_utf8(word).ok().and_then(|text| text.parse().ok());
+    let number = number.filter(|number| *number < crate::kv::redis::request::DATABASES);
     number.ok_or_else(|| "the database must be a number from 0 to 15".into())
 }

@@ -61,6 +61,8 @@ fn expected(words: &[Word], last: &Word) -> Expected {
     let Some(spec) = catalog::find(&name.bytes) else {
         return Expected::Nothing;
     };
+
+    // Count the operands so far, skipping options and their values.
     let mut place = 0;
     let mut rest = rest.iter();
     while let Some(word) = rest.next() {
@@ -72,6 +74,7 @@ fn expected(words: &[Word], last: &Word) -> Expected {
             (true, true) => {}
         }
     }
+
     if last.bytes.starts_with(b"-") && !last.quoted {
         let all = spec.options.iter().chain(COMMON);
         return Expected::OneOf(all.map(|option| option.name).collect());
@@ -130,12 +133,14 @@ pub fn hint(line: &str) -> Option<String> {
     if operands.iter().any(|word| option(spec, word).is_some()) {
         return None;
     }
+
     if spec.operands == [Operand::Sentence] {
         let next = expected_tokens(operands.iter().copied());
         let names: Vec<_> = next.iter().map(|next| next.name()).collect();
         let blank = if typed_blank { "" } else { " " };
         return (!names.is_empty()).then(|| format!("{blank}{}", names.join("|")));
     }
+
     // The usage may give several ways to write the command; the hint shows the first.
     let usage = spec.usage.split(" | ").next().unwrap_or_default();
     let usage: Vec<&str> = usage.split(' ').skip(1 + operands.len()).collect();

@@ -73,10 +73,11 @@ fn load(lines: &mut FileHistory, path: &Path) -> rustyline::Result<()> {
 
 /// Rewrites the file without the passwords that earlier releases have saved in it.
 fn remove_secrets(lines: &mut FileHistory, path: &Path) -> rustyline::Result<()> {
-    let (secret, kept): (Vec<String>, _) = lines.iter().cloned().partition(|it| has_secret(it));
+    let (secret, kept): (Vec<String>, _) = lines.iter().cloned().partition(|line| has_secret(line));
     if secret.is_empty() {
         return Ok(());
     }
+
     lines.clear()?;
     // `save` does not write an empty history.
     fs::write(path, "")?;

@@ -76,6 +76,7 @@ fn interact(
     for line in history.lines() {
         editor.add_history_entry(line.as_str())?;
     }
+
     write_line(
         &mut io::stderr(),
         &format!(
@@ -83,6 +84,7 @@ fn interact(
             env!("CARGO_PKG_VERSION")
         ),
     );
+
     let mut script = Script::default();
     loop {
         let statements = match read(&mut editor, session, keys) {
@@ -93,12 +95,14 @@ fn interact(
             Err(ReadlineError::Eof) => return Ok(exit::DONE),
             statements => statements?,
         };
+
         for statement in &statements {
             let line = String::from_utf8_lossy(statement.text.trim_ascii_end());
             // Even a line that is not saved can be recalled, to correct it.
             let _ = editor.add_history_entry(&*line);
             history.add(&line);
         }
+
         match execute(session, &mut script, &statements, out) {
             Ok(true) => {}
             Ok(false) => return Ok(exit::DONE),
@@ -107,6 +111,7 @@ fn interact(
                 return Ok(exit::NO);
             }
         }
+
         if script.is_aborted() {
             script = Script::default();
             // The editor has no other way to forget the input that it has read ahead.
@@ -130,6 +135,7 @@ fn read<'a>(
         0 => "raftkv> ".to_string(),
         _ => format!("raftkv[{database}]> "),
     };
+
     let mut text = String::new();
     let _reading = session.interrupt.begin();
     loop {
@@ -142,6 +148,7 @@ fn read<'a>(
         {
             let _ = editor.add_history_entry(entered);
         }
+
         text += &line?;
         let statements = reader::statements(&text);
         // On a terminal without line editing, Ctrl-C arrives as a signal and the read goes on. It
@@ -151,6 +158,7 @@ fn read<'a>(
             write_line(&mut io::stderr(), "cancelled; nothing was executed");
             return Err(ReadlineError::Interrupted);
         }
+
         if !statements.last().is_some_and(Statement::is_incomplete) {
             return Ok(statements);
         }
@@ -188,6 +196,7 @@ fn execute(
             Some(Err(Failure::Output(error))) => return Err(Failure::Output(error)),
             Some(result) => result,
         };
+
         if script.is_aborted() {
             // Discard before printing the error, or the user's next command could be lost too.
             discard_waiting_input();
@@ -195,16 +204,20 @@ fn execute(
             write_line(&mut errors, "any text pasted or typed ahead was not executed");
             break;
         }
-        let before = if result.is_ok() { "" } else { "error: " };
-        report(&result, before, &mut errors);
+
+        let prefix = if result.is_ok() { "" } else { "error: " };
+        report(&result, prefix, &mut errors);
         if result.as_ref().is_ok_and(|outcome| outcome.leave) {
             return Ok(false);
         }
+
         if session.timing && !matches!(result, Err(Failure::Usage(_))) {
             writeln!(out, "{}", latency(start))?;
             out.flush()?;
         }
-        if result.is_err_and(|it| it.is_final()) && rest.any(|it| !matches!(it.parse(), Ok(None))) {
+        if result.is_err_and(|failure| failure.is_final())
+            && rest.any(|next| !matches!(next.parse(), Ok(None)))
+        {
             write_line(&mut errors, "the rest of the pasted text was not executed");
             break;
         }
@@ -253,6 +266,7 @@ impl Completer for ShellHelper<'_> {
             let [display, replacement] = ["\t"; 2].map(String::from);
             return Ok((pos, vec![Pair { display, replacement }]));
         };
+
         let pair = |candidate: completion::Candidate| Pair {
             display: candidate.shown,
             replacement: candidate.replacement,

@@ -21,7 +21,8 @@ pub fn has_secret(line: &str) -> bool {
     let words = lower.split(|c: char| c.is_whitespace() || c == '"' || c == '\'');
     let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
     let is_marker = |word: &&str| {
-        let (name, has_value) = word.split_once('=').map_or((*word, false), |it| (it.0, true));
+        let (name, has_value) =
+            word.split_once('=').map_or((*word, false), |parts| (parts.0, true));
         let ends_with = |ends: &[&str]| ends.iter().any(|end| name.ends_with(end));
         MARKERS.contains(&name) || has_value && ends_with(&["password", "_auth"])
     };

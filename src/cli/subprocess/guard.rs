@@ -73,6 +73,7 @@ fn run(program: &OsString, arguments: &[OsString]) -> io::Result<()> {
         link::send(io::stdin(), &Report::Expired);
         return Ok(());
     }
+
     let at_terminal = input.is_terminal();
     let mut command = Command::new(program);
     // The guard leaves kvcli's process group to survive a signal for that group. At a terminal
@@ -84,6 +85,7 @@ fn run(program: &OsString, arguments: &[OsString]) -> io::Result<()> {
     let child = command.args(arguments).stdin(input).spawn()?;
     drop(command);
     process::setpgid(None, None)?;
+
     supervise(Pid::from_child(&child), at_terminal, deadline, &events);
     Ok(())
 }
@@ -93,6 +95,7 @@ fn listen() -> io::Result<Receiver<Event>> {
     let (orders, events) = bounded(16);
     let (children, kvcli) = (orders.clone(), process::getppid());
     let mut signals = Signals::new([SIGCHLD, SIGINT, SIGTERM, SIGHUP])?;
+
     thread::Builder::new().name("signals".into()).spawn(move || {
         for signal in signals.forever().filter_map(Signal::from_named_raw) {
             if signal == Signal::CHILD {
@@ -103,6 +106,7 @@ fn listen() -> io::Result<Receiver<Event>> {
             }
         }
     })?;
+
     thread::Builder::new().name("orders".into()).spawn(move || {
         while let Some(order) = link::receive(io::stdin()) {
             let _ = orders.send(Event::Order(order));
@@ -128,6 +132,7 @@ fn supervise(program: Pid, at_terminal: bool, mut deadline: Duration, events: &R
             Err(Errno::CHILD) => return,
             _ => {}
         }
+
         let left = deadline.saturating_sub(link::now());
         if left.is_zero() && !is_killing && events.is_empty() {
             link::send(io::stdin(), &Report::Expired);
@@ -137,6 +142,7 @@ fn supervise(program: Pid, at_terminal: bool, mut deadline: Duration, events: &R
             // In every round, because a process may fork between the listing and the signal.
             tree::kill(&tree::descendants(&[]));
         }
+
         match events.recv_timeout(if is_killing { PAUSE } else { left.min(PAUSE) }) {
             Ok(Event::Order(Order::Extend(until))) => deadline = until,
             Ok(Event::Order(Order::Kill)) => is_killing = true,

@@ -32,6 +32,7 @@ impl Guarded {
     /// Starts a guard that runs the program of `command` with its arguments and environment.
     pub fn start(command: &Command, deadline: Duration) -> io::Result<(Child, Self)> {
         let (socket, theirs) = link::open(deadline)?;
+
         // This path works even after an upgrade has replaced the file.
         let mut guard = Command::new("/proc/self/exe");
         // Another name, so that killing every "kvcli" spares the guard.
@@ -43,6 +44,7 @@ impl Guarded {
                 None => guard.env_remove(name),
             };
         }
+
         let guarded = Self {
             socket,
             unrelated: tree::descendants(&[]),

@@ -54,6 +54,7 @@ pub fn now() -> Duration {
 pub fn open(deadline: Duration) -> io::Result<(OwnedFd, OwnedFd)> {
     let (ours, theirs) =
         net::socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
+
     let stdin = io::stdin();
     let descriptors = [stdin.as_fd()];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -61,6 +62,7 @@ pub fn open(deadline: Duration) -> io::Result<(OwnedFd, OwnedFd)> {
     control.push(SendAncillaryMessage::ScmRights(&descriptors));
     let packet = codec::to_bytes(&deadline);
     net::sendmsg(&ours, &[IoSlice::new(&packet)], &mut control, SendFlags::empty())?;
+
     rustix::io::ioctl_fionbio(&ours, true)?;
     Ok((ours, theirs))
 }
@@ -72,6 +74,7 @@ pub fn receive_start(socket: impl AsFd) -> io::Result<(OwnedFd, Duration)> {
     let mut packet = [0; PACKET_BYTES];
     let buffers = &mut [IoSliceMut::new(&mut packet)];
     let length = net::recvmsg(socket, buffers, &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes;
+
     let input = control.drain().find_map(|message| match message {
         RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
         _ => None,

@@ -34,10 +34,12 @@ pub fn command(words: &[Bytes], clerk: &Clerk) -> Command {
     let name = words.first().map_or(OsStr::new(""), |name| word(name));
     let mut command = Command::new(name);
     command.args(words.iter().skip(1).map(|argument| word(argument)));
+
     command.env("RAFTKV_CLUSTER", clerk.servers().join(","));
     if !clerk.options().cluster.is_empty() {
         command.env("RAFTKV_CLUSTER_NAME", &clerk.options().cluster);
     }
+
     let tls = clerk.options().tls.as_ref();
     if let Some(settings) = tls.and_then(|tls| tls.settings()) {
         command.env("RAFTKV_TLS_CA", &settings.authority);
@@ -46,6 +48,7 @@ pub fn command(words: &[Bytes], clerk: &Clerk) -> Command {
             command.env("RAFTKV_TLS_KEY", key);
         }
     }
+
     if let Some(login) = &clerk.options().login {
         // Only the user who runs kvcli, and root, can read the environment of its processes.
         command.env("RAFTKV_USER", &login.user);
@@ -122,6 +125,7 @@ impl Program {
             write_line(&mut io::stderr(), warning);
             return Self::start(command);
         }
+
         let started = Guarded::start(&command, deadline);
         let (child, guarded) = started.map_err(|error| not_started(&command, &error))?;
         Ok(Self {
@@ -141,7 +145,7 @@ impl Program {
 
     /// Whether the guard killed the program at its deadline.
     pub(super) fn has_expired(&self) -> bool {
-        self.guarded.as_ref().is_some_and(|it| it.has_expired)
+        self.guarded.as_ref().is_some_and(|guarded| guarded.has_expired)
     }
 
     /// Forwards a signal that kvcli received.

@@ -21,6 +21,7 @@ pub fn descendants(excluded: &[Pid]) -> Vec<Pid> {
             children.entry(parent).or_default().push(pid);
         }
     }
+
     let mut found = children.remove(&process::getpid()).unwrap_or_default();
     let mut next = 0;
     while let Some(&pid) = found.get(next) {

@@ -74,6 +74,7 @@ pub const RESTORE: Spec = Spec {
                  cli::batch::run"
                 .into());
         }
+
         let (file, start, end) = (args.file, args.start, args.end);
         Ok(Command::Backup(BackupCommand::Restore { file, start, end }))
     },
@@ -110,11 +111,12 @@ impl RestoreArgs {
             }
             (None, None) => (Bytes::new(), None),
         };
+
         Ok(Self {
             file,
             start,
             end,
-            database: arguments.take("--db").map(|it| database(&it)).transpose()?,
+            database: arguments.take("--db").map(|text| database(&text)).transpose()?,
             is_missing_only: arguments.flag("--missing"),
             includes_leased: arguments.flag("--leased"),
             is_dry_run: arguments.flag("--dry-run"),

@@ -34,6 +34,7 @@ impl Contents {
             Ok(error) => describe_file_error(&error),
             Err(error) => format!("{} is not a valid backup: {error}", file.display()),
         })?;
+
         let now_ms = store.last().time_ms;
         let users = store.users();
         let admin = users.iter().find(|user| user.is_admin());
@@ -70,6 +71,7 @@ fn read(file: &Path) -> io::Result<Kv> {
         ))
     })?;
     let mut store = store.restore(&mut without_newer_extension(state)?)?;
+
     // Upgrade an older backup as a cluster would, so that its keys have versions and revisions.
     let At { index, time_ms } = store.last();
     if store.level() < store.newest_level()

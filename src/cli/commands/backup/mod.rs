@@ -50,7 +50,8 @@ pub fn execute(
     }))
 }
 
-/// Whether FILE is this standard stream. In the shell and in a script, commands and answers use it.
+/// Whether FILE is this standard stream. Fails if it is, unless the command is the only one: in the
+/// shell and in a script, commands and answers use the stream.
 pub(crate) fn uses_stream(
     file: &Path,
     stream: impl AsFd,
@@ -107,12 +108,14 @@ pub(in crate::cli) fn download(
     interrupt: &Interrupt,
 ) -> Result<BackupFile, Failure> {
     check_target(file)?;
+
     // An empty transaction returns the current revision, linearizably.
     let revision = clerk.transact(Transaction::default())?.revision;
     let sources = await_sources(clerk, node, revision, interrupt)?;
     let deadline = Instant::now() + clerk.options().deadline;
     let take = |node| take_snapshot(clerk, node, interrupt);
     let (node, address, snapshot) = first_snapshot(sources, revision, deadline, take)?;
+
     let bar = progress_bar("copying [{bar:24}] {bytes} of {total_bytes}, {eta} left");
     let info = gather(file, |offset| {
         let piece = fetch(clerk, &address, (snapshot, offset), interrupt)?;
@@ -124,6 +127,7 @@ pub(in crate::cli) fn download(
     });
     bar.finish_and_clear();
     let info = info?;
+
     Ok(BackupFile { file: file.display().to_string(), revision: snapshot, bytes: info.bytes, node })
 }
 
@@ -166,12 +170,14 @@ fn first_snapshot(
             Attempt::Taken(_) => format!("node {node}: it is behind revision {revision}"),
             Attempt::Unanswered(why) | Attempt::Failed(why) => why,
         };
+
         failures.insert(node, failure);
         if may_repeat {
             sources.push_back((node, address));
             thread::sleep(RETRY_INTERVAL);
         }
     }
+
     Err(unavailable(Vec::from_iter(failures.into_values()).join("; ")))
 }
 
@@ -185,17 +191,19 @@ fn await_sources(
     let deadline = Instant::now() + clerk.options().deadline;
     loop {
         let all = status::of_all(clerk)?.into_iter();
-        let heard = all.filter_map(|server| Some((server.result.ok()?, server.address)));
+        let statuses = all.filter_map(|server| Some((server.result.ok()?, server.address)));
         let fits = |status: &Status| {
             status.applied >= revision && wanted.is_none_or(|wanted| wanted == status.id)
         };
-        let mut found: Vec<_> = heard.filter(|(status, _)| fits(status)).collect();
+        let mut found: Vec<_> = statuses.filter(|(status, _)| fits(status)).collect();
         found.sort_by_key(|(status, _)| (status.role == RoleName::Leader, status.id));
         found.dedup_by_key(|(status, _)| status.id);
+
         if !found.is_empty() {
             let found = found.into_iter();
-            return Ok(found.map(|(it, address)| (it.id, address)).collect());
+            return Ok(found.map(|(status, address)| (status.id, address)).collect());
         }
+
         if interrupt.is_set() {
             return Err(Failure::Interrupted);
         }

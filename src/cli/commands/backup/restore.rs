@@ -23,7 +23,7 @@ use crate::kv::{Condition, Content, DATABASES_VERSION, Expiry, LeaseId, Life};
 use crate::resp;
 use crate::wire::client::Status;
 
-/// After this many refused keys the cause is hardly a single key, and the restore stops.
+/// After this many refused keys the cause is probably a general one, so the restore stops.
 const MAX_REFUSED: usize = 100;
 const COMPARED_TOGETHER: usize = 500;
 /// How many skipped keys that differ from the backup get a warning each.
@@ -68,10 +68,11 @@ impl Restored {
 impl Forms for Restored {
     fn raw(&self) -> Vec<String> {
         let (keys, leased) = (self.keys, self.leased);
-        let existing = self.existing.map_or(String::new(), |it| format!(" existing={it}"));
+        let existing = self.existing.map_or(String::new(), |count| format!(" existing={count}"));
         let Some(effect) = self.dry_run else {
             return vec![format!("restored={keys} leased={leased}{existing}")];
         };
+
         let overwritten = effect.overwritten;
         let overwritten = overwritten.map_or("unknown".into(), |count| count.to_string());
         let databases = join(&self.databases, ",");
@@ -105,11 +106,13 @@ impl Forms for Restored {
         if self.databases.iter().any(|database| *database != 0) {
             text += &format!(" in {}", named(&self.databases));
         }
+
         if let Some(count) = self.dry_run.and_then(|effect| effect.overwritten)
             && self.existing.is_none()
         {
             text += &format!("; {count} existing keys would be overwritten");
         }
+
         for (count, why) in [
             (self.leased, "belonged to leases"),
             (self.expired, "had expired"),
@@ -136,8 +139,8 @@ fn named(databases: &BTreeSet<u8>) -> String {
     format!("database{plural} {}", join(databases, ", "))
 }
 
-/// Restores the selected keys, and the function libraries if the whole backup is selected. With
-/// `may_ask`, standard input is a terminal.
+/// Restores the selected keys, and the function libraries if the whole backup is selected.
+/// `may_ask` is set if standard input is a terminal.
 ///
 /// # Errors
 /// The error says how many keys were already restored.
@@ -154,11 +157,13 @@ pub(crate) fn run(
     }
     let restore =
         Restore { backup: &backup, clerk, status: leader_status(clerk)?, leases, args, interrupt };
+
     let source = backup.clerk(Options::default());
     let names = match args.is_whole() {
         true => libraries::names(&source)?,
         false => Vec::new(),
     };
+
     let plan = restore.check(&names, may_ask && !args.is_confirmed && !args.is_missing_only)?;
     if args.includes_leased && plan.leased > 0 {
         let warning = format!(
@@ -172,8 +177,10 @@ pub(crate) fn run(
     if args.is_dry_run {
         return Ok(plan);
     }
+
     restore.announce(&plan)?;
     let mut restored = restore.copy()?;
+
     if args.is_whole() {
         match libraries::copy(&source, clerk) {
             Ok(count) => restored.libraries = count,
@@ -185,6 +192,7 @@ pub(crate) fn run(
             }
         }
     }
+
     restored.check("no others remain")?;
     Ok(restored)
 }
@@ -192,7 +200,7 @@ pub(crate) fn run(
 pub(super) struct Restore<'a> {
     pub backup: &'a Contents,
     pub clerk: &'a Clerk,
-    /// The leader's, if the user may read it.
+    /// The leader's status, if the user may read it.
     pub status: Option<Status>,
     /// The leases whose keys are restored.
     pub leases: BTreeSet<LeaseId>,
@@ -201,7 +209,7 @@ pub(super) struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    /// Everything before the first write. Returns the answer of a dry run.
+    /// Runs the checks that precede the first write. Returns the answer of a dry run.
     fn check(&self, library_names: &[Vec<u8>], asks: bool) -> Result<Restored, Failure> {
         let (args, mut bytes) = (self.args, 0);
         let mut unsupported = None;
@@ -216,6 +224,7 @@ impl Restore<'_> {
         if plan.keys + plan.leased + plan.expired == 0 && !args.is_whole() {
             return Err(self.no_match()?);
         }
+
         plan.libraries = library_names.len();
         let capacity = self.status.as_ref().and_then(Capacity::of);
         let is_tight = capacity.is_some_and(|capacity| !capacity.has_room_for(bytes));
@@ -228,6 +237,7 @@ impl Restore<'_> {
         {
             write_line(&mut io::stderr(), &warning);
         }
+
         if args.is_dry_run {
             let of_libraries = self.version().and_then(libraries::unsupported_at);
             if let Some(sentence) = unsupported.or(of_libraries.filter(|_| plan.libraries > 0)) {
@@ -248,7 +258,7 @@ impl Restore<'_> {
 
     /// Leaves an audit record, whose index is the point from which to undo the restore.
     fn announce(&self, plan: &Restored) -> Result<(), Failure> {
-        if self.version().is_some_and(|it| it < DATABASES_VERSION) {
+        if self.version().is_some_and(|version| version < DATABASES_VERSION) {
             return Ok(());
         }
         let database = plan.databases.first().copied().unwrap_or(0);
@@ -268,7 +278,7 @@ impl Restore<'_> {
         let Content::Collection(collection) = content else {
             return None;
         };
-        let version = self.version().filter(|it| *it < FIELD_TTL_VERSION)?;
+        let version = self.version().filter(|version| *version < FIELD_TTL_VERSION)?;
         let mut rows = collection.rows();
         rows.find_map(|(row_type, row)| unsupported_row(Some(version), row_type, row.len()))
     }
@@ -285,6 +295,7 @@ impl Restore<'_> {
         if let Some(database) = args.database {
             sentence += &format!(" in database {database}");
         }
+
         let elsewhere = self.select(None, |_, _, _| Ok(()))?.databases;
         sentence += &match elsewhere.is_empty() {
             true => ". List its keys with kvcli --backup FILE export".to_string(),
@@ -316,11 +327,13 @@ impl Restore<'_> {
             Some(count) => vec![format!("{count} existing keys in {databases}")],
             None => vec![format!("up to {} keys in {databases}", plan.keys)],
         };
+
         if !names.is_empty() {
             let existing = libraries::names(self.clerk).unwrap_or_else(|_| names.to_vec());
             let count = names.iter().filter(|name| existing.contains(name)).count();
             parts.extend((count > 0).then(|| format!("{count} function libraries")));
         }
+
         if parts.is_empty() {
             return Ok(());
         }
@@ -342,6 +355,7 @@ impl Restore<'_> {
             if is_outside || database.is_some_and(|wanted| wanted != record.database) {
                 return Ok(());
             }
+
             let life = match record.expiry {
                 Expiry::Never => Life::UntilDeleted,
                 // The key was due, but the command that removes it came after the backup.
@@ -361,6 +375,7 @@ impl Restore<'_> {
                     return Ok(());
                 }
             };
+
             let (database, name) = (record.database, record.key);
             restored.keys += 1;
             restored.databases.insert(database);
@@ -380,8 +395,10 @@ impl Restore<'_> {
                 _ => Ok(()),
             }
         };
+
         let mut loader = Loader::new(self.clerk, self.interrupt, "restored", &mut on_refusal);
         loader.existing = self.args.is_missing_only.then(BTreeSet::new);
+
         let mut restored = self.select(self.args.database, |key, content, life| {
             bar.set_position(loader.written);
             match (self.unsupported(&content), content) {
@@ -394,6 +411,7 @@ impl Restore<'_> {
         })?;
         loader.flush()?;
         bar.finish_and_clear();
+
         restored.keys = loader.written;
         if let Some(existing) = &loader.existing {
             restored.existing = Some(existing.len() as u64);
@@ -416,6 +434,7 @@ impl Restore<'_> {
             list.extend(is_skipped(&key).then(|| (key, Fingerprint::of(&content))));
             Ok(())
         })?;
+
         let mut differing = 0;
         for batch in collections.chunks(COMPARED_TOGETHER).chain(strings.chunks(COMPARED_TOGETHER))
         {
@@ -432,9 +451,12 @@ impl Restore<'_> {
                     break;
                 }
             };
+
             for ((key, saved), result) in batch.iter().zip(results) {
                 let how = match result.as_deref() {
-                    Ok([resp::Value::Int(it)]) if *it != saved.to_integer() => "differs",
+                    Ok([resp::Value::Int(fingerprint)]) if *fingerprint != saved.to_integer() => {
+                        "differs"
+                    }
                     Ok(_) => continue,
                     Err(_) => "may differ",
                 };
@@ -446,6 +468,7 @@ impl Restore<'_> {
                 }
             }
         }
+
         if differing > MAX_NAMED {
             let warning = format!(
                 "kvcli: warning: {} more skipped keys differ or may differ. To see others, repeat \
@@ -468,6 +491,7 @@ impl Restore<'_> {
         if self.interrupt.is_set() {
             return Err(Failure::Interrupted);
         }
+
         let mut txn = self.clerk.txn();
         if self.args.is_missing_only {
             txn = txn.when(Condition::missing(key.name.clone()));
@@ -497,6 +521,7 @@ fn write(loader: &mut Loader, key: Key, content: Content, life: Life) -> Result<
         Content::String(value) => return loader.put(key, value, life),
         Content::Collection(collection) => collection,
     };
+
     loader.begin(key, life);
     for (row_type, row) in collection.rows() {
         let words = row.into_iter().map(|word| word.into_owned().into());

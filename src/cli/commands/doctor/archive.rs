@@ -19,6 +19,7 @@ const BACKUP_GRACE_MS: u64 = 600_000;
 pub(super) fn findings(report: &Report) -> Vec<Finding> {
     let of_node = |status: &Status| missing_backup(status).into_iter().chain(stalled(status));
     let mut findings = Vec::from_iter(report.statuses().flat_map(of_node));
+
     // An archive that deletes its oldest log at its size works as configured.
     let gaps = |status: &Status| {
         let trimmed = status.gauge(gauge::ARCHIVE_TRIMMED).unwrap_or(0);
@@ -53,6 +54,7 @@ fn missing_backup(status: &Status) -> Option<Finding> {
         }
         _ => return None,
     };
+
     Some(finding(
         Severity::Warning,
         what,
@@ -61,10 +63,10 @@ fn missing_backup(status: &Status) -> Option<Finding> {
     ))
 }
 
-/// Without a backup, the finding about that says all.
+/// Reports a lagging archive. If the node has no backup, [`missing_backup`] covers it instead.
 fn stalled(status: &Status) -> Option<Finding> {
     status.gauge(gauge::BACKUP_AGE_MS)?;
-    let lag_ms = status.gauge(gauge::ARCHIVE_LAG_MS).filter(|it| *it >= MAX_LAG_MS)?;
+    let lag_ms = status.gauge(gauge::ARCHIVE_LAG_MS).filter(|lag_ms| *lag_ms >= MAX_LAG_MS)?;
     let (id, lag) = (status.id, duration(lag_ms));
     Some(finding(
         Severity::Warning,
@@ -74,13 +76,13 @@ fn stalled(status: &Status) -> Option<Finding> {
     ))
 }
 
-/// Of the archives that are up to date. A node that is cut off from the leader has archived all
-/// that it knows, but not the latest writes.
+/// The longest restore window among the archives that are up to date. A node that is cut off from
+/// the leader has archived all that it knows, but not the latest writes.
 pub(super) fn longest_window(report: &Report) -> Option<(NodeId, u64)> {
     let window = |status: &Status| Some((status.id, status.gauge(gauge::ARCHIVE_WINDOW_MS)?));
-    let current = report.statuses().filter(|it| {
-        let is_cut_off = report.leader.is_some() && it.leader != report.leader;
-        !is_cut_off && it.gauge(gauge::ARCHIVE_LAG_MS) < Some(CURRENT_LAG_MS)
+    let current = report.statuses().filter(|status| {
+        let is_cut_off = report.leader.is_some() && status.leader != report.leader;
+        !is_cut_off && status.gauge(gauge::ARCHIVE_LAG_MS) < Some(CURRENT_LAG_MS)
     });
-    current.filter_map(window).filter(|it| it.1 > 0).max_by_key(|it| it.1)
+    current.filter_map(window).filter(|window| window.1 > 0).max_by_key(|window| window.1)
 }

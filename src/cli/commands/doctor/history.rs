@@ -15,14 +15,14 @@ use crate::wire::replica::{describe_origin, gauge};
 
 pub(super) fn findings(report: &Report) -> Vec<Finding> {
     let mut findings = Vec::from_iter(mismatch(report));
-    findings.extend(answers(report).find_map(|(_, it)| old_cluster(it)));
+    findings.extend(answers(report).find_map(|(_, status)| old_cluster(status)));
     findings.extend(unequal_founders(report));
     findings.extend(reported_loss(report));
     findings.extend(report.statuses().find_map(earlier_backups));
     match other_cluster(report) {
-        // Which nodes are the foreign ones is then for the operator to say.
+        // With two clusters, only the operator can say which nodes are foreign.
         Some(other) => findings.push(other),
-        None => findings.extend(report.statuses().filter_map(|it| foreign(report, it))),
+        None => findings.extend(report.statuses().filter_map(|status| foreign(report, status))),
     }
     findings
 }
@@ -30,7 +30,7 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
 /// Every status with its address, of whichever cluster.
 fn answers(report: &Report) -> impl Iterator<Item = (&String, &Status)> {
     let nodes = report.nodes.iter();
-    let nodes = nodes.filter_map(|it| Some((&it.address, it.answer.as_ref().ok()?)));
+    let nodes = nodes.filter_map(|node| Some((&node.address, node.answer.as_ref().ok()?)));
     nodes.chain(&report.namesakes)
 }
 
@@ -39,6 +39,7 @@ fn reported_loss(report: &Report) -> Option<Finding> {
     if report.leader.is_none() || report.health.state.is_data_loss() {
         return None;
     }
+
     let (address, health) = answers(report)
         .map(|(address, status)| (address, Health::seen_by(status)))
         .find(|(_, health)| health.state.is_data_loss())?;
@@ -75,10 +76,11 @@ fn other_cluster(report: &Report) -> Option<Finding> {
                           the data that you want. Stop the nodes of the other, keep their data \
                           directories, and let them --join on empty ones. If both are intended, \
                           name only one in --cluster";
-    let mut leaders =
-        answers(report).filter(|(_, it)| it.role == RoleName::Leader && lineage(it) != 0);
+
+    let mut leaders = answers(report)
+        .filter(|(_, status)| status.role == RoleName::Leader && lineage(status) != 0);
     if let Some((first, one)) = leaders.next()
-        && let Some((second, _)) = leaders.find(|(_, it)| lineage(it) != lineage(one))
+        && let Some((second, _)) = leaders.find(|(_, status)| lineage(status) != lineage(one))
     {
         return Some(finding(
             Severity::Bad,
@@ -87,6 +89,7 @@ fn other_cluster(report: &Report) -> Option<Finding> {
             ADVICE,
         ));
     }
+
     let address = report.namesakes.keys().next()?;
     Some(finding(
         Severity::Danger,
@@ -123,16 +126,16 @@ fn unequal_founders(report: &Report) -> Option<Finding> {
 
 /// A node that the leader refuses.
 fn foreign(report: &Report, status: &Status) -> Option<Finding> {
-    let leader = report.statuses().find(|it| Some(it.id) == report.leader)?;
+    let leader = report.statuses().find(|node| Some(node.id) == report.leader)?;
     // After a loss of data it may hold the only copy, and the verdict says what to do.
     let is_foreign = report.health.condition(status.id) == Some(Condition::Foreign)
         && !report.health.state.is_data_loss()
         && !Health::seen_by(status).state.is_data_loss();
     is_foreign.then(|| {
-        let (id, its, ours) = (status.id, describe(status), describe(leader));
+        let (id, theirs, ours) = (status.id, describe(status), describe(leader));
         finding(
             Severity::Danger,
-            format!("node {id} has a different history than the leader: {its}, {ours}"),
+            format!("node {id} has a different history than the leader: {theirs}, {ours}"),
             "it neither replicates nor votes in this cluster",
             "if the leader has the data that you want, move the node's data directory away, and \
              start it with --join",
@@ -193,6 +196,7 @@ pub(super) fn compare_embedded(findings: &mut Vec<Finding>, report: &Report, cle
     if !report.has_quorum() || report.leader.is_none() || !report.statuses().all(is_embedded) {
         return;
     }
+
     let not_compared = |why: &str| {
         finding(
             Severity::Warning,
@@ -201,6 +205,7 @@ pub(super) fn compare_embedded(findings: &mut Vec<Finding>, report: &Report, cle
             "run kvcli verify with a longer --timeout, and read the nodes' logs",
         )
     };
+
     let Ok(comparison) = verify::run(clerk, &Interrupt::that_ends()) else {
         findings.push(not_compared("the request failed"));
         return;
@@ -209,6 +214,7 @@ pub(super) fn compare_embedded(findings: &mut Vec<Finding>, report: &Report, cle
         let earlier = mismatch(report);
         findings.retain(|finding| Some(finding) != earlier.as_ref());
     }
+
     if comparison.code() == exit::NO {
         findings.push(embedded_mismatch(comparison.revision));
     } else if comparison.has_unequal_digests() {
@@ -218,7 +224,9 @@ pub(super) fn compare_embedded(findings: &mut Vec<Finding>, report: &Report, cle
             "this is normal during an upgrade. If all nodes run one program, their data is unequal",
             "finish the upgrade, or see docs/clients/rust.md#comparing-replicas",
         ));
-    } else if let Some(late) = report.statuses().find(|it| comparison.lacks_digest_of(it.id)) {
+    } else if let Some(late) =
+        report.statuses().find(|status| comparison.lacks_digest_of(status.id))
+    {
         findings.push(not_compared(&format!("node {} gave no digest", late.id)));
     }
 }

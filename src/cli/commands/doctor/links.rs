@@ -15,7 +15,7 @@ use crate::wire::members::MembersReport;
 const MAX_LAG: Duration = Duration::from_secs(3);
 const LAG_POLL: Duration = Duration::from_millis(50);
 
-/// Other findings explain the remaining voters, and a cluster without a leader.
+/// The voters that work, or none without a leader. Other findings cover the other cases.
 fn working_voters(report: &Report) -> Vec<NodeId> {
     report.health.voters(|condition| condition == Condition::Working && report.leader.is_some())
 }
@@ -52,6 +52,7 @@ pub(super) fn lagging_voters(report: &Report, clerk: &Clerk) -> Vec<Finding> {
     let Some(first) = poll() else {
         return Vec::new();
     };
+
     let mut voters = working_voters(report);
     voters.retain(|id| lags(*id, &first, &first));
     let deadline = Instant::now() + MAX_LAG;
@@ -60,6 +61,7 @@ pub(super) fn lagging_voters(report: &Report, clerk: &Clerk) -> Vec<Finding> {
         let latest = poll();
         voters.retain(|id| latest.as_ref().is_some_and(|latest| lags(*id, &first, latest)));
     }
+
     let leader = first.id;
     let findings = voters.iter().map(|id| {
         finding(

@@ -25,13 +25,16 @@ pub(super) fn outdated_addresses(report: &Report, members: Option<&MembersReport
         let is_elsewhere = node.address != *recorded;
         let is_missed = report.health.state == State::Partitioned
             || report.health.condition(id) == Some(Condition::Unheard);
-        let has_fallback = report.statuses().any(|it| it.gauge(&gauges::fallback(id)).is_some());
+        let has_fallback =
+            report.statuses().any(|status| status.gauge(&gauges::fallback(id)).is_some());
+
         let address = if is_elsewhere { node.address.as_str() } else { "HOST:PORT" };
         let mut advice = format!("if it has moved: kvcli member move {id}={address}");
         if report.leader.is_none() {
             advice += ". That needs a leader: first give every node the new addresses in --cluster \
                        or --join, and with TLS a certificate for its new host";
         }
+
         (has_fallback || is_elsewhere && is_missed).then(|| {
             finding(
                 Severity::Warning,
@@ -41,6 +44,7 @@ pub(super) fn outdated_addresses(report: &Report, members: Option<&MembersReport
             )
         })
     };
+
     report.nodes.iter().filter_map(check).collect()
 }
 
@@ -49,6 +53,7 @@ pub(super) fn unfinished_moves(report: &Report) -> Vec<Finding> {
     if report.leader.is_none() {
         return Vec::new();
     }
+
     let moving = report.statuses().filter(|status| status.gauge(gauges::MOVING).is_some());
     let findings = moving.map(|Status { id, members, .. }| {
         let remedy = match members.iter().find(|(_, address)| address.is_empty()) {
@@ -71,10 +76,13 @@ pub(super) fn stale_lists(report: &Report) -> Vec<Finding> {
     let Some(leader) = report.statuses().find(leader) else {
         return Vec::new();
     };
+
     let addresses =
         |status: &Status| -> BTreeMap<NodeId, String> { status.members.iter().cloned().collect() };
-    let right = addresses(leader);
-    let others = report.statuses().filter(|it| addresses(it) != right && !report.is_lost(it.id));
+    let expected = addresses(leader);
+    let others = report
+        .statuses()
+        .filter(|status| addresses(status) != expected && !report.is_lost(status.id));
     let findings = others.map(|status| {
         finding(
             Severity::Warning,

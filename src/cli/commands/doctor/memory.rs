@@ -79,6 +79,7 @@ fn full_databases(report: &Report) -> Vec<Finding> {
         if let Some(lowered) = lowered_quota(status, number) {
             return Some(lowered);
         }
+
         let (used, quota) = quota.and(health::near_its_quota(&status.for_database(number)))?;
         let (severity, used, quota) = (severity(used, quota), size(used), size(quota));
         Some(finding(
@@ -111,11 +112,14 @@ const SEPARATE: &str = "give the cache a database with its own policy: kvcli --d
 /// them. One application's writes can then evict another application's keys.
 fn shared_policy(report: &Report) -> Option<Finding> {
     let usage = Usage::of(report)?;
-    let is_exposed = |it: &&DatabaseUsage| it.policy.is_none() && it.evictable_percent > 0;
+    let is_exposed =
+        |database: &&DatabaseUsage| database.policy.is_none() && database.evictable_percent > 0;
     let exposed = usage.databases.iter().filter(is_exposed);
-    let numbers: Vec<_> = exposed.map(|it| it.number.to_string()).collect();
+    let numbers: Vec<_> = exposed.map(|database| database.number.to_string()).collect();
+
     let (policy, list) = (usage.policy.name(), numbers.join(", "));
-    let sharing = usage.databases.iter().filter(|it| it.quota.is_none());
+
+    let sharing = usage.databases.iter().filter(|database| database.quota.is_none());
     let databases = if numbers.len() > 1 { "the databases" } else { "database" };
     (!numbers.is_empty() && sharing.count() > 1).then(|| {
         finding(
@@ -135,24 +139,27 @@ pub(super) fn shared_database(report: &Report, clerk: &Clerk) -> Option<Finding>
     if usage.databases.is_empty() && status.gauge(gauge::EVICTABLE_PERCENT) > Some(0) {
         exposed.push((0, usage.policy));
     }
-    let evicting = usage.databases.iter().filter(|it| it.evictable_percent > 0);
-    exposed.extend(evicting.map(|it| (it.number, usage.policy_of(it))));
+    let evicting = usage.databases.iter().filter(|database| database.evictable_percent > 0);
+    exposed.extend(evicting.map(|database| (database.number, usage.policy_of(database))));
+
     // Without a leader, the queries would only wait for their timeout.
     if exposed.is_empty() || status.leader.is_none() || status.level < cluster_version::DATABASES {
         return None;
     }
+
     let (users, limited) = (clerk.users().ok()?, clerk.database_grants().ok()?);
     exposed.into_iter().find_map(|(number, policy): (u8, Policy)| {
         let (mut seen, mut names) = (BTreeSet::new(), Vec::new());
         for user in users.iter().filter(|user| !user.is_admin()) {
             let own = limited.get(&user.id).into_iter().flatten();
-            let own = own.filter(|it| it.database == number).map(|it| &it.grant);
+            let own = own.filter(|scoped| scoped.database == number).map(|scoped| &scoped.grant);
             let writes = |grant: &&Grant| grant.right == Right::Write;
             let grants: BTreeSet<_> = user.grants.iter().chain(own).filter(writes).collect();
             if !grants.is_empty() && seen.insert(grants) {
                 names.push(&*user.name);
             }
         }
+
         let ([one, other, ..], policy) = (&names[..], policy.name()) else {
             return None;
         };

@@ -47,7 +47,7 @@ pub const SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-/// How often, and after what delay, what may be transient is checked again.
+/// How often, and after what delay, a problem that may be transient is checked again.
 const RECHECKS: u32 = 4;
 const RECHECK_DELAY: std::time::Duration = std::time::Duration::from_millis(500);
 
@@ -92,6 +92,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
         members => members.ok(),
     };
     let mut report = Report::survey(clerk)?;
+
     // A node may only be busy with its first login, and the advice for a lost one is drastic.
     let timed_out = |node: &Node| {
         let failure = node.answer.as_ref().err();
@@ -103,6 +104,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
     if report.nodes.iter().any(timed_out) {
         report = Report::survey(clerk)?;
     }
+
     // A node that has just started may not have reconnected or recorded its address yet.
     for _ in 0..RECHECKS {
         if !quorum::may_be_transient(&report)
@@ -114,6 +116,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
         std::thread::sleep(RECHECK_DELAY);
         report = Report::survey(clerk)?;
     }
+
     let Findings(mut findings, window) = Findings::of(&report, members.as_ref());
     history::compare_embedded(&mut findings, &report, clerk);
     findings.extend(links::lagging_voters(&report, clerk));
@@ -123,6 +126,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
         findings.extend(service::findings(&report, clerk.options()));
     }
     findings.sort_by_key(|finding| finding.severity);
+
     match report.statuses().next() {
         // A development node is a single voter on purpose.
         Some(status) if defaults::is_dev_node(clerk, status) => {
@@ -134,11 +138,11 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
         }
         _ => {}
     }
+
     // An embedded node of any version counts sessions, but no keys.
-    if report
-        .statuses()
-        .any(|it| it.gauge(gauge::SESSIONS).is_some() && it.gauge(gauge::KEYS).is_none())
-    {
+    if report.statuses().any(|status| {
+        status.gauge(gauge::SESSIONS).is_some() && status.gauge(gauge::KEYS).is_none()
+    }) {
         for finding in &mut findings {
             crate::health::settings::explain(&mut finding.advice);
         }

@@ -23,9 +23,10 @@ const MIN_FREE_BYTES: u64 = 128 << 20;
 const MAX_CLOCK_SKEW_MS: u64 = 1000;
 
 pub(super) fn findings(report: &Report) -> Vec<Finding> {
-    let of_this_history = report.statuses().filter(|it| !report.is_lost(it.id));
+    let of_this_history = report.statuses().filter(|status| !report.is_lost(status.id));
     let applied = of_this_history.map(applied_entries).max();
-    let level = report.statuses().map(|status| status.newest_level).max();
+    let newest_level = report.statuses().map(|status| status.newest_level).max();
+
     let mut findings = Vec::new();
     for status in report.statuses() {
         findings.extend(disk(status));
@@ -35,7 +36,7 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
         if report.leader.is_some() && !report.is_lost(status.id) {
             findings.extend(behind(status, applied.unwrap_or(0)));
         }
-        findings.extend(old_version(status, level.unwrap_or(0)));
+        findings.extend(old_version(status, newest_level.unwrap_or(0)));
         findings.extend(many_clients(status));
         findings.extend(clock_skew(status));
         findings.extend(insecure(status));
@@ -51,12 +52,14 @@ fn disk(status: &Status) -> Option<Finding> {
         let what = format!("node {id} detected corruption: {damage}");
         return Some(finding(Severity::Danger, what, meaning, advice));
     }
+
     if let Some(reason) = &disk.no_space {
         let meaning = "it cannot accept writes or lead until space is freed";
         let advice = "free disk space";
         let what = format!("node {id} has a full disk: {reason}");
         return Some(finding(Severity::Danger, what, meaning, advice));
     }
+
     if status.gauge(gauge::DISK_LOW) == Some(1) {
         return Some(finding(
             Severity::Danger,
@@ -65,8 +68,9 @@ fn disk(status: &Status) -> Option<Finding> {
             "delete keys, free disk space, or use a larger disk",
         ));
     }
-    let is_hanging = disk.write_ms >= STALLED_WRITE_MS;
-    is_hanging.then(|| {
+
+    let is_stalled = disk.write_ms >= STALLED_WRITE_MS;
+    is_stalled.then(|| {
         let seconds = disk.write_ms as f64 / 1000.0;
         finding(
             Severity::Danger,
@@ -79,7 +83,7 @@ fn disk(status: &Status) -> Option<Finding> {
 
 fn space(status: &Status) -> Option<Finding> {
     let free = status.disk.free_bytes?;
-    // A snapshot is written beside the two that are there, and a log that grows meanwhile.
+    // A snapshot is written beside the two existing ones, while the log keeps growing.
     let needed = 2 * status.snapshot_bytes + status.log_bytes + MIN_FREE_BYTES;
     let reserve = status.gauge(gauge::DISK_RESERVE_BYTES).unwrap_or(0);
     let needed = needed.max(reserve.saturating_add(reserve / 2));

@@ -28,21 +28,21 @@ impl Forms for Findings {
     }
 
     fn raw(&self) -> Vec<String> {
-        let line = |it: &Finding| {
+        let line = |finding: &Finding| {
             let word = |text: &str| lexer::word(text.as_bytes()).into_owned();
-            format!("{} {} {}", it.severity.name(), word(&it.what), word(&it.advice))
+            format!("{} {} {}", finding.severity.name(), word(&finding.what), word(&finding.advice))
         };
         if self.0.is_empty() { vec!["ok".into()] } else { self.0.iter().map(line).collect() }
     }
 
     fn json(&self) -> Value {
-        let one = |it: &Finding| {
+        let to_json = |finding: &Finding| {
             json!({
-                "weight": it.severity.name(), "what": it.what, "meaning": it.meaning,
-                "advice": it.advice,
+                "weight": finding.severity.name(), "what": finding.what, "meaning": finding.meaning,
+                "advice": finding.advice,
             })
         };
-        let mut all = json!({"findings": self.0.iter().map(one).collect::<Vec<_>>()});
+        let mut all = json!({"findings": self.0.iter().map(to_json).collect::<Vec<_>>()});
         if let Some((node, window_ms)) = self.1 {
             all["archive"] = json!({"node": node, "window_ms": window_ms});
         }
@@ -57,15 +57,16 @@ impl Forms for Findings {
         if self.0.is_empty() {
             return format!("all is well{window}");
         }
-        let one = |it: &Finding| {
-            let Finding { severity, what, meaning, advice } = it;
+
+        let describe = |finding: &Finding| {
+            let Finding { severity, what, meaning, advice } = finding;
             format!(
                 "{}: {}\n  means: {meaning}\n  do: {advice}",
                 severity.name(),
                 escape::message(what)
             )
         };
-        let all: Vec<_> = self.0.iter().map(one).collect();
+        let all: Vec<_> = self.0.iter().map(describe).collect();
         all.join("\n\n") + &window
     }
 }

@@ -9,6 +9,7 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
     let mut findings = Vec::from_iter(verdict(report));
     let nodes = report.nodes.iter();
     findings.extend(nodes.filter_map(|node| unreachable_node(report, node)));
+
     for (id, member) in &report.health.nodes {
         match member.condition {
             Condition::Unheard => findings.push(unheard_voter(report, *id)),
@@ -19,14 +20,15 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
             _ => {}
         }
     }
+
     findings.extend(few_voters(report));
     findings
 }
 
 /// Whether the report may only show nodes that have just started, or a leader's last moments.
 pub(super) fn may_be_transient(report: &Report) -> bool {
-    let is_unheard = |it: Condition| it == Condition::Unheard || it.is_lost();
-    let reports_loss = |it| Health::seen_by(it).state.is_data_loss();
+    let is_unheard = |condition: Condition| condition == Condition::Unheard || condition.is_lost();
+    let reports_loss = |status| Health::seen_by(status).state.is_data_loss();
     report.health.state == State::Partitioned
         || report.health.state == State::Available && report.statuses().any(reports_loss)
         || report.health.is_led && !report.has_quorum()
@@ -57,12 +59,14 @@ fn unheard_voter(report: &Report, id: NodeId) -> Finding {
 
 fn lost_data(report: &Report, id: NodeId, is_voter: bool) -> Finding {
     let (severity, meaning) = loss(report, is_voter);
-    let leader = report.statuses().find(|it| Some(it.id) == report.leader);
-    let is_outside = leader.is_some_and(|it| it.members.iter().all(|(member, _)| *member != id));
+    let leader = report.statuses().find(|status| Some(status.id) == report.leader);
+    let is_outside =
+        leader.is_some_and(|leader| leader.members.iter().all(|(member, _)| *member != id));
     if is_outside {
         let what = format!("node {id} has no data, and is not a member");
         return finding(severity, what, meaning, "start it with --join, or stop it");
     }
+
     let what = if is_voter {
         format!("node {id} has lost its data, and does not vote")
     } else {
@@ -83,7 +87,7 @@ fn is_stuck(report: &Report) -> bool {
     )
 }
 
-/// What it means that a member does not work.
+/// The severity and the impact of a member that does not work.
 fn loss(report: &Report, is_voter: bool) -> (Severity, String) {
     let spare = report.health.spare;
     let meaning = match spare {
@@ -111,11 +115,13 @@ fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
     if is_refounded || report.namesakes.contains_key(address) {
         return None;
     }
+
     let name = node.id.map_or("a node".into(), |id| format!("node {id}"));
     let is_voter = node.id.is_some_and(|id| report.voters.contains(&id));
     let (severity, meaning) = loss(report, is_voter);
     let cause = node.cause()?;
     let advice = cause.advice().map_or_else(|| advice_if_down(report, node), String::from);
+
     if cause.has_responded() {
         let what = format!("{name} at {address} gives no status: {reason}");
         let meaning = "a server runs there, but this client cannot check it";
@@ -163,6 +169,7 @@ pub(super) fn few_voters(report: &Report) -> Option<Finding> {
         even if even % 2 == 0 => format!("there are {voters} voters"),
         _ => return None,
     };
+
     let may_fail = (voters - 1) / 2;
     let meaning = match may_fail {
         0 => "if one node fails, the cluster stops".to_string(),

@@ -29,6 +29,7 @@ pub(super) fn findings(report: &Report, options: &Options) -> Vec<Finding> {
     if report.statuses().any(is_embedded) {
         return Vec::new();
     }
+
     let check = |node: &Node| {
         let id = node.answer.as_ref().ok()?.id;
         // Such a node serves nothing, and another finding gives the real cause.
@@ -44,6 +45,7 @@ pub(super) fn findings(report: &Report, options: &Options) -> Vec<Finding> {
             "check that it can resolve and reach the leader's address, and see its log",
         ))
     };
+
     let mut findings = at_each_node(report, check);
     findings.extend(large_packets(report, options));
     findings
@@ -52,7 +54,7 @@ pub(super) fn findings(report: &Report, options: &Options) -> Vec<Finding> {
 /// Runs a check for all nodes at once.
 fn at_each_node<T: Send>(report: &Report, check: impl Fn(&Node) -> Option<T> + Sync) -> Vec<T> {
     thread::scope(|scope| {
-        let checks = report.nodes.iter().map(|it| scope.spawn(|| check(it)));
+        let checks = report.nodes.iter().map(|node| scope.spawn(|| check(node)));
         let checks: Vec<_> = checks.collect();
         let results = checks.into_iter().map(|check| check.join());
         results.flatten().flatten().collect()
@@ -115,7 +117,7 @@ fn answers_large_ping(address: &str, options: &Options) -> Option<bool> {
 /// Connects, logs in and pings.
 fn connect(address: &str, options: &Options) -> Option<Client> {
     let mut node = Client::connect(address, options.tls.as_ref(), TIMEOUT).ok()?;
-    if let Some(login) = options.login.as_ref().filter(|it| !it.password.is_empty()) {
+    if let Some(login) = options.login.as_ref().filter(|login| !login.password.is_empty()) {
         let (user, password) = (login.user.as_bytes(), login.password.as_bytes());
         node.call(&[b"AUTH", user, password]).ok()?;
     }
@@ -128,7 +130,7 @@ fn connect(address: &str, options: &Options) -> Option<Client> {
 fn failure(address: &str, options: &Options) -> Option<String> {
     match connect(address, options)?.call(&[b"EXISTS", b"doctor"]) {
         Ok(Reply::Error(why))
-            if ["CLUSTERDOWN", "LOADING"].iter().any(|it| why.starts_with(it)) =>
+            if ["CLUSTERDOWN", "LOADING"].iter().any(|code| why.starts_with(code)) =>
         {
             Some(why)
         }

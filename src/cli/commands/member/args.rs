@@ -53,6 +53,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     if learner && *word != *b"add" {
         return Err("--learner is for add only".into());
     }
+
     let change = match &*word {
         b"list" if node.is_some() || force => return Err("member list takes no arguments".into()),
         b"list" => return Ok(Command::Members),
@@ -102,9 +103,11 @@ fn id_and_perhaps_address(node: Option<Bytes>) -> Result<(NodeId, Option<String>
         Some((id, address)) => (id, Some(crate::input::address(address))),
         None => (text, None),
     };
+
     let wrong =
         || format!("{} is not a node ID: expected a positive integer", lexer::word(id.as_bytes()));
     let id = id.parse().ok().filter(|id| *id != 0).ok_or_else(wrong)?;
+
     // `Routes` validates the address format.
     if let Some(address) = address {
         Routes::new([address], 0).map_err(|error| error.to_string())?;

@@ -25,7 +25,7 @@ struct Row {
     id: NodeId,
     address: String,
     folder: Option<String>,
-    /// Its role. In a joint configuration the one before the change.
+    /// Its role; in a joint configuration, the role before the change.
     role: &'static str,
     /// In a joint configuration, the new role if it differs.
     becomes: Option<&'static str>,
@@ -53,6 +53,7 @@ impl Listing {
         for member in configuration.members() {
             rows.push(Row::of(&report, member, role_before(configuration, member)));
         }
+
         // Outgoing voters that were removed, or whose data directory was replaced.
         for voter in configuration.outgoing() {
             if !configuration.members().iter().any(|now| is_same(now, voter)) {
@@ -64,6 +65,7 @@ impl Listing {
         for known in report.members.iter().filter(|known| known.is_departing) {
             rows.push(Row::of_departing(known));
         }
+
         rows.sort_by_key(|row| row.id);
         Listing { report, rows }
     }
@@ -114,6 +116,7 @@ impl Listing {
         for row in &self.rows {
             table.add_row(row.cells(self.report.leader));
         }
+
         let mut text = format!("{table}\n");
         let sentences = [self.state(), self.majority()];
         for sentence in sentences.into_iter().chain(self.blocked()) {
@@ -149,6 +152,7 @@ impl Listing {
                 ids => format!("{} to vote once caught up", listed(&ids, "is", "are")),
             }
         };
+
         match (self.is_of_leader(), report.leader) {
             (true, _) => what,
             (false, Some(leader)) => {
@@ -176,6 +180,7 @@ impl Listing {
             }
             [] => String::new(),
         };
+
         match self.may_fail() {
             None => format!("{text}; how many may still fail is not known without the leader"),
             Some(spare) if spare < 0 => format!("{text}: {} more must answer", -spare),
@@ -197,6 +202,7 @@ impl Listing {
                 None => Some("kvcli doctor shows why there is no leader, and what to do".into()),
             };
         }
+
         let configuration = self.configuration();
         let is_stable =
             !configuration.is_joint() && self.report.committed >= self.report.configuration.index;
@@ -204,14 +210,16 @@ impl Listing {
             progress_of(&self.report, member).is_some_and(|known| known.silent_ms >= SILENT_MS)
         };
         let members = || configuration.members().iter();
+
         if let Some(Member { id, address, .. }) =
-            members().find(|one| configuration.is_empty_seat(one))
+            members().find(|member| configuration.is_empty_seat(member))
         {
             return Some(format!(
                 "start node {id} at {address}, or replace it with a node whose data directory is \
                  empty: kvcli member replace {id}[=HOST:PORT]"
             ));
         }
+
         if let Some(Member { id, address, role, .. }) =
             members().chain(configuration.outgoing()).find(silent)
         {
@@ -231,6 +239,7 @@ impl Listing {
                 ),
             });
         }
+
         let is_paused = |member: &&Member| {
             let known = progress_of(&self.report, member);
             member.role == MemberRole::Joining && known.is_some_and(is_paused)
@@ -240,6 +249,7 @@ impl Listing {
                 "lower the load until node {id} has caught up, or kvcli member demote {id}"
             ));
         }
+
         let learners = || members().filter(|member| member.role == MemberRole::Learner);
         let learner = learners().find(|_| is_stable)?;
         Some(format!("kvcli member promote {} lets it vote", learner.id))
@@ -312,6 +322,7 @@ impl Row {
             Some(becomes) => format!("{} -> {becomes}", self.role),
             None => self.role.into(),
         };
+
         let unknown = || {
             if leads { "-".to_string() } else { "?".to_string() }
         };
@@ -320,6 +331,7 @@ impl Row {
             _ => format!("{} ago", duration(ms)),
         };
         let number = |text: String| Cell::new(text).set_alignment(CellAlignment::Right);
+
         vec![
             number(self.id.to_string()),
             Cell::new(format!("{role}{}", if leads { " *" } else { "" })),
@@ -338,6 +350,7 @@ impl Row {
             format!("role={}", self.role),
             format!("address={address}"),
         ];
+
         let becomes = self.becomes.map(String::from);
         let note = self.note.as_ref().map(|note| lexer::word(note.as_bytes()).into_owned());
         let more = [

@@ -47,10 +47,12 @@ pub fn change(
     let timeout = clerk.options().deadline;
     let goal = Goal::of(change);
     let mut changed = submit(clerk, change, force)?;
+
     let bar = progress_bar("{spinner} {msg}, {elapsed}");
-    let (mut deadline, mut before) = (Instant::now() + timeout, None);
+    let (mut deadline, mut last_measure) = (Instant::now() + timeout, None);
     let longest = MAX_POLL_INTERVAL.min(timeout / 50);
     let mut pause = longest / 20;
+
     let result = loop {
         let step = match poll(clerk, &goal, &changed) {
             Ok(ChangeState::Done { sentence, index }) => {
@@ -64,7 +66,7 @@ pub fn change(
                 None
             }
             Ok(ChangeState::Step { text, measure }) => {
-                if before.replace(measure) != Some(measure) {
+                if last_measure.replace(measure) != Some(measure) {
                     deadline = Instant::now() + timeout;
                 }
                 Some(text)
@@ -73,6 +75,7 @@ pub fn change(
             Err(error) => Some(error.to_string()),
         };
         let text = step.unwrap_or_else(|| "resubmitting the change".into());
+
         if interrupt.is_set() {
             let sentence =
                 "stopped waiting; the change continues, and `kvcli member list` shows it";
@@ -81,11 +84,13 @@ pub fn change(
         if Instant::now() >= deadline {
             break Err((exit::UNKNOWN, no_progress(timeout, &text)));
         }
+
         bar.set_message(escape::message(&text));
         bar.tick();
         thread::sleep(pause);
         pause = (2 * pause).min(longest);
     };
+
     bar.finish_and_clear();
     result.map_err(|(code, sentence)| Failure::Unfinished { sentence, code })
 }
@@ -102,15 +107,18 @@ fn no_progress(timeout: Duration, text: &str) -> String {
 fn submit(clerk: &Clerk, change: &ChangeRequest, force: bool) -> Result<MembersChanged, Failure> {
     let maybe = "The change may have begun: `kvcli member list` shows it, and the command is safe \
                  to repeat";
-    let open =
+    let unfinished =
         |code, what: String| Failure::Unfinished { sentence: format!("{what}. {maybe}"), code };
+
     clerk.change_members(change.clone(), force).map_err(|error| match error {
-        Error::Cancelled { maybe_executed: true } => open(exit::INTERRUPTED, "cancelled".into()),
+        Error::Cancelled { maybe_executed: true } => {
+            unfinished(exit::INTERRUPTED, "cancelled".into())
+        }
         Error::Unknown { asked, waited } => {
             let asked: Vec<_> = asked.iter().map(ToString::to_string).collect();
             let (waited, asked) = (waited.as_secs_f64(), asked.join("; "));
             let what = format!("outcome unknown: no confirmation within {waited:.1} s ({asked})");
-            open(exit::UNKNOWN, what)
+            unfinished(exit::UNKNOWN, what)
         }
         error => Failure::Client(error),
     })

@@ -86,9 +86,9 @@ impl Goal {
             (Goal::IsGone(_), role) => Some(role.is_none()),
             (Goal::HasPlace(_), role) => Some(role.is_some()),
             // A node that has moved itself may withhold the address.
-            (Goal::IsAt(_, to), _) => {
-                Some(member.is_some_and(|it| it.address == *to || it.address.is_empty()))
-            }
+            (Goal::IsAt(_, to), _) => Some(
+                member.is_some_and(|member| member.address == *to || member.address.is_empty()),
+            ),
         }
     }
 }
@@ -105,6 +105,7 @@ pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> ChangeState {
             step(report, None, not_there_yet(report))
         };
     }
+
     let mut members = configuration.members().iter();
     let member = members.find(|member| member.id == goal.id());
     let known = member.and_then(|member| progress_of(report, member));
@@ -116,6 +117,7 @@ pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> ChangeState {
         let text = format!("entry {} has to be committed", newest.index);
         return step(report, known, blocked(report, &text));
     }
+
     match (goal.is_reached(member), member) {
         (Some(true), _) => {
             ChangeState::Done { sentence: describe(goal.id(), member), index: newest.index }
@@ -158,6 +160,7 @@ fn catching_up(
         };
         return step(report, None, format!("node {id} catches up: {why}"));
     };
+
     let text = match (known.snapshot, known.round) {
         _ if known.silent_ms >= SILENT_MS => format!(
             "node {id} has not answered for {}: is it running with --join at {address}?",
@@ -215,11 +218,11 @@ fn step(report: &MembersReport, known: Option<&MemberReport>, text: String) -> C
 
 /// A member's replication progress. Ignores other data directories with the same node ID.
 pub fn progress_of<'a>(report: &'a MembersReport, member: &Member) -> Option<&'a MemberReport> {
-    let is_it = |known: &&MemberReport| {
+    let is_this_member = |known: &&MemberReport| {
         let same_folder = member.folder.is_none() || known.folder == member.folder;
         known.id == member.id && same_folder && !known.is_departing
     };
-    report.members.iter().find(is_it)
+    report.members.iter().find(is_this_member)
 }
 
 /// Formats a number with thousands separators.

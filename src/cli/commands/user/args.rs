@@ -67,19 +67,23 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     let name = arguments.operand();
     let name = name.as_deref().map(|name| text(name, "NAME"));
     let name = name.transpose()?.map(String::from);
+
     let granted = options(arguments);
     if !granted.is_empty() && *word != *b"add" {
         return Err("--admin, --backup, --read and --write are for add only".into());
     }
+
     let proof = proof(arguments)?;
     if proof.is_some() && !matches!(&*word, b"add" | b"passwd") {
         return Err("--certificate and --new-password-file are for add and passwd only".into());
     }
     let proof = proof.unwrap_or(Credential::Password(None));
+
     let right = arguments.operand();
     if right.is_some() && !matches!(&*word, b"grant" | b"revoke") {
         return Err("unexpected argument after NAME".into());
     }
+
     let known = || name.clone().ok_or("NAME is missing");
     Ok(Command::User(match &*word {
         b"list" if name.is_some() => return Err("user list takes no arguments".into()),

@@ -65,7 +65,7 @@ impl Rights {
     fn each<T>(&self, user: &User, show: impl Fn(&Grant, Option<u8>) -> T) -> Vec<T> {
         let limited = self.database_grants.get(&user.id).into_iter().flatten();
         let general = user.grants.iter().map(|grant| show(grant, None));
-        general.chain(limited.map(|it| show(&it.grant, Some(it.database)))).collect()
+        general.chain(limited.map(|scoped| show(&scoped.grant, Some(scoped.database)))).collect()
     }
 }
 
@@ -82,6 +82,7 @@ impl Forms for Rights {
             let grants = self.each(user, right).concat();
             format!("name={} login={}{grants}", shown_name(user), self.login(user))
         };
+
         if self.users.is_empty() {
             vec!["(empty)".into()]
         } else {
@@ -102,6 +103,7 @@ impl Forms for Rights {
             let rights = self.each(user, right);
             json!({"name": user.name, "login": self.login(user), "rights": rights})
         };
+
         json!({"users": self.users.iter().map(object).collect::<Vec<_>>()})
     }
 
@@ -109,6 +111,7 @@ impl Forms for Rights {
         if self.users.is_empty() {
             return "there are no users: anonymous clients have full access".into();
         }
+
         let right = |grant: &Grant, database: Option<u8>| {
             let place = database.map_or(String::new(), |number| format!(" in database {number}"));
             match (grant.right, &*grant.prefix) {
@@ -118,6 +121,7 @@ impl Forms for Rights {
                 (right, prefix) => format!("{right} {}{place}", lexer::word(prefix)),
             }
         };
+
         let mut table = new_table();
         table.set_header(["name", "logs in with", "rights"]);
         for user in &self.users {

@@ -51,8 +51,10 @@ pub(crate) fn execute_in_selected(
         && user.grants.contains(grant)
     {
         let limited = clerk.database_grants()?.remove(&user.id).unwrap_or_default();
-        let is_limited = limited.iter().any(|it| it.database == number && it.grant == *grant);
+        let is_limited =
+            limited.iter().any(|scoped| scoped.database == number && scoped.grant == *grant);
         let answer = execute_in(clerk, command, is_limited.then_some(number), is_piped)?;
+
         let warning = if is_limited {
             "still has this right in all databases: repeat the command to revoke that too"
         } else {
@@ -61,6 +63,7 @@ pub(crate) fn execute_in_selected(
         write_line(&mut io::stderr(), &format!("kvcli: warning: \"{name}\" {warning}"));
         return Ok(answer);
     }
+
     execute_in(clerk, command, selected, is_piped)
 }
 
@@ -94,12 +97,13 @@ pub(crate) fn execute_in(
             if users.is_empty() {
                 check_first_user(clerk, name, grants, proof)?;
             }
+
             let mut grants = grants.clone();
             if database.is_some() && users.is_empty() {
                 // No second request would be allowed, and `admin` includes the other rights.
-                grants.retain(|it| !can_be_limited(it));
+                grants.retain(|grant| !can_be_limited(grant));
             } else if database.is_some() && grants.iter().any(can_be_limited) {
-                unlimited.extend(grants.extract_if(.., |it| !can_be_limited(it)));
+                unlimited.extend(grants.extract_if(.., |grant| !can_be_limited(grant)));
             }
             Change::Add { name: name.clone(), password: hashed(name, proof, is_piped)?, grants }
         }
@@ -107,20 +111,24 @@ pub(crate) fn execute_in(
             let name = name.clone().or_else(|| own_name(clerk));
             let name = name
                 .ok_or_else(|| Failure::Input("NAME is missing: you are not logged in".into()))?;
-            let is_it = |user: &User| user.name == name;
-            if !clerk.users()?.iter().any(is_it) {
+
+            let has_name = |user: &User| user.name == name;
+            if !clerk.users()?.iter().any(has_name) {
                 return Err(refusal(format!("there is no user \"{name}\" that you may change")));
             }
+
             let password = hashed(&name, proof, is_piped)?;
             Change::Password { name, password }
         }
         UserCommand::Change(change) => change.clone(),
     };
+
     let name = change.name().to_string();
     match database.filter(|_| change.grants().iter().any(can_be_limited)) {
         Some(number) => clerk.administer(number, &DatabaseOp::ChangeUsers(change))?,
         None => clerk.change_user(change)?,
     }
+
     for grant in unlimited {
         let done = format!("user \"{name}\" was added, but may lack admin or backup");
         let name = name.clone();
@@ -159,6 +167,7 @@ fn check_first_user(
              admin --admin, and log in as admin to add the others",
         )));
     }
+
     let tls = clerk.options().tls.as_ref();
     let files = tls.and_then(|tls| tls.settings());
     let has_certificate = files.is_some_and(|files| files.own.is_some());
@@ -169,6 +178,7 @@ fn check_first_user(
                 .into(),
         ));
     }
+
     let text = format!("\"{name}\" is the first user: all clients must now log in");
     write_line(&mut io::stderr(), &text);
     Ok(())
@@ -191,10 +201,12 @@ fn hashed(name: &str, proof: &Credential, is_piped: bool) -> Result<String, Fail
                 .into(),
         ));
     }
+
     let password = match login::given(file.as_deref(), "RAFTKV_NEW_PASSWORD")? {
         Some(password) => password,
         None => ask_twice(name)?,
     };
+
     if name.ends_with(&format!(":{password}")) {
         let why = "the name contains the password, and names are logged: omit :PASSWORD";
         return Err(Failure::Input(why.into()));
@@ -209,6 +221,7 @@ fn ask_twice(name: &str) -> Result<String, Failure> {
                 .into(),
         )
     };
+
     let password = login::ask(&format!("New password of {name}: "))?.ok_or_else(missing)?;
     let again = login::ask("Enter it again: ")?.ok_or_else(missing)?;
     if password == again {

@@ -16,7 +16,7 @@ use crate::kv::{Change, Changed, Revision};
 const MAX_REVISIONS: usize = 16 << 10;
 const MAX_BYTES: usize = 32 << 20;
 
-/// A node that hangs is left after this time.
+/// The watcher leaves a node that hangs after this time.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A revision's changes, or why there are none, with the watcher's position.
@@ -37,6 +37,7 @@ impl ReadAhead {
         let ((sender, changes), (taken, sizes)) =
             (bounded(MAX_REVISIONS), bounded(MAX_REVISIONS + 2));
         let read_ahead = Self { changes, taken, is_idle: Arc::default(), stop: watcher.stopper() };
+
         let is_idle = read_ahead.is_idle.clone();
         let thread = thread::Builder::new().name("watch".into());
         thread.spawn(move || poll(watcher, &sender, &sizes, &is_idle))?;
@@ -70,7 +71,7 @@ fn size(changeset: &Changeset) -> usize {
             Changed::Put { value, .. } => value.len(),
             Changed::Deleted | Changed::Expired => 0,
         };
-        let previous = change.previous.as_ref().map_or(0, |it| it.len());
+        let previous = change.previous.as_ref().map_or(0, |previous| previous.len());
         size_of::<Change>() + change.key.len() + value + previous
     };
     changeset.changes.iter().map(size).sum()
@@ -83,11 +84,11 @@ fn poll(
     taken: &Receiver<usize>,
     is_idle: &AtomicBool,
 ) -> Option<()> {
-    let mut waiting = 0;
+    let mut waiting_bytes = 0;
     loop {
         match watcher.next_within_or_slower(POLL_TIMEOUT) {
             Ok(changeset) => {
-                waiting += size(&changeset);
+                waiting_bytes += size(&changeset);
                 changes.send(Ok(changeset)).ok()?;
             }
             Err(Ended::Quiet) => {}
@@ -96,9 +97,10 @@ fn poll(
                 if watcher.position() > 0 && !is_idle.load(Ordering::SeqCst) => {}
             Err(ended) => return changes.send(Err((ended, watcher.position()))).ok(),
         }
-        waiting -= taken.try_iter().sum::<usize>();
-        while waiting > MAX_BYTES {
-            waiting -= taken.recv().ok()?;
+
+        waiting_bytes -= taken.try_iter().sum::<usize>();
+        while waiting_bytes > MAX_BYTES {
+            waiting_bytes -= taken.recv().ok()?;
         }
     }
 }
