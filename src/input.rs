@@ -53,7 +53,8 @@ pub(crate) fn duration(text: &str, unit: Duration) -> Option<Duration> {
         return times(text, unit.as_secs_f64());
     }
 
-    let (mut rest, mut total) = (text, Duration::ZERO);
+    let mut rest = text;
+    let mut total = Duration::ZERO;
     while !rest.is_empty() {
         let (number, after) = rest.split_at(rest.find(|c| !is_number(c))?);
         let (name, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
@@ -65,7 +66,8 @@ pub(crate) fn duration(text: &str, unit: Duration) -> Option<Duration> {
             "d" => 86_400.0,
             _ => return None,
         };
-        (rest, total) = (after, total.checked_add(times(number, seconds)?)?);
+        rest = after;
+        total = total.checked_add(times(number, seconds)?)?;
     }
     Some(total)
 }

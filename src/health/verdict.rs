@@ -103,8 +103,8 @@ pub(crate) fn lineage(status: &Status) -> u64 {
 #[cfg(feature = "cli")]
 pub(crate) fn is_namesake(status: &Status, reference: &Status) -> bool {
     let (theirs, ours) = (lineage(status), lineage(reference));
-    let own = status.members.iter().find(|member| member.0 == status.id);
-    let member = reference.members.iter().find(|member| member.0 == status.id);
+    let own = status.members.iter().find(|(id, _)| *id == status.id);
+    let member = reference.members.iter().find(|(id, _)| *id == status.id);
     let is_elsewhere = own.zip(member).is_some_and(|(own, member)| own != member);
     theirs != 0 && ours != 0 && theirs != ours && is_elsewhere
 }

@@ -107,7 +107,7 @@ impl Memory {
     pub fn held_and_guaranteed(&self) -> (u64, u64) {
         let add = |(held, guaranteed): (u64, u64), pool: Arc<Mutex<Usage>>| {
             let usage = pool.lock();
-            let own = usage.node.as_ref().map_or(0, |node| node.1);
+            let own = usage.node.as_ref().map_or(0, |(_, own)| *own);
             (held + usage.used as u64, guaranteed + own as u64)
         };
         self.pools().into_iter().fold((0, 0), add)
@@ -178,7 +178,7 @@ impl Usage {
 
         let needed = self.needed(user, more);
         // Most claims need no borrowing, and `limit` adds up the whole plan.
-        let is_guaranteed = self.node.as_ref().is_some_and(|node| needed <= node.1);
+        let is_guaranteed = self.node.as_ref().is_some_and(|(_, guaranteed)| needed <= *guaranteed);
         more == 0 || needed <= self.maximum && (is_guaranteed || needed - ignored <= self.limit())
     }
 
@@ -188,7 +188,8 @@ impl Usage {
     }
 
     fn resize(&mut self, claim: &Claim, amount: usize) {
-        let (before, borrowed) = (claim.amount.swap(amount, Relaxed), self.borrowed());
+        let before = claim.amount.swap(amount, Relaxed);
+        let borrowed = self.borrowed();
         self.used = self.used - before + amount;
         if claim.is_oversized {
             self.oversized = Some((claim.user, amount));
@@ -283,7 +284,8 @@ impl Pool {
 
         let mut claim = usage.add(self, user, amount);
         if is_oversized {
-            (claim.is_oversized, usage.oversized) = (true, Some((user, amount)));
+            claim.is_oversized = true;
+            usage.oversized = Some((user, amount));
         }
         Some(claim)
     }
@@ -314,7 +316,8 @@ impl Claim {
         let mut usage = self.pool.0.lock();
         if self.is_oversized && more > 0 {
             // The limit ignores an oversized claim, which could otherwise grow to the maximum.
-            (self.is_oversized, usage.oversized) = (false, None);
+            self.is_oversized = false;
+            usage.oversized = None;
         }
 
         let fits = usage.has_room(self.user, more);

@@ -20,7 +20,8 @@ impl Configuration {
         outgoing: impl IntoIterator<Item = NodeId>,
         learners: impl IntoIterator<Item = NodeId>,
     ) -> Self {
-        let (incoming, outgoing) = (Self::of_voters(incoming), Self::of_voters(outgoing));
+        let incoming = Self::of_voters(incoming);
+        let outgoing = Self::of_voters(outgoing);
         let learners = Self::of_voters(learners.into_iter().filter(|id| !incoming.contains(*id)));
 
         let mut members = incoming.members().to_vec();

@@ -160,7 +160,7 @@ impl Value {
                 items.iter().map(size).sum()
             }
             Self::Map(pairs) | Self::Pairs(pairs) | Self::Groups(pairs) => {
-                pairs.iter().map(|pair| size(&pair.0) + size(&pair.1)).sum()
+                pairs.iter().map(|(first, second)| size(first) + size(second)).sum()
             }
         };
         overhead + content
@@ -195,11 +195,11 @@ impl Value {
             Self::Push(items) => list(out, if is_resp3 { b'>' } else { b'*' }, items, version),
             Self::Set(items) => list(out, if is_resp3 { b'~' } else { b'*' }, items, version),
             Self::Map(all) | Self::Groups(all) if is_resp3 => {
-                pairs(out, (b'%', 1), all, version, b"")
+                pairs(out, b'%', 1, all, version, b"")
             }
-            Self::Pairs(all) if is_resp3 => pairs(out, (b'*', 1), all, version, b"*2\r\n"),
-            Self::Groups(all) => pairs(out, (b'*', 1), all, version, b"*2\r\n"),
-            Self::Map(all) | Self::Pairs(all) => pairs(out, (b'*', 2), all, version, b""),
+            Self::Pairs(all) if is_resp3 => pairs(out, b'*', 1, all, version, b"*2\r\n"),
+            Self::Groups(all) => pairs(out, b'*', 1, all, version, b"*2\r\n"),
+            Self::Map(all) | Self::Pairs(all) => pairs(out, b'*', 2, all, version, b""),
         }
     }
 }
@@ -219,7 +219,8 @@ fn unpack(out: &mut Vec<u8>, bytes: &[u8], is_resp3: bool) -> Option<()> {
 /// Each pair counts as `each` items, and follows `prefix`.
 fn pairs(
     out: &mut Vec<u8>,
-    (kind, each): (u8, i64),
+    kind: u8,
+    each: i64,
     pairs: &[(Value, Value)],
     version: Version,
     prefix: &[u8],

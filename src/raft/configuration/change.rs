@@ -151,8 +151,7 @@ impl Change {
             Change::Move { id, folder, address } => {
                 let member = find(members, *id)?;
                 if member.folder.is_some_and(|known| known != *folder) {
-                    let (id, address) = (*id, address.clone());
-                    return Err(ChangeError::OtherFolder { id, address });
+                    return Err(ChangeError::OtherFolder { id: *id, address: address.clone() });
                 }
                 member.address.clone_from(address);
             }

@@ -76,7 +76,8 @@ impl CatchUp {
         }
 
         self.ready = self.ticks <= election_ticks;
-        (self.target, self.ticks) = (last, 0);
+        self.target = last;
+        self.ticks = 0;
         if self.ready {
             return RoundResult::None;
         }

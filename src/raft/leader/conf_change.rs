@@ -101,8 +101,8 @@ impl Leader {
         }
 
         // The joint configuration cannot commit without a majority of the new voters.
-        let live = next.voters().filter(|voter| self.is_live(common, voter));
-        let (voters, live) = (next.voters().count(), live.count());
+        let voters = next.voters().count();
+        let live = next.voters().filter(|voter| self.is_live(common, voter)).count();
         if 2 * live <= voters && !force {
             let awaited = next.voters().filter(|voter| self.is_awaited(common, voter));
             return Err(if 2 * (live + awaited.count()) > voters {

@@ -45,7 +45,8 @@ impl Leader {
                 None => Progress::new(member.folder, last),
             };
 
-            (progress.folder, progress.departing) = (member.folder, None);
+            progress.folder = member.folder;
+            progress.departing = None;
             match member.role {
                 MemberRole::Joining => {
                     let begin = || CatchUp::new(last);

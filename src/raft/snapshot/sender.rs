@@ -141,7 +141,9 @@ impl SnapshotSender {
             self.progressed(received);
         } else if received == 0 && self.received > 0 {
             // The follower probably restarted. If the reply is merely stale, resending is harmless.
-            (self.received, self.sent, self.probe) = (0, 0, Probe::None);
+            self.received = 0;
+            self.sent = 0;
+            self.probe = Probe::None;
             self.stalled_ticks = u32::MAX;
         }
     }
@@ -159,8 +161,10 @@ impl SnapshotSender {
             self.sent = received;
         }
 
-        (self.answers, self.probe) = (Acks::Progress, Probe::None);
-        (self.received, self.stalled_ticks) = (received, 0);
+        self.answers = Acks::Progress;
+        self.probe = Probe::None;
+        self.received = received;
+        self.stalled_ticks = 0;
     }
 
     /// Advances the probe timer by one heartbeat.

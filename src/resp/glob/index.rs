@@ -64,7 +64,7 @@ impl<T: Clone> PatternIndex<T> {
     pub fn insert(&mut self, pattern: Arc<Pattern>, value: T) -> Anchor {
         let anchor = self.choose(&pattern);
         let bucket = self.buckets.entry(anchor.hash).or_default();
-        let place = bucket.partition_point(|entry| Arc::as_ptr(&entry.0) < Arc::as_ptr(&pattern));
+        let place = bucket.partition_point(|(other, _)| Arc::as_ptr(other) < Arc::as_ptr(&pattern));
         bucket.insert(place, (pattern, value));
 
         *self.lengths.entry((anchor.is_prefix, anchor.len)).or_default() += 1;
@@ -76,7 +76,8 @@ impl<T: Clone> PatternIndex<T> {
     pub fn remove(&mut self, pattern: &Arc<Pattern>, anchor: Anchor) {
         let bucket = self.buckets.get_mut(&anchor.hash);
         let bucket = bucket.expect("a pattern is removed once, with its own anchor");
-        bucket.remove(bucket.partition_point(|entry| Arc::as_ptr(&entry.0) < Arc::as_ptr(pattern)));
+        let place = bucket.partition_point(|(other, _)| Arc::as_ptr(other) < Arc::as_ptr(pattern));
+        bucket.remove(place);
         if bucket.is_empty() {
             self.buckets.remove(&anchor.hash);
         }
@@ -105,7 +106,10 @@ impl<T: Clone> PatternIndex<T> {
                     Anchor { hash: window_hash(window), len: len as u16, is_prefix: false };
                 match self.sharing(anchor) {
                     0 => return anchor,
-                    count if count < fewest => (best, fewest) = (anchor, count),
+                    count if count < fewest => {
+                        best = anchor;
+                        fewest = count;
+                    }
                     _ => {}
                 }
             }
@@ -128,13 +132,16 @@ impl<T: Clone> PatternIndex<T> {
 
         let mut found = BTreeMap::new();
         let mut look_up = |hash| found.extend(self.buckets.get(&hash).map(|bucket| (hash, bucket)));
-        let (mut hash, mut hashed) = (0, 0);
+        let mut hash = 0;
+        let mut hashed = 0;
+
         for &(is_prefix, len) in self.lengths.keys() {
             let len = usize::from(len);
             if !is_prefix {
                 text.windows(len).map(window_hash).for_each(&mut look_up);
             } else if let Some(more) = text.get(hashed..len) {
-                (hash, hashed) = (crc32c_append(hash, more), len);
+                hash = crc32c_append(hash, more);
+                hashed = len;
                 look_up(hash);
             }
         }

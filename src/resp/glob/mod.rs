@@ -76,7 +76,8 @@ impl Pattern {
             return Err(Value::error(error));
         }
 
-        let (mut elements, mut stars) = (Vec::new(), Vec::new());
+        let mut elements = Vec::new();
+        let mut stars = Vec::new();
         loop {
             let element;
             (element, text) = match text {
@@ -124,8 +125,10 @@ impl Pattern {
     }
 
     fn add_literal(&mut self, place: Range<usize>) {
-        let (elements, start) = (&self.elements[place.clone()], self.borders.len());
+        let elements = &self.elements[place.clone()];
+        let start = self.borders.len();
         self.borders.push(0);
+
         let mut matched = 0;
         for byte in elements[1..].iter().filter_map(Element::byte) {
             matched = advance(elements, &self.borders[start..], matched, byte);
@@ -141,7 +144,8 @@ impl Pattern {
         self.masks.resize(words, [0; 256]);
 
         for (bit, element) in bits.clone().zip(&self.elements[place]) {
-            let (word, flag) = (bit / 64, 1 << (bit % 64));
+            let word = bit / 64;
+            let flag = 1 << (bit % 64);
             let mut set = element.set();
             // Store a large set as its complement, which has fewer bits to set.
             if set.iter().map(|bits| bits.count_ones()).sum::<u32>() > 128 {
@@ -184,7 +188,8 @@ impl Pattern {
     fn after<'a>(&self, segment: &Segment, text: &'a [u8]) -> Option<&'a [u8]> {
         let last = match segment {
             Segment::Literal(place, borders) => {
-                let (elements, mut matched) = (&self.elements[place.clone()], 0);
+                let elements = &self.elements[place.clone()];
+                let mut matched = 0;
                 text.iter().position(|byte| {
                     matched = advance(elements, &self.borders[*borders..], matched, *byte);
                     matched == elements.len()
@@ -280,7 +285,9 @@ fn advance(elements: &[Element], borders: &[u32], mut matched: usize, byte: u8) 
 /// Reads a class after its `[`, and returns the rest. An unclosed class ends with the pattern.
 fn class(text: &[u8]) -> (Element, &[u8]) {
     let negated = text.strip_prefix(b"^");
-    let (mut text, mut bits) = (negated.unwrap_or(text), [0_u64; 4]);
+    let mut text = negated.unwrap_or(text);
+    let mut bits = [0_u64; 4];
+
     let rest = loop {
         let (low, high);
         (low, high, text) = match text {
