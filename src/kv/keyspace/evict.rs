@@ -92,7 +92,8 @@ impl Group {
             Some(Self { databases, scope, order, evicted: eviction.evicted })
         };
 
-        let (mut groups, mut others) = (Vec::new(), u16::MAX);
+        let mut groups = Vec::new();
+        let mut others = u16::MAX;
         for (database, eviction) in &keyspace.settings {
             others ^= 1 << database;
             if keyspace.share_of(*database) == share {
@@ -129,7 +130,8 @@ pub(in crate::kv) fn evictable_percent<'a>(
     keyspace: &Keyspace,
     stores: impl IntoIterator<Item = &'a Store>,
 ) -> u64 {
-    let (mut bytes, mut weighted) = (0, 0);
+    let mut bytes = 0;
+    let mut weighted = 0;
     for store in stores.into_iter().filter(|store| store.len() > 0) {
         let percent = (100 * evictable_by_policy(keyspace, store)).div_ceil(store.len()) as u64;
         bytes += store.usage();
@@ -168,7 +170,8 @@ pub(in crate::kv) fn make_room(
     }
 
     let least = least_overhead(keyspace.db0.version);
-    let (mut tries, mut candidates_left) = (MAX_VICTIMS.min(MIN_VICTIMS + growth / least), 0);
+    let mut tries = MAX_VICTIMS.min(MIN_VICTIMS + growth / least);
+    let mut candidates_left = 0;
     for group in Group::all_in(keyspace, share) {
         let mut chooser =
             Chooser { group, spared: &write.keys, random: mix(mix(write.seed) ^ group.evicted) };
@@ -236,12 +239,15 @@ impl Chooser<'_> {
 
         let name = |(store, key, _): &Drawn| (store.database(), key.clone());
         let others = drawn.iter().filter(|candidate| !self.spared.contains(&name(candidate)));
-        let (mut victim, mut best) = (None, None);
+
+        let mut victim = None;
+        let mut best = None;
         for candidate in others {
             if let Some(score) = self.score(keyspace, candidate, best)
                 && best.is_none_or(|best| score < best)
             {
-                (victim, best) = (Some(candidate), Some(score));
+                victim = Some(candidate);
+                best = Some(score);
             }
         }
         victim.map(name)
@@ -284,7 +290,8 @@ impl Chooser<'_> {
         (store, key, value): &Drawn,
         best: Option<Score>,
     ) -> Option<Score> {
-        let (database, details) = (store.database(), store.details()?);
+        let database = store.database();
+        let details = store.details()?;
         let eviction = keyspace.eviction_of(database);
 
         // A replay must exceed the budget exactly when the first execution did, so the search is

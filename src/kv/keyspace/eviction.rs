@@ -217,12 +217,14 @@ impl Eviction {
     /// is left out.
     pub fn add_uses(
         &mut self,
-        (database, key): (u8, &[u8]),
+        database: u8,
+        key: &[u8],
         revision: Revision,
         count: u32,
         room: &mut u64,
     ) {
-        let (hash, period) = (hash_of(database, key), self.period);
+        let hash = hash_of(database, key);
+        let period = self.period;
         let before = match self.uses.get(&hash) {
             Some(found) => found.count_in(period),
             None if *room < USE_BYTES => return,
@@ -255,7 +257,7 @@ impl Eviction {
                 self.forget(notice.database, notice.name);
             }
             Effect::Set | Effect::Changed(..) if self.policy.is_lfu() => {
-                self.add_uses((notice.database, notice.name), notice.revision, 1, room);
+                self.add_uses(notice.database, notice.name, notice.revision, 1, room);
             }
             _ => {}
         }
@@ -295,7 +297,9 @@ impl Eviction {
 
     /// `None` unless `next` yields the [`numbers`](Self::numbers) of some state.
     pub fn from_numbers<E>(mut next: impl FnMut() -> Result<u64, E>) -> Result<Option<Self>, E> {
-        let (policy, maxmemory, evicted) = (Policy::from_number(next()?), next()?, next()?);
+        let policy = Policy::from_number(next()?);
+        let maxmemory = next()?;
+        let evicted = next()?;
         let Some((policy, period)) = policy.zip(u32::try_from(next()?).ok()) else {
             return Ok(None);
         };
@@ -310,7 +314,9 @@ impl Eviction {
 
         let mut previous_hash = None;
         for _ in 0..next()? {
-            let (hash, revision, count) = (next()?, next()?, next()?);
+            let hash = next()?;
+            let revision = next()?;
+            let count = next()?;
             if previous_hash.replace(hash) >= Some(hash) || !policy.needs_reads() {
                 return Ok(None);
             }

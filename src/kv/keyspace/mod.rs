@@ -207,12 +207,14 @@ impl Keyspace {
         let has_copy = Arc::strong_count(&self.clones) > 1;
         let store = self.all_mut().find(|store| store.database() >= *database);
         let Some(store) = store else {
-            (*database, *cursor) = Default::default();
+            *database = 0;
+            *cursor = Cursor::default();
             return false;
         };
 
         if !store.defragment(cursor, has_copy) {
-            (*database, *cursor) = (store.database() + 1, Cursor::default());
+            *database = store.database() + 1;
+            *cursor = Cursor::default();
         }
         true
     }

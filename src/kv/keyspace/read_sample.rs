@@ -98,7 +98,8 @@ impl ReadSample {
         let mut reads = self.0.lock();
         // Another database's sample must not postpone this one.
         if reads.waiting.pop_front_if(|first| first == command).is_some() {
-            (reads.logged_ms, reads.evicted) = (time_ms, evicted);
+            reads.logged_ms = time_ms;
+            reads.evicted = evicted;
         }
     }
 }
@@ -116,7 +117,8 @@ pub(in crate::kv) fn decode(command: &[u8]) -> Option<Vec<Read<'_>>> {
         return None;
     };
 
-    let (mut input, mut reads) = (Reader(body), Vec::new());
+    let mut input = Reader(body);
+    let mut reads = Vec::new();
     while !input.0.is_empty() && reads.len() < MAX_KEYS {
         reads.push(Read {
             database: input.byte()?,

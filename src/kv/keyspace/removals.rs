@@ -59,7 +59,8 @@ impl Removals {
         let mut slots = Tree::default();
         for _ in 0..input.count()? {
             let hash = u32::try_from(input.number()?).ok()?;
-            let (revision, earlier) = (input.number()?, input.number()?);
+            let revision = input.number()?;
+            let earlier = input.number()?;
             slots.insert(hash % SLOTS, Slot { hash, revision, earlier });
         }
         Some(Self(slots))

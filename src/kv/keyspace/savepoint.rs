@@ -100,8 +100,10 @@ impl Keyspace {
             unstamped.roll_back();
         }
 
-        (self.libraries, self.removals) = (saved.libraries, saved.removals);
-        (self.clock, self.settled_ms) = (saved.clock, saved.settled_ms);
+        self.libraries = saved.libraries;
+        self.removals = saved.removals;
+        self.clock = saved.clock;
+        self.settled_ms = saved.settled_ms;
         self.division = saved.division;
         self.expired_keys = saved.expired_keys;
         self.last_write = saved.last_write;

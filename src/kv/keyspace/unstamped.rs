@@ -164,10 +164,13 @@ impl Unstamped {
 
     /// `None` unless `next` yields the [`numbers`](Self::numbers) of some state.
     pub fn from_numbers<E>(mut next: impl FnMut() -> Result<u64, E>) -> Result<Option<Self>, E> {
-        let (mut all, mut len, mut previous_name) = (BTreeMap::new(), 0, None);
+        let mut all = BTreeMap::new();
+        let mut len = 0;
+        let mut previous_name = None;
         for _ in 0..next()? {
             let name = next()?;
-            let (database, kind) = (name / KINDS.len() as u64, name as usize % KINDS.len());
+            let database = name / KINDS.len() as u64;
+            let kind = name as usize % KINDS.len();
             if database >= DATABASES.into() || previous_name.replace(name) >= Some(name) {
                 return Ok(None);
             }
@@ -175,9 +178,11 @@ impl Unstamped {
             let mut records = Records { forgotten: next()?, ..Records::default() };
             let mut previous_hash = 0;
             for position in 0..next()? {
-                let (hash, revision) = (next()?, next()?);
+                let hash = next()?;
+                let revision = next()?;
                 let is_ordered = position.is_multiple_of(GENERATION as u64) || hash > previous_hash;
-                (previous_hash, len) = (hash, len + 1);
+                previous_hash = hash;
+                len += 1;
                 if !is_ordered || len > MAX_KEYS {
                     return Ok(None);
                 }

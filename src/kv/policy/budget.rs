@@ -214,7 +214,8 @@ pub(in crate::kv) fn with_free_work<T>(words: usize, command: impl FnOnce() -> T
     };
 
     let before = METER.with(|meter| {
-        let (work, left) = (signed(meter.budget.get().work), meter.work_left.get());
+        let work = signed(meter.budget.get().work);
+        let left = meter.work_left.get();
         if let Some(most) = work.checked_mul(MAX_FREE_BUDGETS + 1) {
             let wanted = (work / WORDS_PER_BUDGET).saturating_mul(signed(words));
             add(meter, wanted.min(most - work - meter.free_work.get()));

@@ -244,7 +244,8 @@ impl Limits {
                 self.check_op(op)?;
             }
             CommandOf::Begin { name, password } => {
-                let (name, password) = (name.clone(), password.clone());
+                let name = name.clone();
+                let password = password.clone();
                 Change::Password { name, password }.check()?;
             }
             CommandOf::Raise { level } if *level > cluster_version::NEWEST => {

@@ -84,7 +84,8 @@ impl QuotaState {
     }
 
     pub fn automatic(&self, limits: &Limits, version: u32) -> Option<u64> {
-        let (memory, history) = (self.memory?, limits.history_bytes as u64);
+        let memory = self.memory?;
+        let history = limits.history_bytes as u64;
         Some(match version {
             ..cluster_version::DATABASES => replicated::quota_before_v7(memory, history),
             _ => replicated::quota(memory, history),

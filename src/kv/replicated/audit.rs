@@ -202,7 +202,8 @@ fn right(grant: &Grant) -> Vec<u8> {
 
 /// The record of the administrator that the nodes create from their settings.
 pub(in crate::kv) fn first_user(name: &str, password: &str) -> Record {
-    let (right, prefix) = (Right::Admin, bytes::Bytes::new());
+    let right = Right::Admin;
+    let prefix = bytes::Bytes::new();
     let change = Change::Add {
         name: name.into(),
         password: password.into(),

@@ -82,12 +82,14 @@ impl Kv {
         }
 
         for number in 0..DATABASES {
-            let (store, settings) = (keyspace.database(number), keyspace.settings.get(&number));
+            let store = keyspace.database(number);
+            let settings = keyspace.settings.get(&number);
             if store.map_or(0, Store::len) == 0 && settings.is_none() {
                 continue;
             }
 
-            let (names, evictable) = (names(number), evictable_percent(keyspace, store));
+            let names = names(number);
+            let evictable = evictable_percent(keyspace, store);
             gauges.push((&names.used_bytes, keyspace.usage_of(number)));
             gauges.push((&names.evictable_percent, evictable));
             if let Some(settings) = settings {

@@ -120,7 +120,8 @@ impl EarlyRenewals {
         };
 
         let revision = At { index: at.index + copy.index_offset(), ..at };
-        let (session, lowest) = (numbers.session, numbers.lowest_unanswered);
+        let session = numbers.session;
+        let lowest = numbers.lowest_unanswered;
         // The real session refuses duplicates below this bound, so the copy must learn it too.
         copy.sessions.keep_alive(revision, sender, session, lowest, &copy.limits);
 
@@ -237,7 +238,8 @@ fn effect_of_op(op: &OpOf<&[u8]>) -> Effect {
         return Effect::Nothing;
     };
 
-    let (mut renewed, mut revoked) = (Vec::new(), Vec::new());
+    let mut renewed = Vec::new();
+    let mut revoked = Vec::new();
     for step in transaction.then.iter().chain(&transaction.otherwise) {
         match step {
             StepOf::Renew { lease } => renewed.push(*lease),

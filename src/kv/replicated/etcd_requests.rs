@@ -46,7 +46,8 @@ fn continues_long_list(request: &Request) -> bool {
 
 impl Kv {
     pub(super) fn apply_etcd(&mut self, at: At, envelope: &Envelope) -> Reply {
-        let (quota, budget) = (self.quota_bytes(), self.budget());
+        let quota = self.quota_bytes();
+        let budget = self.budget();
         let is_v7_or_newer = self.version >= cluster_version::DATABASES;
         let allows_large = self.version >= cluster_version::ISOLATION;
         let is_renewal = is_v7_or_newer && envelope.renews();
@@ -54,7 +55,9 @@ impl Kv {
             return Reply::NotYet;
         };
 
-        let (limits, users, principal) = (&self.limits, &self.users, envelope.principal);
+        let limits = &self.limits;
+        let users = &self.users;
+        let principal = envelope.principal;
         let execute = || {
             let is_valid =
                 |request: &Request| request.writes() && (allows_large || !request.is_large());

@@ -74,7 +74,7 @@ impl Kv {
             let eviction = keyspace.eviction_of_mut(read.database);
             // The policy may have changed since the leader took the sample.
             if exists && eviction.sample.is_some() {
-                eviction.add_uses((read.database, read.key), at.index, read.count, &mut room);
+                eviction.add_uses(read.database, read.key, at.index, read.count, &mut room);
             }
         }
         Reply::Done
@@ -82,7 +82,8 @@ impl Kv {
 
     /// Offers a key of database 0 to the sample, if it exists.
     pub(super) fn note_read(&self, key: &[u8]) {
-        let (store, eviction) = (&self.keyspace.db0, self.keyspace.eviction_of(0));
+        let store = &self.keyspace.db0;
+        let eviction = self.keyspace.eviction_of(0);
         // A missing key may have any length, so its name could make the sample too large to log.
         if eviction.is_on() && store.value(key).is_some() {
             eviction.note_read(0, key);

@@ -73,7 +73,8 @@ impl Kv {
     /// Lets the history grow or shrink before a command of this many bytes.
     pub(super) fn size_history(&mut self, command_bytes: usize) {
         if self.version >= cluster_version::DATABASES {
-            let (size, spare) = (self.limits.history_bytes, self.spare_for_history());
+            let size = self.limits.history_bytes;
+            let spare = self.spare_for_history();
             let history = &mut self.keyspace.db0.details_mut().history;
             history.tick(self.last.time_ms, size, spare, command_bytes);
         }
@@ -115,7 +116,8 @@ impl Kv {
     }
 
     pub(super) fn add_history_gauges(&self, gauges: &mut Vec<(&'static str, u64)>) {
-        let (size, details) = (self.limits.history_bytes, self.keyspace.db0.details());
+        let size = self.limits.history_bytes;
+        let details = self.keyspace.db0.details();
         let limit = details.map_or(size, |details| details.history.max_limit(size));
         gauges.push(("history_limit_bytes", limit as u64));
         if let Some(retention) = details.and_then(|details| details.history.retention.as_ref()) {

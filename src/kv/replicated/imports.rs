@@ -28,14 +28,16 @@ impl Kv {
             self.skip_to(import.last_revision(first.index));
         }
 
-        let (at, quota) = (self.last, self.quota_bytes());
+        let at = self.last;
+        let quota = self.quota_bytes();
         let execute = || {
             let import = match import {
                 Ok(import) => import,
                 Err(reply) => return reply,
             };
 
-            let (keyspace, limits) = (&mut self.keyspace, &self.limits);
+            let keyspace = &mut self.keyspace;
+            let limits = &self.limits;
             // A key's name is also in the index of a lease.
             let most = 2 * body.len() as u64 + import.len() as u64 * STEP_GROWTH;
             let guard = Guard::new(keyspace, quota, || Some(most));

@@ -39,8 +39,8 @@ impl Kv {
 
         if level >= cluster_version::DATABASES {
             self.keyspace.raise(self.version);
-            let (is_forked, etcd_since) =
-                (self.index_offset() > 0, self.etcd.map_or(0, |state| state.since));
+            let is_forked = self.index_offset() > 0;
+            let etcd_since = self.etcd.map_or(0, |state| state.since);
             let details = self.keyspace.db0.details_mut();
             let known = details.history.forgotten().max(etcd_since);
             // No change has a revision before the history's first, so none of them can be missed.

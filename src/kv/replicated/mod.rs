@@ -678,8 +678,11 @@ impl StateMachine for Kv {
 
     /// The users stay, so that nobody gains access. At revision 0, no reader takes it for current.
     fn discard(&mut self) {
-        (self.keyspace, self.redis, self.sessions) = Default::default();
-        (self.local.checkpoint, self.maintenance) = (None, None);
+        self.keyspace = Keyspace::default();
+        self.redis = RedisState::default();
+        self.sessions = Sessions::default();
+        self.local.checkpoint = None;
+        self.maintenance = None;
         self.version = cluster_version::PLAIN;
         self.last.index = 0;
     }

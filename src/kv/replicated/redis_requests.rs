@@ -89,7 +89,8 @@ impl Source {
 impl Kv {
     /// Stores a part of an upload. That is idempotent, so it needs no session.
     fn store_part(&mut self, principal: Principal, name: Name, part: (usize, &[u8])) -> Reply {
-        let (room, time_ms) = (self.budget().memory, self.last.time_ms);
+        let room = self.budget().memory;
+        let time_ms = self.last.time_ms;
         if self.version < BUDGET {
             return Reply::NotYet;
         }
@@ -107,7 +108,8 @@ impl Kv {
         }
 
         let memory = self.budget().memory;
-        let (quota, budget) = (self.quota_bytes(), self.logged_budget());
+        let quota = self.quota_bytes();
+        let budget = self.logged_budget();
         if self.version < envelope.evaluated_ms.map_or(REDIS, |_| DATABASES) {
             return Reply::NotYet;
         }
@@ -115,7 +117,9 @@ impl Kv {
         // Renewals of leases may have been logged since the evaluation, at later times.
         let time_ms = at.time_ms.min(envelope.evaluated_ms.unwrap_or(u64::MAX));
         let state = &mut self.redis;
-        let (limits, users, principal) = (&self.limits, &self.users, envelope.principal);
+        let limits = &self.limits;
+        let users = &self.users;
+        let principal = envelope.principal;
         let source = Source::take(state, entry, envelope);
         let execute = || {
             if let Err(why) = users.allow_any(principal) {
@@ -212,7 +216,8 @@ impl Kv {
     /// Streams the reply to a read, as of the last applied command.
     pub(crate) fn stream_redis(&self, principal: Principal, body: &Bytes, to: Stream) -> Streamed {
         let refusal = |text| Streamed::Refused(Value::error(text));
-        let (budget, source) = (self.budget(), body);
+        let budget = self.budget();
+        let source = body;
         let is_query = |body: &Body| body.traits().is_some_and(|traits| !traits.are(WRITE));
         let Some(body) = Body::open_uploaded(body, budget.memory).filter(is_query) else {
             return refusal(format!("ERR {TOO_MANY_WORDS}"));

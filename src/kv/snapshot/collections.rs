@@ -88,7 +88,8 @@ impl Reader<'_> {
     }
 
     fn length(&mut self) -> io::Result<usize> {
-        let (mut bytes, mut canonical) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut canonical = Vec::new();
         while bytes.len() < 10 && bytes.last().is_none_or(|byte| *byte >= 0x80) {
             bytes.extend(self.array::<1>()?);
         }
@@ -100,11 +101,14 @@ impl Reader<'_> {
     }
 
     fn sequence(&mut self) -> io::Result<Packed> {
-        let (mut left, mut builder) = (self.length()?, Builder::default());
-        let (mut bytes, mut canonical) = (Vec::new(), Vec::new());
+        let mut left = self.length()?;
+        let mut builder = Builder::default();
+        let mut bytes = Vec::new();
+        let mut canonical = Vec::new();
 
         while left > 0 && bytes.len() < MAX_ENTRY {
-            let (start, len) = (bytes.len(), left.min(PIECE.max(bytes.len())));
+            let start = bytes.len();
+            let len = left.min(PIECE.max(bytes.len()));
             bytes.resize(start + len, 0);
             self.fill(&mut bytes[start..])?;
             left -= len;
@@ -167,7 +171,8 @@ impl Reader<'_> {
 
     fn uploads(&mut self) -> io::Result<Uploads> {
         let len = self.u32()?;
-        let (directory, mut failure) = (self.long(len)?, None);
+        let directory = self.long(len)?;
+        let mut failure = None;
         let uploads = Uploads::decode(&directory, |len| {
             let part = self.long(len).map_err(|error| failure = Some(error));
             part.ok().map(Into::into)

@@ -51,7 +51,7 @@ impl Writer<'_> {
         })?;
 
         if let Some((retention, etcd)) = retention {
-            return self.shared_history((store, details), retention, etcd);
+            return self.shared_history(store, details, retention, etcd);
         }
         self.u64(details.history.forgotten())?;
         self.u64(details.history.len() as u64)?;
@@ -112,9 +112,12 @@ impl Reader<'_> {
             }
         }
 
-        let (have_owners, mut previous_id) = (have_owners || self.has_shared_history(), 0);
+        let have_owners = have_owners || self.has_shared_history();
+        let mut previous_id = 0;
         for _ in 0..self.u64()? {
-            let (id, ttl_ms, ends_ms) = (self.u64()?, self.u64()?, self.u64()?);
+            let id = self.u64()?;
+            let ttl_ms = self.u64()?;
+            let ends_ms = self.u64()?;
             let owner = if have_owners { self.u64()? } else { 0 };
             let is_chosen = self.is_v6_or_newer() && id >= FIRST_CHOSEN_LEASE;
             let granted = if is_chosen { self.u64()? } else { id };
@@ -130,9 +133,12 @@ impl Reader<'_> {
 
     pub(super) fn detailed_store(&mut self, last: At, have_owners: bool) -> io::Result<Store> {
         let mut details = self.details(last, have_owners)?;
-        let (since, first) = (details.ordered_since, details.first_stamp());
+        let since = details.ordered_since;
+        let first = details.first_stamp();
         let most = max_lease_keys(self.cluster_version >= cluster_version::DATABASES);
-        let (deadlines, mut expiring) = (&mut details.deadlines, Vec::new());
+
+        let deadlines = &mut details.deadlines;
+        let mut expiring = Vec::new();
         let store = self.store(
             |input| match input.stamp(since, last)? {
                 Some(stamp) if stamp == first => Err(invalid("a key's first stamp is written out")),
@@ -215,7 +221,7 @@ impl Reader<'_> {
             if revision > earliest && history.bytes() > max_bytes {
                 return Err(invalid(TOO_MANY));
             }
-            self.event(revision, (since, last), &mut history)?;
+            self.event(revision, since, last, &mut history)?;
         }
 
         let stored_len = history.len();
@@ -228,7 +234,8 @@ impl Reader<'_> {
     fn event(
         &mut self,
         revision: u64,
-        (since, last): (u64, At),
+        since: u64,
+        last: At,
         history: &mut History,
     ) -> io::Result<()> {
         let key_len = self.u32()?;

@@ -96,7 +96,8 @@ impl Reader<'_> {
 }
 
 fn earned(mut next: impl FnMut() -> io::Result<u64>) -> io::Result<Earned> {
-    let (expired, count) = (next()?, next()?);
+    let expired = next()?;
+    let count = next()?;
     if expired > MAX_EARNED || count > MAX_CLOSED as u64 {
         return Err(invalid(BAD_ROOM));
     }

@@ -62,11 +62,13 @@ fn is_same(later: ValueRef, len: usize, stamp: Option<Stamp>) -> bool {
 impl Writer<'_> {
     pub(super) fn shared_history(
         &mut self,
-        (store, details): (&Store, &Details),
+        store: &Store,
+        details: &Details,
         retention: &Retention,
         etcd: etcd::State,
     ) -> io::Result<()> {
-        let (history, deletions) = (&details.history, &retention.deletions);
+        let history = &details.history;
+        let deletions = &retention.deletions;
         for number in [
             history.forgotten(),
             retention.forgotten_ms,
@@ -171,14 +173,15 @@ impl Reader<'_> {
             return Err(invalid("it has forgotten changes that were never made"));
         }
 
-        let (mut changes, mut later) = (Vec::new(), BTreeMap::new());
+        let mut changes = Vec::new();
+        let mut later = BTreeMap::new();
         let mut newest = last.index;
         for _ in 0..self.u64()? {
             let revision = self.u64()?;
             if revision <= forgotten || revision > std::mem::replace(&mut newest, revision) {
                 return Err(invalid("the latest changes are not in order"));
             }
-            let change = self.change(revision, (details, last), |key| {
+            let change = self.change(revision, details, last, |key| {
                 let known = later.remove(key);
                 store.map(|store| known.or_else(|| store.map().get(&key[..]).cloned()))
             })?;
@@ -216,13 +219,16 @@ impl Reader<'_> {
     }
 
     fn deletions(&mut self, last: At) -> io::Result<Deletions> {
-        let (unknown, mut spans) = (self.u64()?, Vec::<Span>::new());
+        let unknown = self.u64()?;
+        let mut spans = Vec::<Span>::new();
         for _ in 0..self.u64()? {
             let mut key = || {
                 let [len] = self.array()?;
                 self.with_bytes(len.into(), Key::new)
             };
-            let (first, end, revision) = (key()?, key()?, self.u64()?);
+            let first = key()?;
+            let end = key()?;
+            let revision = self.u64()?;
             if spans.last().is_some_and(|(_, (previous_end, _))| *previous_end >= first)
                 || first > end
                 || first.len().max(end.len()) > MAX_KEY
@@ -241,10 +247,13 @@ impl Reader<'_> {
     fn change(
         &mut self,
         revision: u64,
-        (details, last): (&Details, At),
+        details: &Details,
+        last: At,
         later: impl FnOnce(&Key) -> Option<Option<Value>>,
     ) -> io::Result<Option<Change>> {
-        let (time_ms, weight, key_len) = (self.u64()?, self.u32()? as u32, self.u32()?);
+        let time_ms = self.u64()?;
+        let weight = self.u32()? as u32;
+        let key_len = self.u32()?;
         self.limits.check_key_len(key_len).map_err(invalid)?;
         let [flags, state] = self.array()?;
         let edit = [Edit::Replace, Edit::Append, Edit::Overwrite].get(usize::from(flags >> 1));
@@ -261,7 +270,8 @@ impl Reader<'_> {
             DELETED => Some(Err(Now::Deleted)),
             EXPIRED => Some(Err(Now::Expired)),
             VALUE | SHARED => {
-                let (len, stamp) = (self.value_len()?, self.stamp(details.since, last)?);
+                let len = self.value_len()?;
+                let stamp = self.stamp(details.since, last)?;
                 if stamp.is_none_or(|stamp| stamp.modified != revision) {
                     return Err(invalid(BAD_STAMP));
                 }
@@ -276,12 +286,13 @@ impl Reader<'_> {
         let previous = match (self.array()?, meta.edit) {
             ([0], Edit::Replace) => None,
             ([1], edit) => {
-                let (len, stamp) = (self.value_len()?, self.stamp(details.since, last)?);
+                let len = self.value_len()?;
+                let stamp = self.stamp(details.since, last)?;
                 let has_stamp = self.etcd.is_some_and(|etcd| revision > etcd.since);
                 if stamp != has_stamp.then(|| Stamp::visible(stamp, details.ordered_since)) {
                     return Err(invalid(BAD_STAMP));
                 }
-                self.previous(edit, (len, stamp), now.as_ref().map(|state| state.as_ref().ok()))?
+                self.previous(edit, len, stamp, now.as_ref().map(|state| state.as_ref().ok()))?
             }
             _ => return Err(invalid(MALFORMED)),
         };
@@ -293,7 +304,8 @@ impl Reader<'_> {
     fn previous(
         &mut self,
         edit: Edit,
-        (len, stamp): (usize, Option<Stamp>),
+        len: usize,
+        stamp: Option<Stamp>,
         now: Option<Option<&Value>>,
     ) -> io::Result<Option<Value>> {
         let mut pages: Vec<(usize, Bytes)> = Vec::new();

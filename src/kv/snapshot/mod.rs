@@ -532,7 +532,8 @@ impl<'a> Reader<'a> {
         let count = self.u64()?;
         for number in 1..=count {
             let in_item = |reason| invalid(format!("key {number} of {count}: {reason}"));
-            let (key_len, (value_len, is_paged)) = (self.u32()?, self.stored_len()?);
+            let key_len = self.u32()?;
+            let (value_len, is_paged) = self.stored_len()?;
             self.limits.check_key_len(key_len).map_err(in_item)?;
             let is_collection = value_len == COLLECTION && self.has_collections();
             if !is_collection {

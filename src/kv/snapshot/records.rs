@@ -129,7 +129,8 @@ impl<'a> Records<'a> {
     fn read(&mut self) -> io::Result<Option<Record>> {
         while let Some(database) = self.database.take() {
             if self.left > 0 {
-                (self.left, self.database) = (self.left - 1, Some(database));
+                self.left -= 1;
+                self.database = Some(database);
                 return Ok(Some(self.record(database)?.at_time(self.last.time_ms)));
             }
 
@@ -146,7 +147,8 @@ impl<'a> Records<'a> {
 
     fn record(&mut self, database: u8) -> io::Result<Record> {
         let reader = &mut self.reader;
-        let (key_len, value_len) = (reader.u32()?, reader.stored_len()?.0);
+        let key_len = reader.u32()?;
+        let value_len = reader.stored_len()?.0;
         let limits = reader.limits;
         limits.check_key_len(key_len).map_err(invalid)?;
         let stamp = self.details.as_ref().map(|details| reader.stamp(details.since, self.last));

@@ -36,7 +36,8 @@ impl Store {
         at: At,
         key: &[u8],
         amount: &[u8],
-        (allowance, limits): (&mut Allowance, &Limits),
+        allowance: &mut Allowance,
+        limits: &Limits,
     ) -> Result<Bytes, Failure> {
         let present = match self.map.get(key) {
             // Avoid flattening a value that is too long to be a number.
@@ -76,7 +77,8 @@ impl Store {
         &mut self,
         at: At,
         key: &[u8],
-        (start, part): (usize, &[u8]),
+        start: usize,
+        part: &[u8],
         allowance: &mut Allowance,
         limits: &Limits,
     ) -> Result<u64, Failure> {

@@ -309,7 +309,9 @@ impl Deadlines {
             return self.set_owner(id, Lease::IMPORTED);
         };
         self.leases_by_end.remove(&(lease.ends_ms, id));
-        (lease.granted, lease.ttl_ms, lease.ends_ms) = (granted, ttl_ms, ends_ms);
+        lease.granted = granted;
+        lease.ttl_ms = ttl_ms;
+        lease.ends_ms = ends_ms;
         self.leases_by_end.insert((ends_ms, id), ());
     }
 

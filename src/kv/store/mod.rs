@@ -329,18 +329,16 @@ impl Store {
             self.totals.remove(name, previous);
         }
 
-        let (new_placeholder, old_placeholder) =
-            (value.placeholder(), previous.and_then(Value::placeholder));
+        let new_placeholder = value.placeholder();
+        let old_placeholder = previous.and_then(Value::placeholder);
         if let (Some(details), Some((stamp, former_until))) = (&mut self.details, stamps) {
             details.deadlines.moved(&key, former_until, stamp.until);
             let (from, to) = (previous.and_then(Value::first_field_end), value.first_field_end());
             details.deadlines.fields_moved(&key, from, to);
             if self.database == 0 {
                 let unshared = unshared.filter(|_| new_placeholder.is_none());
-                let (value, previous) = (
-                    new_placeholder.as_ref().unwrap_or(&value),
-                    old_placeholder.as_ref().or(previous),
-                );
+                let value = new_placeholder.as_ref().unwrap_or(&value);
+                let previous = old_placeholder.as_ref().or(previous);
                 details.history.set((at.index, name), (value, previous), unshared);
             }
         }
@@ -385,7 +383,9 @@ impl Store {
     }
 
     fn notify_with(&mut self, at: At, name: &[u8], effect: Effect, cause: Cause) {
-        let (revision, database, before) = (at.index, self.database, self.notices.len());
+        let revision = at.index;
+        let database = self.database;
+        let before = self.notices.len();
         Notice { revision, database, name, effect, cause }.encode(&mut self.notices);
         // The notices' buffer doubles as it grows, and the feed copies it.
         budget::retain(3 * (self.notices.len() - before));

@@ -52,7 +52,8 @@ impl Store {
 
         self.begin();
         let mut allowance = Allowance::new(limits, usize::MAX);
-        let (mut outcomes, contents) = (Vec::with_capacity(steps.len()), self.contents());
+        let mut outcomes = Vec::with_capacity(steps.len());
+        let contents = self.contents();
         for (number, step) in steps.iter().enumerate() {
             self.prefetch(&steps, number);
             let outcome = self.step(at, source, step.clone(), &mut allowance, limits);
@@ -118,7 +119,9 @@ impl Store {
         if !next.is_multiple_of(PREFETCHED) {
             return;
         }
-        let (mut keys, mut count) = ([&[][..]; PREFETCHED], 0);
+
+        let mut keys = [&[][..]; PREFETCHED];
+        let mut count = 0;
         for step in steps[next..].iter().take(PREFETCHED) {
             if let StepOf::Get { key } | StepOf::Put { key, .. } | StepOf::Delete { key } = step {
                 keys[count] = key;
@@ -217,11 +220,11 @@ impl Store {
                 Outcome::Revoked(self.end_lease(at, lease, Now::Deleted)?)
             }
             StepOf::Overwrite { key, offset, value } => {
-                let part = (offset as usize, value);
-                Outcome::Length(self.overwrite(at, key, part, allowance, limits)?)
+                let start = offset as usize;
+                Outcome::Length(self.overwrite(at, key, start, value, allowance, limits)?)
             }
             StepOf::AddDecimal { key, amount } => {
-                Outcome::Decimal(self.add_decimal(at, key, amount, (allowance, limits))?)
+                Outcome::Decimal(self.add_decimal(at, key, amount, allowance, limits)?)
             }
             StepOf::Copy { from, to } => Outcome::Copied(self.copy(at, from, to, allowance)?),
             StepOf::Rename { from, to } => Outcome::Copied(self.rename(at, from, to)),
@@ -241,7 +244,8 @@ impl Store {
         end: Option<&[u8]>,
         (keys_left, bytes_left): &mut (usize, usize),
     ) -> Outcome {
-        let (mut keys, mut more) = (Vec::new(), false);
+        let mut keys = Vec::new();
+        let mut more = false;
         for (key, value) in self.map.range(start, end) {
             let bytes = key.len() + value.len();
             if *keys_left == 0 || (bytes > *bytes_left && !keys.is_empty()) {
@@ -305,7 +309,7 @@ impl Store {
         match step {
             StepOf::Range { start, end, limit, keys_only } => {
                 let range = (&**start, end.as_deref());
-                self.range(range, (*limit, *keys_only), now_ms, (allowance, limits))
+                self.range(range, *limit, *keys_only, now_ms, allowance, limits)
             }
             StepOf::Get { key } => {
                 let value = self.map.get(&**key);
@@ -321,11 +325,14 @@ impl Store {
     fn range(
         &self,
         (start, end): (&[u8], Option<&[u8]>),
-        (requested, keys_only): (u32, bool),
+        requested: u32,
+        keys_only: bool,
         now_ms: u64,
-        (allowance, limits): (&mut Allowance, &Limits),
+        allowance: &mut Allowance,
+        limits: &Limits,
     ) -> Result<Outcome, Failure> {
-        let (mut records, mut next) = (Vec::new(), None);
+        let mut records = Vec::new();
+        let mut next = None;
         let most = at_most(requested, allowance.records);
         for (key, value) in self.map.range(start, end) {
             let value_len = if keys_only { 0 } else { value.by_ref().for_other_protocols().len() };
