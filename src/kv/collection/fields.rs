@@ -31,7 +31,8 @@ pub(super) fn hashed(name: &[u8]) -> Hashed<'_> {
 pub(super) fn index_of<'a, V: AsRef<[u8]>>(
     fields: impl Iterator<Item = (Hashed<'a>, V)>,
 ) -> Packed {
-    let (mut index, mut key) = (Builder::default(), Vec::new());
+    let mut index = Builder::default();
+    let mut key = Vec::new();
     for ((hash, name), value) in fields {
         key.clear();
         key.extend_from_slice(&hash.to_be_bytes());

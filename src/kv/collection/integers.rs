@@ -67,7 +67,8 @@ impl<'a> Integers<'a> {
 
     /// The members as the items of an ordinary set.
     fn to_items(self) -> Packed {
-        let (mut items, mut text) = (Builder::default(), Vec::new());
+        let mut items = Builder::default();
+        let mut text = Vec::new();
         for number in self.iter() {
             text.clear();
             write!(text, "{number}").expect("a vector accepts every write");
@@ -127,7 +128,8 @@ impl Collection {
         let item = (&[width as u8][..], bytes);
         let all = 0..self.items.len();
         self.items.splice(all, (!bytes.is_empty()).then_some(item));
-        (self.unpacked, self.is_changed) = (Default::default(), true);
+        self.unpacked = Default::default();
+        self.is_changed = true;
     }
 
     /// Adds a member to a packed set, and returns whether it is new. `None` if the set is not
@@ -150,7 +152,8 @@ impl Collection {
             }
             _ => {
                 // The member is no integer, or the set is full.
-                (self.items, self.unpacked) = (integers.to_items(), Default::default());
+                self.items = integers.to_items();
+                self.unpacked = Default::default();
                 if self.items.len() > MAX_UNINDEXED {
                     self.move_to_index();
                 }

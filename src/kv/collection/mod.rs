@@ -96,7 +96,8 @@ impl Collection {
     /// Drops what only the current command needs. The quota does not count it, and a replica that
     /// kept it would charge later commands less than one that has restarted.
     pub(super) fn settle(&mut self) {
-        (self.unpacked, self.is_changed) = (OnceLock::new(), false);
+        self.unpacked = OnceLock::new();
+        self.is_changed = false;
     }
 
     /// The number of elements, fields, members or stream entries.
@@ -185,7 +186,8 @@ impl Collection {
     /// [`sequences`](Self::sequences). Returns the first entry of the next leaf, if there is one.
     pub(super) fn reallocate(&mut self, entry: usize) -> Option<usize> {
         let ttls = self.ttls.iter_mut().flat_map(|ttls| [&mut ttls.by_name, &mut ttls.by_end]);
-        let (mut first, mut next) = (0, usize::MAX);
+        let mut first = 0;
+        let mut next = usize::MAX;
         for sequence in [&mut self.items, &mut self.index].into_iter().chain(ttls) {
             if (first..first + sequence.len()).contains(&entry) {
                 next = first + sequence.reallocate(entry - first);

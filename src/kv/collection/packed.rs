@@ -409,7 +409,8 @@ impl Packed {
         }
 
         let from = if ranks.start == self.len { &[] } else { after(old, ranks.start) };
-        let (before, rest) = (&old[..old.len() - from.len()], after(from, ranks.len()));
+        let before = &old[..old.len() - from.len()];
+        let rest = after(from, ranks.len());
         let mut buffer = [0; 2 * MAX_NUMBER_BYTES];
         let entry: [&[u8]; 3] = match new {
             Some(entry) => encoded(entry, &mut buffer),
@@ -523,7 +524,8 @@ fn merge_next(children: &mut Vec<Packed>, place: usize) {
     let Some([left, right, ..]) = children.get(place..) else {
         return;
     };
-    let (bytes, len) = (left.bytes + right.bytes, left.len + right.len);
+    let bytes = left.bytes + right.bytes;
+    let len = left.len + right.len;
     children[place] = match (&left.node, &right.node) {
         (Some(Node::Leaf(lower)), Some(Node::Leaf(upper))) if fits(bytes * 4 / 3, len * 4 / 3) => {
             Packed::leaf(&[&lower[..], upper].concat(), len)

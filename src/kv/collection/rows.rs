@@ -254,7 +254,8 @@ impl Collection {
                 last => return Err(format!("ids must ascend, but {id} follows {last}")),
             },
             Parsed::Counters(counters) => {
-                let (last, old) = (counters.last, self.counters());
+                let last = counters.last;
+                let old = self.counters();
                 if last < old.last {
                     return Err(format!("the last id {last} is below {}", old.last));
                 }

@@ -60,7 +60,8 @@ impl Collection {
             budget::check()?;
         }
 
-        let (items, mut index) = (items.finish(), Packed::default());
+        let items = items.finish();
+        let mut index = Packed::default();
         if needs_index(&items) {
             let hashes = members.iter().map(|(member, _)| hashed(member).0);
             let mut order = budget::collect::<_, 8>(hashes.zip(0..u32::MAX))?;

@@ -65,7 +65,8 @@ fn merge(sets: &[Collection]) -> Result<impl Iterator<Item = Hashed<'_>>, Exceed
 
     let firsts = sources.iter_mut().enumerate();
     let firsts = firsts.filter_map(|(place, source)| Some(Reverse((source.next()?, place))));
-    let (mut heap, mut last) = (BinaryHeap::from_iter(firsts), None);
+    let mut heap = BinaryHeap::from_iter(firsts);
+    let mut last = None;
     let all = iter::from_fn(move || {
         let Reverse((member, place)) = heap.pop()?;
         budget::search(heap.len(), member.1.len());

@@ -229,7 +229,8 @@ impl Collection {
             return None;
         }
 
-        let (mut lists, mut list) = (lists.to_vec(), Vec::new());
+        let mut lists = lists.to_vec();
+        let mut list = Vec::new();
         names().for_each(|name| put_string(&mut list, name));
         put_string(&mut lists, &list);
         self.index.put(b"f", &lists);
@@ -262,7 +263,8 @@ impl Collection {
         &self,
         ranks: Range<usize>,
     ) -> impl DoubleEndedIterator<Item = (Id, Fields<'_>)> {
-        let (entries, lists) = (self.items.range(ranks), self.name_lists());
+        let entries = self.items.range(ranks);
+        let lists = self.name_lists();
         entries.map(move |(key, value)| (Id::read(key), Fields::new(value, lists)))
     }
 
@@ -347,7 +349,8 @@ impl Collection {
     /// that would exceed the budget.
     pub(in crate::kv) fn remove_consumer(&mut self, group: &[u8], name: &[u8]) -> usize {
         let owned = self.pending_ids(group, Some(name), Id::MIN..=Id::MAX);
-        let (count, mut index) = (owned.len(), self.index.clone());
+        let count = owned.len();
+        let mut index = self.index.clone();
         for id in owned {
             index.remove(&id.after(&prefix(b'p', &[group])));
         }

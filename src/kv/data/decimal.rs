@@ -62,7 +62,8 @@ fn exact(text: &str) -> Option<i128> {
 
     // The exponent of the digit that comes next, plus one.
     let mut place = i64::from(exponent) + whole.len() as i64;
-    let (mut number, mut is_rounded_up) = (0_i128, false);
+    let mut number = 0_i128;
+    let mut is_rounded_up = false;
     for digit in whole.bytes().chain(fraction.bytes()) {
         let digit = char::from(digit).to_digit(10)?;
         place -= 1;

@@ -56,7 +56,8 @@ impl<const INLINE: usize> KeyOf<INLINE> {
             return Self::Shared(bytes);
         }
 
-        let (len, mut bytes) = (len as u8, [0; INLINE]);
+        let len = len as u8;
+        let mut bytes = [0; INLINE];
         copy_parts(parts, &mut bytes);
         Self::Inline { len, bytes }
     }

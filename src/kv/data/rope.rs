@@ -109,7 +109,8 @@ impl Rope {
         let pages = bytes.len() / CHUNK;
         let mut rope = Self::from_tail(&bytes[pages * CHUNK..]);
         (0..pages).for_each(|page| rope.push_chunk(bytes.slice(page * CHUNK..(page + 1) * CHUNK)));
-        (rope.len, rope.pages) = (bytes.len(), pages);
+        rope.len = bytes.len();
+        rope.pages = pages;
         rope
     }
 
@@ -188,7 +189,8 @@ impl Rope {
                 }
                 None => self.tail[start..][..part.len()].copy_from_slice(part),
             }
-            (offset, bytes) = (offset + part.len(), rest);
+            offset += part.len();
+            bytes = rest;
         }
     }
 }

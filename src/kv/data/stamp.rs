@@ -91,7 +91,9 @@ impl Stamp {
     #[inline]
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut next = || codec::take_u64(&mut bytes);
-        let (version, modified, since) = (next()?, next()?, next()?);
+        let version = next()?;
+        let modified = next()?;
+        let since = next()?;
         let until = match next()? {
             0 => Until::Deleted,
             1 => Until::Time(next()?),

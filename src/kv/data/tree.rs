@@ -363,7 +363,8 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
         let [left, right, ..] = &mut children[first..] else {
             unreachable!("both are children");
         };
-        let (before, all) = (left.len, left.len + right.len);
+        let before = left.len;
+        let all = left.len + right.len;
         let half = all / 2;
         (left.len, right.len) = (half, all - half);
 
@@ -426,7 +427,8 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
 fn child_at<K: TreeKey, V>(children: &[Tree<K, V>], rank: &mut usize) -> usize {
     let mut place = 0;
     while let Some(rest) = children.get(place).and_then(|child| rank.checked_sub(child.len)) {
-        (*rank, place) = (rest, place + 1);
+        *rank = rest;
+        place += 1;
     }
     place
 }
@@ -445,7 +447,9 @@ impl<'a, K: TreeKey, V> Iter<'a, K, V> {
     fn descend(&mut self, tree: &'a Tree<K, V>, mut rank: usize) {
         match &tree.node.body {
             Body::Leaf(values) => {
-                (self.keys, self.values, self.place) = (&tree.node.keys, values, rank);
+                self.keys = &tree.node.keys;
+                self.values = values;
+                self.place = rank;
             }
             Body::Branch(children) => {
                 let place = child_at(children, &mut rank);

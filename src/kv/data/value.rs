@@ -243,7 +243,9 @@ impl Value {
             }
             Self::Large(large) => {
                 let large = Arc::make_mut(large);
-                (large.stamp, large.count) = (stamp, OnceLock::new());
+                large.stamp = stamp;
+                large.count = OnceLock::new();
+
                 let rope = large.content.make_rope();
                 if large.is_paged {
                     rope.append_pages(part);

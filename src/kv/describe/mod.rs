@@ -152,7 +152,8 @@ fn redis(body: &[u8]) -> String {
         None => {}
     }
 
-    let (mut first, mut count) = (None, 0);
+    let mut first = None;
+    let mut count = 0;
     each_call(body, &mut |call, is_scripted| {
         first.get_or_insert_with(|| redis_call(call, is_scripted));
         count += 1;

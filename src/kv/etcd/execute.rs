@@ -261,7 +261,8 @@ impl<'a> Executor<'a> {
         with_previous: bool,
     ) -> Result<Outcome, Refusal> {
         let reader = self.reader(store, self.at.index);
-        let (mut names, mut previous) = (Vec::<Key>::new(), Vec::new());
+        let mut names = Vec::<Key>::new();
+        let mut previous = Vec::new();
         for (key, value) in reader.current(keys).1 {
             budget::allocate(NAME + key.len());
             names.push(key.convert());

@@ -110,7 +110,8 @@ impl Import {
 
     /// Each step with its revision here, if the command's own is `next`.
     fn numbered(&self, next: Revision) -> impl Iterator<Item = (Revision, &Step)> {
-        let (mut own, mut previous) = (next, None);
+        let mut own = next;
+        let mut previous = None;
         self.0.iter().map(move |step| {
             if let Some(source) = step.revision() {
                 let is_later = previous.replace(source).is_some_and(|previous| previous != source);
@@ -175,7 +176,8 @@ fn lease_id(store: &Store, id: i64) -> Result<LeaseId, String> {
 }
 
 fn set_lease(store: &mut Store, at: At, lease: Lease) -> Result<(), String> {
-    let (id, ttl_ms) = (lease_id(store, lease.id)?, lease.ttl_ms.max(1));
+    let id = lease_id(store, lease.id)?;
+    let ttl_ms = lease.ttl_ms.max(1);
     let ends_ms = at.time_ms.saturating_add(lease.left_ms.min(ttl_ms));
     store.details_mut().deadlines.import(id, at.index, ttl_ms, ends_ms);
     Ok(())
@@ -187,7 +189,8 @@ fn put(store: &mut Store, at: At, put: &Put, limits: &Limits) -> Result<(), Stri
         Life::UntilDeleted => Until::Deleted,
         Life::For(ms) => Until::Time(at.time_ms.saturating_add(ms)),
         Life::Lease(id) => {
-            let (own, details) = (lease_id(store, id)?, details(store));
+            let own = lease_id(store, id)?;
+            let details = details(store);
             let why = || {
                 let most = details.max_lease_keys();
                 format!("its lease {id:x} is missing, or has {most} keys, which is the limit")

@@ -62,7 +62,8 @@ impl Executor<'_> {
             return Err(Refusal::LeaseTtlTooLarge);
         }
 
-        let (at, deadlines) = (self.at, &mut store.details_mut().deadlines);
+        let at = self.at;
+        let deadlines = &mut store.details_mut().deadlines;
         let is_free = |id: &LeaseId| lease_ids::find(deadlines, id.cast_signed()).is_none();
         let lease = match id {
             // A client may have chosen the revision as its id.

@@ -252,7 +252,8 @@ impl<'a> Reader<'a> {
         range: &Range,
         entries: impl Iterator<Item = Entry<'k>>,
     ) -> Result<impl Iterator<Item = Entry<'k>>, Refusal> {
-        let (mut keyed, mut bytes) = (Vec::new(), 0);
+        let mut keyed = Vec::new();
+        let mut bytes = 0;
         for (place, (key, value)) in (0..).zip(entries) {
             budget::allocate(2 * ITEM);
             let order = match range.sort {

@@ -137,12 +137,12 @@ pub enum Test {
 
 impl Keys {
     pub fn one(key: impl Into<Bytes>) -> Self {
-        let (key, end) = (key.into(), Bytes::new());
-        Self { key, end }
+        Self { key: key.into(), end: Bytes::new() }
     }
 
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
-        let (key, zero): (Bytes, _) = (prefix.into(), Bytes::from_static(b"\0"));
+        let key: Bytes = prefix.into();
+        let zero = Bytes::from_static(b"\0");
         let end = users::prefix_end(&key).unwrap_or(zero.clone());
         let key = if key.is_empty() { zero } else { key };
         Self { key, end }

@@ -100,7 +100,8 @@ impl Compacted {
     /// Adds the oldest change of a history whose last revision is `last`.
     pub(super) fn push(&mut self, event: Event, last: Revision, history_bytes: usize) {
         if self.next.revision != event.revision {
-            (self.next, self.revision_bytes) = (Position::before(event.revision), 0);
+            self.next = Position::before(event.revision);
+            self.revision_bytes = 0;
         }
         let position = self.next;
         self.next.skip += 1;
@@ -117,7 +118,8 @@ impl Compacted {
             }
         };
 
-        let (kind, key) = (kind | event.previous.map_or(0, |_| HAD_PREVIOUS), event.key);
+        let kind = kind | event.previous.map_or(0, |_| HAD_PREVIOUS);
+        let key = event.key;
         let fill = |out: &mut Vec<u8>| out.extend_from_slice(key);
         self.revision_bytes += self.keys.push(position, kind, key.len(), fill);
         if self.revision_bytes > history_bytes / SHARE / 2 {
@@ -256,7 +258,8 @@ impl Log {
         let added = if let Some(block) = open {
             let before = block.records.capacity();
             encode(&mut block.records);
-            (block.last, block.sorted) = (position, OnceLock::new());
+            block.last = position;
+            block.sorted = OnceLock::new();
             block.records.capacity() - before
         } else {
             let mut records = Vec::with_capacity(if len < BLOCK / 2 { 64 } else { len + 40 });
@@ -324,7 +327,8 @@ impl Block {
 
 impl<'a> Record<'a> {
     fn read(input: &mut Reader<'a>) -> Option<Self> {
-        let (revision, skip) = (input.number()?, input.number()?);
+        let revision = input.number()?;
+        let skip = input.number()?;
         Some(Self {
             position: Position { revision, skip },
             kind: input.number()?,

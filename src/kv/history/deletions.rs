@@ -91,7 +91,8 @@ fn merge(spans: &[Span], mut room: usize, out: &mut Vec<Span>) {
         return out.extend_from_slice(spans);
     }
 
-    let ((first, _), (last_first, (last, _))) = (&spans[0], &spans[spans.len() - 1]);
+    let (first, _) = &spans[0];
+    let (last_first, (last, _)) = &spans[spans.len() - 1];
     let pairs = first.iter().zip(last_first.iter());
     let common = pairs.take_while(|(a, b)| a == b).count();
     let mut groups = Vec::from_iter(spans.chunk_by(|a, b| a.0.get(common) == b.0.get(common)));

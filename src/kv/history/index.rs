@@ -17,7 +17,8 @@ struct Place {
 
 impl KeyIndex {
     pub fn new(history: &History) -> Self {
-        let (mut keys, mut position) = (Vec::with_capacity(history.len), Position::before(0));
+        let mut keys = Vec::with_capacity(history.len);
+        let mut position = Position::before(0);
         for (block, changes) in history.blocks.iter().enumerate() {
             let start = if block == 0 { history.start } else { 0 };
             for (offset, event) in (start..).zip(changes.events(start)) {

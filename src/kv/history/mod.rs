@@ -206,7 +206,8 @@ impl History {
     fn push_new(&mut self, mut event: Event, unshared: Option<Unshared>, is_first: bool) -> usize {
         if self.retention.is_some() {
             event.weigh(unshared);
-            (event.meta.time_ms, event.meta.begins_write) = (self.now_ms, is_first);
+            event.meta.time_ms = self.now_ms;
+            event.meta.begins_write = is_first;
             self.earn(&event);
         }
         self.push(event);
@@ -222,7 +223,8 @@ impl History {
                 self.since(event.revision, 0).count()
             }
             Batch::Write { count, weight } => {
-                (*count, *weight) = (*count + 1, *weight + added);
+                *count += 1;
+                *weight += added;
                 if *weight <= HEAVY {
                     return;
                 }
@@ -264,13 +266,15 @@ impl History {
     fn take_last(&mut self, count: usize) -> Coalesced {
         self.copy_saved();
 
-        let (mut place, mut found) = (self.blocks.len(), 0);
+        let mut place = self.blocks.len();
+        let mut found = 0;
         while found < count {
             place -= 1;
             found += self.blocks[place].heads().len();
         }
 
-        let (tail, mut kept) = (self.blocks.split_off(place), found - count);
+        let tail = self.blocks.split_off(place);
+        let mut kept = found - count;
         if kept > 0 {
             let mut first = Block::clone(&tail[0]);
             first.truncate(kept);
@@ -303,7 +307,8 @@ impl History {
             return;
         }
 
-        let (last, limit) = (self.last(), self.limit(size));
+        let last = self.last();
+        let limit = self.limit(size);
         if self.compacted.is_too_large(last, size) {
             Arc::make_mut(&mut self.compacted).trim(last, size);
         }
@@ -369,7 +374,8 @@ impl History {
 
     /// As [`since`](Self::since), with the dropped changes that this node retains.
     pub fn for_watchers(&self, revision: Revision, skip: usize) -> impl Iterator<Item = Event<'_>> {
-        let (dropped, mut skipped) = (&self.retained.blocks, 0..skip);
+        let dropped = &self.retained.blocks;
+        let mut skipped = 0..skip;
         let from = revision.max(self.retained.after + 1);
         let is_earlier = |(_, block): &(u64, Arc<Block>)| match block.last_revision() < from {
             true => Ordering::Less,

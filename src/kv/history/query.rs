@@ -147,7 +147,8 @@ impl Events {
             }
         }
 
-        let (mut place, mut read) = (from, 0);
+        let mut place = from;
+        let mut read = 0;
         let events = history.for_watchers(from.revision, from.skip as usize);
         let result = consume(&mut events.filter_map(|event| {
             let position = place.max(Position::before(event.revision));
@@ -227,7 +228,8 @@ fn room(watch: &Watch) -> usize {
 /// The response from the compacted changes; `None` if none of them matches.
 fn compacted_page(history: &History, watch: &Watch, from: Position) -> Option<Reply> {
     let mut next = Position::before(history.forgotten() + 1);
-    let (mut changes, mut room) = (Vec::new(), room(watch));
+    let mut changes = Vec::new();
+    let mut room = room(watch);
     for found in history.compacted.find(watch, from) {
         let Some((position, change)) = found else {
             return Some(Reply::Forgotten(next.revision));

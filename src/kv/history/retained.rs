@@ -96,7 +96,8 @@ impl Retained {
         };
         self.small += 1;
         if block.weight() > SMALL {
-            let (event, mut empty) = (block.at(0), Block::new(false));
+            let event = block.at(0);
+            let mut empty = Block::new(false);
             empty.push(Event::new(event.revision, event.key, Now::Deleted, None));
             self.emptied.push_back((event.revision, Key::new(event.key)));
             self.bytes = self.bytes + empty.weight() - block.weight();

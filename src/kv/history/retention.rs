@@ -42,7 +42,8 @@ pub(in crate::kv) struct Retention {
 
 impl Retention {
     pub(super) fn digest(&self, digest: &mut Digest) {
-        let (borrowed, unknown) = (self.borrowed as u64, self.deletions.unknown);
+        let borrowed = self.borrowed as u64;
+        let unknown = self.deletions.unknown;
         for number in [self.forgotten_ms, self.borrows_until_ms, borrowed, unknown] {
             digest.number(number);
         }

@@ -67,7 +67,9 @@ impl History {
                 if let Some((earned, open)) = self.earned.as_mut().zip(mark.open_period) {
                     earned.open = open;
                 }
-                (self.len, self.bytes, self.batch) = (mark.len, mark.bytes, mark.batch);
+                self.len = mark.len;
+                self.bytes = mark.bytes;
+                self.batch = mark.batch;
             }
         }
     }
@@ -75,7 +77,8 @@ impl History {
     /// Replaces a mark by a copy of the saved history. Call before removing changes.
     pub(super) fn copy_saved(&mut self) {
         if let Undo::Mark(mark) = &self.undo {
-            let (trim, mut copy) = (mark.trim, self.clone());
+            let trim = mark.trim;
+            let mut copy = self.clone();
             copy.roll_back();
             self.undo = Undo::Copy(Box::new(copy));
             if let Some(max_bytes) = trim {

@@ -64,7 +64,8 @@ impl<T> Items<T> {
 
     pub(super) fn delete(&mut self, place: usize) -> T {
         let item = self.0.remove(place);
-        let (len, capacity) = (self.len(), self.0.capacity());
+        let len = self.len();
+        let capacity = self.0.capacity();
         // Only the root gets as small as an eighth.
         if size_of::<T>() > 0
             && (len < capacity / 8 || len + 1 == SPARSE && capacity > CAPACITY / 2)

@@ -117,7 +117,8 @@ impl<K: Packable> From<Vec<K>> for Packed<K> {
         }
 
         // Shrinking in place would keep the allocator's larger block.
-        (packed.tails, packed.long) = (packed.tails.clone(), packed.long.clone());
+        packed.tails = packed.tails.clone();
+        packed.long = packed.long.clone();
         packed
     }
 }
@@ -159,7 +160,8 @@ impl<K: Packable> Packed<K> {
         };
 
         let wanted = head(rest);
-        let (mut below, mut equal) = (0, 0);
+        let mut below = 0;
+        let mut equal = 0;
         for head in self.heads {
             below += u32::from(head < wanted);
             equal += u32::from(head == wanted);
@@ -177,7 +179,8 @@ impl<K: Packable> Packed<K> {
     ) -> Result<usize, usize> {
         let Range { mut start, mut end } = self.candidates(key);
         while start < end {
-            let (place, rest) = (start.midpoint(end), &key[self.prefix_len.into()..]);
+            let place = start.midpoint(end);
+            let rest = &key[self.prefix_len.into()..];
             let order = match self.long_at(place) {
                 Some(long) => compare(long),
                 // Padding makes the heads of `a` and `a\0` equal, so the lengths decide.
@@ -234,7 +237,8 @@ impl<K: Packable> Keys<K> for Packed<K> {
         let later = self.is_long & u64::MAX << place;
         self.is_long = self.is_long ^ later | later << 1;
         self.len += 1;
-        (self.heads[place], self.lens[place]) = (head(rest), 0);
+        self.heads[place] = head(rest);
+        self.lens[place] = 0;
 
         if let Some(long) = key.long() {
             self.is_long |= 1 << place;
@@ -243,7 +247,9 @@ impl<K: Packable> Keys<K> for Packed<K> {
             return;
         }
 
-        let (start, end, tail) = (self.tail_of(place).start, self.tails.len(), tail(rest));
+        let start = self.tail_of(place).start;
+        let end = self.tails.len();
+        let tail = tail(rest);
         self.lens[place] = rest.len() as u8;
         if !tail.is_empty() {
             reserve(&mut self.tails, tail.len());
@@ -254,7 +260,8 @@ impl<K: Packable> Keys<K> for Packed<K> {
     }
 
     fn remove(&mut self, place: usize) -> K {
-        let (key, len) = (self.at(place), usize::from(self.len));
+        let key = self.at(place);
+        let len = usize::from(self.len);
         if self.long_at(place).is_some() {
             self.long.remove(self.long_before(place));
             shrink(&mut self.long);
@@ -290,7 +297,8 @@ impl<K: Packable + TreeKey<Keys = Packed<K>>, V> Tree<K, V> {
         let keys = &keys[..keys.len().min(PREFETCHED)];
         let nodes = &mut [&*self.node; PREFETCHED][..keys.len()];
 
-        let (mut places, mut loaded) = ([0; PREFETCHED], 0);
+        let mut places = [0; PREFETCHED];
+        let mut loaded = 0;
         while matches!(nodes.first().map(|node| &node.body), Some(Body::Branch(_))) {
             for ((node, key), place) in nodes.iter().zip(keys).zip(&mut places) {
                 *place = node.child_of(*key);
