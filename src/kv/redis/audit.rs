@@ -98,7 +98,8 @@ fn flush(cx: &Context, spec: &Spec, words: &[&[u8]], result: &Outcome) -> Option
     if matches!(result, Err(Stop::Error(_))) {
         return None;
     }
-    let (mut record, is_step) = (by_redis_client(cx, Event::Flush), spec.name == "flushsome");
+    let mut record = by_redis_client(cx, Event::Flush);
+    let is_step = spec.name == "flushsome";
     record.is_left_to_front_end = is_step;
 
     let command = words.get(usize::from(is_step))?;

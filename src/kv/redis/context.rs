@@ -122,7 +122,8 @@ impl Room {
         if spool::is_diverting() {
             return spool::add_element(value);
         }
-        let (size, weight) = (value.size(), value.weight());
+        let size = value.size();
+        let weight = value.weight();
         budget::allocate(weight - VALUE);
         // The difference grows with the number of elements, each of which is an allocation.
         budget::work(2 * (weight - size));
@@ -511,7 +512,9 @@ impl Context<'_> {
     ) -> Outcome<()> {
         self.check_key(key)?;
         self.check_length(value.len())?;
-        let (at, source, most) = (self.at, self.source, self.limits.max_value_bytes);
+        let at = self.at;
+        let source = self.source;
+        let most = self.limits.max_value_bytes;
         let make = |_: Option<&_>, stamp| value::Value::new(source, value, stamp).marked_long(most);
         self.writing(key)?.with_event(event, |keys| keys.set(at, key, until, make));
         Ok(())
@@ -542,7 +545,8 @@ impl Context<'_> {
         parts: &[(usize, &[u8])],
     ) -> Outcome<()> {
         self.check_key(key)?;
-        let (at, limits) = (self.at, self.limits);
+        let at = self.at;
+        let limits = self.limits;
         let keys = self.writing(key)?;
         keys.with_event(event, |keys| keys.overwrite_parts(at, key, len, parts, limits));
         Ok(())
@@ -566,7 +570,8 @@ impl Context<'_> {
 
     /// Adds a keyspace event to a stream that the command has updated.
     pub fn stream_event(&mut self, event: &'static str, key: &[u8]) {
-        let (at, keys) = (self.at, self.keys_mut());
+        let at = self.at;
+        let keys = self.keys_mut();
         keys.with_event(event, |keys| keys.notify(at, key, Effect::StreamEvent));
     }
 
@@ -631,7 +636,9 @@ impl Context<'_> {
         event: &'static str,
         change: impl FnOnce(&mut Collection) -> Outcome<T>,
     ) -> Outcome<T> {
-        let (at, is_v6_or_newer, packs) = (self.at, !self.is_v5_or_older(), self.packs());
+        let at = self.at;
+        let is_v6_or_newer = !self.is_v5_or_older();
+        let packs = self.packs();
         let change = |collection: &mut Collection| {
             let is_new = !collection.exists();
             let result = change(collection);

@@ -324,7 +324,8 @@ impl<'a> Executor<'a> {
     /// Runs a body that is known to be well-formed.
     fn run(&mut self, body: &Body) {
         self.begin(body.unix_us);
-        let (source, mut number) = (self.cx.source, 0);
+        let source = self.cx.source;
+        let mut number = 0;
         body.for_each_group(&|part| source.slice_ref(part), PREFETCHED, |jobs| {
             self.prefetch(jobs);
             for job in jobs {
@@ -418,13 +419,14 @@ impl<'a> Executor<'a> {
             }
 
             if job.steps.len() >= LONG_PIPELINE && place.is_multiple_of(PREFETCHED) {
-                let (mut keys, end) =
-                    (KeyGroup::default(), job.steps.len().min(place + PREFETCHED));
+                let mut keys = KeyGroup::default();
+                let end = job.steps.len().min(place + PREFETCHED);
                 keys.add(&job.steps[place..end], &self.cx.keyspace.db0);
                 keys.load(&self.cx.keyspace.db0);
             }
 
-            let (step, start) = (&mut job.steps[place], self.out.len());
+            let step = &mut job.steps[place];
+            let start = self.out.len();
             let is_script = self.is_script(step);
             let (saved, unit) = self.begin_step(step, is_script);
             self.cx.caller = caller;
@@ -486,7 +488,8 @@ impl<'a> Executor<'a> {
     }
 
     fn transaction(&mut self, job: &mut Job<&[u8]>) -> End {
-        let (saved, start) = (self.save(), self.out.len());
+        let saved = self.save();
+        let start = self.out.len();
         let may_grow =
             job.calls().any(|call| call.flags().is_some_and(|flags| flags & GROW == GROW))
                 || job.calls().count() < job.steps.len()
@@ -693,7 +696,8 @@ impl<'a> Executor<'a> {
 
     fn dispatch(&mut self, call: &Call<&[u8]>, seed: u64) -> Outcome {
         let (spec, handler) = COMMANDS.get(call.words[0]).ok_or("ERR unknown command")?;
-        (self.cx.database, self.cx.random) = (call.database, seed);
+        self.cx.database = call.database;
+        self.cx.random = seed;
         self.cx.charge_v5(call.words.len())?;
 
         let is_counted = !spec.is(WRITE) && self.cx.caller != Caller::Script;
@@ -748,7 +752,8 @@ impl<'a> Executor<'a> {
     fn take_notices(&mut self) {
         self.cx.keyspace.take_notices(&mut self.notices);
         if self.notices.len() > v5::MAX_NOTICES && self.budget.is_none() {
-            (self.notices, self.has_lost_notices) = (Vec::new(), true);
+            self.notices = Vec::new();
+            self.has_lost_notices = true;
         }
     }
 

@@ -208,7 +208,8 @@ impl Area {
             [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
 
         let grid = self.covering_grid();
-        let (count, shift) = (1 << grid.bits, 2 * (BITS - grid.bits));
+        let count = 1 << grid.bits;
+        let shift = 2 * (BITS - grid.bits);
         // The highest coordinate has a slice of its own, which is searched with the last one.
         let with_edge = |slice: i64| slice..=slice + i64::from(slice == count - 1);
 

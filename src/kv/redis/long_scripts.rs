@@ -53,7 +53,9 @@ impl Overtime {
 
     /// Begins a script. Its start earns time too, because a transaction may hold very many.
     pub fn begin(mut self, cx: &Context, words: usize) -> Self {
-        (self.keys_before, self.allowed, self.granted) = (key_count(cx), words, 0);
+        self.keys_before = key_count(cx);
+        self.allowed = words;
+        self.granted = 0;
         if cx.users.lacks_grants(cx.principal) {
             self.left = Duration::ZERO;
         }
@@ -89,7 +91,8 @@ impl Overtime {
             return;
         }
         let time = (self.step * u32::try_from(calls).unwrap_or(u32::MAX)).min(self.left);
-        (self.left, self.granted) = (self.left - time, self.granted + calls);
+        self.left -= time;
+        self.granted += calls;
         #[cfg(test)]
         EARNED.set(EARNED.get() + time);
         lua::extend_time(time);

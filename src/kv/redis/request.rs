@@ -234,7 +234,9 @@ impl<'a> Envelope<'a> {
         }
 
         let mut input = Reader(input.0.strip_prefix(&[PREFIX])?);
-        let (session, seq, lowest_unanswered) = (input.number()?, input.number()?, input.number()?);
+        let session = input.number()?;
+        let seq = input.number()?;
+        let lowest_unanswered = input.number()?;
         let numbers = SessionSeq { session, seq, lowest_unanswered };
         Some(Self {
             principal,
@@ -489,7 +491,8 @@ impl<'a> Decoder<'a> {
 
     /// `words` is a buffer to reuse.
     fn call(&mut self, mut words: Vec<&'a [u8]>) -> Option<Call<&'a [u8]>> {
-        let (database, count) = (self.database()?, self.input.count().filter(|count| *count > 0)?);
+        let database = self.database()?;
+        let count = self.input.count().filter(|count| *count > 0)?;
         self.words = self.words.checked_sub(count)?;
 
         words.clear();
@@ -593,7 +596,8 @@ impl<'a> Body<'a> {
         let mut jobs = Vec::with_capacity(steps);
 
         while !decoder.input.0.is_empty() {
-            let (mut count, mut decoded) = (0, 0);
+            let mut count = 0;
+            let mut decoded = 0;
             while decoded < steps && !decoder.input.0.is_empty() {
                 if count == jobs.len() {
                     jobs.push(Job::empty());
@@ -660,7 +664,8 @@ impl<'a> Effects<'a> {
             let mut decoder = Decoder::new(input.0);
             let call = decoder.call(buffer)?;
             visit(number, &call)?;
-            (input, buffer) = (decoder.input, call.words);
+            input = decoder.input;
+            buffer = call.words;
         }
         Some(())
     }

@@ -138,7 +138,8 @@ pub fn decode_for(reply: &Reply, is_relayed: impl Fn(usize) -> bool) -> Option<V
     };
 
     let mut input = Reader(bytes);
-    let (revision, mut results) = (input.number()?, Vec::new());
+    let revision = input.number()?;
+    let mut results = Vec::new();
     while !input.0.is_empty() {
         // The jobs of a batch are mostly alike.
         let expected = results.last().map_or(1, |previous: &JobResult| previous.replies.len());

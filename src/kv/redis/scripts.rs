@@ -139,7 +139,8 @@ impl Recorder<'_, '_> {
             return Ok(Value::error(NEEDS_V6));
         }
 
-        let (is_write, room) = (flags & WRITE == WRITE, self.executor.cx.room);
+        let is_write = flags & WRITE == WRITE;
+        let room = self.executor.cx.room;
         let shortened = without_missing_keys(&self.executor.cx, call);
         let changes = self.executor.changes();
         if !is_write && !self.executor.cx.is_v5_or_older() {
@@ -272,7 +273,8 @@ impl Recorder<'_, '_> {
 
     fn evaluate(&mut self, call: &Call<&[u8]>, engine: &mut Engine) -> Outcome {
         let time = engine.time.as_mut().ok_or(SCRIPTS_OFF)?;
-        let (command, subject) = (call.words[0].to_ascii_lowercase(), call.words[1]);
+        let command = call.words[0].to_ascii_lowercase();
+        let subject = call.words[1];
         let name = match &command[..] {
             b"loadlibrary" => return self.load_library(subject, call.words[2], time),
             b"fcall" | b"fcall_ro" => return self.call_function(call, engine),

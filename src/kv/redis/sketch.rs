@@ -295,14 +295,18 @@ fn sigma(share: f64) -> f64 {
     if share == 1.0 {
         return f64::INFINITY;
     }
-    let (mut power, mut weight, mut sum) = (share, 1.0, share);
+
+    let mut power = share;
+    let mut weight = 1.0;
+    let mut sum = share;
     loop {
         power *= power;
         let next = sum + power * weight;
         if next == sum {
             return sum;
         }
-        (sum, weight) = (next, 2.0 * weight);
+        sum = next;
+        weight *= 2.0;
     }
 }
 
@@ -311,9 +315,13 @@ fn tau(share: f64) -> f64 {
     if share == 0.0 || share == 1.0 {
         return 0.0;
     }
-    let (mut root, mut weight, mut sum) = (share, 1.0, 1.0 - share);
+
+    let mut root = share;
+    let mut weight = 1.0;
+    let mut sum = 1.0 - share;
     loop {
-        (root, weight) = (root.sqrt(), weight / 2.0);
+        root = root.sqrt();
+        weight /= 2.0;
         let next = sum - (1.0 - root) * (1.0 - root) * weight;
         if next == sum {
             return sum / 3.0;

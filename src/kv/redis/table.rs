@@ -170,7 +170,8 @@ pub fn public_specs() -> impl Iterator<Item = &'static Spec> {
 
 /// The arity as in `COMMAND INFO`: the number of required words, negated if more may follow.
 pub fn arity(syntax: &str) -> i64 {
-    let (mut depth, mut count) = (0, 1);
+    let mut depth = 0;
+    let mut count = 1;
     for word in syntax.split_whitespace() {
         count += i64::from(depth == 0 && !word.starts_with('['));
         depth += word.matches('[').count();
@@ -234,7 +235,8 @@ impl Spec {
 
     /// The reply to a subcommand that the handler did not accept: the `HELP` text, or an error.
     pub fn unknown_subcommand(&self, words: &[impl AsRef<[u8]>]) -> Value {
-        let (command, name) = (self.name.to_ascii_uppercase(), words[1].as_ref());
+        let command = self.name.to_ascii_uppercase();
+        let name = words[1].as_ref();
         let is_help = name.eq_ignore_ascii_case(b"HELP");
         if is_help && words.len() == 2 {
             let lines = [

@@ -69,8 +69,7 @@ impl Trace {
             only_if_read_only: *only_if_read_only != 0,
         };
         let trace = Self { wanted, ..Self::default() };
-        let (database, words) = (call.database, words.to_vec());
-        Some((trace, Call { database, words }))
+        Some((trace, Call { database: call.database, words: words.to_vec() }))
     }
 
     /// Decides whether the script must not run.

@@ -97,7 +97,8 @@ impl<'a> Upload<'a> {
             return None;
         }
 
-        let (_unix_us, _seed) = (input.number()?, input.number()?);
+        let _unix_us = input.number()?;
+        let _seed = input.number()?;
         match input.byte()? {
             STORE => {
                 let name = Name::decode(&mut input)?;

@@ -68,7 +68,8 @@ pub(super) fn at_least(word: &[u8], least: i64, error: &'static str) -> Outcome<
 
 /// An integer whose sign can be reversed.
 pub(super) fn negatable(word: &[u8]) -> Outcome<i64> {
-    let (number, least, most) = (integer_arg(word)?, -i64::MAX, i64::MAX);
+    let number = integer_arg(word)?;
+    let (least, most) = (-i64::MAX, i64::MAX);
     if number < least {
         let error = format!("ERR value is out of range, value must between {least} and {most}");
         return Err(error.into());
@@ -239,7 +240,10 @@ impl<'a> Scan<'a> {
     const MAX_COUNT: i64 = 10_000;
 
     pub fn parse(words: Words<'a>, has_types: bool) -> Outcome<Self> {
-        let (mut options, mut pattern, mut count, mut kind) = (Options(words), &b"*"[..], 10, None);
+        let mut options = Options(words);
+        let mut pattern = &b"*"[..];
+        let mut count = 10;
+        let mut kind = None;
         while options.remain() {
             if let Some(value) = options.value("count") {
                 count = Some(integer_arg(value)?).filter(|count| *count > 0).ok_or(SYNTAX)?;

@@ -99,7 +99,10 @@ impl Field {
 
 fn fields(words: Words) -> Outcome<Vec<Field>> {
     budget::allocate(48 * words.len());
-    let (mut options, mut overflow, mut fields) = (Options(words), Overflow::Wrap, Vec::new());
+    let mut options = Options(words);
+    let mut overflow = Overflow::Wrap;
+    let mut fields = Vec::new();
+
     while options.remain() {
         if let Some([kind, place]) = options.take("get") {
             fields.push(Field::parse(kind, place, overflow)?);
@@ -122,7 +125,8 @@ fn fields(words: Words) -> Outcome<Vec<Field>> {
 }
 
 fn bitfield(cx: &mut Context, words: Words) -> Outcome {
-    let (key, fields) = (words[1], fields(&words[2..])?);
+    let key = words[1];
+    let fields = fields(&words[2..])?;
     let written = fields.iter().filter(|field| field.action != Action::Get);
     let len = written.map(|field| field.places().end).max();
     if len.is_some() && is(words[0], "bitfield_ro") {
@@ -131,7 +135,8 @@ fn bitfield(cx: &mut Context, words: Words) -> Outcome {
 
     let padded = cx.padded_length(key, len.unwrap_or(0))?;
     // The bytes that differ from the stored ones, by their places.
-    let (old, mut changed) = (cx.string(key)?, BTreeMap::new());
+    let old = cx.string(key)?;
+    let mut changed = BTreeMap::new();
     let replies = cx.room.collect(fields.iter().map(|field| {
         let mut stored = old.map_or(Vec::new(), |old| old.read(field.places()));
         stored.resize(field.places().len(), 0);

@@ -36,7 +36,8 @@ pub(super) fn bit(bytes: &[u8], offset: usize) -> bool {
 }
 
 pub(super) fn set_bit(bytes: &mut [u8], offset: usize, is_set: bool) {
-    let (byte, mask) = (&mut bytes[offset / 8], 0x80 >> (offset % 8));
+    let byte = &mut bytes[offset / 8];
+    let mask = 0x80 >> (offset % 8);
     *byte = if is_set { *byte | mask } else { *byte & !mask };
 }
 
@@ -52,7 +53,8 @@ fn getbit(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn setbit(cx: &mut Context, words: Words) -> Outcome {
-    let (key, offset) = (words[1], offset(words[2], 1)?);
+    let key = words[1];
+    let offset = offset(words[2], 1)?;
     let is_set = match words[3] {
         b"0" | b"1" => words[3] == b"1",
         _ => return Err("ERR bit is not an integer or out of range".into()),

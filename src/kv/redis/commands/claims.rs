@@ -53,7 +53,8 @@ fn summary(cx: &Context, stream: &Collection, group: &[u8]) -> Outcome {
 }
 
 fn xpending(cx: &mut Context, words: Words) -> Outcome {
-    let (group, mut options) = (words[2], Options(&words[3..]));
+    let group = words[2];
+    let mut options = Options(&words[3..]);
     match words.len() {
         3 => return summary(cx, &stream_with_group(cx, words)?.0, group),
         6..=9 => {}
@@ -64,10 +65,12 @@ fn xpending(cx: &mut Context, words: Words) -> Outcome {
     let [start, end, count, consumer @ ..] = options.0 else {
         return Err(SYNTAX.into());
     };
-    let (count, ids) = (integer_arg(count)?.max(0) as usize, interval(start, end)?);
+    let count = integer_arg(count)?.max(0) as usize;
+    let ids = interval(start, end)?;
 
     let (stream, _) = stream_with_group(cx, words)?;
-    let (mut found, mut room) = (Vec::new(), cx.room);
+    let mut found = Vec::new();
+    let mut room = cx.room;
     for id in stream.pending_ids(group, consumer.first().copied(), ids) {
         if found.len() == count {
             break;
@@ -76,8 +79,8 @@ fn xpending(cx: &mut Context, words: Words) -> Outcome {
         let pending = stream.pending(group, id).unwrap_or_default();
         let idle = idle_ms(&pending, cx.unix_ms);
         if idle >= min_idle {
-            let (consumer, deliveries) =
-                (Value::copied(&pending.consumer), pending.deliveries as i64);
+            let consumer = Value::copied(&pending.consumer);
+            let deliveries = pending.deliveries as i64;
             let line =
                 Value::Array(vec![id.into(), consumer, Value::Int(idle), Value::Int(deliveries)]);
             room.push(&mut found, line)?;
@@ -234,8 +237,10 @@ fn xautoclaim(cx: &mut Context, words: Words) -> Outcome {
     const ATTEMPTS: usize = 10;
 
     let min_idle = integer(words[4]).ok_or("ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
-    let (start, mut options, mut count, mut just_id) =
-        (start_id(words[5])?, Options(&words[6..]), 100, false);
+    let start = start_id(words[5])?;
+    let mut options = Options(&words[6..]);
+    let mut count = 100;
+    let mut just_id = false;
     while options.remain() {
         if options.flag("justid") {
             just_id = true;

@@ -102,7 +102,8 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
         return Err("ERR GT and LT options at the same time are not compatible".into());
     }
 
-    let (key, at) = (words[1], cx.at);
+    let key = words[1];
+    let at = cx.at;
     let new = unit.left_ms(words[2], cx.unix_ms, &text(words[0]).to_ascii_lowercase())?;
     let is_refused = match cx.until(key)?.map(|until| left_ms(cx, until)) {
         None => true,
@@ -118,7 +119,8 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
 }
 
 fn persist(cx: &mut Context, words: Words) -> Outcome {
-    let (key, at) = (words[1], cx.at);
+    let key = words[1];
+    let at = cx.at;
     let expires = cx.until(key)?.is_some_and(|until| until != Until::Deleted);
     Ok(Value::flag(expires && cx.writing(key)?.set_until(at, key, Until::Deleted)))
 }

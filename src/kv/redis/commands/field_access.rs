@@ -38,7 +38,10 @@ struct Arguments<'a> {
 
 impl<'a> Arguments<'a> {
     fn parse(cx: &Context, words: Words<'a>, sets: bool) -> Outcome<Self> {
-        let (mut rest, mut ttl, mut exist, mut fields) = (&words[2..], None, None, None);
+        let mut rest = &words[2..];
+        let mut ttl = None;
+        let mut exist = None;
+        let mut fields = None;
         let (flag, flag_ttl) = match sets {
             true => ("KEEPTTL", Ttl::Keep),
             false => ("PERSIST", Ttl::Remove),
@@ -132,7 +135,8 @@ fn hgetex(cx: &mut Context, words: Words) -> Outcome {
 
 fn hsetex(cx: &mut Context, words: Words) -> Outcome {
     let Arguments { ttl, exist, fields } = Arguments::parse(cx, words, true)?;
-    let (pairs, ttl) = (fields.as_chunks::<2>().0, ttl.unwrap_or(Ttl::Remove));
+    let pairs = fields.as_chunks::<2>().0;
+    let ttl = ttl.unwrap_or(Ttl::Remove);
 
     cx.expire_fields(words[1], pairs.iter().map(|[name, _]| *name));
     cx.update(words[1], Kind::Hash, "hset", |hash| {

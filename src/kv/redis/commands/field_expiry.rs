@@ -83,7 +83,7 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
     };
 
     let event = if left > 0 { "hexpire" } else { "hdel" };
-    change_each(cx, (words[1], names), event, |hash, name| {
+    change_each(cx, words[1], names, event, |hash, name| {
         if !is_allowed(hash.field_end(name)) {
             CONDITION_FAILED
         } else if left > 0 {
@@ -99,7 +99,7 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
 fn persist(cx: &mut Context, words: Words) -> Outcome {
     cx.read_fields(words[1], Kind::Hash, &[])?;
     let names = names(&words[2..], BAD_COUNT)?;
-    change_each(cx, (words[1], names), "hpersist", |hash, name| {
+    change_each(cx, words[1], names, "hpersist", |hash, name| {
         if hash.persist_field(name) { DONE } else { NO_TTL }
     })
 }
@@ -107,7 +107,8 @@ fn persist(cx: &mut Context, words: Words) -> Outcome {
 /// Calls `change` for each named field that exists, and replies with the results.
 fn change_each(
     cx: &mut Context,
-    (key, names): (&[u8], Words),
+    key: &[u8],
+    names: Words,
     event: &'static str,
     mut change: impl FnMut(&mut Collection, &[u8]) -> i64,
 ) -> Outcome {

@@ -36,7 +36,8 @@ const ENTRY_BYTES: usize = 256;
 fn put(cx: &mut Context, words: Words) -> Outcome {
     cx.allow_admin()?;
 
-    let (payload, policy) = (words[1], shown(words[2]).to_ascii_lowercase());
+    let payload = words[1];
+    let policy = shown(words[2]).to_ascii_lowercase();
     let mut all = match &policy[..] {
         b"flush" => Libraries::default(),
         b"append" | b"replace" => cx.keyspace.libraries.clone(),
@@ -55,7 +56,8 @@ fn put(cx: &mut Context, words: Words) -> Outcome {
     let new = Libraries::from_dump(payload);
     let new = new.ok_or("ERR DUMP payload version or checksum are wrong")?;
 
-    let (entries, before) = (new.len() + new.function_count(), all.function_count());
+    let entries = new.len() + new.function_count();
+    let before = all.function_count();
     if policy == b"replace" {
         for library in new.iter() {
             all.remove(library.name.as_bytes());
@@ -124,7 +126,9 @@ fn stats(cx: &mut Context, _: Words) -> Outcome {
 }
 
 fn list(cx: &mut Context, words: Words) -> Outcome {
-    let (mut has_code, mut pattern, mut options) = (false, None, words[1..].iter());
+    let mut has_code = false;
+    let mut pattern = None;
+    let mut options = words[1..].iter();
     while let Some(option) = options.next() {
         if !has_code && option.eq_ignore_ascii_case(b"withcode") {
             has_code = true;
@@ -143,7 +147,8 @@ fn list(cx: &mut Context, words: Words) -> Outcome {
         allow_code(cx)?;
     }
 
-    let (mut room, mut replies) = (cx.room, Vec::new());
+    let mut room = cx.room;
+    let mut replies = Vec::new();
     for library in cx.keyspace.libraries.iter() {
         budget::work(100 + 20 * library.name.len());
         budget::check()?;

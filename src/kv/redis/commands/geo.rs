@@ -49,7 +49,10 @@ pub(super) fn position_reply(position: Position) -> Value {
 }
 
 fn geoadd(cx: &mut Context, words: Words) -> Outcome {
-    let (mut options, mut nx, mut xx, mut ch) = (Options(&words[2..]), false, false, false);
+    let mut options = Options(&words[2..]);
+    let mut nx = false;
+    let mut xx = false;
+    let mut ch = false;
     loop {
         if options.flag("nx") {
             nx = true;

@@ -60,7 +60,8 @@ struct Read<'a> {
 
 impl<'a> Read<'a> {
     fn parse(cx: &Context, words: Words<'a>, in_group: bool) -> Outcome<Self> {
-        let (mut options, mut read) = (Options(&words[1..]), Self::default());
+        let mut options = Options(&words[1..]);
+        let mut read = Self::default();
         let only_in_group = |name| match in_group {
             true => Ok(()),
             false => Err(format!(
@@ -160,7 +161,9 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
         positions.push((stream, position));
     }
 
-    let (mut found, mut room, mut page) = (Vec::new(), cx.room, Page::new(cx));
+    let mut found = Vec::new();
+    let mut room = cx.room;
+    let mut page = Page::new(cx);
     for (key, (stream, position)) in read.keys.iter().zip(&positions) {
         let wanted = stream.entries(after(stream, *position, read.count));
         let count = page.count_entries(wanted.map(|(_, fields)| Some(fields)));
@@ -241,7 +244,8 @@ fn to_deliver(
     [group, consumer]: [&[u8]; 2],
     word: &[u8],
     last: Id,
-    (most, page): (usize, &mut Page),
+    most: usize,
+    page: &mut Page,
 ) -> Outcome<Vec<Id>> {
     Ok(match word {
         b">" => {
@@ -263,10 +267,14 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
     let [name, consumer] = read.reader.ok_or("ERR Missing GROUP option for XREADGROUP")?;
     check_name(consumer)?;
 
-    let (mut found, mut deliveries, mut room) = (Vec::new(), Vec::new(), cx.room);
+    let mut found = Vec::new();
+    let mut deliveries = Vec::new();
+    let mut room = cx.room;
     // If a key is listed twice, the second read continues after the entries of the first.
-    let (mut reached, mut page) = (std::collections::BTreeMap::new(), Page::new(cx));
-    let (mut growth, pending_size) = (0, pending_size(name, consumer));
+    let mut reached = std::collections::BTreeMap::new();
+    let mut page = Page::new(cx);
+    let mut growth = 0;
+    let pending_size = pending_size(name, consumer);
 
     for (key, word) in read.keys.iter().zip(read.ids) {
         cx.writing(key)?;
@@ -287,7 +295,7 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
             let slots = cx.growth_left().saturating_sub(growth) / pending_size;
             most = most.min(slots.saturating_sub(1).max(1));
         }
-        let ids = to_deliver(&stream, [name, consumer], word, *last, (most, &mut page))?;
+        let ids = to_deliver(&stream, [name, consumer], word, *last, most, &mut page)?;
         cx.charge_v5((10 + pending_size / 64) * ids.len())?;
 
         let is_listed = is_repeated || !ids.is_empty();
@@ -368,7 +376,9 @@ fn check_group_id(cx: &Context, word: &[u8]) -> Outcome<()> {
 
 /// The options of `XGROUP CREATE` and `XGROUP SETID`: `MKSTREAM` and `ENTRIESREAD`.
 fn group_options(words: Words, is_new: bool) -> Outcome<(bool, Option<u64>)> {
-    let (mut options, mut creates, mut read) = (Options(&words[5..]), false, None);
+    let mut options = Options(&words[5..]);
+    let mut creates = false;
+    let mut read = None;
     while options.remain() {
         if is_new && options.flag("mkstream") {
             creates = true;
@@ -406,18 +416,22 @@ fn xgroup(cx: &mut Context, words: Words) -> Outcome {
         return unknown_subcommand(cx, words);
     };
 
-    let (key, name, is_new) = (words[2], words[3], event == "xgroup-create");
+    let key = words[2];
+    let name = words[3];
+    let is_new = event == "xgroup-create";
     let (creates, read) =
         if words.len() > 5 { group_options(words, is_new)? } else { (false, None) };
     words[3..].iter().try_for_each(|name| check_name(name))?;
 
-    let (now_ms, is_v5_or_older) = (cx.unix_ms as u64, cx.is_v5_or_older());
+    let now_ms = cx.unix_ms as u64;
+    let is_v5_or_older = cx.is_v5_or_older();
     cx.update(key, Kind::Stream, event, |stream| {
         if !stream.exists() && !creates {
             return Err(NO_STREAM.into());
         }
 
-        let (exists, counters) = (stream.group(name).is_some(), stream.counters());
+        let exists = stream.group(name).is_some();
+        let counters = stream.counters();
         let reply = match event {
             "xgroup-destroy" if !stream.remove_group(name) => return Ok(Value::Int(0)),
             "xgroup-destroy" => Value::Int(1),

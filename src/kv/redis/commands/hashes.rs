@@ -98,11 +98,11 @@ fn hgetall(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn hkeys(cx: &mut Context, words: Words) -> Outcome {
-    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|field| field.0))
+    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|(name, _)| name))
 }
 
 fn hvals(cx: &mut Context, words: Words) -> Outcome {
-    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|field| field.1))
+    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|(_, value)| value))
 }
 
 fn hincrby(cx: &mut Context, words: Words) -> Outcome {
@@ -155,7 +155,8 @@ fn hrandfield(cx: &mut Context, words: Words) -> Outcome {
 /// Removes `NOVALUES` from the options of `HSCAN`, and returns whether it was there. Every other
 /// option has one argument, which may be that word.
 fn take_novalues(options: &mut Vec<&[u8]>) -> bool {
-    let (before, mut is_argument) = (options.len(), false);
+    let before = options.len();
+    let mut is_argument = false;
     options.retain(|word| {
         let is_flag = !is_argument && is(word, "novalues");
         is_argument = !is_argument && !is_flag;
@@ -166,7 +167,8 @@ fn take_novalues(options: &mut Vec<&[u8]>) -> bool {
 
 /// `HSCAN` and `SSCAN`. A small collection is one page, as in Redis.
 pub(super) fn scan(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
-    let (cursor, all) = (cursor(words[2])?, cx.read(words[1], kind)?);
+    let cursor = cursor(words[2])?;
+    let all = cx.read(words[1], kind)?;
     if !all.exists() {
         return Ok(Scan::reply(0, Vec::new()));
     }

@@ -100,7 +100,8 @@ fn pfmerge(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn pfdebug(cx: &mut Context, words: Words) -> Outcome {
-    let (action, key) = (words[1], words[2]);
+    let action = words[1];
+    let key = words[2];
     let mut sketch = load(cx, key)?.ok_or("ERR The specified key does not exist")?;
     if is(action, "encoding") {
         let name = if sketch.is_dense() { "dense" } else { "sparse" };

@@ -64,7 +64,8 @@ fn transferable(cx: &Context, from: &[u8], database: u8) -> Outcome<Option<(valu
 }
 
 fn rename(cx: &mut Context, words: Words) -> Outcome {
-    let (from, to, replaces) = (words[1], words[2], is(words[0], "rename"));
+    let (from, to) = (words[1], words[2]);
+    let replaces = is(words[0], "rename");
     let (value, until) = transferable(cx, from, cx.database)?.ok_or(NO_KEY)?;
     let moves = from != to && (replaces || !cx.exists(to)?);
     if moves {
@@ -77,7 +78,8 @@ fn rename(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn move_key(cx: &mut Context, words: Words) -> Outcome {
-    let (key, target) = (words[1], database(words[2])?);
+    let key = words[1];
+    let target = database(words[2])?;
     if target == cx.database {
         return Err(SAME.into());
     }
@@ -98,7 +100,9 @@ fn move_key(cx: &mut Context, words: Words) -> Outcome {
 
 fn copy(cx: &mut Context, words: Words) -> Outcome {
     let (from, to) = (words[1], words[2]);
-    let (mut options, mut target, mut replaces) = (Options(&words[3..]), cx.database, false);
+    let mut options = Options(&words[3..]);
+    let mut target = cx.database;
+    let mut replaces = false;
     while options.remain() {
         if options.flag("replace") {
             replaces = true;
@@ -149,12 +153,12 @@ fn encoding(value: &value::Value) -> &'static str {
         Kind::Set if super::sets::integers(&all).is_some() => "intset",
         Kind::Hash
             if all.len() <= 512
-                && all.fields().all(|field| is_short(field.0) && is_short(field.1)) =>
+                && all.fields().all(|(name, value)| is_short(name) && is_short(value)) =>
         {
             all.first_field_end().map_or("listpack", |_| "listpackex")
         }
         Kind::SortedSet
-            if all.len() <= 128 && all.scored(0..128).all(|scored| is_short(scored.0)) =>
+            if all.len() <= 128 && all.scored(0..128).all(|(member, _)| is_short(member)) =>
         {
             "listpack"
         }

@@ -78,7 +78,8 @@ fn keys_from(map: &Map, rank: usize) -> impl Iterator<Item = (MapKey, &value::Va
 
 /// The keys with these ranks that pass the filters.
 fn matching(cx: &Context, map: &Map, ranks: Range<usize>, scan: &Scan) -> Outcome<Vec<Value>> {
-    let (mut found, mut room) = (Vec::new(), cx.room);
+    let mut found = Vec::new();
+    let mut room = cx.room;
     for (key, value) in keys_from(map, ranks.start).take(ranks.len()) {
         cx.charge_v5(1 + key.len() / 64)?;
         if cx.is_live(value)?
@@ -108,8 +109,8 @@ pub(crate) fn hash_of(key: &[u8]) -> u64 {
 
 /// The rank of a cursor's key; that of the first key if it is not found.
 fn locate(cx: &Context, map: &Map, ranks: &Range<usize>, cursor: u64) -> Outcome<usize> {
-    let (bucket, hash) =
-        ((cursor >> HASH_BITS) as usize * BUCKET % PERIOD, cursor % (1 << HASH_BITS));
+    let bucket = (cursor >> HASH_BITS) as usize * BUCKET % PERIOD;
+    let hash = cursor % (1 << HASH_BITS);
     for margin in MARGINS.into_iter().filter(|_| cursor != 0) {
         for near in (ranks.start + bucket..ranks.end + margin).step_by(PERIOD) {
             let start = near.saturating_sub(margin).max(ranks.start);
@@ -127,7 +128,8 @@ fn locate(cx: &Context, map: &Map, ranks: &Range<usize>, cursor: u64) -> Outcome
 
 /// The reply to `SCAN` with these arguments, and the next key.
 fn page(cx: &Context, from: &[u8], words: Words) -> Outcome<(Value, Value)> {
-    let (cursor, scan) = (cursor(words[0])?, Scan::parse(&words[1..], true)?);
+    let cursor = cursor(words[0])?;
+    let scan = Scan::parse(&words[1..], true)?;
     let (map, ranks) = candidates(cx, &scan.pattern)?;
 
     let known = cx.script_cursor.as_ref().filter(|_| cx.caller == Caller::Script);
@@ -245,8 +247,10 @@ fn flush(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn flush_some(cx: &mut Context, words: Words) -> Outcome {
-    let (databases, mut left) = (flushed(cx, words[1])?, MAX_DELETED);
+    let databases = flushed(cx, words[1])?;
+    let mut left = MAX_DELETED;
     cx.charge_v5(10 * left)?;
+
     // The step must fit the smallest budget, or a flush could never finish.
     let mut bytes_left = if !cx.is_v5_or_older() { FLUSH_BYTES } else { isize::MAX };
     for database in databases.clone() {

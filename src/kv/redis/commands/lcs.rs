@@ -18,13 +18,15 @@ fn runs(a: &[u8], b: &[u8]) -> Vec<Run> {
     let mut longest = vec![0_u32; (a.len() + 1) * width];
     for (i, x) in a.iter().enumerate() {
         for (j, y) in b.iter().enumerate() {
-            let (above, cell) = (i * width + j, (i + 1) * width + j + 1);
+            let above = i * width + j;
+            let cell = (i + 1) * width + j + 1;
             longest[cell] =
                 if x == y { longest[above] + 1 } else { longest[above + 1].max(longest[cell - 1]) };
         }
     }
 
-    let (mut i, mut j, mut runs) = (a.len(), b.len(), Vec::<Run>::new());
+    let (mut i, mut j) = (a.len(), b.len());
+    let mut runs = Vec::<Run>::new();
     while i > 0 && j > 0 {
         if a[i - 1] == b[j - 1] {
             let continued = runs.pop_if(|run| (run.0, run.1) == (i, j));
@@ -46,8 +48,13 @@ fn lcs(cx: &mut Context, words: Words) -> Outcome {
         }
     }
 
-    let (a, b, mut options) = (cx.bytes(words[1])?, cx.bytes(words[2])?, Options(&words[3..]));
-    let (mut only_length, mut indexes, mut with_lengths, mut shortest) = (false, false, false, 0);
+    let (a, b) = (cx.bytes(words[1])?, cx.bytes(words[2])?);
+
+    let mut options = Options(&words[3..]);
+    let mut only_length = false;
+    let mut indexes = false;
+    let mut with_lengths = false;
+    let mut shortest = 0;
     while options.remain() {
         if options.flag("len") {
             only_length = true;

@@ -74,7 +74,8 @@ fn pushx(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
 fn take(cx: &mut Context, key: &[u8], count: usize, is_right: bool) -> Outcome<Option<Vec<Value>>> {
     let room = cx.room;
     cx.update(key, Kind::List, if is_right { "rpop" } else { "lpop" }, |list| {
-        let (ranks, exists) = (end_ranks(list.len(), count, is_right), list.exists());
+        let ranks = end_ranks(list.len(), count, is_right);
+        let exists = list.exists();
         let taken = room.strings(directed(list.elements(ranks.clone()), is_right))?;
         list.splice(ranks, None);
         Ok(exists.then_some(taken))
@@ -97,7 +98,8 @@ fn pop(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
 }
 
 fn blocking_pop(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
-    let (keys, timeout) = (&words[1..words.len() - 1], timeout(cx, words[words.len() - 1])?);
+    let keys = &words[1..words.len() - 1];
+    let timeout = timeout(cx, words[words.len() - 1])?;
     for key in keys {
         if !cx.skips(key, Kind::List)?
             && let Some(element) = take_one(cx, key, is_right)?
@@ -125,18 +127,14 @@ fn lmpop(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn blmpop(cx: &mut Context, words: Words) -> Outcome {
-    let (pop, timeout) = (MultiPop::parse(&words[2..], ["left", "right"])?, timeout(cx, words[1])?);
+    let pop = MultiPop::parse(&words[2..], ["left", "right"])?;
+    let timeout = timeout(cx, words[1])?;
     pop_first(cx, &pop)?
         .map_or_else(|| cx.block(Kind::List, pop.keys, timeout, Value::NullArray), Ok)
 }
 
 /// Moves an element between the keys `words[1]` and `words[2]`.
-fn transfer(
-    cx: &mut Context,
-    words: Words,
-    (from, to): (bool, bool),
-    wait: Option<&&[u8]>,
-) -> Outcome {
+fn transfer(cx: &mut Context, words: Words, from: bool, to: bool, wait: Option<&&[u8]>) -> Outcome {
     let timeout = wait.map(|word| timeout(cx, word)).transpose()?;
     let (source, destination) = (words[1], words[2]);
     let list = match cx.skips(source, Kind::List)? {
@@ -160,11 +158,11 @@ fn transfer(
 
 fn lmove(cx: &mut Context, words: Words) -> Outcome {
     let side = |word| ["left", "right"].iter().position(|name| is(word, name)).ok_or(SYNTAX);
-    transfer(cx, words, (side(words[3])? == 1, side(words[4])? == 1), words.get(5))
+    transfer(cx, words, side(words[3])? == 1, side(words[4])? == 1, words.get(5))
 }
 
 fn rpoplpush(cx: &mut Context, words: Words) -> Outcome {
-    transfer(cx, words, (RIGHT, LEFT), words.get(3))
+    transfer(cx, words, RIGHT, LEFT, words.get(3))
 }
 
 /// The rank of an index, which counts from the end if it is negative.
@@ -191,7 +189,8 @@ fn lset(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn lrange(cx: &mut Context, words: Words) -> Outcome {
-    let (bounds, list) = (two_integers(words[2], words[3])?, cx.read(words[1], Kind::List)?);
+    let bounds = two_integers(words[2], words[3])?;
+    let list = cx.read(words[1], Kind::List)?;
     cx.array_of(list.elements(ranks(bounds, list.len())))
 }
 
@@ -212,7 +211,8 @@ fn positions<'a>(
     cx: &'a Context,
     list: &'a Collection,
     wanted: &'a [u8],
-    (within, is_right): (usize, bool),
+    within: usize,
+    is_right: bool,
 ) -> impl Iterator<Item = Outcome<usize>> + 'a {
     let ranks = end_ranks(list.len(), within, is_right);
     let elements = directed(ranks.clone(), is_right).zip(directed(list.elements(ranks), is_right));
@@ -225,7 +225,7 @@ fn positions<'a>(
 fn linsert(cx: &mut Context, words: Words) -> Outcome {
     let after = ["before", "after"].iter().position(|name| is(words[2], name)).ok_or(SYNTAX)?;
     let list = cx.read(words[1], Kind::List)?;
-    let Some(pivot) = positions(cx, &list, words[3], (usize::MAX, LEFT)).next().transpose()? else {
+    let Some(pivot) = positions(cx, &list, words[3], usize::MAX, LEFT).next().transpose()? else {
         return Ok(Value::Int(-i64::from(list.exists())));
     };
     drop(list);
@@ -242,8 +242,9 @@ pub(super) fn unlimited_if_zero(limit: usize) -> usize {
 }
 
 fn lrem(cx: &mut Context, words: Words) -> Outcome {
-    let (count, list) = (integer_arg(words[2])?, cx.read(words[1], Kind::List)?);
-    let found = positions(cx, &list, words[3], (usize::MAX, count < 0));
+    let count = integer_arg(words[2])?;
+    let list = cx.read(words[1], Kind::List)?;
+    let found = positions(cx, &list, words[3], usize::MAX, count < 0);
     let found = found.take(unlimited_if_zero(count.unsigned_abs() as usize));
 
     let mut runs = Vec::<std::ops::Range<usize>>::new();
@@ -268,7 +269,10 @@ fn lrem(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn lpos(cx: &mut Context, words: Words) -> Outcome {
-    let (mut options, mut rank, mut count, mut within) = (Options(&words[3..]), 1, None, 0);
+    let mut options = Options(&words[3..]);
+    let mut rank = 1;
+    let mut count = None;
+    let mut within = 0;
     while options.remain() {
         if let Some(value) = options.value("rank") {
             rank = if cx.is_v5_or_older() { integer_arg(value)? } else { negatable(value)? };
@@ -287,11 +291,13 @@ fn lpos(cx: &mut Context, words: Words) -> Outcome {
         }
     }
 
-    let (list, skip) = (cx.read(words[1], Kind::List)?, rank.unsigned_abs() as usize - 1);
-    let found = positions(cx, &list, words[2], (unlimited_if_zero(within), rank < 0));
+    let list = cx.read(words[1], Kind::List)?;
+    let skip = rank.unsigned_abs() as usize - 1;
+    let found = positions(cx, &list, words[2], unlimited_if_zero(within), rank < 0);
     let found = found.take(skip.saturating_add(count.map_or(1, unlimited_if_zero)));
 
-    let (mut room, mut reply) = (cx.room, Ok(Vec::new()));
+    let mut room = cx.room;
+    let mut reply = Ok(Vec::new());
     for (number, rank) in found.enumerate() {
         let rank = Value::count(rank?);
         // The search goes on after an error: at cluster version 5, too much work takes precedence.

@@ -37,7 +37,8 @@ fn set(cx: &mut Context, words: Words) -> Outcome {
     cx.allow_admin()?;
 
     let eviction = &cx.keyspace.eviction;
-    let (mut maxmemory, mut policy) = (eviction.maxmemory, eviction.policy());
+    let mut maxmemory = eviction.maxmemory;
+    let mut policy = eviction.policy();
     for [name, value] in pairs(words)? {
         match *name {
             b"maxmemory" => {

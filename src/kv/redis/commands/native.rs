@@ -84,7 +84,9 @@ fn write(cx: &mut Context, words: Words) -> Outcome {
     cx.limits.check_op(&op).map_err(refusal)?;
     authorize(cx, |authorizer| authorizer.op(&op))?;
 
-    let (at, source, limits) = (cx.at, cx.source, cx.limits);
+    let at = cx.at;
+    let source = cx.source;
+    let limits = cx.limits;
     let reply = cx.keys_mut().execute(at, source, op, limits);
     encoded(cx, reply)
 }
@@ -102,7 +104,9 @@ fn read(cx: &mut Context, words: Words) -> Outcome {
     checked.map_err(refusal)?;
     authorize(cx, |authorizer| authorizer.query(&query))?;
 
-    let (at, limits, room) = (cx.at, cx.limits, cx.room.0);
+    let at = cx.at;
+    let limits = cx.limits;
+    let room = cx.room.0;
     let keys = cx.keys_mut();
     let reply = match &query {
         Query::Get { key } => {

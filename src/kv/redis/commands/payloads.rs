@@ -70,12 +70,14 @@ struct Builder<'a, 'b> {
 
 impl Builder<'_, '_> {
     fn add(&mut self, row_type: RowType, row: &[&[u8]]) -> Result<(), String> {
-        let (cx, new) = (self.cx, || Collection::new(row_type.kind()));
-        let (all, longest) =
-            (self.collection.get_or_insert_with(new), row.iter().map(|word| word.len()));
+        let cx = self.cx;
+        let new = || Collection::new(row_type.kind());
+        let all = self.collection.get_or_insert_with(new);
+
+        let lengths = row.iter().map(|word| word.len());
         let longest = match row_type {
-            RowType::Stream => longest.skip(1).sum(),
-            _ => longest.max().unwrap_or(0),
+            RowType::Stream => lengths.skip(1).sum(),
+            _ => lengths.max().unwrap_or(0),
         };
         cx.limits.check_value("an element", longest)?;
 
@@ -147,7 +149,8 @@ fn decode(cx: &Context, payload: &[u8]) -> Outcome<Option<value::Value>> {
 }
 
 fn restore(cx: &mut Context, words: Words) -> Outcome {
-    let (key, mut options) = (words[1], Options(&words[4..]));
+    let key = words[1];
+    let mut options = Options(&words[4..]);
     let [mut replaces, mut is_absolute, mut has_idle_time, mut has_frequency] = [false; 4];
     // Eviction counts a restored key as just used, so its former uses are only checked.
     while options.remain() {

@@ -62,7 +62,9 @@ fn receivers(
 }
 
 fn publish(cx: &mut Context, words: Words) -> Outcome {
-    let (channel, message, at) = (words[1], words[2], cx.at);
+    let channel = words[1];
+    let message = words[2];
+    let at = cx.at;
     let origin = allow(cx, Right::Write, channel)?;
     let refusal = |why| Stop::Refused(format!("ERR {why}"));
     cx.limits.check_value("the message", channel.len() + message.len()).map_err(refusal)?;
@@ -130,6 +132,7 @@ fn report(cx: &mut Context, words: Words) -> Outcome {
     let (node, report) = two_integers(words[1], words[2])?;
     let counts = words[4..].as_chunks::<2>().0.iter();
     let counts = counts.map(|[name, count]| (*name, integer(count).unwrap_or(0).max(0) as u64));
-    let (id, is_first) = ((node as u64, report as u64), words[3] == b"1");
-    Ok(Value::flag(cx.state.subscribers.report(id, is_first, counts, cx.at.time_ms)))
+    let is_first = words[3] == b"1";
+    let subscribers = &mut cx.state.subscribers;
+    Ok(Value::flag(subscribers.report(node as u64, report as u64, is_first, counts, cx.at.time_ms)))
 }

@@ -149,7 +149,9 @@ fn select(
     is_stored: bool,
 ) -> Outcome<Selection> {
     let (mut by, mut is_reversed) = fixed.unzip();
-    let (mut options, mut with_scores, mut limit) = (Options(&words[3..]), false, (0, -1));
+    let mut options = Options(&words[3..]);
+    let mut with_scores = false;
+    let mut limit = (0, -1);
     while options.remain() {
         if !is_stored && options.flag("withscores") {
             with_scores = true;
@@ -166,7 +168,8 @@ fn select(
         }
     }
 
-    let (by, is_reversed) = (by.unwrap_or(By::Rank), is_reversed.unwrap_or(false));
+    let by = by.unwrap_or(By::Rank);
+    let is_reversed = is_reversed.unwrap_or(false);
     if limit.1 != -1 && by == By::Rank {
         return Err(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or \
@@ -180,7 +183,8 @@ fn select(
 
     let is_swapped = is_reversed && by != By::Rank;
     let (min, max) = if is_swapped { (words[2], words[1]) } else { (words[1], words[2]) };
-    let (interval, set) = (Interval::parse(min, max, by)?, cx.read(words[0], SORTED)?);
+    let interval = Interval::parse(min, max, by)?;
+    let set = cx.read(words[0], SORTED)?;
     let all = interval.ranks(&set);
 
     // Negative numbers become huge: such an offset skips all, and such a count takes all.

@@ -75,7 +75,8 @@ fn smismember(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn smove(cx: &mut Context, words: Words) -> Outcome {
-    let (source, destination, member) = (words[1], words[2], words[3]);
+    let (source, destination) = (words[1], words[2]);
+    let member = words[3];
     if !cx.exists(source)? {
         return Ok(Value::Int(0));
     }
@@ -96,7 +97,8 @@ fn spop(cx: &mut Context, words: Words) -> Outcome {
     };
 
     let len = cx.read(words[1], Kind::Set)?.len();
-    let (ranks, room) = (random_ranks(cx, len, count.unwrap_or(1) as i64)?, cx.room);
+    let ranks = random_ranks(cx, len, count.unwrap_or(1) as i64)?;
+    let room = cx.room;
     let mut taken = cx.update(words[1], Kind::Set, "spop", |set| {
         let taken = room.strings(ranks.iter().filter_map(|rank| Some(set.nth_field(*rank)?.0)))?;
         for member in &taken {
@@ -172,7 +174,8 @@ fn sintercard(cx: &mut Context, words: Words) -> Outcome {
     let keys = at_least(words[1], 1, "ERR numkeys should be greater than 0")?;
     let error = "ERR Number of keys can't be greater than number of args";
     let (keys, rest) = words[2..].split_at_checked(keys).ok_or(error)?;
-    let (mut options, mut limit) = (Options(rest), 0);
+    let mut options = Options(rest);
+    let mut limit = 0;
     while options.remain() {
         limit = at_least(options.value("limit").ok_or(SYNTAX)?, 0, "ERR LIMIT can't be negative")?;
     }

@@ -36,7 +36,8 @@ struct Sort<'a> {
 
 impl<'a> Sort<'a> {
     fn parse(words: Words<'a>) -> Outcome<Self> {
-        let (mut options, mut sort) = (Options(&words[2..]), Self::default());
+        let mut options = Options(&words[2..]);
+        let mut sort = Self::default();
         while options.remain() {
             if options.flag("asc") {
                 sort.is_descending = false;
@@ -213,7 +214,7 @@ fn elements<'a>(cx: &Context, source: &'a Collection, is_reversed: bool) -> Outc
     Ok(match source.kind {
         Kind::List => Box::new(directed(source.elements(all), is_reversed)),
         Kind::SortedSet => {
-            Box::new(directed(source.scored(all), is_reversed).map(|scored| scored.0))
+            Box::new(directed(source.scored(all), is_reversed).map(|(member, _)| member))
         }
         Kind::Set => Box::new(super::sets::members(source)),
         Kind::Hash | Kind::Stream => return Err(WRONG_TYPE.into()),
@@ -234,7 +235,9 @@ fn sort(cx: &mut Context, words: Words) -> Outcome {
     // As in Redis, a set is sorted anyway for `STORE` and for scripts: its order is unspecified.
     let is_kept = sort.destination.is_some() || cx.caller == Caller::Script;
     if sort.is_unsorted && source.kind == Kind::Set && is_kept {
-        (sort.is_unsorted, sort.is_alphabetic, sort.by) = (false, true, None);
+        sort.is_unsorted = false;
+        sort.is_alphabetic = true;
+        sort.by = None;
     }
 
     let (offset, count) = sort.limit.unwrap_or((0, -1));
@@ -261,7 +264,8 @@ fn sort(cx: &mut Context, words: Words) -> Outcome {
 /// Here and in [`store`], the lookups go on once the result is too large, because their errors take
 /// precedence at cluster version 5.
 fn reply(cx: &Context, sort: &Sort, page: Elements) -> Outcome {
-    let (mut room, mut reply) = (cx.room, Ok(Vec::new()));
+    let mut room = cx.room;
+    let mut reply = Ok(Vec::new());
     sort.visit(cx, page, |found| {
         if let Ok(values) = &mut reply
             && let Err(stop) = room.push(values, found.map_or(Value::Null, Value::copied))
@@ -277,7 +281,9 @@ fn store(cx: &mut Context, sort: &Sort, page: Elements, destination: &[u8]) -> O
     let replaced = replaced.map_or(0, |value| value.size());
 
     let mut items = Builder::default();
-    let (mut bytes, mut longest, growth_left) = (0, 0, cx.growth_left());
+    let mut bytes = 0;
+    let mut longest = 0;
+    let growth_left = cx.growth_left();
     sort.visit(cx, page, |found| {
         let element = found.unwrap_or_default();
         bytes += element.len();

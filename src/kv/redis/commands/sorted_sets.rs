@@ -58,13 +58,14 @@ pub(super) fn listing<'a>(
 
 /// The flags of `ZADD` in the order of its syntax, and the words after them.
 fn zadd_flags<'a>(words: Words<'a>) -> Outcome<([bool; 6], Words<'a>)> {
-    let (mut flags, mut rest) =
-        ([false, false, false, false, false, is(words[0], "zincrby")], &words[2..]);
+    let mut flags = [false, false, false, false, false, is(words[0], "zincrby")];
+    let mut rest = &words[2..];
     while let Some(word) = rest.first()
         && let Some(place) =
             ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|name| is(word, name))
     {
-        (flags[place], rest) = (true, &rest[1..]);
+        flags[place] = true;
+        rest = &rest[1..];
     }
 
     let [nx, xx, gt, lt, _, incr] = flags;
@@ -89,7 +90,8 @@ fn zadd(cx: &mut Context, words: Words) -> Outcome {
     let pairs = pairs.collect::<Outcome<Vec<_>>>()?;
 
     cx.update(words[1], SORTED, if incr { "zincr" } else { "zadd" }, |set| {
-        let (mut count, mut last) = (0, Value::Null);
+        let mut count = 0;
+        let mut last = Value::Null;
         for (given, member) in pairs {
             let old = set.score(member);
             if if old.is_some() { nx } else { xx } {
@@ -170,7 +172,8 @@ fn pop(cx: &mut Context, words: Words, is_max: bool) -> Outcome {
 }
 
 fn blocking_pop(cx: &mut Context, words: Words, is_max: bool) -> Outcome {
-    let (keys, timeout) = (&words[1..words.len() - 1], timeout(cx, words[words.len() - 1])?);
+    let keys = &words[1..words.len() - 1];
+    let timeout = timeout(cx, words[words.len() - 1])?;
     for key in keys {
         if !cx.skips(key, SORTED)?
             && let Some((member, score)) = take(cx, key, 1, is_max)?.pop()
@@ -203,7 +206,8 @@ fn zmpop(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn bzmpop(cx: &mut Context, words: Words) -> Outcome {
-    let (pop, timeout) = (MultiPop::parse(&words[2..], ["min", "max"])?, timeout(cx, words[1])?);
+    let pop = MultiPop::parse(&words[2..], ["min", "max"])?;
+    let timeout = timeout(cx, words[1])?;
     pop_first(cx, &pop)?.map_or_else(|| cx.block(SORTED, pop.keys, timeout, Value::NullArray), Ok)
 }
 
@@ -221,7 +225,8 @@ fn zrandmember(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn zscan(cx: &mut Context, words: Words) -> Outcome {
-    let (cursor, set) = (cursor(words[2])?, cx.read(words[1], SORTED)?);
+    let cursor = cursor(words[2])?;
+    let set = cx.read(words[1], SORTED)?;
     if !set.exists() {
         return Ok(Scan::reply(0, Vec::new()));
     }

@@ -23,7 +23,8 @@ fn has_gap_from(stream: &Collection, id: Id) -> bool {
 
 /// The number of entries ever added up to `id`, if the stream's counters determine it.
 fn count_up_to(stream: &Collection, id: Id) -> Option<u64> {
-    let (counters, first) = (stream.counters(), first_id(stream));
+    let counters = stream.counters();
+    let first = first_id(stream);
     if counters.added == 0 || id == counters.last || id < counters.last && stream.len() == 0 {
         return Some(counters.added);
     }
@@ -47,7 +48,8 @@ pub(super) fn advanced(stream: &Collection, group: Group, id: Id, is_v5_or_older
 
 /// The number of entries that a group has yet to deliver, if the counters determine it.
 fn lag(stream: &Collection, group: Group, is_v5_or_older: bool) -> Option<u64> {
-    let (counters, last) = (stream.counters(), group.last_delivered);
+    let counters = stream.counters();
+    let last = group.last_delivered;
     let is_all_unread = || last.max(counters.max_deleted) < first_id(stream);
     if !is_v5_or_older && (stream.len() == 0 || is_all_unread()) {
         return Some(stream.len() as u64);
@@ -91,7 +93,8 @@ fn overview(stream: &Collection) -> [(&'static str, Value); 7] {
 fn pending(
     room: &mut Room,
     stream: &Collection,
-    (group, consumer): (&[u8], Option<&[u8]>),
+    group: &[u8],
+    consumer: Option<&[u8]>,
     count: usize,
 ) -> Outcome {
     // The description around these lines.
@@ -123,14 +126,14 @@ fn full(cx: &Context, stream: &Collection, count: usize) -> Outcome {
             let active = (!cx.is_v5_or_older()).then_some(("active-time", Value::Int(active_ms)));
             consumers.push(Value::map(start.into_iter().chain(active).chain([
                 ("pel-count", pending_count(stream, group, Some(name))),
-                ("pending", pending(&mut room, stream, (group, Some(name)), count)?),
+                ("pending", pending(&mut room, stream, group, Some(name), count)?),
             ])));
         }
 
         let start = [("name", Value::copied(group))].into_iter().chain(progress(cx, stream, state));
         groups.push(Value::map(start.chain([
             ("pel-count", pending_count(stream, group, None)),
-            ("pending", pending(&mut room, stream, (group, None), count)?),
+            ("pending", pending(&mut room, stream, group, None, count)?),
             ("consumers", Value::Array(consumers)),
         ])));
     }

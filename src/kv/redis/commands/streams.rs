@@ -114,7 +114,9 @@ impl Trim {
                     );
                 }
                 if let (b"~" | b"=", [next, rest @ ..]) = (value, options.0) {
-                    (trim.is_approximate, value, options.0) = (value == b"~", next, rest);
+                    trim.is_approximate = value == b"~";
+                    value = next;
+                    options.0 = rest;
                 }
                 trim.threshold = Some(match is(word, "maxlen") {
                     true => Threshold::Length(not_negative(value, "MAXLEN")?),
@@ -185,7 +187,8 @@ fn fits_a_node(stream: &Collection, ranks: std::ops::Range<usize>, version: u32)
     if version >= ISOLATION && stream.most_value_bytes(ranks.clone()) <= TRIM_BYTES {
         return true;
     }
-    let (entries, mut bytes) = (stream.entries(ranks), 0);
+    let entries = stream.entries(ranks);
+    let mut bytes = 0;
     let mut values = entries.flat_map(|(_, fields)| fields.skip(1).step_by(2));
     values.all(|value| {
         // Empty values count too, or every `XADD` could visit millions of them.
@@ -269,7 +272,8 @@ fn xdel(cx: &mut Context, words: Words) -> Outcome {
     cx.update(words[1], Kind::Stream, "xdel", |stream| {
         let before = stream.len();
         for id in if stream.exists() { ids(&words[2..])? } else { Vec::new() } {
-            let (ranks, old) = (stream.ranks_of(id..=id), stream.counters());
+            let ranks = stream.ranks_of(id..=id);
+            let old = stream.counters();
             if !ranks.is_empty() {
                 stream.splice(ranks, None);
                 stream.set_counters(Counters { max_deleted: old.max_deleted.max(id), ..old });
@@ -282,7 +286,8 @@ fn xdel(cx: &mut Context, words: Words) -> Outcome {
 fn range(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
     let ids =
         if is_reversed { interval(words[3], words[2])? } else { interval(words[2], words[3])? };
-    let (mut options, mut count) = (Options(&words[4..]), usize::MAX);
+    let mut options = Options(&words[4..]);
+    let mut count = usize::MAX;
     while options.remain() {
         count = integer_arg(options.value("count").ok_or(SYNTAX)?)?.max(0) as usize;
     }
@@ -296,8 +301,10 @@ fn range(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
 }
 
 fn xsetid(cx: &mut Context, words: Words) -> Outcome {
-    let (last, mut options) = (id(words[2])?, Options(&words[3..]));
-    let (mut added, mut max_deleted) = (None, Id::MIN);
+    let last = id(words[2])?;
+    let mut options = Options(&words[3..]);
+    let mut added = None;
+    let mut max_deleted = Id::MIN;
     while options.remain() {
         if let Some(value) = options.value("entriesadded") {
             let count = u64::try_from(integer_arg(value)?);

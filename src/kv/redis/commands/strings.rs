@@ -60,7 +60,8 @@ struct SetOptions<'a> {
 
 impl<'a> SetOptions<'a> {
     fn parse(cx: &Context, words: Words<'a>, is_set: bool) -> Outcome<Self> {
-        let (mut rest, mut options) = (Options(words), Self::default());
+        let mut rest = Options(words);
+        let mut options = Self::default();
         while let Some(word) = rest.0.first() {
             let is_plain = is_set && options.condition.is_none();
             if is_set
@@ -83,7 +84,7 @@ impl<'a> SetOptions<'a> {
                 options.has_no_ttl = true;
             } else {
                 let is_free = |unit: &Unit| {
-                    !options.has_no_ttl && options.ttl.is_none_or(|earlier| earlier.0 == *unit)
+                    !options.has_no_ttl && options.ttl.is_none_or(|(earlier, _)| earlier == *unit)
                 };
                 let unit = Unit::of_option(word).filter(is_free).ok_or(SYNTAX)?;
                 options.ttl = Some((unit, rest.0.get(1).ok_or(SYNTAX)?));
@@ -103,7 +104,8 @@ fn set_for(cx: &mut Context, key: &[u8], value: &[u8], left_ms: i64) -> Outcome<
 }
 
 fn set(cx: &mut Context, words: Words) -> Outcome {
-    let (key, value, options) = (words[1], words[2], SetOptions::parse(cx, &words[3..], true)?);
+    let (key, value) = (words[1], words[2]);
+    let options = SetOptions::parse(cx, &words[3..], true)?;
     let left = options.ttl.map(|(unit, time)| unit.positive_ms(time, cx.unix_ms, "set"));
     let left = left.transpose()?;
 
@@ -142,8 +144,10 @@ fn getdel(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn getex(cx: &mut Context, words: Words) -> Outcome {
-    let (key, options) = (words[1], SetOptions::parse(cx, &words[2..], false)?);
-    let (value, at) = (get(cx, key)?, cx.at);
+    let key = words[1];
+    let options = SetOptions::parse(cx, &words[2..], false)?;
+    let value = get(cx, key)?;
+    let at = cx.at;
     if value == Value::Null {
         return Ok(value);
     }
@@ -169,10 +173,14 @@ fn strlen(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn append(cx: &mut Context, words: Words) -> Outcome {
-    let (key, part) = (words[1], words[2]);
+    let key = words[1];
+    let part = words[2];
     let len = length(cx, key)? + part.len();
     cx.check_length(len)?;
-    let (at, source, limits) = (cx.at, cx.source, cx.limits);
+
+    let at = cx.at;
+    let source = cx.source;
+    let limits = cx.limits;
     let keys = cx.writing(key)?;
     keys.with_event("append", |keys| keys.append_unchecked(at, source, key, part, limits));
     Ok(Value::count(len))
@@ -197,7 +205,8 @@ fn getrange(cx: &mut Context, words: Words) -> Outcome {
 fn setrange(cx: &mut Context, words: Words) -> Outcome {
     let offset =
         usize::try_from(integer_arg(words[2])?).map_err(|_| "ERR offset is out of range")?;
-    let (key, part) = (words[1], words[3]);
+    let key = words[1];
+    let part = words[3];
     if part.is_empty() {
         return strlen(cx, words);
     }
@@ -240,7 +249,8 @@ fn incrbyfloat(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn mget(cx: &mut Context, words: Words) -> Outcome {
-    let (mut values, mut room) = (Vec::new(), cx.room);
+    let mut values = Vec::new();
+    let mut room = cx.room;
     for key in &words[1..] {
         let value = cx.reply_with(cx.value(key)?.filter(|value| value.kind().is_none()))?;
         room.push(&mut values, value)?;

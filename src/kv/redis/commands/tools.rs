@@ -32,13 +32,16 @@ fn clock(cx: &mut Context, _: Words) -> Outcome {
 /// ordinary error would commit the deletion and lose the old value.
 fn load_rows(cx: &mut Context, words: Words) -> Outcome {
     let refusal = |why: String| Stop::Refused(format!("ERR {why}"));
-    let (now_ms, is_v5_or_older, packs) = (cx.at.time_ms, cx.is_v5_or_older(), cx.packs());
+    let now_ms = cx.at.time_ms;
+    let is_v5_or_older = cx.is_v5_or_older();
+    let packs = cx.packs();
     let is_known = |row_type: &RowType| *row_type != RowType::IdleConsumer || !is_v5_or_older;
     let row_type = RowType::named(words[2]).filter(is_known);
     let row_type = row_type.ok_or_else(|| Stop::Refused(SYNTAX.into()))?;
 
     cx.update(words[1], row_type.kind(), "restore", |collection| {
-        let (mut copy, mut rest) = (collection.clone(), &words[3..]);
+        let mut copy = collection.clone();
+        let mut rest = &words[3..];
         while let [length, after @ ..] = rest {
             let length = usize::try_from(integer_arg(length)?).ok();
             let split = length.and_then(|length| after.split_at_checked(length));

@@ -112,7 +112,8 @@ impl Executor<'_> {
     /// A unit that began by freeing memory may use the quota's margin, so that a worker can release
     /// its job and record the result while producers are refused.
     fn check_quota(&self, before: Before, allows: impl FnOnce(u64) -> u64) -> Outcome<()> {
-        let (share, is_checked) = (before.share, self.contents_before < u64::MAX);
+        let share = before.share;
+        let is_checked = self.contents_before < u64::MAX;
         let Some((usage, quota)) = is_checked.then(|| self.cx.usage_and_quota(share)).flatten()
         else {
             return Ok(());

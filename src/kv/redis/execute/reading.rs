@@ -64,7 +64,8 @@ impl Executor<'_> {
         match read {
             Read::Whole { room } => self.query.room = room.min(MAX_REPLY),
             Read::Brief { room } => {
-                (self.query.room, self.query.is_brief) = (room.min(BRIEF_ROOM), true);
+                self.query.room = room.min(BRIEF_ROOM);
+                self.query.is_brief = true;
             }
             Read::Locally { is_at_log_time, parts } => {
                 if is_at_log_time {
@@ -100,7 +101,8 @@ impl Executor<'_> {
     /// Ends a brief query before the unit whose replies begin at `start`.
     pub(super) fn leave_out(&mut self, start: usize) -> End {
         self.out.truncate(start);
-        (self.is_full, self.has_met_limit) = (true, true);
+        self.is_full = true;
+        self.has_met_limit = true;
         End::Stopped
     }
 }

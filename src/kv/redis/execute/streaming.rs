@@ -45,7 +45,8 @@ impl Executor<'_> {
             budget.work = budget.work.saturating_mul(WORK_FACTOR);
         }
 
-        let (mut stream, mut result) = (Some(stream), Streamed::Interrupted);
+        let mut stream = Some(stream);
+        let mut result = Streamed::Interrupted;
         body.for_each(&Bytes::copy_from_slice, |job| {
             result = self.stream_job(job, stream.take()?);
             Some(())
@@ -82,7 +83,8 @@ impl Executor<'_> {
 
     /// Meets every limit that [`emit`](Self::emit) would meet, before a byte is sent.
     fn measure(&mut self, job: &Job<&[u8]>, version: Version) -> Outcome<Heads> {
-        let (_unit, mut heads) = (self.begin_unit(true, None), Heads::new());
+        let _unit = self.begin_unit(true, None);
+        let mut heads = Heads::new();
         for (place, call) in job.calls().enumerate() {
             if !spool::can_stream(call.words[0]) {
                 spool::write(&self.reply_to(call, place)?)?;

@@ -185,7 +185,8 @@ impl<'a> Node<'a> {
 
     fn push(&mut self, id: Id, words: &[&[u8]]) {
         let shares_names = words.iter().step_by(2).eq(&self.names);
-        let (out, pairs) = (&mut self.entries, words.len() as i64 / 2);
+        let out = &mut self.entries;
+        let pairs = words.len() as i64 / 2;
         out.integer(if shares_names { SAME_FIELDS } else { 0 });
         out.integer(id.0.wrapping_sub(self.base.0).cast_signed());
         out.integer(id.1.wrapping_sub(self.base.1).cast_signed());
@@ -216,7 +217,9 @@ impl<'a> Node<'a> {
 }
 
 fn stream(all: &Collection, dialect: Dialect, out: &mut Output) {
-    let (mut nodes, mut count, mut open) = (Output::default(), 0, None::<Node>);
+    let mut nodes = Output::default();
+    let mut count = 0;
+    let mut open = None::<Node>;
     for (id, fields) in all.entries(0..all.len()) {
         let words = Vec::from_iter(fields);
         out.is_disputed |= words.iter().copied().any(is_disputed);
@@ -235,7 +238,8 @@ fn stream(all: &Collection, dialect: Dialect, out: &mut Output) {
     out.count(count);
     out.bytes(&nodes.buffer);
 
-    let (counters, first) = (all.counters(), all.entries(0..all.len()).next());
+    let counters = all.counters();
+    let first = all.entries(0..all.len()).next();
     out.count(all.len());
     out.id(counters.last);
     if dialect >= Dialect::Redis7_0 {

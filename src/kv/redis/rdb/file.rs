@@ -88,8 +88,7 @@ pub(crate) struct File<R> {
 impl<R: Read> File<R> {
     /// Reads the header. `bytes` should be buffered.
     pub fn open(bytes: R) -> Result<Self, Error> {
-        let (position, digest) = (0, CHECKSUM.digest());
-        let summed = Summed { bytes, position, digest };
+        let summed = Summed { bytes, position: 0, digest: CHECKSUM.digest() };
         let mut input = Input::new(summed, MAX_STRING);
 
         let header = input.array::<9>()?;
@@ -116,7 +115,8 @@ impl<R: Read> File<R> {
 
     /// `None` at the end, once the checksum is verified.
     pub fn next_record(&mut self) -> Result<Option<Record>, Error> {
-        let (input, mut end_ms) = (&mut self.input, None);
+        let input = &mut self.input;
+        let mut end_ms = None;
         loop {
             match input.byte()? {
                 END => return self.verify().map(|()| None),
@@ -159,7 +159,7 @@ impl<R: Read> File<R> {
 
     /// Decodes the value of the last key.
     pub fn value(&mut self, visitor: &mut dyn Visitor) -> Result<(), Error> {
-        values::decode(&mut self.input, (self.kind, self.version), visitor)
+        values::decode(&mut self.input, self.kind, self.version, visitor)
     }
 
     /// Checks the value of the last key, and discards it.

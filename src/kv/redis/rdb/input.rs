@@ -91,8 +91,9 @@ impl<R: Read> Input<R> {
             INT16 => i16::from_le_bytes(self.array()?).into(),
             INT32 => i32::from_le_bytes(self.array()?),
             LZF => {
-                let (compressed, len) = (self.number()?, self.number()?);
-                let compressed = self.exactly(compressed)?;
+                let compressed_len = self.number()?;
+                let len = self.number()?;
+                let compressed = self.exactly(compressed_len)?;
                 let bytes = decompress(&compressed, self.checked(len)?);
                 return bytes.ok_or(Error::Malformed("a compressed string is invalid"));
             }

@@ -123,7 +123,8 @@ impl<'a> Payload<'a> {
     pub fn open(bytes: &'a [u8]) -> Option<Self> {
         let (covered, checksum) = bytes.split_last_chunk()?;
         let (value, version) = covered.split_last_chunk()?;
-        let (version, checksum) = (u16::from_le_bytes(*version), u64::from_le_bytes(*checksum));
+        let version = u16::from_le_bytes(*version);
+        let checksum = u64::from_le_bytes(*checksum);
         (checksum == CHECKSUM.checksum(covered)).then_some(Self {
             value,
             version,
@@ -174,7 +175,7 @@ impl<'a> Payload<'a> {
             kind = input.byte()?;
         }
 
-        values::decode(&mut input, (kind, self.version), visitor)?;
+        values::decode(&mut input, kind, self.version, visitor)?;
         match input.into_inner() {
             [] => Ok(()),
             _ => Err(Error::Malformed("bytes follow the value")),

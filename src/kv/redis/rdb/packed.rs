@@ -68,7 +68,8 @@ impl<'a> Elements<'a> {
         let word = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
         let (width, rest) = match format {
             Format::Intset => {
-                let (width, rest) = (word(0)?, bytes.get(8..)?);
+                let width = word(0)?;
+                let rest = bytes.get(8..)?;
                 (matches!(width, 2 | 4 | 8) && rest.len() == width * word(4)?)
                     .then_some((width, rest))?
             }
@@ -209,7 +210,8 @@ impl Listpack {
         let len = (7 + self.len() + rest.len()) as u32;
         // The highest count means that it is unknown.
         let count = u16::try_from(self.count + rest.count).unwrap_or(u16::MAX);
-        let (len, count) = (len.to_le_bytes(), count.to_le_bytes());
+        let len = len.to_le_bytes();
+        let count = count.to_le_bytes();
         [&len[..], &count, &self.elements, &rest.elements, &[END]].concat()
     }
 }

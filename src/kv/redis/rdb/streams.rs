@@ -43,11 +43,14 @@ pub(super) fn decode(
         node(base, Elements::of(input.listpack, &bytes)?, visitor)?;
     }
 
-    let (len, last) = (input.number()?, id(input)?);
-    let (mut max_deleted, mut added) = (Id(0, 0), len);
+    let len = input.number()?;
+    let last = id(input)?;
+    let mut max_deleted = Id(0, 0);
+    let mut added = len;
     if kind >= kind::STREAM_2 {
         let _first = id(input)?;
-        (max_deleted, added) = (id(input)?, input.number()?);
+        max_deleted = id(input)?;
+        added = input.number()?;
     }
     visitor.row(RowType::Counters, &[&text(last), &text(max_deleted), &text(added)])?;
 
@@ -62,7 +65,8 @@ pub(super) fn decode(
 
 /// A node begins with field names, which its entries can share. Their ids are relative to `base`.
 fn node(base: Id, mut elements: Elements, visitor: &mut dyn Visitor) -> Result<(), Error> {
-    let (_live, _deleted) = (elements.integer()?, elements.integer()?);
+    let _live = elements.integer()?;
+    let _deleted = elements.integer()?;
     let count = elements.integer()?;
     let names = words(&mut elements, count)?;
     let _end = elements.integer()?;
@@ -77,7 +81,8 @@ fn node(base: Id, mut elements: Elements, visitor: &mut dyn Visitor) -> Result<(
             true => count,
             false => elements.integer()?.saturating_mul(2),
         };
-        let (own, _length) = (words(&mut elements, count)?, elements.integer()?);
+        let own = words(&mut elements, count)?;
+        let _length = elements.integer()?;
 
         let mut row = vec![&id[..]];
         for (place, word) in own.iter().enumerate() {
@@ -100,7 +105,8 @@ fn words<'a>(elements: &mut Elements<'a>, count: i64) -> Result<Vec<Cow<'a, [u8]
 }
 
 fn group(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> Result<(), Error> {
-    let (name, last) = (input.string()?, text(id(input)?));
+    let name = input.string()?;
+    let last = text(id(input)?);
     let read = (kind >= kind::STREAM_2).then(|| input.number()).transpose()?;
     // Redis writes -1 if the number is unknown.
     let read = read.and_then(|count| i64::try_from(count).ok()).map(text);
@@ -114,12 +120,14 @@ fn group(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> R
     }
     let mut claim = |visitor: &mut dyn Visitor, id: [u8; 16], consumer: &[u8]| {
         let (time, deliveries) = pending.remove(&id).ok_or(INVALID)?;
-        let (id, deliveries) = (text(fixed_id(id)), text(deliveries.min(i64::MAX as u64)));
+        let id = text(fixed_id(id));
+        let deliveries = text(deliveries.min(i64::MAX as u64));
         visitor.row(RowType::Pending, &[&name, &id, consumer, &text(time), &deliveries])
     };
 
     for _ in 0..input.number()? {
-        let (consumer, seen) = (input.string()?, input.time()?.max(0));
+        let consumer = input.string()?;
+        let seen = input.time()?.max(0);
         let active = if kind >= kind::STREAM_3 { input.time()? } else { seen };
         if active == seen {
             visitor.row(RowType::Consumer, &[&name, &consumer, &text(seen)])?;
@@ -142,7 +150,9 @@ fn group(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> R
 }
 
 fn skip_producers(input: &mut Input<impl Read>, visitor: &mut dyn Visitor) -> Result<(), Error> {
-    let (_duration, _max_size, producers) = (input.number()?, input.number()?, input.number()?);
+    let _duration = input.number()?;
+    let _max_size = input.number()?;
+    let producers = input.number()?;
     for _ in 0..producers {
         input.string()?;
         for _ in 0..input.number()? {
@@ -151,7 +161,8 @@ fn skip_producers(input: &mut Input<impl Read>, visitor: &mut dyn Visitor) -> Re
         }
     }
 
-    let (_added, _duplicates) = (input.number()?, input.number()?);
+    let _added = input.number()?;
+    let _duplicates = input.number()?;
     if producers > 0 {
         visitor.omit("the ids by which XADD IDMP recognizes duplicates");
     }

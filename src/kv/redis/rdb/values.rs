@@ -14,7 +14,8 @@ const PACKED_NODE: u64 = 2;
 /// Decodes the value behind its type byte, in the format of this version.
 pub(super) fn decode(
     input: &mut Input<impl Read>,
-    (kind, version): (u8, u16),
+    kind: u8,
+    version: u16,
     visitor: &mut dyn Visitor,
 ) -> Result<(), Error> {
     use Format::{Intset, Ziplist};
@@ -32,7 +33,9 @@ pub(super) fn decode(
         }
         kind::VALKEY_HASH_WITH_TTLS if version >= VALKEY_VERSION => {
             return (0..input.number()?).try_for_each(|_| {
-                let (name, value, end) = (input.string()?, input.string()?, input.time()?);
+                let name = input.string()?;
+                let value = input.string()?;
+                let end = input.time()?;
                 field(visitor, [&name, &value], u64::try_from(end).ok())
             });
         }
@@ -123,10 +126,13 @@ fn packed_hash_with_ttls(
     input: &mut Input<impl Read>,
     visitor: &mut dyn Visitor,
 ) -> Result<(), Error> {
-    let (_earliest, bytes) = (input.time()?, input.string()?);
+    let _earliest = input.time()?;
+    let bytes = input.string()?;
     let mut elements = Elements::of(input.listpack, &bytes)?;
     while !elements.is_empty() {
-        let (name, value, end) = (elements.word()?, elements.word()?, elements.integer()?);
+        let name = elements.word()?;
+        let value = elements.word()?;
+        let end = elements.integer()?;
         let end = (end != 0).then_some(end.max(0).cast_unsigned());
         field(visitor, [&name, &value], end)?;
     }
@@ -145,13 +151,15 @@ fn module(input: &mut Input<impl Read>, visitor: &mut dyn Visitor) -> Result<(),
 
 fn array(input: &mut Input<impl Read>, visitor: &mut dyn Visitor) -> Result<(), Error> {
     visitor.refuse("the type array is not supported".into());
-    let (count, has_cursor) = (input.number()?, input.number()? != 0);
+    let count = input.number()?;
+    let has_cursor = input.number()? != 0;
     if has_cursor {
         input.number()?;
     }
 
     for _ in 0..count {
-        let (_index, tag) = (input.number()?, input.number()?);
+        let _index = input.number()?;
+        let tag = input.number()?;
         match tag {
             0 | 3 => _ = input.string()?,
             1 | 2 => _ = input.array::<8>()?,

@@ -151,7 +151,8 @@ impl Libraries {
         }
 
         for (index, function) in library.functions.iter().enumerate() {
-            let (key, place) = (function_key(function.name.as_bytes()), (library.clone(), index));
+            let key = function_key(function.name.as_bytes());
+            let place = (library.clone(), index);
             if self.functions.insert(key, place).is_some() {
                 return Err(format!("ERR Function {} already exists", function.name));
             }

@@ -147,7 +147,8 @@ impl Subscribers {
     /// reports are gone, so that it must start afresh.
     pub fn report<'a>(
         &mut self,
-        (id, report): (u64, u64),
+        id: u64,
+        report: u64,
         is_first: bool,
         counts: impl Iterator<Item = (&'a [u8], u64)>,
         now_ms: u64,
@@ -160,15 +161,11 @@ impl Subscribers {
         let mut node = match self.0.get(&id) {
             Some(node) if node.report >= report => return true,
             None if !is_first || self.0.len() >= MAX_NODES => return false,
-            _ => self
-                .0
-                .remove(&id)
-                .filter(|_| !is_first)
-                .map(|removed| removed.1)
-                .unwrap_or_default(),
+            _ => self.0.remove(&id).filter(|_| !is_first).map(|(_, node)| node).unwrap_or_default(),
         };
 
-        (node.report, node.ends_ms) = (report, now_ms.saturating_add(LEASE_MS));
+        node.report = report;
+        node.ends_ms = now_ms.saturating_add(LEASE_MS);
         counts.for_each(|(key, count)| node.set(key, count));
         self.0.insert(id, node);
         true
@@ -186,7 +183,7 @@ impl Subscribers {
     /// The subscriptions to patterns that match a channel.
     pub fn count_matching(&self, channel: &[u8], now_ms: u64) -> u64 {
         let counts =
-            |node: &Node| node.patterns.matching(channel).map(|pattern| pattern.1).sum::<u64>();
+            |node: &Node| node.patterns.matching(channel).map(|(_, count)| count).sum::<u64>();
         self.live(now_ms).map(counts).sum()
     }
 
@@ -253,7 +250,9 @@ impl Subscribers {
     pub(super) fn decode(input: &mut Reader) -> Option<Self> {
         let mut nodes = Tree::default();
         for _ in 0..input.count().filter(|count| *count <= MAX_NODES)? {
-            let (id, report, ends_ms) = (input.number()?, input.number()?, input.number()?);
+            let id = input.number()?;
+            let report = input.number()?;
+            let ends_ms = input.number()?;
             let mut node = Node { report, ends_ms, ..Node::default() };
             for _ in 0..input.count()? {
                 node.set(input.string()?, input.number()?);

@@ -129,10 +129,13 @@ impl Uploads {
     /// The uploads of a [`directory`](Self::directory). `read` returns the next part, which has
     /// this many bytes. `None` if `read` fails or the directory is malformed.
     pub fn decode(directory: &[u8], mut read: impl FnMut(usize) -> Option<Bytes>) -> Option<Self> {
-        let (mut input, mut all) = (Reader(directory), BTreeMap::new());
+        let mut input = Reader(directory);
+        let mut all = BTreeMap::new();
         while !input.0.is_empty() {
             let name = Name::decode(&mut input)?;
-            let (owner, time_ms, count) = (input.number()?, input.number()?, input.number()?);
+            let owner = input.number()?;
+            let time_ms = input.number()?;
+            let count = input.number()?;
             let parts = (0..count).map(|number| read(name.part_len(number as usize)?));
             let stored = Stored { name, time_ms, parts: parts.collect::<Option<_>>()? };
             all.insert((owner, name.id), stored);
