@@ -182,7 +182,8 @@ impl Record {
     }
 
     pub(crate) fn client(mut self, address: SocketAddr, protocol: &'static str) -> Self {
-        (self.address, self.protocol) = (Some(address.to_string()), Some(protocol));
+        self.address = Some(address.to_string());
+        self.protocol = Some(protocol);
         self
     }
 
@@ -251,7 +252,8 @@ impl Record {
 
 impl Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (event, outcome) = (self.event.name(), self.outcome.name());
+        let event = self.event.name();
+        let outcome = self.outcome.name();
         write!(f, "event={event} outcome={outcome}")?;
         write_field(f, "user", self.user.as_bytes())?;
         if let Some(address) = &self.address {

@@ -217,7 +217,8 @@ impl Credentials {
         let config = self.loaded.read().client.clone();
         let mut session = Session::call(config, self.name_of(address)?)?;
         if self.is_optional() {
-            let (credentials, address) = (self.clone(), address.to_string());
+            let credentials = self.clone();
+            let address = address.to_string();
             session.unanswered = Some(Box::new(move || credentials.note_plaintext(&address)));
         }
         Ok(Some(session.explaining(self.explains())))
@@ -248,7 +249,8 @@ impl Credentials {
             return Err("it shows no certificate, and a node needs one".into());
         };
 
-        let (name, now) = (self.name_of(address)?, UnixTime::now());
+        let name = self.name_of(address)?;
+        let now = UnixTime::now();
         let trust = self.loaded.read().trust.clone();
         let verified = trust.verify_server_cert(own, intermediates, &name, &[], now);
         verified.map(drop).map_err(|error| self.explains()(&error))

@@ -83,7 +83,8 @@ impl Trust {
     #[cfg(feature = "cli")]
     pub fn check_node(&self, name: Option<ServerName<'_>>) -> Result<(), Error> {
         let (own, intermediates) = self.own.split_first().ok_or(Error::NoCertificatesPresented)?;
-        let (now, wanted) = (UnixTime::now(), name.as_ref().unwrap_or(&*NO_HOST));
+        let now = UnixTime::now();
+        let wanted = name.as_ref().unwrap_or(&*NO_HOST);
         match self.verifier.verify_server_cert(own, intermediates, wanted, &[], now) {
             Err(Error::InvalidCertificate(why)) if name.is_none() && is_other_name(&why) => {}
             Err(other) => return Err(other),

@@ -14,7 +14,8 @@ pub fn around(
     rest: &[u8],
     members: Option<&MemberList>,
 ) -> (Vec<u8>, Vec<u8>) {
-    let (mut head, mut tail) = (vec![0; HEADER_LEN], rest.to_vec());
+    let mut head = vec![0; HEADER_LEN];
+    let mut tail = rest.to_vec();
     codec::encode(&(id, REPLY, (start.len() + rest.len()) as u64), &mut head);
     codec::encode(&members, &mut tail);
 

@@ -233,7 +233,7 @@ impl ConnectionHandle {
     /// called.
     pub fn log_in(&self, node: &mut dyn Service, login: Login, tell: LoginCallback) {
         let client = LoginClient::of(self.address, self.protocol, &self.client.writer);
-        client.log_in(node, login, (&self.client.signals, self.client.token), tell);
+        client.log_in(node, login, &self.client.signals, self.client.token, tell);
     }
 
     /// The client for a login that does not hold up the connection's other requests.

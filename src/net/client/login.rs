@@ -26,8 +26,7 @@ pub struct LoginClient {
 impl LoginClient {
     /// A client of which only the address is known. It is assumed to stay connected.
     pub fn at(address: SocketAddr) -> Self {
-        let (protocol, writer) = (NATIVE, None);
-        Self { address, protocol, writer }
+        Self { address, protocol: NATIVE, writer: None }
     }
 
     /// Attributes the login to another protocol than the native one.
@@ -67,7 +66,8 @@ impl LoginClient {
         self,
         service: &mut dyn Service,
         login: Login,
-        (signals, token): (&Arc<LoopSignals>, Token),
+        signals: &Arc<LoopSignals>,
+        token: Token,
         tell: LoginCallback,
     ) {
         if let Some(writer) = &self.writer {

@@ -101,7 +101,9 @@ impl Permit {
     pub fn allows(&self, bytes: usize, received: usize, now: Instant) -> bool {
         let mut state = self.admission.state.lock();
         if let Some(admitted) = state.admitted.get_mut(&self.id) {
-            (admitted.bytes, admitted.received, admitted.progressed) = (bytes, received, now);
+            admitted.bytes = bytes;
+            admitted.received = received;
+            admitted.progressed = now;
             return true;
         }
 
@@ -109,7 +111,8 @@ impl Permit {
             return false;
         }
 
-        let (mut prompt_bytes, mut all_bytes) = (0, 0);
+        let mut prompt_bytes = 0;
+        let mut all_bytes = 0;
         for other in state.admitted.values() {
             let is_slow = other.arriving_since.is_some_and(|since| now >= since + SLOW);
             prompt_bytes += if is_slow { 0 } else { other.bytes };

@@ -333,9 +333,8 @@ impl Handshake {
         let outcome = Arc::new(Mutex::new(None));
         self.login = Some(outcome.clone());
         let tell = Box::new(move |result| *outcome.lock() = Some(result));
-        let (client, resume) =
-            (LoginClient::of(turn.address, NATIVE, turn.writer), (&turn.local.signals, turn.token));
-        client.log_in(turn.service, login.clone(), resume, tell);
+        let client = LoginClient::of(turn.address, NATIVE, turn.writer);
+        client.log_in(turn.service, login.clone(), &turn.local.signals, turn.token, tell);
         None
     }
 }

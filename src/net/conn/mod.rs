@@ -262,7 +262,8 @@ impl Connection {
                     continue;
                 }
                 Next::Decrypt => {
-                    (self.is_encrypted, turn.is_encrypted) = (true, true);
+                    self.is_encrypted = true;
+                    turn.is_encrypted = true;
                     let greeting = self.input.take(self.input.bytes().len());
                     self.receive(&greeting)?;
                     continue;
@@ -324,7 +325,8 @@ impl Connection {
     fn suspend_half_closed(&mut self) -> TurnOutcome {
         self.writer.has_hung_up.store(true, Ordering::SeqCst);
         self.writer.report_hang_up();
-        (self.ended, self.suspended) = (true, true);
+        self.ended = true;
+        self.suspended = true;
         TurnOutcome::Suspended
     }
 

@@ -99,7 +99,8 @@ impl ReadBuffer {
     pub fn take(&mut self, len: usize) -> Bytes {
         // After a read-ahead the buffer can be far larger than the bytes that it is charged for.
         if self.buffer.capacity() > 4 * (self.bytes().len() + LARGE) {
-            (self.buffer, self.used) = (self.bytes().to_vec(), 0);
+            self.buffer = self.bytes().to_vec();
+            self.used = 0;
         }
 
         let rest = &self.bytes()[len..];

@@ -208,7 +208,8 @@ impl EventLoop {
     }
 
     pub(super) fn dial_due(&mut self) {
-        let (now, signals) = (Instant::now(), &self.local.signals);
+        let now = Instant::now();
+        let signals = &self.local.signals;
         let due = self.dialers.iter_mut();
         let due = due.filter_map(|(&id, dialer)| Some((id, dialer.due(now, signals)?)));
         for (dialer, address) in due.collect::<Vec<_>>() {
@@ -233,9 +234,10 @@ impl EventLoop {
         };
 
         dialer.dialled = Some(address);
-        let who = (dialer.peer(), dialer.folder);
         let speaks = dialer.choose_version(&self.local);
-        let mut protocol = Box::new(OutboundPeer::new(who, dialer.address.clone(), speaks));
+        let outbound =
+            OutboundPeer::new(dialer.peer(), dialer.folder, dialer.address.clone(), speaks);
+        let mut protocol = Box::new(outbound);
         protocol.is_bulk = dialer.is_bulk;
         let mut connection = Connection::new(socket, address, dialer.writer.clone(), protocol);
 
@@ -308,7 +310,7 @@ mod tests {
     fn dial(listener: &TcpListener, is_bulk: bool, needs_small_segments: bool) -> TcpStream {
         let address = listener.local_addr().unwrap();
         let writer = Arc::new(Writer::new(client_bounds(&Limits::default())));
-        let mut dialer = Dialer::new(1, (2, None), &address.to_string(), writer).unwrap();
+        let mut dialer = Dialer::new(1, 2, None, &address.to_string(), writer).unwrap();
         dialer.is_bulk = is_bulk;
         dialer.needs_small_segments = needs_small_segments;
         connect(&dialer, address, &Limits::default()).unwrap()

@@ -120,7 +120,8 @@ impl EventLoop {
                 (!lists.unknown_peers.contains_key(&caller(hello)), *token)
             });
 
-            let (mut wanted, mut surplus) = (BTreeMap::new(), Vec::new());
+            let mut wanted = BTreeMap::new();
+            let mut surplus = Vec::new();
             for (token, hello) in callers {
                 let who = caller(hello);
                 if wanted.len() < MAX_UNKNOWN_PEERS || wanted.contains_key(&who) {
@@ -177,8 +178,9 @@ impl EventLoop {
         for (writer, is_bulk) in [(&writer, false), (&bulk.writer, true)] {
             let number = self.next_dialer;
             self.next_dialer += 1;
-            if let Some(mut dialer) = Dialer::new(number, (id, folder), &address, writer.clone()) {
-                (dialer.is_unknown, dialer.is_bulk) = (is_unknown, is_bulk);
+            if let Some(mut dialer) = Dialer::new(number, id, folder, &address, writer.clone()) {
+                dialer.is_unknown = is_unknown;
+                dialer.is_bulk = is_bulk;
                 dialer.bulk = Some(bulk.clone());
                 self.dialers.insert(number, dialer);
                 dialers.push(number);

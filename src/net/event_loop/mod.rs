@@ -108,7 +108,8 @@ pub(super) struct EventLoop {
 
 impl EventLoop {
     pub(super) fn bind(config: Config) -> Result<Self, NetError> {
-        let (listener, admin) = (bind(config.listen)?, config.admin.map(bind).transpose()?);
+        let listener = bind(config.listen)?;
+        let admin = config.admin.map(bind).transpose()?;
         let contacts = first_contacts(&config)?;
 
         let poll = Poll::new()?;
@@ -370,9 +371,11 @@ impl EventLoop {
 
     /// Gives every runnable connection one turn. Returns whether any message was delivered.
     fn give_turns(&mut self, service: &mut dyn Service) -> bool {
-        let (mut delivered, mut queued) = (false, 0);
+        let mut delivered = false;
+        let mut queued = 0;
         self.has_waiting_handshakes = false;
-        let (until, mut postponed) = (Instant::now() + LONGEST_ROUND, Vec::new());
+        let until = Instant::now() + LONGEST_ROUND;
+        let mut postponed = Vec::new();
 
         for token in std::mem::take(&mut self.runnable) {
             let Some(connection) = self.connections.get_mut(&token) else {
@@ -398,7 +401,9 @@ impl EventLoop {
     /// Serves the oldest handshakes, of which the last `queued` are new in this round. Does not
     /// visit the others, so that thousands of them do not slow every round.
     fn give_handshake_turns(&mut self, queued: usize, service: &mut dyn Service) -> bool {
-        let (mut delivered, mut turns, began) = (false, 0, Instant::now());
+        let mut delivered = false;
+        let mut turns = 0;
+        let began = Instant::now();
         while (turns < HANDSHAKES_PER_ROUND || began.elapsed() < HANDSHAKE_TIME)
             && let Some(token) = self.handshakes.pop_front()
         {
@@ -487,7 +492,8 @@ impl EventLoop {
         let Some(connection) = self.connections.get_mut(&token) else {
             return;
         };
-        let (port, (before, stage)) = (connection.port as usize, connection.advance());
+        let port = connection.port as usize;
+        let (before, stage) = connection.advance();
         let (from, to) = connection.change_slot();
 
         let timer = connection.next_timer();

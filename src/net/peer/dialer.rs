@@ -67,7 +67,8 @@ impl Dialer {
     /// Returns `None` unless `address` has the form `HOST:PORT`.
     pub(crate) fn new(
         id: DialerId,
-        (peer, folder): (NodeId, Option<FolderId>),
+        peer: NodeId,
+        folder: Option<FolderId>,
         address: &str,
         writer: Arc<Writer>,
     ) -> Option<Self> {
@@ -122,7 +123,9 @@ impl Dialer {
         }
 
         // A lookup blocks and cannot be cancelled, so it gets a detached thread.
-        let (id, address, signals) = (self.id, self.address.clone(), signals.clone());
+        let id = self.id;
+        let address = self.address.clone();
+        let signals = signals.clone();
         let lookup = move || signals.push_resolved((id, dial::resolve(&address)));
         if let Err(error) = thread::Builder::new().name("resolve".into()).spawn(lookup) {
             self.lost(&Close::Io(error), now);
@@ -150,7 +153,8 @@ impl Dialer {
 
     /// The first bytes to send on an established connection: the magic and the hello.
     pub(crate) fn prelude(&self, local: &Local) -> Vec<u8> {
-        let (list, founding) = (local.announced.list(), local.announced.founding());
+        let list = local.announced.list();
+        let founding = local.announced.founding();
         let moved = local.announced.address();
         let hello = Hello {
             version: VERSION,
@@ -288,7 +292,7 @@ mod tests {
     fn dialer() -> Dialer {
         let bounds = Bounds { queue: 1, when_full: WhenFull::Abort, keep: 0 };
         let writer = Arc::new(Writer::new(bounds));
-        Dialer::new(1, (2, None), "127.0.0.1:1", writer).unwrap()
+        Dialer::new(1, 2, None, "127.0.0.1:1", writer).unwrap()
     }
 
     fn pause(dialer: &Dialer, now: Instant) -> Duration {

@@ -133,12 +133,10 @@ fn fits(one: Option<FolderId>, other: Option<FolderId>) -> bool {
 
 /// The recipient, if the message names a data directory.
 fn recipient(envelope: &Envelope) -> Option<MemberId> {
-    let (id, folder) = (envelope.to, envelope.to_folder?);
-    Some(MemberId { id, folder })
+    Some(MemberId { id: envelope.to, folder: envelope.to_folder? })
 }
 
 /// The sender of a hello.
 pub(crate) fn caller(hello: &PeerHello) -> MemberId {
-    let (id, folder) = (hello.from, hello.folder);
-    MemberId { id, folder }
+    MemberId { id: hello.from, folder: hello.folder }
 }

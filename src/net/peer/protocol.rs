@@ -37,7 +37,8 @@ impl Protocol for InboundPeer {
                 return Ok(Next::Read);
             };
 
-            let (from, to, peer) = (envelope.from, envelope.to, hello.from);
+            let (from, to) = (envelope.from, envelope.to);
+            let peer = hello.from;
             if from != peer || envelope.from_folder != hello.folder || to != turn.local.id {
                 return Err(Close::Misrouted { peer, from, to });
             }
@@ -79,7 +80,8 @@ pub(crate) struct OutboundPeer {
 
 impl OutboundPeer {
     pub(crate) fn new(
-        (peer, folder): (NodeId, Option<FolderId>),
+        peer: NodeId,
+        folder: Option<FolderId>,
         address: String,
         speaks: Version,
     ) -> Self {

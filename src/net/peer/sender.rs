@@ -30,7 +30,8 @@ impl Peers {
     pub fn send(&self, envelopes: &[Envelope]) {
         self.directory.each(|target, is_for| {
             let addressed = envelopes.iter().filter(|envelope| is_for(envelope));
-            let (bulk, is_ready) = (&target.bulk, target.bulk.is_ready());
+            let bulk = &target.bulk;
+            let is_ready = target.bulk.is_ready();
             if is_ready {
                 let is_bulk = |envelope: &&Envelope| Bulk::carries(envelope);
                 send_some(&target.writer, addressed.clone().filter(|envelope| !is_bulk(envelope)));

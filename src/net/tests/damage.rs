@@ -127,7 +127,7 @@ fn good_streams() -> [Vec<u8>; 3] {
 
 fn protocol(stream: usize) -> Box<dyn Protocol> {
     match stream {
-        2 => Box::new(OutboundPeer::new((2, Some(2)), String::new(), Version::default())),
+        2 => Box::new(OutboundPeer::new(2, Some(2), String::new(), Version::default())),
         _ => Box::new(Handshake::default()),
     }
 }
