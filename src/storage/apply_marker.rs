@@ -46,7 +46,8 @@ impl ApplyMark {
         let mut mark = Self::parse(&bytes).unwrap_or(Self::NONE);
         if mark.applying != EntryId::ZERO {
             let earlier = u64::from(mark.applying == mark.suspect) * mark.deaths;
-            (mark.suspect, mark.deaths) = (mark.applying, earlier.saturating_add(1));
+            mark.suspect = mark.applying;
+            mark.deaths = earlier.saturating_add(1);
             mark.applying = EntryId::ZERO;
         }
         Some(mark)

@@ -64,7 +64,8 @@ impl HeldIdentity {
     fn is_replaced(&self, folder: &Folder) -> bool {
         // An upgrade of the format replaces the file, and holds this lock meanwhile.
         let format = folder.format.lock();
-        let (path, mut held) = (folder.path().join(identity::NAME), self.0.lock());
+        let path = folder.path().join(identity::NAME);
+        let mut held = self.0.lock();
         held.take_if(|(opened_in, _)| *opened_in != *format);
         let (_, held) = held.get_or_insert_with(|| (*format, fs::File::open(&path).ok()));
 

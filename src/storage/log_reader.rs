@@ -161,7 +161,8 @@ impl LogReader {
 /// Moves a state back to just before the entry `index`. It is unchanged after an error.
 pub(super) fn rewind(
     folder: &Folder,
-    (snapshot, entries): (&mut Option<SnapshotInfo>, &mut Vec<Entry>),
+    snapshot: &mut Option<SnapshotInfo>,
+    entries: &mut Vec<Entry>,
     index: Index,
     log_memory: usize,
 ) -> Result<(), StorageError> {

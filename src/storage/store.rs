@@ -263,7 +263,8 @@ impl Storage {
 
     /// A reader of this directory that verifies the log and the snapshots while they are written.
     pub fn scrub(&self) -> Scrub {
-        let (log, snapshots) = (self.log.files(), self.snapshots());
+        let log = self.log.files();
+        let snapshots = self.snapshots();
         Scrub::new(&self.folder, &self.owner, log, snapshots)
     }
 

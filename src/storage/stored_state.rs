@@ -126,10 +126,16 @@ impl StoredState {
     /// Leaves out the entry `index` and all later ones. Call it before taking the snapshot.
     pub(crate) fn stop_before(&mut self, index: Index) -> Result<(), StorageError> {
         let newest = self.base();
-        let state = (&mut self.snapshot, &mut self.entries);
-        super::log_reader::rewind(&self.folder, state, index, self.log_memory)?;
+        super::log_reader::rewind(
+            &self.folder,
+            &mut self.snapshot,
+            &mut self.entries,
+            index,
+            self.log_memory,
+        )?;
 
-        let (base, owner) = (self.base(), SnapshotOwner::from(&self.identity));
+        let base = self.base();
+        let owner = SnapshotOwner::from(&self.identity);
         if base != newest {
             let reader = (base.index > 0).then(|| snapshot::open(&self.folder, &owner, base));
             self.reader = reader.transpose()?;

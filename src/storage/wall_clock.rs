@@ -90,7 +90,8 @@ impl WallClock {
 
         let mut is_changed = false;
         while let Some(corrected) = self.anchors.pop_if(is_too_high) {
-            (from_ms, is_changed) = (corrected.from_ms, true);
+            from_ms = corrected.from_ms;
+            is_changed = true;
         }
 
         if last(&self.anchors)
@@ -108,7 +109,8 @@ impl WallClock {
     /// is the Unix time that the entry's request carries, if any. It is more exact than an anchor,
     /// but comes from another clock, so it counts only if the two agree or there is no anchor.
     pub fn time_of(&mut self, entry: &Entry, sent_ms: Option<u64>) -> Option<UnixMs> {
-        let (term, from_ms) = (entry.id.term, entry.time_ms);
+        let term = entry.id.term;
+        let from_ms = entry.time_ms;
         if let Some(offset_ms) = sent_ms.and_then(|sent| sent.checked_sub(from_ms)) {
             self.inferred = Some(Anchor { term, from_ms, offset_ms });
         }

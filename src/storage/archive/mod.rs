@@ -147,7 +147,9 @@ fn frames(file: &[u8], first: Index) -> (Vec<Frame<'_>>, usize) {
         return (Vec::new(), file.len());
     }
 
-    let (mut frames, mut rest, mut next) = (Vec::new(), &file[BLOCK..], first);
+    let mut frames = Vec::new();
+    let mut rest = &file[BLOCK..];
+    let mut next = first;
     while let Some(frame) = Frame::take(&mut rest, next) {
         next = frame.span.end() + 1;
         frames.push(frame);
@@ -163,7 +165,10 @@ fn last_after_damage(mut rest: &[u8], mut next: Index) -> Option<Index> {
         let first = Index::from_le_bytes(std::array::from_fn(|place| header[8 + place]));
         let is_plausible = first >= next && first - next <= u32::MAX.into();
         match is_plausible.then(|| Frame::take(&mut rest, first)).flatten() {
-            Some(frame) => (last, next) = (Some(*frame.span.end()), frame.span.end() + 1),
+            Some(frame) => {
+                last = Some(*frame.span.end());
+                next = frame.span.end() + 1;
+            }
             None => rest = &rest[1..],
         }
     }

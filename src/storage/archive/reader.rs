@@ -166,7 +166,8 @@ impl Archive {
     /// Visits the entries from `from` on, in order. Skips those that no file has intact, so the
     /// caller must look for gaps.
     pub fn for_each(&self, from: Index, mut visit: impl FnMut(&Entry) -> ControlFlow<()>) {
-        let (mut next, mut unread) = (from, Vec::from_iter(&self.files));
+        let mut next = from;
+        let mut unread = Vec::from_iter(&self.files);
         loop {
             unread.retain(|file| *file.span.end() >= next);
             let start = |place: &usize| (*unread[*place].span.start()).max(next);
@@ -190,7 +191,8 @@ impl Archive {
         next: &mut Index,
         visit: &mut impl FnMut(&Entry) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, String> {
-        let (first, last, mut bytes) = (*file.span.start(), *file.span.end(), Vec::new());
+        let (first, last) = (*file.span.start(), *file.span.end());
+        let mut bytes = Vec::new();
         let name = file_name(first, file.open.is_none().then_some(last));
         let read = match &file.open {
             Some(open) => open.read_all(&mut bytes),
@@ -214,7 +216,8 @@ impl Archive {
         }
 
         if valid < last {
-            let (path, from) = (file.folder.path().join(name), valid + 1);
+            let path = file.folder.path().join(name);
+            let from = valid + 1;
             let path = path.display();
             return Err(format!("{path}: entries {from} to {last} cannot be read"));
         }

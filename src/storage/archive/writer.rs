@@ -29,7 +29,8 @@ impl ArchiveWriter {
             if name.strip_suffix(".new").and_then(parse_name).is_some() {
                 folder.remove(&name)?;
             } else if let Some((first, None)) = parse_name(&name) {
-                let (file, mut bytes) = (folder.open(&name)?, Vec::new());
+                let file = folder.open(&name)?;
+                let mut bytes = Vec::new();
                 // The name must not promise frames that only the page cache has.
                 file.sync()?;
                 file.forget(0, file.len()?);
@@ -142,7 +143,8 @@ impl ArchiveWriter {
             });
         }
 
-        (*span, *bytes) = (*span.start()..=last, *bytes + frame.len() as u64);
+        *span = *span.start()..=last;
+        *bytes += frame.len() as u64;
         self.last = last;
         if *bytes >= file_bytes {
             self.complete_file()?;

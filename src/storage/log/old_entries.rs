@@ -61,7 +61,8 @@ impl OldEntries {
             _ => self.seek(read.from)?,
         };
 
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while let Some(term) = read.terms.term_at(cursor.next) {
             let Some(entry) = cursor.decoded.pop_front() else {
                 self.decode_more(&mut cursor)?;
@@ -154,7 +155,8 @@ impl OldEntries {
 
     fn open(&self, number: u64) -> Result<(NamedFile, SegmentHeader), String> {
         let open = || -> Result<_, StorageError> {
-            let (file, mut block) = (self.folder.open(&segment::name(number))?, vec![0; BLOCK]);
+            let file = self.folder.open(&segment::name(number))?;
+            let mut block = vec![0; BLOCK];
             file.read(&mut block, 0)?;
             let header = replay::read_header(&file, &block, number, &self.owner)?;
             Ok((file, header))
@@ -170,12 +172,14 @@ impl OldEntries {
         let end = self.files.end(cursor.segment).ok_or(GONE)?;
         let remaining = end.saturating_sub(cursor.offset);
         if remaining == 0 {
-            (cursor.segment, cursor.offset) = (successor.ok_or(GONE)?, BLOCK as u64);
+            cursor.segment = successor.ok_or(GONE)?;
+            cursor.offset = BLOCK as u64;
             return Ok(());
         }
 
         let (file, SegmentHeader { marks, .. }) = self.open(cursor.segment)?;
-        let (name, offset) = (segment::name(cursor.segment), cursor.offset);
+        let name = segment::name(cursor.segment);
+        let offset = cursor.offset;
         let invalid = || format!("{name} has an invalid record at or after offset {offset}");
         let fetch = |len: u64| {
             let mut bytes = vec![0; len.min(remaining) as usize];
@@ -191,7 +195,8 @@ impl OldEntries {
             bytes = fetch(first.record_len() as u64)?;
         }
 
-        let (mut rest, mut buffer) = (&bytes[..], Vec::new());
+        let mut rest = &bytes[..];
+        let mut buffer = Vec::new();
         while let Some(header) = RecordHeader::read(rest, marks)
             && let Some(payload) = header.payload(rest, marks, &mut buffer)
         {

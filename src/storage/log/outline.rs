@@ -59,7 +59,8 @@ impl Outline {
     /// [agree](Self::agrees) with this entry.
     pub(in crate::storage) fn start_after(&mut self, id: EntryId) {
         self.terms.retain(|start| start.index > id.index);
-        (self.base, self.cut) = (id, false);
+        self.base = id;
+        self.cut = false;
         if self.last.index == id.index {
             self.last = id;
         }
@@ -117,14 +118,18 @@ impl Outline {
                 self.terms.push(*id);
             }
         }
-        (self.base, self.last) = (base, previous);
+
+        self.base = base;
+        self.last = previous;
         Ok((first - 1 - self.base.index) as usize)
     }
 
     /// Becomes equal to `other`, without an allocation unless that has more terms.
     pub(super) fn copy_from(&mut self, other: &Self) {
         self.terms.clone_from(&other.terms);
-        (self.base, self.cut, self.last) = (other.base, other.cut, other.last);
+        self.base = other.base;
+        self.cut = other.cut;
+        self.last = other.last;
     }
 
     /// The terms of the entries up to `last`; `None` unless the log holds that very entry.

@@ -133,7 +133,9 @@ pub(in crate::storage) fn check_records(
     sequence: u64,
     marks: Marks,
 ) -> Result<(u64, u64, u64), Damage> {
-    let (mut at, mut records, mut data) = (0, 0, Vec::new());
+    let mut at = 0;
+    let mut records = 0;
+    let mut data = Vec::new();
     while at < bytes.len() {
         let rest = &bytes[at..];
         let damage = |problem: &str| Damage {
@@ -157,7 +159,8 @@ pub(in crate::storage) fn check_records(
         if header.payload(rest, marks, &mut data).is_none() {
             return Err(damage("its checksum does not match its contents"));
         }
-        (at, records) = (at + len, records + 1);
+        at += len;
+        records += 1;
     }
     Ok((at as u64, records, 0))
 }

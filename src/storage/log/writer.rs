@@ -141,7 +141,8 @@ impl LogWriter {
         replay: Replay,
         mut last: LastSegment,
     ) -> Result<Self, StorageError> {
-        let (end, allocated) = (last.end as u64, last.len as u64);
+        let end = last.end as u64;
+        let allocated = last.len as u64;
         last.file.write(&last.record, end - last.record.len() as u64)?;
         last.file.allocate(end, allocated)?;
         last.file.sync()?;
@@ -221,7 +222,8 @@ impl LogWriter {
         self.spares.pace(self.header.number + 1, self.end);
 
         if self.record.len() > KEPT_BUFFER {
-            (self.record, self.sectors) = Default::default();
+            self.record = Vec::new();
+            self.sectors = Sectors::default();
         }
         Ok(())
     }

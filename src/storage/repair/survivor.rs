@@ -153,8 +153,14 @@ impl Survivor {
     /// Leaves out the entry `index` and all later ones. The directory is not changed.
     pub(crate) fn stop_before(&mut self, index: u64) -> Result<(), StorageError> {
         let folder = Folder::new(self.disk.clone());
-        let state = (&mut self.snapshot, &mut self.entries);
-        crate::storage::log_reader::rewind(&folder, state, index, self.log_memory)?;
+        crate::storage::log_reader::rewind(
+            &folder,
+            &mut self.snapshot,
+            &mut self.entries,
+            index,
+            self.log_memory,
+        )?;
+
         // The new cluster's terms must stay above those of the entries that are left out.
         self.term = self.term.max(Some(self.last.term));
         let base = self.snapshot.as_ref().map(|info| info.meta.last);

@@ -22,7 +22,8 @@ pub(crate) fn padding(len: u64) -> Vec<u8> {
 
 /// Hides the padding and the hash of a file that has them.
 pub(super) fn without_padding(mut file: NamedFile) -> Result<NamedFile, StorageError> {
-    let (len, mut trailer) = (file.len()?, [[0; 8]; 2]);
+    let len = file.len()?;
+    let mut trailer = [[0; 8]; 2];
     if len > MULTIPLE && len % MULTIPLE == HASH {
         let start = len - HASH - TRAILER;
         file.read(trailer.as_flattened_mut(), start)?;

@@ -68,7 +68,8 @@ impl SnapshotReader {
     /// Reads and verifies the next piece, from the disk and not from the page cache. Returns how
     /// many bytes the piece takes; `None` at the end of a whole snapshot.
     pub(in crate::storage) fn verify_next(&mut self) -> Result<Option<u64>, StorageError> {
-        let (at, max_len) = (self.at, (PIECE_HEADER + PIECE) as u64);
+        let at = self.at;
+        let max_len = (PIECE_HEADER + PIECE) as u64;
         self.file.forget(at, max_len);
         let has_piece = self.next_piece();
         self.file.forget(at, max_len);
@@ -125,7 +126,10 @@ impl SnapshotReader {
             piece = decompress(&piece, state_len)
                 .map_err(|problem| damaged(&self.file, self.at, problem))?;
         }
-        (self.piece, self.so_far, self.at) = (piece, so_far, end);
+
+        self.piece = piece;
+        self.so_far = so_far;
+        self.at = end;
         Ok(true)
     }
 }

@@ -52,7 +52,8 @@ impl Contents {
 
     /// The contents after a power failure.
     pub(crate) fn after_crash(&self, outcome: Outcome, random: &mut u64) -> Self {
-        let (mut bytes, mut flipped) = (self.durable.clone(), self.durably_flipped.clone());
+        let mut bytes = self.durable.clone();
+        let mut flipped = self.durably_flipped.clone();
         for (offset, written) in &self.pending {
             let torn = outcome == Outcome::Chance && next(random).is_multiple_of(2);
             let whole = kept(outcome, random);

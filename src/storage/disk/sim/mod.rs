@@ -169,7 +169,8 @@ impl SimDisk {
     /// [`fail_at`](Self::fail_at) have set.
     pub fn heal(&self) {
         let mut state = self.state.lock();
-        (state.stop_at, state.fail_at) = (None, None);
+        state.stop_at = None;
+        state.fail_at = None;
     }
 
     /// Limits how many bytes all files may hold together; `None` for no limit.
