@@ -132,7 +132,7 @@ pub(super) fn answer(
 }
 
 /// The answer for a growing command that these nodes have no room for.
-pub(super) fn without_space((space, nodes): (Space, Vec<crate::raft::NodeId>)) -> Answer {
+pub(super) fn without_space(space: Space, nodes: Vec<crate::raft::NodeId>) -> Answer {
     let nodes: Vec<String> = nodes.iter().map(|id| format!("node {id}")).collect();
     let nodes = nodes.join(" and ");
     match space {

@@ -349,7 +349,8 @@ impl<S: StateMachine> Shared<S> {
             _ => None,
         };
         if end == End::NoSpace && shortage.is_none() {
-            return without_space(self.replica().shortage());
+            let (space, nodes) = self.replica().shortage();
+            return without_space(space, nodes);
         }
         answer(end, self.config.id, shortage, |id| self.membership.address_of(id))
     }

@@ -28,7 +28,8 @@ impl Answers {
     /// `request` is the command or the query.
     pub fn add<S: StateMachine>(
         &mut self,
-        (waiter, request): (Waiter<S::Reply>, Bytes),
+        waiter: Waiter<S::Reply>,
+        request: Bytes,
         answer: S::Reply,
     ) {
         self.asked.extend(waiter.asked().map(|asked| (asked, request)));

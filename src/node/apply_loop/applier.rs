@@ -42,7 +42,8 @@ impl Applier {
         machine: &mut S,
         entry: &Entry,
     ) -> Option<S::Reply> {
-        (self.last, self.time_ms) = (entry.id, entry.time_ms);
+        self.last = entry.id;
+        self.time_ms = entry.time_ms;
         let Payload::Command(command) = &entry.payload else {
             return None;
         };
@@ -58,7 +59,8 @@ impl Applier {
         meta: &SnapshotMeta,
     ) -> Result<(), NodeError> {
         *machine = restore(machine, files, meta)?;
-        (self.last, self.time_ms) = (meta.last, meta.time_ms);
+        self.last = meta.last;
+        self.time_ms = meta.time_ms;
         Ok(())
     }
 

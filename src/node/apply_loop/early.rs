@@ -104,14 +104,15 @@ pub(crate) fn answer<S: StateMachine>(shared: &Shared<S>) {
 
     let mut answers = Answers::new();
     for entry in entries {
-        let (index, time_ms) = (entry.id.index, entry.time_ms);
+        let index = entry.id.index;
+        let time_ms = entry.time_ms;
         running.next = index + 1;
         if let Payload::Command(command) = entry.payload
             && let Some(reply) = (running.replies)(At { index, time_ms }, &command)
             && let Some(waiter) =
                 running.waiters.remove(&index).or_else(|| shared.replica().take_waiter(entry.id))
         {
-            answers.add::<S>((waiter, command), reply);
+            answers.add::<S>(waiter, command, reply);
         }
     }
 

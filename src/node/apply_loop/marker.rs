@@ -52,7 +52,8 @@ pub(crate) fn tick<S: StateMachine>(shared: &Shared<S>, now: Option<(Term, u64)>
         && let Some(offset_ms) = shared.files.snapshots.now_ms().checked_sub(time_ms)
         && observed.clock.observe(term, before + 1, offset_ms)
     {
-        (observed.is_changed, has_work) = (true, true);
+        observed.is_changed = true;
+        has_work = true;
     }
     observed.last = now;
 

@@ -79,7 +79,8 @@ fn apply_with_large_reads<S: StateMachine>(
         && !work.reads.large.is_empty()
         && state.copy().is_some()
     {
-        (large_reads.large, now_ms) = (std::mem::take(&mut work.reads.large), work.now_ms);
+        large_reads.large = std::mem::take(&mut work.reads.large);
+        now_ms = work.now_ms;
     }
 
     // Copy the state only after the batch: the large reads may depend on its entries.
@@ -102,7 +103,7 @@ fn apply_with_large_reads<S: StateMachine>(
             now_ms,
             &budget,
             || now() - started,
-            |read, answer| answers.add::<S>(read, answer),
+            |waiter, query, answer| answers.add::<S>(waiter, query, answer),
         );
         answers.send(shared, Some(began));
     }

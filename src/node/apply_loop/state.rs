@@ -204,7 +204,7 @@ impl<S: StateMachine> Machine<S> {
                     auditor::applied(shared, &entry, waiter.as_ref(), records);
                 }
                 if let (Some(waiter), Payload::Command(command)) = (waiter, entry.payload) {
-                    self.answers.add::<S>((waiter, command), result);
+                    self.answers.add::<S>(waiter, command, result);
                 }
             }
         }
@@ -219,8 +219,8 @@ impl<S: StateMachine> Machine<S> {
             self.answers.replies.flush();
         }
         let answers = &mut self.answers;
-        reads.answer(&self.state, work.now_ms, budget, elapsed, |read, answer| {
-            answers.add::<S>(read, answer)
+        reads.answer(&self.state, work.now_ms, budget, elapsed, |waiter, query, answer| {
+            answers.add::<S>(waiter, query, answer)
         });
         reads
     }

@@ -80,7 +80,8 @@ impl File {
         if mark.deaths > 0 && done >= mark.suspect.index {
             let index = mark.suspect.index;
             log::info!("this node is past entry {index}, during which it had stopped");
-            (mark.suspect, mark.deaths) = (EntryId::ZERO, 0);
+            mark.suspect = EntryId::ZERO;
+            mark.deaths = 0;
         }
 
         if let Some(replay) = self.replay.as_mut().filter(|replay| done >= replay.last) {

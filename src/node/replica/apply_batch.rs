@@ -151,7 +151,7 @@ impl<W> ReadyReads<W> {
         now_ms: u64,
         budget: &ApplyBudget,
         clock: impl Fn() -> Duration,
-        mut reply: impl FnMut((W, Bytes), S::Reply),
+        mut reply: impl FnMut(W, Bytes, S::Reply),
     ) {
         if self.is_empty() {
             return;
@@ -173,7 +173,7 @@ impl<W> ReadyReads<W> {
             if let Some(answer) = answer {
                 // A long query costs time even if its answer is short.
                 produced += S::weight(&answer).max(read.query.len());
-                reply((read.waiter, read.query), answer);
+                reply(read.waiter, read.query, answer);
             } else {
                 // The machine has gathered about this many bytes before it gave up.
                 produced += budget.large_from;
@@ -181,7 +181,8 @@ impl<W> ReadyReads<W> {
             }
         }
 
-        (produced, began) = (0, clock());
+        produced = 0;
+        began = clock();
         while has_room(produced, began)
             && let Some(read) = self.large.pop_front()
         {
@@ -189,7 +190,7 @@ impl<W> ReadyReads<W> {
             let answer = prepared.unwrap_or_else(|| machine.query(now_ms, &read.query));
             produced += S::weight(&answer).max(1);
             self.charge = Some((user_of(&read.query), clock().saturating_sub(began)));
-            reply((read.waiter, read.query), answer);
+            reply(read.waiter, read.query, answer);
         }
     }
 

@@ -130,7 +130,8 @@ impl<W> Replica<W> {
 
     /// Whether a client's command may enter the log of this leader.
     pub(crate) fn check_version(&self, command: &[u8]) -> Result<(), End> {
-        let (newest, in_force) = (self.cluster_version.newest, self.cluster_version.in_force);
+        let newest = self.cluster_version.newest;
+        let in_force = self.cluster_version.in_force;
         // The gate refuses commands above `newest`, so a fully upgraded cluster skips this check.
         if in_force >= newest || self.raft().role() != RoleName::Leader {
             return Ok(());
@@ -213,7 +214,8 @@ impl<W> Replica<W> {
 
     /// Proposes a higher cluster version, if this node leads and all members support it.
     pub(crate) fn maybe_raise_version(&mut self) {
-        let (newest, in_force) = (self.cluster_version.newest, self.cluster_version.in_force);
+        let newest = self.cluster_version.newest;
+        let in_force = self.cluster_version.in_force;
         let raft = self.raft();
         let term = raft.term();
         let raising = self.cluster_version.raising;

@@ -120,7 +120,8 @@ impl Defragmentation {
 
     pub fn end_pass(&mut self, now_ms: u64) {
         if let State::Running { began_ms, .. } = std::mem::take(&mut self.state) {
-            (self.ended_ms, self.took_ms) = (now_ms, now_ms - began_ms);
+            self.ended_ms = now_ms;
+            self.took_ms = now_ms - began_ms;
             self.lowest = None;
             self.passes += 1;
         }

@@ -44,7 +44,8 @@ pub(super) struct Resident {
 
 impl Resident {
     pub fn mark_snapshot(&mut self) {
-        (self.at_snapshot, self.pacing) = (self.now, None);
+        self.at_snapshot = self.now;
+        self.pacing = None;
     }
 }
 
@@ -71,7 +72,8 @@ impl<W> Replica<W> {
 
     pub(crate) fn note_resident(&mut self, bytes: u64) {
         let (held, guaranteed) = self.memory.held_and_guaranteed();
-        (self.resident.now, self.resident.of_clients) = (bytes, held);
+        self.resident.now = bytes;
+        self.resident.of_clients = held;
         self.resident.committed = bytes.saturating_sub(held) + guaranteed;
         self.memory.note_resident(bytes);
 

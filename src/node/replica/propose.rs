@@ -16,7 +16,8 @@ impl<W> Replica<W> {
         if self.slow_commands.must_wait(&command)
             && let Some(place) = self.held.earlier_copy(&command)
         {
-            (place.deadline, place.waiter) = (self.ticks + timeout, Some(waiter));
+            place.deadline = self.ticks + timeout;
+            place.waiter = Some(waiter);
             return;
         }
         self.admit_or_hold(command, timeout, waiter, None);

@@ -286,7 +286,8 @@ impl<W> Replica<W> {
         let members = &self.raft.configuration().configuration;
         self.resources.reports.retain(|id, _| members.contact(*id).is_some());
         if self.raft.role() != RoleName::Leader {
-            (self.resources.cluster_space, self.resources.enough_at) = (Space::Enough, self.ticks);
+            self.resources.cluster_space = Space::Enough;
+            self.resources.enough_at = self.ticks;
             return;
         }
 
@@ -355,10 +356,13 @@ impl<W> Replica<W> {
         }
 
         let resources = &self.resources;
-        let (Some(limit_command), Some(own)) = (resources.limit_memory, resources.own_report())
-        else {
+        let Some(limit_command) = resources.limit_memory else {
             return;
         };
+        let Some(own) = resources.own_report() else {
+            return;
+        };
+
         let proposed = resources.proposed;
         let is_pending =
             proposed.term == self.raft.term() && proposed.index > self.raft.applied_index();

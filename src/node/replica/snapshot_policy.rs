@@ -106,7 +106,8 @@ impl SnapshotPolicy {
     }
 
     pub fn note_bound(&mut self, bound: u64) {
-        (self.bound, self.peak) = (bound, self.peak.max(bound));
+        self.bound = bound;
+        self.peak = self.peak.max(bound);
     }
 
     pub fn note_apply_time(&mut self, time: Duration) {
@@ -221,7 +222,8 @@ impl SnapshotPolicy {
         self.in_progress = true;
         self.wanted = false;
         self.written = 0;
-        (self.applied, self.replay) = (0, Duration::ZERO);
+        self.applied = 0;
+        self.replay = Duration::ZERO;
     }
 
     /// A snapshot of this size, in bytes, is on disk.
@@ -236,7 +238,9 @@ impl SnapshotPolicy {
     /// A snapshot of this size, in bytes, has come from the leader.
     pub fn installed(&mut self, bytes: u64) {
         self.last_bytes = bytes;
-        (self.applied, self.to_replay, self.replay) = (0, 0, Duration::ZERO);
+        self.applied = 0;
+        self.to_replay = 0;
+        self.replay = Duration::ZERO;
         self.marks.1.total = self.total;
     }
 

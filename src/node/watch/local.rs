@@ -53,7 +53,8 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
         }),
         identity: Arc::new(move || {
             let shared = named.upgrade()?;
-            let (id, history) = (shared.config.id, &shared.history);
+            let id = shared.config.id;
+            let history = &shared.history;
             Some(shared.with_raft(|raft| (id, raft.term(), history.lineage(raft))))
         }),
         log_index: Arc::new(move |revision| Some(indexed.upgrade()?.history.to_log(revision))),

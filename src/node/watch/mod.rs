@@ -169,7 +169,8 @@ impl<S: StateMachine> Watcher<S> {
             return;
         }
 
-        let (mut names, mut asked) = (BTreeSet::new(), BTreeSet::new());
+        let mut names = BTreeSet::new();
+        let mut asked = BTreeSet::new();
         let reaches_back = events.since(self.looked, &mut |name| {
             names.insert(name.to_vec());
             if names.len() == NAMES_AT_ONCE {
@@ -211,7 +212,7 @@ impl<S: StateMachine> Watcher<S> {
                     Some(reply) => Outcome::Reply(reply),
                     None => {
                         let names = S::Events::names(&question);
-                        self.waiting.add(asked, (question, names), clients);
+                        self.waiting.add(asked, question, names, clients);
                         continue;
                     }
                 },

@@ -42,12 +42,7 @@ impl<Q, W> WatchRegistry<Q, W> {
     }
 
     /// Adds waiters, each with its deadline, to the group for `asked`.
-    pub fn add(
-        &mut self,
-        asked: Bytes,
-        (question, names): (Q, Names),
-        waiters: Vec<(Duration, W)>,
-    ) {
+    pub fn add(&mut self, asked: Bytes, question: Q, names: Names, waiters: Vec<(Duration, W)>) {
         let ends = waiters.iter().map(|(end, _)| *end);
         self.earliest = self.earliest.into_iter().chain(ends).min();
         self.index.insert(names.clone(), asked.clone());

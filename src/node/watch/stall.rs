@@ -56,13 +56,15 @@ impl Stall {
 /// result. A caller that asks once never learns of a stall.
 pub(super) fn is_stalled<S: StateMachine>(shared: &Arc<Shared<S>>) -> bool {
     let (commit, applied) = shared.with_raft(|raft| (raft.commit(), raft.applied_index()));
-    let (now, mut stall) = (shared.uptime(), shared.stall.lock());
+    let now = shared.uptime();
+    let mut stall = shared.stall.lock();
     let is_stalled = stall.is_stalled(now, commit);
     let must_probe = applied == commit && stall.begin_probe(now);
     drop(stall);
 
     if must_probe {
-        let (node, timeout) = (Arc::downgrade(shared), PROBE_INTERVAL);
+        let node = Arc::downgrade(shared);
+        let timeout = PROBE_INTERVAL;
         confirmer::confirm(shared, ConfirmTimeout::WhileLed(timeout), move |result| {
             if let (Err(Stale::Lagging), Some(node)) = (result, node.upgrade()) {
                 node.stall.lock().found_behind(now, commit);

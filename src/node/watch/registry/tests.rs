@@ -18,7 +18,7 @@ fn waiting() -> Waiting {
     let mut waiting = WatchRegistry::new();
     for (number, (asked, names)) in (1..).zip(questions) {
         let end = Duration::from_secs(number.into());
-        waiting.add(asked.into(), (asked, names), vec![(end, number)]);
+        waiting.add(asked.into(), asked, names, vec![(end, number)]);
     }
     waiting
 }
@@ -43,7 +43,7 @@ fn a_change_of_a_key_affects_watches_on_it_and_on_ranges_that_contain_it() {
 fn identical_watches_wait_together_until_they_are_answered() {
     let mut waiting = waiting();
     let again = vec![(Duration::from_secs(9), 9)];
-    waiting.add("key".into(), ("key", Names::One("key".into())), again);
+    waiting.add("key".into(), "key", Names::One("key".into()), again);
     assert_eq!(waiting.take(&"key".into()), [1, 9]);
     assert_eq!(waiting.take(&"key".into()), [0; 0]);
     assert_eq!(about(&waiting, &["key"]), ["from k"]);
