@@ -187,9 +187,9 @@ impl Users {
             return Ok(());
         }
 
-        let (right, prefix) = (Right::Admin, Bytes::new());
+        let administrator = Grant { right: Right::Admin, prefix: Bytes::new() };
         let mut begun = self.clone();
-        begun.add(index, name, password, &[Grant { right, prefix }])?;
+        begun.add(index, name, password, &[administrator])?;
         *self = begun;
         Ok(())
     }

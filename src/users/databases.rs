@@ -102,7 +102,8 @@ impl Users {
         self.allow_all(principal)?;
         change.check_in(database)?;
 
-        let (mut changed, name) = (self.clone(), change.name());
+        let mut changed = self.clone();
+        let name = change.name();
         if let Change::Add { password, .. } = change {
             let bare =
                 Change::Add { name: name.into(), password: password.clone(), grants: Vec::new() };

@@ -87,8 +87,7 @@ impl Grant {
     /// It is [`Right::Admin`] limited to a task, which earlier cluster versions refuse. So test for
     /// an administrator with [`is_admin`](Self::is_admin), not with the right alone.
     pub fn backup() -> Self {
-        let (right, prefix) = (Right::Admin, BACKUP.into());
-        Self { right, prefix }
+        Self { right: Right::Admin, prefix: BACKUP.into() }
     }
 
     /// Whether this is [`backup`](Self::backup).

@@ -133,8 +133,7 @@ impl RoleChange {
                 Self::AddUser { password, .. } | Self::Password { password, .. } => password,
                 _ => "",
             };
-            let (name, password) = (name.into(), password.into());
-            Change::Password { name, password }.check()?;
+            Change::Password { name: name.into(), password: password.into() }.check()?;
         }
 
         if self.role().is_some_and(|role| !(1..=MAX_ROLE_NAME).contains(&role.len())) {
@@ -229,8 +228,7 @@ impl Roles {
 }
 
 fn administrator() -> Grant {
-    let (right, prefix) = (Right::Admin, Bytes::new());
-    Grant { right, prefix }
+    Grant { right: Right::Admin, prefix: Bytes::new() }
 }
 
 impl Users {
@@ -336,7 +334,8 @@ impl Users {
 
     fn change_active(&mut self, index: UserId, change: &RoleChange) -> Result<(), String> {
         let is_admin = |name: &str| self.named(name).is_some_and(User::is_admin);
-        let (name, grant) = (change.user().unwrap_or("").to_string(), administrator());
+        let name = change.user().unwrap_or("").to_string();
+        let grant = administrator();
         let is_root_role = change.role() == Some(ROOT);
 
         let native = match change.clone() {
@@ -373,7 +372,8 @@ impl Users {
 
     /// Changes a role or who holds it, and passes the difference on to the users' grants.
     fn change_role(&mut self, index: UserId, change: &RoleChange) -> Result<(), String> {
-        let (before, role) = (self.clone(), change.role().unwrap_or(""));
+        let before = self.clone();
+        let role = change.role().unwrap_or("");
         self.roles_mut().change(index, change)?;
 
         for user in before.iter() {
@@ -402,7 +402,8 @@ impl Users {
 
     /// All users and roles for an administrator, and otherwise the principal's own.
     pub(crate) fn list_roles(&self, principal: Principal) -> RoleListing {
-        let (all, is_complete) = (self.roles(), self.allow_all(principal).is_ok());
+        let all = self.roles();
+        let is_complete = self.allow_all(principal).is_ok();
 
         let active = self.iter();
         let active = active.filter(|user| is_complete || principal.user() == Some(user.id));

@@ -51,7 +51,8 @@ pub(crate) fn is_administrator<S: StateMachine>(
     shared: &Shared<S>,
     who: ConnectionIdentity,
 ) -> bool {
-    let (known, users) = (&shared.known_users, shared.known_users.newest());
+    let known = &shared.known_users;
+    let users = known.newest();
     match known.resolve(who, &users).unwrap_or(who) {
         _ if !requires_login(shared) => true,
         ConnectionIdentity::User(id) => users.allow_all(Principal::User(id)).is_ok(),
@@ -75,7 +76,8 @@ pub fn identify<S: StateMachine>(
     }
 
     let users = if is_current { known.applied() } else { known.newest() };
-    let (user, has_password) = (users.named(&login.user), !login.password.is_empty());
+    let user = users.named(&login.user);
+    let has_password = !login.password.is_empty();
     if has_password && !is_password(user) {
         return None;
     }

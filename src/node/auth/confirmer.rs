@@ -105,7 +105,8 @@ pub(crate) fn confirm_for<S: StateMachine>(
         return then(shared.followed_leader().map(drop));
     }
 
-    let (now, leader) = (shared.uptime(), shared.followed_leader());
+    let now = shared.uptime();
+    let leader = shared.followed_leader();
     shared.confirmations.add(
         subject,
         patience,

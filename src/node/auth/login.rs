@@ -116,10 +116,12 @@ impl Logins {
     ) {
         // These cannot be right, and would take memory while they wait. No user has the empty name.
         if login.user.len() > MAX_TEXT_NAME || login.password.len() > MAX_PASSWORD {
-            (login.user, login.password) = (String::new(), "too long".into());
+            login.user = String::new();
+            login.password = "too long".into();
         }
 
-        let (arrived_at, logins) = (sync::now(), self.clone());
+        let arrived_at = sync::now();
+        let logins = self.clone();
         // A native client's handshake would time out while a near node asks a distant leader.
         let timeout = if client.protocol() == NATIVE {
             ConfirmTimeout::Brief
@@ -264,7 +266,8 @@ impl Authenticator {
         mut attempt: Attempt,
         may_hash: bool,
     ) {
-        let (now, has_users) = (sync::now(), shared.known_users.are_any());
+        let now = sync::now();
+        let has_users = shared.known_users.are_any();
         let mut verdict = Some(false);
         let who = access::identify(shared, &attempt.login, attempt.confirmed, |user| {
             verdict = self.verdicts.of(&attempt.login, user, may_hash);
@@ -291,7 +294,8 @@ impl Authenticator {
     }
 
     fn audit_record(&self, attempt: &Attempt, users: &Users) -> Record {
-        let (login, client) = (&attempt.login, &attempt.client);
+        let login = &attempt.login;
+        let client = &attempt.client;
         let record = if users.named(&login.user).is_some() {
             Record::failed_login(&login.user, "wrong password")
         } else {

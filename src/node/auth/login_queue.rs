@@ -81,7 +81,8 @@ impl<T: Queued> LoginQueue<T> {
     }
 
     pub fn push(&mut self, attempt: T, now: Instant) {
-        let (login, sources) = (attempt.login(), self.sources(&attempt));
+        let login = attempt.login();
+        let sources = self.sources(&attempt);
         let allowed = self.allowed_at(sources[0], now);
         self.due = Some(self.due.map_or(allowed, |due| due.min(allowed)));
         self.entries.push(Entry {

@@ -179,7 +179,8 @@ impl IoWorker {
         match self.reader.fetch(&shared.files.snapshots, request) {
             Ok(envelope) => shared.transmit(envelope),
             Err(gone) => {
-                let (to, error) = (gone.to, gone.error);
+                let to = gone.to;
+                let error = gone.error;
                 log::warn!("cannot send a snapshot to node {to}: {error}");
                 shared.update(|replica| replica.snapshot_gone(to, &gone.snapshot));
             }
@@ -309,7 +310,8 @@ fn report_stored<S: StateMachine>(
             shared.update_and_send(|replica| replica.part_stored(last, received))
         }
         Ok(Stored::Whole(info)) => {
-            let (index, bytes) = (info.meta.last.index, info.bytes);
+            let index = info.meta.last.index;
+            let bytes = info.bytes;
             shared.compact_log();
             // A probe that was queued behind the last chunk also ends here, and installs nothing.
             if shared.update_and_send(|replica| replica.install(stored_as(info))) {

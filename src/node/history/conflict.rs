@@ -35,7 +35,8 @@ fn is_outgrown(raft: &Raft, envelope: &Envelope) -> bool {
         _ => envelope.term > raft.term() || leads && envelope.term == raft.term(),
     };
 
-    let (members, me) = (&raft.configuration().configuration, raft.member());
+    let members = &raft.configuration().configuration;
+    let me = raft.member();
     is_ahead
         && (envelope.to, envelope.to_folder) == (me.id, Some(me.folder))
         && !members.is_founding()

@@ -85,7 +85,8 @@ pub(super) fn check_claimant<S: StateMachine>(shared: &Shared<S>) {
 /// Reports that the cluster which this one replaces has a leader. This node goes on: only the
 /// operator knows whether the restore was the mistake, or leaving the old nodes running.
 fn note_old_cluster<S: StateMachine>(shared: &Shared<S>, report: &MembersReport, address: &str) {
-    let (history, now) = (&shared.history, shared.uptime());
+    let history = &shared.history;
+    let now = shared.uptime();
     let ours = shared.with_raft(|raft| history.lineage(raft));
     let is_another = ours != 0 && ours != report.configuration.configuration.lineage();
     let Some(leader) = report.leader.filter(|_| is_another) else {
@@ -138,7 +139,9 @@ impl History {
         witnessed: Option<FolderId>,
         raft: &Raft,
     ) -> Option<String> {
-        let (id, from, lineage) = (raft.id(), peer.from, self.lineage(raft));
+        let id = raft.id();
+        let from = peer.from;
+        let lineage = self.lineage(raft);
         if let Some(reason) = other_lineage(peer, id, lineage) {
             return Some(reason);
         }
@@ -150,9 +153,10 @@ impl History {
             return None;
         }
 
-        let (ours, theirs) = (self.checksum(), Founding::unpack(peer.founding));
-        let (is_founding, is_peer_founding) =
-            (raft.configuration().index == 0, theirs.founders != 0);
+        let ours = self.checksum();
+        let theirs = Founding::unpack(peer.founding);
+        let is_founding = raft.configuration().index == 0;
+        let is_peer_founding = theirs.founders != 0;
         // An empty directory is safe in any cluster that exists: it receives the state from there.
         // An admitted founder may have a log, even if it started empty.
         let is_at_risk = is_founding && (ours != 0 || raft.is_admitted())

@@ -138,7 +138,8 @@ impl History {
     /// which this log names. Such a leader may have replaced this node's newest configuration, and
     /// may itself have rejoined with a new directory since.
     fn is_vouched_for(&self, raft: &Raft, envelope: &Envelope) -> bool {
-        let (newest, callers) = (&raft.configuration().configuration, self.callers.lock());
+        let newest = &raft.configuration().configuration;
+        let callers = self.callers.lock();
         let Some(&Call { folder, lineage, .. }) = callers.get(&envelope.from) else {
             return false;
         };
@@ -157,7 +158,8 @@ impl History {
 /// by a leader that it does not name, so it counts only against a sender that it names with another
 /// data directory: two directories of one founder are never both admitted.
 fn is_foreign_to_log(raft: &Raft, envelope: &Envelope) -> bool {
-    let (newest, me) = (raft.configuration(), raft.member());
+    let newest = raft.configuration();
+    let me = raft.member();
     if newest.configuration.is_founding() {
         return false;
     }

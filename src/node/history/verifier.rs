@@ -123,11 +123,13 @@ impl Verifier {
         self.digests.clear();
         self.copies.clear();
         let offsets = S::offsets_in(&state);
-        (self.index, self.imported) = (index, offsets.map_or(0, |(_, imported)| imported));
+        self.index = index;
+        self.imported = offsets.map_or(0, |(_, imported)| imported);
         let revision =
             offsets.map_or_else(|| shared.history.revision_at(index), |offsets| index + offsets.0);
 
-        let (began, resident) = (shared.uptime(), shared.replica().resident());
+        let began = shared.uptime();
+        let resident = shared.replica().resident();
         let pace = |_| {
             if shared.is_stopping() {
                 Pace::GiveUp

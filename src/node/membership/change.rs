@@ -51,7 +51,8 @@ enum Kind {
 
 impl Target {
     fn change(&self, folder: FolderId, address: &str) -> Change {
-        let (id, address) = (self.id, address.to_string());
+        let id = self.id;
+        let address = address.to_string();
         match self.kind {
             Kind::Add(role) | Kind::Join { role, .. } => {
                 Change::Add(Member { id, folder: Some(folder), address, role })
@@ -71,7 +72,8 @@ enum Refused {
 
 impl Refused {
     fn removed(target: &Target) -> Self {
-        let (id, address) = (target.id, target.address.as_deref().unwrap_or("HOST:PORT"));
+        let id = target.id;
+        let address = target.address.as_deref().unwrap_or("HOST:PORT");
         Self::Reason(format!(
             "node {id} was removed and cannot rejoin by itself. To add it again, run `kvcli member \
              add {id}={address}`, with --learner if it should not vote"
@@ -177,7 +179,8 @@ fn probe<S: StateMachine>(
         return respond(Answer::Busy);
     };
 
-    let (id, probed_address) = (target.id, address.clone());
+    let id = target.id;
+    let probed_address = address.clone();
     // A slow probe must not keep a stopped node's data directory locked.
     let weak = Arc::downgrade(shared);
     let then = move |answered: Result<PeerWelcome, String>| {

@@ -114,7 +114,8 @@ impl RejoinCheck {
     /// Asks all addresses in parallel.
     fn round(&mut self, asked_for: Duration) -> Verdict {
         let ask = |address: &String| {
-            let (cluster, tls) = (&*self.config.cluster, self.config.tls.as_ref());
+            let cluster = &*self.config.cluster;
+            let tls = self.config.tls.as_ref();
             let own = self.config.advertised_address(None);
             let caller = Caller::Node { address: own.unwrap_or_default() };
             match call(cluster, tls, caller, address, &Ask::Members, TIMEOUT) {
@@ -179,7 +180,8 @@ impl RejoinCheck {
 
     /// Judges the leader's `report`, which is one of `all`.
     fn judge(&self, report: &MembersReport, all: &[Box<MembersReport>], since_ms: u64) -> Verdict {
-        let (id, leader) = (self.config.id, report.id);
+        let id = self.config.id;
+        let leader = report.id;
         let configuration = &report.configuration.configuration;
         let lineage = configuration.lineage();
         if lineage != 0 && self.lineage != 0 && lineage != self.lineage {

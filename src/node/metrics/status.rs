@@ -28,7 +28,8 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
         gauges.extend(backups.gauges());
     }
     let stages = shared.stages.recent();
-    let (history, verification) = (&shared.history, shared.verification.gauges());
+    let history = &shared.history;
+    let verification = shared.verification.gauges();
     let health = shared.membership.health.lock().clone();
     let addresses = shared.membership.address_gauges();
 

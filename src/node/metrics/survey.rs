@@ -30,8 +30,11 @@ pub(crate) fn run<S: StateMachine>(
     mut relocation: Option<Relocation>,
     stopped: &Nudged,
 ) -> Result<(), NodeError> {
-    let (mut had_leader, mut had_loss, mut logged) = (true, false, None);
+    let mut had_leader = true;
+    let mut had_loss = false;
+    let mut logged = None;
     let mut last = None;
+
     while !shared.is_stopping() {
         last = check_replays(shared, last);
 
@@ -51,7 +54,8 @@ pub(crate) fn run<S: StateMachine>(
         // Members are asked in turn. If a first leader is elected meanwhile, the earlier ones look
         // empty, so a loss counts only if the next survey confirms it.
         let health = health.filter(|_| !has_loss || had_loss);
-        (had_leader, had_loss) = (has_leader, has_loss);
+        had_leader = has_leader;
+        had_loss = has_loss;
 
         let loss = health.as_ref().filter(|health| health.state.is_data_loss());
         if let Some(loss) = loss

@@ -140,7 +140,8 @@ impl HandshakeHandler {
         }
         logged.push(verdict);
 
-        let (by, own) = (welcome.id, &self.config.address);
+        let by = welcome.id;
+        let own = &self.config.address;
         let how = match &welcome.standing {
             Standing::Stranger { known: Some((Some(folder), at)), .. } => {
                 format!("with another data directory, {} at {at}", short(*folder))

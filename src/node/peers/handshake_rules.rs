@@ -111,7 +111,8 @@ pub fn let_in(
 
 /// Why the caller is refused, if it is.
 fn objection(hello: &Hello, view: &View<'_>) -> Option<String> {
-    let (id, cluster) = (view.own.id, view.cluster);
+    let id = view.own.id;
+    let cluster = view.cluster;
     let any_cluster = hello.cluster.is_empty() && hello.caller.is_client();
     if !any_cluster && hello.cluster != *cluster {
         return Some(format!(
@@ -138,7 +139,8 @@ fn objection(hello: &Hello, view: &View<'_>) -> Option<String> {
 }
 
 fn peer_objection(peer: &PeerHello, view: &View<'_>) -> Option<String> {
-    let (id, from) = (view.own.id, peer.from);
+    let id = view.own.id;
+    let from = peer.from;
     if peer.to != id {
         return Some(format!(
             "this is node {id}, not node {}: check the addresses of the members that node {from} \
@@ -195,7 +197,8 @@ fn founders(peer: &PeerHello) -> u64 {
 
 /// Why node `id`, which has this lineage, refuses a peer of another one.
 pub(crate) fn other_lineage(peer: &PeerHello, id: NodeId, lineage: u64) -> Option<String> {
-    let (from, theirs) = (peer.from, peer.lineage);
+    let from = peer.from;
+    let theirs = peer.lineage;
     (lineage != 0 && theirs != 0 && lineage != theirs).then(|| {
         format!(
             "node {from} belongs to another cluster of the same name: its lineage is \
@@ -343,7 +346,8 @@ fn by_standing(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict
         };
     };
 
-    let (committed, newest) = (own.committed, own.newest);
+    let committed = own.committed;
+    let newest = own.newest;
     if *configuration == 0 {
         // This proves nothing: the peer may lag behind this node.
         let is_another = matches!(known, Some((Some(_), _)));

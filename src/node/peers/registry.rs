@@ -202,7 +202,10 @@ impl PeerRegistry {
                 state.wanted.remove(peer);
                 state.known.insert(*peer, *folder);
             }
-            Entry::Admission => (state.admitted, state.is_stranger) = (true, false),
+            Entry::Admission => {
+                state.admitted = true;
+                state.is_stranger = false;
+            }
             Entry::FoundsNoMore => state.founding = false,
         }
     }

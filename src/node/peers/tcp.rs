@@ -62,7 +62,8 @@ impl Transport for Tcp {
             }
         }
 
-        let (number, index) = (self.lists.fetch_add(1, Ordering::SeqCst) + 1, list.index);
+        let number = self.lists.fetch_add(1, Ordering::SeqCst) + 1;
+        let index = list.index;
         // Before the contacts: the event loop compares them with what this node knows.
         self.announced.announce(list);
         self.peers.set(number, contacts);
@@ -80,7 +81,8 @@ impl Transport for Tcp {
 
     fn probe(&self, id: NodeId, address: &str, then: ProbeCallback) {
         let dialled = self.reach.get(&id).map_or(address, String::as_str);
-        let (cluster, address) = (self.cluster.clone(), dialled.to_string());
+        let cluster = self.cluster.clone();
+        let address = dialled.to_string();
         let tls = self.tls.clone();
 
         let thread = thread::Builder::new().name("probe".to_string());

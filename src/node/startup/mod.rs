@@ -255,7 +255,8 @@ impl Node {
             setting.save();
         }
 
-        let (stopper, registry_to_stop) = (net.stopper(), registry.clone());
+        let stopper = net.stopper();
+        let registry_to_stop = registry.clone();
         let (stop_survey, stopped) = sync::nudges();
         let on_stop = Box::new(move || {
             stopper.stop();
@@ -268,19 +269,22 @@ impl Node {
 
         net.join(&handle.shared.memory);
         add_protocols(&handshake_config, &handle.shared, front_ends, &mut net)?;
-        (handle.address, handle.admin_address) = (Some(net.local_addr()), net.admin_addr());
+        handle.address = Some(net.local_addr());
+        handle.admin_address = net.admin_addr();
         if !registry.is_founding() {
             handle.shared.stop_founding();
         }
 
-        let (writer, wake) = (RegistryWriter::new(registry.clone(), peers_file), net.waker());
+        let writer = RegistryWriter::new(registry.clone(), peers_file);
+        let wake = net.waker();
         handle
             .threads
             .start("peers", move |shared| registry::write(shared, writer, &nudged, wake))?;
         let on_excluded = join::on_excluded(&handle.shared);
         let handshake =
             HandshakeHandler::new(handshake_config, registry, net.announced(), on_excluded);
-        let (threads, clients) = (&mut handle.threads, net.client_count());
+        let threads = &mut handle.threads;
+        let clients = net.client_count();
         let service =
             NodeService::start(&handle.shared, threads, handshake, transport.clone(), clients)?;
 
@@ -332,7 +336,8 @@ fn check_exposure(mut config: Config, listens: &[SocketAddr]) -> Result<Config, 
 /// error.
 fn log_start(config: &Config, listen: SocketAddr) {
     let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
-    let (release, data) = (env!("CARGO_PKG_VERSION"), data.display());
+    let release = env!("CARGO_PKG_VERSION");
+    let data = data.display();
     log::info!("raftkv {release} listens on {listen}, with the data directory {data}");
 }
 
@@ -405,8 +410,10 @@ fn add_protocols<S: StateMachine>(
     net: &mut Net,
 ) -> Result<(), StartError> {
     let listens = net.local_addr();
-    let (for_overview, clients) = (shared.clone(), net.client_count());
-    let (for_users, for_leader) = (shared.clone(), shared.clone());
+    let for_overview = shared.clone();
+    let clients = net.client_count();
+    let for_users = shared.clone();
+    let for_leader = shared.clone();
     let context = NodeContext {
         cluster: handshake_config.cluster.clone(),
         address: if handshake_config.address.is_empty() {
