@@ -341,8 +341,8 @@ impl fmt::Display for Advice<'_> {
         });
 
         let answers: Vec<bool> = nodes.map(|last| last.word.is_answer()).collect();
-        let (asked, answered) =
-            (answers.len(), answers.iter().filter(|is_answer| **is_answer).count());
+        let asked = answers.len();
+        let answered = answers.iter().filter(|is_answer| **is_answer).count();
         match (asked, answered) {
             (0, _) => write!(f, "Other calls of this client were still waiting for the cluster"),
             (_, 0) => write!(

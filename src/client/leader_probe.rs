@@ -86,7 +86,8 @@ impl LeaderProbe {
     }
 
     fn run(&self, stop: &Stop) {
-        let (mut term, mut turn) = (0, None);
+        let mut term = 0;
+        let mut turn = None;
         while let Some(suspect) = self.suspect(stop) {
             let began = Instant::now();
             let member = self.other_member(suspect, turn);
@@ -124,7 +125,8 @@ impl LeaderProbe {
     }
 
     fn ask(&self, address: &str, term: Term, stop: &Stop) -> Option<(Term, usize)> {
-        let (ask, known) = (Ask::Query(Bytes::new()), Routing::AwaitLeader(term));
+        let ask = Ask::Query(Bytes::new());
+        let known = Routing::AwaitLeader(term);
         let answered = self.transport.call(address, &ask, known.encode(0), POLL_TIMEOUT, stop);
         let answered = answered.ok()?;
 
@@ -155,9 +157,11 @@ impl Overdue {
             return None;
         }
 
-        let (mut search, now) = (self.probe.search.lock(), Instant::now());
+        let mut search = self.probe.search.lock();
+        let now = Instant::now();
         let Some(search) = &mut *search else {
-            let (probe, stop) = (self.probe.clone(), Stop::after(&self.probe.epoch));
+            let probe = self.probe.clone();
+            let stop = Stop::after(&self.probe.epoch);
             let builder = thread::Builder::new().name("leader-probe".into());
             // Without a thread, the attempt ends at its timeout.
             *search = builder

@@ -143,8 +143,10 @@ impl<S: State> StateMachine for Machine<S> {
 
     fn apply(&mut self, at: At, command: &Bytes) -> Reply {
         self.last = at;
-        let (now, limits) = (self.session_time(), Limits::default());
-        let (sessions, anyone) = (&mut self.sessions, Principal::Nobody);
+        let now = self.session_time();
+        let limits = Limits::default();
+        let sessions = &mut self.sessions;
+        let anyone = Principal::Nobody;
         sessions.purge_expired(at.time_ms, &limits);
 
         match Logged::<S>::decode(command) {

@@ -78,7 +78,8 @@ impl Frontend {
         login: Option<Login>,
         then: impl FnOnce(Verdict) + Send + 'static,
     ) {
-        let (frontend, began) = (self.clone(), self.forwarder.now());
+        let frontend = self.clone();
+        let began = self.forwarder.now();
         let had_leader = self.forwarder.has_leader();
 
         let confirmed = move |verdict| match (verdict, login) {
@@ -107,7 +108,8 @@ impl Frontend {
         deadline: Duration,
         then: LoginCallback,
     ) {
-        let (frontend, began) = (self.clone(), self.forwarder.now());
+        let frontend = self.clone();
+        let began = self.forwarder.now();
         let answered = move |verdict: Verdict| {
             let timed_out = began + REQUEST_TIMEOUT / 2..deadline;
             if !matches!(verdict, Err(LoginError::NotNow(_)))

@@ -170,7 +170,8 @@ impl Forwarder {
 
     /// A new pool in the node's memory plan.
     pub fn pool(&self, purpose: Purpose) -> Pool {
-        let (pool, mut waiting) = (Pool::of(purpose), self.pools.lock());
+        let pool = Pool::of(purpose);
+        let mut waiting = self.pools.lock();
         match self.node() {
             Some(node) => node.memory.adopt(&pool),
             None => waiting.push(pool.clone()),
@@ -222,7 +223,8 @@ impl Forwarder {
 
     /// Drains the dispatcher, queueing each attempt for its thread. Returns whether one is local.
     fn drain(&self, replies: &mut Replies) -> bool {
-        let (mut has_local, mut has_remote) = (false, false);
+        let mut has_local = false;
+        let mut has_remote = false;
         loop {
             match self.next_step() {
                 None => break,
@@ -291,7 +293,8 @@ impl Forwarder {
     /// Sends a status or maintenance request to this node.
     pub fn ask_node(&self, ask: Ask, node: &mut dyn Service, reply: ReplyTo) {
         let timeout_ms = REQUEST_TIMEOUT.as_millis() as u32;
-        let (id, known) = (0, 0);
+        let id = 0;
+        let known = 0;
         node.request(Request { id, timeout_ms, known, ask }, reply);
     }
 
@@ -328,7 +331,8 @@ impl Forwarder {
 
     /// The body of the `forward` thread.
     pub fn forward(self: &Arc<Self>, mut multiplexer: Multiplexer) -> io::Result<()> {
-        let (mut completions, mut replies) = (Vec::new(), Replies::new());
+        let mut completions = Vec::new();
+        let mut replies = Replies::new();
         let mut fence = Fence::default();
         while !self.is_stopping.load(Ordering::SeqCst) {
             // Clear the flag first, so that an attempt queued after the drain wakes this thread.
@@ -353,7 +357,8 @@ impl Forwarder {
             }
 
             let dispatcher = self.dispatcher.lock();
-            let (check_at, due) = (self.policy.lock().due(&dispatcher), dispatcher.due());
+            let check_at = self.policy.lock().due(&dispatcher);
+            let due = dispatcher.due();
             drop(dispatcher);
             multiplexer.wait(due.map_or(check_at, |due| due.min(check_at)), &mut completions)?;
 

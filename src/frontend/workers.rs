@@ -140,7 +140,8 @@ impl Workers {
         state.running.push(owner);
         drop(state);
 
-        let (shared, thread) = (self.state.clone(), thread::Builder::new().name("large".into()));
+        let shared = self.state.clone();
+        let thread = thread::Builder::new().name("large".into());
         match thread.spawn(move || run(&shared, owner, Box::new(work))) {
             Ok(thread) => {
                 let mut threads = self.threads.lock();

@@ -110,7 +110,8 @@ impl Clerk {
     /// # Errors
     /// Any [`Error`]; [`Error::kind`] tells whether it may have been changed.
     pub fn expire(&self, key: impl AsRef<[u8]>, life: impl Into<Life>) -> Result<bool, Error> {
-        let (key, life) = (own(key), life.into());
+        let key = own(key);
+        let life = life.into();
         match only(self.txn().step(Step::Expire { key, life }).commit()?)? {
             Outcome::Expiry(is_there) => Ok(is_there),
             other => Err(Error::bad_answer(&other, "a change of a key's expiry")),

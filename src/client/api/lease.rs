@@ -168,7 +168,8 @@ impl Clerk {
     /// # Errors
     /// As for [`get`](Self::get).
     pub fn leases(&self) -> Result<Vec<kv::Lease>, Error> {
-        let (mut all, mut from) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut from = 0;
         loop {
             let part = self.leases_from(from, 0)?;
             let Some(last) = part.last() else {
@@ -206,7 +207,8 @@ impl Clerk {
     /// # Errors
     /// As for [`get`](Self::get). [`Error::No`] if the lease does not exist.
     pub fn lease_keys(&self, lease: LeaseId) -> Result<Vec<Bytes>, Error> {
-        let (mut all, mut rest) = (Vec::new(), Some(Bytes::new()));
+        let mut all = Vec::new();
+        let mut rest = Some(Bytes::new());
         while let Some(start) = rest.take() {
             match self.query(&Query::LeaseKeys { lease, start })? {
                 Reply::Page(page) => {

@@ -68,7 +68,8 @@ impl Clerk {
         ttl: Duration,
         timeout: Duration,
     ) -> Result<Option<Lock>, Error> {
-        let (prefix, who) = (prefix_of(name.as_ref()), own(who));
+        let prefix = prefix_of(name.as_ref());
+        let who = own(who);
         let end = Instant::now().checked_add(timeout);
         let cancelled = self.shared.cancel_token();
         loop {
@@ -146,7 +147,8 @@ impl Clerk {
     /// that starts after it misses nothing.
     fn queue(&self, scan: Scan) -> Result<(Vec<(Bytes, Versioned)>, Revision), Error> {
         let key_len = scan.start.len() + UNIQUE;
-        let (mut all, mut seen_at) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut seen_at = None;
         let mut rest = Some(scan);
 
         while let Some(scan) = rest.take() {

@@ -40,8 +40,10 @@ pub(crate) fn of_one(
 
 /// Follows leader hints until the leader reports. Without one, returns the most up-to-date report.
 pub(crate) fn report(shared: &ClerkInner) -> Result<MembersReport, Error> {
-    let (started, stop) = (shared.now(), shared.cancel_token());
-    let (timeout, deadline) = (shared.options.attempt_timeout, shared.options.deadline);
+    let started = shared.now();
+    let stop = shared.cancel_token();
+    let timeout = shared.options.attempt_timeout;
+    let deadline = shared.options.deadline;
 
     loop {
         let round = shared.now();
@@ -59,7 +61,8 @@ pub(crate) fn report(shared: &ClerkInner) -> Result<MembersReport, Error> {
 /// One round of [`report`], which asks no server twice.
 fn ask_each(shared: &ClerkInner, started: Duration, stop: &Stop) -> Result<MembersReport, Error> {
     let mut to_ask = in_order(shared);
-    let (mut asked, mut failures) = (Vec::new(), Vec::new());
+    let mut asked = Vec::new();
+    let mut failures = Vec::new();
     let mut best: Option<MembersReport> = None;
 
     while let Some(address) = to_ask.pop_front() {

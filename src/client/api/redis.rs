@@ -37,7 +37,8 @@ pub(super) fn replies(server: &str, result: JobResult) -> Replies {
     };
 
     let (code, reason) = error.split_once(' ').unwrap_or(("", error));
-    let (server, reason) = (server.to_string(), reason.to_string());
+    let server = server.to_string();
+    let reason = reason.to_string();
     Err(match code {
         "NOPERM" => Error::Denied { server, reason },
         // With `maxmemory` set, the text is that of Redis.

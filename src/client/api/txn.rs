@@ -110,7 +110,8 @@ impl<'a> Txn<'a> {
     /// # Ok::<(), raftkv::client::Error>(())
     /// ```
     pub fn add_decimal(self, key: impl AsRef<[u8]>, amount: impl AsRef<[u8]>) -> Self {
-        let (key, amount) = (own(key), own(amount));
+        let key = own(key);
+        let amount = own(amount);
         self.step(Step::AddDecimal { key, amount })
     }
 

@@ -204,7 +204,8 @@ impl Call {
             // An expensive read goes to the leader. If the read killed the forwarding node, the
             // poison check would die too, and the client would repeat the read on the next node.
             if self.poison_check.is_some() && self.starts_anywhere {
-                (self.hint, self.starts_anywhere) = (None, false);
+                self.hint = None;
+                self.starts_anywhere = false;
             }
         }
     }
@@ -212,7 +213,8 @@ impl Call {
     /// Sends the first attempt of a read to this server, which answers even if it is a follower.
     pub fn start_at(&mut self, server: usize) {
         if self.attempts == 0 {
-            (self.hint, self.starts_anywhere) = (Some(server), true);
+            self.hint = Some(server);
+            self.starts_anywhere = true;
         }
     }
 
@@ -234,7 +236,8 @@ impl Call {
         let is_suspect = self.poison_check.as_deref().is_some_and(PoisonCheck::is_confirming);
         let may_redirect = !self.overloaded && !is_suspect;
         if may_redirect {
-            (self.hint, self.not_before) = (Some(leader), Duration::ZERO);
+            self.hint = Some(leader);
+            self.not_before = Duration::ZERO;
             self.asked &= !(1 << leader);
         }
         may_redirect
@@ -376,7 +379,7 @@ impl Call {
             return self.handle_answer(now, server, result, routes);
         };
 
-        let verdict = poison_check.judge((self.asked_at, now), server, &result, &routes.known_good);
+        let verdict = poison_check.judge(self.asked_at, now, server, &result, &routes.known_good);
         let outcome = self.handle_answer(now, server, result, routes);
 
         match (&outcome, verdict) {

@@ -296,13 +296,13 @@ impl<T> Dispatcher<T> {
     /// As [`begin_for`](Self::begin_for), for an encoded query that is not a [`Query`].
     pub(crate) fn begin_query(&mut self, user: Principal, now: Duration, query: Bytes, context: T) {
         let work = Work::Other(Ask::Query(user.with_header(&query)));
-        self.begin_work(0, now, (Idempotency::Harmless, work), context);
+        self.begin_work(0, now, Idempotency::Harmless, work, context);
     }
 
     /// As [`begin_for`](Self::begin_for), for the body of a Redis request that writes.
     pub(crate) fn begin_redis(&mut self, user: Principal, now: Duration, body: Bytes, context: T) {
         let work = Work::Write(user, Write::Redis(body), None);
-        self.begin_work(0, now, (Idempotency::Once, work), context);
+        self.begin_work(0, now, Idempotency::Once, work, context);
     }
 
     /// As [`begin_redis`](Self::begin_redis), for a request that needs no log entry if its scripts
@@ -315,14 +315,14 @@ impl<T> Dispatcher<T> {
         context: T,
     ) {
         let work = Work::Write(user, Write::Scripts(body), None);
-        self.begin_work(0, now, (Idempotency::Once, work), context);
+        self.begin_work(0, now, Idempotency::Once, work, context);
     }
 
     /// As [`begin_for`](Self::begin_for), for the body of an etcd request that writes.
     #[cfg(feature = "cli")]
     pub(crate) fn begin_etcd(&mut self, user: Principal, now: Duration, body: Bytes, context: T) {
         let work = Work::Write(user, Write::Etcd(body), None);
-        self.begin_work(0, now, (Idempotency::Once, work), context);
+        self.begin_work(0, now, Idempotency::Once, work, context);
     }
 
     /// As [`begin_for`](Self::begin_for), for a change of etcd's users or roles.
@@ -335,7 +335,7 @@ impl<T> Dispatcher<T> {
         context: T,
     ) {
         let work = Work::Write(user, Write::Roles(change), None);
-        self.begin_work(0, now, (Idempotency::Once, work), context);
+        self.begin_work(0, now, Idempotency::Once, work, context);
     }
 
     /// Ends a request instead of making the attempt that [`step`](Self::step) has just returned.
@@ -383,11 +383,17 @@ impl<T> Dispatcher<T> {
             }
         };
 
-        self.begin_work(client, now, (idempotency, work), context);
+        self.begin_work(client, now, idempotency, work, context);
     }
 
-    fn begin_work(&mut self, client: usize, now: Duration, work: (Idempotency, Work), context: T) {
-        let (idempotency, work) = work;
+    fn begin_work(
+        &mut self,
+        client: usize,
+        now: Duration,
+        idempotency: Idempotency,
+        work: Work,
+        context: T,
+    ) {
         let own = work.large_bytes();
         self.large_bytes += own;
 

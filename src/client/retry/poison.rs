@@ -97,7 +97,8 @@ impl PoisonCheck {
     /// Judges the attempt at `server` that began at `asked_at`.
     pub fn judge(
         &mut self,
-        (asked_at, now): (Duration, Duration),
+        asked_at: Duration,
+        now: Duration,
         server: usize,
         result: &Result<Answer, CallError>,
         known_good: &KnownGood,

@@ -206,10 +206,9 @@ impl Connection {
         }
 
         inbox.last_id += 1;
-        let (id, slot) = (
-            inbox.last_id,
-            Slot { thread: thread::current(), listening: false, is_large, is_probe, answer: None },
-        );
+        let id = inbox.last_id;
+        let slot =
+            Slot { thread: thread::current(), listening: false, is_large, is_probe, answer: None };
         inbox.waiting.insert(id, slot);
         Ok(id)
     }
@@ -417,7 +416,8 @@ fn request(
         Version::V3 => v3::request(&request),
     };
     if payload.len() > frame::MAX_PAYLOAD {
-        let (len, limit) = (payload.len(), frame::MAX_PAYLOAD);
+        let len = payload.len();
+        let limit = frame::MAX_PAYLOAD;
         return Err(format!("a request of {len} bytes is over the limit of {limit}"));
     }
 

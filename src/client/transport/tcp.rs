@@ -399,7 +399,7 @@ impl Tcp {
             let socket =
                 open(server, gateway, until).map_err(|error| Failure::of_connect(&error))?;
             *wait.link.round_trip.lock() = RoundTrip::connected_in(began.elapsed());
-            self.handshake(socket, server, (speaks, is_reserved), wait)
+            self.handshake(socket, server, speaks, is_reserved, wait)
         };
 
         let mut result = handshake(Version::Present, false)?;
@@ -427,7 +427,8 @@ impl Tcp {
         &self,
         socket: TcpStream,
         server: &str,
-        (speaks, is_reserved): (Version, bool),
+        speaks: Version,
+        is_reserved: bool,
         wait: &Wait,
     ) -> Result<Result<Connection, HandshakeError>, Failure> {
         let session = self.tls.as_ref().map(|tls| tls.call(server));
@@ -525,7 +526,8 @@ impl ServerLink {
             _ => return,
         }
 
-        let (link, server) = (Arc::downgrade(self), server.to_string());
+        let link = Arc::downgrade(self);
+        let server = server.to_string();
         let check = move || {
             if dial::connect(&server, Instant::now() + DIRECT_CHECK, CONNECT_TIMEOUT).is_ok()
                 && let Some(link) = link.upgrade()

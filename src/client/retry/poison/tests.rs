@@ -172,7 +172,7 @@ fn a_trusted_request_is_withdrawn_only_if_two_servers_are_dead() {
             let mut check = PoisonCheck::of(&expensive_read()).unwrap();
             let is_withdrawn = (0..3).cycle().take(6).any(|server| {
                 let mut judge =
-                    |result: &_| check.judge((AT_ONCE, LONG), server, result, &known_good);
+                    |result: &_| check.judge(AT_ONCE, LONG, server, result, &known_good);
                 let is_dead = dead & (1 << server) != 0;
                 let again = if is_dead { &death } else { &follows() };
                 judge(&closed()) == Verdict::Confirm && judge(again) == Verdict::Withdraw
@@ -193,7 +193,7 @@ fn a_proven_request_is_withdrawn_at_its_second_disconnect_from_any_server() {
                 is_trusting: false,
             };
             let verdicts = [(0, &closed()), (second, &closed()), (second, &again)]
-                .map(|(server, result)| check.judge((LONG, LONG), server, result, &known_good));
+                .map(|(server, result)| check.judge(LONG, LONG, server, result, &known_good));
             let expected = [Verdict::Proceed, Verdict::Confirm, Verdict::Withdraw];
             assert_eq!(verdicts, expected, "server {second}, {again:?}");
         }

@@ -88,10 +88,12 @@ struct Waiting {
 impl Link {
     /// Starts to connect, and queues the hello.
     pub(super) fn open(
-        (server, address): (usize, SocketAddr),
+        server: usize,
+        address: SocketAddr,
         session: Option<Session>,
         (cluster, caller): (&str, &Caller),
-        (registry, token): (&Registry, Token),
+        registry: &Registry,
+        token: Token,
         now: Duration,
     ) -> Result<Self, String> {
         let mut greeting = client_hello(Version::Present, cluster, caller);
@@ -166,7 +168,8 @@ impl Link {
     pub(super) fn ask(
         &mut self,
         tag: usize,
-        (ask, known): (Ask, Index),
+        ask: Ask,
+        known: Index,
         now: Duration,
         timeout: Duration,
     ) -> Result<bool, String> {
@@ -180,7 +183,8 @@ impl Link {
         }
 
         self.last_id += 1;
-        let (id, is_large) = (self.last_id, is_large(&ask));
+        let id = self.last_id;
+        let is_large = is_large(&ask);
         let is_write = is_write(&ask);
         let request = Request::new(id, ask, known, timeout);
 
@@ -191,7 +195,8 @@ impl Link {
             self.held.insert(id, request);
         }
 
-        let (sent, until) = (now, now + timeout);
+        let sent = now;
+        let until = now + timeout;
         self.waiting.insert(id, Waiting { tag, sent, until, is_large, is_write });
         Ok(needs_flush)
     }
@@ -347,7 +352,8 @@ impl Link {
         if let Err(error) = welcome.validate(ours) {
             // A failed login is the answer to every request that was held back.
             if let HandshakeError::Denied(why) = &error {
-                let (server, at) = (self.server, self.heard);
+                let server = self.server;
+                let at = self.heard;
                 completions.extend(self.waiting.drain().map(|(_, waiting)| Completion {
                     tag: waiting.tag,
                     server,
@@ -392,8 +398,10 @@ impl Link {
             return late.then_some(HANDSHAKE_TIMED_OUT);
         }
 
-        let (heard, server) = (self.heard, self.server);
-        let (mut silent, mut timed_out_sent) = (false, Duration::MAX);
+        let heard = self.heard;
+        let server = self.server;
+        let mut silent = false;
+        let mut timed_out_sent = Duration::MAX;
         self.waiting.retain(|id, waiting| {
             if now < waiting.until + allowance {
                 return true;
@@ -504,10 +512,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let poll = Poll::new().unwrap();
         let mut link = Link::open(
-            (0, listener.local_addr().unwrap()),
+            0,
+            listener.local_addr().unwrap(),
             None,
             ("test", &Caller::Client),
-            (poll.registry(), Token(0)),
+            poll.registry(),
+            Token(0),
             Duration::ZERO,
         )
         .unwrap();
@@ -520,7 +530,7 @@ mod tests {
         let (mut link, listener) = established();
         let ask = Ask::Submit(Bytes::from(vec![0; REQUEST_BYTES]));
         for tag in 0..64 {
-            link.ask(tag, (ask.clone(), 0), Duration::ZERO, TIMEOUT).unwrap();
+            link.ask(tag, ask.clone(), 0, Duration::ZERO, TIMEOUT).unwrap();
             link.flush().unwrap();
         }
         (link, listener)
@@ -553,7 +563,7 @@ mod tests {
             for read_len in 1..100 {
                 let mut frames = [Vec::new(), Vec::new(), Vec::new()];
                 for (tag, out) in frames.iter_mut().enumerate() {
-                    link.ask(tag, (Ask::Status, 0), Duration::ZERO, TIMEOUT).unwrap();
+                    link.ask(tag, Ask::Status, 0, Duration::ZERO, TIMEOUT).unwrap();
                     let response = Response {
                         id: link.last_id,
                         answer: Answer::Reply(vec![tag as u8].into()),

@@ -154,7 +154,7 @@ impl Multiplexer {
         self.close_if_reassigned(server, address);
         let index = server * self.lanes + lane % self.lanes;
         let sent = match self.open(index, server, address, now) {
-            Ok(link) => link.ask(tag, (ask, known), now, timeout),
+            Ok(link) => link.ask(tag, ask, known, now, timeout),
             Err(why) => Err(why),
         };
 
@@ -251,10 +251,12 @@ impl Multiplexer {
             let address = self.look_up(server, address)?;
             let registry = self.poll.registry();
             let link = Link::open(
-                (server, address),
+                server,
+                address,
                 session,
                 (&self.cluster, &self.caller),
-                (registry, Token(index)),
+                registry,
+                Token(index),
                 now,
             )?;
             self.links[index] = Some(Box::new(link));
@@ -318,7 +320,8 @@ impl Multiplexer {
             let mut result = Ok(());
             let is_ended = event.is_read_closed();
             if event.is_readable() || is_ended {
-                let (cluster, completions) = (&mut self.cluster, &mut self.completions);
+                let cluster = &mut self.cluster;
+                let completions = &mut self.completions;
                 result = link.read(is_ended, &mut self.scratch, self.start, cluster, completions);
             }
             match result.and_then(|()| link.flush()) {
