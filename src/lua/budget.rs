@@ -138,7 +138,8 @@ impl TimeBudget {
             Err(reply) => return Ok(reply),
         };
 
-        let (began, left) = (Instant::now(), self.time_left());
+        let began = Instant::now();
+        let left = self.time_left();
         let result = prepared.run(program, input, left, host);
         self.running += began.elapsed();
         self.time_limit = self.time_limit.saturating_add(EXTENSION.take());

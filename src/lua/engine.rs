@@ -113,7 +113,10 @@ impl Run {
     /// the script's current line, as in `user_script:1:`.
     fn explain(
         &self,
-        (error, is_raised, place, missing): (mlua::Value, bool, String, Option<LuaString>),
+        error: mlua::Value,
+        is_raised: bool,
+        place: String,
+        missing: Option<LuaString>,
     ) -> Option<String> {
         match error {
             mlua::Value::Error(error) => Some(format!("{place} {}", self.caught(&error))),
@@ -191,7 +194,9 @@ fn natives(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     native.set("setresp", lua.create_function(set_version)?)?;
 
     let shared = run.clone();
-    let caught = move |_: &Lua, arguments| Ok(shared.explain(arguments));
+    let caught = move |_: &Lua, (error, is_raised, place, missing)| {
+        Ok(shared.explain(error, is_raised, place, missing))
+    };
     native.set("caught", lua.create_function(caught)?)?;
 
     let log = |_: &Lua, text: LuaString| {
@@ -345,7 +350,8 @@ impl Engine {
             Err(reply) => return Ok(Err(reply)),
         };
 
-        let (mut functions, mut bytes) = (Vec::new(), 0);
+        let mut functions = Vec::new();
+        let mut bytes = 0;
         for entry in entries.pairs::<LuaString, Table>() {
             self.run.check()?;
             let (_, entry) = entry?;

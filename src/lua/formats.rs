@@ -127,7 +127,8 @@ impl<'de> Visitor<'de> for Builder<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let ((table, inner), mut index) = (self.table()?, 0_i64);
+        let (table, inner) = self.table()?;
+        let mut index = 0_i64;
         while let Some(item) = items.next_element_seed(inner)? {
             index += 1;
             table.raw_set(index, item).map_err(failed)?;
@@ -146,7 +147,8 @@ impl<'de> Visitor<'de> for Builder<'_> {
 
 /// The number of a table's keys, and the highest of them if all are positive integers.
 fn shape(run: &Run, table: &Table) -> mlua::Result<(usize, Option<usize>)> {
-    let (mut count, mut highest) = (0, Some(0));
+    let mut count = 0;
+    let mut highest = Some(0);
     table.for_each(|key: Value, _: Value| {
         run.check()?;
         let index = number(&key).filter(|index| *index >= 1.0 && index.fract() == 0.0);
@@ -270,7 +272,8 @@ fn only(mut values: MultiValue, name: &str) -> mlua::Result<Value> {
 }
 
 pub fn cjson(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
-    let (library, shared) = (lua.create_table()?, run.clone());
+    let library = lua.create_table()?;
+    let shared = run.clone();
     library.set("null", Value::NULL)?;
 
     let encode = move |lua: &Lua, values: MultiValue| {
@@ -363,7 +366,8 @@ fn add_json_settings(lua: &Lua, run: &Rc<Run>, library: &Table) -> mlua::Result<
     for &(name, settings) in SETTINGS {
         let shared = run.clone();
         let setter = move |lua: &Lua, mut given: MultiValue| {
-            let (mut all, mut values) = (shared.json.get(), MultiValue::new());
+            let mut all = shared.json.get();
+            let mut values = MultiValue::new();
             for (place, setting) in (1..).zip(settings) {
                 let value =
                     setting.apply(lua, &mut all, given.pop_front().unwrap_or(Value::Nil))?;
@@ -424,7 +428,8 @@ fn unpack(
     offset: usize,
 ) -> mlua::Result<(i64, MultiValue)> {
     const MOST: usize = 8000;
-    let (bytes, mut values) = (text.as_bytes(), MultiValue::new());
+    let bytes = text.as_bytes();
+    let mut values = MultiValue::new();
     check_input(&bytes)?;
     let mut rest =
         bytes.get(offset..).ok_or(Error::runtime("Start offset greater than input length."))?;
@@ -451,7 +456,8 @@ fn unpack(
 }
 
 pub fn cmsgpack(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
-    let (library, shared) = (lua.create_table()?, run.clone());
+    let library = lua.create_table()?;
+    let shared = run.clone();
     let pack_all = move |lua: &Lua, values: MultiValue| {
         if values.is_empty() {
             return Err(Error::runtime("MessagePack pack needs input."));

@@ -58,7 +58,8 @@ pub fn decode(lua: &Lua, run: &Run, text: &[u8]) -> Result<Value> {
 
 impl Decoder<'_> {
     fn expected(&self, what: &str, found: &Token) -> Error {
-        let (found, place) = (found.name(), self.start + 1);
+        let found = found.name();
+        let place = self.start + 1;
         Error::runtime(format!("Expected {what} but found {found} at character {place}"))
     }
 
@@ -79,7 +80,8 @@ impl Decoder<'_> {
 
     /// Reads an array or an object up to its closing bracket, `end`.
     fn table(&mut self, end: u8, depth: usize) -> Result<Table> {
-        let (table, mut token) = (self.lua.create_table()?, self.token()?);
+        let table = self.lua.create_table()?;
+        let mut token = self.token()?;
         if matches!(token, Token::Mark(mark) if mark == end) {
             return Ok(table);
         }

@@ -134,7 +134,8 @@ impl<'a> Format<'a> {
 }
 
 fn pack(lua: &Lua, mut format: Format, mut values: MultiValue) -> Result<LuaString> {
-    let (mut out, mut place) = (Vec::new(), 1);
+    let mut out = Vec::new();
+    let mut place = 1;
     while let Some(field) = format.field(out.len())? {
         check_size(&out)?;
         let Field { letter, size, .. } = field;
@@ -228,7 +229,8 @@ fn size(mut format: Format) -> Result<f64> {
 }
 
 pub fn library(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
-    let (library, shared) = (lua.create_table()?, run.clone());
+    let library = lua.create_table()?;
+    let shared = run.clone();
     let packer = move |lua: &Lua, (format, values): (LuaString, MultiValue)| {
         pack(lua, Format::new(&shared, "pack", &format.as_bytes()), values)
     };
@@ -236,7 +238,8 @@ pub fn library(lua: &Lua, run: &Rc<Run>) -> Result<Table> {
 
     let shared = run.clone();
     let unpacker = move |lua: &Lua, (format, data, start): (LuaString, LuaString, Option<f64>)| {
-        let (format, data) = (format.as_bytes(), data.as_bytes());
+        let format = format.as_bytes();
+        let data = data.as_bytes();
         let format = Format::new(&shared, "unpack", &format);
         unpack(lua, format, &data, start.unwrap_or(1.0))
     };

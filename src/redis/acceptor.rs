@@ -94,7 +94,8 @@ pub(crate) fn serve(
     let context = &frontend.context;
     let connect =
         || Multiplexer::of_node(context.cluster.clone(), &context.address, context.tls.clone());
-    let (feed, peers) = (connect()?, connect()?);
+    let feed = connect()?;
+    let peers = connect()?;
     let notifier = Arc::new(Notifier::new(feed.waker()?));
     if let Some(classes) = options.keyspace_events {
         notifier.keyspace_events.set(classes);
@@ -114,8 +115,9 @@ pub(crate) fn serve(
             log::error!("Redis notifications stopped: {error}");
         }
     })?);
-    let (server, thread) = (acceptor.server.clone(), thread::Builder::new());
-    let thread = thread.name("upkeep".into()).spawn(move || periodic::run(&server))?;
+    let server = acceptor.server.clone();
+    let thread =
+        thread::Builder::new().name("upkeep".into()).spawn(move || periodic::run(&server))?;
     acceptor.threads.push(thread);
     Ok(Box::new(acceptor))
 }

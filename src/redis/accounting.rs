@@ -188,7 +188,8 @@ impl Account<'_> {
                 run = labels.iter().zip(replies).take_while(is_alike).count();
                 stats.count_calls(*label, run as u64, false, timing);
             }
-            (labels, replies) = (&labels[run..], &replies[run..]);
+            labels = &labels[run..];
+            replies = &replies[run..];
         }
     }
 
@@ -208,7 +209,8 @@ impl Account<'_> {
 
         let users = (self.records.users)();
         let user = self.client.user_name(&users);
-        let (id, address) = (self.client.id, self.client.conn.address());
+        let id = self.client.id;
+        let address = self.client.conn.address();
         let name = self.client.attrs.lock().name.escape_ascii().to_string();
         let denial = Denial {
             reason,

@@ -108,8 +108,11 @@ impl Connection {
 
     /// Moves complete commands from the input to the backlog.
     fn read(&mut self, input: &mut ReadBuffer) -> Result<(), ProtocolError> {
-        let (mut len, mut words, mut found) = (0, 0, Vec::new());
-        let (budget, mut is_used_up) = (&self.client.server.word_budget, None);
+        let mut len = 0;
+        let mut words = 0;
+        let mut found = Vec::new();
+        let budget = &self.client.server.word_budget;
+        let mut is_used_up = None;
         let bytes = input.bytes();
         let most = if self.client.needs_auth() { MAX_LOGIN_BACKLOG } else { MAX_BACKLOG };
 
@@ -230,7 +233,8 @@ impl Connection {
             }
             Next::AwaitUnpause => {
                 self.state = State::Paused;
-                let (info, pause) = (&self.client.info, &self.client.server.pause);
+                let info = &self.client.info;
+                let pause = &self.client.server.pause;
                 let hold = info.conn.hold();
                 pause.wait(info, || drop(hold));
             }

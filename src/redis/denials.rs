@@ -88,7 +88,8 @@ impl Default for Denials {
 
 impl Denials {
     pub fn record(&self, denial: Denial, client: String) {
-        let (log, now) = (&mut *self.0.lock(), now_ms());
+        let log = &mut *self.0.lock();
+        let now = now_ms();
         let is_same = |entry: &Entry| entry.denial == denial && now - entry.updated_ms < MERGED_MS;
         let place = log.entries.iter().take(MERGED_ENTRIES).position(is_same);
         let earlier = place.and_then(|place| log.entries.remove(place));

@@ -16,7 +16,8 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(10);
 /// The body of the thread.
 pub fn run(server: &Server) {
     let status = || (server.context.look)().status;
-    let (mut sampled_at, mut totals) = (Instant::now(), Traffic::default());
+    let mut sampled_at = Instant::now();
+    let mut totals = Traffic::default();
     let mut busy = HashMap::new();
     loop {
         let left = SAMPLE_INTERVAL.saturating_sub(sampled_at.elapsed());
@@ -59,7 +60,8 @@ fn sample(server: &Server, before: Traffic, elapsed: Duration) -> Traffic {
 /// client was last seen waiting for the node, so that a long `BLPOP` does not count as idle time.
 fn close_idle(server: &Server, busy: &HashMap<u64, Instant>) -> HashMap<u64, Instant> {
     let timeout = Duration::from_secs(server.upkeep.timeout_s.load(Relaxed) as u64);
-    let (now, mut seen) = (Instant::now(), HashMap::new());
+    let now = Instant::now();
+    let mut seen = HashMap::new();
     if timeout.is_zero() {
         return seen;
     }

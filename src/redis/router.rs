@@ -62,7 +62,11 @@ const FEW_WORDS: usize = 1024;
 pub type Callback = Box<dyn FnOnce(Result<JobResult, Value>, &mut Replies) + Send>;
 
 /// The flags of a request, and when it was sent.
-type Sent = (Flags, Duration);
+#[derive(Clone, Copy)]
+struct Sent {
+    needs: Flags,
+    began: Duration,
+}
 
 #[expect(clippy::large_enum_variant, reason = "a box would cost each request an allocation")]
 enum Sink {
@@ -297,7 +301,8 @@ impl Router {
     /// Queues a task for the next [`flush`](Self::flush). Call it on the event loop.
     pub fn run(&self, mut task: Task) {
         self.choose_window(&mut task);
-        let (principal, needs) = (task.principal, task.needs());
+        let principal = task.principal;
+        let needs = task.needs();
         // Watched keys count against a request's limit as steps do.
         let steps_of = |job: &Job| match &job.mode {
             Mode::Transaction(watched) => watched.len() + job.steps.len().max(1),
@@ -337,7 +342,8 @@ impl Router {
         });
         match open {
             Some(group) => {
-                (group.steps, group.bytes) = (group.steps + steps, group.bytes + bytes);
+                group.steps += steps;
+                group.bytes += bytes;
                 group.tasks.push(task);
             }
             None => groups.push(Group { principal, needs, steps, bytes, tasks: vec![task] }),
@@ -375,8 +381,9 @@ impl Router {
 
     /// Asks the leader for the cluster version, because this node's own may be stale.
     fn probe(self: &Arc<Self>, group: Group) {
-        let (router, query) = (self.clone(), request::query(&new_request(Vec::new()).encode()));
-        let sent = (group.needs, self.forwarder.now());
+        let router = self.clone();
+        let query = request::query(&new_request(Vec::new()).encode());
+        let sent = Sent { needs: group.needs, began: self.forwarder.now() };
         self.forwarder.request_for(
             group.principal,
             Outgoing::Query(query),
@@ -397,8 +404,9 @@ impl Router {
                         tasks.for_each(|task| router.run_legacy(task, replies))
                     }
                     Err(error) => {
+                        let sent = Sent { began: Duration::ZERO, ..sent };
                         for task in tasks {
-                            router.count((group.needs, Duration::ZERO), outcome_of(&error));
+                            router.count(sent, outcome_of(&error));
                             task.fail(cluster_error(&error), replies);
                         }
                     }
@@ -447,13 +455,14 @@ impl Router {
         };
 
         let router = self.clone();
-        let (has_left, began) = (has_left(needs, &tasks), self.forwarder.now());
+        let has_left = has_left(needs, &tasks);
+        let sent = Sent { needs, began: self.forwarder.now() };
         self.forwarder.request_for(principal, outgoing, has_left, move |answer, replies| {
             match answer {
-                Ok(reply) => router.distribute(tasks, (needs, began), reply, replies),
+                Ok(reply) => router.distribute(tasks, sent, reply, replies),
                 Err(error) => {
-                    for task in router.resend_for_present_clients((needs, began), tasks, &error) {
-                        router.count((needs, began), outcome_of(&error));
+                    for task in router.resend_for_present_clients(sent, tasks, &error) {
+                        router.count(sent, outcome_of(&error));
                         router.refused(task, &error, replies);
                     }
                 }
@@ -478,15 +487,10 @@ impl Router {
 
     /// The forwarder gives up a whole batch when one of its clients has left, so this runs the
     /// tasks of the other clients again. Returns the tasks that have failed.
-    fn resend_for_present_clients(
-        &self,
-        (needs, began): Sent,
-        tasks: Vec<Task>,
-        error: &Error,
-    ) -> Vec<Task> {
+    fn resend_for_present_clients(&self, sent: Sent, tasks: Vec<Task>, error: &Error) -> Vec<Task> {
         let is_unexecuted = matches!(error.kind(), Kind::Unavailable | Kind::Refused);
-        let is_outage = self.forwarder.has_met_outage(began);
-        if needs & WRITE == 0
+        let is_outage = self.forwarder.has_met_outage(sent.began);
+        if sent.needs & WRITE == 0
             || !is_unexecuted
             || !tasks.iter().any(|task| task.has_left(is_outage))
         {
@@ -501,8 +505,8 @@ impl Router {
         departed
     }
 
-    fn count(&self, (needs, began): Sent, outcome: Outcome) {
-        self.forwarder.count(Protocol::Redis, needs & WRITE != 0, began, outcome);
+    fn count(&self, sent: Sent, outcome: Outcome) {
+        self.forwarder.count(Protocol::Redis, sent.needs & WRITE != 0, sent.began, outcome);
     }
 
     /// Drops all tasks, which closes their clients' connections.

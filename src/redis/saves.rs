@@ -77,7 +77,8 @@ impl Saves {
             return;
         };
 
-        let (status, mut replies) = (status(), Replies::new());
+        let status = status();
+        let mut replies = Replies::new();
         let is_saved = |index: u64| index <= status.snapshot_index;
         let has_ended = |index: u64| is_saved(index) || !status.snapshot_pending;
         if has_ended(up_to) {

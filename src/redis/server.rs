@@ -52,7 +52,8 @@ pub struct Server {
 
 impl Server {
     pub fn new(frontend: Arc<Frontend>, notifier: Arc<Notifier>, records: Records) -> Self {
-        let (records, feed) = (Arc::new(records), notifier.clone());
+        let records = Arc::new(records);
+        let feed = notifier.clone();
         let legacy = legacy::State::new(move |job| feed.submit(|_, replies| job(replies)));
         let router = Router::new(&frontend, records.clone(), legacy);
         let pool = |purpose| frontend.forwarder.pool(purpose);

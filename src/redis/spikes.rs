@@ -47,7 +47,8 @@ impl Spikes {
         if !(1..=took_ms).contains(&self.threshold_ms()) {
             return;
         }
-        let (mut history, at_s) = (self.history.lock(), now_ms() / 1000);
+        let mut history = self.history.lock();
+        let at_s = now_ms() / 1000;
         history.highest_ms = history.highest_ms.max(took_ms);
         match history.spikes.back_mut() {
             Some(last) if last.at_s == at_s => last.took_ms = last.took_ms.max(took_ms),

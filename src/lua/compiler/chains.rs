@@ -149,7 +149,8 @@ impl Splitter {
         };
 
         let has_vararg = self.last_vararg >= Some(start);
-        let (name, vararg) = (&self.name, if has_vararg { "..." } else { "" });
+        let name = &self.name;
+        let vararg = if has_vararg { "..." } else { "" };
         let head = (start, format!("(function({vararg}) local {name} = "));
         let cuts = cuts.into_iter().map(|cut| (cut, format!("; {name} = {name} ")));
         let tail = (self.end, format!("; return {name} end)({vararg})"));
@@ -211,7 +212,9 @@ pub fn split(text: &[u8], length: usize) -> Option<Vec<u8>> {
         last_vararg: None,
     };
 
-    let (mut level, mut outer, mut place) = (Level::default(), Vec::new(), 0);
+    let mut level = Level::default();
+    let mut outer = Vec::new();
+    let mut place = 0;
     while place < text.len() {
         let (len, token) = next_token(&text[place..]);
         if let Some(token) = token {
@@ -234,7 +237,8 @@ pub fn split(text: &[u8], length: usize) -> Option<Vec<u8>> {
     }
     splitter.finish_level(&mut level);
 
-    let (mut out, mut copied) = (Vec::new(), 0);
+    let mut out = Vec::new();
+    let mut copied = 0;
     for (place, inserted) in &splitter.insertions {
         out.extend_from_slice(text.get(copied..*place)?);
         out.extend_from_slice(inserted.as_bytes());

@@ -135,11 +135,14 @@ fn convert_operands(concat: u32, constant: u32, line: i32) -> impl Iterator<Item
 impl Code {
     /// `operands` is the constant that names [`OPERANDS`]; `None` if no register is left for it.
     fn with_checkpoints(words: &[u32], lines: &[i32], operands: Option<u32>) -> Option<Self> {
-        let (mut instructions, mut indexes) = (Vec::new(), vec![0; words.len()]);
+        let mut instructions = Vec::new();
+        let mut indexes = vec![0; words.len()];
         // The highest cost since a check with which a jump arrives. Every backward jump checks, so
         // one pass finds it.
         let mut arriving = vec![0; words.len()];
-        let (mut place, mut cost) = (0, 0);
+        let mut place = 0;
+        let mut cost = 0;
+
         while let Some(&word) = words.get(place) {
             let opcode = word & 0xff;
             let (kind, len, is_jump) = describe(opcode)?;
@@ -188,7 +191,8 @@ impl Code {
         // An instruction has at most four words.
         const NEAR: usize = i16::MAX as usize / 4 - 1;
 
-        let (mut places, mut len) = (Vec::with_capacity(self.instructions.len()), 0);
+        let mut places = Vec::with_capacity(self.instructions.len());
+        let mut len = 0;
         for (index, instruction) in self.instructions.iter_mut().enumerate() {
             let distance = instruction.target.map_or(0, |to| self.indexes[to].abs_diff(index));
             instruction.is_far = distance > NEAR && instruction.word & 0xff != JUMPX;
@@ -330,7 +334,8 @@ fn rewrite_function(input: &mut Reader<'_>, name: usize, out: &mut Vec<u8>) -> O
 
 /// Returns the bytecode with checkpoints; `None` if it is not in the expected format.
 pub fn insert(bytecode: &[u8]) -> Option<Vec<u8>> {
-    let (mut input, mut out) = (Reader(bytecode), Vec::new());
+    let mut input = Reader(bytecode);
+    let mut out = Vec::new();
     out.extend(input.bytes(2).filter(|versions| *versions == VERSIONS)?);
 
     let strings = input.number()?;

@@ -201,8 +201,7 @@ fn try_loading(bytecode: &[u8]) -> Result<(), String> {
 fn confine() -> io::Result<()> {
     let lower = |resource, bytes: u64| {
         let limit = getrlimit(resource).current.map_or(bytes, |current| current.min(bytes));
-        let (current, maximum) = (Some(limit), Some(limit));
-        setrlimit(resource, Rlimit { current, maximum })
+        setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) })
     };
 
     lower(Resource::Core, 0)?;

@@ -27,7 +27,8 @@ pub fn compile(text: &[u8], time_limit: Duration) -> Compiled {
         return Err("an earlier script is still being compiled; try again later".into());
     }
 
-    let ((sender, receiver), text) = (sync_channel(1), text.to_vec());
+    let (sender, receiver) = sync_channel(1);
+    let text = text.to_vec();
     let thread = thread::Builder::new()
         .name("compile".into())
         .stack_size(BASE_STACK + STACK_PER_BYTE * text.len())

@@ -107,7 +107,8 @@ impl Client {
             return Outcome::Empty(unseen);
         }
 
-        let (revision, reply) = (result.revision, only_reply(Ok(result)));
+        let revision = result.revision;
+        let reply = only_reply(Ok(result));
         let named = match &reply {
             Value::Error(_) | Value::Failed(..) => return Outcome::Failed(reply),
             Value::Array(parts) => parts.first(),

@@ -57,8 +57,10 @@ struct StreamRead<'a> {
 
 impl<'a> StreamRead<'a> {
     fn parse(words: &'a [Bytes]) -> Option<Self> {
-        let (mut read, mut rest) = (Self::default(), &words[1..]);
+        let mut read = Self::default();
+        let mut rest = &words[1..];
         let in_group = is(&words[0], "xreadgroup");
+
         loop {
             rest = match rest {
                 [name, streams @ ..] if is(name, "streams") => {
@@ -133,7 +135,8 @@ pub fn probe(call: &Call<Bytes>, wait: &Wait) -> Job {
         database: call.database,
         words: match (&wait.demand, reader) {
             (Demand::Group(_), Some([group, consumer])) => {
-                let (group, consumer) = (group.clone(), consumer.clone());
+                let group = group.clone();
+                let consumer = consumer.clone();
                 vec![
                     "xreadgroup".into(),
                     "group".into(),

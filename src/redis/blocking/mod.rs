@@ -55,7 +55,9 @@ pub fn may_wait(args: &[Bytes]) -> bool {
 
 /// Starts a command that may block.
 pub fn plan(state: &mut ClientState, args: &[Bytes]) -> Plan {
-    let (server, info) = (state.server.clone(), state.info.clone());
+    let server = state.server.clone();
+    let info = state.info.clone();
+
     let mut call = state.call(args.to_vec());
     if call.size() <= MAX_COMMAND {
         // Slices would keep the whole input buffer alive.
@@ -97,7 +99,8 @@ pub fn plan(state: &mut ClientState, args: &[Bytes]) -> Plan {
 
 /// Whether the command could take what a blocked client is waiting for.
 fn is_behind_others(state: &ClientState, call: &Call<Bytes>, command: &Blocking) -> bool {
-    let (wait, server) = (&command.wait, &state.server);
+    let wait = &command.wait;
+    let server = &state.server;
     if wait.demand == Demand::Entries
         || !server.notifier.blocking_keys.has_any(wait.database, &wait.keys)
     {
@@ -105,7 +108,8 @@ fn is_behind_others(state: &ClientState, call: &Call<Bytes>, command: &Blocking)
     }
 
     // A probe only reads, so it would not notice that the user may not pop.
-    let (users, principal) = ((server.context.users)(), state.info.principal());
+    let users = (server.context.users)();
+    let principal = state.info.principal();
     let may_write = |key: &Bytes| {
         let allowed = users.allow_in(Some(wait.database), principal, Right::Write, Range::one(key));
         allowed.is_ok()
@@ -115,7 +119,8 @@ fn is_behind_others(state: &ClientState, call: &Call<Bytes>, command: &Blocking)
 
 /// Sends a command that is malformed, too long to wait, or a read of a stream without `BLOCK`.
 fn without_waiting(state: &ClientState, call: Call<Bytes>) -> Plan {
-    let (server, principal) = (state.server.clone(), state.info.principal());
+    let server = state.server.clone();
+    let principal = state.info.principal();
     let is_long = call.size() > MAX_COMMAND;
     Plan::handoff(move |responder| {
         let then = move |result: Result<JobResult, Value>, replies: &mut Replies| {
@@ -136,7 +141,9 @@ fn without_waiting(state: &ClientState, call: Call<Bytes>) -> Plan {
 /// Sends the first attempt of a client that has nobody ahead of it.
 fn attempt(server: &Arc<Server>, mut client: Client) {
     let job = Job::of(Mode::Blocking, [client.call.clone()]);
-    let (shared, principal, began) = (server.clone(), client.info.principal(), Instant::now());
+    let shared = server.clone();
+    let principal = client.info.principal();
+    let began = Instant::now();
     let info = client.info.clone();
 
     let task = Task::new(principal, job, move |result, replies| {

@@ -217,7 +217,9 @@ impl Queue {
     /// Records the supply that a request found, unless something newer is known.
     fn observe(&mut self, unseen: Revision, supply: u64) {
         if unseen > self.changed && unseen >= self.unseen {
-            (self.unseen, self.supply, self.streak) = (unseen, supply, 0);
+            self.unseen = unseen;
+            self.supply = supply;
+            self.streak = 0;
         } else if matches!(self.demand, Demand::Group(_)) && self.supply > 1 {
             self.supply -= 1;
         }
@@ -351,7 +353,8 @@ impl<R> Waiters<R> {
 
         let was_probing = waiter.state == State::Probing;
         waiter.state = State::Waiting;
-        let (wait, queues) = (&waiter.wait, &mut self.queues);
+        let wait = &waiter.wait;
+        let queues = &mut self.queues;
         match outcome {
             Outcome::Served { revision, key, reply } => {
                 update(queues, wait, &key, |queue| queue.served(revision));
@@ -361,7 +364,8 @@ impl<R> Waiters<R> {
                 for key in &wait.keys {
                     update(queues, wait, key, |queue| queue.observe(unseen, 0));
                 }
-                (waiter.unseen, waiter.has_found_nothing) = (Some(unseen), true);
+                waiter.unseen = Some(unseen);
+                waiter.has_found_nothing = true;
             }
             Outcome::Probed { unseen, lengths } => {
                 for (key, len) in wait.keys.iter().zip(&lengths) {

@@ -165,7 +165,8 @@ impl Worker {
                 self.begin(&operation, then);
             }
 
-            let (pause, monitors) = (&self.server.pause, &self.server.monitors);
+            let pause = &self.server.pause;
+            let monitors = &self.server.monitors;
             let waits = [again, pause.check(), monitors.check(self.server.notifier.node())];
             let wait = waits.into_iter().flatten().min();
             let until = wait.map_or(Duration::MAX, |wait| self.multiplexer.now() + wait);
@@ -195,7 +196,8 @@ impl Worker {
 
     fn begin(&mut self, operation: &Operation, then: Then) {
         let sum = Arc::new(Sum(Mutex::new((Outcome::default(), Some(then)))));
-        let (overview, request) = ((self.server.context.look)(), encode(operation));
+        let overview = (self.server.context.look)();
+        let request = encode(operation);
         self.fence.learn(&overview.members);
 
         let dial_address = self.server.frontend.forwarder.dial_address.get();

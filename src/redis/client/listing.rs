@@ -91,7 +91,8 @@ pub fn describe(client: &ClientInfo, users: &Users, is_running: bool, out: &mut 
     let output = client.conn.queued();
 
     let watched = attrs.watched.0.lock();
-    let (watched_keys, watched_bytes) = (watched.keys.len(), watched.memory());
+    let watched_keys = watched.keys.len();
+    let watched_bytes = watched.memory();
     drop(watched);
 
     let redirect = attrs.tracking.as_ref().map(|tracking| tracking.options().redirect);

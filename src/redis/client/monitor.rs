@@ -62,7 +62,8 @@ impl Monitors {
 
     /// Sends [lines](write_line) to all monitors. One that does not read them is disconnected.
     pub fn show(&self, context: &NodeContext, lines: &[u8]) {
-        let (users, mut replies) = ((context.users)(), Replies::new());
+        let users = (context.users)();
+        let mut replies = Replies::new();
         self.retain(|client| {
             if users.allow_all(client.principal()).is_ok() {
                 client.push(|_, out| out.extend_from_slice(lines), &mut replies);
@@ -76,7 +77,8 @@ impl Monitors {
     /// Disconnects the monitors of a stale node. Returns when to call again.
     pub fn check(self: &Arc<Self>, node: Option<&LocalNode>) -> Option<Duration> {
         let node = node.filter(|_| self.is_active())?;
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let is_due = state.asked_at.is_none_or(|at| now >= at + CONFIRM_EVERY);
         let is_stale = state.confirmed_at.is_none_or(|at| now > at + MAX_UNCONFIRMED);
         if is_due {

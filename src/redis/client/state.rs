@@ -158,7 +158,8 @@ impl ClientState {
         self.info.select(0);
         self.version = Version::Two;
         let mut attrs = self.info.attrs.lock();
-        (attrs.version, attrs.name) = (Version::Two, Bytes::new());
+        attrs.version = Version::Two;
+        attrs.name = Bytes::new();
         attrs.is_no_touch = false;
         drop(attrs);
 

@@ -69,7 +69,8 @@ impl Authenticator {
             self.read_revision(client);
         }
         let tell = await_result(client, &self.confirmation);
-        let (conn, login) = (client.info.conn.clone(), self.provisional.clone());
+        let conn = client.info.conn.clone();
+        let login = self.provisional.clone();
         client.server.frontend.confirm(
             Scope::State,
             Client::Connection(conn),
@@ -82,7 +83,8 @@ impl Authenticator {
     /// Brings the router's last revision up to date, so that even a lagging node sends a new
     /// subscriber only later messages.
     fn read_revision(&self, client: &ClientState) {
-        let (server, tell) = (&client.server, await_result(client, &self.failed_read));
+        let server = &client.server;
+        let tell = await_result(client, &self.failed_read);
         let job = Job::of(Mode::Pipeline, []);
         server.router.run(Task::new(server.router.own_principal(), job, move |result, _| {
             if result.is_err() {
@@ -148,7 +150,8 @@ impl Authenticator {
 
 /// Reads nothing more from the client until the node has put its result into `slot`.
 fn await_result(client: &ClientState, slot: &AuthResult) -> LoginCallback {
-    let (slot, hold) = (slot.clone(), client.info.conn.hold());
+    let slot = slot.clone();
+    let hold = client.info.conn.hold();
     Box::new(move |result| {
         *slot.lock() = Some(result);
         drop(hold);

@@ -23,7 +23,8 @@ pub fn admitted(client: &mut ClientState, command: Command, args: &[Bytes], at: 
 
 /// The subcommand, as the command's syntax spells it.
 fn subcommand(spec: &'static Spec, args: &[Bytes]) -> Option<&'static str> {
-    let (first, given) = (spec.syntax.trim_start_matches('['), args.get(1)?);
+    let first = spec.syntax.trim_start_matches('[');
+    let given = args.get(1)?;
     if !matches!(spec.keys, Keys::Range(0, 0, _) | Keys::Range(2, 2, _))
         || spec.name.starts_with("flush")
     {
@@ -103,8 +104,10 @@ fn track<'a>(
 }
 
 fn monitor<'a>(client: &ClientState, commands: impl Iterator<Item = (Command, &'a [Bytes])>) {
-    let (server, address) = (&client.server, client.info.conn.address());
-    let (mut database, mut line) = (client.info.database(), Vec::new());
+    let server = &client.server;
+    let address = client.info.conn.address();
+    let mut database = client.info.database();
+    let mut line = Vec::new();
     for (command, args) in commands.take_while(|_| server.monitors.is_active()) {
         database = guards::selected(args).flatten().unwrap_or(database);
         // As in Redis, administrative commands are not shown.

@@ -58,7 +58,8 @@ pub fn rename(args: &[Bytes]) -> Translated {
 /// `RENAMENX key newkey`
 pub fn rename_if_missing(args: &[Bytes]) -> Translated {
     let (from, to) = (args[1].clone(), args[2].clone());
-    let (missing, otherwise) = (vec![exists(&to, false)], vec![peek(&from)]);
+    let missing = vec![exists(&to, false)];
+    let otherwise = vec![peek(&from)];
     let fragment = TxnFragment::new(vec![Step::Rename { from, to }], |done| {
         let existed = if done.held { done.existed()? } else { done.found()?.is_some() };
         existed.then_some(Value::flag(done.held)).ok_or_else(no_key)

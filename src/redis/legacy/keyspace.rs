@@ -63,7 +63,8 @@ pub fn run(router: &Arc<Router>, task: Task, replies: &mut Replies) -> Option<Ta
 }
 
 fn repeat(router: Arc<Router>, task: Task, mut query: Query, mut next: Next) {
-    let (shared, request) = (router.clone(), Outgoing::Native(RequestKind::Read(query.clone())));
+    let shared = router.clone();
+    let request = Outgoing::Native(RequestKind::Read(query.clone()));
     router.forwarder.request(task.principal, request, move |answer, replies| {
         match answer.map(|reply| next(reply, &mut query)) {
             Ok(Some(reply)) => {
@@ -89,7 +90,8 @@ fn paged(
 
 /// Picks a key uniformly by reservoir sampling.
 fn random() -> (Query, Next) {
-    let (mut seen, mut chosen) = (0, Value::Null);
+    let mut seen = 0;
+    let mut chosen = Value::Null;
     paged(Scan::all().with_limit(PAGE), move |page, scan| {
         seen += page.items.len() as u64;
         if let Some(item) = page.items.get((random_number() % seen.max(1)) as usize) {
@@ -106,7 +108,9 @@ fn scan(words: &[Bytes]) -> Result<(Query, Next), Value> {
     let cursor = str::from_utf8(&words[2]).ok().and_then(|text| text.parse::<u64>().ok());
     let cursor = cursor.ok_or(Value::error("ERR invalid cursor"))?;
 
-    let (mut pattern, mut count, mut is_string) = (&b"*"[..], 10, true);
+    let mut pattern = &b"*"[..];
+    let mut count = 10;
+    let mut is_string = true;
     for option in words[3..].chunks(2) {
         match (&option[0].to_ascii_uppercase()[..], option.get(1)) {
             (b"MATCH", Some(value)) => pattern = value,
@@ -129,7 +133,8 @@ fn scan(words: &[Bytes]) -> Result<(Query, Next), Value> {
         if let Some(hash) = sought {
             let found = keys.find(|key| cursor_of(key) == hash);
             if found.is_some() || page.next.is_none() {
-                (sought, scan.limit) = (None, count);
+                sought = None;
+                scan.limit = count;
             }
             scan.start = found.or(page.next).unwrap_or(first.clone());
             return None;

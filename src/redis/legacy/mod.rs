@@ -24,8 +24,8 @@ use crate::frontend::forwarder::Outgoing;
 use crate::kv::redis::request::{Call, Mode, Watched};
 use crate::kv::redis::response::{End, JobResult};
 use crate::kv::{
-    Command, Comparison, Condition, Expiry, Life, OnFailure, Op, Outcome, Query, Reply, Step, Test,
-    Transacted, Transaction, Versioned,
+    Command, Comparison, Condition, Expiry, Life, OnFailure, Op, Outcome, Query, Reply, SessionSeq,
+    Step, Test, Transacted, Transaction, Versioned,
 };
 use crate::net::Replies;
 use crate::resp::Value;
@@ -140,8 +140,7 @@ pub fn run(router: &Arc<Router>, task: Task, replies: &mut Replies) {
 fn send(router: &Arc<Router>, task: Task, transaction: Transaction, fragments: Vec<TxnFragment>) {
     let request = match (to_request(transaction), task.once.map(numbered)) {
         (RequestKind::Write(op), Some(numbers)) => {
-            let (session, seq, lowest_unanswered) =
-                (numbers.session, numbers.seq, numbers.lowest_unanswered);
+            let SessionSeq { session, seq, lowest_unanswered } = numbers;
             RequestKind::Submit(Command::Execute { session, seq, lowest_unanswered, op }.to_bytes())
         }
         (request, _) => request,

@@ -169,7 +169,9 @@ impl Sandbox<'_> {
         let script = Script { name: &name, body: &body };
         let is_read_only = command.ends_with("_ro") || script.is_read_only();
 
-        let (mut database, mut interrupted, unix_us) = (0, None, new_request(Vec::new()).unix_us);
+        let mut database = 0;
+        let mut interrupted = None;
+        let unix_us = new_request(Vec::new()).unix_us;
         let mut time = self.time.take().ok_or(Value::error(SCRIPTS_OFF))?;
         let reply = time.run(script, input, &mut |words| {
             let reply = intercept(words, &mut database, unix_us, is_read_only).map_or_else(
@@ -283,7 +285,8 @@ impl Attempt {
         request: RequestKind,
         then: impl FnOnce(Self, crate::kv::Transacted, &mut Replies) + Send + 'static,
     ) {
-        let (forwarder, principal) = (self.router.forwarder.clone(), self.task.principal);
+        let forwarder = self.router.forwarder.clone();
+        let principal = self.task.principal;
         forwarder.request(
             principal,
             Outgoing::Native(request),
@@ -319,7 +322,8 @@ impl Attempt {
                 attempt.keys.iter().cloned().zip(done.outcomes.into_iter().map(found)).collect();
 
             // Lua must not run on the event loop.
-            let (router, user) = (attempt.router.clone(), attempt.task.principal);
+            let router = attempt.router.clone();
+            let user = attempt.task.principal;
             let job = move |replies: &mut Replies| {
                 let wake = attempt.router.context.wake.clone();
                 attempt.execute(&read, done.revision, replies);
@@ -337,7 +341,8 @@ impl Attempt {
     ) {
         let limit_ms = (self.router.context.look)().status.gauge(gauge::SCRIPT_TIME_LIMIT_MS);
         let time_limit = limit_ms.filter(|ms| *ms > 0).map(Duration::from_millis);
-        let (store, scripts) = (Kv::new(Limits::default()), &self.router.legacy.scripts);
+        let store = Kv::new(Limits::default());
+        let scripts = &self.router.legacy.scripts;
         let mut sandbox =
             Sandbox { store, index: 0, read, scripts, time: time_limit.map(TimeBudget::new) };
         sandbox.fill();

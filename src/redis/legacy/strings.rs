@@ -216,7 +216,8 @@ fn add(key: &Bytes, amount: i64) -> Translated {
 
 /// `INCRBYFLOAT key amount`
 pub fn increment_float(args: &[Bytes]) -> Translated {
-    let (key, amount) = (args[1].clone(), args[2].clone());
+    let key = args[1].clone();
+    let amount = args[2].clone();
     let fragment =
         TxnFragment::new(vec![Step::AddDecimal { key, amount }], |done| match done.next()? {
             Outcome::Decimal(sum) => Ok(Value::Bulk(sum)),

@@ -75,7 +75,7 @@ impl Router {
 
         let is_unexecuted =
             |result: &JobResult| result.end == End::Stopped && result.replies.is_empty();
-        let is_left_out = |result: &JobResult| sent.0 & SLOW != 0 && is_unexecuted(result);
+        let is_left_out = |result: &JobResult| sent.needs & SLOW != 0 && is_unexecuted(result);
         // A later job may only have found the response full.
         let has_made_no_progress = is_unexecuted(&results[0]);
         let revision = results[0].revision;
@@ -86,7 +86,7 @@ impl Router {
         for mut task in tasks {
             task.local = local.take();
             // A read has the revision of some other write.
-            if let Some(tracking) = task.tracking.as_ref().filter(|_| sent.0 & WRITE != 0) {
+            if let Some(tracking) = task.tracking.as_ref().filter(|_| sent.needs & WRITE != 0) {
                 tracking.has_written(revision);
             }
             task.must_keep_reply = has_made_no_progress;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{Router, Sink, Task, empty_write, has_left, local, new_request, revision_of};
+use super::{Router, Sent, Sink, Task, empty_write, has_left, local, new_request, revision_of};
 use crate::client::{Cause, Error};
 use crate::frontend::forwarder::Outgoing;
 use crate::frontend::workers::{Kind, Owner};
@@ -126,14 +126,16 @@ impl Router {
                 continue;
             }
 
-            let (user, most) = (task.principal.user(), self.max_request());
+            let user = task.principal.user();
+            let most = self.max_request();
             let bytes = most.min(bytes + task.words() * size_of::<Bytes>());
             let Some(claim) = self.large_requests.claim_for(user, bytes) else {
                 task.fail(try_again(NO_ROOM), &mut Replies::new());
                 continue;
             };
 
-            let (router, is_stream) = (self.clone(), task.is_streamable(0));
+            let router = self.clone();
+            let is_stream = task.is_streamable(0);
             let conn = task.responder().map(|responder| responder.connection().clone());
             let owner = Owner {
                 user,
@@ -211,7 +213,8 @@ impl Router {
         let body = request.encode_with(&std::mem::take(&mut task.tail));
         task.job = request.jobs.remove(0);
 
-        let (name, deadline) = (Name::of(random_number(), &body), Instant::now() + PATIENCE);
+        let name = Name::of(random_number(), &body);
+        let deadline = Instant::now() + PATIENCE;
         for part in name.parts(&body) {
             let error = loop {
                 if let Err(error) = self.check_awaited(&task, began) {
@@ -243,7 +246,9 @@ impl Router {
         let execution = task.as_write(name.execution(&body));
         drop(body);
         match self.ask(&task, execution) {
-            Some(Ok(reply)) => self.distribute(vec![task], (WRITE, began), reply, replies),
+            Some(Ok(reply)) => {
+                self.distribute(vec![task], Sent { needs: WRITE, began }, reply, replies)
+            }
             // The refusal has used up the number of a `ONCE` write, so a retry would get it again.
             Some(Err(error)) if task.once.is_some() => task.fail(cluster_error(&error), replies),
             Some(Err(error)) => task.fail(upload_error(&error), replies),
@@ -275,15 +280,17 @@ impl Router {
         // The replies to `MULTI` and the queued commands may still be unsent.
         task.send_partial(&[]);
         let responder = task.responder().expect("a streamed task has a client");
-        let (router, conn) = (self.clone(), responder.connection().clone());
-        let began = (Instant::now(), resident_bytes().unwrap_or(0));
+        let router = self.clone();
+        let conn = responder.connection().clone();
+        let began = Instant::now();
+        let resident = resident_bytes().unwrap_or(0);
         let stream = Stream {
             version: responder.version(),
             known: &task.exec.known,
-            send: Box::new(move |piece| router.send_piece(&conn, piece, began)),
+            send: Box::new(move |piece| router.send_piece(&conn, piece, began, resident)),
         };
-        let (revision, streamed) =
-            (state.revision(), state.stream_redis(task.principal, &body, stream));
+        let revision = state.revision();
+        let streamed = state.stream_redis(task.principal, &body, stream);
         drop(state);
 
         let reply = match streamed {
@@ -304,11 +311,17 @@ impl Router {
     }
 
     /// Sends a piece of a reply once the client has read enough. Returns false if it never does.
-    /// `began` is the time and the process's resident bytes when the reply began.
-    fn send_piece(&self, conn: &ConnectionHandle, piece: &[u8], began: (Instant, u64)) -> bool {
-        let (began, resident) = began;
+    /// `began` is when the reply began, and `resident` the process's resident bytes at that time.
+    fn send_piece(
+        &self,
+        conn: &ConnectionHandle,
+        piece: &[u8],
+        began: Instant,
+        resident: u64,
+    ) -> bool {
         let memory = self.forwarder.memory_plan().memory();
-        let (mut unread, mut progressed) = (conn.queued(), Instant::now());
+        let mut unread = conn.queued();
+        let mut progressed = Instant::now();
         let mut is_slow = false;
 
         loop {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::large::{not_executed, try_again};
-use super::{Router, Task, empty_write, new_request, revision_of};
+use super::{Router, Sent, Task, empty_write, new_request, revision_of};
 use crate::frontend::local_read::{Client, Driver, Read};
 use crate::frontend::local_state::{NoState, Position};
 use crate::frontend::workers::{Kind, Owner};
@@ -92,7 +92,10 @@ impl Read for RedisRead {
     fn finish(self, result: Result<Reply, NoState>) {
         let replies = &mut Replies::new();
         match result {
-            Ok(reply) => self.router.distribute(vec![self.task], (0, self.began), reply, replies),
+            Ok(reply) => {
+                let sent = Sent { needs: 0, began: self.began };
+                self.router.distribute(vec![self.task], sent, reply, replies);
+            }
             Err(why) => refuse(self.task, why, replies),
         }
     }
