@@ -209,7 +209,8 @@ impl<S: StateMachine> Cluster<S> {
     pub fn restart(&self, id: NodeId) {
         assert!(!self.is_up(id), "node {id} is up");
 
-        let (disk, config) = (self.disk(id), self.configs.read()[&id].clone());
+        let disk = self.disk(id);
+        let config = self.configs.read()[&id].clone();
         let disk = (self.disk_for)(id, disk);
         let transport = Arc::new(PeerTransport::new(id, &self.network, &self.nodes));
         let started = Node::start_on(config, (self.machine)(), disk, transport);

@@ -87,7 +87,8 @@ impl Model {
         self.changes.clear();
         for record in self.keys.values_mut() {
             record.version = 1;
-            (record.created, record.modified) = (at.index, at.index);
+            record.created = at.index;
+            record.modified = at.index;
         }
     }
 
@@ -334,7 +335,8 @@ impl Model {
             return false;
         };
 
-        let (value, until) = (copied.value.clone(), copied.until);
+        let value = copied.value.clone();
+        let until = copied.until;
         if from != to {
             if !keeps {
                 self.remove(at, from, Changed::Deleted);
@@ -355,7 +357,8 @@ impl Model {
     fn lease_step(&mut self, at: At, step: &Step) -> Result<Outcome, Failure> {
         Ok(match step {
             Step::Grant { ttl_ms } => {
-                let (ttl_ms, ends_ms) = (*ttl_ms, at.time_ms + ttl_ms);
+                let ttl_ms = *ttl_ms;
+                let ends_ms = at.time_ms + ttl_ms;
                 self.leases.insert(at.index, Lease { ttl_ms, ends_ms });
                 Outcome::Granted(at.index)
             }

@@ -178,7 +178,8 @@ impl Leader {
     }
 
     fn context(&self) -> NodeContext {
-        let (address, status) = (SocketAddr::from(ADDRESS), self.status());
+        let address = SocketAddr::from(ADDRESS);
+        let status = self.status();
         NodeContext {
             cluster: "alone".into(),
             address: address.to_string(),
@@ -220,7 +221,8 @@ impl Leader {
     }
 
     fn status(&self) -> Status {
-        let (id, index) = (1, self.log.len() as u64);
+        let id = 1;
+        let index = self.log.len() as u64;
         let gauges = self.kv.gauges().into_iter();
         Status {
             id,

@@ -49,10 +49,12 @@ pub fn with_redis_hook(store: Kv, hook: fn(&[u8])) -> Kv {
 
 /// The values of an RDB file, each followed by its version. `None` if the file is invalid.
 pub fn rdb_values(bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let (mut file, mut values) = (File::open(bytes).ok()?, Vec::new());
+    let mut file = File::open(bytes).ok()?;
+    let mut values = Vec::new();
     while let Some(record) = file.next_record().ok()? {
         if let Record::Key { .. } = record {
-            let (start, (kind, version)) = (file.position() as usize, file.encoding());
+            let start = file.position() as usize;
+            let (kind, version) = file.encoding();
             file.skip_value().ok()?;
             let value = &bytes[start..file.position() as usize];
             values.push([&[kind], value, &version.to_le_bytes()].concat());

@@ -138,7 +138,8 @@ impl<'a> Account<'a> {
 
     /// A line of `ACL LIST`.
     fn line(self) -> Value {
-        let (keys, channels) = (self.patterns("%R~", "~"), self.patterns("&", "&"));
+        let keys = self.patterns("%R~", "~");
+        let channels = self.patterns("&", "&");
         let name = name_as_field(self.name());
         let mut parts =
             vec!["user", name.as_str(), self.flags(), &keys, &channels, self.commands()];
@@ -208,7 +209,7 @@ fn dry_run(users: &Users, name: &[u8], database: u8, call: &[Bytes]) -> Value {
     }
 
     let principal = user.map_or(Principal::Nobody, |user| Principal::User(user.id));
-    match check(users, (principal, database), entry, call) {
+    match check(users, principal, database, entry, call) {
         Ok(()) => Value::OK,
         Err(why) => Value::text(why),
     }
@@ -218,7 +219,8 @@ fn dry_run(users: &Users, name: &[u8], database: u8, call: &[Bytes]) -> Value {
 /// that `SORT` derives from patterns, are known only when the command runs.
 fn check(
     users: &Users,
-    (principal, database): (Principal, u8),
+    principal: Principal,
+    database: u8,
     entry: Entry,
     call: &[Bytes],
 ) -> Result<(), String> {
@@ -273,7 +275,7 @@ fn check(
         "pubsub|numsub" | "pubsub|shardnumsub" => allow_channels(Right::Read, &call[2..]),
         "once" => match call.get(3..).and_then(catalog::called) {
             Some(inner) if inner.name() != "once" && inner.accepts(call.len() - 3) => {
-                check(users, (principal, database), inner, &call[3..])
+                check(users, principal, database, inner, &call[3..])
             }
             _ => Ok(()),
         },

@@ -36,7 +36,8 @@ pub fn track(client: &mut ClientState, args: &[Bytes]) -> Plan {
             Err(error) => Value::error(error).into(),
         },
         b"OFF" => {
-            (client.tracking, client.is_after_caching) = (None, false);
+            client.tracking = None;
+            client.is_after_caching = false;
             on_notifier(client, |subscriptions, id| {
                 subscriptions.trackers.remove(id);
                 vec![Value::OK]
@@ -48,11 +49,13 @@ pub fn track(client: &mut ClientState, args: &[Bytes]) -> Plan {
 
 fn configure(client: &ClientState, arguments: Arguments) -> Result<Arc<Tracking>, &'static str> {
     let (options, prefixes) = arguments.check()?;
-    let (server, is_broadcast) = (&client.server, options.is_broadcast);
+    let server = &client.server;
+    let is_broadcast = options.is_broadcast;
     let tracking = match &client.tracking {
         Some(tracking) => tracking.clone(),
         None => {
-            let (notifier, keys) = (&server.notifier, &server.tracked_keys);
+            let notifier = &server.notifier;
+            let keys = &server.tracked_keys;
             Arc::new(Tracking::new(
                 &client.info,
                 notifier.clone(),
@@ -79,12 +82,14 @@ fn register(client: &mut ClientState, tracking: Arc<Tracking>) -> Plan {
     client.is_after_caching = false;
     client.tracking = Some(tracking.clone());
 
-    let (server, info) = (client.server.clone(), client.info.clone());
+    let server = client.server.clone();
+    let info = client.info.clone();
     // Refreshes the cached cluster version, which decides whether scripts are traced.
     server.has_reached(cluster_version::BUDGET);
 
     // The leader's revision comes first, so that even a lagging node reports only later changes.
-    let (principal, job) = (info.principal(), Job::of(Mode::Pipeline, []));
+    let principal = info.principal();
+    let job = Job::of(Mode::Pipeline, []);
     Plan::handoff(move |responder| {
         let router = server.router.clone();
         router.run(Task::new(principal, job, move |result, _| {
@@ -189,7 +194,8 @@ struct Arguments {
 
 impl Arguments {
     fn parse(client: &ClientState, args: &[Bytes]) -> Result<Self, Value> {
-        let (mut parsed, mut args) = (Self::default(), args.iter());
+        let mut parsed = Self::default();
+        let mut args = args.iter();
         while let Some(arg) = args.next() {
             let mut value = || args.next().ok_or(Value::error(SYNTAX));
             match &arg.to_ascii_uppercase()[..] {

@@ -77,7 +77,8 @@ impl Entry {
 
     /// The subcommands.
     pub fn children(self) -> impl Iterator<Item = Self> {
-        let (spec, is_command) = (self.spec, self.subcommand.is_none());
+        let spec = self.spec;
+        let is_command = self.subcommand.is_none();
         let all = subcommands::of(spec).iter().filter(move |_| is_command);
         all.map(move |subcommand| Self { spec, subcommand: Some(subcommand) })
     }

@@ -87,7 +87,8 @@ fn list(client: &ClientState, options: &[Bytes]) -> Result<Plan, Value> {
 /// `CLIENT KILL address` or `CLIENT KILL filter value ...`
 fn kill(client: &mut ClientState, args: &[Bytes]) -> Result<Plan, Value> {
     let is_by_address = args.len() == 1;
-    let (mut filters, mut spares_itself) = (Vec::new(), !is_by_address);
+    let mut filters = Vec::new();
+    let mut spares_itself = !is_by_address;
     if let [address] = args {
         filters.push(Filter::Address(text(address)));
     } else {
@@ -221,7 +222,8 @@ pub fn monitor(client: &mut ClientState, _: &[Bytes]) -> Plan {
         return Value::OK.into();
     }
 
-    let (server, info) = (client.server.clone(), client.info.clone());
+    let server = client.server.clone();
+    let info = client.info.clone();
     // Refreshes the cached cluster version, which decides whether scripts are traced.
     server.has_reached(cluster_version::BUDGET);
     // The reply comes before the first line.

@@ -123,7 +123,8 @@ fn nodes(status: &Status, down: &[NodeId]) -> String {
     let leader = members.first().map(|(id, _)| node_name(*id)).unwrap_or_default();
 
     let lines = members.into_iter().enumerate().map(|(index, (id, address))| {
-        let (own, name) = (if id == status.id { "myself," } else { "" }, node_name(id));
+        let own = if id == status.id { "myself," } else { "" };
+        let name = node_name(id);
         let (host, port) = host_and_port(&address);
         let (role, master, slots) = match index {
             0 => ("master", "-", " 0-16383"),
@@ -134,7 +135,8 @@ fn nodes(status: &Status, down: &[NodeId]) -> String {
             false => ("", "connected"),
         };
 
-        let (flags, term) = (format!("{own}{role}{fail}"), status.term);
+        let flags = format!("{own}{role}{fail}");
+        let term = status.term;
         format!("{name} {host}:{port}@{port} {flags} {master} 0 0 {term} {link}{slots}\n")
     });
     lines.collect()

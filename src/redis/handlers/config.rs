@@ -133,7 +133,8 @@ impl Setting {
             Fixed(_) => Err("can't set immutable config".into()),
             Elsewhere(_, how) => Err(format!("can't set immutable config: use {how}")),
             Number(bounds, _, set) => {
-                let (number, set) = (number()?, *set);
+                let number = number()?;
+                let set = *set;
                 if !bounds.contains(&number) {
                     let (least, most) = (bounds.start(), bounds.end());
                     return Err(format!("argument must be between {least} and {most} inclusive"));
@@ -239,7 +240,8 @@ fn set(client: &ClientState, args: &[Bytes]) -> Plan {
         Err(error) => return error.into(),
     };
 
-    let (mut local, mut shared) = (Vec::new(), Vec::new());
+    let mut local = Vec::new();
+    let mut shared = Vec::new();
     for change in changes {
         match change {
             Change::None => {}
@@ -248,12 +250,14 @@ fn set(client: &ClientState, args: &[Bytes]) -> Plan {
         }
     }
 
-    let (server, principal) = (client.server.clone(), client.info.principal());
+    let server = client.server.clone();
+    let principal = client.info.principal();
     match maxmemory::set(client, shared) {
         // The store may refuse its part, so this node's settings wait for the reply.
         Plan::Call(call) if !local.is_empty() && !client.is_in_exec() => {
             Plan::handoff(move |responder| {
-                let (router, job) = (server.router.clone(), Job::of(Mode::Pipeline, [call]));
+                let router = server.router.clone();
+                let job = Job::of(Mode::Pipeline, [call]);
                 router.run(Task::new(principal, job, move |result, replies| {
                     let reply = only_reply(result);
                     if reply.error_text().is_none() {
@@ -277,7 +281,8 @@ fn changes(server: &Server, args: &[Bytes]) -> Result<Vec<Change>, Value> {
         return Err(wrong_arity("config|set"));
     }
 
-    let (mut changes, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut changes = Vec::new();
+    let mut seen = BTreeSet::new();
     for [name, value] in pairs {
         let name = String::from_utf8_lossy(shown(name)).to_ascii_lowercase();
         // Redis still accepts the former names.

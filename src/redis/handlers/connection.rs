@@ -116,7 +116,8 @@ fn authenticate(client: &ClientState, user: &Bytes, password: &Bytes) -> Control
 }
 
 fn record_empty_password(client: &ClientState, name: &[u8]) {
-    let (users, reason) = ((client.server.context.users)(), "the password is empty");
+    let users = (client.server.context.users)();
+    let reason = "the password is empty";
     let record = match users.iter().find(|user| user.name.as_bytes() == name) {
         Some(user) => Record::failed_login(&user.name, reason),
         // An unknown name may be the client's password, so it is not recorded.
@@ -141,7 +142,8 @@ pub fn hello(client: &mut ClientState, args: &[Bytes]) -> Plan {
             _ => return Value::error("NOPROTO unsupported protocol version").into(),
         };
 
-        let (mut rest, mut has_auth) = (&args[2..], false);
+        let mut rest = &args[2..];
+        let mut has_auth = false;
         while let Some((option, after)) = rest.split_first() {
             rest = match (&option.to_ascii_uppercase()[..], after) {
                 (b"AUTH", [user, password, after @ ..]) if !has_auth => {

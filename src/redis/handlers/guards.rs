@@ -58,7 +58,8 @@ pub fn may_write(command: Command, args: &[Bytes]) -> bool {
         "once" | "pfcount" => true,
         "function" => has_subcommand(args, &["DELETE", "FLUSH", "LOAD", "RESTORE"]),
         "eval" => {
-            let (name, body) = ("", &args[1][..]);
+            let name = "";
+            let body = &args[1][..];
             !Script { name, body }.is_read_only()
         }
         name if command.spec.is(SCRIPT) => !name.ends_with("_ro"),

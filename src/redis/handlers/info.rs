@@ -41,7 +41,8 @@ pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
         return error.into();
     }
 
-    let (server, mut text) = (&client.server, String::new());
+    let server = &client.server;
+    let mut text = String::new();
     let mut overview = (server.context.look)();
     // Job queues check `maxmemory_policy`, which must be the one that applies to their keys.
     overview.status = overview.status.for_database(client.info.database());
@@ -151,7 +152,8 @@ fn memory(server: &Server, status: &Status) -> String {
 }
 
 fn stats(server: &Server, status: &Status) -> String {
-    let (stats, rates) = (&server.records.stats, *server.upkeep.rates.lock());
+    let stats = &server.records.stats;
+    let rates = *server.upkeep.rates.lock();
     let kbps = |bytes: f64| format!("{:.2}", bytes / 1024.0);
     let store_lines = STORE_COUNTERS.map(|name| {
         let count = stats.since_reset(name, status.gauge(name).unwrap_or(0));
@@ -254,9 +256,11 @@ fn about_server(server: &Server, status: &Status) -> String {
 
 /// A snapshot stands for both Redis's dump and its log rewrite.
 fn persistence(server: &Server, node: &Overview) -> String {
-    let (status, saves) = (&node.status, &server.saves);
+    let status = &node.status;
+    let saves = &server.saves;
     let outcome = |has_failed| if has_failed { "err" } else { "ok" };
-    let (is_saving, [(_, taken), _]) = (u8::from(status.snapshot_pending), node.totals.snapshots);
+    let is_saving = u8::from(status.snapshot_pending);
+    let [(_, taken), _] = node.totals.snapshots;
     let unsaved = status.applied.saturating_sub(status.snapshot_index);
     info_lines(&[
         ("loading", &0),
@@ -296,7 +300,8 @@ fn about_raft(status: &Status) -> String {
 
 /// Clients that look for a master find the leader.
 fn replication(server: &Server, node: &Overview) -> String {
-    let (status, mut lines) = (&node.status, String::new());
+    let status = &node.status;
+    let mut lines = String::new();
     let others = status.members.iter().filter(|(id, _)| *id != status.id);
     let split = crate::redis::failover::host_and_port;
     // Writing into memory does not fail, here and below.

@@ -162,7 +162,8 @@ fn documented(entries: impl Iterator<Item = Entry>) -> Value {
 }
 
 fn documentation(entry: Entry) -> Value {
-    let (spec, subcommand) = (entry.spec, entry.subcommand);
+    let spec = entry.spec;
+    let subcommand = entry.subcommand;
     let summary = subcommand.map_or(spec.summary, |subcommand| subcommand.summary);
     let syntax = subcommand.map_or(spec.syntax, |subcommand| subcommand.syntax);
     let details = match entry.children().next() {

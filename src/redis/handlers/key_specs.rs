@@ -83,7 +83,8 @@ pub fn keys<'a>(spec: &Spec, args: &'a [Bytes]) -> Vec<(&'a Bytes, &'static str)
     }
 
     let (options, start) = store_options(spec);
-    let (mut rest, mut stored) = (args.iter().skip(start), None);
+    let mut rest = args.iter().skip(start);
+    let mut stored = None;
     while let Some(arg) = rest.next().filter(|_| !options.is_empty()) {
         if options.iter().any(|option| is(arg, option)) {
             stored = rest.next().or(stored);

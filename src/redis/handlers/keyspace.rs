@@ -31,13 +31,15 @@ type Step = (Value, Option<Revision>);
 /// request, or returns the client's reply.
 fn repeat<F>(
     server: Arc<Server>,
-    (principal, mut call): (Principal, Call<Bytes>),
+    principal: Principal,
+    mut call: Call<Bytes>,
     client: Responder,
     mut next: F,
 ) where
     F: FnMut(&mut Call<Bytes>, Step) -> Option<Value> + Send + 'static,
 {
-    let (job, shared) = (Job::of(Mode::Pipeline, [call.clone()]), server.clone());
+    let job = Job::of(Mode::Pipeline, [call.clone()]);
+    let shared = server.clone();
     server.router.run_and_wake(Task::new(
         principal,
         job,
@@ -45,7 +47,7 @@ fn repeat<F>(
             let revision = result.as_ref().ok().map(|result| result.revision);
             match next(&mut call, (only_reply(result), revision)) {
                 Some(reply) => client.send(&[reply], replies),
-                None => repeat(shared, (principal, call), client, next),
+                None => repeat(shared, principal, call, client, next),
             }
         },
     ));
@@ -56,8 +58,10 @@ fn repeated(
     words: Vec<Bytes>,
     next: impl FnMut(&mut Call<Bytes>, Step) -> Option<Value> + Send + 'static,
 ) -> Plan {
-    let (server, request) = (client.server.clone(), (client.info.principal(), client.call(words)));
-    Plan::handoff(move |responder| repeat(server, request, responder, next))
+    let server = client.server.clone();
+    let principal = client.info.principal();
+    let call = client.call(words);
+    Plan::handoff(move |responder| repeat(server, principal, call, responder, next))
 }
 
 /// Splits the reply to `SCANFROM` into the next cursor, the keys and the next key.
@@ -78,8 +82,9 @@ fn page(reply: Value) -> Result<(Bytes, Vec<Value>, Option<Bytes>), Value> {
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub fn scan(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    let (server, principal, database) =
-        (client.server.clone(), client.info.principal(), client.info.database());
+    let server = client.server.clone();
+    let principal = client.info.principal();
+    let database = client.info.database();
     let from = server.cursors.key(&(principal, database, args[1].clone()));
     let words = ["scanfrom".into(), from].into_iter().chain(args[1..].iter().cloned());
 
@@ -99,7 +104,8 @@ pub fn scan(client: &mut ClientState, args: &[Bytes]) -> Plan {
 /// `KEYS pattern`
 pub fn keys(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let words = ["scanfrom", "", "0", "count", "10000", "match"].map(Bytes::from);
-    let (mut found, mut bytes) = (Strings::default(), 0);
+    let mut found = Strings::default();
+    let mut bytes = 0;
     repeated(
         client,
         words.into_iter().chain([args[1].clone()]).collect(),
@@ -140,7 +146,8 @@ pub fn flush(client: &mut ClientState, args: &[Bytes]) -> Plan {
 
     let words = vec!["flushsome".into(), args[0].clone()];
     // Only this node knows the client's address, and which steps belong to one command.
-    let (mut record, mut has_started) = (flush_record(client, &args[0]), false);
+    let mut record = flush_record(client, &args[0]);
+    let mut has_started = false;
     let server = client.server.clone();
 
     repeated(client, words, move |_, (left, revision)| {
@@ -173,7 +180,8 @@ pub fn flush(client: &mut ClientState, args: &[Bytes]) -> Plan {
 }
 
 fn flush_record(client: &ClientState, command: &[u8]) -> Record {
-    let (info, users) = (&client.info, (client.server.context.users)());
+    let info = &client.info;
+    let users = (client.server.context.users)();
     let record = Record::new(Event::Flush, info.principal(), &users);
     let record = record.client(info.conn.address(), REDIS);
     if command.eq_ignore_ascii_case(b"FLUSHALL") {

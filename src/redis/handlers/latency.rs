@@ -101,7 +101,8 @@ fn histograms(server: &Server, names: &[Bytes]) -> Result<Value, Value> {
 
 /// For each power of two that adds calls, how many calls took at most that many microseconds.
 fn cumulative(latencies: &Histogram<u64>) -> Value {
-    let (mut buckets, mut below) = (Vec::new(), 0);
+    let mut buckets = Vec::new();
+    let mut below = 0;
     let mut recorded = latencies.iter_recorded().peekable();
     while let Some(first) = recorded.peek() {
         let bound = first.value_iterated_to().next_power_of_two();

@@ -63,7 +63,8 @@ pub fn record_denial(client: &ClientState, args: &[Bytes], error: &Value) {
     if let Value::Error(error) = error
         && (names(MAXMEMORY) || names(POLICY))
     {
-        let (info, users) = (&client.info, (client.server.context.users)());
+        let info = &client.info;
+        let users = (client.server.context.users)();
         let record = Record::new(Event::Quota, info.principal(), &users).with("action", "set");
         let record = record.client(info.conn.address(), REDIS);
         record.refused_by_redis(error).write();

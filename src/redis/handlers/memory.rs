@@ -106,7 +106,8 @@ pub fn doctor(client: &mut ClientState, _: &[Bytes]) -> Plan {
         }
     };
 
-    let (used, resident) = (human(usage.used), human(usage.resident));
+    let used = human(usage.used);
+    let resident = human(usage.resident);
     Value::Text(format!(
         "The store takes {used}, {share}. The process takes {resident}.\n\
          kvcli doctor checks all nodes, and kvcli quota changes the quota.\n"

@@ -40,7 +40,8 @@ pub fn last_save(client: &mut ClientState, _: &[Bytes]) -> Plan {
 }
 
 fn request(client: &ClientState, started: Option<&'static str>) -> Plan {
-    let (server, who) = (client.server.clone(), client.info.who());
+    let server = client.server.clone();
+    let who = client.info.who();
     Plan::handoff(move |responder| {
         let save = Save { who, responder, started };
         server.saves.requested.lock().push(save);
@@ -51,7 +52,8 @@ fn request(client: &ClientState, started: Option<&'static str>) -> Plan {
 pub fn flush(server: &Arc<Server>, node: &mut dyn Service) {
     let requested = mem::take(&mut *server.saves.requested.lock());
     for save in requested {
-        let (shared, who) = (server.clone(), save.who);
+        let shared = server.clone();
+        let who = save.who;
         let reply = ReplyTo::function(move |answer, replies| {
             shared.saves.answered(save, answer, replies);
             shared.upkeep.wake();

@@ -34,7 +34,8 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
     }
 
     client.has_subscribed = true;
-    let (server, info) = (client.server.clone(), client.info.clone());
+    let server = client.server.clone();
+    let info = client.info.clone();
     // No message may be older than a reply that this node has sent. Before a client's first
     // subscription, its connection has made a read.
     let after = server.router.last_revision();
@@ -71,7 +72,9 @@ pub fn logged_in(client: &ClientState) {
 
 /// `UNSUBSCRIBE [channel...]`, `PUNSUBSCRIBE [pattern...]`, `SUNSUBSCRIBE [channel...]`
 pub fn unsubscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    let (id, topic, texts) = (client.info.id, topic(&args[0]), args[1..].to_vec());
+    let id = client.info.id;
+    let topic = topic(&args[0]);
+    let texts = args[1..].to_vec();
     Plan::Subscriptions(Box::new(move |listeners| {
         listeners.subscriptions.unsubscribe(id, topic, &texts)
     }))
@@ -96,7 +99,8 @@ pub fn on_notifier(
     client: &ClientState,
     change: impl FnOnce(&mut Subscriptions, u64) -> Vec<Value> + Send + 'static,
 ) -> Plan {
-    let (notifier, info) = (client.server.notifier.clone(), client.info.clone());
+    let notifier = client.server.notifier.clone();
+    let info = client.info.clone();
     Plan::handoff(move |responder| {
         notifier.submit(move |listeners, replies| {
             let before = listeners.subscriptions.count(info.id);

@@ -78,7 +78,8 @@ struct Run {
 impl Run {
     fn send(self, responder: Responder) {
         let job = Job::of(Mode::Pipeline, [self.wanted.wrap(&self.call)]);
-        let (server, tracking) = (self.server.clone(), self.tracking.clone());
+        let server = self.server.clone();
+        let tracking = self.tracking.clone();
         let task = Task::new(self.client.principal(), job, move |result, replies| {
             let revision = result.as_ref().map_or(0, |result| result.revision);
             self.finish(only_reply(result), revision, responder, replies);
@@ -95,7 +96,8 @@ impl Run {
     ) {
         let Some(traced) = Traced::decode(reply) else {
             // The script may write and was not run. Retry after the pause of writes.
-            let (server, client) = (self.server.clone(), self.client.clone());
+            let server = self.server.clone();
+            let client = self.client.clone();
             return server.pause.wait(&client, move || {
                 self.wanted.only_if_read_only = self.server.pause.scope().is_some();
                 self.send(responder);

@@ -57,8 +57,8 @@ fn session_of(number: i128) -> Option<SessionId> {
 
 /// `ONCE OPEN`
 fn open(client: &ClientState) -> Plan {
-    let (forwarder, principal) =
-        (client.server.frontend.forwarder.clone(), client.info.principal());
+    let forwarder = client.server.frontend.forwarder.clone();
+    let principal = client.info.principal();
     // A retry only opens an extra, unused session.
     let request = Outgoing::Native(RequestKind::Submit(kv::Command::OpenSession.to_bytes()));
     Plan::handoff(move |responder| {
@@ -106,11 +106,14 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
     }
 
     let selected = client.info.database();
-    let (mut known, mut calls, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut known = Vec::new();
+    let mut calls = Vec::new();
+    let mut bytes = 0;
     // The calls that were kept as words, whether they precede the tail or were inserted into it.
     let mut kept = 0;
     for queued in queue.commands {
-        let (command, args) = (queued.command, queued.args);
+        let command = queued.command;
+        let args = queued.args;
         let plan = if is_store_call(command, &args) {
             Plan::Call(client.call(args))
         } else {
@@ -190,8 +193,9 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
 
     // A read has a revision of its own: every later change has a higher one.
     let calls = keys.iter().map(|key| client.call(vec!["pttl".into(), key.clone()]));
-    let (job, server, principal) =
-        (Job::of(Mode::Pipeline, calls), client.server.clone(), client.info.principal());
+    let job = Job::of(Mode::Pipeline, calls);
+    let server = client.server.clone();
+    let principal = client.info.principal();
 
     let remember = move |result: Result<JobResult, Value>| {
         let mut watched = watched.0.lock();
@@ -209,8 +213,9 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
                 watched.is_broken = true;
                 return reply;
             };
+            let revision = result.revision;
             // `PTTL` replies -2 for a missing key.
-            let (revision, left_ms) = (result.revision, (pttl != -2).then_some(pttl as u64));
+            let left_ms = (pttl != -2).then_some(pttl as u64);
             watched.bytes += key.len();
             watched.keys.insert(
                 (database, key.clone()),
@@ -231,7 +236,8 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
 /// The keys that are not watched yet, as only the first `WATCH` of a key counts. `None` if they
 /// exceed the limits.
 fn unwatched(watched: &WatchedKeys, database: u8, keys: &[Bytes]) -> Option<Vec<Bytes>> {
-    let (mut new, mut bytes) = (BTreeSet::new(), watched.bytes);
+    let mut new = BTreeSet::new();
+    let mut bytes = watched.bytes;
     for key in keys {
         if !watched.keys.contains_key(&(database, key.clone())) && new.insert(&key[..]) {
             bytes += key.len();
@@ -274,7 +280,8 @@ pub fn once(state: &mut ClientState, args: &[Bytes]) -> Plan {
     }
 
     let job = Job::single(state.info.database(), args[3..].to_vec());
-    let (server, principal) = (state.server.clone(), state.info.principal());
+    let server = state.server.clone();
+    let principal = state.info.principal();
     Plan::handoff(move |responder| {
         let mut task = Task::for_client(principal, job, responder);
         task.once = Some((client, seq as u64));

@@ -10,7 +10,9 @@ pub const MAX_UNCONFIRMED: usize = 1 << 20;
 
 /// Runs the change of a command with this many bytes. Its replies follow all earlier ones.
 pub fn submit(client: &ClientState, bytes: usize, change: Change) {
-    let (info, version, weight) = (client.info.clone(), client.version, bytes + 256);
+    let info = client.info.clone();
+    let version = client.version;
+    let weight = bytes + 256;
     let is_muted = client.reply_mode != ReplyMode::All;
     info.unconfirmed.add(weight);
 

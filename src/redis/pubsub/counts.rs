@@ -67,7 +67,8 @@ impl Listeners {
     /// Sends a report, if one is due.
     pub(super) fn report_counts(&mut self) {
         let is_due = self.renewal().is_some_and(|at| at <= self.now);
-        let (counts, subscriptions) = (&mut self.counts, &mut self.subscriptions);
+        let counts = &mut self.counts;
+        let subscriptions = &mut self.subscriptions;
         counts.changed.extend(subscriptions.take_changed());
         if counts.is_reporting
             || counts.changed.is_empty() && counts.callbacks.is_empty() && !is_due
@@ -105,7 +106,7 @@ impl Listeners {
             Job::single(0, words),
             move |result, _| {
                 notifier.submit(move |listeners, replies| {
-                    listeners.reported(result, (is_first, covered), replies)
+                    listeners.reported(result, is_first, covered, replies)
                 });
             },
         ));
@@ -115,7 +116,8 @@ impl Listeners {
     fn reported(
         &mut self,
         result: Result<JobResult, Value>,
-        (is_first, mut covered): (bool, usize),
+        is_first: bool,
+        mut covered: usize,
         replies: &mut Replies,
     ) {
         let result = result.and_then(|mut result| match result.replies.pop() {
@@ -124,11 +126,15 @@ impl Listeners {
         });
 
         let counts = &mut self.counts;
-        (counts.is_reporting, counts.is_known) = (false, matches!(result, Ok(true)));
+        counts.is_reporting = false;
+        counts.is_known = matches!(result, Ok(true));
         match result {
             Ok(true) => {}
             // The lease has expired: report all names at once.
-            Ok(false) if !is_first => (covered, counts.renew_at) = (0, Duration::ZERO),
+            Ok(false) if !is_first => {
+                covered = 0;
+                counts.renew_at = Duration::ZERO;
+            }
             // There is no leader, or the cluster keeps no counts yet. Try at the next renewal.
             _ => {
                 counts.changed.clear();

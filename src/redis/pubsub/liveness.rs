@@ -45,7 +45,8 @@ impl Liveness {
     pub fn begin_confirmation(&mut self, now: Duration) -> bool {
         let is_due = !self.is_confirming && now >= self.confirm_at;
         if is_due {
-            (self.is_confirming, self.confirm_at) = (true, now + CONFIRM_INTERVAL);
+            self.is_confirming = true;
+            self.confirm_at = now + CONFIRM_INTERVAL;
         }
         is_due
     }
@@ -57,7 +58,8 @@ impl Liveness {
 
     /// Forgets earlier failures, when there are no listeners.
     pub fn reset(&mut self) {
-        (self.failing_since, self.leaderless_since) = (None, None);
+        self.failing_since = None;
+        self.leaderless_since = None;
     }
 
     /// Whether to disconnect all blocked clients now. Those that return get the same time again.
@@ -82,7 +84,8 @@ impl Liveness {
         }
 
         let since = |time: Option<Duration>| now.saturating_sub(time.unwrap_or(now));
-        let (leaderless, failing) = (since(self.leaderless_since), since(self.failing_since));
+        let leaderless = since(self.leaderless_since);
+        let failing = since(self.failing_since);
         if leaderless >= MAX_LEADERLESS || failing >= MAX_UNCONFIRMED {
             Some(Action::CloseAll)
         } else if leaderless >= MAX_STALE {

@@ -194,8 +194,11 @@ impl Notifier {
         mut multiplexer: Multiplexer,
         router: &Arc<Router>,
     ) -> io::Result<()> {
-        let (mut listeners, mut replies) = (Listeners::new(self, router), Replies::new());
-        let (mut leader, mut check_at) = (KnownLeader::default(), Duration::ZERO);
+        let mut listeners = Listeners::new(self, router);
+        let mut replies = Replies::new();
+        let mut leader = KnownLeader::default();
+        let mut check_at = Duration::ZERO;
+
         while !self.is_stopping.load(Ordering::SeqCst) {
             self.run_jobs(&mut listeners, &mut replies, || multiplexer.now());
             let now = listeners.now;
@@ -344,7 +347,8 @@ impl Listeners {
         };
 
         if self.liveness.begin_confirmation(self.now) {
-            let (notifier, began) = (self.notifier.clone(), self.now);
+            let notifier = self.notifier.clone();
+            let began = self.now;
             (node.confirm)(Box::new(move |is_current| {
                 notifier
                     .submit(move |listeners, _| listeners.liveness.confirmed(began, is_current));

@@ -49,7 +49,8 @@ impl FeedReader {
     pub fn restart(&mut self, from: Option<Revision>) {
         let from = from.map(|from| from.max(self.last + 1));
         self.delivered = from.map(|from| from..from);
-        (self.blocks, self.offset) = (VecDeque::new(), 0);
+        self.blocks = VecDeque::new();
+        self.offset = 0;
         self.cursor.iter().for_each(|cursor| cursor.set(from));
     }
 
@@ -66,7 +67,9 @@ impl FeedReader {
 
     /// Takes the requested copy, which goes up to log index `applied` and revision `last`.
     pub fn receive(&mut self, applied: u64, feed: &Feed, last: Revision) -> Option<Gap> {
-        (self.is_requesting, self.wanted, self.last) = (false, applied + 1, last);
+        self.is_requesting = false;
+        self.wanted = applied + 1;
+        self.last = last;
         let cursor = self.cursor.replace(feed.cursor().clone());
 
         let delivered = self.delivered.as_mut()?;
@@ -88,7 +91,8 @@ impl FeedReader {
             return;
         };
 
-        let (mut room, began) = (PAGE, Instant::now());
+        let mut room = PAGE;
+        let began = Instant::now();
         while let Some(block) = self.blocks.front() {
             let mut notices = Notices(Reader(&block[self.offset..]));
             for count in 1_u32.. {

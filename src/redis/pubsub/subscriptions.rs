@@ -209,7 +209,7 @@ impl Subscriptions {
     }
 
     /// The reply to a subscribe or an unsubscribe.
-    fn confirm(&self, id: u64, (topic, verb): (Topic, &str), text: Value) -> Value {
+    fn confirm(&self, id: u64, topic: Topic, verb: &str, text: Value) -> Value {
         let (all, shards) =
             self.clients.get(&id).map_or((0, 0), |client| (client.names.len(), client.shards));
         let (letter, left) = match topic {
@@ -233,7 +233,8 @@ impl Subscriptions {
             return vec![too_many_names()];
         }
 
-        let (mut added, mut confirmations) = (Vec::new(), Vec::new());
+        let mut added = Vec::new();
+        let mut confirmations = Vec::new();
         for name in &names {
             match self.add(info, name, after) {
                 Ok(new) => added.extend(new),
@@ -244,7 +245,8 @@ impl Subscriptions {
             }
             confirmations.push(self.confirm(
                 info.id,
-                (name.0, "subscribe"),
+                name.0,
+                "subscribe",
                 Value::Bulk(name.1.clone()),
             ));
         }
@@ -362,7 +364,8 @@ impl Subscriptions {
         name: &Name,
         after: Revision,
     ) -> Result<Option<Name>, Value> {
-        let (client, principal) = (self.clients.get(&info.id), info.principal());
+        let client = self.clients.get(&info.id);
+        let principal = info.principal();
         if client.is_some_and(|client| client.names.contains(name)) {
             return Ok(None);
         }
@@ -474,13 +477,13 @@ impl Subscriptions {
             names.extend(all.filter(|name| name.0 == topic).cloned());
         }
         if names.is_empty() {
-            return vec![self.confirm(id, (topic, "unsubscribe"), Value::Null)];
+            return vec![self.confirm(id, topic, "unsubscribe", Value::Null)];
         }
 
         let end = |name: Name| {
             let removed = self.remove(id, &name);
             self.changed.extend(removed.map(Counter::total));
-            self.confirm(id, (topic, "unsubscribe"), Value::Bulk(name.1))
+            self.confirm(id, topic, "unsubscribe", Value::Bulk(name.1))
         };
         names.into_iter().map(end).collect()
     }

@@ -166,10 +166,9 @@ impl ReadKeys {
         if !self.memory.grow(KEY_OVERHEAD + key.len()) {
             return false;
         }
-        let (first, last) = (seen, seen);
         // A slice would keep the whole input buffer alive.
         let copy = Bytes::copy_from_slice(key);
-        self.keys.insert(copy, Reads { first, last });
+        self.keys.insert(copy, Reads { first: seen, last: seen });
         self.all.len.fetch_add(1, Ordering::Relaxed);
         self.table.slots[Table::slot(key)].fetch_or(1 << self.column, Ordering::SeqCst);
         true

@@ -328,7 +328,8 @@ impl Tracking {
         if let Some(request) = state.request.take() {
             state.outbox.add_untracked(request.overwritten);
         }
-        let (messages, is_redirected) = (state.take_messages(), state.options.redirect.is_some());
+        let messages = state.take_messages();
+        let is_redirected = state.options.redirect.is_some();
         drop(state);
 
         if messages.is_empty() {

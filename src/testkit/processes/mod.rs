@@ -80,7 +80,8 @@ impl ProcessCluster {
         folder: impl AsRef<Path> + Send + Sync + 'static,
         size: u64,
     ) -> io::Result<Self> {
-        let (mut nodes, mut founders) = (BTreeMap::new(), BTreeMap::new());
+        let mut nodes = BTreeMap::new();
+        let mut founders = BTreeMap::new();
         for (id, address) in (1..=size).zip(free_addresses(size as usize)?) {
             nodes.insert(id, Member::at(address));
             founders.insert(id, address);

@@ -137,7 +137,10 @@ impl State {
 impl Cable {
     /// Sets the quality of both directions from now on.
     pub fn set(&self, quality: Quality) {
-        self.change(|state| (state.there, state.back) = (quality, quality));
+        self.change(|state| {
+            state.there = quality;
+            state.back = quality;
+        });
     }
 
     /// Sets the quality of one direction from now on.
