@@ -149,7 +149,8 @@ impl ConnectionHandler for Connection {
             },
         };
 
-        (self.has_begun, self.sent_continue) = (false, false);
+        self.has_begun = false;
+        self.sent_continue = false;
         self.body_bytes = body.len();
         self.is_etcd_call = head.request.method == Method::Post;
 
@@ -161,8 +162,7 @@ impl ConnectionHandler for Connection {
             || lacks_credentials(self.worker.context(), &head.request);
 
         let request = Request { body, is_last: self.has_ended, ..head.request };
-        let (conn, stream) = (self.conn.clone(), None);
-        let output = Output { conn, stream };
+        let output = Output { conn: self.conn.clone(), stream: None };
         self.worker.route(Exchange::new(output, &self.is_authenticated, request));
         ReadOutcome::Message
     }

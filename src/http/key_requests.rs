@@ -45,7 +45,8 @@ impl KeyRequest {
             StoreRequest::Redis(query) => Outgoing::Query(query),
         };
 
-        let (frontend, worker) = (&worker.frontend, worker.clone());
+        let frontend = &worker.frontend;
+        let worker = worker.clone();
         let sent = Sent { writes, is_wrapped, at: frontend.forwarder.now() };
         let output = self.exchange.output.clone();
         let is_abandoned = Box::new(move |delay: Delay| delay.is_outage && output.has_hung_up());

@@ -74,13 +74,13 @@ impl Page {
         let _ = writeln!(self.0, "{text}");
     }
 
-    fn head(&mut self, (name, kind, help): (&str, &str, &str)) {
+    fn head(&mut self, name: &str, kind: &str, help: &str) {
         self.line(&format_args!("# HELP {name} {help}\n# TYPE {name} {kind}"));
     }
 
     /// A metric without labels.
     fn one(&mut self, name: &str, help: &str, value: impl Display) {
-        self.head((name, kind_of(name), help));
+        self.head(name, kind_of(name), help);
         self.line(&format_args!("{name} {value}"));
     }
 
@@ -88,17 +88,19 @@ impl Page {
     fn optional(&mut self, name: &str, help: &str, value: Option<impl Display>) {
         match value {
             Some(value) => self.one(name, help, value),
-            None => self.head((name, kind_of(name), help)),
+            None => self.head(name, kind_of(name), help),
         }
     }
 
     /// A metric with one label.
     fn each<L: Display, V: Display>(
         &mut self,
-        (name, label, help): (&str, &str, &str),
+        name: &str,
+        label: &str,
+        help: &str,
         values: impl IntoIterator<Item = (L, V)>,
     ) {
-        self.head((name, kind_of(name), help));
+        self.head(name, kind_of(name), help);
         for (label_value, value) in values {
             self.line(&format_args!("{name}{{{label}={}}} {value}", quoted(&label_value)));
         }
@@ -107,7 +109,9 @@ impl Page {
     /// One histogram per label value; an empty label is omitted. Samples are divided by `unit`.
     fn histogram<'a, const FIRST: u64>(
         &mut self,
-        (name, label, help): (&str, &str, &str),
+        name: &str,
+        label: &str,
+        help: &str,
         unit: f64,
         series: impl IntoIterator<Item = (&'a str, &'a Buckets<FIRST>)>,
     ) {
@@ -115,17 +119,18 @@ impl Page {
             "" => (String::new(), *buckets),
             label => (format!("{label}=\"{label_value}\""), *buckets),
         });
-        self.labelled_histogram((name, help), unit, labelled);
+        self.labelled_histogram(name, help, unit, labelled);
     }
 
     /// Each series comes with the text of its labels, which may be empty.
     fn labelled_histogram<const FIRST: u64>(
         &mut self,
-        (name, help): (&str, &str),
+        name: &str,
+        help: &str,
         unit: f64,
         series: impl IntoIterator<Item = (String, Buckets<FIRST>)>,
     ) {
-        self.head((name, "histogram", help));
+        self.head(name, "histogram", help);
         for (labels, buckets) in series {
             let (before_le, braced) = match &*labels {
                 "" => (String::new(), String::new()),
@@ -136,7 +141,8 @@ impl Page {
                 self.line(&format_args!("{name}_bucket{{{before_le}le=\"{bound}\"}} {below}"));
             }
 
-            let (sum, count) = (buckets.sum() as f64 / unit, buckets.count());
+            let sum = buckets.sum() as f64 / unit;
+            let count = buckets.count();
             self.line(&format_args!(
                 "{name}_bucket{{{before_le}le=\"+Inf\"}} {count}\n{name}_sum{braced} {sum}\n\
                  {name}_count{braced} {count}"
@@ -146,13 +152,14 @@ impl Page {
 
     fn node(&mut self, overview: &Overview) {
         let status = &overview.status;
-        self.head((
+        self.head(
             "raftkv_build_info",
             "gauge",
             "Always 1; the labels name the version, the cluster and the node's id.",
-        ));
+        );
         let version = quoted(&env!("CARGO_PKG_VERSION"));
-        let (cluster, id) = (quoted(&status.cluster), quoted(&status.id));
+        let cluster = quoted(&status.cluster);
+        let id = quoted(&status.id);
         self.line(&format_args!(
             "raftkv_build_info{{version={version},cluster={cluster},id={id}}} 1"
         ));
@@ -162,7 +169,8 @@ impl Page {
     }
 
     fn raft(&mut self, overview: &Overview) {
-        let (status, totals) = (&overview.status, &overview.totals);
+        let status = &overview.status;
+        let totals = &overview.totals;
         let is_leader = u8::from(status.role == RoleName::Leader);
         let has_leader = u8::from(status.leader.is_some());
         self.one("raftkv_is_leader", "1 if this node is the leader.", is_leader);
@@ -189,21 +197,24 @@ impl Page {
         let health = Health::seen_by(&overview.status);
         let help = "1 for the state of the cluster as this node sees it.";
         let states = State::ALL.map(|state| (state.name(), u8::from(state == health.state)));
-        self.each(("raftkv_health", "state", help), states);
+        self.each("raftkv_health", "state", help, states);
 
         let help = "After a majority lost its data, the id of the node with the only or the newest \
                     copy; else 0.";
         let id = health.recover_from().unwrap_or(0);
         let (only, newest) = if health.is_only_copy() { (id, 0) } else { (0, id) };
         let copies = [("only", only), ("newest", newest)];
-        self.each(("raftkv_recover_from_node", "copy", help), copies);
+        self.each("raftkv_recover_from_node", "copy", help, copies);
     }
 
     fn members(&mut self, overview: &Overview) {
-        let (status, report) = (&overview.status, &overview.members);
+        let status = &overview.status;
+        let report = &overview.members;
         let voters = status.members.len().saturating_sub(status.learners.len());
         self.each(
-            ("raftkv_members", "role", "Cluster members by role."),
+            "raftkv_members",
+            "role",
+            "Cluster members by role.",
             [("voter", voters), ("learner", status.learners.len())],
         );
 
@@ -221,12 +232,16 @@ impl Page {
         let followers = report.members.iter();
         let followers = followers.filter(|member| member.id != status.id && !member.is_departing);
         self.each(
-            ("raftkv_follower_lag_entries", "follower", help),
+            "raftkv_follower_lag_entries",
+            "follower",
+            help,
             followers.clone().map(|member| (member.id, lag(member.matched))),
         );
         let help = "Time since a follower last responded. Leader only.";
         self.each(
-            ("raftkv_follower_silent_seconds", "follower", help),
+            "raftkv_follower_silent_seconds",
+            "follower",
+            help,
             followers.map(|member| (member.id, member.silent_ms as f64 / MS)),
         );
     }
@@ -234,16 +249,18 @@ impl Page {
     fn pools(&mut self, pools: &[PoolUsage]) {
         let help = "Memory that clients hold, by pool.";
         let used = pools.iter().map(|pool| (pool.name, pool.used));
-        self.each(("raftkv_memory_pool_bytes", "pool", help), used);
+        self.each("raftkv_memory_pool_bytes", "pool", help, used);
         let help = "The most that each pool can hold beside the store and the other pools.";
         let limits = pools.iter().map(|pool| (pool.name, pool.limit));
-        self.each(("raftkv_memory_pool_limit_bytes", "pool", help), limits);
+        self.each("raftkv_memory_pool_limit_bytes", "pool", help, limits);
     }
 
     fn requests(&mut self, overview: &Overview, requests: Option<&Requests>) {
-        let (mut counts, mut times) = (Vec::new(), Vec::new());
+        let mut counts = Vec::new();
+        let mut times = Vec::new();
         let labels = |kind, outcome| format!("kind=\"{kind}\",outcome=\"{outcome}\"");
         let totals = &overview.totals;
+
         if let Some(requests) = requests {
             for (protocol, kind, series) in requests.all() {
                 let protocol = format!("protocol=\"{protocol}\"");
@@ -262,21 +279,23 @@ impl Page {
             );
         }
 
-        self.head((
+        self.head(
             "raftkv_requests_total",
             "counter",
             "Requests of this node's clients. Redirects count as not_leader.",
-        ));
+        );
         for (labels, count) in counts {
             self.line(&format_args!("raftkv_requests_total{{{labels}}} {count}"));
         }
 
         let help = "Latency of successful requests, from arrival to reply.";
-        self.labelled_histogram(("raftkv_request_duration_seconds", help), NS, times);
+        self.labelled_histogram("raftkv_request_duration_seconds", help, NS, times);
 
         let (writes, reads) = overview.waiting;
         self.each(
-            ("raftkv_requests_waiting", "kind", "Requests in flight."),
+            "raftkv_requests_waiting",
+            "kind",
+            "Requests in flight.",
             [("write", writes), ("read", reads)],
         );
 
@@ -287,7 +306,9 @@ impl Page {
 
         let help = "Batch latency by pipeline stage. The sync stage is disk sync latency.";
         self.histogram(
-            ("raftkv_stage_duration_seconds", "stage", help),
+            "raftkv_stage_duration_seconds",
+            "stage",
+            help,
             NS,
             totals.stages.iter().map(|(stage, times)| (*stage, times)),
         );
@@ -307,17 +328,20 @@ impl Page {
         let totals = crate::audit::totals();
         let help = "Failed logins by protocol; tls counts certificates refused in the handshake.";
         let logins = totals.failed_logins;
-        self.each(("raftkv_failed_logins_total", "protocol", help), logins);
+        self.each("raftkv_failed_logins_total", "protocol", help, logins);
         let help = "Audit records of this node by event, including suppressed ones.";
-        self.each(("raftkv_audit_records_total", "event", help), totals.events);
+        self.each("raftkv_audit_records_total", "event", help, totals.events);
         let help = "Refusals that were counted, but not written to the audit log.";
         self.one("raftkv_audit_suppressed_total", help, totals.suppressed);
     }
 
     fn disk(&mut self, overview: &Overview) {
-        let (status, disk) = (&overview.status, &overview.status.disk);
+        let status = &overview.status;
+        let disk = &overview.status.disk;
         self.histogram(
-            ("raftkv_write_entries", "", "Entries per log write."),
+            "raftkv_write_entries",
+            "",
+            "Entries per log write.",
             ONE,
             [("", &overview.totals.batches)],
         );
@@ -346,18 +370,16 @@ impl Page {
     fn snapshots(&mut self, overview: &Overview) {
         let status = &overview.status;
         self.each(
-            (
-                "raftkv_snapshots_total",
-                "from",
-                "Snapshots taken locally or received from a leader.",
-            ),
+            "raftkv_snapshots_total",
+            "from",
+            "Snapshots taken locally or received from a leader.",
             overview.totals.snapshots,
         );
 
         let name = "raftkv_snapshot_duration_seconds";
         let help = "Time to write and sync a local snapshot, including throttling.";
         let times = &overview.totals.snapshot_times;
-        self.histogram((name, "", help), MS, [("", times)]);
+        self.histogram(name, "", help, MS, [("", times)]);
 
         let help = "Last log index in the newest snapshot.";
         self.one("raftkv_snapshot_index", help, status.snapshot_index);
@@ -424,7 +446,7 @@ impl Page {
         for (name, help, value) in DATABASE_METRICS {
             let values =
                 databases.iter().filter_map(|database| Some((database.number, value(database)?)));
-            self.each((name, "db", help), values);
+            self.each(name, "db", help, values);
         }
     }
 

@@ -90,7 +90,8 @@ impl Requests {
             return;
         };
 
-        let (is_head, limit) = (request.method == Method::Head, request::max_body(request.method));
+        let is_head = request.method == Method::Head;
+        let limit = request::max_body(request.method);
         if len.is_some_and(|len| len != body.len()) {
             let why = "the body does not have its Content-Length\n";
             return refuse(&call, is_head, &Response::text(Status::BadRequest, why));
@@ -130,8 +131,7 @@ impl Requests {
     }
 
     fn serve(&self, call: Call, request: Request) {
-        let (conn, stream) = (self.conn.clone(), Some(call));
-        let output = Output { conn, stream };
+        let output = Output { conn: self.conn.clone(), stream: Some(call) };
         self.worker.route(Exchange::new(output, &self.is_authenticated, request));
     }
 }
@@ -149,7 +149,8 @@ fn refuse(call: &Call, is_head: bool, refusal: &Response) {
 /// Rewrites the request in HTTP/1.1, so that one parser has all rules. The gRPC server has checked
 /// that no field holds a line break. Also returns the announced length of the body.
 fn parse(head: &Head) -> Result<(Request, Option<usize>), Response> {
-    let (method, path) = (head.http_method.as_deref().unwrap_or(""), &head.path);
+    let method = head.http_method.as_deref().unwrap_or("");
+    let path = &head.path;
     let mut text = format!("{method} {path} HTTP/1.1\r\n").into_bytes();
 
     let has_length = head.metadata("content-length").is_some();

@@ -237,8 +237,8 @@ impl Streams {
             // There may have been a leader while no poll failed.
             let is_recent = checked_at.is_some_and(|at| now < at + MAX_LEADERLESS);
             let since = self.leaderless_since.filter(|_| is_recent).unwrap_or(now);
-            (self.leader_checked_at, self.leaderless_since) =
-                (Some(now), (!has_leader).then_some(since));
+            self.leader_checked_at = Some(now);
+            self.leaderless_since = (!has_leader).then_some(since);
         }
         self.leaderless_since.is_some_and(|since| now >= since + MAX_LEADERLESS)
     }
@@ -248,25 +248,29 @@ impl Streams {
         // A client cannot resume within a revision.
         let progress = (next.skip == 0).then(|| json!({"next": next.revision}));
         // The lines are encoded once. Each stream gets them from the offset of its first change.
-        let (mut text, mut starts) = (Vec::new(), Vec::new());
+        let mut text = Vec::new();
+        let mut starts = Vec::new();
         for line in changes.iter().map(event).chain(progress) {
             starts.push(text.len());
             text.extend_from_slice(format!("{line}\n").as_bytes());
         }
         starts.push(text.len());
 
-        let (text, mut replies) = (Bytes::from(text), Replies::new());
+        let text = Bytes::from(text);
+        let mut replies = Replies::new();
         let mut shared = BTreeMap::new();
         for id in ids {
             let stream = self.open.get_mut(id).expect("a polling stream is open");
             let from = stream.watch.from;
-            (stream.is_ahead, stream.failing_since) = (*next < from, None);
+            stream.is_ahead = *next < from;
+            stream.failing_since = None;
             if stream.is_ahead {
                 continue;
             }
             stream.watch.from = *next;
             let start = starts[changes.partition_point(|change| change.revision < from.revision)];
-            let (lines, output) = (text.slice(start..), &stream.exchange.output);
+            let lines = text.slice(start..);
+            let output = &stream.exchange.output;
             let split = || self.sent.split(&lines).map(|(part, _)| part);
             match shared.entry(start).or_insert_with(split) {
                 Some(part) => output.queue_shared(&lines, part, &mut replies),
@@ -300,7 +304,8 @@ fn event(change: &Change) -> Value {
     let mut event = json!({"revision": change.revision, "key": text(&change.key)});
     event["change"] = json!(match &change.now {
         Changed::Put { value, version } => {
-            (event["value"], event["version"]) = (text(value), json!(version));
+            event["value"] = text(value);
+            event["version"] = json!(version);
             "put"
         }
         Changed::Deleted => "delete",

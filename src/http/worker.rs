@@ -150,7 +150,8 @@ impl Worker {
 
     /// Verifies the request's credentials, and submits it again with the verdict.
     fn log_in(self: &Arc<Self>, login: Login, route: Route, mut exchange: Exchange) {
-        let (worker, client) = (self.clone(), Client::Connection(exchange.output.conn.clone()));
+        let worker = self.clone();
+        let client = Client::Connection(exchange.output.conn.clone());
         let then = move |verdict: Verdict| {
             // Set before the event loop resumes the connection and gives it a slot.
             exchange.is_authenticated.fetch_or(verdict.is_ok(), Ordering::SeqCst);
@@ -196,7 +197,9 @@ impl Worker {
         mut multiplexer: Multiplexer,
         mut gateway: Option<Box<dyn Gateway>>,
     ) -> io::Result<()> {
-        let (mut completions, mut waiting, mut last_tag) = (Vec::new(), Waiting::new(), 0);
+        let mut completions = Vec::new();
+        let mut waiting = Waiting::new();
+        let mut last_tag = 0;
         let mut streams = Streams::new(&self.frontend);
         let mut members = Members::default();
 
@@ -305,10 +308,12 @@ struct Batch<'a> {
 impl Batch<'_> {
     /// Checks the host, origin and credentials, then serves the request.
     fn authorize(&mut self, route: Route, mut exchange: Exchange) {
-        let (context, overview) = (self.worker.context(), self.overview);
+        let context = self.worker.context();
+        let overview = self.overview;
         let host = &exchange.request.host;
         let conn = &exchange.output.conn;
-        let (is_encrypted, is_at_metrics_port) = (conn.is_encrypted(), conn.is_at_metrics_port());
+        let is_encrypted = conn.is_encrypted();
+        let is_at_metrics_port = conn.is_at_metrics_port();
 
         // These routes return no data without a token. A page cannot log in unnoticed, because a
         // browser sends its origin with every POST.
@@ -353,8 +358,10 @@ impl Batch<'_> {
     }
 
     fn answer(&mut self, route: Route, principal: Principal, exchange: Exchange) {
-        let (context, overview) = (self.worker.context(), self.overview);
+        let context = self.worker.context();
+        let overview = self.overview;
         let json = |text: &Bytes| Response::new(Status::Ok, "application/json", text.clone());
+
         let response = match route {
             Route::Page => Response::new(Status::Ok, "text/html; charset=utf-8", PAGE),
             Route::Ready { .. } if exchange.is_current.is_none() => {
@@ -463,7 +470,8 @@ fn respond_to_probes(
     }
 
     for (verbosity, exchange) in probes {
-        let (mut report, mut is_ready) = (report.clone(), is_ready);
+        let mut report = report.clone();
+        let mut is_ready = is_ready;
         // The leader also answers a node that was removed, or that does not apply its log.
         if is_ready && let Some(Err(LoginError::NotNow(why))) = &exchange.is_current {
             report += &format!("[-] log: {why}\n");

@@ -54,7 +54,8 @@ impl Archived {
         if archive.bases().is_empty() {
             let mut problems = vec!["it has no backup of this cluster".to_string()];
             problems.extend(archive.damage());
-            let (directory, problems) = (directory.display(), problems.join("; "));
+            let directory = directory.display();
+            let problems = problems.join("; ");
             let advice = "The log archive needs one to start from: put the *.backup files back";
             return Err((Exit::Folder, format!("{directory}: {problems}. {advice}")));
         }
@@ -98,10 +99,12 @@ impl Archived {
 
     /// Rebuilds the state before the stop point, or else the last one.
     pub fn replay(&self, stop: &StopPoint) -> Result<Replayed<'_>, Failure> {
-        let (log, end) = (Log::Archived(self), self.archive.last());
+        let log = Log::Archived(self);
+        let end = self.archive.last();
         let cut = stop.index_in(&log)?;
         if cut.is_none() && self.archive.may_end_later {
-            let (damage, next) = (self.archive.damage().join("; "), end + 1);
+            let damage = self.archive.damage().join("; ");
+            let next = end + 1;
             let advice = format!("To go on without that directory, use --before-index {next}");
             return Err((Exit::Folder, format!("{damage}. {advice}. Nothing was changed")));
         }
@@ -141,7 +144,8 @@ impl Archived {
             }
         }
 
-        let (directory, choices) = (self.directory.display(), self.choices());
+        let directory = self.directory.display();
+        let choices = self.choices();
         let problem = match cut {
             Some(index) => format!("it does not have the state before entry {index}"),
             None => format!("no backup leads to its last entry, {end}"),
@@ -156,7 +160,8 @@ impl Archived {
         mut state: Kv,
         last: Index,
     ) -> Result<Replayed<'a>, Failure> {
-        let (mut meta, mut result) = (base.info.meta.clone(), Ok(()));
+        let mut meta = base.info.meta.clone();
+        let mut result = Ok(());
         let mut execute = offline::executor(&mut state);
         let mut execute_next = |entry: &Entry| {
             // The same index in another term belongs to another history.
@@ -170,7 +175,8 @@ impl Archived {
             }
 
             result = execute(entry).map_err(of_offline);
-            (meta.last, meta.time_ms) = (entry.id, entry.time_ms);
+            meta.last = entry.id;
+            meta.time_ms = entry.time_ms;
             if let Payload::Configuration(members) = &entry.payload {
                 meta.configuration = LoggedConfiguration {
                     index: entry.id.index,
@@ -189,7 +195,8 @@ impl Archived {
         result?;
 
         if meta.last.index < last {
-            let (directory, next) = (self.directory.display(), meta.last.index + 1);
+            let directory = self.directory.display();
+            let next = meta.last.index + 1;
             let damage = self.archive.damage().join("; ");
             let why = match damage.is_empty() {
                 true => "the log does not continue the backup",
@@ -202,24 +209,29 @@ impl Archived {
             return Err((Exit::Folder, message));
         }
 
-        let (path, count) = (base.path.display(), last - base.index());
+        let path = base.path.display();
+        let count = last - base.index();
         let report = format!("made from  {path} and {count} archived entries\n");
         Ok(Replayed { base, state, meta, report })
     }
 
     /// Verifies all files, and shows to which points they can restore.
     pub fn inspect(&self) -> Done {
-        let (bases, mut text) = (self.archive.bases(), String::new());
+        let bases = self.archive.bases();
+        let mut text = String::new();
         let mut line = |name: &str, value: String| {
             writeln!(text, "{name:<10} {value}").expect("writing into a string does not fail");
         };
         line("cluster", format!("{:?}", bases[0].identity.cluster));
         line("members", self.addresses().join(", "));
 
-        let (mut intact, mut damage) = (Vec::new(), Vec::new());
+        let mut intact = Vec::new();
+        let mut damage = Vec::new();
         for base in bases {
             let path = base.path.strip_prefix(&self.directory).unwrap_or(&base.path);
-            let (path, index, bytes) = (path.display(), base.index(), base.info.bytes);
+            let path = path.display();
+            let index = base.index();
+            let bytes = base.info.bytes;
             line("backup", format!("{path}: up to entry {index}, {bytes} bytes"));
             match base.verify() {
                 Ok(()) => intact.push(base),
@@ -230,7 +242,8 @@ impl Archived {
         // The times of the backups' last entries, and of the last entry of each run.
         let created = |base: &Base| (base.index(), UnixMs(base.info.created_ms));
         let mut times = BTreeMap::from_iter(bases.iter().map(created));
-        let (mut logged, mut ends) = (Vec::<Span>::new(), Vec::new());
+        let mut logged = Vec::<Span>::new();
+        let mut ends = Vec::new();
         let mut previous = None;
         let listed = Log::Archived(self).for_each(0, |listed| {
             if let Some(to) = listed.point()

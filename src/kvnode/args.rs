@@ -249,7 +249,8 @@ fn time(text: &str, unit: Duration) -> Result<u64, String> {
         return Ok(count);
     }
     let time = input::duration(text, unit).ok_or("expected a time such as 250ms, 30s or 7d")?;
-    let (time, micros) = (time.as_micros(), unit.as_micros());
+    let time = time.as_micros();
+    let micros = unit.as_micros();
     let count = u64::try_from(time / micros).ok();
     let whole = count.filter(|_| time.is_multiple_of(micros));
     whole.ok_or_else(|| format!("expected a multiple of {unit:?}"))
@@ -388,7 +389,8 @@ pub(super) fn front_end_options(args: &Args) -> front_ends::Options {
 }
 
 fn script_millis(text: &str) -> Result<u64, String> {
-    let (limit, max) = (millis(text)?, Kv::MAX_SCRIPT_TIME_LIMIT.as_millis() as u64);
+    let limit = millis(text)?;
+    let max = Kv::MAX_SCRIPT_TIME_LIMIT.as_millis() as u64;
     (limit <= max).then_some(limit).ok_or(format!("a script may run for at most {max} ms"))
 }
 

@@ -164,7 +164,8 @@ pub(super) fn reset_admin(node: &Handle<Kv>, begin: &Command) {
     log::warn!("the password of \"{name}\" will be reset if this node leads within {RESET_TIME:?}");
     let admin = || node.with_machine(StateMachine::users).named(name).cloned();
 
-    let (began, mut before) = (Instant::now(), None);
+    let began = Instant::now();
+    let mut before = None;
     while !node.is_stopping() {
         let leads =
             node.wait_until(Duration::from_millis(100), |raft| raft.role() == RoleName::Leader);
@@ -215,8 +216,7 @@ fn try_reset(node: &Handle<Kv>, name: &str, password: &str) -> Option<Reply> {
     };
 
     let (name, password) = (name.to_owned(), password.to_owned());
-    let (right, prefix) = (Right::Admin, Default::default());
-    let grant = Grant { right, prefix };
+    let grant = Grant { right: Right::Admin, prefix: Default::default() };
     let changes = match node.with_machine(StateMachine::users).named(&name) {
         None => vec![Change::Add { name, password, grants: vec![grant] }],
         Some(user) => {

@@ -152,10 +152,13 @@ impl<'a> Log<'a> {
             }
         };
 
-        let (store, mut names, mut next) = (Kv::of_identity(machine), None, 0);
+        let store = Kv::of_identity(machine);
+        let mut names = None;
+        let mut next = 0;
         let mut term = 0;
         let visit = |entry: &Entry| {
-            let (index, time_ms) = (entry.id.index, entry.time_ms);
+            let index = entry.id.index;
+            let time_ms = entry.time_ms;
             // At the first entry and after a gap, the names are read again, from a snapshot.
             if std::mem::replace(&mut next, index + 1) != index {
                 names = store.as_ref().map(|store| {
@@ -170,7 +173,8 @@ impl<'a> Log<'a> {
                 sent_ms = describe::sent_ms(command);
             }
 
-            let (local, names) = (clock.time_of(entry, sent_ms), names.as_ref());
+            let local = clock.time_of(entry, sent_ms);
+            let names = names.as_ref();
             // The cluster's clock comes first, so that a time means the same entry on every node.
             let common = names.and_then(|names| names.unix_ms(At { index, time_ms }));
             let time = common.map(|ms| UnixMs::near(ms, sent_ms)).or(local);
@@ -220,15 +224,21 @@ impl Listed<'_> {
 
     /// The entry in one line.
     pub fn summary(&self) -> String {
-        let (index, time, user) = (self.entry.id.index, self.time(), self.user());
+        let index = self.entry.id.index;
+        let time = self.time();
+        let user = self.user();
         format!("entry {index}, time {time}, user {user}: {}", self.command())
     }
 
     /// Prints the selected commands. Returns whether there were any.
     fn print(&self, selection: &Selection, out: &mut impl io::Write) -> io::Result<bool> {
-        let (id, time, user) = (self.entry.id, self.time(), self.user());
+        let id = self.entry.id;
+        let time = self.time();
+        let user = self.user();
         let head = columns(&id.index.to_string(), &id.term.to_string(), &time, &user);
-        let (mut printed, mut has_parts) = (Ok(false), false);
+
+        let mut printed = Ok(false);
+        let mut has_parts = false;
         let mut print = |part: String| {
             if printed.is_ok() && selection.admits_command(&part) {
                 printed = writeln!(out, "{head} {part}").map(|()| true);
@@ -260,7 +270,9 @@ pub(super) fn list(log: &Log<'_>, selection: &Selection) -> Done {
 
     let mut out = BufWriter::new(io::stdout().lock());
     let mut printed = writeln!(out, "{} command", columns("index", "term", "time", "user"));
-    let (mut first, mut is_empty, mut next) = (None, true, None);
+    let mut first = None;
+    let mut is_empty = true;
+    let mut next = None;
     let listed = log.for_each(from, |listed| {
         let index = listed.entry.id.index;
         first.get_or_insert(index);

@@ -128,7 +128,8 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
 fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     resource_limits::check();
 
-    let (is_dev, max_clients) = (args.dev, args.max_clients as usize);
+    let is_dev = args.dev;
+    let max_clients = args.max_clients as usize;
     let admin = args.auth.first_administrator();
     let admin = admin.map_err(|message| (Exit::Usage, message))?;
     let admin = admin.map(|command| (command, args.auth.reset_admin_password));

@@ -124,7 +124,7 @@ pub fn run(command: Command) -> Exit {
         Command::Inspect { folder, selection } => run_inspect(&folder, &selection),
         Command::Backup { folder, file, stop } => run_backup(&folder, &file, &stop),
         Command::Restore { file, data, id, cluster, cluster_name, stop } => {
-            run_restore((&file, &stop), &data, id, &cluster, &cluster_name)
+            run_restore(&file, &stop, &data, id, &cluster, &cluster_name)
         }
         Command::Recover { folders, address, yes, stop } => {
             recover::recover(&folders, address, yes, &stop)
@@ -234,7 +234,8 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
 
     let mut stored = offline::read(folder).map_err(failed)?;
     warn_of_quarantine(folder, stored.quarantined());
-    let (committed, end) = (stored.committed(), stored.last().index);
+    let committed = stored.committed();
+    let end = stored.last().index;
     let cut = stop.index(folder).and_then(|index| {
         let stopped = index.map(|index| stored.stop_before(index));
         stopped.transpose().map(|_| index).map_err(failed)
@@ -333,7 +334,8 @@ fn copy_snapshot(folder: &Path, file: &Path) -> Done {
 }
 
 fn run_restore(
-    (from, stop): (&Path, &StopPoint),
+    from: &Path,
+    stop: &StopPoint,
     data: &Path,
     id: NodeId,
     list: &str,
@@ -371,7 +373,8 @@ fn run_restore(
     };
 
     let info = restored.map_err(failed)?;
-    let (path, info) = (data.display(), Described(&info));
+    let path = data.display();
+    let info = Described(&info);
     say(&format!("{path}: node {id} of cluster {name:?}, from the {info}\n"));
     if let Some(origin) = origin_of(Arc::new(ReadOnlyDisk::new(data))).map_err(failed)? {
         let checksum = origin.checksum;
@@ -391,7 +394,9 @@ fn describe_command(command: &InspectedCommand, out: &mut String) -> fmt::Result
     let InspectedCommand { id, bytes, reason } = command;
     let shown = bytes[..bytes.len().min(SHOWN)].escape_ascii();
     let more = if bytes.len() > SHOWN { "..." } else { "" };
-    let (index, term, len) = (id.index, id.term, bytes.len());
+    let index = id.index;
+    let term = id.term;
+    let len = bytes.len();
     writeln!(
         out,
         "entry      {index} of term {term} cannot be executed: {reason}. Its {len} bytes are \
@@ -414,7 +419,8 @@ impl Display for Described<'_> {
 
 fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String) -> fmt::Result {
     let identity = &inspection.identity;
-    let (node, cluster) = (identity.node, &identity.cluster);
+    let node = identity.node;
+    let cluster = &identity.cluster;
     writeln!(out, "node       {node} of cluster {cluster:?}")?;
     writeln!(out, "folder     {:032x}", inspection.folder)?;
     writeln!(out, "machine    {}", identity.machine)?;
@@ -432,7 +438,9 @@ fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String)
             None => "no entries".into(),
             Some(range) => format!("entries {} to {}", range.start(), range.end()),
         };
-        let (name, bytes, records) = (&segment.name, segment.bytes, segment.records);
+        let name = &segment.name;
+        let bytes = segment.bytes;
+        let records = segment.records;
         let used = segment.record_bytes;
         writeln!(
             out,
@@ -483,7 +491,8 @@ fn describe_history(
     out: &mut String,
 ) -> fmt::Result {
     if let Ok(Some(origin)) = origin_of(disk.clone()) {
-        let (checksum, index) = (origin.checksum, origin.index);
+        let checksum = origin.checksum;
+        let index = origin.index;
         writeln!(out, "origin     {checksum:08x}, restored or recovered at entry {index}")?;
     }
     if let Ok(Some(quarantined)) = quarantine_of(disk.clone()) {

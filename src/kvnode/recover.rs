@@ -86,7 +86,8 @@ fn with_archive_hint(folder: &Path, (exit, mut message): (Exit, String)) -> (Exi
 /// Reads all directories and returns the most up-to-date one. An unusable directory is an error and
 /// is not skipped, because it may hold writes that the others lack.
 fn choose(named: &[PathBuf]) -> Result<(&Path, Survivor), (Exit, String)> {
-    let (mut folders, mut survivors) = (Vec::<&Path>::new(), Vec::new());
+    let mut folders = Vec::<&Path>::new();
+    let mut survivors = Vec::new();
     for folder in named {
         // A directory that is named twice would wait for its own lock.
         let real = folder.canonicalize().ok();
@@ -102,8 +103,9 @@ fn choose(named: &[PathBuf]) -> Result<(&Path, Survivor), (Exit, String)> {
     let best = Survivor::choose(&survivors).map_err(failed)?;
     if survivors.len() > 1 {
         for (folder, survivor) in folders.iter().zip(&survivors) {
-            let (folder, node, last) =
-                (folder.display(), survivor.identity().node, survivor.last());
+            let folder = folder.display();
+            let node = survivor.identity().node;
+            let last = survivor.last();
             say(&format!(
                 "survivor   {folder}: node {node}, last entry term {}, index {}\n",
                 last.term, last.index
@@ -167,7 +169,8 @@ fn refused(error: StorageError) -> (Exit, String) {
 
 /// The plan that the operator has to confirm. `end` is the last index in the directory.
 fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64) -> String {
-    let (identity, last) = (survivor.identity(), survivor.last());
+    let identity = survivor.identity();
+    let last = survivor.last();
     let id = identity.node;
 
     let mut text = String::new();

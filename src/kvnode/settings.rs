@@ -187,7 +187,8 @@ fn words_of(value: &toml::Value, option: &Arg) -> Option<Vec<String>> {
 fn printed(command: &Command, matches: &ArgMatches) -> String {
     let mut out = String::from("# Settings of a node, for kvnode --config FILE.\n");
     for option in settings(command) {
-        let (id, name) = (option.get_id().as_str(), option.get_long().unwrap_or_default());
+        let id = option.get_id().as_str();
+        let name = option.get_long().unwrap_or_default();
         out.push('\n');
         let help = option.get_help().map(ToString::to_string);
         for line in wrapped(&help.unwrap_or_default()) {

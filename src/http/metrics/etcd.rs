@@ -49,9 +49,11 @@ fn failed_proposals(node: &LocalNode) -> u64 {
 
 impl Page {
     pub(super) fn etcd(&mut self, overview: &Overview, node: Option<&LocalNode>) {
-        let (status, totals) = (&overview.status, &overview.totals);
+        let status = &overview.status;
+        let totals = &overview.totals;
         let store = status.for_database(0);
-        let (used, flag) = (store.gauge(gauge::USED_BYTES), |is: bool| Some(u64::from(is)));
+        let used = store.gauge(gauge::USED_BYTES);
+        let flag = |is: bool| Some(u64::from(is));
         let offset = status.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
         let index = |revision: u64| Some(revision.saturating_sub(offset));
 
@@ -83,7 +85,7 @@ impl Page {
 
         // This is a gauge, but Prometheus reserves its suffix for counters.
         let name = "etcd_debugging_mvcc_keys_total";
-        self.head((name, "untyped", "Keys in database 0."));
+        self.head(name, "untyped", "Keys in database 0.");
         // The databases are listed only if another one is in use.
         let keys = match status.databases().is_empty() {
             true => status.gauge(gauge::KEYS),
@@ -94,24 +96,24 @@ impl Page {
         let syncs = totals.stages.iter().filter(|(stage, _)| *stage == "sync");
         let name = "etcd_disk_wal_fsync_duration_seconds";
         let help = "The sync stage of raftkv_stage_duration_seconds.";
-        self.histogram((name, "", help), NS, syncs.map(|(_, times)| ("", times)));
+        self.histogram(name, "", help, NS, syncs.map(|(_, times)| ("", times)));
 
         let name = "etcd_network_peer_round_trip_time_seconds";
         let help = "Round trips of heartbeats, measured while this node leads.";
         let peers = node.into_iter().flat_map(|node| (node.round_trips)());
         let peers = peers.map(|(id, times)| (format!("To=\"{id:x}\""), times));
-        self.labelled_histogram((name, help), NS, peers);
+        self.labelled_histogram(name, help, NS, peers);
     }
 
     pub(super) fn calls(&mut self, calls: &[MethodCounts]) {
         let name = "grpc_server_started_total";
-        self.head((name, "counter", "Calls of the etcd API that have begun."));
+        self.head(name, "counter", "Calls of the etcd API that have begun.");
         for method in calls {
             self.line(&format_args!("{name}{{{}}} {}", method.labels(), method.started));
         }
 
         let name = "grpc_server_handled_total";
-        self.head((name, "counter", "Calls of the etcd API that have ended, by status code."));
+        self.head(name, "counter", "Calls of the etcd API that have ended, by status code.");
         for method in calls {
             let labels = method.labels();
             // A rate misses the first failures unless their series exists before them.
@@ -123,6 +125,6 @@ impl Page {
         let unary = calls.iter().filter(|method| method.kind == "unary");
         let help = "Latency of the unary calls of the etcd API.";
         let times = unary.map(|method| (method.labels(), method.times));
-        self.labelled_histogram(("grpc_server_handling_seconds", help), NS, times);
+        self.labelled_histogram("grpc_server_handling_seconds", help, NS, times);
     }
 }

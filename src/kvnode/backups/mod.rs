@@ -97,7 +97,8 @@ impl BackupArgs {
             return Err("--backup-archive-size must be 0 or at least 1MiB: add a unit".into());
         }
 
-        let (directory, data) = (absolute(directory), absolute(data));
+        let directory = absolute(directory);
+        let data = absolute(data);
         check_outside(&directory, &data)?;
         Ok(Some(Schedule {
             directory,
@@ -183,7 +184,8 @@ impl Schedule {
         let link = Arc::new(Mutex::new(Link::default()));
         if self.archive_bytes > 0 {
             let archiver = Archiver::new(self.clone(), node.clone(), link.clone());
-            let (stopped, running) = (stopped.clone(), running.clone());
+            let stopped = stopped.clone();
+            let running = running.clone();
             thread::Builder::new().name("archive".into()).spawn(move || {
                 archiver.run(&stopped);
                 drop(running);
