@@ -91,7 +91,8 @@ pub(super) fn identify(
         };
     };
 
-    let (token, now_s) = (token.strip_prefix("Bearer ").unwrap_or(token), now_s());
+    let token = token.strip_prefix("Bearer ").unwrap_or(token);
+    let now_s = now_s();
     if let Some(cached) = server.tokens.verified.lock().get(token)
         && now_s < cached.expires_s
         && cached.has_password_of(&users)
@@ -157,7 +158,8 @@ impl Token {
             then(caller);
         };
 
-        let (frontend, client) = (caller.server.frontend.clone(), client_of(&caller, address));
+        let frontend = caller.server.frontend.clone();
+        let client = client_of(&caller, address);
         let then = resume(caller, outlasts_outages, checked);
         match login {
             Some(login) => frontend.authenticate(client, login, then),
@@ -219,7 +221,8 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
     }
 
     let login = Login { user: name, password: password.clone() };
-    let (frontend, client) = (caller.server.frontend.clone(), client_of(&caller, address));
+    let frontend = caller.server.frontend.clone();
+    let client = client_of(&caller, address);
     let then = resume(caller, false, move |caller, user| {
         drop(permits);
         let users = (caller.server.context.users)();
@@ -234,7 +237,8 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
 
 /// Answers a login with a token, once the cluster knows this node's key.
 fn issue(caller: Caller, user: &User, users: &Users, password: &str) {
-    let (server, expires_s) = (caller.server.clone(), now_s() + TOKEN_LIFETIME_S);
+    let server = caller.server.clone();
+    let expires_s = now_s() + TOKEN_LIFETIME_S;
     let (node, header) = cluster::look(&caller);
     let respond = move |token: Result<String, Status>| match token {
         Ok(token) => {

@@ -93,7 +93,8 @@ impl Caller {
         in_doubt: InDoubt,
         then: impl FnOnce(Self, Result<Response, Status>, &mut Replies) + Send + 'static,
     ) {
-        let (writes, began) = (request.writes(), self.server.frontend.forwarder.now());
+        let writes = request.writes();
+        let began = self.server.frontend.forwarder.now();
         let then = move |caller: Self, result: Result<Response, Status>, replies: &mut Replies| {
             let outcome = result.as_ref().err().map_or(requests::Outcome::Ok, status::outcome_of);
             caller.server.frontend.forwarder.count(Protocol::Etcd, writes, began, outcome);
@@ -114,7 +115,8 @@ impl Caller {
             true => (Outgoing::Etcd(body), None),
             false => (Outgoing::Query(request::query(&body)), Some(body)),
         };
-        let (server, principal) = (self.server.clone(), self.principal);
+        let server = self.server.clone();
+        let principal = self.principal;
         let sink = self.sink.clone();
         let has_left = Box::new(move |delay: Delay| {
             let has_hung_up =

@@ -39,7 +39,8 @@ pub(super) fn look_publicly(caller: &Caller) -> (client::Status, Option<pb::Resp
 /// without a login, and then use only the listed nodes.
 pub(super) fn member_list(caller: Caller, message: Bytes) -> Started {
     let pb::MemberListRequest { .. } = decode(message)?;
-    let ((node, header), context) = (look_publicly(&caller), &caller.server.context);
+    let (node, header) = look_publicly(&caller);
+    let context = &caller.server.context;
     let scheme = context.tls.as_ref().map_or("http", |_| "https");
     let urls = |address: &str| {
         Vec::from_iter((!address.is_empty()).then(|| format!("{scheme}://{address}")))
@@ -143,7 +144,8 @@ pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
     let reply = ReplyTo::function(move |answer, _| {
         caller.sink.finish(match answer {
             Answer::Transferring => {
-                let (caller, deadline) = (caller.clone(), Instant::now() + REQUEST_TIMEOUT);
+                let caller = caller.clone();
+                let deadline = Instant::now() + REQUEST_TIMEOUT;
                 let owner = Owner { user, client: None, kind: Kind::Wait };
                 caller.server.clone().frontend.workers.submit(owner, move || {
                     match await_leader(&caller, target_id, deadline) {
@@ -161,7 +163,8 @@ pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
         });
     });
 
-    let (forwarder, ask) = (server.frontend.forwarder.clone(), Ask::Transfer(Some(target_id)));
+    let forwarder = server.frontend.forwarder.clone();
+    let ask = Ask::Transfer(Some(target_id));
     server.frontend.on_event_loop(move |node| forwarder.ask_node(ask, node, reply.made_for(who)));
     Ok(None)
 }

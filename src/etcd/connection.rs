@@ -122,7 +122,8 @@ impl grpc::Service for Calls {
             requires_leader: head.metadata("hasleader") == Some(b"true"),
         };
 
-        let (id, connection) = (call.id(), self.shared.clone());
+        let id = call.id();
+        let connection = self.shared.clone();
         let sink = Arc::new(CallSink { call, connection });
         let call = while_reading(|| self.server.open(&head.path, credentials, sink.clone()));
         if self.is_at_unauthenticated_limit() {

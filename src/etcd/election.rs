@@ -129,8 +129,8 @@ impl Observer {
             if sink.queued_bytes() > MAX_UNREAD || self.caller.is_behind() {
                 return Err(status::TOO_MANY_REQUESTS);
             }
-            let (header, kv) = (server.headers.at(response.revision), leader.map(key_value));
-            let header = Some(header);
+            let header = Some(server.headers.at(response.revision));
+            let kv = leader.map(key_value);
             sink.send(encode(&pb::LeaderResponse { header, kv }));
         }
 

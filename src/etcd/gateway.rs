@@ -37,7 +37,8 @@ pub(super) fn start(server: Server) -> io::Result<Box<dyn http::Gateway>> {
     };
 
     for (lane, name) in ["etcd-json", "etcd-json-large"].into_iter().enumerate() {
-        let (lanes, server) = (gateway.lanes.clone(), gateway.server.clone());
+        let lanes = gateway.lanes.clone();
+        let server = gateway.server.clone();
         let thread = thread::Builder::new().name(name.into());
         gateway.threads.push(thread.spawn(move || lanes.run(lane, &server))?);
     }

@@ -110,7 +110,8 @@ impl KeepAlive {
             return self.caller.sink.finish(Status::OK);
         }
 
-        let (stream, request) = (self.clone(), Request::Renew(ids.clone()));
+        let stream = self.clone();
+        let request = Request::Renew(ids.clone());
         self.caller.clone().execute(&request, move |caller, result, _| {
             match result.and_then(|response| stream.send(ids, response)) {
                 Ok(()) => {

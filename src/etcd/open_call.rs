@@ -62,7 +62,8 @@ struct Backlog {
 impl Server {
     /// Begins a call of the method with this gRPC path.
     pub fn open(&self, path: &str, credentials: Credentials, sink: Arc<dyn Sink>) -> OpenCall {
-        let (mut call, index) = (OpenCall { sink, state: DONE }, methods::find(path));
+        let mut call = OpenCall { sink, state: DONE };
+        let index = methods::find(path);
         let begun = index.and_then(|index| {
             call.sink = self.counts.start(index, call.sink.clone());
             let method = methods::METHODS[index].1;
@@ -102,7 +103,8 @@ impl State {
                     return DONE;
                 };
 
-                let (hub, sink) = (&caller.server.hub, caller.sink.clone());
+                let hub = &caller.server.hub;
+                let sink = caller.sink.clone();
                 match method {
                     Method::Watch => Self::Watch {
                         stream: hub.open(caller.principal, requires_leader, sink),

@@ -90,7 +90,8 @@ fn peek(keys: Keys) -> Op {
 
 fn key_of(prefix: &[u8], lease: i64) -> Bytes {
     // Go prints a negative number with a sign.
-    let (sign, digits) = (if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
+    let sign = if lease < 0 { "-" } else { "" };
+    let digits = lease.unsigned_abs();
     [prefix, format!("{sign}{digits:x}").as_bytes()].concat().into()
 }
 
@@ -149,8 +150,7 @@ pub(super) fn join(
         let value = value.as_deref().map(Bytes::copy_from_slice);
         let bytes = value.as_ref().map_or(0, Bytes::len);
         let permits = contender.caller.admit(|loads| &loads.requests, bytes)?;
-        let (id, ttl_s) = (0, DEFAULT_TTL_S);
-        contender.step(&Request::Grant { id, ttl_s }, |contender, response| {
+        contender.step(&Request::Grant { id: 0, ttl_s: DEFAULT_TTL_S }, |contender, response| {
             let Outcome::Granted { id, .. } = response.outcome else {
                 return Err(status::unexpected());
             };
@@ -258,7 +258,8 @@ impl Contender {
         // Only the first of the two changes leads to a check.
         let place = Arc::new(Mutex::new(Some(place)));
         let wait = |keys| {
-            let (contender, place) = (self.clone(), place.clone());
+            let contender = self.clone();
+            let place = place.clone();
             let then = Box::new(move || {
                 let place = place.lock().take();
                 if let Some(place) = place {
@@ -298,7 +299,8 @@ impl Contender {
         };
         let test = Test::Modified(written as i64);
         let request = if_equal(key.clone(), test, vec![delete(key)], Vec::new());
-        let (server, request) = (&self.caller.server, Outgoing::Etcd(request.encode()));
+        let server = &self.caller.server;
+        let request = Outgoing::Etcd(request.encode());
         server.frontend.forwarder.request(self.caller.principal, request, |_, _| {});
         server.frontend.wake();
     }

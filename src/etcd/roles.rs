@@ -54,7 +54,8 @@ fn send<M: Message>(
         return Err(refused("users and roles need cluster version 7 here: use kvcli user"));
     }
 
-    let (permits, server) = (caller.admit(|loads| &loads.requests, 0)?, caller.server.clone());
+    let permits = caller.admit(|loads| &loads.requests, 0)?;
+    let server = caller.server.clone();
     server.frontend.forwarder.request(caller.principal, request, move |reply, replies| {
         drop(permits);
         let result = match reply {
@@ -88,7 +89,8 @@ fn change(caller: Caller, change: RoleChange) -> Started {
 /// Hashing takes too long for the event loop. `password: None` is for a user without one.
 fn change_with_password(
     caller: Caller,
-    (password, hashed): (Option<String>, &str),
+    password: Option<String>,
+    hashed: &str,
     make: impl FnOnce(String) -> RoleChange + Send + 'static,
 ) -> Started {
     if !hashed.is_empty() {
@@ -157,20 +159,20 @@ pub(super) fn disable(caller: Caller, _: Bytes) -> Started {
 
 pub(super) fn user_add(caller: Caller, message: Bytes) -> Started {
     let request: pb::AuthUserAddRequest = decode(message)?;
-    let (name, has_no_password) =
-        (request.name, request.options.is_some_and(|options| options.no_password));
+    let name = request.name;
+    let has_no_password = request.options.is_some_and(|options| options.no_password);
     // etcd accepts an empty password here, and then refuses every login with it.
     let password =
         Some(request.password).filter(|password| !has_no_password && !password.is_empty());
     let add = |password| RoleChange::AddUser { name, password };
-    change_with_password(caller, (password, &request.hashed_password), add)
+    change_with_password(caller, password, &request.hashed_password, add)
 }
 
 pub(super) fn user_change_password(caller: Caller, message: Bytes) -> Started {
     let request: pb::AuthUserChangePasswordRequest = decode(message)?;
     let name = request.name;
     let set = |password| RoleChange::Password { name, password };
-    change_with_password(caller, (Some(request.password), &request.hashed_password), set)
+    change_with_password(caller, Some(request.password), &request.hashed_password, set)
 }
 
 pub(super) fn user_delete(caller: Caller, message: Bytes) -> Started {
@@ -266,7 +268,8 @@ pub(super) fn role_grant_permission(caller: Caller, message: Bytes) -> Started {
 
 pub(super) fn role_revoke_permission(caller: Caller, message: Bytes) -> Started {
     let request: pb::AuthRoleRevokePermissionRequest = decode(message)?;
-    let (role, prefix) = (request.role, prefix_of(request.key, request.range_end));
+    let role = request.role;
+    let prefix = prefix_of(request.key, request.range_end);
     let prefix = prefix.ok_or_else(|| refused(refusal::PERMISSION_NOT_GRANTED))?;
     change(caller, RoleChange::Revoke { role, prefix })
 }

@@ -47,7 +47,8 @@ impl Server {
     pub(super) fn start(frontend: Arc<Frontend>, has_local_reads: bool) -> io::Result<Self> {
         let context = frontend.context.clone();
         let headers = Arc::new(Headers::new(&context.cluster));
-        let (for_leader, for_header) = (headers.clone(), headers.clone());
+        let for_leader = headers.clone();
+        let for_header = headers.clone();
         let hub = Hub::start(
             Arc::new(move || for_leader.has_leader()),
             Arc::new(move |revision| for_header.at(revision)),

@@ -73,7 +73,8 @@ fn send(caller: &Caller, revision: Revision) -> Result<(), Status> {
     let finished = |node: client::Status| Some(node.snapshot_index).filter(|index| *index >= up_to);
     let snapshot = wait(caller, || finished(node()), || node().snapshot_pending)?;
 
-    let (header, mut hash) = (Some(caller.server.headers.at(snapshot)), Context::new(&SHA256));
+    let header = Some(caller.server.headers.at(snapshot));
+    let mut hash = Context::new(&SHA256);
     let send = |blob: Bytes, remaining_bytes| {
         caller.sink.send(encode(&pb::SnapshotResponse {
             header: header.clone(),
@@ -91,7 +92,8 @@ fn send(caller: &Caller, revision: Revision) -> Result<(), Status> {
         };
 
         // After the file, `etcdctl` expects padding and then a hash of the file and the padding.
-        let (padding, is_end) = (Bytes::from(padding(length)), bytes.is_empty());
+        let padding = Bytes::from(padding(length));
+        let is_end = bytes.is_empty();
         offset += bytes.len() as u64;
         let (blob, remaining) = match is_end {
             true => (padding, 0),
@@ -131,7 +133,8 @@ fn ask(caller: &Caller, ask: Ask) -> Result<Answer, Status> {
     let reply = ReplyTo::function(move |answer, _| _ = sender.try_send(answer));
     let user = caller.principal.user();
     let reply = reply.made_for(user.map_or(ConnectionIdentity::Nobody, ConnectionIdentity::User));
-    let (frontend, forwarder) = (&caller.server.frontend, caller.server.frontend.forwarder.clone());
+    let frontend = &caller.server.frontend;
+    let forwarder = caller.server.frontend.forwarder.clone();
     frontend.on_event_loop(move |node| forwarder.ask_node(ask, node, reply));
 
     match wait(caller, || answers.recv_timeout(10 * POLL).ok(), || false)? {

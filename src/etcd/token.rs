@@ -96,7 +96,8 @@ pub(super) fn verify<'a>(
     let (head, signature) = bytes[..len.ok()?].split_at_checked(HEAD)?;
     let (id, rest) = head.split_first_chunk()?;
     let (expires_s, key) = rest.split_first_chunk()?;
-    let (user, expires_s) = (find(u64::from_le_bytes(*id))?, u64::from_le_bytes(*expires_s));
+    let user = find(u64::from_le_bytes(*id))?;
+    let expires_s = u64::from_le_bytes(*expires_s);
 
     let verifier = UnparsedPublicKey::new(&ED25519, key);
     verifier.verify(&message(head, user), signature).ok()?;

@@ -52,7 +52,10 @@ impl Connection {
 
     /// Decodes and delivers complete input, for about [`MAX_DELIVERY`] at most.
     fn deliver(&mut self, input: &mut ReadBuffer) -> Result<ReadOutcome, Violation> {
-        let (now, mut has_delivered, mut is_batch_open) = (Instant::now(), false, false);
+        let now = Instant::now();
+        let mut has_delivered = false;
+        let mut is_batch_open = false;
+
         loop {
             let mut state = self.link.state.lock();
             state.is_in_turn = true;
@@ -66,7 +69,8 @@ impl Connection {
             input.consume(used);
 
             if !self.events.is_empty() || self.compressed.is_some() {
-                (has_delivered, is_batch_open) = (true, true);
+                has_delivered = true;
+                is_batch_open = true;
                 self.dispatch(now + MAX_DELIVERY);
                 if self.compressed.is_some() {
                     self.service.end_of_input();
@@ -133,17 +137,20 @@ impl Connection {
     /// Writes a bounded amount. The rest needs another turn, so that input is read in between.
     fn end_turn(&mut self) {
         self.events.shrink_to(KEPT_EVENTS);
-        let (link, is_hurried) = (&self.link, self.service.must_hurry());
+        let link = &self.link;
+        let is_hurried = self.service.must_hurry();
         let mut state = link.state.lock();
         link.fill_writer(&mut state.session);
-        (state.is_in_turn, state.wants_turn) = (false, false);
+        state.is_in_turn = false;
+        state.wants_turn = false;
         state.is_hurried = is_hurried;
         state.session.trim();
         state.reported = state.session.memory();
 
         self.is_established = state.session.is_established();
         self.next_deadline = state.session.next_deadline();
-        let (has_output, has_events) = (state.session.has_output(), state.session.has_events());
+        let has_output = state.session.has_output();
+        let has_events = state.session.has_events();
         drop(state);
 
         link.conn.flush();

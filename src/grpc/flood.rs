@@ -28,7 +28,8 @@ impl FloodGuard {
         now: Instant,
     ) -> Result<(), Violation> {
         if now >= self.since + Duration::from_secs(1) {
-            (self.count, self.since) = (0, now);
+            self.count = 0;
+            self.since = now;
         }
         self.count += frames;
         if self.count > FRAMES_PER_SECOND + 2 * max_streams {

@@ -127,7 +127,8 @@ pub fn u31(bytes: [u8; 4]) -> u32 {
 
 /// Appends a frame whose payload `fill` appends.
 pub fn put(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, fill: impl FnOnce(&mut Vec<u8>)) {
-    let (start, [a, b, c, d]) = (out.len(), stream.to_be_bytes());
+    let start = out.len();
+    let [a, b, c, d] = stream.to_be_bytes();
     out.extend_from_slice(&[0, 0, 0, kind, flags, a, b, c, d]);
     fill(out);
     let len = out.len() - start - HEADER;

@@ -27,7 +27,8 @@ static GROUPS: LazyLock<Vec<Group>> = LazyLock::new(|| {
 
 /// Appends the decoded bytes, at most 8/5 as many as `input` has. `None` if it is invalid.
 pub fn decode(input: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let (groups, mut input) = (&*GROUPS, input.iter());
+    let groups = &*GROUPS;
+    let mut input = input.iter();
     // The `count` highest bits of `window` are the next ones.
     let (mut window, mut count) = (0_u64, 0);
     loop {

@@ -98,7 +98,8 @@ impl Link {
             self.conn.cut("it does not read the answers to its frames");
         }
 
-        let (room, mut is_accepted) = (WRITER_ROOM.saturating_sub(backlog), false);
+        let room = WRITER_ROOM.saturating_sub(backlog);
+        let mut is_accepted = false;
         self.conn.buffer(|out| {
             session.write(out, room);
             is_accepted = true;

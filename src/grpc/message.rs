@@ -156,7 +156,8 @@ impl Outbox {
             self.sent = to;
             if to == len {
                 self.messages.pop_front();
-                (self.sent, self.total) = (0, self.total - len);
+                self.sent = 0;
+                self.total -= len;
             }
         }
 

@@ -31,7 +31,8 @@ pub fn unary(code: Code, message: &str) -> String {
 /// The last line of a failed stream. Patroni and APISIX read `grpc_code` and `http_code`, which
 /// etcd had before 3.6.
 pub fn in_stream(code: Code, message: &str) -> String {
-    let (code, http_code) = (code as i32, http_status(code) as u16);
+    let http_code = http_status(code) as u16;
+    let code = code as i32;
     let error = json!({
         "code": code, "grpc_code": code, "http_code": http_code, "message": message,
     });

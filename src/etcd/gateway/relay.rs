@@ -221,13 +221,15 @@ impl Relay {
     /// Takes the next step, and those after it that fit into [`LARGE`] bytes, for one write.
     fn take_turn(self: &Arc<Self>, server: &Server) {
         let mut ends = self.ends.lock().take();
-        let (mut bytes, mut is_first) = (0, true);
+        let mut bytes = 0;
+        let mut is_first = true;
         while let Some(open) = ends.take() {
             let fits = |step: &mut Step| is_first || bytes + step.len() <= LARGE;
             let Some(step) = self.queue.lock().steps.pop_front_if(fits) else {
                 return self.end_turn(open, bytes);
             };
-            (bytes, is_first) = (bytes + step.len(), false);
+            bytes += step.len();
+            is_first = false;
             ends = self.take_step(step, open, server);
         }
         self.end();

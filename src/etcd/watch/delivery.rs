@@ -115,7 +115,8 @@ impl Engine {
 
     /// Cancels unverified watches or lets them continue, as a complete copy decides.
     pub(super) fn verify(&mut self, complete: &Events) {
-        let (mut known, mut ranges) = (BTreeMap::new(), 0);
+        let mut known = BTreeMap::new();
+        let mut ranges = 0;
         for _ in 0..COHORT {
             let Some(id) = (ranges < RANGES).then(|| self.unverified.pop_first()).flatten() else {
                 return;
@@ -150,7 +151,8 @@ impl Engine {
         };
 
         let Self { watches, .. } = &*self;
-        let (stream, from) = (watches[&first].stream, watches[&first].next);
+        let stream = watches[&first].stream;
+        let from = watches[&first].next;
         self.last_served = stream;
         if let Some(stream) = self.streams.get_mut(&stream) {
             stream.last_served = first;
@@ -174,7 +176,8 @@ impl Engine {
     fn choose_cohort(&mut self) -> Vec<Id> {
         let mut cohort = Vec::new();
         for id in in_turn(&self.lagging, self.last_served) {
-            let (stream, room) = (&self.streams[&id], COHORT - cohort.len());
+            let stream = &self.streams[&id];
+            let room = COHORT - cohort.len();
             if room == 0 {
                 break;
             } else if stream.is_full() {
@@ -197,7 +200,9 @@ impl Engine {
     ) -> Sent {
         let start = *revisions.start();
         let (page, matches) = Page::read(events, revisions, index, first);
-        let (mut skipped, mut fired, mut overrun) = (BTreeSet::new(), Vec::new(), Vec::new());
+        let mut skipped = BTreeSet::new();
+        let mut fired = Vec::new();
+        let mut overrun = Vec::new();
 
         // Flushed when it is dropped, so the watches of a connection share one system call.
         let mut replies = Replies::new();
@@ -213,7 +218,8 @@ impl Engine {
             let others = found.group.iter().copied().filter(|id| Some(*id) != first);
             for id in first.into_iter().chain(others) {
                 let watch = &self.watches[&id];
-                let (from, format) = (watch.next.max(start), watch.format);
+                let from = watch.next.max(start);
+                let format = watch.format;
                 let stream = &self.streams[&watch.stream];
 
                 if !page.has_any(&places, from, format) {

@@ -183,7 +183,8 @@ impl Engine {
             Input::Wake => {}
             Input::Open(id, client) => {
                 if !self.has_clients() {
-                    (self.leaderless_since, self.progress_at) = (None, now + PROGRESS);
+                    self.leaderless_since = None;
+                    self.progress_at = now + PROGRESS;
                 }
                 self.streams.entry(id).or_default().client = Some(client);
             }

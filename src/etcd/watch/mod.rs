@@ -117,7 +117,8 @@ impl Hub {
     }
 
     fn add(&self, client: engine::Client) -> Stream {
-        let (id, sink) = (next_id(&self.shared.last_id), client.sink.clone());
+        let id = next_id(&self.shared.last_id);
+        let sink = client.sink.clone();
         if !self.shared.inbox.put(Input::Open(id, client)) {
             sink.finish(status::STOPPED);
         }
@@ -127,7 +128,8 @@ impl Hub {
     /// Calls `then` once one of the keys changes after the revision `after`, or that can no longer
     /// be known. It runs on the hub's thread with no lock held, and must not block.
     pub fn on_change(&self, keys: Keys, after: Revision, then: Callback) -> Waiting {
-        let (id, shared) = (next_id(&self.shared.last_id), self.shared.clone());
+        let id = next_id(&self.shared.last_id);
+        let shared = self.shared.clone();
         shared.inbox.put(Input::Wait(id, keys, after, then));
         Waiting { id, shared }
     }
@@ -174,8 +176,11 @@ fn next_id(last: &AtomicU64) -> Id {
 
 /// The body of the thread.
 fn run(shared: &Arc<Shared>, mut engine: Engine) {
-    let (began, mut due, mut is_open) = (Instant::now(), None, true);
+    let began = Instant::now();
+    let mut due = None;
+    let mut is_open = true;
     let mut check_at = began;
+
     while is_open {
         let inputs;
         (inputs, is_open) = shared.inbox.take(due);

@@ -66,12 +66,17 @@ impl<'a> Page<'a> {
         index: &'i WatchIndex<Id>,
         first: Option<Id>,
     ) -> (Self, Vec<Matches<'i>>) {
-        let (mut last, mut entries) = (*revisions.end(), Vec::<Entry>::new());
+        let mut last = *revisions.end();
+        let mut entries = Vec::<Entry>::new();
         let mut matches = BTreeMap::new();
-        let (mut work, mut bytes, mut matched) = (0, 0, 0);
-        // `in_revision` maps each key matched in this revision to its place and the number of its
-        // write.
-        let (mut revision, mut in_revision) = (0, BTreeMap::<&[u8], (usize, usize)>::new());
+
+        let mut work = 0;
+        let mut bytes = 0;
+        let mut matched = 0;
+
+        let mut revision = 0;
+        // Maps each key matched in this revision to its place and the number of its write.
+        let mut in_revision = BTreeMap::<&[u8], (usize, usize)>::new();
         let mut write = 0;
         let is_first = |group: &Group| first.is_some_and(|id| group.contains(&id));
 
@@ -95,7 +100,8 @@ impl<'a> Page<'a> {
                 continue;
             }
 
-            let (place, matched_before) = (entries.len(), matched);
+            let place = entries.len();
+            let matched_before = matched;
             work += index.find(change.key(), |group| {
                 let places = Some(Vec::new());
                 let found = matches.entry(group.first());
@@ -176,18 +182,22 @@ impl<'a> Page<'a> {
         };
 
         // A response ends between revisions, unless the watch accepts fragments.
-        let (mut start, mut end, mut bytes) = (0, 0, 0);
+        let (mut start, mut end) = (0, 0);
+        let mut bytes = 0;
         for revision in events.chunk_by(|a, b| a.0 == b.0) {
             if bytes + revision.iter().map(|(_, event)| event.len()).sum::<usize>() > MAX_BYTES {
                 close(&events[start..end], false);
-                (start, bytes) = (end, 0);
+                start = end;
+                bytes = 0;
             }
             for (_, event) in revision {
                 if format.may_fragment && bytes + event.len() > MAX_BYTES {
                     close(&events[start..end], true);
-                    (start, bytes) = (end, 0);
+                    start = end;
+                    bytes = 0;
                 }
-                (end, bytes) = (end + 1, bytes + event.len());
+                end += 1;
+                bytes += event.len();
             }
         }
 

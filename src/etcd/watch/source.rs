@@ -71,7 +71,8 @@ impl Source {
         if is_current {
             self.confirmation = Confirmation::Succeeded;
         } else {
-            (self.confirmation, self.retry_at) = (Confirmation::Idle, now + RETRY);
+            self.confirmation = Confirmation::Idle;
+            self.retry_at = now + RETRY;
         }
     }
 
@@ -82,10 +83,12 @@ impl Source {
             Purpose::Next => self.awaits_next = false,
             Purpose::Complete => return self.awaits_complete = false,
             Purpose::Confirmed => {
-                (self.confirmation, self.reached) = (Confirmation::Idle, self.begun);
+                self.confirmation = Confirmation::Idle;
+                self.reached = self.begun;
             }
         }
-        (self.newer, self.applied) = (Some(events), applied);
+        self.newer = Some(events);
+        self.applied = applied;
     }
 
     /// The latest copy, and the highest ticket that it serves.
@@ -111,7 +114,8 @@ impl Source {
     pub fn ask(&mut self, need: Option<Purpose>, now: Duration) -> Option<Ask> {
         match self.confirmation {
             Confirmation::Idle if self.wanted > self.reached && now >= self.retry_at => {
-                (self.confirmation, self.begun) = (Confirmation::Asked, self.begun + 1);
+                self.confirmation = Confirmation::Asked;
+                self.begun += 1;
                 return Some(Ask::Confirm);
             }
             Confirmation::Succeeded => {

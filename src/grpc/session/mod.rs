@@ -229,9 +229,14 @@ impl Session {
     /// Ends all streams without events, and ignores further input.
     pub fn close(&mut self) {
         self.phase = Phase::Closed;
-        (self.streams, self.ready, self.events) = Default::default();
-        (self.inbox_memory, self.outbox_memory, self.unsent) = (0, 0, 0);
-        (self.block, self.next_deadline) = (None, None);
+        self.streams = HashMap::new();
+        self.ready = VecDeque::new();
+        self.events = Vec::new();
+        self.inbox_memory = 0;
+        self.outbox_memory = 0;
+        self.unsent = 0;
+        self.block = None;
+        self.next_deadline = None;
     }
 
     /// Ends a call with an error at once, dropping its queued messages.

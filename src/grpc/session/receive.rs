@@ -28,7 +28,8 @@ impl Session {
         match self.phase {
             Phase::Closed => return Ok(input.len()),
             Phase::Preface if input.starts_with(frame::PREFACE) => {
-                (self.phase, used) = (Phase::FirstSettings, frame::PREFACE.len());
+                self.phase = Phase::FirstSettings;
+                used = frame::PREFACE.len();
             }
             Phase::Preface if frame::PREFACE.starts_with(input) => return Ok(0),
             Phase::Preface => return Err(Violation(Reason::Protocol, "the preface is invalid")),
@@ -140,7 +141,8 @@ impl Session {
     }
 
     fn on_window_update(&mut self, frame: &Frame<'_>) -> Result<(), Violation> {
-        let (id, increment) = (frame.stream, i64::from(frame::u31(frame.fixed()?)));
+        let id = frame.stream;
+        let increment = i64::from(frame::u31(frame.fixed()?));
         if increment == 0 {
             return Err(Violation(Reason::Protocol, "a window update is empty"));
         }

@@ -20,7 +20,8 @@ const HEADER_BYTES_PER_FRAME: usize = 1024;
 
 impl Session {
     pub(super) fn on_headers(&mut self, frame: &Frame<'_>, now: Instant) -> Result<(), Violation> {
-        let (bytes, ends_stream) = (frame.content()?, frame.has(flag::END_STREAM));
+        let bytes = frame.content()?;
+        let ends_stream = frame.has(flag::END_STREAM);
         if frame.has(flag::END_HEADERS) {
             return self.on_block(frame.stream, bytes, ends_stream, now);
         }
@@ -62,7 +63,8 @@ impl Session {
         now: Instant,
     ) -> Result<(), Violation> {
         // Even a block that is not wanted changes the decoder's table.
-        let (mut builder, limit) = (HeadBuilder::default(), self.limits.max_header_list);
+        let mut builder = HeadBuilder::default();
+        let limit = self.limits.max_header_list;
         let add = |name: &[u8], value: &[u8]| builder.add(name, value);
         let size = self.decoder.decode(block, HEADER_TOLERANCE * limit, add)?;
         self.charge(size / HEADER_BYTES_PER_FRAME, now)?;
@@ -120,7 +122,9 @@ impl Session {
     }
 
     pub(super) fn on_data(&mut self, frame: &Frame<'_>) -> Result<(), Violation> {
-        let (id, data, len) = (frame.stream, frame.content()?, frame.payload.len() as u32);
+        let id = frame.stream;
+        let data = frame.content()?;
+        let len = frame.payload.len() as u32;
         self.received += len;
         refill(&mut self.received, CONNECTION_WINDOW, 0, &mut self.urgent);
 

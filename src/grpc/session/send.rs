@@ -42,7 +42,8 @@ impl Session {
             self.concurrency.begin_streaming(&mut self.urgent);
         }
         let outbox = &mut stream.outbox;
-        let (memory, unsent) = (outbox.memory(), outbox.unsent());
+        let memory = outbox.memory();
+        let unsent = outbox.unsent();
         outbox.push(message);
         self.outbox_memory += outbox.memory() - memory;
         self.unsent += outbox.unsent() - unsent;
@@ -119,7 +120,8 @@ impl Session {
         if !std::mem::replace(&mut stream.has_sent_headers, true) {
             self.encoder.put_headers(out, id);
         }
-        let (outbox, memory) = (&mut stream.outbox, self.outbox_memory);
+        let outbox = &mut stream.outbox;
+        let memory = self.outbox_memory;
         let others = memory - outbox.memory();
         frame::put(out, kind::DATA, 0, id, |out| outbox.write(count, out));
         self.outbox_memory = others + outbox.memory();
