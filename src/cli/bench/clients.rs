@@ -40,7 +40,9 @@ impl Clients {
     pub fn new(
         servers: &[String],
         options: Options,
-        (count, per_client, lanes): (usize, usize, usize),
+        count: usize,
+        per_client: usize,
+        lanes: usize,
     ) -> Result<Self, Error> {
         let routes = Routes::new(servers.iter().map(|server| server.trim()), options.seed)?;
         let dispatcher = Dispatcher::new(routes, options.deadline, options.attempt_timeout);
@@ -58,7 +60,8 @@ impl Clients {
 
     /// Begins work in a free slot. Its latency counts from `intended`.
     fn begin(&mut self, slot: usize, work: Work, intended: Duration, now: Duration) {
-        let (client, dispatcher) = (slot % self.count, &mut self.dispatcher);
+        let client = slot % self.count;
+        let dispatcher = &mut self.dispatcher;
         let job = |kind| Job { slot, kind, intended };
         match work {
             Work::Open => dispatcher.open_session(now, client, Some(job(None))),
@@ -142,7 +145,8 @@ impl Generator for Clients {
         // Take the slot that was free for the longest time, so that in open loop all clients get
         // the same number of requests.
         let mut free: VecDeque<usize> = (0..self.slots).collect();
-        let (mut busy, mut over) = (0_usize, false);
+        let mut busy = 0_usize;
+        let mut over = false;
         let mut stopped: Option<Duration> = None;
 
         loop {

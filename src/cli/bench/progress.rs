@@ -38,7 +38,8 @@ impl Progress {
             return;
         }
         let rate = count.saturating_sub(self.count) as f64 / passed.as_secs_f64();
-        (self.drawn, self.count) = (now, count);
+        self.drawn = now;
+        self.count = count;
         self.bar.set_position(position);
         self.bar.set_message(format!("{rate:.0} requests/s"));
     }

@@ -221,7 +221,8 @@ fn row(out: &mut String, name: &str, latencies: &Latencies) -> std::fmt::Result 
     for (_, quantile) in QUANTILES {
         write!(out, "{:>10.1}", us(latencies.value_at_quantile(quantile)))?;
     }
-    let (max, mean) = (us(latencies.max()), latencies.mean() / 1000.0);
+    let max = us(latencies.max());
+    let mean = latencies.mean() / 1000.0;
     writeln!(out, "{max:>11.1}{mean:>10.1}")
 }
 

@@ -25,7 +25,9 @@ use crate::client::{Error, Options, Stats};
 
 /// The load with which the keys are put before the measurement (--prefill): how many clients, how
 /// many requests in flight for each client, and how many connections to each server.
-const FILLERS: (usize, usize, usize) = (8, 32, 8);
+const FILL_CLIENTS: usize = 8;
+const FILL_IN_FLIGHT: usize = 32;
+const FILL_LANES: usize = 8;
 
 /// Why a benchmark ended without a report.
 #[derive(Debug, thiserror::Error)]
@@ -108,8 +110,9 @@ pub fn run(
     let mut clients: Box<dyn Generator> = if args.threads {
         Box::new(Threads::new(servers, options, args.clients).map_err(Failure::opening)?)
     } else {
-        let shape = (args.clients, args.in_flight, args.lanes());
-        Box::new(Clients::new(servers, options.clone(), shape).map_err(Failure::opening)?)
+        let clients =
+            Clients::new(servers, options.clone(), args.clients, args.in_flight, args.lanes());
+        Box::new(clients.map_err(Failure::opening)?)
     };
     open(&mut *clients, &stop)?;
 
@@ -141,7 +144,9 @@ fn fill(
     options: &Options,
     stop: &AtomicBool,
 ) -> Result<(), Failure> {
-    let mut clients = Clients::new(servers, options.clone(), FILLERS).map_err(Failure::opening)?;
+    let mut clients =
+        Clients::new(servers, options.clone(), FILL_CLIENTS, FILL_IN_FLIGHT, FILL_LANES)
+            .map_err(Failure::opening)?;
     open(&mut clients, stop)?;
 
     let mut phase = Fill {

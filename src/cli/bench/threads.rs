@@ -78,7 +78,9 @@ impl Threads {
             // Nothing is sent: the channel ends when the last thread has ended.
             let (alive, ended) = bounded::<()>(1);
             for (client, clerk) in self.clerks.iter().enumerate() {
-                let (alive, work, over) = (alive.clone(), &work, &over);
+                let alive = alive.clone();
+                let work = &work;
+                let over = &over;
                 let body = move || {
                     work(client, clerk, over);
                     drop(alive);

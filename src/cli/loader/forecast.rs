@@ -87,11 +87,16 @@ impl Capacity {
         for share in self.shares.iter().flatten() {
             let all = (0..).zip(&effect.changes);
             let own = all.filter(|(number, _)| share.databases >> number & 1 == 1);
-            let (mut added, mut freed, mut peak) = (0, 0, 0);
-            let (mut evictable, mut cache_policy) = (0, None);
+
+            let mut added = 0;
+            let mut freed = 0;
+            let mut peak = 0;
+            let mut evictable = 0;
+            let mut cache_policy = None;
             for (number, change) in own {
-                (added, freed, peak) =
-                    (added + change.added, freed + change.freed, peak + change.peak);
+                added += change.added;
+                freed += change.freed;
+                peak += change.peak;
                 if let Some((policy, present)) = self.caches[number] {
                     let added = match policy.rule() {
                         Some((Scope::Volatile, _)) => change.added_with_ttl,
@@ -161,8 +166,10 @@ impl Share {
             }));
         }
 
-        let (needed, used) = (size(self.used + growth), size(self.used));
-        let (growth, quota) = (size(growth), size(self.quota));
+        let needed = size(self.used + growth);
+        let used = size(self.used);
+        let growth = size(growth);
+        let quota = size(self.quota);
         let sizes = format!(
             "the keys would add {growth} to the {used} in use{place}, and the quota is {quota}"
         );

@@ -132,7 +132,8 @@ impl<'a> Loader<'a> {
 
     /// Reports a key that the cluster would refuse, without sending it.
     pub fn refuse(&mut self, key: Key, reason: &str) -> Result<(), Failure> {
-        let (server, reason) = (self.clerk.leader().unwrap_or_default(), reason.into());
+        let server = self.clerk.leader().unwrap_or_default();
+        let reason = reason.into();
         (self.on_refusal)(key, Error::No { server, reason }, self.written)
     }
 
@@ -160,8 +161,8 @@ impl<'a> Loader<'a> {
         self.job_keys.clear();
         let jobs = mem::take(&mut self.jobs);
         let is_skipped = self.skip_existing(jobs.iter().map(|(key, _)| key))?;
-        let jobs = jobs.into_iter().zip(is_skipped).filter(|pair| !pair.1);
-        let (keys, jobs): (Vec<_>, Vec<_>) = jobs.map(|pair| pair.0).unzip();
+        let jobs = jobs.into_iter().zip(is_skipped).filter(|(_, is_skipped)| !*is_skipped);
+        let (keys, jobs): (Vec<_>, Vec<_>) = jobs.map(|(key_and_job, _)| key_and_job).unzip();
 
         let results = self.send(jobs);
         let results = results.unwrap_or_else(|error| vec![Err(error); keys.len()]);
@@ -199,7 +200,8 @@ impl<'a> Loader<'a> {
         let found = Vec::from_iter(
             results.iter().map(|result| matches!(result.as_deref(), Ok([Value::Int(1)]))),
         );
-        let existing = keys.zip(&found).filter(|pair| *pair.1).map(|pair| pair.0.clone());
+        let existing =
+            keys.zip(&found).filter(|(_, is_found)| **is_found).map(|(key, _)| key.clone());
         self.existing.get_or_insert_default().extend(existing);
         Ok(found)
     }
@@ -246,8 +248,8 @@ impl<'a> Loader<'a> {
         match (done, steps) {
             (Ok(_), _) => self.written += steps.len() as u64,
             (Err(error), [Step::Put { key, .. }]) if is_about_keys(&error) => {
-                let (database, name) = (0, key.clone());
-                (self.on_refusal)(Key { database, name }, error, self.written)?;
+                let key = Key { database: 0, name: key.clone() };
+                (self.on_refusal)(key, error, self.written)?;
             }
             (Err(error), [_, _, ..]) if is_about_keys(&error) => {
                 let (first, second) = steps.split_at(steps.len() / 2);

@@ -148,7 +148,8 @@ impl Sink<'_> {
 
     /// Checks a string as a cluster with the default limits and enough memory would.
     fn check_string(&self, key: &Key, len: usize) -> Result<(), String> {
-        let (limits, version) = (Limits::default(), self.version.unwrap_or(u32::MAX));
+        let limits = Limits::default();
+        let version = self.version.unwrap_or(u32::MAX);
         let fits = len <= limits.max_string_bytes(version, u64::MAX);
         limits.check_put(&key.name, if fits { 0 } else { len })
     }

@@ -84,7 +84,8 @@ struct Saved {
 }
 
 fn lease(id: i64, ttl: Duration, left: Duration) -> import::Lease {
-    let (ttl_ms, left_ms) = (ttl.as_millis() as u64, left.as_millis() as u64);
+    let ttl_ms = ttl.as_millis() as u64;
+    let left_ms = left.as_millis() as u64;
     import::Lease { id, ttl_ms, left_ms }
 }
 
@@ -349,8 +350,7 @@ impl<'a> Copy<'a> {
     }
 
     fn skip_key(&self, name: &Bytes, why: &str) {
-        let (database, name) = (0, name.clone());
-        self.report.skip_key(&Key { database, name }, why);
+        self.report.skip_key(&Key { database: 0, name: name.clone() }, why);
     }
 
     /// `None` if the source does not list them, as it may for root only.

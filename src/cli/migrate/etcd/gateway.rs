@@ -75,7 +75,7 @@ impl Gateway {
         let mut line = Vec::new();
         while let size @ 1.. = read_chunk_size(&mut input)? {
             let start = line.len();
-            read_more(&mut input, size, (&mut line, MAX_WATCH_RESPONSE))?;
+            read_more(&mut input, size, &mut line, MAX_WATCH_RESPONSE)?;
             read_line(&mut input)?;
 
             // Each response is one line, which may span chunks.
@@ -164,13 +164,13 @@ impl Head {
         let mut body = Vec::new();
         if self.is_chunked {
             while let size @ 1.. = read_chunk_size(input)? {
-                read_more(input, size, (&mut body, MAX_REPLY))?;
+                read_more(input, size, &mut body, MAX_REPLY)?;
                 read_line(input)?;
             }
             // The trailers.
             read_section(input)?;
         } else if let Some(length) = self.length {
-            read_more(input, length, (&mut body, MAX_REPLY))?;
+            read_more(input, length, &mut body, MAX_REPLY)?;
         } else if input.take(MAX_REPLY as u64 + 1).read_to_end(&mut body)? > MAX_REPLY {
             return Err(Error::TooLarge);
         }
@@ -188,7 +188,8 @@ fn read_chunk_size(input: &mut impl BufRead) -> Result<u64, Error> {
 fn read_more(
     input: &mut impl BufRead,
     bytes: u64,
-    (body, limit): (&mut Vec<u8>, usize),
+    body: &mut Vec<u8>,
+    limit: usize,
 ) -> Result<(), Error> {
     if bytes > (limit - body.len()) as u64 {
         return Err(Error::TooLarge);

@@ -61,7 +61,7 @@ pub fn saved(mut input: impl Read, interrupt: &Interrupt) -> io::Result<Option<F
 
 /// Why a file with these first bytes is not read, and what to do, if its format is a known one.
 pub fn advice(head: &[u8]) -> Option<String> {
-    if let Some((_, command)) = COMPRESSED.iter().find(|format| head.starts_with(format.0)) {
+    if let Some((_, command)) = COMPRESSED.iter().find(|(magic, _)| head.starts_with(magic)) {
         return Some(format!("it is compressed. Run: {command} FILE | kvcli import -"));
     }
 

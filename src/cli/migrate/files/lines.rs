@@ -98,11 +98,12 @@ fn write_collection(
     collection: &Collection,
     expiry: &str,
 ) -> io::Result<()> {
-    let (mut rows, mut number) = (collection.rows().peekable(), 1);
+    let mut rows = collection.rows().peekable();
+    let mut number = 1;
     while let Some(&(row_type, _)) = rows.peek() {
         let mut value = String::new();
         while let Some((_, row)) =
-            rows.next_if(|next| next.0 == row_type && value.len() < FULL_LINE)
+            rows.next_if(|(next_type, _)| *next_type == row_type && value.len() < FULL_LINE)
         {
             let row = match &row[..] {
                 [word] => text(word),
@@ -116,7 +117,8 @@ fn write_collection(
             1 => (String::new(), expiry),
             _ => (format!(",\"part\":{number}"), ""),
         };
-        let (name, more) = (row_type.name(), rows.peek().map_or("", |_| ",\"more\":true"));
+        let name = row_type.name();
+        let more = rows.peek().map_or("", |_| ",\"more\":true");
         let line =
             format!("{head},\"type\":\"{name}\"{part},\"value\":[{value}]{more}{expiry}}}\n");
         out.write_all(line.as_bytes())?;
@@ -127,7 +129,8 @@ fn write_collection(
 
 pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), Failure> {
     let unreadable = |error| Failure::Input(format!("cannot read {name}: {error}"));
-    let (mut line, mut bad_start) = (Vec::new(), Some(0));
+    let mut line = Vec::new();
+    let mut bad_start = Some(0);
     let mut assembler = Assembler::default();
 
     for number in 1_u64.. {
@@ -260,7 +263,8 @@ fn parse(line: &[u8]) -> Result<Parsed, String> {
         database: database.ok_or("db must be a number from 0 to 15")?,
     };
 
-    let (number, has_more) = (line.part.unwrap_or(1), line.more.unwrap_or(false));
+    let number = line.part.unwrap_or(1);
+    let has_more = line.more.unwrap_or(false);
     let body = match line.kind.as_deref() {
         _ if number == 0 => return Err("part counts from 1".into()),
         _ if number > 1 && expiry != Expiry::Never => {

@@ -106,7 +106,7 @@ pub fn read(
             }
         };
 
-        let mut value = Value::new(sink, selection, (database, key), end_ms);
+        let mut value = Value::new(sink, selection, database, key, end_ms);
         let decoded = file.value(&mut value);
         value.finish()?;
         decoded.map_err(|error| invalid(name, file.position(), &error))?;
@@ -122,7 +122,7 @@ pub fn read_dump(
     sink: &mut Sink,
 ) -> Result<(), Failure> {
     let selection = Selection { database: None, clock_ahead_ms };
-    let mut value = Value::new(sink, selection, (key.database.into(), key.name.clone()), None);
+    let mut value = Value::new(sink, selection, key.database.into(), key.name.clone(), None);
     value.expiry = left_ms.map_or(Expiry::Never, Expiry::In);
     let decoded = Payload::visit(payload, &mut value);
     value.finish()?;
@@ -145,7 +145,8 @@ impl<'a, 'b> Value<'a, 'b> {
     fn new(
         sink: &'a mut Sink<'b>,
         selection: Selection,
-        (database, name): (u64, Bytes),
+        database: u64,
+        name: Bytes,
         end_ms: Option<i64>,
     ) -> Self {
         let now_ms = unix_ms() + selection.clock_ahead_ms;

@@ -70,7 +70,8 @@ pub(super) enum Source {
 impl Source {
     fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let word = arguments.required("FILE")?;
-        let (redis_tls, etcd_tls) = (tls(arguments, "redis")?, tls(arguments, "etcd")?);
+        let redis_tls = tls(arguments, "redis")?;
+        let etcd_tls = tls(arguments, "etcd")?;
 
         let url = str::from_utf8(&word).ok().filter(|text| text.contains("://"));
         let is_etcd =
@@ -116,7 +117,8 @@ impl Args {
             };
             arguments.take(option).map(parse).transpose()
         };
-        let (leased_ttl, idle) = (time("--leased-ttl")?, time("--until-idle")?);
+        let leased_ttl = time("--leased-ttl")?;
+        let idle = time("--until-idle")?;
 
         let args = Self {
             source,

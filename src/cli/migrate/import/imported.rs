@@ -36,8 +36,9 @@ impl Forms for Imported {
         let name = if self.is_dry_run { "valid" } else { "imported" };
         let mut line = format!("{name}={} skipped={}", self.keys, self.skipped);
         if let Some(followed) = &self.followed {
-            let (changes, differing, is_equal) =
-                (followed.changes, followed.differing, self.is_equal());
+            let changes = followed.changes;
+            let differing = followed.differing;
+            let is_equal = self.is_equal();
             line += &format!(" changes={changes} differing={differing} equal={is_equal}");
         }
         vec![line]
@@ -65,15 +66,17 @@ impl Forms for Imported {
 
     fn table(&self) -> String {
         let would = if self.is_dry_run { " would be" } else { "" };
-        let (keys, skipped) = (self.keys, self.skipped);
+        let keys = self.keys;
+        let skipped = self.skipped;
         let mut text = format!("{keys} keys{would} imported, {skipped} skipped");
         if let Some(count @ 1..) = self.overwritten {
             text += &format!("; {count} existing keys would be overwritten");
         }
 
         if let Some(followed) = &self.followed {
-            let (changes, compared, differing) =
-                (followed.changes, followed.compared, followed.differing);
+            let changes = followed.changes;
+            let compared = followed.compared;
+            let differing = followed.differing;
             text += &format!("; {changes} later changes applied\n");
             text += &match differing {
                 0 if self.is_equal() => format!("both sides are equal: {compared} keys compared"),

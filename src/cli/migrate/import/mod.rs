@@ -453,7 +453,8 @@ impl Import<'_> {
         &self,
         read: impl FnOnce(&mut Sink) -> Result<(), Failure>,
     ) -> Result<Imported, Failure> {
-        let (is_dry_run, interrupt) = (self.args.is_dry_run, self.interrupt);
+        let is_dry_run = self.args.is_dry_run;
+        let interrupt = self.interrupt;
         let report = Report::new();
         let mut on_refusal = |key: Key, error: Error, _| {
             match error {

@@ -13,7 +13,7 @@ const OVERHEAD_BYTES: u64 = 1 << 20;
 /// Points out keys that the import leaves out, and a source that is short of memory.
 pub fn note_surroundings(server: &Server, follows: bool, report: &Report) {
     let info = &server.info;
-    for (other, _) in info.databases().filter(|listed| listed.0 != server.url.database) {
+    for (other, _) in info.databases().filter(|(number, _)| *number != server.url.database) {
         report.note(&format!("database {other} has keys too: end the URL in /{other} for them"));
     }
 

@@ -222,7 +222,8 @@ impl Reader<'_, '_> {
     }
 
     fn group(&mut self, info: &Tree) -> Result<(), Stop> {
-        let (key, group) = (self.key, info.field("name", ""));
+        let key = self.key;
+        let group = info.field("name", "");
         let last = info.field("last-delivered-id", "0-0");
         let row = vec![group.clone(), last, info.field("entries-read", "")];
         self.row(RowType::Group, row)?;

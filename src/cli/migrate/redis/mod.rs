@@ -153,7 +153,8 @@ fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> 
     // A replica that recovers during the copy replaces keys that were read already.
     let mut doubt = role::doubt(server)?;
     let own = server.url.database;
-    let is_whole = sink.prefix.is_empty() && server.info.databases().all(|listed| listed.0 == own);
+    let is_whole =
+        sink.prefix.is_empty() && server.info.databases().all(|(number, _)| number == own);
     let mut before = Writes::of(server)?;
 
     let mut restarts = 0;

@@ -146,7 +146,7 @@ impl Info {
 
     /// Empty if the field is missing.
     pub fn field(&self, name: &str) -> &str {
-        self.fields().find(|field| field.0 == name).map_or("", |field| field.1)
+        self.fields().find(|(field, _)| *field == name).map_or("", |(_, value)| value)
     }
 
     pub fn number(&self, name: &str) -> Option<u64> {

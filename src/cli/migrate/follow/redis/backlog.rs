@@ -40,7 +40,8 @@ pub struct Backlog {
 
 impl Backlog {
     pub fn push(&self, bytes: &[u8]) -> io::Result<()> {
-        let (state, len) = (&mut *self.state.lock(), bytes.len());
+        let state = &mut *self.state.lock();
+        let len = bytes.len();
         let fits = state.memory + len <= MAX_MEMORY;
         match state.parts.back_mut() {
             Some(Part::Memory(last)) if fits && last.len() < PIECE => last.extend_from_slice(bytes),

@@ -72,7 +72,8 @@ fn set(mut words: Command) -> Vec<Command> {
         return vec![words];
     };
 
-    let (rest, key) = (value.split_off(STRING_PART), words[1].clone());
+    let rest = value.split_off(STRING_PART);
+    let key = words[1].clone();
     let parts = rest.chunks(STRING_PART).map(|part| rest.slice_ref(part));
     let appends = parts.map(|part| vec!["append".into(), key.clone(), part]);
     [words].into_iter().chain(appends).collect()
@@ -98,7 +99,8 @@ fn in_parts(words: Command, start: usize, width: usize) -> Vec<Command> {
         return vec![words];
     }
 
-    let (mut parts, mut bytes) = (Vec::<Command>::new(), 0);
+    let mut parts = Vec::<Command>::new();
+    let mut bytes = 0;
     for item in words[start..].chunks(width) {
         bytes += size(item);
         match parts.last_mut() {
@@ -122,7 +124,8 @@ impl Translator {
 
         let name = words[0].to_ascii_lowercase();
         let number = |place: usize| words.get(place).and_then(|word| integer(word));
-        let (own, is_selected) = (Some(self.database), self.selected == self.database);
+        let own = Some(self.database);
+        let is_selected = self.selected == self.database;
 
         match &name[..] {
             b"select" => self.selected = number(1).unwrap_or(-1),

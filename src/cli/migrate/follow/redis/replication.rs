@@ -183,7 +183,8 @@ fn download(socket: &mut impl BufRead, is_wanted: &dyn Fn() -> bool) -> io::Resu
     };
     let len = len.ok_or_else(|| io::Error::other(header.escape_debug().to_string()))?;
 
-    let (mut saved, mut tail) = (Appender::new()?, Vec::new());
+    let mut saved = Appender::new()?;
+    let mut tail = Vec::new();
     while saved.len < len && mark != Some(&tail) {
         let bytes = match socket.fill_buf() {
             // Only a part of a TLS record has arrived.
@@ -316,7 +317,8 @@ impl Stream {
     /// Whether a command has begun to arrive within this time.
     pub fn has_command(&mut self, timeout: Duration) -> io::Result<bool> {
         if self.used == self.piece.len() {
-            (self.piece, self.used) = (self.shared.backlog.take(timeout)?, 0);
+            self.piece = self.shared.backlog.take(timeout)?;
+            self.used = 0;
         }
         Ok(self.used < self.piece.len())
     }
@@ -324,7 +326,8 @@ impl Stream {
     /// Reads a command, which has at least one word.
     pub fn command(&mut self) -> io::Result<Vec<Bytes>> {
         let words = (0..self.length('*')?.max(1)).map(|_| {
-            let (len, mut word) = (self.length('$')?, Vec::new());
+            let len = self.length('$')?;
+            let mut word = Vec::new();
             self.by_ref().take(len).read_to_end(&mut word)?;
             self.read_exact(&mut [0; 2]).map(|()| word.into())
         });
