@@ -25,6 +25,7 @@ mod tests;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 /// A file operand; `None` for `-`, which is a standard stream.
 fn path(word: &[u8]) -> Option<PathBuf> {
@@ -35,6 +36,11 @@ fn path(word: &[u8]) -> Option<PathBuf> {
 fn pattern(prefix: &[u8]) -> Vec<u8> {
     let escaped = prefix.iter().flat_map(|byte| [b'\\', *byte]);
     escaped.chain([b'*']).collect()
+}
+
+/// This host's Unix time in milliseconds.
+fn unix_ms() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as i64)
 }
 
 /// Explains a refused login whose URL has a `%`, which may have been meant literally.

@@ -15,8 +15,7 @@ use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
 use super::files::lines;
-use super::files::rdb::unix_ms;
-use super::{libraries, path, pattern};
+use super::{libraries, path, pattern, unix_ms};
 use crate::cli::commands::backup::contents::Contents;
 use crate::cli::commands::backup::download;
 use crate::cli::error::{Failure, exit, write_line};

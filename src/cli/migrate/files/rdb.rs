@@ -1,7 +1,6 @@
 //! Reads an RDB file of Redis or Valkey.
 
 use std::io::{BufReader, Read};
-use std::time::SystemTime;
 
 use bytes::Bytes;
 
@@ -9,8 +8,8 @@ use super::formats::AOF_ADVICE;
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::Key;
-use crate::cli::migrate::libraries;
 use crate::cli::migrate::sink::Sink;
+use crate::cli::migrate::{libraries, unix_ms};
 use crate::kv::Expiry;
 use crate::kv::collection::rows::{Parsed, RowType};
 use crate::kv::redis::rdb::file::{File, Record};
@@ -24,10 +23,6 @@ pub struct Selection {
     pub database: Option<u64>,
     /// How far the clock of the file's server is ahead of this host's.
     pub clock_ahead_ms: i64,
-}
-
-pub fn unix_ms() -> i64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as i64)
 }
 
 fn open<R: Read>(name: &str, input: R) -> Result<File<BufReader<R>>, Failure> {

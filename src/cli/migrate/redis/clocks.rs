@@ -3,7 +3,7 @@
 
 use std::io;
 
-use crate::cli::migrate::files::rdb::unix_ms;
+use crate::cli::migrate::unix_ms;
 use crate::cli::resp::{Client, Reply};
 use crate::resp::number::integer;
 

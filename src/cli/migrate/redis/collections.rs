@@ -9,7 +9,7 @@ use super::pages::{Extent, Pages, reply_bytes};
 use super::replies::{Tree, count};
 use super::server::Server;
 use super::{Stop, unexpected};
-use crate::cli::migrate::files::rdb::unix_ms;
+use crate::cli::migrate::unix_ms;
 use crate::cli::resp::Reply;
 use crate::kv::collection::rows::{self, RowType};
 

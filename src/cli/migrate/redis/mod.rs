@@ -20,9 +20,9 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::files::rdb::{self, unix_ms};
-use super::libraries;
+use super::files::rdb;
 use super::sink::Sink;
+use super::{libraries, unix_ms};
 use crate::cli::error::Failure;
 use crate::cli::loader::Key;
 use crate::cli::resp::{Client, Reply};

@@ -12,7 +12,7 @@ use super::collections::{Collection, Reader};
 use super::pages::{WORD_BYTES, reply_bytes};
 use super::replies::{Answer, Tree, count, text, too_long};
 use super::server::Server;
-use crate::cli::migrate::files::rdb::unix_ms;
+use crate::cli::migrate::unix_ms;
 use crate::kv::MAX_STRING;
 use crate::kv::collection::rows::RowType;
 use crate::kv::redis::rdb::{Payload, Visitor};

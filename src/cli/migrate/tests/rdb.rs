@@ -3,7 +3,8 @@
 use super::load;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::tests::{run, store};
-use crate::cli::migrate::files::rdb::{Selection, read, unix_ms, verify};
+use crate::cli::migrate::files::rdb::{Selection, read, verify};
+use crate::cli::migrate::unix_ms;
 
 /// A file without a checksum.
 fn file(records: &[&[u8]]) -> Vec<u8> {

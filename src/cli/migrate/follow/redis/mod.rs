@@ -29,13 +29,14 @@ use super::{Compared, Comparison, Followed, POLL, Progress, STALLED, Source, Sto
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::Key;
-use crate::cli::migrate::files::rdb::{Selection, unix_ms};
+use crate::cli::migrate::files::rdb::Selection;
 use crate::cli::migrate::redis::clocks::{self, Clocks, ahead_ms};
 use crate::cli::migrate::redis::role;
 use crate::cli::migrate::redis::server::Server;
 use crate::cli::migrate::redis::{Url, unreadable};
 use crate::cli::migrate::retry::MAX_OUTAGE;
 use crate::cli::migrate::sink::Report;
+use crate::cli::migrate::unix_ms;
 use crate::kv::collection::rows::RowType;
 use crate::kv::redis::rdb::{self, file::Record};
 use crate::kv::redis::state::libraries::Library;

@@ -5,10 +5,10 @@ use bytes::Bytes;
 
 use super::commands::Command;
 use super::target::{Target, command, integers, with_fields};
-use crate::cli::migrate::files::rdb::unix_ms;
 use crate::cli::migrate::follow::{DIFFERENT, EXTRA, MISSING};
 use crate::cli::migrate::redis::clocks::Clocks;
 use crate::cli::migrate::redis::values::Found;
+use crate::cli::migrate::unix_ms;
 use crate::client::{Error, Replies};
 use crate::kv::collection::rows::RowType;
 use crate::kv::redis::rdb::{self, Fingerprint, Visitor};
