@@ -162,7 +162,9 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     let backup = args.backup.as_deref().map(Contents::open);
     let backup = backup.transpose().map_err(UsageError)?;
 
-    let (stdin, stdout, mut errors) = (io::stdin(), io::stdout(), io::stderr());
+    let stdin = io::stdin();
+    let stdout = io::stdout();
+    let mut errors = io::stderr();
     let interactive = request.is_none() && stdin.is_terminal();
     let is_operator = interactive || request.as_ref().is_some_and(Invocation::is_administrative);
     let clerk = |options| match &backup {

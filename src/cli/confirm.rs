@@ -63,7 +63,8 @@ pub fn ask_to(
 /// Reads one line, in lower case; `None` after Ctrl-C, which does not end a blocking read.
 fn read_line(interrupt: &Interrupt) -> io::Result<Option<String>> {
     let stdin = io::stdin();
-    let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1));
+    let mut poll = Poll::new()?;
+    let mut events = Events::with_capacity(1);
     poll.registry().register(&mut SourceFd(&stdin.as_raw_fd()), Token(0), Interest::READABLE)?;
 
     while events.is_empty() {

@@ -30,7 +30,8 @@ pub fn add_hint(clerk: &Clerk, failure: Failure) -> Failure {
         && matches!(error, Error::Unavailable { asked, .. } if asked.iter().all(is_unreached))
         && are_used(clerk)
     {
-        let (sentence, code) = (format!("{failure} (hint: {HINT})"), exit::UNAVAILABLE);
+        let sentence = format!("{failure} (hint: {HINT})");
+        let code = exit::UNAVAILABLE;
         return Failure::Unfinished { sentence, code };
     }
     failure

@@ -296,7 +296,10 @@ impl Session {
                 return Ok(outcome);
             }
             Command::Timing(on) => self.timing = *on,
-            Command::Output(format) => (self.format, printer.format) = (*format, *format),
+            Command::Output(format) => {
+                self.format = *format;
+                printer.format = *format;
+            }
             Command::Exit => {
                 return Ok(Outcome { leave: true, ..Outcome::default() });
             }
@@ -327,7 +330,8 @@ impl Session {
     }
 
     fn ask(&self, command: &Command, printer: &Printer) -> Result<Answer, Failure> {
-        let (clerk, single) = (&self.clerk, printer.is_single());
+        let clerk = &self.clerk;
+        let single = printer.is_single();
         Ok(match command {
             Command::Get { key, meta: false } => Answer::Value(clerk.get(key)?),
             Command::Get { key, meta: true } => of(KeyMetadata(clerk.get_versioned(key)?)),
@@ -415,7 +419,8 @@ impl Session {
     }
 
     fn delete(&self, keys: &[Bytes]) -> Result<Answer, Failure> {
-        let (mut removed, named) = (0, keys.len());
+        let mut removed = 0;
+        let named = keys.len();
         for (done, key) in keys.iter().enumerate() {
             let partly = |done, error| Failure::Partly {
                 done: format!("{done} of {named} keys were done before the error"),
@@ -438,7 +443,8 @@ impl Session {
 
     /// Removes the keys of a range, in as many steps as that takes.
     fn delete_range(&self, start: &Bytes, end: Option<&Bytes>) -> Result<Answer, Failure> {
-        let (mut removed, mut has_more) = (0, true);
+        let mut removed = 0;
+        let mut has_more = true;
         while has_more {
             let deleted = if self.interrupt.is_set() {
                 Err(Error::Cancelled { maybe_executed: false })

@@ -63,7 +63,8 @@ pub const PUT: Spec = Spec {
     build: |arguments| {
         let version = arguments.take("--if-version");
         let version = version.map(|version| number(&version, "--if-version"));
-        let (life, (key, value)) = (life(arguments)?, key_and_input(arguments)?);
+        let life = life(arguments)?;
+        let (key, value) = key_and_input(arguments)?;
         Ok(Command::Put {
             key,
             value,

@@ -45,7 +45,8 @@ const SUBCOMMANDS: &[&str] = &["grant", "keep", "revoke", "list", "show"];
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
     let word = arguments.required("the subcommand")?;
-    let (once, operand) = (arguments.flag("--once"), arguments.operand());
+    let once = arguments.flag("--once");
+    let operand = arguments.operand();
     if once && *word != *b"keep" {
         return Err("--once is for keep only".into());
     }
@@ -62,7 +63,8 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         b"list" if operand.is_some() => return Err("lease list takes no arguments".into()),
         b"list" => LeaseCommand::List,
         other => {
-            let (other, words) = (lexer::word(other), SUBCOMMANDS.join(", "));
+            let other = lexer::word(other);
+            let words = SUBCOMMANDS.join(", ");
             return Err(format!("lease has no subcommand {other}; expected one of {words}"));
         }
     }))

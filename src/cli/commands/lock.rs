@@ -119,7 +119,8 @@ fn build(name: Bytes, value: Option<Bytes>, arguments: &mut Arguments) -> Result
         let time = arguments.take(option);
         time.map(|time| duration(&time, option)).transpose()
     };
-    let (ttl, wait) = (time("--ttl")?.unwrap_or(TTL), time("--wait")?);
+    let ttl = time("--ttl")?.unwrap_or(TTL);
+    let wait = time("--wait")?;
     if ttl < MIN_TTL {
         return Err("--ttl must be at least 1s".into());
     }
@@ -153,7 +154,8 @@ pub fn hold(clerk: &Clerk, args: &LockArgs, interrupt: &Interrupt) -> Result<Out
         Failure::Input(format!("cannot start {name}: {error}"))
     })?;
     if is_lost {
-        let (name, program) = (lexer::word(&args.name), lexer::word(&args.program[0]));
+        let name = lexer::word(&args.name);
+        let program = lexer::word(&args.program[0]);
         return Err(Failure::Unfinished {
             sentence: format!("the lock {name} could not be renewed, so {program} was terminated"),
             code: exit::UNKNOWN,
@@ -233,7 +235,8 @@ fn wait_timed_out(clerk: &Clerk, args: &LockArgs) -> Failure {
         Ok(Some((value, _))) => format!(": {} holds it", lexer::word(&value)),
         _ => String::new(),
     };
-    let (name, wait) = (lexer::word(&args.name), duration::shown(args.wait));
+    let name = lexer::word(&args.name);
+    let wait = duration::shown(args.wait);
     Failure::Unfinished {
         sentence: format!("the lock {name} was not acquired within {wait}{holder}"),
         code: exit::NO,

@@ -126,7 +126,8 @@ impl Usage {
             return Self::of_status(status);
         }
 
-        let (own, limits) = (status.database(number), status.for_database(number));
+        let own = status.database(number);
+        let limits = status.for_database(number);
         let limits = Self::of_status(&limits)?;
         // A node lists no database while all keys are in the first.
         let unlisted = match number == 0 && limits.databases.is_empty() {
@@ -155,7 +156,8 @@ pub fn run(clerk: &Clerk, args: Args, database: Option<u8>) -> Result<Usage, Fai
         None => set_for_cluster(clerk, args)?,
         Some(_) if !args.changes_settings() => {}
         Some(number) => {
-            let (quota, policy) = (args.quota, args.policy.map(Policy::number));
+            let quota = args.quota;
+            let policy = args.policy.map(Policy::number);
             clerk.administer(number, &DatabaseOp::SetQuota { quota, policy })?;
         }
     }
@@ -222,7 +224,8 @@ fn set_for_cluster(clerk: &Clerk, args: Args) -> Result<(), Failure> {
 impl Forms for Usage {
     fn raw(&self) -> Vec<String> {
         let shown = |bytes: Option<u64>| bytes.map_or("none".into(), |bytes| bytes.to_string());
-        let (quota, automatic) = (shown(self.quota), shown(self.automatic));
+        let quota = shown(self.quota);
+        let automatic = shown(self.automatic);
         let mut line = format!(
             "used={} quota={quota} automatic={automatic} policy={} evicted={}",
             self.used,
@@ -235,7 +238,8 @@ impl Forms for Usage {
         }
 
         for database in &self.databases {
-            let (db, policy) = (database.number, self.policy_of(database).name());
+            let db = database.number;
+            let policy = self.policy_of(database).name();
             let quota = database.quota.map_or("shared".into(), |bytes| bytes.to_string());
             line += &format!(
                 " db{db}_used={} db{db}_quota={quota} db{db}_policy={policy}",
@@ -272,7 +276,8 @@ impl Forms for Usage {
         };
 
         if let Some(number) = self.database {
-            (all["db"], all["shared"]) = (number.into(), self.is_shared.into());
+            all["db"] = number.into();
+            all["shared"] = self.is_shared.into();
         } else if !self.databases.is_empty() {
             all["databases"] = self.databases.iter().map(to_json).collect();
         }

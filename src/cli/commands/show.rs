@@ -112,7 +112,9 @@ impl Forms for Shown {
             Expiry::In(ms) => format!(" ttl_ms={ms}"),
             Expiry::Lease(id) => format!(" lease={id}"),
         };
-        let (kind, length, shown) = (&key.kind, key.length, key.rows.len());
+        let kind = &key.kind;
+        let length = key.length;
+        let shown = key.rows.len();
         let head = format!("type={kind} length={length} shown={shown}{expiry}");
         let rows = key.rows.iter().map(|row| words(row, 0));
         [head].into_iter().chain(rows).collect()

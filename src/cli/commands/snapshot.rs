@@ -64,7 +64,8 @@ pub fn take(
     let timeout = clerk.options().deadline;
     let (mut all, mut writing) = begin(clerk, id)?;
 
-    let (mut deadline, mut last_written) = (Instant::now() + timeout, 0);
+    let mut deadline = Instant::now() + timeout;
+    let mut last_written = 0;
     let bar = progress_bar(
         "{spinner} writing snapshots [{bar:24}] {pos} of {len} nodes done, {msg}, {elapsed}",
     );
@@ -82,7 +83,8 @@ pub fn take(
         bar.set_position((all.len() - writing.len()) as u64);
         let written = writing.iter().map(|node| node.written).sum();
         if written != last_written {
-            (deadline, last_written) = (Instant::now() + timeout, written);
+            deadline = Instant::now() + timeout;
+            last_written = written;
         }
         bar.set_message(size(written));
         bar.tick();
@@ -105,7 +107,8 @@ pub fn take(
 
 /// Triggers the snapshots, as an administrator. Returns all results and the nodes still writing.
 fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<SnapshotResult>, Vec<Writing>), Error> {
-    let (mut all, mut writing) = (Vec::<SnapshotResult>::new(), Vec::new());
+    let mut all = Vec::<SnapshotResult>::new();
+    let mut writing = Vec::new();
     for server in status::of_all(clerk)? {
         let address = server.address;
         let known = server.result.as_ref().ok().map(|status| status.id);
@@ -232,7 +235,8 @@ impl SnapshotResult {
 
     /// One node's result as JSON, for programs.
     pub fn json(&self) -> Value {
-        let (id, address) = (self.id, &self.address);
+        let id = self.id;
+        let address = &self.address;
         match &self.state {
             State::Durable { index, bytes, new } => json!({
                 "id": id, "address": address,

@@ -476,7 +476,7 @@ impl Report {
                     }));
                     let gauges = status.gauges.iter();
                     let gauges =
-                        gauges.filter(|gauge| !gauge.0.starts_with(health::gauges::PREFIX));
+                        gauges.filter(|(name, _)| !name.starts_with(health::gauges::PREFIX));
                     words.extend(gauges.map(|(name, number)| format!("{name}={number}")));
                     let trouble = json::trouble(status).into_iter();
                     words.extend(trouble.map(|(name, sentence)| {
@@ -563,7 +563,8 @@ fn disk_lines(node: &Node) -> Vec<String> {
 
 /// Says that a node is writing a snapshot.
 fn snapshot_line(status: &Status) -> Option<String> {
-    let (id, written) = (status.id, size(status.snapshot_written));
+    let id = status.id;
+    let written = size(status.snapshot_written);
     let line = || format!("node {id} is writing a snapshot: {written} so far\n");
     status.snapshot_pending.then(line)
 }

@@ -161,7 +161,9 @@ impl Forms for Comparison {
         let line = |(id, hex): (NodeId, Option<String>)| {
             format!("node {id}: {}\n", hex.as_deref().unwrap_or("no digest"))
         };
-        let (nodes, revision): (String, _) = (self.hex().map(line).collect(), self.revision);
+        let nodes: String = self.hex().map(line).collect();
+        let revision = self.revision;
+
         match self.code() {
             exit::DONE => format!("{nodes}all replicas are equal at revision {revision}"),
             exit::NO if self.is_embedded => format!(

@@ -227,7 +227,8 @@ fn handle(clerk: &Clerk, words: &[Bytes], change: &Change) -> Result<(), Failure
         return Ok(());
     }
 
-    let (program, key) = (lexer::word(&words[0]), lexer::word(&change.key));
+    let program = lexer::word(&words[0]);
+    let key = lexer::word(&change.key);
     Err(Failure::Unfinished {
         sentence: format!(
             "{program} failed ({status}) for the change of {key} at revision {revision}; to \
@@ -255,7 +256,8 @@ fn name(change: &Changed) -> &'static str {
 impl Event {
     fn line(&self, value_word: fn(&[u8]) -> String) -> String {
         let Change { revision, key, .. } = &self.change;
-        let (what, key) = (name(&self.change.now), lexer::word(key));
+        let what = name(&self.change.now);
+        let key = lexer::word(key);
         let mut line = format!("{revision} {what} {key}");
         if let Changed::Put { value, .. } = &self.change.now {
             line = line + " " + &value_word(value);

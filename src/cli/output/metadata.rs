@@ -53,7 +53,8 @@ impl Forms for KeyMetadata {
         let Some(found) = &self.0 else {
             return "(missing)".into();
         };
-        let (value, stays) = (shown(Some(&found.value)), sentence(found.expiry));
+        let value = shown(Some(&found.value));
+        let stays = sentence(found.expiry);
         format!(
             "{value}\nversion {}, created at revision {}, modified at revision {}, {stays}",
             found.version, found.created, found.modified

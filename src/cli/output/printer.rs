@@ -203,7 +203,8 @@ impl<'a> Printer<'a> {
 
     /// Begins the answer to a scan.
     pub fn scan_begins(&mut self) -> io::Result<()> {
-        (self.scanning, self.begun) = (true, false);
+        self.scanning = true;
+        self.begun = false;
         match self.format {
             Format::Json => self.out.write_all(b"{\"items\":["),
             Format::Raw | Format::Table => Ok(()),
@@ -265,7 +266,9 @@ impl<'a> Printer<'a> {
     /// Ends the answer to a scan; `next` is the key at which another scan can go on.
     pub fn scan_ends(&mut self, next: Option<&Bytes>) -> io::Result<()> {
         let begun = self.begun;
-        (self.scanning, self.begun) = (false, false);
+        self.scanning = false;
+        self.begun = false;
+
         match (self.format, begun) {
             (Format::Json, _) => {
                 let next = next.map_or(Value::Null, |next| text(next));
@@ -284,8 +287,11 @@ impl<'a> Printer<'a> {
     pub fn failed(&mut self, kind: &str, message: &str) -> io::Result<()> {
         let error = json!({"kind": kind, "message": message});
         let piped = self.style == Style::Piped;
-        let (scanning, begun) = (self.scanning, self.begun);
-        (self.scanning, self.begun) = (false, false);
+        let scanning = self.scanning;
+        let begun = self.begun;
+        self.scanning = false;
+        self.begun = false;
+
         match self.format {
             Format::Json if scanning => self.line(&format!("],\"error\":{error}}}")),
             Format::Json if piped => self.line(&json!({"error": error}).to_string()),

@@ -101,7 +101,8 @@ fn places(line: &[u8]) -> Result<Vec<(usize, Word)>, GrammarError> {
 /// The length of the first line of a text whose lines end with a carriage return. One within quotes
 /// is data.
 pub(crate) fn until_carriage_return(text: &[u8]) -> usize {
-    let (mut at, mut is_first_word) = (0, true);
+    let mut at = 0;
+    let mut is_first_word = true;
     while let Some(&byte) = text.get(at) {
         let word = match byte {
             b'\r' => break,
@@ -115,7 +116,8 @@ pub(crate) fn until_carriage_return(text: &[u8]) -> usize {
             _ => bare(text, at),
         };
         let Ok((_, end)) = word else { break };
-        (at, is_first_word) = (end, false);
+        at = end;
+        is_first_word = false;
     }
 
     let end = text[at..].iter().position(|byte| *byte == b'\r');

@@ -59,8 +59,8 @@ impl Invocation {
 /// in a transaction, `lease`.
 fn padded_leases(words: &[Word]) -> Vec<(LeaseId, LeaseId)> {
     let name = catalog::find(&words[0].bytes).map(|spec| (spec.name, spec.operands));
-    let is_lease = name.is_some_and(|command| command.0 == "lease");
-    let is_sentence = name.is_some_and(|command| command.1 == [Operand::Sentence]);
+    let is_lease = name.is_some_and(|(name, _)| name == "lease");
+    let is_sentence = name.is_some_and(|(_, operands)| operands == [Operand::Sentence]);
 
     let ids = words.windows(2).filter_map(|pair| {
         let (before, word) = (&pair[0].bytes[..], &pair[1].bytes[..]);

@@ -153,7 +153,8 @@ impl<'a> Parser<'a> {
             "persist" => Step::Expire { key, life: Life::UntilDeleted },
             "scan" => {
                 let Scan { start, end, .. } = Scan::prefix(key);
-                let (limit, keys_only) = (0, false);
+                let limit = 0;
+                let keys_only = false;
                 Step::Range { start, end, limit, keys_only }
             }
             _ => {

@@ -93,7 +93,8 @@ fn run(program: &OsString, arguments: &[OsString]) -> io::Result<()> {
 /// Starts the threads that wait for kvcli's orders and for signals. They end with the process.
 fn listen() -> io::Result<Receiver<Event>> {
     let (orders, events) = bounded(16);
-    let (children, kvcli) = (orders.clone(), process::getppid());
+    let children = orders.clone();
+    let kvcli = process::getppid();
     let mut signals = Signals::new([SIGCHLD, SIGINT, SIGTERM, SIGHUP])?;
 
     thread::Builder::new().name("signals".into()).spawn(move || {
@@ -119,7 +120,8 @@ fn listen() -> io::Result<Receiver<Event>> {
 
 /// Returns when no descendant is left, or when kvcli detaches them.
 fn supervise(program: Pid, at_terminal: bool, mut deadline: Duration, events: &Receiver<Event>) {
-    let (mut is_running, mut is_killing) = (true, false);
+    let mut is_running = true;
+    let mut is_killing = false;
     loop {
         match process::wait(WaitOptions::NOHANG) {
             Ok(Some((pid, status))) => {

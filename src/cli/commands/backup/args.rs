@@ -75,7 +75,7 @@ pub const RESTORE: Spec = Spec {
                 .into());
         }
 
-        let (file, start, end) = (args.file, args.start, args.end);
+        let RestoreArgs { file, start, end, .. } = args;
         Ok(Command::Backup(BackupCommand::Restore { file, start, end }))
     },
     ..Spec::BASE

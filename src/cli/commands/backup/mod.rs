@@ -80,7 +80,9 @@ pub struct BackupFile {
 
 impl Forms for BackupFile {
     fn raw(&self) -> Vec<String> {
-        let (revision, bytes, node) = (self.revision, self.bytes, self.node);
+        let revision = self.revision;
+        let bytes = self.bytes;
+        let node = self.node;
         vec![format!("revision={revision} bytes={bytes} node={node}")]
     }
 
@@ -91,7 +93,9 @@ impl Forms for BackupFile {
     }
 
     fn table(&self) -> String {
-        let (file, revision, bytes) = (&self.file, self.revision, size(self.bytes));
+        let file = &self.file;
+        let revision = self.revision;
+        let bytes = size(self.bytes);
         let node = self.node;
         format!(
             "{file}: all changes up to revision {revision}, {bytes}, verified, from node {node}"
@@ -118,7 +122,7 @@ pub(in crate::cli) fn download(
 
     let bar = progress_bar("copying [{bar:24}] {bytes} of {total_bytes}, {eta} left");
     let info = gather(file, |offset| {
-        let piece = fetch(clerk, &address, (snapshot, offset), interrupt)?;
+        let piece = fetch(clerk, &address, snapshot, offset, interrupt)?;
         if let Some(piece) = &piece {
             bar.set_length(piece.length);
             bar.set_position(offset);
@@ -221,7 +225,8 @@ fn await_sources(
 fn fetch(
     clerk: &Clerk,
     address: &str,
-    (snapshot, offset): (Revision, u64),
+    snapshot: Revision,
+    offset: u64,
     interrupt: &Interrupt,
 ) -> Result<Option<Piece>, Failure> {
     let deadline = Instant::now() + clerk.options().deadline;

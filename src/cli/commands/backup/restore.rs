@@ -57,7 +57,9 @@ impl Restored {
             return Ok(());
         };
         let names: Vec<_> = self.refused.iter().map(|(key, _)| key.to_string()).collect();
-        let (keys, count, names) = (self.keys, names.len(), names.join(" "));
+        let keys = self.keys;
+        let count = names.len();
+        let names = names.join(" ");
         Err(Failure::Partly {
             done: format!("{keys} keys were restored and {count} refused ({names}); {rest}"),
             error: error.clone(),
@@ -67,7 +69,8 @@ impl Restored {
 
 impl Forms for Restored {
     fn raw(&self) -> Vec<String> {
-        let (keys, leased) = (self.keys, self.leased);
+        let keys = self.keys;
+        let leased = self.leased;
         let existing = self.existing.map_or(String::new(), |count| format!(" existing={count}"));
         let Some(effect) = self.dry_run else {
             return vec![format!("restored={keys} leased={leased}{existing}")];
@@ -211,7 +214,8 @@ pub(super) struct Restore<'a> {
 impl Restore<'_> {
     /// Runs the checks that precede the first write. Returns the answer of a dry run.
     fn check(&self, library_names: &[Vec<u8>], asks: bool) -> Result<Restored, Failure> {
-        let (args, mut bytes) = (self.args, 0);
+        let args = self.args;
+        let mut bytes = 0;
         let mut unsupported = None;
         let mut plan = self.select(args.database, |key, content, life| {
             bytes += footprint(&key, &content, life).bytes;
@@ -376,7 +380,8 @@ impl Restore<'_> {
                 }
             };
 
-            let (database, name) = (record.database, record.key);
+            let database = record.database;
+            let name = record.key;
             restored.keys += 1;
             restored.databases.insert(database);
             visit(Key { database, name }, record.content, life)
@@ -425,7 +430,8 @@ impl Restore<'_> {
     /// Warns of skipped keys that have another value in the cluster. Collections come first: an
     /// application may have created one again after the deletion, without its former elements.
     fn name_differing(&self, is_skipped: impl Fn(&Key) -> bool) -> Result<(), Failure> {
-        let (mut collections, mut strings) = (Vec::new(), Vec::new());
+        let mut collections = Vec::new();
+        let mut strings = Vec::new();
         self.select(self.args.database, |key, content, _| {
             let list = match content {
                 Content::Collection(_) => &mut collections,

@@ -39,7 +39,8 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
 }
 
 fn missing_backup(status: &Status) -> Option<Finding> {
-    let (id, interval_ms) = (status.id, status.gauge(gauge::BACKUP_INTERVAL_MS)?);
+    let id = status.id;
+    let interval_ms = status.gauge(gauge::BACKUP_INTERVAL_MS)?;
     let has_failed = status.gauge(gauge::BACKUP_FAILURES) > Some(0);
     let what = match status.gauge(gauge::BACKUP_AGE_MS) {
         _ if status.gauge(gauge::BACKUP_NEEDED).is_some() => {
@@ -67,7 +68,8 @@ fn missing_backup(status: &Status) -> Option<Finding> {
 fn stalled(status: &Status) -> Option<Finding> {
     status.gauge(gauge::BACKUP_AGE_MS)?;
     let lag_ms = status.gauge(gauge::ARCHIVE_LAG_MS).filter(|lag_ms| *lag_ms >= MAX_LAG_MS)?;
-    let (id, lag) = (status.id, duration(lag_ms));
+    let id = status.id;
+    let lag = duration(lag_ms);
     Some(finding(
         Severity::Warning,
         format!("the log archive of node {id} is {lag} behind"),
@@ -84,5 +86,5 @@ pub(super) fn longest_window(report: &Report) -> Option<(NodeId, u64)> {
         let is_cut_off = report.leader.is_some() && status.leader != report.leader;
         !is_cut_off && status.gauge(gauge::ARCHIVE_LAG_MS) < Some(CURRENT_LAG_MS)
     });
-    current.filter_map(window).filter(|window| window.1 > 0).max_by_key(|window| window.1)
+    current.filter_map(window).filter(|(_, ms)| *ms > 0).max_by_key(|(_, ms)| *ms)
 }

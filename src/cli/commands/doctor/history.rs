@@ -132,7 +132,9 @@ fn foreign(report: &Report, status: &Status) -> Option<Finding> {
         && !report.health.state.is_data_loss()
         && !Health::seen_by(status).state.is_data_loss();
     is_foreign.then(|| {
-        let (id, theirs, ours) = (status.id, describe(status), describe(leader));
+        let id = status.id;
+        let theirs = describe(status);
+        let ours = describe(leader);
         finding(
             Severity::Danger,
             format!("node {id} has a different history than the leader: {theirs}, {ours}"),
@@ -160,7 +162,8 @@ fn old_cluster(status: &Status) -> Option<Finding> {
 fn mismatch(report: &Report) -> Option<Finding> {
     let differs = |status: &&Status| status.gauge(gauge::VERIFY_DIFFERING).unwrap_or(0) > 0;
     let witness = report.statuses().find(differs)?;
-    let (id, revision) = (witness.id, witness.gauge(gauge::VERIFY_INDEX)?);
+    let id = witness.id;
+    let revision = witness.gauge(gauge::VERIFY_INDEX)?;
     if is_embedded(witness) {
         return Some(embedded_mismatch(revision));
     }

@@ -36,7 +36,10 @@ fn near_quota(report: &Report) -> Option<Finding> {
     let (used, quota) = report.near_quota()?;
     // A shared quota of 0 is reported as 1.
     let left = if quota > 1 { quota } else { 0 };
-    let (severity, used, quota) = (severity(used, quota), size(used), size(left));
+    let severity = severity(used, quota);
+    let used = size(used);
+    let quota = size(left);
+
     let what = match report.most_applied()?.gauge(SHARED_USED_BYTES) {
         None => format!("the store takes {used} of its memory quota of {quota}"),
         Some(_) => format!("the databases without a quota take {used} of the {quota} left to them"),
@@ -81,7 +84,9 @@ fn full_databases(report: &Report) -> Vec<Finding> {
         }
 
         let (used, quota) = quota.and(health::near_its_quota(&status.for_database(number)))?;
-        let (severity, used, quota) = (severity(used, quota), size(used), size(quota));
+        let severity = severity(used, quota);
+        let used = size(used);
+        let quota = size(quota);
         Some(finding(
             severity,
             format!("database {number} takes {used} of its memory quota of {quota}"),
@@ -117,8 +122,8 @@ fn shared_policy(report: &Report) -> Option<Finding> {
     let exposed = usage.databases.iter().filter(is_exposed);
     let numbers: Vec<_> = exposed.map(|database| database.number.to_string()).collect();
 
-    let (policy, list) = (usage.policy.name(), numbers.join(", "));
-
+    let policy = usage.policy.name();
+    let list = numbers.join(", ");
     let sharing = usage.databases.iter().filter(|database| database.quota.is_none());
     let databases = if numbers.len() > 1 { "the databases" } else { "database" };
     (!numbers.is_empty() && sharing.count() > 1).then(|| {
@@ -134,7 +139,8 @@ fn shared_policy(report: &Report) -> Option<Finding> {
 /// Users who write different keys share a database whose keys can be evicted. Only an administrator
 /// sees the other users.
 pub(super) fn shared_database(report: &Report, clerk: &Clerk) -> Option<Finding> {
-    let (usage, status) = (Usage::of(report)?, report.most_applied()?);
+    let usage = Usage::of(report)?;
+    let status = report.most_applied()?;
     let mut exposed = Vec::new();
     if usage.databases.is_empty() && status.gauge(gauge::EVICTABLE_PERCENT) > Some(0) {
         exposed.push((0, usage.policy));
@@ -147,9 +153,11 @@ pub(super) fn shared_database(report: &Report, clerk: &Clerk) -> Option<Finding>
         return None;
     }
 
-    let (users, limited) = (clerk.users().ok()?, clerk.database_grants().ok()?);
+    let users = clerk.users().ok()?;
+    let limited = clerk.database_grants().ok()?;
     exposed.into_iter().find_map(|(number, policy): (u8, Policy)| {
-        let (mut seen, mut names) = (BTreeSet::new(), Vec::new());
+        let mut seen = BTreeSet::new();
+        let mut names = Vec::new();
         for user in users.iter().filter(|user| !user.is_admin()) {
             let own = limited.get(&user.id).into_iter().flatten();
             let own = own.filter(|scoped| scoped.database == number).map(|scoped| &scoped.grant);
@@ -160,9 +168,10 @@ pub(super) fn shared_database(report: &Report, clerk: &Clerk) -> Option<Finding>
             }
         }
 
-        let ([one, other, ..], policy) = (&names[..], policy.name()) else {
+        let [one, other, ..] = &names[..] else {
             return None;
         };
+        let policy = policy.name();
         Some(finding(
             Severity::Warning,
             format!("{policy} evicts in database {number}, where {one} and {other} may both write"),

@@ -45,7 +45,8 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
 }
 
 fn disk(status: &Status) -> Option<Finding> {
-    let (id, disk) = (status.id, &status.disk);
+    let id = status.id;
+    let disk = &status.disk;
     if let Some(damage) = &disk.damage {
         let meaning = "there is one durable copy fewer until the node repairs it from memory";
         let advice = "corruption tends to recur: plan to replace the disk";
@@ -87,8 +88,11 @@ fn space(status: &Status) -> Option<Finding> {
     let needed = 2 * status.snapshot_bytes + status.log_bytes + MIN_FREE_BYTES;
     let reserve = status.gauge(gauge::DISK_RESERVE_BYTES).unwrap_or(0);
     let needed = needed.max(reserve.saturating_add(reserve / 2));
+
     (free < needed && status.disk.no_space.is_none()).then(|| {
-        let (id, free, needed) = (status.id, size(free), size(needed));
+        let id = status.id;
+        let free = size(free);
+        let needed = size(needed);
         finding(
             Severity::Warning,
             format!("node {id} is low on disk space: {free}"),
@@ -101,7 +105,8 @@ fn space(status: &Status) -> Option<Finding> {
 fn slow(status: &Status) -> Option<Finding> {
     let sync = status.stages.iter().find(|stage| stage.name == "sync")?;
     (sync.count > 0 && sync.p99_ns >= SLOW_SYNC_NS).then(|| {
-        let (id, ms) = (status.id, sync.p99_ns / 1_000_000);
+        let id = status.id;
+        let ms = sync.p99_ns / 1_000_000;
         let meaning = match status.role {
             RoleName::Leader => "it is the leader, so writes may be slow",
             _ => "writes wait for it whenever a faster node fails",
@@ -124,7 +129,8 @@ fn applied_entries(status: &Status) -> u64 {
 fn behind(status: &Status, applied: u64) -> Option<Finding> {
     let missing = applied.saturating_sub(applied_entries(status));
     (missing >= LAG_WARNING_ENTRIES).then(|| {
-        let (id, uptime) = (status.id, duration(status.uptime_ms));
+        let id = status.id;
+        let uptime = duration(status.uptime_ms);
         finding(
             Severity::Warning,
             format!("node {id} is {missing} entries behind, {uptime} after its start"),

@@ -105,7 +105,8 @@ fn loss(report: &Report, is_voter: bool) -> (Severity, String) {
 }
 
 fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
-    let (reason, address) = (node.answer.as_ref().err()?, &node.address);
+    let reason = node.answer.as_ref().err()?;
+    let address = &node.address;
     // A node without data has no users, so it may refuse the login. Its peers have reported it.
     if node.id.is_some_and(|id| report.is_lost(id)) {
         return None;

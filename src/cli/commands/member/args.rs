@@ -48,7 +48,8 @@ const SUBCOMMANDS: &[&str] = &["list", "add", "promote", "demote", "remove", "re
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
     let word = arguments.required("the subcommand")?;
-    let (learner, force) = (arguments.flag("--learner"), arguments.flag("--force"));
+    let learner = arguments.flag("--learner");
+    let force = arguments.flag("--force");
     let node = arguments.operand();
     if learner && *word != *b"add" {
         return Err("--learner is for add only".into());

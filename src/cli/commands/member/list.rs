@@ -131,7 +131,8 @@ impl Listing {
 
     /// Describes the membership change in progress, if any.
     fn state(&self) -> String {
-        let (index, report) = (self.report.configuration.index, &self.report);
+        let index = self.report.configuration.index;
+        let report = &self.report;
         let configuration = self.configuration();
         let what = if configuration.is_empty() {
             "this node does not know the members yet: it is waiting to join".into()
@@ -166,7 +167,8 @@ impl Listing {
     fn majority(&self) -> String {
         let voter_sets = self.voter_sets();
         let set = |set: &VoterSet, when: &str| {
-            let (voters, quorum) = (set.voters, set.voters / 2 + 1);
+            let voters = set.voters;
+            let quorum = set.voters / 2 + 1;
             if self.is_of_leader() {
                 format!("{} of {voters} voters{when} answer, a quorum needs {quorum}", set.live)
             } else {
@@ -262,7 +264,8 @@ impl Listing {
 
     /// The whole report as JSON, for programs.
     pub fn json(&self) -> Value {
-        let (report, configuration) = (&self.report, self.configuration());
+        let report = &self.report;
+        let configuration = self.configuration();
         let voter_sets: Vec<_> = self.voter_sets().iter().map(|set| set.voters / 2 + 1).collect();
         json!({
             "node": report.id,

@@ -49,7 +49,8 @@ pub fn change(
     let mut changed = submit(clerk, change, force)?;
 
     let bar = progress_bar("{spinner} {msg}, {elapsed}");
-    let (mut deadline, mut last_measure) = (Instant::now() + timeout, None);
+    let mut deadline = Instant::now() + timeout;
+    let mut last_measure = None;
     let longest = MAX_POLL_INTERVAL.min(timeout / 50);
     let mut pause = longest / 20;
 
@@ -116,7 +117,8 @@ fn submit(clerk: &Clerk, change: &ChangeRequest, force: bool) -> Result<MembersC
         }
         Error::Unknown { asked, waited } => {
             let asked: Vec<_> = asked.iter().map(ToString::to_string).collect();
-            let (waited, asked) = (waited.as_secs_f64(), asked.join("; "));
+            let waited = waited.as_secs_f64();
+            let asked = asked.join("; ");
             let what = format!("outcome unknown: no confirmation within {waited:.1} s ({asked})");
             unfinished(exit::UNKNOWN, what)
         }

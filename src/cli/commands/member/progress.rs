@@ -152,7 +152,8 @@ fn catching_up(
     member: &Member,
     known: Option<&MemberReport>,
 ) -> ChangeState {
-    let (id, address) = (member.id, &member.address);
+    let id = member.id;
+    let address = &member.address;
     let Some(known) = known else {
         let why = match report.leader {
             Some(leader) => format!("leader {leader} reports no progress for it"),

@@ -91,7 +91,8 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         b"add" => UserCommand::Add { name: known()?, grants: granted, proof },
         b"passwd" => UserCommand::Password { name, proof },
         b"grant" | b"revoke" => {
-            let (name, grant) = (known()?, grant(right, arguments.operand())?);
+            let name = known()?;
+            let grant = grant(right, arguments.operand())?;
             UserCommand::Change(match &*word {
                 b"grant" => Change::Grant { name, grant },
                 _ => Change::Revoke { name, grant },
@@ -99,7 +100,8 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         }
         b"remove" => UserCommand::Change(Change::Remove { name: known()? }),
         other => {
-            let (other, words) = (lexer::word(other), SUBCOMMANDS.join(", "));
+            let other = lexer::word(other);
+            let words = SUBCOMMANDS.join(", ");
             return Err(format!("user has no subcommand {other}; expected one of {words}"));
         }
     }))
@@ -109,7 +111,8 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
 fn options(arguments: &mut Arguments) -> Vec<Grant> {
     let mut all = Vec::new();
     if arguments.flag("--admin") {
-        let (right, prefix) = (Right::Admin, Bytes::new());
+        let right = Right::Admin;
+        let prefix = Bytes::new();
         all.push(Grant { right, prefix });
     }
     if arguments.flag("--backup") {
@@ -149,7 +152,8 @@ fn grant(right: Option<Bytes>, prefix: Option<Bytes>) -> Result<Grant, String> {
         (b"read", _) => Right::Read,
         (b"write", _) => Right::Write,
         (other, _) => {
-            let (other, rights) = (lexer::word(other), RIGHTS.join(", "));
+            let other = lexer::word(other);
+            let rights = RIGHTS.join(", ");
             return Err(format!("unknown permission {other}; expected one of {rights}"));
         }
     };

@@ -92,7 +92,8 @@ impl Forms for Rights {
 
     fn json(&self) -> Value {
         let right = |grant: &Grant, database: Option<u8>| {
-            let (right, prefix) = (grant.right_name(), text(&grant.prefix));
+            let right = grant.right_name();
+            let prefix = text(&grant.prefix);
             match (grant.right, database) {
                 (Right::Admin, _) => json!({"right": right}),
                 (_, None) => json!({"right": right, "prefix": prefix}),

@@ -34,8 +34,8 @@ pub struct ReadAhead {
 
 impl ReadAhead {
     pub fn start(watcher: Watcher) -> io::Result<Self> {
-        let ((sender, changes), (taken, sizes)) =
-            (bounded(MAX_REVISIONS), bounded(MAX_REVISIONS + 2));
+        let (sender, changes) = bounded(MAX_REVISIONS);
+        let (taken, sizes) = bounded(MAX_REVISIONS + 2);
         let read_ahead = Self { changes, taken, is_idle: Arc::default(), stop: watcher.stopper() };
 
         let is_idle = read_ahead.is_idle.clone();
