@@ -7,8 +7,10 @@ use parking_lot::Mutex;
 
 use crate::users::Principal;
 
-/// Limits of the cursor cache: key bytes and entries.
-const MAX_CURSORS: (usize, usize) = (4 << 20, 16 << 10);
+/// How many cursors are cached.
+const MAX_CURSORS: usize = 16 << 10;
+/// The total length of their keys.
+const MAX_KEY_BYTES: usize = 4 << 20;
 
 /// A cursor, with who got it for which database. Other users may not be allowed to see its key.
 type Issued = (Principal, u8, Bytes);
@@ -35,7 +37,7 @@ impl Cursors {
             None => state.order.push_back(cursor),
         }
 
-        while state.bytes > MAX_CURSORS.0 || state.order.len() > MAX_CURSORS.1 {
+        while state.bytes > MAX_KEY_BYTES || state.order.len() > MAX_CURSORS {
             let forgotten = state.order.pop_front().and_then(|oldest| state.keys.remove(&oldest));
             state.bytes -= forgotten.map_or(0, |key| key.len());
         }
@@ -64,6 +66,6 @@ mod tests {
         }
         assert_eq!(cursors.key(&of(1, 0)), "");
         let state = cursors.0.lock();
-        assert_eq!((state.bytes, state.keys.len(), state.order.len()), (MAX_CURSORS.0, 64, 64));
+        assert_eq!((state.bytes, state.keys.len(), state.order.len()), (MAX_KEY_BYTES, 64, 64));
     }
 }

@@ -97,7 +97,8 @@ impl Users {
         &mut self,
         index: UserId,
         principal: Principal,
-        (database, change): (u8, &Change),
+        database: u8,
+        change: &Change,
     ) -> Result<(), String> {
         self.allow_all(principal)?;
         change.check_in(database)?;

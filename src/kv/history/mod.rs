@@ -174,8 +174,10 @@ impl History {
     /// Records that a key has a new value. `unshared` is `None` if it replaces the previous one.
     pub fn set(
         &mut self,
-        (revision, key): (Revision, &[u8]),
-        (value, previous): (&Value, Option<&Value>),
+        revision: Revision,
+        key: &[u8],
+        value: &Value,
+        previous: Option<&Value>,
         unshared: Option<Unshared>,
     ) {
         if let Batch::Heavy(changes) = &mut self.batch {

@@ -69,7 +69,8 @@ struct Lookup {
 impl Events {
     pub(in crate::kv) fn new(
         last: Revision,
-        (offset, offset_since): (u64, u64),
+        offset: u64,
+        offset_since: u64,
         details: Option<&Details>,
         users: &Users,
         feed: &Feed,

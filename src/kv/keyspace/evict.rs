@@ -161,7 +161,8 @@ fn evictable_by_policy(keyspace: &Keyspace, store: &Store) -> usize {
 pub(in crate::kv) fn make_room(
     keyspace: &mut Keyspace,
     at: At,
-    (share, quota): (Share, u64),
+    share: Share,
+    quota: u64,
     write: &Write,
 ) -> bool {
     let growth = keyspace.usage_in(share).saturating_sub(write.usage_before);

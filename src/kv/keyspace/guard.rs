@@ -69,8 +69,7 @@ impl Guard {
             return refusal(keyspace);
         }
         let write = Write::new(self.usage_before, &keyspace.db0.notices);
-        if !evict::make_room(keyspace, at, (self.share, quota), &write) || budget::check().is_err()
-        {
+        if !evict::make_room(keyspace, at, self.share, quota, &write) || budget::check().is_err() {
             return refusal(keyspace);
         }
 

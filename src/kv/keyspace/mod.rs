@@ -176,7 +176,8 @@ impl Keyspace {
     /// Whether a key may have been deleted after `revision`, or if it `exists`, given another TTL.
     pub fn has_unstamped_change(
         &self,
-        (database, key): (u8, &[u8]),
+        database: u8,
+        key: &[u8],
         exists: bool,
         revision: Revision,
     ) -> bool {

@@ -651,7 +651,7 @@ impl Context<'_> {
             result
         };
 
-        self.writing(key)?.update(at, (key, kind), event, change).ok_or(WRONG_TYPE)?
+        self.writing(key)?.update(at, key, kind, event, change).ok_or(WRONG_TYPE)?
     }
 
     /// Stores the result of a command such as `SUNIONSTORE`, and replies with its length.

@@ -395,13 +395,19 @@ impl<'a> Executor<'a> {
         // Earlier versions overlook a key that was written and has expired, but is still stored.
         let counts_stamp = is_live || self.cx.version >= cluster_version::DATABASES;
 
-        let name = (watched.database, watched.key);
+        let database = watched.database;
+        let key = watched.key;
         // The answer would tell when a key was changed.
-        let allowed = self.cx.allow_in([Some(name.0)], Right::Read, Range::one(name.1));
+        let allowed = self.cx.allow_in([Some(database)], Right::Read, Range::one(key));
         allowed.is_err()
             || is_modified && counts_stamp
             || !is_live && watched.left_ms.is_some()
-            || self.cx.keyspace.has_unstamped_change(name, value.is_some(), watched.revision)
+            || self.cx.keyspace.has_unstamped_change(
+                database,
+                key,
+                value.is_some(),
+                watched.revision,
+            )
     }
 
     fn pipeline(&mut self, job: &mut Job<&[u8]>) -> End {

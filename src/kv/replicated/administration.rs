@@ -47,7 +47,7 @@ impl Kv {
             let before = self.users.clone();
             let result = before.allow_all(principal).map(|()| match &op {
                 DatabaseOp::ChangeUsers(change) => {
-                    self.users.change_in(at.index, principal, (database, change))
+                    self.users.change_in(at.index, principal, database, change)
                 }
                 DatabaseOp::SetQuota { quota, policy } => {
                     let policy = policy.and_then(Policy::from_number);

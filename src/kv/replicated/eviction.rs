@@ -48,7 +48,7 @@ impl Kv {
         for share in Vec::from_iter(self.keyspace.shares()) {
             if let Some(quota) = self.keyspace.quota_of(share, self.quota_bytes()) {
                 let step = Write::step(self.keyspace.usage_in(share), at);
-                evict::make_room(&mut self.keyspace, at, (share, quota), &step);
+                evict::make_room(&mut self.keyspace, at, share, quota, &step);
                 self.keyspace.db0.trim(&self.limits);
             }
         }

@@ -98,7 +98,7 @@ impl Kv {
         if let Some((share, target)) = self.cache_above_threshold() {
             // The excess counts as the step's growth, so that steps keep up with fast writers.
             let step = Write::step(target, at);
-            evict::make_room(&mut self.keyspace, at, (share, target), &step);
+            evict::make_room(&mut self.keyspace, at, share, target, &step);
             self.keyspace.db0.trim(&self.limits);
         }
     }

@@ -623,7 +623,8 @@ impl StateMachine for Kv {
     fn events(&self) -> Events {
         Events::new(
             self.last.index,
-            (self.index_offset(), self.local.offset_since),
+            self.index_offset(),
+            self.local.offset_since,
             self.keyspace.db0.details(),
             &self.users,
             &self.local.feed,

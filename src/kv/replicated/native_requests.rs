@@ -159,8 +159,7 @@ impl Kv {
 
     /// Answers a transaction that only reads, or `None` if the answer would weigh more than `room`.
     fn read(&self, now_ms: u64, transaction: &Transaction, room: usize) -> Option<Reply> {
-        let room = (room, &self.limits);
-        self.keyspace.db0.read(self.last.index, now_ms, transaction, room)
+        self.keyspace.db0.read(self.last.index, now_ms, transaction, room, &self.limits)
     }
 }
 
@@ -309,8 +308,8 @@ impl<'a> LoggedUsers<'a> {
                 if users.allow_all(principal).is_ok() {
                     self.offset = command.last_revision(revision) - index;
                 }
-                if let Some(change) = command.user_change() {
-                    let _ = users.change_in(revision, principal, change);
+                if let Some((database, change)) = command.user_change() {
+                    let _ = users.change_in(revision, principal, database, change);
                 } else if let Administration::ChangeRoles(_, change) = &command {
                     let _ = users.change_roles(revision, principal, change);
                 }

@@ -88,7 +88,13 @@ impl Source {
 
 impl Kv {
     /// Stores a part of an upload. That is idempotent, so it needs no session.
-    fn store_part(&mut self, principal: Principal, name: Name, part: (usize, &[u8])) -> Reply {
+    fn store_part(
+        &mut self,
+        principal: Principal,
+        name: Name,
+        number: usize,
+        bytes: &[u8],
+    ) -> Reply {
         let room = self.budget().memory;
         let time_ms = self.last.time_ms;
         if self.version < BUDGET {
@@ -97,14 +103,14 @@ impl Kv {
         if let Err(why) = self.users.allow_any(principal) {
             return Reply::Denied(why);
         }
-        let stored = self.redis.uploads.add((principal.owner(), name), part, time_ms, room);
+        let stored = self.redis.uploads.add(principal.owner(), name, number, bytes, time_ms, room);
         stored.map_or_else(Reply::Refused, |()| Reply::Done)
     }
 
     pub(super) fn apply_redis(&mut self, at: At, entry: &Bytes, envelope: &Envelope) -> Reply {
         (self.local.redis_hook)(entry);
         if let Some(Upload::Part { name, number, bytes }) = Upload::open(envelope.body) {
-            return self.store_part(envelope.principal, name, (number, bytes));
+            return self.store_part(envelope.principal, name, number, bytes);
         }
 
         let memory = self.budget().memory;

@@ -30,7 +30,8 @@ impl Store {
     pub fn update<T>(
         &mut self,
         at: At,
-        (key, kind): (&[u8], Kind),
+        key: &[u8],
+        kind: Kind,
         event: &'static str,
         change: impl FnOnce(&mut Collection) -> T,
     ) -> Option<T> {

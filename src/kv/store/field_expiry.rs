@@ -46,7 +46,7 @@ impl Store {
     }
 
     fn remove_expired(&mut self, at: At, key: &[u8], remove: impl FnOnce(&mut Collection)) {
-        self.update(at, (key, Kind::Hash), EVENT, |hash| {
+        self.update(at, key, Kind::Hash, EVENT, |hash| {
             if hash.has_expired(at.time_ms) {
                 *hash = Collection::new(Kind::Hash);
                 hash.is_changed = true;

@@ -339,7 +339,7 @@ impl Store {
                 let unshared = unshared.filter(|_| new_placeholder.is_none());
                 let value = new_placeholder.as_ref().unwrap_or(&value);
                 let previous = old_placeholder.as_ref().or(previous);
-                details.history.set((at.index, name), (value, previous), unshared);
+                details.history.set(at.index, name, value, previous, unshared);
             }
         }
 

@@ -89,7 +89,8 @@ impl Store {
         last: Revision,
         now_ms: u64,
         transaction: &TransactionOf<B>,
-        (max_weight, limits): (usize, &Limits),
+        max_weight: usize,
+        limits: &Limits,
     ) -> Option<Reply> {
         if let Some(refusal) = self.refuse_transaction(transaction) {
             return Some(refusal);

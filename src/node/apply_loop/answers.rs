@@ -52,10 +52,14 @@ impl Answers {
         });
 
         if let Some(began) = began {
-            let moments = (began, executed, replied.unwrap_or(executed));
-            shared.slow_log.executed::<S>(moments, &self.asked);
+            shared.slow_log.executed::<S>(
+                began,
+                executed,
+                replied.unwrap_or(executed),
+                &self.asked,
+            );
             let asked = self.asked.iter().map(|(asked, _)| *asked);
-            shared.stages.executed((began, executed, replied), asked);
+            shared.stages.executed(began, executed, replied, asked);
         }
         self.asked.clear();
     }

@@ -21,9 +21,6 @@ pub(crate) struct SlowLog {
     last_write: Mutex<Option<(Instant, Duration)>>,
 }
 
-/// When a batch began, when it was applied, and when its replies were sent.
-pub(crate) type Moments = (Instant, Instant, Instant);
-
 impl SlowLog {
     pub fn new(limit: Option<Duration>) -> Self {
         Self { limit, last_write: Mutex::new(None) }
@@ -46,10 +43,16 @@ impl SlowLog {
         );
     }
 
-    /// These requests were executed and answered together.
-    pub fn executed<S: StateMachine>(&self, moments: Moments, asked: &[(RequestInfo, Bytes)]) {
+    /// Reports the slowest request of a batch, by the times at which the batch began, had been
+    /// executed, and had been answered.
+    pub fn executed<S: StateMachine>(
+        &self,
+        began: Instant,
+        executed: Instant,
+        replied: Instant,
+        asked: &[(RequestInfo, Bytes)],
+    ) {
         let Some(limit) = self.limit else { return };
-        let (began, executed, replied) = moments;
         let took = |(asked, _): &&(RequestInfo, Bytes)| replied.saturating_duration_since(asked.at);
         let slow = asked.iter().filter(|request| took(request) >= limit);
         let Some(slowest) = slow.clone().max_by_key(took) else {

@@ -148,7 +148,9 @@ impl Stages {
     /// Records a batch and its requests. `replied` is `None` if there were no replies to send.
     pub fn executed(
         &self,
-        (began, executed, replied): (Instant, Instant, Option<Instant>),
+        began: Instant,
+        executed: Instant,
+        replied: Option<Instant>,
         asked: impl Iterator<Item = RequestInfo>,
     ) {
         let mut execution = self.execution.lock();
@@ -243,7 +245,7 @@ mod tests {
             durable: us(130),
             entries: 3,
         });
-        stages.executed((us(140), us(145), None), std::iter::empty());
+        stages.executed(us(140), us(145), None, std::iter::empty());
         let rounded = |stage: Stage| (stage.name, stage.count, stage.max_ns / 1000);
         let shown: Vec<_> = stages.recent().into_iter().map(rounded).collect();
         let expected = [

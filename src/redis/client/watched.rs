@@ -8,8 +8,10 @@ use parking_lot::Mutex;
 
 use crate::kv::redis::request;
 
-/// How many keys a client can watch, and how many bytes of keys. `EXEC` checks each of them.
-pub const MAX_WATCHED: (usize, usize) = (250_000, 16 << 20);
+/// How many keys a client can watch. `EXEC` checks each of them.
+pub const MAX_WATCHED_KEYS: usize = 250_000;
+/// The total length of the keys that a client can watch.
+pub const MAX_WATCHED_BYTES: usize = 16 << 20;
 
 /// Shared with the thread that completes a `WATCH`.
 #[derive(Clone, Default)]

@@ -16,7 +16,7 @@ use crate::kv::{self, Digest, Reply, SessionId};
 use crate::redis::client::exec_reply::ExecReply;
 use crate::redis::client::queue::{MAX_QUEUE, Queue};
 use crate::redis::client::state::ClientState;
-use crate::redis::client::watched::{MAX_WATCHED, Watched, WatchedKeys};
+use crate::redis::client::watched::{MAX_WATCHED_BYTES, MAX_WATCHED_KEYS, Watched, WatchedKeys};
 use crate::redis::command::Command;
 use crate::redis::errors::{cluster_error, unexpected_reply};
 use crate::redis::pipeline::Part;
@@ -186,8 +186,10 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let database = client.info.database();
     let Some(keys) = unwatched(&watched.0.lock(), database, &args[1..]) else {
         client.watched.0.lock().is_broken = true;
-        let (keys, bytes) = MAX_WATCHED;
-        let error = format!("ERR a client can watch at most {keys} keys of {bytes} bytes together");
+        let error = format!(
+            "ERR a client can watch at most {MAX_WATCHED_KEYS} keys of {MAX_WATCHED_BYTES} bytes \
+             together"
+        );
         return Value::error(error).into();
     };
 
@@ -242,7 +244,7 @@ fn unwatched(watched: &WatchedKeys, database: u8, keys: &[Bytes]) -> Option<Vec<
         if !watched.keys.contains_key(&(database, key.clone())) && new.insert(&key[..]) {
             bytes += key.len();
         }
-        if watched.keys.len() + new.len() > MAX_WATCHED.0 || bytes > MAX_WATCHED.1 {
+        if watched.keys.len() + new.len() > MAX_WATCHED_KEYS || bytes > MAX_WATCHED_BYTES {
             return None;
         }
     }

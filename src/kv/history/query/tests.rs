@@ -11,7 +11,7 @@ fn events_of(history: History) -> Events {
     let last = history.last();
     Events {
         history: Some(history),
-        ..Events::new(last, (0, 0), None, &Users::default(), &Feed::default())
+        ..Events::new(last, 0, 0, None, &Users::default(), &Feed::default())
     }
 }
 

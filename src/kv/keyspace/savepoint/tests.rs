@@ -51,7 +51,7 @@ fn make(keyspace: &mut Keyspace, at: At, (kind, database, key, argument): Change
         4 => _ = store.remove(at, &key, Now::Deleted),
         5 => _ = store.set_until(at, &key, until),
         6 | 7 => {
-            store.update(at, (&key, Kind::List), "push", |list| {
+            store.update(at, &key, Kind::List, "push", |list| {
                 list.splice(0..0, Some(&[argument; 30]));
             });
         }
@@ -63,8 +63,8 @@ fn make(keyspace: &mut Keyspace, at: At, (kind, database, key, argument): Change
         10 => keyspace.swap(at, [[1, 2], [2, 3], [3, 1]][usize::from(database)]),
         _ => {
             let usage = keyspace.usage();
-            let limit = (Share::Shared, usage.saturating_sub(argument.into()));
-            evict::make_room(keyspace, at, limit, &Write::step(usage, at));
+            let quota = usage.saturating_sub(argument.into());
+            evict::make_room(keyspace, at, Share::Shared, quota, &Write::step(usage, at));
         }
     }
     keyspace.take_notices(&mut Vec::new());

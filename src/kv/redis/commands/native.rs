@@ -113,9 +113,7 @@ fn read(cx: &mut Context, words: Words) -> Outcome {
             keys.refuse_key(key).or_else(|| keys.get_within(key, room).map(Reply::Value))
         }
         Query::Scan(scan) => keys.scan_within(scan, limits, room).map(Reply::Page),
-        Query::Transact(transaction) => {
-            keys.read(at.index, at.time_ms, transaction, (room, limits))
-        }
+        Query::Transact(transaction) => keys.read(at.index, at.time_ms, transaction, room, limits),
         Query::Size => Some(Reply::Size { keys: keys.len() as u64, bytes: keys.bytes() }),
         Query::Leases { .. } | Query::LeaseKeys { .. } => return Err(refusal(NO_LEASES)),
         Query::Users => return Err(refusal(NO_KEYS)),

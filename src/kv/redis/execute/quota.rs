@@ -99,8 +99,7 @@ impl Executor<'_> {
         }
 
         let write = evict::Write::new(before.usage, &self.notices[self.notices_before..]);
-        let limit = (before.share, quota);
-        let may_stay = evict::make_room(self.cx.keyspace, self.cx.at, limit, &write);
+        let may_stay = evict::make_room(self.cx.keyspace, self.cx.at, before.share, quota, &write);
         self.take_notices();
         may_stay
     }

@@ -58,8 +58,10 @@ impl Uploads {
     /// Stores a part. A repeated part is ignored. `room` limits all uploads together.
     pub fn add(
         &mut self,
-        (owner, name): (UserId, Name),
-        (number, bytes): (usize, &[u8]),
+        owner: UserId,
+        name: Name,
+        number: usize,
+        bytes: &[u8],
         time_ms: u64,
         room: u64,
     ) -> Result<(), String> {
@@ -163,7 +165,7 @@ mod tests {
         let mut begin = |owner, id, parts: usize| {
             let (len, checksum) = (parts * PART, 0);
             let name = Name { id, len, checksum };
-            uploads.add((owner, name), (0, b""), 0, 64 * PART as u64)
+            uploads.add(owner, name, 0, b"", 0, 64 * PART as u64)
         };
         assert!(begin(7, 1, 64).is_err());
         assert_eq!(begin(7, 1, 32), Ok(()));

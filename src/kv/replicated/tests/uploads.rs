@@ -123,7 +123,7 @@ fn a_part_must_have_exactly_its_length() {
 fn uploads_may_fill_their_room_and_each_counts_as_at_least_one_part() {
     let room = 4 * PART as u64;
     for (owner, parts) in [(0, 4), (7, 2)] {
-        let begin = |all: &mut Uploads, name| all.add((owner, name), (0, b""), 0, room);
+        let begin = |all: &mut Uploads, name| all.add(owner, name, 0, b"", 0, room);
         let all = &mut Uploads::default();
         let too_large = begin(all, name(0, parts * PART + 1));
         assert!(too_large.unwrap_err().contains("exceeds the budget"));
