@@ -248,7 +248,7 @@ fn issue(caller: Caller, user: &User, users: &Users, password: &str) {
         Err(status) => caller.sink.finish(status),
     };
 
-    if node.level < cluster_version::DATABASES {
+    if node.level < cluster_version::V7_DATABASES {
         return respond(sealed::seal(user, password, expires_s).ok_or(status::AUTH_FAILED));
     }
 

@@ -50,7 +50,7 @@ fn send<M: Message>(
     answer: impl FnOnce(Header, Reply) -> Result<M, Status> + Send + 'static,
 ) -> Started {
     let (node, header) = cluster::look(&caller);
-    if node.level < cluster_version::DATABASES {
+    if node.level < cluster_version::V7_DATABASES {
         return Err(refused("users and roles need cluster version 7 here: use kvcli user"));
     }
 
@@ -78,7 +78,7 @@ fn change(caller: Caller, change: RoleChange) -> Started {
 
     change.check().map_err(invalid)?;
     if !change.user().is_none_or(is_plain_name)
-        && cluster::look(&caller).0.level < cluster_version::ISOLATION
+        && cluster::look(&caller).0.level < cluster_version::V8_ISOLATION
     {
         return Err(refused("this name needs cluster version 8: upgrade all nodes"));
     }

@@ -70,11 +70,6 @@ pub(crate) use api::numbers::SessionSeq;
 pub use api::scan::{Item, Page, Scan};
 pub(crate) use data::digest::Digest;
 pub use history::query::Events;
-pub(crate) use policy::cluster_version::BUDGET as EVICTION_VERSION;
-#[cfg(feature = "cli")]
-pub(crate) use policy::cluster_version::{
-    DATABASES as DATABASES_VERSION, ISOLATION as ISOLATION_VERSION,
-};
 #[cfg(feature = "cli")]
 pub(crate) use policy::limits::MAX_STRING;
 pub use policy::limits::{Limits, LimitsError, MAX_MESSAGE};

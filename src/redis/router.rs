@@ -477,12 +477,12 @@ impl Router {
         };
         let now = self.forwarder.now();
         !tasks.iter().any(needs_entry)
-            && self.version.had_reached(cluster_version::ISOLATION, &self.context, now)
+            && self.version.had_reached(cluster_version::V8_ISOLATION, &self.context, now)
     }
 
     fn can_read_locally(&self) -> bool {
         self.forwarder.node().is_some()
-            && self.version.has_reached(cluster_version::DATABASES, &self.context)
+            && self.version.has_reached(cluster_version::V7_DATABASES, &self.context)
     }
 
     /// The forwarder gives up a whole batch when one of its clients has left, so this runs the

@@ -122,7 +122,7 @@ impl Usage {
 
     fn of_database(report: &Report, number: u8) -> Option<Self> {
         let status = report.most_applied()?;
-        if status.level < cluster_version::DATABASES {
+        if status.level < cluster_version::V7_DATABASES {
             return Self::of_status(status);
         }
 

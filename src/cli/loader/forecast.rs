@@ -10,9 +10,10 @@ use crate::cli::output::format::size;
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::collection::Collection;
 use crate::kv::keyspace::eviction::{Policy, Scope};
+use crate::kv::policy::cluster_version::{V7_DATABASES, V8_ISOLATION};
 use crate::kv::{
-    DATABASES_VERSION, DEADLINE_OVERHEAD, ISOLATION_VERSION, KEY_OVERHEAD, Life, Limits,
-    OVER_QUOTA, SHORT_KEY_OVERHEAD, SHORT_VALUE, Transaction, name_overhead, string_overhead,
+    DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, Limits, OVER_QUOTA, SHORT_KEY_OVERHEAD, SHORT_VALUE,
+    Transaction, name_overhead, string_overhead,
 };
 use crate::resp::Value;
 use crate::users::DATABASES;
@@ -306,10 +307,10 @@ impl<'a> Forecast<'a> {
     }
 
     pub fn add(&mut self, key: Key, mut footprint: Footprint) -> Result<(), Failure> {
-        if footprint.is_short_string && self.cluster_version >= Some(DATABASES_VERSION) {
+        if footprint.is_short_string && self.cluster_version >= Some(V7_DATABASES) {
             footprint.bytes -= KEY_OVERHEAD - SHORT_KEY_OVERHEAD;
         }
-        if self.cluster_version.is_some_and(|version| version < ISOLATION_VERSION) {
+        if self.cluster_version.is_some_and(|version| version < V8_ISOLATION) {
             footprint.bytes -= footprint.overhead;
         }
 
@@ -481,7 +482,7 @@ mod tests {
             run(&clerk, &format!("SET k {} PX 9", "v".repeat(len)));
             let new = Footprint::of_string(&key("k"), len, Life::For(9));
             for keeps_existing in [false, true] {
-                let mut forecast = Forecast::new(&clerk, Some(ISOLATION_VERSION));
+                let mut forecast = Forecast::new(&clerk, Some(V8_ISOLATION));
                 forecast.keeps_existing = keeps_existing;
                 for database in [0, 0, 1] {
                     forecast.add(Key { database, ..key("k") }, new).unwrap();

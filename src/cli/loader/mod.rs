@@ -29,7 +29,7 @@ const BATCH_BYTES: usize = 256 << 10;
 const BATCH_JOBS: usize = 1000;
 
 /// The first cluster version with TTLs of hash fields.
-pub const FIELD_TTL_VERSION: u32 = cluster_version::BUDGET;
+pub const FIELD_TTL_VERSION: u32 = cluster_version::V6_BUDGET;
 
 const CANCELLED: Error = Error::Cancelled { maybe_executed: false };
 

@@ -24,7 +24,7 @@ use crate::kv::redis::state::libraries::{Libraries, Library};
 use crate::resp;
 
 /// The first cluster version with function libraries.
-const CLUSTER_VERSION: u32 = cluster_version::BUDGET;
+const CLUSTER_VERSION: u32 = cluster_version::V6_BUDGET;
 /// A library that is too complex also times out, and each attempt delays all scripts for a second.
 const MAX_RETRIES: u32 = 10;
 

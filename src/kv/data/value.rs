@@ -27,14 +27,14 @@ use crate::kv::data::key::Key;
 use crate::kv::data::rope::{CHUNK, Rope};
 use crate::kv::data::stamp::Stamp;
 use crate::kv::policy::budget;
-use crate::kv::policy::cluster_version::ISOLATION;
+use crate::kv::policy::cluster_version::V8_ISOLATION;
 use crate::kv::policy::quota::{SHORT_VALUE, string_overhead};
 
 /// A shorter value is copied when a part of it is overwritten. That is as fast as copying a page,
 /// and saves the memory of a rope.
 fn min_paged(version: u32) -> usize {
     match version {
-        ..ISOLATION => MIN_MARKED,
+        ..V8_ISOLATION => MIN_MARKED,
         _ => 2 * CHUNK,
     }
 }
@@ -781,7 +781,7 @@ mod tests {
                 (prop::option::weighted(0.7, 0..32 * CHUNK), 1..3 * CHUNK, any::<u8>()),
                 1..20,
             ),
-            version in ISOLATION - 1..=ISOLATION,
+            version in V8_ISOLATION - 1..=V8_ISOLATION,
         ) {
             let (mut value, mut model) = (whole(b"abc"), b"abc".to_vec());
             for (offset, len, seed) in edits {

@@ -13,7 +13,7 @@ use crate::kv::data::stamp::Revision;
 use crate::kv::data::tree::Tree;
 use crate::kv::data::value::Value;
 use crate::kv::policy::budget;
-use crate::kv::policy::cluster_version::CORRECTIONS;
+use crate::kv::policy::cluster_version::V9_CORRECTIONS;
 
 /// The bytes charged for a [`Change`], besides its key and its copied value. Its record in the
 /// history is no larger, and replaces it.
@@ -95,7 +95,7 @@ impl Coalesced {
         }
 
         let (is_indexed, overhead) = match (self.version, &now) {
-            (..CORRECTIONS, _) => (true, V8_OVERHEAD + key.len()),
+            (..V9_CORRECTIONS, _) => (true, V8_OVERHEAD + key.len()),
             (_, State::Value(_)) => (true, CHANGE_OVERHEAD + INDEX_OVERHEAD),
             _ => (false, CHANGE_OVERHEAD),
         };
@@ -181,13 +181,13 @@ mod tests {
             };
             (0..).take_while(delete).count()
         };
-        assert_eq!([8, CORRECTIONS].map(fitting), [2788, 7489]);
+        assert_eq!([8, V9_CORRECTIONS].map(fitting), [2788, 7489]);
     }
 
     #[test]
     fn unindexed_deletions_give_the_same_events_and_never_cost_more() {
         for seed in 0..100 {
-            let [old, new] = [8, CORRECTIONS].map(|version| run(version, seed, 2 + 3 * seed));
+            let [old, new] = [8, V9_CORRECTIONS].map(|version| run(version, seed, 2 + 3 * seed));
             assert_eq!(old.0, new.0, "the events differ, seed {seed}");
             assert!(new.1 <= old.1, "seed {seed}");
         }

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use crate::kv::policy::cluster_version::CORRECTIONS;
+use crate::kv::policy::cluster_version::V9_CORRECTIONS;
 use crate::machine::At;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,7 +47,7 @@ impl Clock {
     /// takes over a microsecond, so cluster time catches up while the scripts run.
     fn range(&self, at: At, version: u32) -> Option<Range<u64>> {
         let start = self.unix_ms(at)? * 1000;
-        let span_us = if version < CORRECTIONS { 1000 } else { 1_000_000 };
+        let span_us = if version < V9_CORRECTIONS { 1000 } else { 1_000_000 };
         Some(start..start + span_us)
     }
 

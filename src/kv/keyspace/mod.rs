@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use super::Revision;
 use super::history::feed::{Effect, Notices};
-use super::policy::cluster_version::ISOLATION;
+use super::policy::cluster_version::V8_ISOLATION;
 use super::policy::limits::Limits;
 use super::redis::state::libraries::Libraries;
 use super::store::defragment::Cursor;
@@ -155,7 +155,7 @@ impl Keyspace {
     /// Runs the leader's expiry command. Writes wait for it, so from cluster version 8 the
     /// databases share half a step. The rest is for leases, so that no lock waits for a cache.
     pub fn run_expiry_step(&mut self, at: At, limits: &Limits) {
-        if self.db0.version < ISOLATION {
+        if self.db0.version < V8_ISOLATION {
             return self.expire(at, EXPIRED_AT_ONCE, limits);
         }
 

@@ -1,39 +1,39 @@
 //! Cluster versions (*levels* in the API): which commands all replicas can execute.
 
 /// Keys and values, as in 0.1.0.
-pub(in crate::kv) const PLAIN: u32 = 1;
+pub(in crate::kv) const V1_PLAIN: u32 = 1;
 
 /// Also versions, transactions, expiry, leases and the latest changes.
-pub(in crate::kv) const DETAILED: u32 = 2;
+pub(in crate::kv) const V2_DETAILED: u32 = 2;
 
 /// Also forks and checkpoints.
-pub(in crate::kv) const MAINTENANCE: u32 = 3;
+pub(in crate::kv) const V3_MAINTENANCE: u32 = 3;
 
 /// Also the quota. Keys and leases expire in the order of their deadlines, and at the pace of
 /// writes.
-pub(in crate::kv) const QUOTA: u32 = 4;
+pub(in crate::kv) const V4_QUOTA: u32 = 4;
 
 /// Also Redis requests, with collections and databases.
-pub(crate) const REDIS: u32 = 5;
+pub(crate) const V5_REDIS: u32 = 5;
 
 /// Also the [budget](crate::kv::policy::budget) of work and memory, the commands marked `SINCE_V6`,
-/// the backup permission, and [etcd requests](crate::kv::etcd).
-pub(crate) const BUDGET: u32 = 6;
+/// eviction, the backup permission, and [etcd requests](crate::kv::etcd).
+pub(crate) const V6_BUDGET: u32 = 6;
 
 /// Also [grants and quotas of single databases](crate::kv::api::administration), compactions per
 /// user, keys for tokens, an exact `WATCH`, renewals of leases during a script, and a larger
 /// automatic quota.
-pub(crate) const DATABASES: u32 = 7;
+pub(crate) const V7_DATABASES: u32 = 7;
 
 /// Also keeps applications apart: in their quotas, their channels and their use of the history.
-pub(crate) const ISOLATION: u32 = 8;
+pub(crate) const V8_ISOLATION: u32 = 8;
 
 /// Also corrects results of Redis commands: `RESTORE` takes payloads of newer servers, scripts that
 /// write get distinct times, and mass deletions need less memory.
-pub(crate) const CORRECTIONS: u32 = 9;
+pub(crate) const V9_CORRECTIONS: u32 = 9;
 
 /// The highest cluster version that this release supports.
-pub(in crate::kv) const NEWEST: u32 = CORRECTIONS;
+pub(in crate::kv) const NEWEST: u32 = V9_CORRECTIONS;
 
 /// The variant number of [`CommandOf::Execute`](crate::kv::CommandOf::Execute).
 pub(in crate::kv) const EXECUTE: u32 = 3;

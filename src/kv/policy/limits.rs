@@ -163,7 +163,7 @@ impl Limits {
     /// values keeps that limit.
     pub(crate) fn max_string_bytes(&self, version: u32, memory: u64) -> usize {
         let is_lowered = self.max_value_bytes < Self::default().max_value_bytes;
-        if is_lowered || version < cluster_version::DATABASES {
+        if is_lowered || version < cluster_version::V7_DATABASES {
             return self.max_value_bytes;
         }
         (memory / 2).clamp(self.max_value_bytes as u64, MAX_STRING as u64) as usize

@@ -33,7 +33,7 @@ const LONG_NAME_OVERHEAD: u64 = 32;
 /// What a key with a short value adds to the usage, besides its name and value.
 pub(in crate::kv) fn least_overhead(version: u32) -> u64 {
     match version {
-        ..cluster_version::DATABASES => KEY_OVERHEAD,
+        ..cluster_version::V7_DATABASES => KEY_OVERHEAD,
         _ => SHORT_KEY_OVERHEAD,
     }
 }
@@ -87,7 +87,7 @@ impl QuotaState {
         let memory = self.memory?;
         let history = limits.history_bytes as u64;
         Some(match version {
-            ..cluster_version::DATABASES => replicated::quota_before_v7(memory, history),
+            ..cluster_version::V7_DATABASES => replicated::quota_before_v7(memory, history),
             _ => replicated::quota(memory, history),
         })
     }
@@ -97,7 +97,7 @@ impl QuotaState {
     /// store, would not fit into the memory.
     pub fn reply_bytes(&self, limits: &Limits) -> Option<u64> {
         let least = limits.max_session_reply_bytes.saturating_mul(2);
-        Some((self.bytes(limits, cluster_version::BUDGET)? / 2).max(least))
+        Some((self.bytes(limits, cluster_version::V6_BUDGET)? / 2).max(least))
     }
 }
 

@@ -1,7 +1,8 @@
 //! Finds the cluster version that a command needs.
 
 use super::cluster_version::{
-    BUDGET, DATABASES, DETAILED, EXECUTE, ISOLATION, MAINTENANCE, NEWEST, PLAIN, QUOTA, REDIS,
+    EXECUTE, NEWEST, V1_PLAIN, V2_DETAILED, V3_MAINTENANCE, V4_QUOTA, V5_REDIS, V6_BUDGET,
+    V7_DATABASES, V8_ISOLATION,
 };
 use crate::kv::api::administration::{self, Administration};
 use crate::kv::api::command::{CommandOf, OpOf};
@@ -19,8 +20,8 @@ use crate::wire::codec;
 pub(in crate::kv) fn of(command: &[u8]) -> u32 {
     match Principal::read(command) {
         Ok((Principal::Nobody, command)) => of_anonymous(command),
-        Ok((_, command)) => of_anonymous(command).max(DETAILED),
-        Err(_) => DETAILED,
+        Ok((_, command)) => of_anonymous(command).max(V2_DETAILED),
+        Err(_) => V2_DETAILED,
     }
 }
 
@@ -31,41 +32,41 @@ fn of_anonymous(command: &[u8]) -> u32 {
 
     let first = codec::decode_prefix::<u32>(command);
     match first {
-        Ok(variant) if variant < EXECUTE => PLAIN,
+        Ok(variant) if variant < EXECUTE => V1_PLAIN,
         Ok(EXECUTE) => {
             // The session and two numbers stand between the two variants.
             let head = codec::decode_prefix::<(u32, u64, u64, u64, u32)>(command);
             match head {
-                Ok((.., op)) if op <= CAS => PLAIN,
+                Ok((.., op)) if op <= CAS => V1_PLAIN,
                 Ok((.., CHANGE_USERS)) => of_user_change(command),
-                _ => DETAILED,
+                _ => V2_DETAILED,
             }
         }
         Ok(RAISE) => codec::decode_prefix::<(u32, u32)>(command).map_or(NEWEST, |(_, level)| level),
         Ok(variant) if variant == u32::from(request::PREFIX) => match Envelope::open(command) {
-            Some(envelope) if envelope.traits.are(SINCE_V7) => DATABASES,
+            Some(envelope) if envelope.traits.are(SINCE_V7) => V7_DATABASES,
             Some(envelope) if envelope.traits.is_costly() || envelope.traits.are(SINCE_V6) => {
-                BUDGET
+                V6_BUDGET
             }
-            _ => REDIS,
+            _ => V5_REDIS,
         },
-        Ok(variant) if variant == u32::from(request::EVALUATED) => DATABASES,
-        Ok(variant) if variant == u32::from(request::SOLE) => ISOLATION,
+        Ok(variant) if variant == u32::from(request::EVALUATED) => V7_DATABASES,
+        Ok(variant) if variant == u32::from(request::SOLE) => V8_ISOLATION,
         Ok(variant) if variant == u32::from(administration::PREFIX) => of_administration(command),
-        Ok(variant) if variant == u32::from(etcd::request::PREFIX) => BUDGET,
-        Ok(variant) if variant == u32::from(read_sample::PREFIX) => BUDGET,
+        Ok(variant) if variant == u32::from(etcd::request::PREFIX) => V6_BUDGET,
+        Ok(variant) if variant == u32::from(read_sample::PREFIX) => V6_BUDGET,
         Ok(variant) if variant == u32::from(maintenance::PREFIX) => {
             match Maintenance::decode(command) {
-                Some((_, Maintenance::Quota(_) | Maintenance::MemoryLimit { .. })) => QUOTA,
-                Some((_, Maintenance::Clock { .. } | Maintenance::HistorySize { .. })) => BUDGET,
+                Some((_, Maintenance::Quota(_) | Maintenance::MemoryLimit { .. })) => V4_QUOTA,
+                Some((_, Maintenance::Clock { .. } | Maintenance::HistorySize { .. })) => V6_BUDGET,
                 Some((
                     _,
                     Maintenance::ShortFork { .. }
                     | Maintenance::ReleaseHistory
                     | Maintenance::Restore { .. },
-                )) => DATABASES,
-                Some((_, Maintenance::EvictionThreshold { .. })) => ISOLATION,
-                _ => MAINTENANCE,
+                )) => V7_DATABASES,
+                Some((_, Maintenance::EvictionThreshold { .. })) => V8_ISOLATION,
+                _ => V3_MAINTENANCE,
             }
         }
         _ => of_user_change(command),
@@ -74,17 +75,17 @@ fn of_anonymous(command: &[u8]) -> u32 {
 
 fn of_user_change(command: &[u8]) -> u32 {
     match CommandOf::decode(command) {
-        Ok(CommandOf::Begin { name, .. }) if !is_plain_name(&name) => ISOLATION,
+        Ok(CommandOf::Begin { name, .. }) if !is_plain_name(&name) => V8_ISOLATION,
         Ok(CommandOf::Execute { op: OpOf::ChangeUsers(change), .. }) => {
             if !is_plain_name(change.name()) {
-                ISOLATION
+                V8_ISOLATION
             } else if change.names_backup() {
-                BUDGET
+                V6_BUDGET
             } else {
-                DETAILED
+                V2_DETAILED
             }
         }
-        _ => DETAILED,
+        _ => V2_DETAILED,
     }
 }
 
@@ -92,7 +93,7 @@ fn of_administration(command: &[u8]) -> u32 {
     /// An import names no user, and decoding would copy it.
     const IMPORT: u8 = 3;
     if command.get(1) == Some(&IMPORT) {
-        return DATABASES;
+        return V7_DATABASES;
     }
 
     let decoded = Administration::decode(command);
@@ -100,7 +101,7 @@ fn of_administration(command: &[u8]) -> u32 {
         Administration::ChangeRoles(_, change) => change.user(),
         other => other.user_change().map(|(_, change)| change.name()),
     });
-    if name.is_none_or(is_plain_name) { DATABASES } else { ISOLATION }
+    if name.is_none_or(is_plain_name) { V7_DATABASES } else { V8_ISOLATION }
 }
 
 #[cfg(test)]
@@ -116,7 +117,9 @@ mod tests {
     #[test]
     fn the_backup_permission_needs_cluster_version_6() {
         let (right, prefix) = (Right::Admin, "".into());
-        for (grant, version) in [(Grant::backup(), BUDGET), (Grant { right, prefix }, DETAILED)] {
+        for (grant, version) in
+            [(Grant::backup(), V6_BUDGET), (Grant { right, prefix }, V2_DETAILED)]
+        {
             let add = Change::Add {
                 name: "ann".into(),
                 password: String::new(),
@@ -148,13 +151,13 @@ mod tests {
             Op::Delete { key: key() },
             Op::Cas { key: key(), expected: None, value: value() },
         ] {
-            assert_eq!(of(execute(op)), PLAIN);
+            assert_eq!(of(execute(op)), V1_PLAIN);
         }
-        assert_eq!(of(Command::OpenSession), PLAIN);
-        assert_eq!(of(Command::CloseSession { session: 1 }), PLAIN);
-        assert_eq!(of(Command::KeepAlive { session: 1, lowest_unanswered: 1 }), PLAIN);
-        assert_eq!(of(execute(Op::Transact(Transaction::default()))), DETAILED);
-        assert_eq!(of(Command::Expire), DETAILED);
+        assert_eq!(of(Command::OpenSession), V1_PLAIN);
+        assert_eq!(of(Command::CloseSession { session: 1 }), V1_PLAIN);
+        assert_eq!(of(Command::KeepAlive { session: 1, lowest_unanswered: 1 }), V1_PLAIN);
+        assert_eq!(of(execute(Op::Transact(Transaction::default()))), V2_DETAILED);
+        assert_eq!(of(Command::Expire), V2_DETAILED);
         assert_eq!(of(Command::Raise { level: 2 }), 2);
     }
 }

@@ -620,7 +620,7 @@ impl Context<'_> {
     }
 
     pub fn is_v7_or_newer(&self) -> bool {
-        self.version >= cluster_version::DATABASES
+        self.version >= cluster_version::V7_DATABASES
     }
 
     /// Whether sets of integers and stream entries get their compact forms.

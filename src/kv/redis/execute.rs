@@ -232,7 +232,7 @@ impl<'a> Executor<'a> {
         self.notices.reserve(self.cx.source.len().min(BUFFER * 16));
         let pace = self.expire(is_evaluated);
         // The caller then advances the clock and trims the history after the request.
-        let is_deferred = is_evaluated && self.cx.version >= cluster_version::ISOLATION;
+        let is_deferred = is_evaluated && self.cx.version >= cluster_version::V8_ISOLATION;
         if !is_deferred {
             self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);
         }
@@ -269,7 +269,7 @@ impl<'a> Executor<'a> {
         let replaced: usize = scripts.flat_map(|call| &call.words).map(|word| word.len()).sum();
         let room = room.saturating_sub(self.cx.source.len() - replaced + 1024);
 
-        if self.cx.version < cluster_version::ISOLATION {
+        if self.cx.version < cluster_version::V8_ISOLATION {
             self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);
         }
 
@@ -300,7 +300,7 @@ impl<'a> Executor<'a> {
     /// Grows with each change of a key. From cluster version 8 it also grows with each new
     /// database, which even a write that changes no key creates.
     pub(super) fn changes(&self) -> usize {
-        if self.cx.version < cluster_version::ISOLATION {
+        if self.cx.version < cluster_version::V8_ISOLATION {
             return self.notices.len();
         }
         self.notices.len() + self.cx.keyspace.others.len()
@@ -393,7 +393,7 @@ impl<'a> Executor<'a> {
         let is_modified = stamp.is_some_and(|stamp| stamp.modified > watched.revision);
         let is_live = value.is_some_and(|value| !matches!(self.cx.is_live(value), Ok(false)));
         // Earlier versions overlook a key that was written and has expired, but is still stored.
-        let counts_stamp = is_live || self.cx.version >= cluster_version::DATABASES;
+        let counts_stamp = is_live || self.cx.version >= cluster_version::V7_DATABASES;
 
         let database = watched.database;
         let key = watched.key;
@@ -564,7 +564,7 @@ impl<'a> Executor<'a> {
 
     fn begin_unit(&mut self, is_budgeted: bool, only_database: Option<u8>) -> Running {
         let mut budget = self.budget.filter(|_| is_budgeted);
-        if self.cx.version >= cluster_version::DATABASES {
+        if self.cx.version >= cluster_version::V7_DATABASES {
             self.cx.keyspace.db0.begin();
         }
 
@@ -613,7 +613,7 @@ impl<'a> Executor<'a> {
     /// Call once a unit's savepoint has ended. The savepoint holds the old values, so the history's
     /// copies of a large deletion would double their memory.
     fn settle_history(&mut self) {
-        if self.cx.version >= cluster_version::DATABASES {
+        if self.cx.version >= cluster_version::V7_DATABASES {
             let history = &mut self.cx.keyspace.db0.details_mut().history;
             history.settle(self.cx.at.index);
             // The history keeps a whole revision whatever its weight, so a heavy one must end.
@@ -661,7 +661,7 @@ impl<'a> Executor<'a> {
     /// Advances the clock after a script that has written, so that the next script gets a later
     /// `TIME`. The clock is replicated state, so the leader must then log the request.
     fn end_script(&mut self, writes: &[u8]) {
-        if self.cx.version >= cluster_version::CORRECTIONS && !writes.is_empty() {
+        if self.cx.version >= cluster_version::V9_CORRECTIONS && !writes.is_empty() {
             self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);
             self.are_changes_noticed = false;
         }

@@ -6,7 +6,7 @@ use super::context::{Context, Outcome};
 use super::execute::has_notices;
 use super::request::Call;
 use super::table;
-use crate::kv::policy::cluster_version::ISOLATION;
+use crate::kv::policy::cluster_version::V8_ISOLATION;
 use crate::lua;
 use crate::resp::Value;
 
@@ -122,7 +122,7 @@ pub(super) fn without_missing_keys<'a>(
 
 /// Whether the result proves that a write which caused no notice has changed nothing.
 pub(super) fn reports_no_change(cx: &Context, call: &Call<&[u8]>, result: &Outcome) -> bool {
-    if cx.version < ISOLATION {
+    if cx.version < V8_ISOLATION {
         return matches!(result, Ok(Value::Int(0))) && is_one_of(call, &REMOVALS);
     }
 

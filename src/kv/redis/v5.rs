@@ -17,7 +17,7 @@ pub(super) const MAX_NOTICES: usize = 64 << 20;
 impl Context<'_> {
     /// Whether a command must do and reply exactly what it did in 0.3.0.
     pub fn is_v5_or_older(&self) -> bool {
-        self.version < cluster_version::BUDGET
+        self.version < cluster_version::V6_BUDGET
     }
 
     /// Counts elements, or 64 bytes as one.

@@ -18,7 +18,7 @@ impl Kv {
         principal: Principal,
         command: Administration,
     ) -> Reply {
-        if self.version < cluster_version::DATABASES {
+        if self.version < cluster_version::V7_DATABASES {
             return Reply::NotYet;
         }
 

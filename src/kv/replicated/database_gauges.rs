@@ -47,7 +47,7 @@ impl Kv {
     pub(super) fn add_database_gauges(&self, gauges: &mut Vec<(&'static str, u64)>) {
         let limit_ms = self.local.script_time_limit.map_or(0, |limit| limit.as_millis() as u64);
         gauges.push(("script_time_limit_ms", limit_ms));
-        if self.version < cluster_version::REDIS {
+        if self.version < cluster_version::V5_REDIS {
             // Alerts need these metrics at every cluster version.
             return gauges.extend([("evicted_keys", 0), ("evictable_percent", 0)]);
         }
@@ -68,7 +68,7 @@ impl Kv {
             gauges.push((&names(*number).expiring_keys, with_ttl as u64));
             has_several = true;
         }
-        if has_several && self.version >= cluster_version::DATABASES {
+        if has_several && self.version >= cluster_version::V7_DATABASES {
             self.add_usage_gauges(gauges);
         }
     }
@@ -105,7 +105,7 @@ impl Kv {
 
     /// The expired keys, the last write, and each database's mean TTL at the last command.
     pub(super) fn database_counters(&self) -> Vec<(&'static str, u64)> {
-        if self.version < cluster_version::REDIS {
+        if self.version < cluster_version::V5_REDIS {
             return Vec::new();
         }
         let ttls = self.keyspace.all().filter_map(|store| {

@@ -48,8 +48,8 @@ impl Kv {
     pub(super) fn apply_etcd(&mut self, at: At, envelope: &Envelope) -> Reply {
         let quota = self.quota_bytes();
         let budget = self.budget();
-        let is_v7_or_newer = self.version >= cluster_version::DATABASES;
-        let allows_large = self.version >= cluster_version::ISOLATION;
+        let is_v7_or_newer = self.version >= cluster_version::V7_DATABASES;
+        let allows_large = self.version >= cluster_version::V8_ISOLATION;
         let is_renewal = is_v7_or_newer && envelope.renews();
         let Some(state) = &mut self.etcd else {
             return Reply::NotYet;

@@ -17,7 +17,7 @@ use super::redis_requests::{Source, response};
 use crate::kv::api::logged::Logged;
 use crate::kv::history::feed::Feed;
 use crate::kv::policy::budget;
-use crate::kv::policy::cluster_version::{BUDGET, DATABASES, ISOLATION, REDIS};
+use crate::kv::policy::cluster_version::{V5_REDIS, V6_BUDGET, V7_DATABASES, V8_ISOLATION};
 use crate::kv::redis::execute::{Executor, MAX_RESPONSE, Run, Setting};
 use crate::kv::redis::request::{Body, Envelope, Job, Request, Traits};
 use crate::kv::redis::response::{unexecuted, with_revision};
@@ -55,14 +55,14 @@ impl Kv {
         let envelope = Envelope::open(entry).filter(|envelope| envelope.traits.are(SCRIPT))?;
         (self.local.redis_hook)(entry);
 
-        let mut copy = (self.version >= REDIS).then(|| self.clone())?;
+        let mut copy = (self.version >= V5_REDIS).then(|| self.clone())?;
         let at = copy.advance(at);
         let source = Source::take(&mut copy.redis, entry, &envelope)?;
         let input = Input {
             at,
             envelope: &envelope,
             source: &source,
-            may_split: may_split && self.version >= BUDGET,
+            may_split: may_split && self.version >= V6_BUDGET,
         };
         if source.upload.is_some() && !input.may_split {
             return None;
@@ -73,7 +73,7 @@ impl Kv {
         let mut is_costly = false;
         if self.admits(&input) {
             is_costly = copy.run_scripts(&input, &mut request).is_costly;
-        } else if self.version >= DATABASES {
+        } else if self.version >= V7_DATABASES {
             // A renewal that is logged first can make the session admit the request after all. Its
             // sender then finds that no command has run, and sends them again.
             request.jobs.fill_with(Job::empty);
@@ -90,7 +90,7 @@ impl Kv {
     /// that would not be executed. The caller then evaluates the request on a copy.
     fn evaluate_in_place(&mut self, at: At, entry: &Bytes, options: Options) -> Option<Evaluation> {
         let envelope = Envelope::open(entry).filter(|envelope| envelope.traits.are(SCRIPT))?;
-        if self.version < ISOLATION || Upload::open(envelope.body).is_some() {
+        if self.version < V8_ISOLATION || Upload::open(envelope.body).is_some() {
             return None;
         }
 
@@ -210,7 +210,7 @@ impl Kv {
         let numbers = input.envelope.numbers;
         let command = |body: Vec<u8>| {
             input.envelope.principal.with_header(&match self.version {
-                DATABASES.. => numbers.evaluated(input.at.time_ms, &body),
+                V7_DATABASES.. => numbers.evaluated(input.at.time_ms, &body),
                 _ => numbers.command(&body),
             })
         };

@@ -42,7 +42,7 @@ impl Kv {
 
     /// Evicts some keys of each share that is above its quota, for example a lowered one.
     pub(super) fn evict_excess(&mut self, at: At) {
-        if self.version < cluster_version::REDIS {
+        if self.version < cluster_version::V5_REDIS {
             return;
         }
         for share in Vec::from_iter(self.keyspace.shares()) {
@@ -55,7 +55,7 @@ impl Kv {
     }
 
     pub(super) fn apply_reads(&mut self, at: At, command: &Bytes, reads: &[Read]) -> Reply {
-        if self.version < cluster_version::REDIS {
+        if self.version < cluster_version::V5_REDIS {
             return Reply::NotYet;
         }
 

@@ -39,7 +39,7 @@ impl Kv {
         if principal != Principal::Node {
             return Reply::Denied("only a node can report its memory".into());
         }
-        if self.version < cluster_version::ISOLATION {
+        if self.version < cluster_version::V8_ISOLATION {
             return Reply::NotYet;
         }
 
@@ -111,7 +111,7 @@ impl Kv {
             quota: threshold.and_then(|_| self.quota_bytes()),
             is_evicting: threshold
                 .is_some_and(|threshold| self.keyspace.usage() / 33 > threshold / 32),
-            can_shrink: self.version >= cluster_version::ISOLATION
+            can_shrink: self.version >= cluster_version::V8_ISOLATION
                 && self.shrinkable_caches().next().is_some(),
             raise,
             lower,

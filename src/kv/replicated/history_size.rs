@@ -28,7 +28,7 @@ impl Kv {
         if principal != Principal::Node {
             return Reply::Denied("only a node can report a lack of space".into());
         }
-        if self.version < cluster_version::DATABASES {
+        if self.version < cluster_version::V7_DATABASES {
             return Reply::NotYet;
         }
         self.keyspace.db0.details_mut().history.release(self.limits.history_bytes);
@@ -72,7 +72,7 @@ impl Kv {
 
     /// Lets the history grow or shrink before a command of this many bytes.
     pub(super) fn size_history(&mut self, command_bytes: usize) {
-        if self.version >= cluster_version::DATABASES {
+        if self.version >= cluster_version::V7_DATABASES {
             let size = self.limits.history_bytes;
             let spare = self.spare_for_history();
             let history = &mut self.keyspace.db0.details_mut().history;
@@ -90,7 +90,7 @@ impl Kv {
 
     /// Notes a write of a native or an etcd client.
     pub(super) fn extend_history(&mut self) {
-        if self.version >= cluster_version::DATABASES {
+        if self.version >= cluster_version::V7_DATABASES {
             self.keyspace.db0.details_mut().history.extend_retention();
         }
     }

@@ -75,7 +75,7 @@ impl Kv {
 
     pub(super) fn first_revision(&self, principal: Principal) -> Reply {
         let details = self.keyspace.db0.details();
-        let details = details.filter(|_| self.version >= cluster_version::DATABASES);
+        let details = details.filter(|_| self.version >= cluster_version::V7_DATABASES);
         match (self.users.allow_all(principal), details) {
             (Err(why), _) => Reply::Denied(why),
             (_, None) => Reply::NotYet,

@@ -17,27 +17,27 @@ use crate::users::Principal;
 impl Kv {
     pub(super) fn raise_to(&mut self, level: u32) -> Reply {
         self.version = self.version.max(level);
-        if level >= cluster_version::ISOLATION {
+        if level >= cluster_version::V8_ISOLATION {
             self.users.raise_to_v8();
         }
-        if level >= cluster_version::DETAILED {
+        if level >= cluster_version::V2_DETAILED {
             self.keyspace.db0.raise(self.last);
         }
 
-        if level >= cluster_version::MAINTENANCE {
+        if level >= cluster_version::V3_MAINTENANCE {
             let state = self.maintenance.get_or_insert(MaintenanceState {
                 checkpoint_ms: self.last.time_ms,
                 ..MaintenanceState::default()
             });
-            if level >= cluster_version::QUOTA {
+            if level >= cluster_version::V4_QUOTA {
                 state.quota.get_or_insert_default();
             }
         }
-        if level >= cluster_version::BUDGET {
+        if level >= cluster_version::V6_BUDGET {
             self.etcd.get_or_insert(etcd::State::new(self.last.index));
         }
 
-        if level >= cluster_version::DATABASES {
+        if level >= cluster_version::V7_DATABASES {
             self.keyspace.raise(self.version);
             let is_forked = self.index_offset() > 0;
             let etcd_since = self.etcd.map_or(0, |state| state.since);
@@ -46,7 +46,7 @@ impl Kv {
             // No change has a revision before the history's first, so none of them can be missed.
             let is_whole = known == details.since && !is_forked;
             details.history.raise(self.last.time_ms, if is_whole { 0 } else { known });
-            if level >= cluster_version::ISOLATION {
+            if level >= cluster_version::V8_ISOLATION {
                 details.history.require_earning(self.last.time_ms, self.limits.history_bytes);
             }
         }
@@ -68,7 +68,7 @@ impl Kv {
 
     /// Divides the cluster's quota again if it has changed.
     fn follow_quota(&mut self) {
-        if self.version >= cluster_version::ISOLATION {
+        if self.version >= cluster_version::V8_ISOLATION {
             let bytes = self.base_quota(&self.limits);
             self.keyspace.follow_base_quota(bytes);
         }
@@ -86,7 +86,7 @@ impl Kv {
                 Reply::Denied("only a node can start a new history".into())
             }
             Maintenance::ShortFork { .. } | Maintenance::Restore { .. }
-                if self.version < cluster_version::DATABASES =>
+                if self.version < cluster_version::V7_DATABASES =>
             {
                 Reply::NotYet
             }
@@ -199,7 +199,7 @@ impl Kv {
         if principal != Principal::Node {
             return Reply::Denied("only a node can set the clock".into());
         }
-        if self.version < cluster_version::BUDGET {
+        if self.version < cluster_version::V6_BUDGET {
             return Reply::NotYet;
         }
         self.keyspace.clock.set(offset_ms, may_go_back);

@@ -148,7 +148,7 @@ impl Kv {
         Self {
             default_history_bytes: limits.history_bytes,
             limits,
-            version: cluster_version::PLAIN,
+            version: cluster_version::V1_PLAIN,
             keyspace: Keyspace::default(),
             users: Users::default(),
             sessions: Sessions::default(),
@@ -275,7 +275,7 @@ impl Kv {
 
     /// The budget of logged commands; `None` below cluster version 6.
     fn logged_budget(&self) -> Option<Budget> {
-        (self.version >= cluster_version::BUDGET).then(|| self.budget())
+        (self.version >= cluster_version::V6_BUDGET).then(|| self.budget())
     }
 
     /// Called before each command is applied: records its revision and cluster time, and removes a
@@ -352,7 +352,7 @@ impl StateMachine for Kv {
 
         if let Logged::Redis(envelope) = &logged
             && envelope.evaluated_ms.is_some()
-            && self.version >= cluster_version::ISOLATION
+            && self.version >= cluster_version::V8_ISOLATION
         {
             self.begin_evaluated(at.time_ms);
             let reply = self.apply_redis(at, command, envelope);
@@ -372,7 +372,7 @@ impl StateMachine for Kv {
             Logged::Reads(reads) => return self.apply_reads(at, command, &reads),
         };
 
-        if self.version >= cluster_version::REDIS {
+        if self.version >= cluster_version::V5_REDIS {
             self.keyspace.take_notices(&mut self.local.notices);
         } else {
             self.keyspace.db0.move_notices(&mut self.local.notices);
@@ -412,7 +412,7 @@ impl StateMachine for Kv {
     }
 
     fn commutes_with_evaluation(command: &[u8], level: u32) -> bool {
-        level >= cluster_version::DATABASES && renewals::only_renews(command, level)
+        level >= cluster_version::V7_DATABASES && renewals::only_renews(command, level)
     }
 
     fn early_replies(&self) -> Option<EarlyReplies<Reply>> {
@@ -449,7 +449,7 @@ impl StateMachine for Kv {
 
         // A key's overhead in memory exceeds its overhead in a snapshot.
         let redis = match self.version {
-            ..cluster_version::REDIS => 0,
+            ..cluster_version::V5_REDIS => 0,
             _ => self.redis.encoded_size(&self.keyspace) + self.redis.uploads.reserved(),
         };
         let snapshot_bytes =
@@ -463,10 +463,10 @@ impl StateMachine for Kv {
             speculation: Some(Factory(Speculative::of)),
             smallest_memory_limit: self.quota().and_then(|quota| quota.memory),
             unix_offset_ms: self.keyspace.clock.offset_ms,
-            user_commands: (self.version >= cluster_version::BUDGET)
+            user_commands: (self.version >= cluster_version::V6_BUDGET)
                 .then_some(Decoder(user_command)),
             // Eviction ranks keys by the reads that the leader sees.
-            allows_follower_reads: self.version >= cluster_version::BUDGET
+            allows_follower_reads: self.version >= cluster_version::V6_BUDGET
                 && self.keyspace.evictions().all(|eviction| eviction.sample.is_none()),
             // The history keeps the values of a large deletion until a later write. If the node
             // counted those bytes near its limit, it would refuse the write that frees them.
@@ -514,7 +514,7 @@ impl StateMachine for Kv {
         };
 
         let fork = match self.version {
-            cluster_version::DATABASES.. => Maintenance::ShortFork { unix_ms },
+            cluster_version::V7_DATABASES.. => Maintenance::ShortFork { unix_ms },
             _ => Maintenance::Fork { unix_ms },
         };
         (last_fork <= after).then(|| Principal::Node.with_header(&fork.to_bytes()))
@@ -684,7 +684,7 @@ impl StateMachine for Kv {
         self.sessions = Sessions::default();
         self.local.checkpoint = None;
         self.maintenance = None;
-        self.version = cluster_version::PLAIN;
+        self.version = cluster_version::V1_PLAIN;
         self.last.index = 0;
     }
 
@@ -711,7 +711,7 @@ impl StateMachine for Kv {
         }
 
         self.keyspace.db0.digest(&mut digest);
-        if self.version >= cluster_version::REDIS {
+        if self.version >= cluster_version::V5_REDIS {
             self.redis.digest(&self.keyspace, self.version, &mut digest);
         }
         if let Some((etcd, details)) = self.etcd.zip(self.keyspace.db0.details()) {
@@ -722,7 +722,7 @@ impl StateMachine for Kv {
             digest.bytes(&codec::to_bytes(&self.users.iter().collect::<Vec<_>>()));
         }
 
-        if self.version >= cluster_version::DATABASES {
+        if self.version >= cluster_version::V7_DATABASES {
             digest.bytes(&self.snapshot().encode_of_users());
             self.keyspace.numbers_since_v7().for_each(|number| digest.number(number));
         }
@@ -759,12 +759,12 @@ impl StateMachine for Kv {
             ("memory_limit_bytes", self.local.memory_limit.unwrap_or(0)),
         ];
 
-        if self.version >= cluster_version::DATABASES {
+        if self.version >= cluster_version::V7_DATABASES {
             let offset = self.maintenance.map_or(0, MaintenanceState::offset_of_forks);
             gauges.push(("fork_offset", offset));
         }
         let threshold = self.eviction_threshold().unwrap_or(0);
-        if self.version >= cluster_version::ISOLATION {
+        if self.version >= cluster_version::V8_ISOLATION {
             gauges.push(("eviction_threshold_bytes", threshold));
         }
 

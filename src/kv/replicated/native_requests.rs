@@ -54,7 +54,7 @@ impl Kv {
                 let bounds = Bounds { version: self.version, limits, quota, budget };
                 let audited = &mut self.local.audited;
                 let is_renewal =
-                    self.version >= cluster_version::DATABASES && renewals::is_renewal(&op);
+                    self.version >= cluster_version::V7_DATABASES && renewals::is_renewal(&op);
                 let execute = || {
                     let before = audit::is_audited(&op).then(|| (op.clone(), users.clone()));
                     let reply = execute(keyspace, users, at, principal, command, op, bounds);
@@ -90,7 +90,7 @@ impl Kv {
     }
 
     fn expire(&mut self, at: At) -> Reply {
-        if self.version >= cluster_version::QUOTA {
+        if self.version >= cluster_version::V4_QUOTA {
             self.keyspace.run_expiry_step(at, &self.limits);
         } else {
             self.keyspace.db0.expire_keys_first(at, &self.limits);
@@ -208,13 +208,13 @@ fn execute(
         },
         (Ok(()), op) => {
             let only_renews =
-                bounds.version >= cluster_version::DATABASES && renewals::is_renewal(&op);
+                bounds.version >= cluster_version::V7_DATABASES && renewals::is_renewal(&op);
             if quota.is_some() && !only_renews {
                 keyspace.db0.keep_pace(at, &op, limits);
             }
 
             let may_add = || {
-                op.may_grow() || bounds.version >= cluster_version::ISOLATION && op.sets_expiry()
+                op.may_grow() || bounds.version >= cluster_version::V8_ISOLATION && op.sets_expiry()
             };
             let growth = || may_add().then(|| most_growth(command, &op, limits));
             let mut guard = Guard::new(
@@ -316,7 +316,7 @@ impl<'a> LoggedUsers<'a> {
             }
 
             let _ = match self.kv.limits.admit(command) {
-                Ok((_, CommandOf::Raise { level })) if level >= cluster_version::ISOLATION => {
+                Ok((_, CommandOf::Raise { level })) if level >= cluster_version::V8_ISOLATION => {
                     users.raise_to_v8();
                     Ok(())
                 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Kv;
 use crate::kv::api::command::Reply;
 use crate::kv::history::feed::Feed;
-use crate::kv::policy::cluster_version::{BUDGET, DATABASES, REDIS};
+use crate::kv::policy::cluster_version::{V5_REDIS, V6_BUDGET, V7_DATABASES};
 use crate::kv::policy::limits::check_seq;
 use crate::kv::redis::execute::reading::Read;
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
@@ -80,7 +80,8 @@ impl Source {
         }
         let body = Body::open_uploaded(&self.bytes, memory).ok_or(MALFORMED)?;
         // A replica of an earlier release does not know the newer commands, and gives this refusal.
-        let traits = body.traits().filter(|traits| version >= DATABASES || !traits.are(SINCE_V7));
+        let traits =
+            body.traits().filter(|traits| version >= V7_DATABASES || !traits.are(SINCE_V7));
         let traits = execution_traits(traits.ok_or(TOO_MANY_WORDS)?);
         (traits == envelope.traits).then_some(body).ok_or(MALFORMED)
     }
@@ -97,7 +98,7 @@ impl Kv {
     ) -> Reply {
         let room = self.budget().memory;
         let time_ms = self.last.time_ms;
-        if self.version < BUDGET {
+        if self.version < V6_BUDGET {
             return Reply::NotYet;
         }
         if let Err(why) = self.users.allow_any(principal) {
@@ -116,7 +117,7 @@ impl Kv {
         let memory = self.budget().memory;
         let quota = self.quota_bytes();
         let budget = self.logged_budget();
-        if self.version < envelope.evaluated_ms.map_or(REDIS, |_| DATABASES) {
+        if self.version < envelope.evaluated_ms.map_or(V5_REDIS, |_| V7_DATABASES) {
             return Reply::NotYet;
         }
 
@@ -180,7 +181,7 @@ impl Kv {
         let Some(body) = Body::open(body).filter(is_query) else {
             return Some(Reply::Refused(MALFORMED.into()));
         };
-        if self.version < REDIS {
+        if self.version < V5_REDIS {
             return Some(Reply::Refused(NOT_UPGRADED.into()));
         }
         if let Err(why) = self.users.allow_any(principal) {
@@ -228,7 +229,7 @@ impl Kv {
         let Some(body) = Body::open_uploaded(body, budget.memory).filter(is_query) else {
             return refusal(format!("ERR {TOO_MANY_WORDS}"));
         };
-        if self.version < REDIS {
+        if self.version < V5_REDIS {
             return refusal(format!("ERR {NOT_UPGRADED}"));
         }
         if let Err(why) = self.users.allow_any(principal) {

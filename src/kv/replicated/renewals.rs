@@ -12,7 +12,7 @@ use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Reply};
 use crate::kv::api::logged::Logged;
 use crate::kv::api::transaction::StepOf;
-use crate::kv::policy::cluster_version::{DATABASES, ISOLATION};
+use crate::kv::policy::cluster_version::{V7_DATABASES, V8_ISOLATION};
 use crate::kv::redis::upload::Upload;
 use crate::machine::At;
 use crate::users::Principal;
@@ -24,7 +24,7 @@ const MAX_NATIVE: usize = 4096;
 pub(super) fn only_renews(command: &[u8], version: u32) -> bool {
     match Logged::open(command) {
         Logged::Etcd(envelope) => envelope.renews(),
-        Logged::Administration(_, Administration::AddTokenKey(_)) => version >= ISOLATION,
+        Logged::Administration(_, Administration::AddTokenKey(_)) => version >= V8_ISOLATION,
         Logged::Native if command.len() <= MAX_NATIVE => {
             match Principal::read(command).map(|(_, body)| CommandOf::decode(body)) {
                 Ok(Ok(CommandOf::OpenSession | CommandOf::KeepAlive { .. })) => true,
@@ -88,7 +88,7 @@ impl Kv {
     /// The revision and the time for a read that counts overdue keys as missing.
     pub(super) fn settled(&self) -> At {
         match self.version {
-            DATABASES.. => At { time_ms: self.keyspace.settled_ms, ..self.last },
+            V7_DATABASES.. => At { time_ms: self.keyspace.settled_ms, ..self.last },
             _ => self.last,
         }
     }

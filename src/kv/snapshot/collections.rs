@@ -47,13 +47,13 @@ impl Writer<'_> {
         }
         self.bytes(&[0])?;
 
-        if state.version >= cluster_version::BUDGET {
+        if state.version >= cluster_version::V6_BUDGET {
             self.bytes(&state.keyspace.clock.encode())?;
         }
         let rest = state.redis.encode(&state.keyspace, state.version);
         self.u64(rest.len() as u64)?;
         self.bytes(&rest)?;
-        if state.version >= cluster_version::BUDGET {
+        if state.version >= cluster_version::V6_BUDGET {
             self.uploads(&state.redis.uploads)?;
             for number in state.keyspace.eviction.numbers() {
                 self.u64(number)?;

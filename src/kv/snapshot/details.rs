@@ -135,7 +135,7 @@ impl Reader<'_> {
         let mut details = self.details(last, have_owners)?;
         let since = details.ordered_since;
         let first = details.first_stamp();
-        let most = max_lease_keys(self.cluster_version >= cluster_version::DATABASES);
+        let most = max_lease_keys(self.cluster_version >= cluster_version::V7_DATABASES);
 
         let deadlines = &mut details.deadlines;
         let mut expiring = Vec::new();
@@ -188,7 +188,7 @@ impl Reader<'_> {
 
     /// Only database 0 has a history, and comes first.
     fn has_shared_history(&self) -> bool {
-        self.cluster_version >= cluster_version::DATABASES && self.database == 0
+        self.cluster_version >= cluster_version::V7_DATABASES && self.database == 0
     }
 
     /// Without the store, the history is only checked and skipped.

@@ -17,7 +17,7 @@ use std::io;
 use super::{Reader, Snapshot, WITH_CORRECTIONS, WITH_ISOLATION, Writer, invalid, unknown_version};
 use crate::kv::history::earned::{Earned, MAX_CLOSED, Period};
 use crate::kv::keyspace::division::Division;
-use crate::kv::policy::cluster_version::{CORRECTIONS, ISOLATION};
+use crate::kv::policy::cluster_version::{V8_ISOLATION, V9_CORRECTIONS};
 use crate::machine::At;
 use crate::wire::codec::extension;
 
@@ -54,7 +54,8 @@ impl Writer<'_> {
         let threshold = state.maintenance.and_then(|maintenance| maintenance.eviction_threshold);
         let earned =
             state.keyspace.db0.details().and_then(|details| details.history.earned.as_ref());
-        let version = if state.version < CORRECTIONS { WITH_ISOLATION } else { WITH_CORRECTIONS };
+        let version =
+            if state.version < V9_CORRECTIONS { WITH_ISOLATION } else { WITH_CORRECTIONS };
         let numbers = [version as u64, threshold.unwrap_or(0)]
             .into_iter()
             .chain(state.keyspace.division.iter().flat_map(Division::numbers))
@@ -79,8 +80,8 @@ impl Reader<'_> {
         let version = next()?;
         let extension = Extension {
             cluster_version: match usize::try_from(version) {
-                Ok(WITH_ISOLATION) => ISOLATION,
-                Ok(WITH_CORRECTIONS) => CORRECTIONS,
+                Ok(WITH_ISOLATION) => V8_ISOLATION,
+                Ok(WITH_CORRECTIONS) => V9_CORRECTIONS,
                 _ => return Err(unknown_version(version)),
             },
             eviction_threshold: Some(next()?).filter(|bytes| *bytes != 0),

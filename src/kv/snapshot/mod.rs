@@ -162,7 +162,7 @@ pub struct Snapshot {
 impl Snapshot {
     /// Whether replicas compare this state by XXH3 instead of SHA-256.
     pub(crate) fn has_xxh3_digest(&self) -> bool {
-        self.version >= cluster_version::ISOLATION
+        self.version >= cluster_version::V8_ISOLATION
     }
 
     pub(super) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
@@ -219,7 +219,7 @@ impl Snapshot {
             compactions: Default::default(),
         };
 
-        if state.version >= cluster_version::DATABASES {
+        if state.version >= cluster_version::V7_DATABASES {
             input.databases(&mut state)?;
             if input.unix_offset_ms != state.keyspace.clock.offset_ms {
                 return Err(invalid("it has two offsets of the Unix clock"));
@@ -240,18 +240,18 @@ struct Writer<'a>(BufWriter<&'a mut dyn Write>);
 
 impl Writer<'_> {
     fn state(&mut self, state: &Snapshot) -> io::Result<()> {
-        if state.version >= cluster_version::ISOLATION {
+        if state.version >= cluster_version::V8_ISOLATION {
             self.extension(state)?;
         }
         self.bytes(&MAGIC)?;
 
         if let Some(maintenance) = state.maintenance {
             self.u32(match state.version {
-                ..cluster_version::QUOTA => WITH_MAINTENANCE,
-                cluster_version::QUOTA => WITH_QUOTA,
-                cluster_version::REDIS => WITH_REDIS,
-                cluster_version::BUDGET => WITH_BUDGET,
-                cluster_version::DATABASES.. => WITH_DATABASES,
+                ..cluster_version::V4_QUOTA => WITH_MAINTENANCE,
+                cluster_version::V4_QUOTA => WITH_QUOTA,
+                cluster_version::V5_REDIS => WITH_REDIS,
+                cluster_version::V6_BUDGET => WITH_BUDGET,
+                cluster_version::V7_DATABASES.. => WITH_DATABASES,
             })?;
             self.u64(maintenance.offset)?;
             self.u64(maintenance.checkpoint_ms)?;
@@ -265,7 +265,7 @@ impl Writer<'_> {
                 .iter()
                 .flat_map(etcd::State::numbers)
                 .try_for_each(|number| self.u64(number))?;
-            if state.version >= cluster_version::DATABASES {
+            if state.version >= cluster_version::V7_DATABASES {
                 self.u64(maintenance.imported)?;
                 self.u64(state.keyspace.clock.offset_ms.unwrap_or(i64::MIN).cast_unsigned())?;
             }
@@ -292,10 +292,10 @@ impl Writer<'_> {
             None => self.store(&state.keyspace.db0, |_, _| Ok(()))?,
         }
 
-        if state.version >= cluster_version::REDIS {
+        if state.version >= cluster_version::V5_REDIS {
             self.redis_state(state)?;
         }
-        if state.version >= cluster_version::DATABASES {
+        if state.version >= cluster_version::V7_DATABASES {
             self.databases(state)?;
         }
         self.sessions(state)?;
@@ -388,7 +388,7 @@ impl<'a> Reader<'a> {
             limits,
             extension: None,
             is_forked: false,
-            cluster_version: cluster_version::PLAIN,
+            cluster_version: cluster_version::V1_PLAIN,
             etcd: None,
             unix_offset_ms: None,
             database: 0,
@@ -406,11 +406,11 @@ impl<'a> Reader<'a> {
     }
 
     fn has_collections(&self) -> bool {
-        self.cluster_version >= cluster_version::REDIS
+        self.cluster_version >= cluster_version::V5_REDIS
     }
 
     fn is_v6_or_newer(&self) -> bool {
-        self.cluster_version >= cluster_version::BUDGET
+        self.cluster_version >= cluster_version::V6_BUDGET
     }
 
     /// Reads what cluster versions 3 to 6 put in front of the state, and the version of the rest.
@@ -421,15 +421,15 @@ impl<'a> Reader<'a> {
             _ if self.extension.is_some() => {
                 return Err(invalid(format!("version {version} has no extension")));
             }
-            DETAILED | WITH_USERS => cluster_version::DETAILED,
-            WITH_MAINTENANCE => cluster_version::MAINTENANCE,
-            WITH_QUOTA => cluster_version::QUOTA,
-            WITH_REDIS => cluster_version::REDIS,
-            WITH_BUDGET => cluster_version::BUDGET,
-            WITH_DATABASES => cluster_version::DATABASES,
-            _ => cluster_version::PLAIN,
+            DETAILED | WITH_USERS => cluster_version::V2_DETAILED,
+            WITH_MAINTENANCE => cluster_version::V3_MAINTENANCE,
+            WITH_QUOTA => cluster_version::V4_QUOTA,
+            WITH_REDIS => cluster_version::V5_REDIS,
+            WITH_BUDGET => cluster_version::V6_BUDGET,
+            WITH_DATABASES => cluster_version::V7_DATABASES,
+            _ => cluster_version::V1_PLAIN,
         };
-        if self.cluster_version < cluster_version::MAINTENANCE {
+        if self.cluster_version < cluster_version::V3_MAINTENANCE {
             return Ok((version, None));
         }
 
@@ -451,7 +451,7 @@ impl<'a> Reader<'a> {
                 history_bytes: Some(self.u64()?).filter(|bytes| *bytes != 0),
             });
         }
-        if self.cluster_version >= cluster_version::DATABASES {
+        if self.cluster_version >= cluster_version::V7_DATABASES {
             maintenance.imported = self.u64()?;
             if maintenance.imported > maintenance.offset {
                 return Err(invalid("its imports have added more than its offset"));
@@ -569,7 +569,7 @@ impl<'a> Reader<'a> {
     /// The length of a key's value, and whether the value is paged.
     fn stored_len(&mut self) -> io::Result<(usize, bool)> {
         let len = self.u32()?;
-        let is_v7_or_newer = self.cluster_version >= cluster_version::DATABASES;
+        let is_v7_or_newer = self.cluster_version >= cluster_version::V7_DATABASES;
         let is_paged = is_v7_or_newer && len != COLLECTION && len & PAGED != 0;
         Ok((if is_paged { len - PAGED } else { len }, is_paged))
     }

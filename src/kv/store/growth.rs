@@ -8,7 +8,7 @@ use crate::kv::api::command::OpOf;
 use crate::kv::api::transaction::StepOf;
 use crate::kv::data::stamp::Until;
 use crate::kv::history::Now;
-use crate::kv::policy::cluster_version::ISOLATION;
+use crate::kv::policy::cluster_version::V8_ISOLATION;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::LEASE_OVERHEAD;
 use crate::machine::At;
@@ -50,7 +50,7 @@ impl Store {
     /// create. The leader proposes those commands one at a time, so writes could outrun them.
     pub fn keep_pace(&mut self, at: At, op: &OpOf<&[u8]>, limits: &Limits) {
         if self.has_backlog(at) {
-            if self.version >= ISOLATION {
+            if self.version >= V8_ISOLATION {
                 self.expire_compared(at, op);
             }
             self.expire_earliest(at, 2 * op.steps(), limits);

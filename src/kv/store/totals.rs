@@ -60,7 +60,7 @@ impl Totals {
         let short = self.short_values * least_overhead(version);
         let others = (self.keys - self.short_values) * KEY_OVERHEAD;
         let added = match version {
-            ..cluster_version::ISOLATION => 0,
+            ..cluster_version::V8_ISOLATION => 0,
             _ => self.overhead,
         };
         self.bytes + short + others + added

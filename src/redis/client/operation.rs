@@ -103,7 +103,7 @@ impl Operation {
             }
             Self::Unblock { .. } => {}
             Self::Pause { ms, scope } => {
-                server.has_reached(cluster_version::BUDGET);
+                server.has_reached(cluster_version::V6_BUDGET);
                 server.pause.begin(Duration::from_millis(*ms), *scope);
                 server.coordinator.wake();
             }

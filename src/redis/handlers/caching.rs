@@ -85,7 +85,7 @@ fn register(client: &mut ClientState, tracking: Arc<Tracking>) -> Plan {
     let server = client.server.clone();
     let info = client.info.clone();
     // Refreshes the cached cluster version, which decides whether scripts are traced.
-    server.has_reached(cluster_version::BUDGET);
+    server.has_reached(cluster_version::V6_BUDGET);
 
     // The leader's revision comes first, so that even a lagging node reports only later changes.
     let principal = info.principal();

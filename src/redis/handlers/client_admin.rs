@@ -225,7 +225,7 @@ pub fn monitor(client: &mut ClientState, _: &[Bytes]) -> Plan {
     let server = client.server.clone();
     let info = client.info.clone();
     // Refreshes the cached cluster version, which decides whether scripts are traced.
-    server.has_reached(cluster_version::BUDGET);
+    server.has_reached(cluster_version::V6_BUDGET);
     // The reply comes before the first line.
     Plan::handoff(move |responder| {
         responder.send(&[Value::OK], &mut Replies::new());

@@ -26,7 +26,7 @@ use crate::wire::replica::gauge::{self, EXPIRING_KEYS, KEYS, MAX_CLIENTS, MEAN_T
 /// `TIME`. The cluster has a clock from cluster version 6.
 pub fn time(client: &mut ClientState, _: &[Bytes]) -> Plan {
     let server = &client.server;
-    if server.has_reached(cluster_version::BUDGET) {
+    if server.has_reached(cluster_version::V6_BUDGET) {
         return Plan::Call(client.call(vec!["clock".into()]));
     }
 

@@ -43,7 +43,7 @@ pub fn function(client: &mut ClientState, args: &[Bytes]) -> Plan {
     // Tools send `FLUSH` and `LIST` to clean up, and cluster version 5 cannot execute those.
     let has_reached = |version| client.server.has_reached(version);
     let is_v5_or_older =
-        || !has_reached(cluster_version::BUDGET) && has_reached(cluster_version::REDIS);
+        || !has_reached(cluster_version::V6_BUDGET) && has_reached(cluster_version::V5_REDIS);
 
     match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"LOAD", [options @ .., code]) => {

@@ -31,7 +31,7 @@ use crate::resp::Value;
 /// What the node has to learn about a command; `None` if it runs as usual.
 pub fn wanted(client: &ClientState, command: Command) -> Option<Wanted> {
     let server = &client.server;
-    if !command.spec.is(SCRIPT) || server.router.version.last() < cluster_version::BUDGET {
+    if !command.spec.is(SCRIPT) || server.router.version.last() < cluster_version::V6_BUDGET {
         return None;
     }
 

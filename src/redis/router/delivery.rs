@@ -217,7 +217,7 @@ impl Router {
     /// Makes the next attempt of a read follow a log entry, at whose time overdue keys are missing.
     fn prepare_expiry(&self, task: &mut Task) {
         // Every replica would run a logged read.
-        let is_v7_or_newer = self.version.last() >= cluster_version::DATABASES;
+        let is_v7_or_newer = self.version.last() >= cluster_version::V7_DATABASES;
         if task.needs() & SLOW != 0 && is_v7_or_newer && self.forwarder.node().is_some() {
             task.local = Some(LocalRead::AfterWrite);
         } else {

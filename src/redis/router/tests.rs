@@ -304,7 +304,7 @@ fn a_full_disk_refuses_only_the_growing_units_of_a_batch() {
 #[test]
 fn a_reading_script_is_logged_once_its_reply_was_lost() {
     crate::time_slice::make_unlimited();
-    let mut node = FakeNode::at_cluster_version(cluster_version::ISOLATION);
+    let mut node = FakeNode::at_cluster_version(cluster_version::V8_ISOLATION);
     let host = crate::redis::host_alone(node.context()).unwrap();
     let mut client = TestConnection::new(&*host, &mut node).unwrap();
     for (commands, expected) in [

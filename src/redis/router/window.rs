@@ -110,7 +110,7 @@ impl Router {
         }
         let mut count = task.units_before_cut().min(task.max_units);
         // Earlier cluster versions limit a request differently, or have no Redis requests.
-        let can_join = || self.version.has_reached(cluster_version::BUDGET, &self.context);
+        let can_join = || self.version.has_reached(cluster_version::V6_BUDGET, &self.context);
         if !task.later.is_empty() && (task.local.is_some() || !can_join()) {
             count = count.min(units(&task.job));
         }

@@ -34,7 +34,7 @@ pub(crate) struct FakeNode {
 
 impl FakeNode {
     pub fn new() -> Self {
-        Self::at_cluster_version(crate::kv::policy::cluster_version::DATABASES)
+        Self::at_cluster_version(crate::kv::policy::cluster_version::V7_DATABASES)
     }
 
     pub fn at_cluster_version(level: u32) -> Self {

@@ -18,8 +18,9 @@ use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
 use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Options, transaction};
+use crate::kv::policy::cluster_version::V7_DATABASES;
 use crate::kv::redis::rdb::Fingerprint;
-use crate::kv::{Condition, Content, DATABASES_VERSION, Expiry, LeaseId, Life};
+use crate::kv::{Condition, Content, Expiry, LeaseId, Life};
 use crate::resp;
 use crate::wire::client::Status;
 
@@ -262,7 +263,7 @@ impl Restore<'_> {
 
     /// Leaves an audit record, whose index is the point from which to undo the restore.
     fn announce(&self, plan: &Restored) -> Result<(), Failure> {
-        if self.version().is_some_and(|version| version < DATABASES_VERSION) {
+        if self.version().is_some_and(|version| version < V7_DATABASES) {
             return Ok(());
         }
         let database = plan.databases.first().copied().unwrap_or(0);

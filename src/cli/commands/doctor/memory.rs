@@ -149,7 +149,8 @@ pub(super) fn shared_database(report: &Report, clerk: &Clerk) -> Option<Finding>
     exposed.extend(evicting.map(|database| (database.number, usage.policy_of(database))));
 
     // Without a leader, the queries would only wait for their timeout.
-    if exposed.is_empty() || status.leader.is_none() || status.level < cluster_version::DATABASES {
+    if exposed.is_empty() || status.leader.is_none() || status.level < cluster_version::V7_DATABASES
+    {
         return None;
     }
 

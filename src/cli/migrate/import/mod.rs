@@ -148,7 +148,7 @@ impl Import<'_> {
         redis::checks::note_surroundings(&server, follows, &report);
         redis::role::check_peers(&mut server, &report);
 
-        if follows && self.version.is_some_and(|version| version < cluster_version::DATABASES) {
+        if follows && self.version.is_some_and(|version| version < cluster_version::V7_DATABASES) {
             return Err(Failure::Input(format!("--follow {NEEDS_V7}")));
         }
         if follows || args.is_dry_run && !server.info.is_raftkv() {
@@ -263,7 +263,7 @@ impl Import<'_> {
             return Ok(None);
         }
         let why = match self.clerk.first_revision() {
-            _ if self.version.is_some_and(|version| version < cluster_version::DATABASES) => {
+            _ if self.version.is_some_and(|version| version < cluster_version::V7_DATABASES) => {
                 NEEDS_V7
             }
             Ok(revision) => return Ok(Some(revision)),

@@ -2,7 +2,7 @@
 
 use super::prelude::*;
 use crate::kv::data::value;
-use crate::kv::policy::cluster_version::ISOLATION;
+use crate::kv::policy::cluster_version::V8_ISOLATION;
 use crate::kv::redis::sketch::edit::Edit;
 use crate::kv::redis::sketch::{self, REGISTERS, Register, Sketch};
 use crate::users::{Range, Right};
@@ -49,7 +49,7 @@ fn pfadd(cx: &mut Context, words: Words) -> Outcome {
     let stored = cx.string(key)?;
 
     // Earlier cluster versions charge for the whole sketch, and give it no pages.
-    if cx.version >= ISOLATION
+    if cx.version >= V8_ISOLATION
         && let Some(edit) = stored.and_then(|value| Edit::adding(value, &words[2..]))
     {
         match edit {

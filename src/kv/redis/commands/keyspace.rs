@@ -276,7 +276,7 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     }
 
     let keys = size(cx, pair[0]) + size(cx, pair[1]);
-    if cx.version >= cluster_version::DATABASES && !pair.contains(&0) && keys > MAX_MOVED {
+    if cx.version >= cluster_version::V7_DATABASES && !pair.contains(&0) && keys > MAX_MOVED {
         // Every node then visits all its blocked and caching clients.
         budget::work(1000 * MAX_MOVED);
         cx.keyspace.swap(cx.at, pair);

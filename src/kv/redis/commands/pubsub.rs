@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::prelude::*;
 use crate::kv::history::feed::{Effect, Published};
-use crate::kv::policy::cluster_version::ISOLATION;
+use crate::kv::policy::cluster_version::V8_ISOLATION;
 use crate::kv::redis::context::{denied, permission_work};
 use crate::kv::redis::state::subscribers::Topic;
 use crate::resp::number::integer;
@@ -45,7 +45,7 @@ fn receivers(
     let subscribers = &cx.state.subscribers;
     let now_ms = cx.at.time_ms;
     let mut sum = 0;
-    if cx.version < ISOLATION || cx.users.is_empty() {
+    if cx.version < V8_ISOLATION || cx.users.is_empty() {
         sum += subscribers.count(topic, channel, now_ms);
         if has_patterns {
             sum += subscribers.count_matching(channel, now_ms);

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use super::lists::length;
 use super::prelude::*;
 use crate::kv::collection::stream::{Counters, Fields, Id};
-use crate::kv::policy::cluster_version::{BUDGET, ISOLATION};
+use crate::kv::policy::cluster_version::{V6_BUDGET, V8_ISOLATION};
 
 #[rustfmt::skip]
 pub const ROWS: Rows = &[
@@ -153,7 +153,7 @@ impl Trim {
 
     /// Returns how many entries it has removed.
     fn apply(&self, stream: &mut Collection, version: u32) -> usize {
-        let is_v5_or_older = version < BUDGET;
+        let is_v5_or_older = version < V6_BUDGET;
         let mut count = match self.threshold {
             Some(Threshold::Length(len)) => stream.len().saturating_sub(len),
             Some(Threshold::Id(id)) => stream.ranks_of(id..=id).start,
@@ -184,7 +184,7 @@ impl Trim {
 /// Redis stores the names of the fields once for a node, so only the values count.
 fn fits_a_node(stream: &Collection, ranks: std::ops::Range<usize>, version: u32) -> bool {
     // Earlier versions charge the budget for visiting each value.
-    if version >= ISOLATION && stream.most_value_bytes(ranks.clone()) <= TRIM_BYTES {
+    if version >= V8_ISOLATION && stream.most_value_bytes(ranks.clone()) <= TRIM_BYTES {
         return true;
     }
     let entries = stream.entries(ranks);
@@ -350,7 +350,7 @@ fn xsetid(cx: &mut Context, words: Words) -> Outcome {
 mod tests {
     use super::*;
     use crate::kv::data::digest::mix;
-    use crate::kv::policy::cluster_version::DATABASES;
+    use crate::kv::policy::cluster_version::V7_DATABASES;
 
     /// Adds generated entries to a capped stream. Returns what each trim removed, and their work.
     fn trims(version: u32, longest: u64) -> (Vec<usize>, u64) {
@@ -375,8 +375,8 @@ mod tests {
     #[test]
     fn approximate_trimming_removes_the_same_entries_without_visiting_them() {
         for longest in [1, 30, 80, 90] {
-            let (old_counts, old_work) = trims(DATABASES, longest);
-            let (counts, work) = trims(ISOLATION, longest);
+            let (old_counts, old_work) = trims(V7_DATABASES, longest);
+            let (counts, work) = trims(V8_ISOLATION, longest);
             assert_eq!(counts, old_counts, "values below {longest} bytes");
             assert!(2 * work < old_work, "{longest}: {work} of {old_work}");
         }

@@ -39,7 +39,7 @@ pub(super) struct Estimate {
 impl Estimate {
     pub fn of(step: &Step<&[u8]>, version: u32) -> Self {
         let mut estimate =
-            Self { is_v8_or_newer: version >= cluster_version::ISOLATION, ..Self::default() };
+            Self { is_v8_or_newer: version >= cluster_version::V8_ISOLATION, ..Self::default() };
         match step {
             Step::Call(call) => estimate.add(call),
             Step::Effects(effects) => {

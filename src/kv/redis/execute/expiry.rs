@@ -8,7 +8,7 @@
 //! follows from the state, so it is the same for a script and for its logged effects.
 
 use super::Executor;
-use crate::kv::policy::cluster_version::{DATABASES, ISOLATION};
+use crate::kv::policy::cluster_version::{V7_DATABASES, V8_ISOLATION};
 use crate::kv::policy::quota::margin;
 use crate::kv::redis::context::Overdue;
 use crate::kv::store::{EXPIRED_AT_ONCE, Store};
@@ -36,7 +36,7 @@ impl Executor<'_> {
         let deferred = self.deferred_databases();
         // A script and its effects must delete the same keys, although their sizes differ.
         let count = if is_evaluated { MOST } else { MOST.min(FEW + self.cx.source.len() / 4) };
-        if self.cx.version >= DATABASES {
+        if self.cx.version >= V7_DATABASES {
             // A lease may be renewed between a script's evaluation and its log entry.
             self.cx.keyspace.expire_keys(self.cx.at, !deferred, count, self.cx.limits);
         } else {
@@ -74,7 +74,7 @@ impl Executor<'_> {
     /// The databases that have a backlog and are well below their quota, one bit each. Near the
     /// quota, overdue keys could get a write refused, or live keys evicted.
     fn deferred_databases(&self) -> u16 {
-        if self.cx.version < ISOLATION {
+        if self.cx.version < V8_ISOLATION {
             return 0;
         }
 

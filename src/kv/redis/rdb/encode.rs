@@ -7,7 +7,7 @@ use super::{CHECKSUM, Dialect, kind};
 use crate::kv::collection::stream::Id;
 use crate::kv::collection::{Collection, Kind};
 use crate::kv::policy::budget;
-use crate::kv::policy::cluster_version::ISOLATION;
+use crate::kv::policy::cluster_version::V8_ISOLATION;
 
 /// The default size of a stream's nodes in Redis.
 const NODE_ENTRIES: i64 = 100;
@@ -99,7 +99,7 @@ pub(in crate::kv) fn dump_collection(
 
     let oldest = Dialect::for_type_of(all);
     let out = encoded(oldest);
-    if !out.is_disputed || cluster_version < ISOLATION {
+    if !out.is_disputed || cluster_version < V8_ISOLATION {
         return out.finish(oldest);
     }
 

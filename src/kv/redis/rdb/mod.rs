@@ -27,7 +27,7 @@ use std::io;
 use crc::{CRC_64_REDIS, Crc, Table};
 
 use crate::kv::collection::rows::RowType;
-use crate::kv::policy::cluster_version::{CORRECTIONS, ISOLATION, NEWEST};
+use crate::kv::policy::cluster_version::{NEWEST, V8_ISOLATION, V9_CORRECTIONS};
 
 pub(crate) use dialect::Dialect;
 pub(in crate::kv) use encode::{dump_collection, dump_string};
@@ -134,7 +134,7 @@ impl<'a> Payload<'a> {
 
     /// Accepts only what `RESTORE` does at this cluster version.
     pub fn at_cluster_version(self, cluster_version: u32) -> Option<Self> {
-        (is_known(self.version) || cluster_version >= CORRECTIONS)
+        (is_known(self.version) || cluster_version >= V9_CORRECTIONS)
             .then_some(Self { cluster_version, ..self })
     }
 
@@ -168,7 +168,7 @@ impl<'a> Payload<'a> {
     pub fn decode(&self, max_string: usize, visitor: &mut dyn Visitor) -> Result<(), Error> {
         let mut input = Input::new(self.value, max_string);
         let mut kind = input.byte()?;
-        if self.cluster_version < ISOLATION {
+        if self.cluster_version < V8_ISOLATION {
             input.listpack = packed::Format::PaddedListpack;
         } else if kind == KEY_METADATA {
             input.skip_key_metadata()?;

@@ -9,7 +9,7 @@ use crate::kv::data::digest::Digest;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::removals::Removals;
 use crate::kv::keyspace::unstamped::Unstamped;
-use crate::kv::policy::cluster_version::BUDGET;
+use crate::kv::policy::cluster_version::V6_BUDGET;
 use crate::resp::binary::Reader;
 use libraries::Libraries;
 use script_cache::ScriptCache;
@@ -38,8 +38,8 @@ impl RedisState {
     pub fn encode(&self, keyspace: &Keyspace, version: u32) -> Vec<u8> {
         let mut out = Vec::new();
         keyspace.removals.encode(&mut out);
-        self.scripts.encode(version >= BUDGET, &mut out);
-        if version >= BUDGET {
+        self.scripts.encode(version >= V6_BUDGET, &mut out);
+        if version >= V6_BUDGET {
             keyspace.libraries.encode(&mut out);
         }
         self.subscribers.encode(&mut out);
@@ -50,8 +50,8 @@ impl RedisState {
     pub fn decode(bytes: &[u8], keyspace: &mut Keyspace, version: u32) -> Option<Self> {
         let input = &mut Reader(bytes);
         keyspace.removals = Removals::decode(input)?;
-        let scripts = ScriptCache::decode(input, version >= BUDGET)?;
-        if version >= BUDGET {
+        let scripts = ScriptCache::decode(input, version >= V6_BUDGET)?;
+        if version >= V6_BUDGET {
             keyspace.libraries = Libraries::decode(input)?;
         }
         let state =
@@ -69,8 +69,8 @@ impl RedisState {
 
         digest.bytes(&self.encode(keyspace, version));
         self.uploads.digest(digest);
-        if version >= BUDGET {
-            digest.number(BUDGET.into());
+        if version >= V6_BUDGET {
+            digest.number(V6_BUDGET.into());
             digest.bytes(&keyspace.clock.encode());
             for number in keyspace.eviction.numbers() {
                 digest.number(number);

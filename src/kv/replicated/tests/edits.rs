@@ -51,7 +51,7 @@ fn an_edit_copies_a_short_string_once_and_two_pages_of_a_longer_one() {
         let bytes = copied(cluster_version::NEWEST, len);
         assert!(bytes < len.min(8000) + 200, "{bytes} of {len} bytes");
     }
-    assert!(copied(cluster_version::DATABASES, 30_000) > 15_000);
+    assert!(copied(cluster_version::V7_DATABASES, 30_000) > 15_000);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn watchers_get_the_latest_compacted_values_of_edits_and_puts() {
 #[test]
 fn pfadd_writes_the_bytes_of_version_7_and_copies_less() {
     let mut dice = Dice::new(1);
-    let mut old = Client::at_version(cluster_version::DATABASES);
+    let mut old = Client::at_version(cluster_version::V7_DATABASES);
     let mut new = Client::newest();
     for round in 0..1000 {
         let count = dice.pick(&[0, 1, 1, 1, 1, 1, 1, 1, 2, 2, 3, 3, 30, 40]);

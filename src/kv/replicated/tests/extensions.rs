@@ -27,7 +27,7 @@ proptest! {
             assert!(written(&restarting.replica.kv) == bytes);
             let older = &bytes[extension::at_start(&bytes).len()..];
             let store = restored(limits.clone(), older).unwrap();
-            assert_eq!(store.level(), cluster_version::DATABASES);
+            assert_eq!(store.level(), cluster_version::V7_DATABASES);
             assert!(written(&store) == older);
             if restarts {
                 restarting.replica.kv = restored(limits.clone(), &bytes).unwrap();
@@ -76,7 +76,7 @@ fn a_malformed_or_misplaced_extension_is_refused() {
         let is_read = restored(Limits::default(), &state).is_ok();
         assert_eq!(is_read, len == body.len(), "{len} bytes");
     }
-    let too_old = written(&Client::at_version(cluster_version::BUDGET).replica.kv);
+    let too_old = written(&Client::at_version(cluster_version::V6_BUDGET).replica.kv);
     for state in [&too_old, &bytes] {
         assert!(restored(Limits::default(), &[frame, state].concat()).is_err());
     }

@@ -3,7 +3,7 @@
 use super::client::{Client, all, body, job, leased, put, shown};
 use super::*;
 use crate::kv::etcd::request::{Keys, Request};
-use crate::kv::policy::cluster_version::{DATABASES, ISOLATION};
+use crate::kv::policy::cluster_version::{V7_DATABASES, V8_ISOLATION};
 use crate::kv::redis::request::Job;
 use crate::kv::{Life, Step, Transaction, Watch};
 use crate::memory::replicated::HISTORY;
@@ -138,23 +138,23 @@ fn run_mix(level: u32, seed: u64) -> Result<(), String> {
 #[test]
 fn the_history_stays_within_its_size_and_the_room_that_it_has_earned() {
     for seed in 0..scaled(2, 16) {
-        assert_eq!(run_mix(ISOLATION, seed), Ok(()), "unearned room");
+        assert_eq!(run_mix(V8_ISOLATION, seed), Ok(()), "unearned room");
     }
 }
 
 #[test]
 fn at_cluster_version_7_redis_writes_grow_the_history() {
-    assert!(run_mix(DATABASES, 0).is_err());
+    assert!(run_mix(V7_DATABASES, 0).is_err());
 }
 
 #[test]
 fn kubernetes_keeps_five_minutes_across_the_raise_and_beside_redis_clients() {
-    let mut client = cluster(DATABASES);
+    let mut client = cluster(V7_DATABASES);
     client.execute(job(1, &format!("SETRANGE page {PAGE} v")));
     for second in (0..1500).step_by(10) {
         client.replica.at.time_ms = second * 1000;
         if second == 310 {
-            client.replica.apply(&Command::Raise { level: ISOLATION });
+            client.replica.apply(&Command::Raise { level: V8_ISOLATION });
             client.restart();
         }
         apply(&mut client, Write::Etcd(800_000));
@@ -179,7 +179,7 @@ fn kubernetes_keeps_five_minutes_across_the_raise_and_beside_redis_clients() {
 
 #[test]
 fn the_expiry_of_a_lease_earns_room_and_that_of_a_hash_field_does_not() {
-    let mut client = cluster(ISOLATION);
+    let mut client = cluster(V8_ISOLATION);
     let lease = client.grant(0).unwrap();
     client.run(leased("event", vec![0; PAGE], lease)).unwrap();
     client.redis("HSET hash a 1; HEXPIRE hash 1 FIELDS 1 a");
@@ -196,7 +196,7 @@ fn the_expiry_of_a_lease_earns_room_and_that_of_a_hash_field_does_not() {
 
 #[test]
 fn native_puts_earn_the_room_for_the_end_of_their_ttls_once() {
-    let mut client = cluster(ISOLATION);
+    let mut client = cluster(V8_ISOLATION);
     let session = client.replica.open();
     for seq in 1..=50 {
         let put = Step::Put { key: "k".into(), value: vec![0; PAGE].into(), life: Life::For(500) };

@@ -604,7 +604,7 @@ fn writes_from(database: u8) -> Vec<Job> {
 fn a_write_evicts_from_a_share_that_it_does_not_grow_only_if_no_database_has_a_quota() {
     let cases: [(&[u8], u8); 6] =
         [(&[], 0), (&[0], 0), (&[1], 0), (&[1], 1), (&[1, 2], 0), (&[1, 2], 2)];
-    for version in [cluster_version::DATABASES, cluster_version::NEWEST] {
+    for version in [cluster_version::V7_DATABASES, cluster_version::NEWEST] {
         for (owners, overfull) in cases {
             let before = overfull_cache(version, owners, overfull);
             let share = before.keyspace().share_of(overfull);

@@ -52,7 +52,7 @@ struct Cluster {
 
 impl Cluster {
     fn new(size: usize) -> Self {
-        Self::at_version(size, cluster_version::ISOLATION)
+        Self::at_version(size, cluster_version::V8_ISOLATION)
     }
 
     /// Starts a cluster, and creates the consumer group if `write` is a stream command. Without the
@@ -284,12 +284,12 @@ fn a_command_that_began_before_the_version_was_raised_accepts_a_new_list() {
         ("MGET jobs", "*1\r\n$-1\r\n"),
         ("GET jobs", "-WRONGTYPE"),
     ] {
-        let mut cluster = Cluster::at_version(2, cluster_version::REDIS - 1);
+        let mut cluster = Cluster::at_version(2, cluster_version::V5_REDIS - 1);
         let mut client = cluster.start(1, command);
         // This node stalls once its probe has found the old version.
         let stalled = cluster.nodes.pop().unwrap();
         stalled.acceptor.flush(&mut cluster.store);
-        let level = cluster_version::ISOLATION;
+        let level = cluster_version::V8_ISOLATION;
         cluster.store.execute(Command::Raise { level }.to_bytes());
         cluster.run(0, "LPUSH jobs job");
         cluster.nodes.push(stalled);
