@@ -9,7 +9,7 @@ use crate::redis::client::info::LastCommand;
 use crate::redis::client::monitor::write_line;
 use crate::redis::client::state::ClientState;
 use crate::redis::command::Command;
-use crate::redis::handlers::{guards, key_specs};
+use crate::redis::handlers::{guards, key_specs, redaction};
 use crate::redis::pubsub::tracking::{Selection, Tracking};
 
 /// Reports a command that was received at `at`, and is about to be queued or run.
@@ -115,7 +115,7 @@ fn monitor<'a>(client: &ClientState, commands: impl Iterator<Item = (Command, &'
             continue;
         }
 
-        let secret = guards::first_secret(command, args);
+        let secret = redaction::first_secret(command, args);
         write_line(database, address, args, secret, &mut line);
         server.monitors.show(&server.context, &line);
         line.clear();

@@ -1,5 +1,4 @@
-//! Which commands need a selected database or confirmed users, which may write, and which
-//! arguments are secret.
+//! Which commands need a selected database or confirmed users, and which may write.
 
 use bytes::Bytes;
 
@@ -8,11 +7,6 @@ use crate::kv::redis::table::{SCRIPT, WRITE};
 use crate::lua::Script;
 use crate::redis::client::state::ClientState;
 use crate::redis::command::Command;
-
-/// How many arguments, and bytes per argument, the slow log keeps, as in Redis.
-const SHOWN: (usize, usize) = (32, 128);
-/// Outside key commands, any argument after one of these may be a password.
-const BEFORE_SECRETS: [&[u8]; 5] = [b"auth", b"auth2", b"masterauth", b"requirepass", b"setuser"];
 
 /// The error for a key command after a refused `SELECT`.
 pub const NO_DATABASE: &str = "ERR SELECT was refused on this connection, so key commands are \
@@ -96,39 +90,6 @@ pub fn needs_confirmation(client: &ClientState, command: Command, args: &[Bytes]
         }),
         _ => false,
     }
-}
-
-/// The index of the first argument that may be secret. All later ones may be secret too.
-pub fn first_secret(command: Command, args: &[Bytes]) -> Option<usize> {
-    if command.is_of_store() {
-        return None;
-    }
-
-    let is_before_secret =
-        |arg: &Bytes| BEFORE_SECRETS.iter().any(|marker| arg.eq_ignore_ascii_case(marker));
-    args.iter().position(is_before_secret).map(|place| place + 1)
-}
-
-/// The arguments for a slow log entry: redacted, and copied so as not to pin the input buffer.
-/// `None` for an invalid command, which Redis does not log either.
-pub fn redact(args: &[Bytes]) -> Option<Vec<Bytes>> {
-    let (most, room) = SHOWN;
-    let secret = first_secret(Command::find(args).ok()?, &args[..args.len().min(most)]);
-    let copy = |(index, arg): (usize, &Bytes)| match arg.len() {
-        _ if secret.is_some_and(|first| index >= first) => Bytes::from_static(b"(redacted)"),
-        len if len > room => {
-            let rest = format!("... ({} more bytes)", len - room);
-            [&arg[..room], rest.as_bytes()].concat().into()
-        }
-        _ => Bytes::copy_from_slice(arg),
-    };
-
-    let copied = if args.len() > most { most - 1 } else { most };
-    let mut shown: Vec<Bytes> = args.iter().enumerate().take(copied).map(copy).collect();
-    if args.len() > most {
-        shown.push(format!("... ({} more arguments)", args.len() - copied).into());
-    }
-    Some(shown)
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 //! joins them with those of the store.
 //!
 //! A handler parses its arguments and returns a [plan](super::plan); it never blocks. To add a
-//! command, write its handler, add it to the table, and check whether [`guards`] applies.
+//! command, write its handler, add it to the table, and check whether [`guards`] or [`redaction`]
+//! applies.
 
 pub(crate) mod acl;
 pub(crate) mod caching;
@@ -24,6 +25,7 @@ pub(crate) mod memory;
 pub(crate) mod persistence;
 pub(crate) mod process;
 pub(crate) mod pubsub;
+pub(crate) mod redaction;
 pub(crate) mod scripting;
 pub(crate) mod slowlog;
 pub(crate) mod table;
