@@ -21,6 +21,7 @@ use super::runtime::sync::{self, Nudged};
 use super::shared::Shared;
 use crate::machine::StateMachine;
 use crate::memory::process::resident_bytes;
+use crate::raft::Term;
 
 /// Feeds ticks to the replica.
 pub struct Ticker {
@@ -72,34 +73,63 @@ impl Ticker {
             return self.next;
         }
 
+        let ticks = self.take_due_ticks(now);
+        self.retry_disk(shared, ticks);
+        let leader_time = self.deliver(shared, ticks);
+
+        // The remaining steps have no timer of their own.
+        shared.check_starting();
+        marker::tick(shared, leader_time);
+        early::answer(shared);
+        if shared.watches.is_due(shared.uptime()) {
+            shared.wake(Task::Watch);
+        }
+        self.advance_confirmations(shared);
+
+        self.next
+    }
+
+    /// Moves the next tick past `now`. Returns how many of the elapsed ticks are to be delivered.
+    fn take_due_ticks(&mut self, now: Instant) -> u64 {
         let late = now.saturating_duration_since(self.next);
         let passed =
             1 + u64::try_from(late.as_nanos() / self.tick.as_nanos()).unwrap_or(u64::MAX - 1);
         let passed_ticks = u32::try_from(passed).unwrap_or(u32::MAX);
         self.next += self.tick.saturating_mul(passed_ticks);
-        let ticks = passed.min(self.max_burst);
+        passed.min(self.max_burst)
+    }
 
-        // Retry the file writes that have failed, and check the free space.
+    /// Once per [`SPACE_RETRY`], retries the file writes that have failed, and checks the free
+    /// space if that is due.
+    fn retry_disk<S: StateMachine>(&mut self, shared: &Shared<S>, ticks: u64) {
         self.retry_in = self.retry_in.saturating_sub(ticks);
-        if self.retry_in == 0 {
-            self.retry_in = self.retry_every;
-            if let Some(task) = shared.files.retry_full_disk() {
-                shared.wake(task);
-            }
-            if shared.files.retry_members() {
-                shared.wake(Task::Carry);
-            }
-            self.retries += 1;
-            if self.retries % RESERVE_CHECK == 1 || shared.replica().own_space() != Space::Enough {
-                shared.check_space();
-            }
+        if self.retry_in > 0 {
+            return;
+        }
+        self.retry_in = self.retry_every;
+
+        if let Some(task) = shared.files.retry_full_disk() {
+            shared.wake(task);
+        }
+        if shared.files.retry_members() {
+            shared.wake(Task::Carry);
         }
 
+        self.retries += 1;
+        if self.retries % RESERVE_CHECK == 1 || shared.replica().own_space() != Space::Enough {
+            shared.check_space();
+        }
+    }
+
+    /// Feeds the ticks to the replica, with the state of the disk and of the other threads, and
+    /// sends the resulting messages. Returns [`marker::leader_time`] as of the last tick.
+    fn deliver<S: StateMachine>(&mut self, shared: &Shared<S>, ticks: u64) -> Option<(Term, u64)> {
         let disk = shared.files.disk_state();
         let unix_ms = shared.files.snapshots.now_ms();
         let is_stalled = shared.execution.event_loop_stall.step(self.tick);
         let do_renewals_wait = shared.execution.command_stall.step(self.tick) || is_stalled;
-        let time = shared.update_and_send(|replica| {
+
+        shared.update_and_send(|replica| {
             replica.note_wall_clock(unix_ms, shared.has_front_ends.load(Ordering::Relaxed));
             for _ in 0..ticks {
                 replica.note_disk(disk);
@@ -111,24 +141,21 @@ impl Ticker {
                 replica.tick();
             }
             marker::leader_time(replica.raft())
-        });
+        })
+    }
 
-        shared.check_starting();
-        marker::tick(shared, time);
-        early::answer(shared);
-
-        if shared.watches.is_due(shared.uptime()) {
-            shared.wake(Task::Watch);
+    /// Answers the logins and other requests that wait for a confirmation, if they have one by now
+    /// or have waited too long.
+    fn advance_confirmations<S: StateMachine>(&mut self, shared: &Shared<S>) {
+        if !shared.confirmations.is_awaited() {
+            return;
         }
 
-        if shared.confirmations.is_awaited() {
-            let uptime = shared.uptime();
-            let leader = shared.followed_leader();
-            shared.confirmations.expire(uptime, leader);
-            confirmer::release_confirmed(shared);
-            self.lookahead.tick(shared);
-        }
-        self.next
+        let uptime = shared.uptime();
+        let leader = shared.followed_leader();
+        shared.confirmations.expire(uptime, leader);
+        confirmer::release_confirmed(shared);
+        self.lookahead.tick(shared);
     }
 
     /// Runs until the node stops.

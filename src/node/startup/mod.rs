@@ -1,13 +1,14 @@
-//! Starts a node: opens its [`data_dir`], builds its tasks ([`parts`]), binds its port and spawns
-//! its threads.
+//! Starts a node: opens its [`data_dir`], builds its tasks ([`parts`]), connects it to the
+//! [`network`] at its [`addresses`], and spawns its threads.
 
+mod addresses;
 pub(crate) mod data_dir;
 mod logged_users;
+mod network;
 mod open_files;
 pub(crate) mod parts;
 pub(crate) mod self_repair;
 
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,26 +18,17 @@ use std::time::Duration;
 
 use super::apply_loop::marker::Marker;
 use super::evaluator;
-use super::membership::join;
-use super::membership::own_address::AddressSetting;
-use super::membership::relocation::Relocation;
-use super::metrics::{status, survey};
 use super::nudge::channels;
-use super::peers::handshake::HandshakeHandler;
-use super::peers::handshake_rules::{HandshakeConfig, founding_digest};
-use super::peers::registry::{self, PeerRegistry, RegistryWriter};
-use super::peers::tcp::Tcp;
-use super::rpc_loop::NodeService;
 use super::runtime::clock::Clock;
 use super::runtime::sync;
-use super::shared::{Environment, Shared};
-use super::{ApplyBudgets, Config, Danger, Handle, NodeError, StartError, Transport};
+use super::shared::Environment;
+use super::{ApplyBudgets, Config, Handle, NodeError, StartError, Transport};
 use crate::machine::StateMachine;
-use crate::net::{self, Net, NodeContext, ProtocolServer};
-use crate::raft::Raft;
+use crate::net::{self, NodeContext, ProtocolServer};
 use crate::storage::{Disk, RealDisk, StorageError, finish_interrupted};
-use crate::wire::replica::Founding;
+use addresses::Addresses;
 use data_dir::{Opened, admin_address, check_bootstrap, joiner, listen_address, open, resolve};
+use network::KnownPeers;
 use parts::assemble;
 
 /// A sole founder with an empty directory may have lost its disk, while the cluster that grew from
@@ -205,102 +197,53 @@ impl Node {
         limits: net::Limits,
         front_ends: Option<FrontEnds<'_>>,
     ) -> Result<Handle<S>, StartError> {
-        let listen = listen_address(&config, opened.own_address(&config))?;
-        let listen_setting = config.listens_at(opened.own_address(&config));
-        let admin = admin_address(&config, listen)?;
-        let listens: Vec<SocketAddr> = [listen].into_iter().chain(admin).collect();
-        let config = check_exposure(config, &listens)?;
+        let addresses = Addresses::resolve(&config, &opened)?;
+        let config = addresses.check_exposure(config)?;
 
-        let peers_file = opened.storage.peers()?;
-        let founders = config.members.keys().copied();
-        let (nudger, nudged) = sync::nudges();
-        let registry = PeerRegistry::new(&peers_file, founders, Box::new(move || nudger.nudge()));
+        // The data directory decides how the node starts, and what it tells its peers.
+        let peers = KnownPeers::load(&config, &opened)?;
+        let registry = peers.registry.clone();
         opened.admitted_by(&registry);
         opened.has_front_ends |= front_ends.is_some();
-        opened.awaits_former_peers = config.members.len() == 1
-            && opened.is_empty()
-            && !front_ends.is_some_and(|front_ends| front_ends.is_dev);
-
+        opened.awaits_former_peers = awaits_former_peers(&config, &opened, front_ends);
         let setting = opened.address_setting(&config);
-        let mut handshake_config =
-            handshake_config(&config, &opened, machine.identity(), &registry);
-        if let Some(address) = setting.as_ref().and_then(AddressSetting::advertised) {
-            handshake_config.address = address;
-        }
-        let move_allowlist = setting.as_ref().and_then(|setting| setting.allowlist(&config));
-        opened.allowlist = move_allowlist
-            .or_else(|| opened.allowlist_of_joiner(&config, &handshake_config.address));
+        let identity = machine.identity();
+        let handshake =
+            network::handshake_config(&config, &opened, identity, &registry, setting.as_ref());
+        opened.allowlist = network::allowlist(&config, &opened, setting.as_ref(), &handshake);
 
-        let mut net = Net::bind(net::Config {
-            listen,
-            admin,
-            id: config.id,
-            cluster: handshake_config.cluster.clone(),
-            machine: handshake_config.machine.clone(),
-            folder: peers_file.own_folder(),
-            address: handshake_config.address.clone(),
-            founding: Founding::pack(opened.origin(), handshake_config.founding),
-            has_older_peers: handshake_config.has_older_peers,
-            peers: opened.contacts(&config),
-            reach: config.reach.clone(),
-            tls: config.tls.clone(),
-            limits,
-        })?;
+        // A changed address is saved only once the node has bound its ports.
+        let mut net = network::bind(&config, &opened, &addresses, &peers, &handshake, limits)?;
         if let Some(address) = front_ends.and_then(|front_ends| front_ends.metrics_listen) {
             net.listen_for_metrics(resolve(address)?)?;
         }
-
         if let Some(setting) = &setting {
             setting.begin_move()?;
             setting.save();
         }
 
-        let stopper = net.stopper();
-        let registry_to_stop = registry.clone();
-        let (stop_survey, stopped) = sync::nudges();
-        let on_stop = Box::new(move || {
-            stopper.stop();
-            registry_to_stop.stop();
-            stop_survey.nudge();
-        });
-        let transport = Arc::new(transport(&config, &handshake_config, &registry, &net));
+        // From here on, an error drops the handle, which stops the threads that already run.
+        let (on_stop, stopped) = network::stop_hook(&net, &registry);
+        let transport = Arc::new(network::transport(&config, &handshake, &registry, &net));
         let mut handle = launch(config, machine, opened, transport.clone(), on_stop)?;
         log_start(&handle.shared.config, net.local_addr());
 
         net.join(&handle.shared.memory);
-        add_protocols(&handshake_config, &handle.shared, front_ends, &mut net)?;
+        network::add_protocols(&handshake, &handle.shared, front_ends, &mut net)?;
         handle.address = Some(net.local_addr());
         handle.admin_address = net.admin_addr();
         if !registry.is_founding() {
             handle.shared.stop_founding();
         }
 
-        let writer = RegistryWriter::new(registry.clone(), peers_file);
-        let wake = net.waker();
-        handle
-            .threads
-            .start("peers", move |shared| registry::write(shared, writer, &nudged, wake))?;
-        let on_excluded = join::on_excluded(&handle.shared);
-        let handshake =
-            HandshakeHandler::new(handshake_config, registry, net.announced(), on_excluded);
-        let threads = &mut handle.threads;
-        let clients = net.client_count();
-        let service =
-            NodeService::start(&handle.shared, threads, handshake, transport.clone(), clients)?;
-
+        // The RPC loop starts last, so that no request arrives before the thread that serves it.
+        peers.start_writer(&mut handle, &net)?;
+        let service = network::start_service(&mut handle, handshake, registry, &transport, &net)?;
         handle.threads.start("evaluate", |shared| evaluator::run(shared))?;
-        let relocation =
-            setting.map(|setting| Relocation::new(setting, handle.with_raft(Raft::contacts)));
-        let survey =
-            move |shared: &Arc<Shared<S>>| survey::run(shared, &transport, relocation, &stopped);
-        handle.threads.start("health", survey)?;
-        let rpc_loop = move |_: &_| net.run(service).map_err(NodeError::Net);
-        handle.threads.start("rpc", rpc_loop)?;
+        network::start_survey(&mut handle, transport, setting, stopped)?;
+        handle.threads.start("rpc", move |_: &_| net.run(service).map_err(NodeError::Net))?;
 
-        if let Some(setting) = listen_setting {
-            warn_of_loopback_name(&setting, listen);
-        }
-        log_exposure(&handle.shared.config, listen);
+        addresses.log_exposure(&handle.shared.config);
         Ok(handle)
     }
 
@@ -321,15 +264,14 @@ impl Node {
     }
 }
 
-/// Refuses insecure listen addresses, and clears `danger` if the node is not exposed.
-fn check_exposure(mut config: Config, listens: &[SocketAddr]) -> Result<Config, StartError> {
-    let mut danger = None;
-    for address in listens {
-        let found = config.danger_at(*address).map_err(StartError::Config)?;
-        danger = danger.or(found.cloned());
-    }
-    config.danger = danger;
-    Ok(config)
+/// See [`FORMER_PEERS_WAIT`].
+fn awaits_former_peers(
+    config: &Config,
+    opened: &Opened,
+    front_ends: Option<FrontEnds<'_>>,
+) -> bool {
+    let is_dev = front_ends.is_some_and(|front_ends| front_ends.is_dev);
+    config.members.len() == 1 && opened.is_empty() && !is_dev
 }
 
 /// Follows the checks of the directory and the ports, so that a refused start prints only its
@@ -339,120 +281,6 @@ fn log_start(config: &Config, listen: SocketAddr) {
     let release = env!("CARGO_PKG_VERSION");
     let data = data.display();
     log::info!("raftkv {release} listens on {listen}, with the data directory {data}");
-}
-
-fn log_exposure(config: &Config, listen: SocketAddr) {
-    if let Some(Danger { what, .. }) = &config.danger {
-        log::warn!("INSECURE: this node listens at {listen}, and {what}");
-    } else if listen.ip().is_loopback() {
-        log::info!("only programs on this machine reach this node");
-    }
-}
-
-/// Debian resolves a machine's own name to 127.0.1.1, while other machines get its real address.
-fn warn_of_loopback_name(setting: &str, listen: SocketAddr) {
-    let host = setting.rsplit_once(':').map_or(setting, |(host, _)| host);
-    let is_intended =
-        setting.parse::<SocketAddr>().is_ok() || host.eq_ignore_ascii_case("localhost");
-    if listen.ip().is_loopback() && !is_intended {
-        log::warn!(
-            "{host} resolves to the loopback address {} here, so other machines cannot reach this \
-             node. If they should, set --listen to an address that they reach, or correct \
-             /etc/hosts",
-            listen.ip()
-        );
-    }
-}
-
-fn transport(
-    config: &Config,
-    handshake_config: &HandshakeConfig,
-    registry: &Arc<PeerRegistry>,
-    net: &Net,
-) -> Tcp {
-    Tcp {
-        process: RandomState::new().hash_one(config.id),
-        address: handshake_config.address.clone(),
-        tls: config.tls.clone(),
-        peers: net.peers(),
-        announced: net.announced(),
-        lists: sync::AtomicU64::new(0),
-        registry: registry.clone(),
-        cluster: config.cluster.clone(),
-        reach: config.reach.clone(),
-    }
-}
-
-fn handshake_config(
-    config: &Config,
-    opened: &Opened,
-    machine: String,
-    registry: &PeerRegistry,
-) -> HandshakeConfig {
-    let address = config.advertised_address(opened.own_address(config));
-    let founders = config.members.keys().copied();
-    HandshakeConfig {
-        cluster: config.cluster.clone(),
-        machine,
-        founding: founding_digest(founders.filter(|_| registry.is_founding())),
-        address: address.unwrap_or_default(),
-        seated: opened.seated,
-        has_older_peers: opened.storage.is_older(),
-        begins_anew: opened.rejoin.is_some(),
-    }
-}
-
-/// Registers the servers for other protocols, such as Redis and HTTP.
-fn add_protocols<S: StateMachine>(
-    handshake_config: &HandshakeConfig,
-    shared: &Arc<Shared<S>>,
-    front_ends: Option<FrontEnds<'_>>,
-    net: &mut Net,
-) -> Result<(), StartError> {
-    let listens = net.local_addr();
-    let for_overview = shared.clone();
-    let clients = net.client_count();
-    let for_users = shared.clone();
-    let for_leader = shared.clone();
-    let context = NodeContext {
-        cluster: handshake_config.cluster.clone(),
-        address: if handshake_config.address.is_empty() {
-            listens.to_string()
-        } else {
-            handshake_config.address.clone()
-        },
-        listens,
-        admin: net.admin_addr(),
-        names: shared.config.http_hosts.clone(),
-        tls: shared.config.tls.clone(),
-        users: Arc::new(move || for_users.known_users.all()),
-        requires_login: shared.config.requires_login,
-        leader_elsewhere: Arc::new(move || status::leader_elsewhere(&for_leader)),
-        look: Arc::new(move || {
-            let mut overview = status::overview(&for_overview, clients.get());
-            clients.add_gauges(&mut overview.status);
-            overview
-        }),
-        wake: Arc::new(net.waker()),
-    };
-
-    let hosts = shared.config.hosts.iter().map(|host| host(context.clone()));
-    let mut servers: Vec<_> = hosts.collect::<Result<_, _>>().map_err(StartError::Thread)?;
-    if let Some(FrontEnds { start, .. }) = front_ends {
-        servers.extend(start(context).map_err(StartError::Thread)?);
-    }
-
-    for server in servers {
-        let node = shared.clone();
-        server.set_dial_address(Arc::new(move |address| {
-            let is_there =
-                |id| node.membership.address_of(id).is_some_and(|known| known == address);
-            let mut overrides = node.config.reach.iter();
-            overrides.find_map(|(id, other)| is_there(*id).then(|| other.clone()))
-        }));
-        net.receive_guests(server);
-    }
-    Ok(())
 }
 
 /// Assembles a node and starts the threads that need no sockets.
