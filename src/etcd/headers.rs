@@ -43,13 +43,13 @@ impl Headers {
     }
 
     pub fn has_leader(&self) -> bool {
-        self.node.get().is_some_and(|node| (node.has_leader)())
+        self.node.get().is_some_and(|node| node.api.has_leader())
     }
 
     pub fn at(&self, revision: Revision) -> pb::ResponseHeader {
         let now = self.start.elapsed().as_micros() as u64;
         if now >= self.fresh_until.load(Acquire)
-            && let Some((id, term, lineage)) = self.node.get().and_then(|node| (node.identity)())
+            && let Some((id, term, lineage)) = self.node.get().and_then(|node| node.api.identity())
         {
             self.member_id.store(id, Relaxed);
             self.term.fetch_max(term, Relaxed);

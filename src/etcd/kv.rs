@@ -37,12 +37,12 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
     let Some(node) = caller.server.headers.node.get().filter(|_| is_local) else {
         return answer!(caller, op, Range);
     };
-    let Some(floor) = node.lifecycle.read_floor() else {
-        if node.lifecycle.is_removed() {
+    let Some(floor) = node.api.read_floor() else {
+        if node.api.is_removed() {
             return Err(status::REMOVED);
         }
         // A confirmation lets later reads be local.
-        (node.confirm)(Box::new(drop));
+        node.api.confirm(Box::new(drop));
         return answer!(caller, op, Range);
     };
 

@@ -18,7 +18,7 @@ const HOLD: Duration = Duration::from_secs(30);
 
 impl Server {
     pub(super) fn is_starting(&self) -> bool {
-        self.headers.node.get().is_some_and(|node| node.lifecycle.is_starting())
+        self.headers.node.get().is_some_and(|node| node.api.is_starting())
     }
 
     /// The error for a call that finds no leader.
@@ -35,7 +35,7 @@ impl Server {
     /// Whether this member has had a leader so recently that an election may be in progress.
     pub(super) fn may_be_electing(&self) -> bool {
         let node = self.headers.node.get();
-        node.is_some_and(|node| node.lifecycle.leaderless_time() < watch::LEADERLESS)
+        node.is_some_and(|node| node.api.leaderless_time() < watch::LEADERLESS)
             && !self.is_starting()
             && !self.frontend.is_removed()
     }

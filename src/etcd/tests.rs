@@ -18,8 +18,7 @@ use super::{pb, status};
 use crate::client::Error;
 use crate::frontend::Frontend;
 use crate::grpc::Status;
-use crate::net::{Lifecycle, LocalNode, NodeContext};
-use crate::raft::Index;
+use crate::net::{FakeNodeApi, LocalNode, NodeContext};
 use crate::testkit::FakeNode;
 
 type Answer = Result<Bytes, Status>;
@@ -115,25 +114,6 @@ impl FrontEnd {
     }
 }
 
-/// A member that has a leader, but no state to serve.
-fn idle_node() -> LocalNode {
-    LocalNode {
-        events: Arc::new(|_, _| {}),
-        copy: Arc::new(|| None),
-        confirm: Arc::new(drop),
-        confirm_login: Arc::new(|who, _, respond| respond(Ok(who))),
-        time_ms: Arc::new(|| 0),
-        has_leader: Arc::new(|| true),
-        is_stalled: Arc::new(|| false),
-        lifecycle: Arc::new(()),
-        round_trips: Arc::new(Vec::new),
-        log_index: Arc::new(Some),
-        identity: Arc::new(|| None),
-        requests: Arc::default(),
-        memory: Arc::default(),
-    }
-}
-
 impl Drop for FrontEnd {
     fn drop(&mut self) {
         self.server.stop();
@@ -216,11 +196,11 @@ fn a_large_read_uses_no_local_copy_before_the_leaders_index_is_applied() {
     front.put("k", 300_000).unwrap();
     let (events, asked) = bounded(4);
     // This node stops without applying anything.
-    front.server.frontend.forwarder.attach(LocalNode {
-        events: Arc::new(move |index, _| events.try_send(index).unwrap()),
-        copy: Arc::new(|| Some(Box::new(crate::kv::Kv::new(Default::default())))),
-        ..idle_node()
-    });
+    front.server.frontend.forwarder.attach(LocalNode::from(FakeNodeApi {
+        events: Box::new(move |index, _| events.try_send(index).unwrap()),
+        copy: Box::new(|| Some(Box::new(crate::kv::Kv::new(Default::default())))),
+        ..FakeNodeApi::default()
+    }));
     assert_eq!(front.keys(), Err(status::STOPPED));
     assert_eq!(Vec::from_iter(asked.try_iter()), [front.node.last_index()]);
 }
@@ -229,14 +209,14 @@ impl FrontEnd {
     /// Gives the front end a node whose state is the store's, once `gate` is free.
     fn serve_large_reads(&self, gate: &Arc<Mutex<()>>) {
         let (node, gate) = (self.node.clone(), gate.clone());
-        self.server.frontend.forwarder.attach(LocalNode {
-            events: Arc::new(|index, then| then(index, Box::new(()))),
-            copy: Arc::new(move || {
+        self.server.frontend.forwarder.attach(LocalNode::from(FakeNodeApi {
+            events: Box::new(|index, then| then(index, Box::new(()))),
+            copy: Box::new(move || {
                 drop(gate.lock());
                 Some(Box::new(node.store()))
             }),
-            ..idle_node()
-        });
+            ..FakeNodeApi::default()
+        }));
     }
 }
 
@@ -328,35 +308,20 @@ enum Leaderless {
     Removed,
 }
 
-impl Lifecycle for Leaderless {
-    fn is_starting(&self) -> bool {
-        matches!(self, Self::Starting)
-    }
-
-    fn is_removed(&self) -> bool {
-        matches!(self, Self::Removed)
-    }
-
-    fn leaderless_time(&self) -> Duration {
-        match self {
-            Self::For(time) => *time,
-            Self::Starting | Self::Removed => Duration::ZERO,
-        }
-    }
-
-    fn read_floor(&self) -> Option<Index> {
-        None
-    }
-}
-
 /// The error with which a node in this state refuses to begin a call, if it does.
 fn refusal_at(state: Leaderless, path: &str, requires_leader: bool) -> Option<Status> {
     // By this time, a starting node holds no more calls.
     let clock = Box::new(|| Duration::from_secs(3600));
     let frontend = Frontend::without_thread(FakeNode::new().context(), clock).unwrap();
     let server = Server::start(frontend, false).unwrap();
-    let node =
-        LocalNode { has_leader: Arc::new(|| false), lifecycle: Arc::new(state), ..idle_node() };
+    let node = LocalNode::from(FakeNodeApi {
+        has_leader: false,
+        leaderless_time: if let Leaderless::For(time) = state { time } else { Duration::ZERO },
+        is_starting: matches!(state, Leaderless::Starting),
+        is_removed: matches!(state, Leaderless::Removed),
+        read_floor: None,
+        ..FakeNodeApi::default()
+    });
     server.frontend.forwarder.attach(server.headers.node.get_or_init(|| node).clone());
 
     let (sink, answer) = bounded::<Answer>(1);

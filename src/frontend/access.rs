@@ -132,7 +132,7 @@ impl Frontend {
         let forwarder = self.forwarder.clone();
         self.on_event_loop(move |node| match forwarder.node() {
             Some(local) if scope == Scope::Login => {
-                (local.confirm_login)(who, timeout, Box::new(answered));
+                local.api.confirm_login(who, timeout, Box::new(answered));
             }
             _ => node.confirm(who, timeout, Box::new(answered)),
         });

@@ -185,7 +185,7 @@ impl Forwarder {
 
     /// Whether the node leads, or hears a leader.
     pub fn has_leader(&self) -> bool {
-        self.node().is_some_and(|node| (node.has_leader)())
+        self.node().is_some_and(|node| node.api.has_leader())
     }
 
     /// [`Delay::is_outage`] for work that `began` before its requests.

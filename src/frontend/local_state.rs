@@ -39,7 +39,7 @@ pub fn copy_at(
 ) -> Result<Box<Kv>, NoState> {
     let node = node.ok_or(NoState::Stopped)?;
     let copy = || {
-        let copy = (node.copy)().and_then(|state| state.downcast::<Kv>().ok());
+        let copy = node.api.copy().and_then(|state| state.downcast::<Kv>().ok());
         copy.ok_or(NoState::Stopped)
     };
 
@@ -57,13 +57,13 @@ pub fn copy_at(
         drop(state);
 
         let (sender, is_applied) = mpsc::sync_channel(1);
-        (node.events)(next, Box::new(move |_, _| _ = sender.try_send(())));
+        node.api.events(next, Box::new(move |_, _| _ = sender.try_send(())));
         while let Err(error) = is_applied.recv_timeout(POLL) {
             if error == RecvTimeoutError::Disconnected {
                 return Err(NoState::Stopped);
             }
             check()?;
-            if (node.is_stalled)() {
+            if node.api.is_stalled() {
                 return Err(NoState::Stalled);
             }
         }
@@ -79,6 +79,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::kv::{Command, Limits};
     use crate::machine::{At, StateMachine};
+    use crate::net::FakeNodeApi;
 
     /// The index of a fork, from which on revisions differ from indexes.
     const FORK: u64 = 3;
@@ -98,26 +99,20 @@ pub(crate) mod tests {
 
     /// A node that applies only the entries that a read waits for.
     pub(crate) fn node_at(applied: u64) -> LocalNode {
+        api_at(applied).into()
+    }
+
+    fn api_at(applied: u64) -> FakeNodeApi {
         let state = Arc::new(Mutex::new(state_at(applied)));
         let copied = state.clone();
-        LocalNode {
-            events: Arc::new(move |index, then| {
+        FakeNodeApi {
+            events: Box::new(move |index, then| {
                 assert!(index < 10, "a read waits for an entry that may never come");
                 *state.lock() = state_at(index);
                 then(index, Box::new(()));
             }),
-            copy: Arc::new(move || Some(Box::new(copied.lock().clone()))),
-            confirm: Arc::new(drop),
-            confirm_login: Arc::new(|who, _, respond| respond(Ok(who))),
-            time_ms: Arc::new(|| 0),
-            has_leader: Arc::new(|| true),
-            is_stalled: Arc::new(|| false),
-            lifecycle: Arc::new(()),
-            round_trips: Arc::new(Vec::new),
-            log_index: Arc::new(Some),
-            identity: Arc::new(|| None),
-            requests: Arc::default(),
-            memory: Arc::default(),
+            copy: Box::new(move || Some(Box::new(copied.lock().clone()))),
+            ..FakeNodeApi::default()
         }
     }
 
@@ -144,11 +139,11 @@ pub(crate) mod tests {
     #[test]
     fn a_stalled_node_refuses_a_read_instead_of_serving_its_old_state() {
         let waiting = Mutex::new(Vec::new());
-        let node = LocalNode {
-            events: Arc::new(move |_, then| waiting.lock().push(then)),
-            is_stalled: Arc::new(|| true),
-            ..node_at(1)
-        };
+        let node = LocalNode::from(FakeNodeApi {
+            events: Box::new(move |_, then| waiting.lock().push(then)),
+            is_stalled: true,
+            ..api_at(1)
+        });
         let copy = copy_at(Some(&node), Position::Revision(2), || Ok(()));
         assert_eq!(copy.err(), Some(NoState::Stalled));
     }

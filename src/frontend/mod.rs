@@ -90,12 +90,12 @@ impl Frontend {
     /// Whether the node's log has stopped advancing, so that waiting clients should use another
     /// node. The node probes the leader only when asked, so a caller must poll.
     pub fn is_stalled(&self) -> bool {
-        self.forwarder.node().is_some_and(|node| (node.is_stalled)())
+        self.forwarder.node().is_some_and(|node| node.api.is_stalled())
     }
 
     /// Whether the node knows that it is no longer a member.
     pub fn is_removed(&self) -> bool {
-        self.forwarder.node().is_some_and(|node| node.lifecycle.is_removed())
+        self.forwarder.node().is_some_and(|node| node.api.is_removed())
     }
 
     /// Queues a task for the next [`flush`](Self::flush), from any thread.

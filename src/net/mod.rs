@@ -48,9 +48,10 @@ pub use client::handler::{
     ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, ReadOutcome,
     ReadPause, ServerFactory,
 };
-pub(crate) use client::local::Lifecycle;
 pub use client::local::LocalNode;
-pub(crate) use client::local::OnEvents;
+#[cfg(test)]
+pub(crate) use client::local::fake::FakeNodeApi;
+pub(crate) use client::local::{Identity, NodeApi, OnConfirmed, OnEvents};
 pub use client::login::LoginClient;
 pub use client::reply::{Kind, Replies, ReplyTo, RequestInfo};
 pub use client::test_connection::TestConnection;

@@ -7,14 +7,12 @@
 //! [clean stop](CleanStop) has recorded.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
 
 use super::auth::confirmation::Stale;
 use super::membership::join::is_member;
 use super::shared::Shared;
 use crate::machine::StateMachine;
-use crate::net::Lifecycle;
 use crate::raft::{Index, Raft};
 use crate::storage::{CleanStop, Disk, StorageError};
 
@@ -59,7 +57,7 @@ impl<S: StateMachine> Shared<S> {
         self.with_raft(|raft| raft.is_removed() || self.lifecycle.knows_of_removal(raft))
     }
 
-    /// See [`Lifecycle::read_floor`].
+    /// See [`NodeApi::read_floor`](crate::net::NodeApi::read_floor).
     pub(super) fn read_floor(&self) -> Option<Index> {
         if self.is_removed() {
             return None;
@@ -95,26 +93,5 @@ impl<S: StateMachine> super::Handle<S> {
                  quorum before it serves local reads"
             );
         }
-    }
-}
-
-impl<S: StateMachine> Lifecycle for Weak<Shared<S>> {
-    fn is_starting(&self) -> bool {
-        self.upgrade().is_some_and(|shared| shared.check_starting())
-    }
-
-    fn is_removed(&self) -> bool {
-        self.upgrade().is_some_and(|shared| shared.is_removed())
-    }
-
-    fn leaderless_time(&self) -> Duration {
-        self.upgrade().map_or(Duration::MAX, |shared| shared.replica().leaderless_time())
-    }
-
-    fn read_floor(&self) -> Option<Index> {
-        let shared = self.upgrade()?;
-        // A replica that has diverged is abandoned before the node stops.
-        let is_abandoned = shared.replica().is_abandoned();
-        if is_abandoned { None } else { shared.read_floor() }
     }
 }

@@ -26,6 +26,7 @@
 //! | `watch` | `watch` | answers watches |
 //! | `backup` | `backup` | writes a backup from a running node's memory |
 //! | `lifecycle` | | decides whether the node is starting or removed; records a clean stop |
+//! | `local` | | answers the front ends in this process |
 //! | `metrics` | `health` | status and latencies |
 //! | `runtime` | | locks, threads, the clock and CPU scheduling |
 //! | `store` | | recognizes the key/value store among state machines |
@@ -48,6 +49,7 @@ mod evaluator;
 mod handle;
 mod history;
 mod lifecycle;
+mod local;
 mod membership;
 mod metrics;
 mod nudge;

@@ -197,9 +197,9 @@ fn run(shared: &Arc<Shared>, mut engine: Engine) {
             if !engine.is_idle() {
                 if began + now >= check_at {
                     check_at = began + now + engine::SWEEP;
-                    if node.lifecycle.is_removed() {
+                    if node.api.is_removed() {
                         engine.give_up_on_node(&status::REMOVED);
-                    } else if (node.is_stalled)() {
+                    } else if node.api.is_stalled() {
                         engine.give_up_on_node(&status::STALLED);
                     }
                 }
@@ -224,14 +224,14 @@ fn forward(ask: Ask, node: &LocalNode, shared: &Arc<Shared>) {
         }
     };
     if let Ask::Copy(_, purpose @ source::Purpose::Complete) = ask
-        && let Some(kv) = (node.copy)().and_then(|state| state.downcast::<Kv>().ok())
+        && let Some(kv) = node.api.copy().and_then(|state| state.downcast::<Kv>().ok())
     {
         return answer(Input::Copy(purpose, 0, Box::new(kv.events_with_keys())));
     }
 
     match ask {
-        Ask::Confirm => (node.confirm)(Box::new(move |is_ok| answer(Input::Confirmed(is_ok)))),
-        Ask::Copy(index, purpose) => (node.events)(
+        Ask::Confirm => node.api.confirm(Box::new(move |is_ok| answer(Input::Confirmed(is_ok)))),
+        Ask::Copy(index, purpose) => node.api.events(
             index,
             Box::new(move |applied, events| {
                 if let Ok(events) = events.downcast::<Events>() {

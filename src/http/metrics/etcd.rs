@@ -100,7 +100,7 @@ impl Page {
 
         let name = "etcd_network_peer_round_trip_time_seconds";
         let help = "Round trips of heartbeats, measured while this node leads.";
-        let peers = node.into_iter().flat_map(|node| (node.round_trips)());
+        let peers = node.into_iter().flat_map(|node| node.api.round_trips());
         let peers = peers.map(|(id, times)| (format!("To=\"{id:x}\""), times));
         self.labelled_histogram(name, help, NS, peers);
     }

@@ -1,5 +1,8 @@
 //! Direct access from a plug-in protocol to its own node, without a connection.
 
+#[cfg(test)]
+pub(crate) mod fake;
+
 use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,73 +18,58 @@ use crate::users::ConnectionIdentity;
 pub(crate) type OnEvents = Box<dyn FnOnce(Index, Box<dyn Any + Send>) + Send>;
 /// Receives whether the node has confirmed that its state is current. Must not block.
 pub(crate) type OnConfirmed = Box<dyn FnOnce(bool) + Send>;
-type Identity = (NodeId, Term, u64);
-
-/// What a node that starts or leaves may serve.
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
-pub(crate) trait Lifecycle: Send + Sync {
-    /// Whether the node has had no leader since its start.
-    fn is_starting(&self) -> bool;
-    /// Whether the node knows that it is no longer a member.
-    fn is_removed(&self) -> bool;
-    /// For how long the node has neither led nor heard a leader.
-    fn leaderless_time(&self) -> Duration;
-    /// The index that the node must have applied for a read that no leader confirms. `None` if the
-    /// node is removed, or cannot tell which states are older than those it served before its start.
-    fn read_floor(&self) -> Option<Index>;
-}
-
-/// A member that has caught up.
-#[cfg(test)]
-impl Lifecycle for () {
-    fn is_starting(&self) -> bool {
-        false
-    }
-
-    fn is_removed(&self) -> bool {
-        false
-    }
-
-    fn leaderless_time(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    fn read_floor(&self) -> Option<Index> {
-        Some(0)
-    }
-}
+pub(crate) type Identity = (NodeId, Term, u64);
 
 /// The node that hosts a [`ProtocolServer`](super::handler::ProtocolServer). Only this crate's
 /// protocols use it.
 #[derive(Clone)]
 pub struct LocalNode {
-    /// Calls back once the applied index is at least this one.
-    pub(crate) events: Arc<dyn Fn(Index, OnEvents) + Send + Sync>,
-    /// Checks with a read on the leader that the node follows the log.
-    pub(crate) confirm: Arc<dyn Fn(OnConfirmed) + Send + Sync>,
-    /// As [`Service::confirm`](crate::net::Service::confirm), but only for this client's user.
-    pub(crate) confirm_login:
-        Arc<dyn Fn(ConnectionIdentity, ConfirmTimeout, LoginCallback) + Send + Sync>,
-    /// Returns a copy of the state machine. Blocks while a command is applied.
-    pub(crate) copy: Arc<dyn Fn() -> Option<Box<dyn Any + Send>> + Send + Sync>,
-    /// The cluster time for a read, in milliseconds.
-    pub(crate) time_ms: Arc<dyn Fn() -> u64 + Send + Sync>,
-    /// Whether the node leads, or hears a leader.
-    pub(crate) has_leader: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Whether the node is removed, or has lagged behind its leader for seconds without progress.
-    /// Each call may start a probe whose result only later calls see, so a caller must poll.
-    pub(crate) is_stalled: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// The node's id, its term and its cluster's lineage; `None` once the node has stopped.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
-    pub(crate) identity: Arc<dyn Fn() -> Option<Identity> + Send + Sync>,
-    /// The log index of a revision; `None` once the node has stopped.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
-    pub(crate) log_index: Arc<dyn Fn(u64) -> Option<Index> + Send + Sync>,
-    /// The round trips of heartbeats to each follower.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
-    pub(crate) round_trips: Arc<dyn Fn() -> Vec<(NodeId, Times)> + Send + Sync>,
-    pub(crate) lifecycle: Arc<dyn Lifecycle>,
+    pub(crate) api: Arc<dyn NodeApi>,
     /// Where the front ends count their requests.
     pub(crate) requests: Arc<Requests>,
     pub(crate) memory: Arc<Memory>,
+}
+
+/// What a front end can ask of its node. Once the node is gone, callbacks are dropped uncalled.
+#[cfg_attr(not(feature = "cli"), allow(dead_code))]
+pub(crate) trait NodeApi: Send + Sync {
+    // The state machine.
+
+    /// Calls back once the applied index is at least `index`.
+    fn events(&self, index: Index, then: OnEvents);
+    /// Returns a copy of the state machine. Blocks while a command is applied.
+    fn copy(&self) -> Option<Box<dyn Any + Send>>;
+    /// The cluster time for a read, in milliseconds.
+    fn time_ms(&self) -> u64;
+    /// The log index of a revision; `None` once the node has stopped.
+    fn log_index(&self, revision: u64) -> Option<Index>;
+
+    // Whether that state is current.
+
+    /// Checks with a read on the leader that the node follows the log.
+    fn confirm(&self, then: OnConfirmed);
+    /// As [`Service::confirm`](crate::net::Service::confirm), but only for this client's user.
+    fn confirm_login(&self, who: ConnectionIdentity, timeout: ConfirmTimeout, then: LoginCallback);
+    /// The index that the node must have applied for a read that no leader confirms. `None` if the
+    /// node is removed, or cannot tell which states are older than those it served before its
+    /// start.
+    fn read_floor(&self) -> Option<Index>;
+    /// Whether the node is removed, or has lagged behind its leader for seconds without progress.
+    /// Each call may start a probe whose result only later calls see, so a caller must poll.
+    fn is_stalled(&self) -> bool;
+
+    // The node's place in its cluster.
+
+    /// The node's id, its term and its cluster's lineage; `None` once the node has stopped.
+    fn identity(&self) -> Option<Identity>;
+    /// Whether the node leads, or hears a leader.
+    fn has_leader(&self) -> bool;
+    /// For how long the node has neither led nor heard a leader.
+    fn leaderless_time(&self) -> Duration;
+    /// Whether the node has had no leader since its start.
+    fn is_starting(&self) -> bool;
+    /// Whether the node knows that it is no longer a member.
+    fn is_removed(&self) -> bool;
+    /// The round trips of heartbeats to each follower.
+    fn round_trips(&self) -> Vec<(NodeId, Times)>;
 }

@@ -120,7 +120,7 @@ impl<S: StateMachine> Service for NodeService<S> {
     }
 
     fn local_node(&self) -> Option<crate::net::LocalNode> {
-        Some(super::watch::local::local_node(&self.shared))
+        Some(super::local::local_node(&self.shared))
     }
 
     fn log_in(&mut self, login: Login, from: SocketAddr, respond: LoginCallback) {

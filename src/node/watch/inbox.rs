@@ -75,7 +75,7 @@ impl<R> Inbox<R> {
     }
 
     /// Queues a front end's request for the events. It counts as a watch, but is never refused.
-    pub(super) fn add_reader(&self, index: Index, then: OnEvents) {
+    pub(in crate::node) fn add_reader(&self, index: Index, then: OnEvents) {
         let permit = self.count.charge(1);
         self.readers.lock().push((index, then, permit));
     }

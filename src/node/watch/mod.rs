@@ -15,7 +15,6 @@
 //! in memory once, however many connections send it.
 
 pub(crate) mod inbox;
-pub(crate) mod local;
 pub(crate) mod registry;
 pub(crate) mod stall;
 

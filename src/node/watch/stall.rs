@@ -54,7 +54,7 @@ impl Stall {
 ///
 /// This function must not block, so it only starts a probe of the leader, and later calls see the
 /// result. A caller that asks once never learns of a stall.
-pub(super) fn is_stalled<S: StateMachine>(shared: &Arc<Shared<S>>) -> bool {
+pub(in crate::node) fn is_stalled<S: StateMachine>(shared: &Arc<Shared<S>>) -> bool {
     let (commit, applied) = shared.with_raft(|raft| (raft.commit(), raft.applied_index()));
     let now = shared.uptime();
     let mut stall = shared.stall.lock();

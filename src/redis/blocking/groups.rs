@@ -29,13 +29,13 @@ pub(super) fn check(
     mut consumers: Vec<Consumer>,
     then: impl FnOnce(Vec<Consumer>) + Send + 'static,
 ) {
-    let copy = node.copy.clone();
+    let api = node.api.clone();
     // Copying the store takes the state machine's lock, so a slow command would stall the `feed`
     // thread. The copy is made in this callback, whose thread needs that lock anyway.
-    (node.events)(
+    node.api.events(
         0,
         Box::new(move |_, _| {
-            if let Some(state) = copy().and_then(|state| state.downcast::<Kv>().ok()) {
+            if let Some(state) = api.copy().and_then(|state| state.downcast::<Kv>().ok()) {
                 for consumer in &mut consumers {
                     consumer.drained_at = drained_at(&state, &consumer.wait);
                 }

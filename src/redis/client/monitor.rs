@@ -95,7 +95,7 @@ impl Monitors {
         } else if is_due {
             // The node keeps the callback, which must not keep the clients.
             let monitors = Arc::downgrade(self);
-            (node.confirm)(Box::new(move |is_current| {
+            node.api.confirm(Box::new(move |is_current| {
                 if let Some(monitors) = monitors.upgrade().filter(|_| is_current) {
                     let mut state = monitors.state.lock();
                     state.confirmed_at = state.confirmed_at.max(Some(now));

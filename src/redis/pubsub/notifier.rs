@@ -113,17 +113,17 @@ impl Notifier {
 
     /// Whether the node leads, or hears a leader.
     pub fn has_leader(&self) -> bool {
-        self.node.get().is_none_or(|node| (node.has_leader)())
+        self.node.get().is_none_or(|node| node.api.has_leader())
     }
 
     /// The log index of a revision.
     pub fn log_index(&self, revision: Revision) -> Option<u64> {
-        (self.node.get()?.log_index)(revision)
+        self.node.get()?.api.log_index(revision)
     }
 
     /// The cluster's lineage; 0 if it is unknown.
     pub fn lineage(&self) -> u64 {
-        let identity = self.node.get().and_then(|node| (node.identity)());
+        let identity = self.node.get().and_then(|node| node.api.identity());
         identity.map_or(0, |(_, _, lineage)| lineage)
     }
 
@@ -317,7 +317,7 @@ impl Listeners {
 
         // The node keeps the callback, and the notifier keeps the node.
         let notifier = Arc::downgrade(&self.notifier);
-        (node.events)(
+        node.api.events(
             index,
             Box::new(move |applied, events| {
                 let (Some(notifier), Ok(events)) = (notifier.upgrade(), events.downcast()) else {
@@ -349,15 +349,15 @@ impl Listeners {
         if self.liveness.begin_confirmation(self.now) {
             let notifier = self.notifier.clone();
             let began = self.now;
-            (node.confirm)(Box::new(move |is_current| {
+            node.api.confirm(Box::new(move |is_current| {
                 notifier
                     .submit(move |listeners, _| listeners.liveness.confirmed(began, is_current));
             }));
         }
 
         let why = "this node does not follow the log, so the client would miss changes";
-        let has_leader = (node.has_leader)();
-        match self.liveness.check(self.now, has_leader, &*node.is_stalled) {
+        let has_leader = node.api.has_leader();
+        match self.liveness.check(self.now, has_leader, || node.api.is_stalled()) {
             None => {}
             Some(Action::InvalidateCaches) => invalidate_caches(&self.subscriptions, replies),
             Some(Action::CloseTrackers) => self.subscriptions.close_trackers(why),
@@ -365,7 +365,7 @@ impl Listeners {
                 self.subscriptions.close_trackers(why);
                 self.subscriptions.close_subscribers(Revision::MAX, why);
                 let is_for_all =
-                    self.liveness.has_waited_too_long(self.now) || node.lifecycle.is_removed();
+                    self.liveness.has_waited_too_long(self.now) || node.api.is_removed();
                 self.blocked.disconnect(is_for_all);
             }
         }

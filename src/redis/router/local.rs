@@ -85,7 +85,7 @@ impl Read for RedisRead {
 
         let node = self.router.forwarder.node();
         let node = node.filter(|_| matches!(self.state, LocalRead::At(_)));
-        let now_ms = node.map(|node| (node.time_ms)());
+        let now_ms = node.map(|node| node.api.time_ms());
         state.read_redis(self.task.principal, &body, now_ms, parts)
     }
 

@@ -4,6 +4,7 @@ use std::sync::mpsc;
 
 use super::*;
 use crate::grpc::Code;
+use crate::net::FakeNodeApi;
 
 fn start() -> Arc<Hub> {
     Hub::start(Arc::new(|| true), Arc::new(header)).unwrap()
@@ -20,25 +21,15 @@ fn the_thread_serves_from_its_node_and_ends_streams_when_it_stops() {
     let (fire, fired) = mpsc::sync_channel(1);
     let then = Box::new(move || fire.send(()).unwrap());
     let _waiting = hub.on_change(Keys::one("k"), written - 1, then);
-    hub.attach(&LocalNode {
-        events: Arc::new(move |index, then| {
+    hub.attach(&LocalNode::from(FakeNodeApi {
+        events: Box::new(move |index, then| {
             if index <= applied {
                 then(applied, Box::new(events.clone()));
             }
         }),
-        confirm: Arc::new(|then| then(true)),
-        confirm_login: Arc::new(|who, _, respond| respond(Ok(who))),
-        copy: Arc::new(|| None),
-        time_ms: Arc::new(|| 0),
-        has_leader: Arc::new(|| true),
-        is_stalled: Arc::new(|| false),
-        lifecycle: Arc::new(()),
-        round_trips: Arc::new(Vec::new),
-        log_index: Arc::new(Some),
-        identity: Arc::new(|| None),
-        requests: Arc::default(),
-        memory: Arc::default(),
-    });
+        confirmation: Some(true),
+        ..FakeNodeApi::default()
+    }));
     let patience = Duration::from_secs(30);
     fired.recv_timeout(patience).unwrap();
     let began = Instant::now();

@@ -8,11 +8,10 @@ use crate::client::OVERDUE;
 use crate::frontend::Frontend;
 use crate::frontend::forwarder::OUTAGE;
 use crate::frontend::forwarder::tests::lose_leader;
-use crate::frontend::local_state::tests::node_at;
 use crate::kv::Command;
 use crate::kv::policy::cluster_version;
 use crate::machine::StateMachine;
-use crate::net::{ProtocolServer, SharedBytes, TestConnection};
+use crate::net::{FakeNodeApi, ProtocolServer, SharedBytes, TestConnection};
 use crate::redis::acceptor::{Acceptor, new_server};
 use crate::testkit::FakeNode;
 
@@ -85,16 +84,16 @@ impl Cluster {
         let readers = self.readers.clone();
         let watched = self.store.clone();
         let copied = self.store.clone();
-        LocalNode {
-            events: Arc::new(move |index, then| {
+        LocalNode::from(FakeNodeApi {
+            events: Box::new(move |index, then| {
                 let node = watched.clone();
                 let call = move || then(node.last_index(), Box::new(node.store().events()));
                 let reader: Reader = (index, Box::new(call));
                 readers.lock().push(reader);
             }),
-            copy: Arc::new(move || Some(Box::new(copied.store()))),
-            ..node_at(1)
-        }
+            copy: Box::new(move || Some(Box::new(copied.store()))),
+            ..FakeNodeApi::default()
+        })
     }
 
     fn new_node(&self) -> Node {

@@ -1,0 +1,101 @@
+//! A node for the tests of front ends.
+
+use super::*;
+
+type State = Box<dyn Any + Send>;
+
+/// By default a member that has a leader and has caught up, but has no state to serve.
+pub(crate) struct FakeNodeApi {
+    pub events: Box<dyn Fn(Index, OnEvents) + Send + Sync>,
+    pub copy: Box<dyn Fn() -> Option<State> + Send + Sync>,
+    /// The answer to a confirmation. With `None`, there is none.
+    pub confirmation: Option<bool>,
+    pub read_floor: Option<Index>,
+    pub is_stalled: bool,
+    pub has_leader: bool,
+    pub leaderless_time: Duration,
+    pub is_starting: bool,
+    pub is_removed: bool,
+}
+
+impl Default for FakeNodeApi {
+    fn default() -> Self {
+        Self {
+            events: Box::new(|_, _| {}),
+            copy: Box::new(|| None),
+            confirmation: None,
+            read_floor: Some(0),
+            is_stalled: false,
+            has_leader: true,
+            leaderless_time: Duration::ZERO,
+            is_starting: false,
+            is_removed: false,
+        }
+    }
+}
+
+impl From<FakeNodeApi> for LocalNode {
+    fn from(api: FakeNodeApi) -> Self {
+        Self { api: Arc::new(api), requests: Arc::default(), memory: Arc::default() }
+    }
+}
+
+impl NodeApi for FakeNodeApi {
+    fn events(&self, index: Index, then: OnEvents) {
+        (self.events)(index, then);
+    }
+
+    fn copy(&self) -> Option<State> {
+        (self.copy)()
+    }
+
+    fn time_ms(&self) -> u64 {
+        0
+    }
+
+    fn log_index(&self, revision: u64) -> Option<Index> {
+        Some(revision)
+    }
+
+    fn confirm(&self, then: OnConfirmed) {
+        if let Some(is_current) = self.confirmation {
+            then(is_current);
+        }
+    }
+
+    fn confirm_login(&self, who: ConnectionIdentity, _: ConfirmTimeout, then: LoginCallback) {
+        then(Ok(who));
+    }
+
+    fn read_floor(&self) -> Option<Index> {
+        self.read_floor
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
+    fn identity(&self) -> Option<Identity> {
+        None
+    }
+
+    fn has_leader(&self) -> bool {
+        self.has_leader
+    }
+
+    fn leaderless_time(&self) -> Duration {
+        self.leaderless_time
+    }
+
+    fn is_starting(&self) -> bool {
+        self.is_starting
+    }
+
+    fn is_removed(&self) -> bool {
+        self.is_removed
+    }
+
+    fn round_trips(&self) -> Vec<(NodeId, Times)> {
+        Vec::new()
+    }
+}
