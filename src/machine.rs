@@ -66,13 +66,82 @@ pub trait StateMachine: Send + 'static {
     /// The latest events, for clients that watch the machine. `()` for a machine without events.
     type Events: Events<Self::Reply>;
 
-    /// Whether each command and each query takes microseconds and never waits for anything. If so,
-    /// the thread that has committed a command executes it, without waking the apply thread. That
-    /// thread also reads the sockets or writes the log: a slow machine that sets `QUICK` delays
-    /// both, and a command of over five seconds may cost the leader its leadership. Lease renewals
-    /// wait behind a command that is not declared [slow](Self::is_slow). So that leases survive,
-    /// the first five seconds of such a command add at most one election timeout to cluster time.
-    const QUICK: bool = false;
+    // Required: writes and reads.
+
+    /// Returns the check that every command must pass before it enters the log.
+    fn gate(&self) -> Gate;
+
+    /// Executes a committed command. The node calls this once for each command, in log order, on
+    /// every replica.
+    ///
+    /// Commands of up to 1 KiB share memory. Copy what the state keeps of them: a slice would keep
+    /// their neighbours, too.
+    fn apply(&mut self, at: At, command: &Bytes) -> Self::Reply;
+
+    /// Answers a query from the current state without changing it. The node calls this only when
+    /// the state is known to hold every write that was acknowledged before the query came. The
+    /// bytes come from a client unchecked.
+    ///
+    /// `now_ms` is the current cluster time: never lower than that of a command that was executed.
+    fn query(&self, now_ms: u64, query: &Bytes) -> Self::Reply;
+
+    /// Appends a reply to `out`, in the form in which it is sent to the client.
+    fn encode_reply(reply: &Self::Reply, out: &mut Vec<u8>);
+
+    // Required: snapshots.
+
+    /// Returns a copy of the current state, made in O(1).
+    fn snapshot(&self) -> Self::Snapshot;
+
+    /// Writes the whole state. Equal states give equal bytes. The state is streamed, so writing it
+    /// does not take the memory for a second copy.
+    ///
+    /// Any release that supports this state's [cluster version](Self::level) must be able to
+    /// restore it: an older follower may receive these bytes.
+    ///
+    /// # Errors
+    /// Only an error that `out` returns.
+    fn write_snapshot(snapshot: &Self::Snapshot, out: &mut dyn io::Write) -> io::Result<()>;
+
+    /// Makes a machine with the settings of this one and the state that
+    /// [`write_snapshot`](Self::write_snapshot) wrote. The state must take up all of `input`. The
+    /// new machine has the same digest as the one from which the snapshot was taken.
+    ///
+    /// # Errors
+    /// An error that `input` returns, or [`io::ErrorKind::InvalidData`] with a message if the bytes
+    /// are not a state of this machine.
+    fn restore(&self, input: &mut dyn io::Read) -> io::Result<Self>
+    where
+        Self: Sized;
+
+    // Required: status and watches.
+
+    /// Names the machine and every setting that affects its results. To prevent divergence, a node
+    /// refuses peers and data directories with another identity.
+    fn identity(&self) -> String;
+
+    /// A hash over the whole state: equal on all replicas that applied the same entries.
+    fn digest(&self) -> u64;
+
+    /// Named counters for the status of a node, such as the number of keys.
+    fn gauges(&self) -> Vec<(&'static str, u64)>;
+
+    /// Returns a copy of the latest events, made in O(1): no command is executed while it is made.
+    fn events(&self) -> Self::Events;
+
+    // Optional: timers.
+
+    /// The next timed command, such as an expiry, and the cluster time at which the leader proposes
+    /// it. Client commands may come first, so it must recheck what is left to do.
+    ///
+    /// Called after each batch, so it must be fast. If the time has passed, the command follows as
+    /// soon as the previous one is applied: split large jobs so that clients need not wait. The
+    /// command must pass the [`gate`](Self::gate) and fit the [cluster version](Self::level).
+    fn due(&self) -> Option<(u64, Bytes)> {
+        None
+    }
+
+    // Optional: rolling upgrades.
 
     /// The highest cluster version (*level*) that this machine supports.
     ///
@@ -104,36 +173,19 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Names the machine and every setting that affects its results. To prevent divergence, a node
-    /// refuses peers and data directories with another identity.
-    fn identity(&self) -> String;
+    // Optional: comparing replicas.
 
-    /// Returns the check that every command must pass before it enters the log.
-    fn gate(&self) -> Gate;
-
-    /// Describes a command briefly for the operator's log. It must not reveal client data.
-    fn describe(command: &[u8]) -> String {
-        format!("a command of {} bytes", command.len())
-    }
-
-    /// As [`describe`](Self::describe), for a query.
-    fn describe_query(query: &[u8]) -> String {
-        format!("a query of {} bytes", query.len())
-    }
-
-    /// Executes a committed command. The node calls this once for each command, in log order, on
-    /// every replica.
+    /// The latest checkpoint, unless it was taken already: the index of a command, and a copy of
+    /// the state right after it. All replicas must make checkpoints at the same commands.
     ///
-    /// Commands of up to 1 KiB share memory. Copy what the state keeps of them: a slice would keep
-    /// their neighbours, too.
-    fn apply(&mut self, at: At, command: &Bytes) -> Self::Reply;
-
-    /// Whether a valid command may take long although the machine is [`QUICK`](Self::QUICK). It is
-    /// then left to the apply thread.
-    fn is_slow(command: &[u8]) -> bool {
-        let _ = command;
-        false
+    /// The node asks after each batch. It hashes what [`write_snapshot`](Self::write_snapshot)
+    /// writes and compares the result with the other replicas. A replica that differs from a
+    /// majority stops.
+    fn take_checkpoint(&mut self) -> Option<(Index, Self::Snapshot)> {
+        None
     }
+
+    // Optional: commands that the leader computes.
 
     /// Whether the leader must pass this command to [`evaluate`](Self::evaluate) and log the result
     /// instead. Return true for a command that is not deterministic, or replicas would diverge.
@@ -156,6 +208,15 @@ pub trait StateMachine: Send + 'static {
         command.clone()
     }
 
+    /// A copy of the machine, made in O(1), to which commands can be applied ahead of their commit.
+    /// The leader may keep it for many [evaluations](Self::evaluate).
+    fn copy(&self) -> Option<Self>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
     /// As [`evaluate`](Self::evaluate), for a result that may be too large for one entry. The node
     /// logs the commands in order, from `at` on, and answers the client with the last one's reply.
     /// Only the last may have a visible effect, because a new leader may lack it.
@@ -171,6 +232,39 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
+    // Optional: applying without a thread switch.
+
+    /// Whether each command and each query takes microseconds and never waits for anything. If so,
+    /// the thread that has committed a command executes it, without waking the apply thread. That
+    /// thread also reads the sockets or writes the log: a slow machine that sets `QUICK` delays
+    /// both, and a command of over five seconds may cost the leader its leadership. Lease renewals
+    /// wait behind a command that is not declared [slow](Self::is_slow). So that leases survive,
+    /// the first five seconds of such a command add at most one election timeout to cluster time.
+    const QUICK: bool = false;
+
+    /// Whether a valid command may take long although the machine is [`QUICK`](Self::QUICK). It is
+    /// then left to the apply thread.
+    fn is_slow(command: &[u8]) -> bool {
+        let _ = command;
+        false
+    }
+
+    /// Like [`query`](Self::query), but returns `None` if the answer would [weigh](Self::weight)
+    /// more than `room`. The machine must find that out without gathering much more than `room`:
+    /// the thread that asks answers heartbeats, and leaves a query with a large answer to the apply
+    /// thread. The default is for a machine whose answers are all small.
+    fn query_within(&self, now_ms: u64, query: &Bytes, room: usize) -> Option<Self::Reply> {
+        let _ = room;
+        Some(self.query(now_ms, query))
+    }
+
+    /// The approximate cost of building and sending a reply, in bytes. The node yields to other
+    /// work when the weights of a run of queries reach a limit.
+    fn weight(reply: &Self::Reply) -> usize {
+        let _ = reply;
+        0
+    }
+
     /// Called before a [slow](Self::is_slow) command is applied. While that runs, another thread
     /// passes it and the commands after it to the result, which must be quick. Clients get the
     /// returned replies at once. The commands are still applied in order.
@@ -178,51 +272,48 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// A copy of the machine, made in O(1), to which commands can be applied ahead of their commit.
-    /// The leader may keep it for many [evaluations](Self::evaluate).
-    fn copy(&self) -> Option<Self>
-    where
-        Self: Sized,
-    {
+    // Optional: what operators see.
+
+    /// Describes a command briefly for the operator's log. It must not reveal client data.
+    fn describe(command: &[u8]) -> String {
+        format!("a command of {} bytes", command.len())
+    }
+
+    /// As [`describe`](Self::describe), for a query.
+    fn describe_query(query: &[u8]) -> String {
+        format!("a query of {} bytes", query.len())
+    }
+
+    /// Counters of this replica's own work, which the status shows with the gauges. They are not
+    /// replicated state, so they may differ between replicas, and restart with a snapshot.
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
+    }
+
+    // Optional: retries that share a log entry.
+
+    /// Identifies a command that the machine executes at most once, however often it is logged. If
+    /// a remote client's retry finds the same bytes still unapplied in the log, it gets that
+    /// entry's reply instead of an entry of its own.
+    fn request_id(command: &[u8]) -> Option<u128> {
+        let _ = command;
         None
     }
 
-    /// The next timed command, such as an expiry, and the cluster time at which the leader proposes
-    /// it. Client commands may come first, so it must recheck what is left to do.
-    ///
-    /// Called after each batch, so it must be fast. If the time has passed, the command follows as
-    /// soon as the previous one is applied: split large jobs so that clients need not wait. The
-    /// command must pass the [`gate`](Self::gate) and fit the [cluster version](Self::level).
-    fn due(&self) -> Option<(u64, Bytes)> {
-        None
+    // Optional: watches that need more than the latest events.
+
+    /// As [`events`](Self::events), for the rare request that
+    /// [needs more](Events::needs_complete). The node drops this copy soon, so it may share state
+    /// that commands must copy before they change it.
+    fn complete_events(&self) -> Self::Events {
+        self.events()
     }
+
+    // Optional: memory, disk space and the wall clock.
 
     /// What this replica has and needs, read after each batch. With `None`, the node reserves no
     /// disk space and does not limit its buffers by memory.
     fn resources(&self) -> Option<Resources> {
-        None
-    }
-
-    /// Moves the next small part of the state to new memory, and returns false once all of it was
-    /// moved. The state must stay the same. The node calls this between commands if the process
-    /// takes much more memory than [`Resources::snapshot_bytes`] accounts for.
-    fn defragment(&mut self) -> bool {
-        false
-    }
-
-    /// The command that sets [`Resources::smallest_memory_limit`]. The leader proposes it when the
-    /// members' limits call for another value. A machine that returns one must keep its
-    /// [cluster version](Self::newest_level) below 256.
-    fn limit_memory(bytes: Option<u64>) -> Option<Bytes> {
-        let _ = bytes;
-        None
-    }
-
-    /// The command that sets [`Resources::unix_offset_ms`]. It must not lower that offset unless
-    /// `may_go_back`. The leader proposes it at the start of its term, and when the offset no
-    /// longer matches the wall clocks of a majority. Only nodes with front ends propose the first.
-    fn set_unix_clock(offset_ms: i64, may_go_back: bool) -> Option<Bytes> {
-        let _ = (offset_ms, may_go_back);
         None
     }
 
@@ -233,13 +324,35 @@ pub trait StateMachine: Send + 'static {
         true
     }
 
-    /// Identifies a command that the machine executes at most once, however often it is logged. If
-    /// a remote client's retry finds the same bytes still unapplied in the log, it gets that
-    /// entry's reply instead of an entry of its own.
-    fn request_id(command: &[u8]) -> Option<u128> {
-        let _ = command;
+    /// The command that sets [`Resources::smallest_memory_limit`]. The leader proposes it when the
+    /// members' limits call for another value. A machine that returns one must keep its
+    /// [cluster version](Self::newest_level) below 256.
+    fn limit_memory(bytes: Option<u64>) -> Option<Bytes> {
+        let _ = bytes;
         None
     }
+
+    /// Moves the next small part of the state to new memory, and returns false once all of it was
+    /// moved. The state must stay the same. The node calls this between commands if the process
+    /// takes much more memory than [`Resources::snapshot_bytes`] accounts for.
+    fn defragment(&mut self) -> bool {
+        false
+    }
+
+    /// Frees the bulk of the state before [`restore`](Self::restore) reads the leader's snapshot,
+    /// if both might not fit into the [memory limit](Resources::memory_limit). The node applies no
+    /// further command to this machine.
+    fn discard(&mut self) {}
+
+    /// The command that sets [`Resources::unix_offset_ms`]. It must not lower that offset unless
+    /// `may_go_back`. The leader proposes it at the start of its term, and when the offset no
+    /// longer matches the wall clocks of a majority. Only nodes with front ends propose the first.
+    fn set_unix_clock(offset_ms: i64, may_go_back: bool) -> Option<Bytes> {
+        let _ = (offset_ms, may_go_back);
+        None
+    }
+
+    // Optional: new histories after a restore.
 
     /// The command that starts a new history after a restore or a recovery, which kept the old
     /// cluster's log up to the index `after`. `None` once such a command has been applied after
@@ -259,71 +372,13 @@ pub trait StateMachine: Send + 'static {
         0
     }
 
-    /// The latest checkpoint, unless it was taken already: the index of a command, and a copy of
-    /// the state right after it. All replicas must make checkpoints at the same commands.
-    ///
-    /// The node asks after each batch. It hashes what [`write_snapshot`](Self::write_snapshot)
-    /// writes and compares the result with the other replicas. A replica that differs from a
-    /// majority stops.
-    fn take_checkpoint(&mut self) -> Option<(Index, Self::Snapshot)> {
-        None
-    }
-
     /// The [index offset](Self::index_offset) in a copy of the state, and the part of it that
     /// imports have added. A wrapper should forward this.
     fn offsets_in(_snapshot: &Self::Snapshot) -> Option<(u64, u64)> {
         None
     }
 
-    /// The audit records of the command that was just applied. A wrapper should forward this.
-    #[doc(hidden)]
-    fn take_audit_records(&mut self) -> Vec<Record> {
-        Vec::new()
-    }
-
-    /// The machine that this one wraps. If that is the store, a node treats both alike.
-    #[cfg(feature = "unstable")]
-    fn wrapped(&self) -> &dyn std::any::Any
-    where
-        Self: Sized,
-    {
-        self
-    }
-
-    /// The part of a snapshot that belongs to the [wrapped](Self::wrapped) machine.
-    #[cfg(feature = "unstable")]
-    fn wrapped_snapshot(snapshot: &Self::Snapshot) -> &dyn std::any::Any {
-        snapshot
-    }
-
-    /// Answers a query from the current state without changing it. The node calls this only when
-    /// the state is known to hold every write that was acknowledged before the query came. The
-    /// bytes come from a client unchecked.
-    ///
-    /// `now_ms` is the current cluster time: never lower than that of a command that was executed.
-    fn query(&self, now_ms: u64, query: &Bytes) -> Self::Reply;
-
-    /// Like [`query`](Self::query), but returns `None` if the answer would [weigh](Self::weight)
-    /// more than `room`. The machine must find that out without gathering much more than `room`:
-    /// the thread that asks answers heartbeats, and leaves a query with a large answer to the apply
-    /// thread. The default is for a machine whose answers are all small.
-    fn query_within(&self, now_ms: u64, query: &Bytes, room: usize) -> Option<Self::Reply> {
-        let _ = room;
-        Some(self.query(now_ms, query))
-    }
-
-    /// The approximate cost of building and sending a reply, in bytes. The node yields to other
-    /// work when the weights of a run of queries reach a limit.
-    fn weight(reply: &Self::Reply) -> usize {
-        let _ = reply;
-        0
-    }
-
-    /// Appends a reply to `out`, in the form in which it is sent to the client.
-    fn encode_reply(reply: &Self::Reply, out: &mut Vec<u8>);
-
-    /// Returns a copy of the current state, made in O(1).
-    fn snapshot(&self) -> Self::Snapshot;
+    // Optional: users.
 
     /// The user table, read after each batch. If it is not empty, commands, queries and watches may
     /// start with a [principal header](crate::users::Principal), which the machine must authorize.
@@ -353,52 +408,27 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Returns a copy of the latest events, made in O(1): no command is executed while it is made.
-    fn events(&self) -> Self::Events;
-
-    /// As [`events`](Self::events), for the rare request that
-    /// [needs more](Events::needs_complete). The node drops this copy soon, so it may share state
-    /// that commands must copy before they change it.
-    fn complete_events(&self) -> Self::Events {
-        self.events()
+    /// The audit records of the command that was just applied. A wrapper should forward this.
+    #[doc(hidden)]
+    fn take_audit_records(&mut self) -> Vec<Record> {
+        Vec::new()
     }
 
-    /// Writes the whole state. Equal states give equal bytes. The state is streamed, so writing it
-    /// does not take the memory for a second copy.
-    ///
-    /// Any release that supports this state's [cluster version](Self::level) must be able to
-    /// restore it: an older follower may receive these bytes.
-    ///
-    /// # Errors
-    /// Only an error that `out` returns.
-    fn write_snapshot(snapshot: &Self::Snapshot, out: &mut dyn io::Write) -> io::Result<()>;
+    // Optional: wrappers around another machine.
 
-    /// Makes a machine with the settings of this one and the state that
-    /// [`write_snapshot`](Self::write_snapshot) wrote. The state must take up all of `input`. The
-    /// new machine has the same digest as the one from which the snapshot was taken.
-    ///
-    /// # Errors
-    /// An error that `input` returns, or [`io::ErrorKind::InvalidData`] with a message if the bytes
-    /// are not a state of this machine.
-    fn restore(&self, input: &mut dyn io::Read) -> io::Result<Self>
+    /// The machine that this one wraps. If that is the store, a node treats both alike.
+    #[cfg(feature = "unstable")]
+    fn wrapped(&self) -> &dyn std::any::Any
     where
-        Self: Sized;
+        Self: Sized,
+    {
+        self
+    }
 
-    /// Frees the bulk of the state before [`restore`](Self::restore) reads the leader's snapshot,
-    /// if both might not fit into the [memory limit](Resources::memory_limit). The node applies no
-    /// further command to this machine.
-    fn discard(&mut self) {}
-
-    /// A hash over the whole state: equal on all replicas that applied the same entries.
-    fn digest(&self) -> u64;
-
-    /// Named counters for the status of a node, such as the number of keys.
-    fn gauges(&self) -> Vec<(&'static str, u64)>;
-
-    /// Counters of this replica's own work, which the status shows with the gauges. They are not
-    /// replicated state, so they may differ between replicas, and restart with a snapshot.
-    fn counters(&self) -> Vec<(&'static str, u64)> {
-        Vec::new()
+    /// The part of a snapshot that belongs to the [wrapped](Self::wrapped) machine.
+    #[cfg(feature = "unstable")]
+    fn wrapped_snapshot(snapshot: &Self::Snapshot) -> &dyn std::any::Any {
+        snapshot
     }
 }
 

@@ -7,9 +7,11 @@
 //!
 //! A call runs entirely on the calling thread. Only a [`Lease`] has a background thread.
 
+// First, because rustdoc lists the methods of `Clerk` in the order of their modules.
+mod clerk;
+
 mod api;
 pub(crate) mod cause;
-mod clerk;
 mod error;
 mod inner;
 mod leader_probe;
