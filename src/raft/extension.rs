@@ -1,15 +1,28 @@
 //! Messages that were added after [`Message`] was released.
 //!
-//! That type can get no new variant, so these travel as heartbeats and their responses, with a mark
-//! in the `round`. An older leader ignores such a round. Only this file knows the marks.
+//! That type can get no new variant or field, so these five travel in the fields of other messages:
+//!
+//! | message | sender | travels as | mark | contents |
+//! | --- | --- | --- | --- | --- |
+//! | [read index request](Extension::ReadIndexRequest) | follower | `HeartbeatReply` | bit 62 of `round` | the request's id in `round` |
+//! | [read index reply](Extension::ReadIndexReply) | leader | `Heartbeat` | bit 62 of `round` | that id, and the read index in `matched_by_all` |
+//! | [clock report](Extension::ClockReport) | follower | `HeartbeatReply` | bit 63 of `round` | the Unix time in microseconds in `round` |
+//! | [founders' poll](super::founders) | a node that verifies a peer | `PreVote`, answered by `PreVoteReply` | `next_term` is [`POLL_TERM`] | none; the envelope names the data directories |
+//! | resource report | follower | any `HeartbeatReply` | bit 8 of `level` | disk space and memory in the upper bits of `level` |
+//!
+//! An older leader ignores a marked round, and every release rejects a poll. Only this file knows
+//! the marks in `round`. The resource report belongs to `node/replica/resources.rs`, which adds it
+//! to outgoing messages and removes it before the core sees them.
 
 use super::message::Message;
-use super::types::Index;
+use super::types::{Index, Term};
 
 /// Marks a `round` that is the id of a read index request.
 const READ_INDEX: u64 = 1 << 62;
 /// Marks a `round` that is a Unix time.
 const CLOCK: u64 = 1 << 63;
+/// Marks a pre-vote as a founders' poll. No node campaigns in this term.
+pub(super) const POLL_TERM: Term = 0;
 
 /// Identifies a request for a read index. It is random, so that a delayed response cannot match a
 /// request made after a restart.
@@ -22,6 +35,7 @@ impl RequestId {
     }
 }
 
+/// The messages with a mark in `round`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extension {
     /// A follower asks for a read index (thesis 6.4).

@@ -10,11 +10,12 @@
 //! If a quorum responds, too few directories are lost for a second bootstrap. The peer must respond
 //! too, which a survivor refuses if it leads, or if it knows the asker with another directory.
 //!
-//! A poll is a pre-vote for term 0, which every release rejects without changing its state.
+//! A poll is a pre-vote for [`POLL_TERM`], which every release rejects without changing its state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::common::Common;
+use super::extension::POLL_TERM;
 use super::message::{Envelope, Message, Receiver};
 use super::node::Raft;
 use super::types::{EntryId, FolderId, MemberId, NodeId, RoleName};
@@ -176,7 +177,7 @@ impl Common {
         let polled: BTreeSet<_> = voters.chain(unverified.map(|(peer, _)| *peer)).collect();
 
         for MemberId { id, folder } in polled {
-            let poll = Message::PreVote { next_term: 0, last: EntryId::ZERO };
+            let poll = Message::PreVote { next_term: POLL_TERM, last: EntryId::ZERO };
             let folder = Some(folder);
             self.send_request(Receiver { id, folder }, poll);
         }

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::configuration::Member;
 use super::entry::{Entry, SnapshotMeta};
+use super::extension::POLL_TERM;
 use super::types::{EntryId, FolderId, Index, MemberId, NodeId, Term};
 
 /// A message with its sender, recipient and term.
@@ -159,10 +160,10 @@ pub enum Message {
 }
 
 impl Message {
-    /// Whether the message is a pre-vote for term 0. A [founder](super::founders) sends one to
-    /// learn whether a peer still has a given data directory, and starts no election with it.
+    /// Whether the message is a pre-vote for [`POLL_TERM`]. A [founder](super::founders) sends one
+    /// to learn whether a peer still has a given data directory, and starts no election with it.
     pub(crate) fn is_poll(&self) -> bool {
-        matches!(self, Message::PreVote { next_term: 0, .. })
+        matches!(self, Message::PreVote { next_term: POLL_TERM, .. })
     }
 
     /// Requests are accepted from any node, but responses only from known members.

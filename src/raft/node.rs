@@ -12,6 +12,7 @@ use super::configuration::update::{MembershipUpdate, Reported};
 use super::entry::Entry;
 use super::error::{ChangeError, ProposeError, ReadError};
 use super::event::ConfigurationEvent;
+use super::extension::POLL_TERM;
 use super::log::on_disk::LogRead;
 use super::message::{Envelope, Message, Sender};
 use super::output::{Capacity, Output, PendingWork};
@@ -201,7 +202,7 @@ impl Raft {
             return;
         }
 
-        if let Message::PreVoteReply { next_term: 0, .. } = envelope.message {
+        if let Message::PreVoteReply { next_term: POLL_TERM, .. } = envelope.message {
             for deferred in self.common.poll_answered(envelope.sender()) {
                 self.receive(deferred);
             }
