@@ -387,9 +387,9 @@ impl Engine {
             return Ok(Ok(code));
         };
 
-        let known = self.instances(library).get(&user).cloned();
+        let cached = self.instances(library).get(&user).cloned();
         let entries =
-            match known.map_or_else(|| self.instantiate(code), |entries| Ok(Ok(entries)))? {
+            match cached.map_or_else(|| self.instantiate(code), |entries| Ok(Ok(entries)))? {
                 Ok(entries) => entries,
                 Err(reply) => return Ok(Err(reply)),
             };

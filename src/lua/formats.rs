@@ -231,8 +231,8 @@ fn json_table(run: &Run, table: &Table, depth: usize, out: &mut Vec<u8>) -> mlua
     }
 
     let (count, highest) = shape(run, table)?;
-    let most = settings.sparse_ratio.saturating_mul(count).max(settings.sparse_length);
-    let is_sparse = settings.sparse_ratio > 0 && highest.is_some_and(|highest| highest > most);
+    let max_index = settings.sparse_ratio.saturating_mul(count).max(settings.sparse_length);
+    let is_sparse = settings.sparse_ratio > 0 && highest.is_some_and(|highest| highest > max_index);
     if is_sparse && settings.converts_sparse == 0 {
         return Err(Error::runtime("Cannot serialise table: excessively sparse array"));
     }

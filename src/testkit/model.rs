@@ -330,6 +330,8 @@ impl Model {
         len as u64
     }
 
+    /// Copies a key, or renames it unless it `keeps` the source. Returns whether the source
+    /// existed.
     fn copy(&mut self, at: At, from: &Bytes, to: &Bytes, keeps: bool) -> bool {
         let Some(copied) = self.keys.get(from) else {
             return false;
@@ -495,6 +497,7 @@ impl Model {
         version
     }
 
+    /// Removes a key, and records the change. Returns whether the key existed.
     fn remove(&mut self, at: At, key: &Bytes, now: Changed) -> bool {
         let Some(former) = self.keys.remove(key) else {
             return false;

@@ -24,7 +24,8 @@ pub struct RedisRequest {
 }
 
 impl RedisRequest {
-    /// `None` unless the store executes a command with this name and number of arguments.
+    /// A request with one command; `None` unless the store executes a command with this name and
+    /// number of arguments.
     pub fn new(database: u8, words: &[impl AsRef<[u8]>]) -> Option<Self> {
         let call = call(database, words);
         let mode = match call.flags()? & BLOCK {
@@ -57,7 +58,8 @@ impl RedisRequest {
         Self { is_sole: request::Traits(self.body[0]).are(table::SCRIPT), ..self.clone() }
     }
 
-    /// Whether a command has that mark. The network may delay such a command, but not repeat it.
+    /// Whether a command was marked by [`as_sole_copy`](Self::as_sole_copy). The network may delay
+    /// such a command, but not repeat it.
     #[cfg(feature = "unstable")]
     pub fn is_sole_copy(command: &[u8]) -> bool {
         Envelope::open(command).is_some_and(|envelope| envelope.is_sole)
@@ -140,7 +142,7 @@ fn call(database: u8, words: &[impl AsRef<[u8]>]) -> Call<Bytes> {
 }
 
 /// The bytes that the databases 1 to 15 count against the quota. A [`Model`](super::Model) knows
-/// only database 0, and has that much less room.
+/// only database 0, so its room is smaller by these bytes.
 pub fn usage_outside_database_0(store: &Kv) -> u64 {
     store.usage_outside_database_0()
 }

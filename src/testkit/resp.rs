@@ -112,13 +112,13 @@ impl Element {
     }
 }
 
-/// `None` if no line end follows the string.
+/// Reads a string of `len` bytes and its line end; `None` if no line end follows the string.
 fn read_string(input: &mut impl BufRead, len: u64) -> io::Result<Option<Vec<u8>>> {
     let mut string = Vec::new();
     input.take(len).read_to_end(&mut string)?;
-    let mut end = [0; 2];
-    input.read_exact(&mut end)?;
-    Ok((&end == b"\r\n").then_some(string))
+    let mut line_end = [0; 2];
+    input.read_exact(&mut line_end)?;
+    Ok((&line_end == b"\r\n").then_some(string))
 }
 
 /// A RESP2 reply whose strings are text.

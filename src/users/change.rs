@@ -289,8 +289,8 @@ impl User {
         }
 
         let wrong = self.grants.iter().find(|grant| {
-            let most = if grant.right == Right::Admin { 0 } else { MAX_PREFIX };
-            grant.prefix.len() > most && !grant.is_backup()
+            let max_len = if grant.right == Right::Admin { 0 } else { MAX_PREFIX };
+            grant.prefix.len() > max_len && !grant.is_backup()
         });
         match wrong {
             None if self.grants.is_sorted_by(|one, next| one < next) => Ok(()),

@@ -95,7 +95,7 @@ impl Administration {
         }
     }
 
-    /// `None` for a command that needs no session.
+    /// The command's session and sequence numbers; `None` for a command that needs no session.
     pub(in crate::kv) fn numbers(&self) -> Option<SessionSeq> {
         match *self {
             Self::Execute { session, seq, lowest_unanswered, .. } => {

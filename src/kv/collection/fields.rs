@@ -72,8 +72,8 @@ impl<'a, I: Iterator<Item = Entry<'a>>> Iterator for Visible<'a, I> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        let (least, most) = self.stored.size_hint();
-        (if self.view.is_some() { 0 } else { least }, most)
+        let (min_len, max_len) = self.stored.size_hint();
+        (if self.view.is_some() { 0 } else { min_len }, max_len)
     }
 }
 
@@ -121,10 +121,10 @@ impl Collection {
             return self.index.put(&index_key(name), value);
         }
 
-        let end = self.items.len();
-        let ranks = self.find_unindexed(name).map_or(end..end, |(rank, _)| rank..rank + 1);
+        let old_len = self.items.len();
+        let ranks = self.find_unindexed(name).map_or(old_len..old_len, |(rank, _)| rank..rank + 1);
         self.items.splice(ranks, Some((name, value)));
-        let is_new = self.items.len() > end;
+        let is_new = self.items.len() > old_len;
 
         if self.items.len() > MAX_UNINDEXED {
             self.move_to_index();

@@ -85,7 +85,7 @@ impl<'a> Integers<'a> {
 }
 
 impl Collection {
-    /// `None` unless this is a packed set of integers.
+    /// The members of a packed set of integers; `None` for any other collection.
     #[inline]
     pub(super) fn integers(&self) -> Option<Integers<'_>> {
         if self.kind != Kind::Set || self.items.len() != 1 {

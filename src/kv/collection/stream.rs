@@ -302,6 +302,7 @@ impl Collection {
         self.index.put(&[b"g", name].concat(), &codec::to_bytes(&group));
     }
 
+    /// Removes a group with its consumers and pending entries. Returns whether it existed.
     pub(in crate::kv) fn remove_group(&mut self, name: &[u8]) -> bool {
         for letter in *b"cop" {
             self.remove_records(&prefix(letter, &[name]));

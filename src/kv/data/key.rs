@@ -62,9 +62,10 @@ impl<const INLINE: usize> KeyOf<INLINE> {
         Self::Inline { len, bytes }
     }
 
-    /// Reads a byte, which loads a long key into the CPU's cache.
+    /// Reads a byte, which loads a long key into the CPU's cache. The result has no meaning: the
+    /// caller only keeps the compiler from removing the read.
     #[inline]
-    pub fn sample(&self) -> usize {
+    pub fn load_into_cache(&self) -> usize {
         self.last().map_or(0, |byte| (*byte).into())
     }
 

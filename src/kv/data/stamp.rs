@@ -28,14 +28,14 @@ pub(in crate::kv) struct Stamp {
     pub until: Until,
 }
 
-/// When the key expires.
+/// How long a key lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(in crate::kv) enum Until {
-    /// The key does not expire.
+    /// The key never expires: it lives until it is deleted or evicted.
     Deleted,
-    /// Cluster time reaches this moment, in milliseconds.
+    /// Until cluster time reaches this moment, in milliseconds.
     Time(u64),
-    /// The lease ends.
+    /// Until the lease ends.
     Lease(LeaseId),
 }
 

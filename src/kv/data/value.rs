@@ -187,9 +187,10 @@ impl Value {
         }
     }
 
-    /// Reads a byte from each of the first cache lines of a small value.
+    /// Reads a byte from each of the first cache lines of a small value, which loads them into the
+    /// CPU's cache. The result has no meaning.
     #[inline]
-    pub fn sample(&self) -> usize {
+    pub fn load_into_cache(&self) -> usize {
         let Self::Small(bytes) = self else {
             return 0;
         };
@@ -424,7 +425,7 @@ impl Value {
         }
     }
 
-    /// `None` for a string.
+    /// The type of a collection; `None` for a string.
     pub fn kind(&self) -> Option<Kind> {
         match self {
             Self::Small(bytes) => inline_collection(bytes).map(|(kind, _)| kind),

@@ -61,7 +61,7 @@ pub struct Put {
     pub value: Bytes,
     /// The source's revision of this change.
     pub revision: Revision,
-    /// `None` keeps that of the existing key.
+    /// The revision that created the key. `None` keeps the existing key's.
     pub created: Option<Revision>,
     pub version: u64,
     pub life: Life,
@@ -192,8 +192,8 @@ fn put(store: &mut Store, at: At, put: &Put, limits: &Limits) -> Result<(), Stri
             let own = lease_id(store, id)?;
             let details = details(store);
             let why = || {
-                let most = details.max_lease_keys();
-                format!("its lease {id:x} is missing, or has {most} keys, which is the limit")
+                let max_keys = details.max_lease_keys();
+                format!("its lease {id:x} is missing, or has {max_keys} keys, which is the limit")
             };
             details.check_room(own, &put.key).map_err(|_| why())?;
             Until::Lease(own)

@@ -48,11 +48,11 @@ impl Executor<'_> {
     pub(super) fn lease_for(self, store: &Store, id: i64, key: &[u8]) -> Result<LeaseId, Refusal> {
         let lease = self.current_lease(store, id)?;
         self.authorize(store, |authorizer| authorizer.attach(lease).is_ok())?;
-        let most = details(store).max_lease_keys();
+        let max_keys = details(store).max_lease_keys();
         match details(store).check_room(lease, key) {
             Ok(()) => Ok(lease),
             Err(_) => Err(Refusal::Exceeded(format!(
-                "lease {id:x} has {most} keys, which is the limit; grant another lease"
+                "lease {id:x} has {max_keys} keys, which is the limit; grant another lease"
             ))),
         }
     }

@@ -322,7 +322,7 @@ pub struct Envelope<'a> {
 }
 
 impl<'a> Envelope<'a> {
-    /// `None` for a command of another kind.
+    /// Splits an etcd command into its parts; `None` for a command of another kind.
     pub fn open(command: &'a [u8]) -> Option<Self> {
         let (principal, command) = Principal::read(command).ok()?;
         let mut input = Reader(command.strip_prefix(&[PREFIX])?);

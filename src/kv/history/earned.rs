@@ -12,7 +12,8 @@ use super::{Event, History, Now};
 use crate::kv::data::stamp::Until;
 use crate::kv::data::value::ValueRef;
 
-/// A period covers at most this fraction of [`KEEP_MS`] and about that of [`MAX_CHANGES`].
+/// A period lasts at most [`KEEP_MS`] / `PERIODS`, and has about [`MAX_CHANGES`] / `PERIODS`
+/// changes at most.
 const PERIODS: u64 = 10;
 /// Bounds the closed periods: each of the two limits closes at most `PERIODS + 2` of them.
 pub(in crate::kv) const MAX_CLOSED: usize = 32;
@@ -107,8 +108,9 @@ impl History {
         }
     }
 
-    /// `None` if the change earns nothing. Any command can expire keys, and a TTL does not say
-    /// which protocol set it. Redis has no leases, so only their expiry earns room.
+    /// The period that gets a change's room; `None` if the change earns nothing. Any command can
+    /// expire keys, and a TTL does not say which protocol set it. Redis has no leases, so only
+    /// their expiry earns room.
     fn period_for(&mut self, event: &Event) -> Option<&mut Period> {
         let earns = match event.now {
             Now::Value(_) | Now::Deleted => self.is_earning,
@@ -131,7 +133,7 @@ fn room_for(event: &Event) -> u64 {
     (event.weight() + added) as u64
 }
 
-/// `None` if the value has no TTL.
+/// The weight of the change that the end of the value's TTL will add; `None` if it has no TTL.
 fn expiry_weight(key: &[u8], value: ValueRef) -> Option<usize> {
     matches!(value.stamp()?.until, Until::Time(_)).then(|| {
         let mut expiry = Event::new(0, key, Now::Expired, Some(value));

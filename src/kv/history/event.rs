@@ -6,7 +6,8 @@ use crate::kv::data::value::{Value, ValueRef};
 
 /// The approximate memory overhead of a change, in bytes. Changing it needs a new cluster version.
 const EVENT_OVERHEAD: usize = 128;
-/// Likewise for what a large value takes besides its bytes.
+/// The approximate memory that a large value takes besides its bytes. Changing it needs a new
+/// cluster version.
 const LARGE_OVERHEAD: usize = 256;
 
 /// One change of one key.
@@ -15,6 +16,7 @@ pub(in crate::kv) struct Event<'a> {
     /// The revision of the change. The changes of a transaction have the same one.
     pub revision: Revision,
     pub key: &'a [u8],
+    /// The key's state after the change. The time is in `meta`.
     pub now: Now<'a>,
     /// The value before the change; `None` if the key was missing.
     pub previous: Option<ValueRef<'a>>,

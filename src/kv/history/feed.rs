@@ -185,7 +185,7 @@ impl Default for Cursor {
 }
 
 impl Cursor {
-    /// `None` while nobody reads.
+    /// Sets the first revision that the reader has yet to read; `None` while nobody reads.
     pub fn set(&self, next: Option<Revision>) {
         self.0.store(next.unwrap_or(Revision::MAX), Ordering::SeqCst);
     }

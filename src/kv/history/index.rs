@@ -40,13 +40,13 @@ impl KeyIndex {
         history: &'a History,
         watch: &Watch,
         from: Position,
-        most: usize,
+        max_changes: usize,
     ) -> Option<impl Iterator<Item = (Position, Event<'a>)> + use<'a>> {
         let event = move |place: &Place| history.blocks[place.block].at(place.offset);
         let below = |bound: &[u8]| self.0.partition_point(|place| event(place).key < bound);
         let start = below(&watch.start);
         let end = watch.end.as_deref().map_or(self.0.len(), below).max(start);
-        if end - start > most {
+        if end - start > max_changes {
             return None;
         }
 

@@ -87,8 +87,9 @@ impl History {
         self.now_ms = now_ms;
     }
 
-    /// Call before each command, which has `command_bytes`. `spare` is `None` if the history has an
-    /// explicit size.
+    /// Adjusts how much the history borrows, and drops the changes that no longer fit. Call before
+    /// each command, which has `command_bytes`. `spare` is `None` if the history has an explicit
+    /// size.
     pub fn tick(&mut self, now_ms: u64, size: usize, spare: Option<Spare>, command_bytes: usize) {
         let Some(retention) = &mut self.retention else {
             return;
@@ -96,11 +97,11 @@ impl History {
         self.now_ms = now_ms;
 
         let used = retention.borrowed.min(self.bytes.saturating_sub(size));
-        let least = used.saturating_sub(STEP + command_bytes);
+        let min_borrowed = used.saturating_sub(STEP + command_bytes);
         let may_borrow = (retention.paused_until_ms..retention.borrows_until_ms).contains(&now_ms);
         retention.borrowed = spare.map_or(0, |spare| match may_borrow {
-            true => least.max(spare.replicated),
-            false => least,
+            true => min_borrowed.max(spare.replicated),
+            false => min_borrowed,
         });
 
         if let Some(earned) = &mut self.earned {

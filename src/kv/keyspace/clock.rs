@@ -51,7 +51,8 @@ impl Clock {
         Some(start..start + span_us)
     }
 
-    /// Call for each logged request, and from cluster version 9 after each script that writes.
+    /// Advances the time that `TIME` returns by a microsecond, within the entry's range. Call for
+    /// each logged request, and from cluster version 9 after each script that writes.
     pub fn advance(&mut self, at: At, version: u32) {
         if let Some((now, range)) = self.unix_us(at, version).zip(self.range(at, version)) {
             self.last_us = (now + 1).min(range.end - 1);

@@ -170,8 +170,8 @@ pub(in crate::kv) fn make_room(
         return false;
     }
 
-    let least = least_overhead(keyspace.db0.version);
-    let mut tries = MAX_VICTIMS.min(MIN_VICTIMS + growth / least);
+    let min_key_bytes = least_overhead(keyspace.db0.version);
+    let mut tries = MAX_VICTIMS.min(MIN_VICTIMS + growth / min_key_bytes);
     let mut candidates_left = 0;
     for group in Group::all_in(keyspace, share) {
         let mut chooser =
@@ -193,7 +193,8 @@ pub(in crate::kv) fn make_room(
     // The leader's steps evict the rest. The sizes of the remaining keys are unknown, so each
     // counts with the minimum size. The margin keeps large writes from outrunning the steps.
     let excess = keyspace.usage_in(share).saturating_sub(quota);
-    let can_wait = excess <= candidates_left as u64 * least && write.usage_before <= ceiling(quota);
+    let can_wait =
+        excess <= candidates_left as u64 * min_key_bytes && write.usage_before <= ceiling(quota);
     can_wait || keyspace.usage_in(share) <= quota.max(write.usage_before)
 }
 
@@ -224,7 +225,7 @@ impl Chooser<'_> {
         all.sum::<usize>() - self.spared.iter().filter(is_in_scope).count()
     }
 
-    /// `None` if none of the drawn keys can be evicted.
+    /// Draws keys, and returns the best victim among them; `None` if none of them can be evicted.
     fn choose(&mut self, keyspace: &Keyspace) -> Option<Name> {
         let mut drawn = Vec::with_capacity(DRAWS);
         if self.group.order == Order::Ttl {
@@ -235,8 +236,10 @@ impl Chooser<'_> {
         drawn.extend((0..DRAWS).filter_map(|_| self.draw(keyspace)));
 
         // Loading all keys and values first lets their cache misses overlap.
-        let load = |(_, key, value): &Drawn| key.sample() ^ value.map_or(0, Value::sample);
-        hint::black_box(drawn.iter().map(load).fold(0, |all, sample| all ^ sample));
+        let load = |(_, key, value): &Drawn| {
+            key.load_into_cache() ^ value.map_or(0, Value::load_into_cache)
+        };
+        hint::black_box(drawn.iter().map(load).fold(0, |all, loaded| all ^ loaded));
 
         let name = |(store, key, _): &Drawn| (store.database(), key.clone());
         let others = drawn.iter().filter(|candidate| !self.spared.contains(&name(candidate)));
@@ -284,7 +287,8 @@ impl Chooser<'_> {
         })
     }
 
-    /// `None` if the key is not in the scope, or evidently cannot beat the `best` score so far.
+    /// Rates a key as a victim. `None` if the key is not in the scope, or evidently cannot beat the
+    /// `best` score so far.
     fn score(
         &self,
         keyspace: &Keyspace,
@@ -300,10 +304,10 @@ impl Chooser<'_> {
         budget::search(store.len(), key.len());
         // After a fork, only this form of the stamp is the same on all replicas.
         let stamp = details.stamp(value.or_else(|| store.map().get(key))?);
-        let end = match (stamp.until, self.group.scope) {
+        let expires_ms = match (stamp.until, self.group.scope) {
             (Until::Lease(_), _) | (Until::Deleted, Scope::Volatile) => return None,
             (Until::Deleted, Scope::AllKeys) => u64::MAX,
-            (Until::Time(end), _) => end,
+            (Until::Time(expires_ms), _) => expires_ms,
         };
 
         let last_use = || stamp.modified.max(eviction.last_use(database, key));
@@ -313,7 +317,7 @@ impl Chooser<'_> {
             Order::Lru => (0, last_use()),
             Order::Lfu => (eviction.frequency(database, key).into(), last_use()),
             Order::Random => (0, 0),
-            Order::Ttl => (0, end),
+            Order::Ttl => (0, expires_ms),
         })
     }
 }

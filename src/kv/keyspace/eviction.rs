@@ -80,7 +80,7 @@ impl Policy {
         POLICIES[usize::from(self.0)].0
     }
 
-    /// `None` for `noeviction`.
+    /// Which keys the policy evicts, and in which order; `None` for `noeviction`.
     pub(crate) fn rule(self) -> Option<(Scope, Order)> {
         POLICIES[usize::from(self.0)].1
     }
@@ -295,7 +295,7 @@ impl Eviction {
         head.into_iter().chain(uses)
     }
 
-    /// `None` unless `next` yields the [`numbers`](Self::numbers) of some state.
+    /// Decodes a state; `None` unless `next` yields the [`numbers`](Self::numbers) of some state.
     pub fn from_numbers<E>(mut next: impl FnMut() -> Result<u64, E>) -> Result<Option<Self>, E> {
         let policy = Policy::from_number(next()?);
         let maxmemory = next()?;

@@ -66,7 +66,7 @@ pub(in crate::kv) struct Keyspace {
 }
 
 impl Keyspace {
-    /// `None` if the database was never written to.
+    /// The store of a database; `None` if the database was never written to.
     pub fn database(&self, number: u8) -> Option<&Store> {
         if number == 0 { Some(&self.db0) } else { self.others.get(&number) }
     }

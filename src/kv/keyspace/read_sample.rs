@@ -93,7 +93,7 @@ impl ReadSample {
         Some((reads.logged_ms.saturating_add(interval), command))
     }
 
-    /// Notes that a command was applied, which may be that of another leader.
+    /// Notes that a command was applied. Another leader may have proposed the command.
     pub fn applied(&self, command: &Bytes, time_ms: u64, evicted: u64) {
         let mut reads = self.0.lock();
         // Another database's sample must not postpone this one.

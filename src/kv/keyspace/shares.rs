@@ -108,7 +108,7 @@ impl Keyspace {
             return Some(division.limit(database, self.eviction_of(database).maxmemory?));
         }
 
-        let taken = self.own_quotas().map(|(database, quota)| {
+        let own_bytes = self.own_quotas().map(|(database, quota)| {
             let limit = division.limit(database, quota);
             if self.usage_of(database) <= ceiling(limit) {
                 return limit;
@@ -116,7 +116,7 @@ impl Keyspace {
             // The limit was lowered below the usage, and that memory is not free yet.
             limit.max(self.needed_by(Share::Own(database)))
         });
-        Some(taken.fold(cluster?, u64::saturating_sub))
+        Some(own_bytes.fold(cluster?, u64::saturating_sub))
     }
 
     /// Whether a write that is exempt from the quota has raised a share's usage too far.
@@ -142,15 +142,15 @@ impl Keyspace {
             // A smaller member can lower the automatic quota below the sum. Reserving all of it
             // would then evict every shared key.
             let reserves = self.reserved() <= cluster;
-            let taken = self.own_quotas().map(|(database, quota)| {
+            let own_bytes = self.own_quotas().map(|(database, quota)| {
                 self.usage_of(database).max(if reserves { quota } else { 0 })
             });
-            return Some(cluster.saturating_sub(taken.sum()));
+            return Some(cluster.saturating_sub(own_bytes.sum()));
         };
 
         let own = self.eviction_of(database).maxmemory?;
-        let others = self.usage() - self.usage_of(database);
-        Some(cluster.map_or(own, |cluster| own.min(cluster.saturating_sub(others))))
+        let usage_of_others = self.usage() - self.usage_of(database);
+        Some(cluster.map_or(own, |cluster| own.min(cluster.saturating_sub(usage_of_others))))
     }
 
     /// Whether a policy may evict keys to make room in a share.

@@ -162,7 +162,7 @@ impl Unstamped {
         [self.records.len() as u64].into_iter().chain(all)
     }
 
-    /// `None` unless `next` yields the [`numbers`](Self::numbers) of some state.
+    /// Decodes a state; `None` unless `next` yields the [`numbers`](Self::numbers) of some state.
     pub fn from_numbers<E>(mut next: impl FnMut() -> Result<u64, E>) -> Result<Option<Self>, E> {
         let mut all = BTreeMap::new();
         let mut len = 0;

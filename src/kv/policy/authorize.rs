@@ -92,11 +92,11 @@ impl Authorizer<'_> {
     }
 
     fn step<B: AsRef<[u8]>>(&self, step: &StepOf<B>) -> Verdict {
-        let end = |end: &Option<B>| end.as_ref().map(|end| end.as_ref().to_vec());
+        let owned = |end: &Option<B>| end.as_ref().map(|end| end.as_ref().to_vec());
         match step {
             StepOf::Get { key } => self.one(Right::Read, key.as_ref()),
             StepOf::Range { start, end: to, .. } => {
-                self.range(Right::Read, start.as_ref(), end(to).as_deref())
+                self.range(Right::Read, start.as_ref(), owned(to).as_deref())
             }
             StepOf::Put { key, life, .. } | StepOf::Expire { key, life } => {
                 if let Life::Lease(lease) = life {
@@ -120,7 +120,7 @@ impl Authorizer<'_> {
                 self.lease_of(from.as_ref())
             }
             StepOf::DeleteRange { start, end: to } => {
-                self.range(Right::Write, start.as_ref(), end(to).as_deref())
+                self.range(Right::Write, start.as_ref(), owned(to).as_deref())
             }
             StepOf::Grant { .. } => self.database(),
             StepOf::Renew { lease } => self.lease(*lease),
@@ -200,6 +200,7 @@ impl Authorizer<'_> {
         let details = self.store.details();
         let lease = details.and_then(|details| details.deadlines.lease(id));
         let is_allowed = lease.is_none_or(|lease| match lease.owner {
+            // The lease has no owner.
             0 => true,
             Lease::IMPORTED => {
                 lease.keys.iter().take(count).all(|(key, ())| self.one(right, key).is_ok())

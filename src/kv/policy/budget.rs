@@ -216,9 +216,9 @@ pub(in crate::kv) fn with_free_work<T>(words: usize, command: impl FnOnce() -> T
     let before = METER.with(|meter| {
         let work = signed(meter.budget.get().work);
         let left = meter.work_left.get();
-        if let Some(most) = work.checked_mul(MAX_FREE_BUDGETS + 1) {
+        if let Some(max_work) = work.checked_mul(MAX_FREE_BUDGETS + 1) {
             let wanted = (work / WORDS_PER_BUDGET).saturating_mul(signed(words));
-            add(meter, wanted.min(most - work - meter.free_work.get()));
+            add(meter, wanted.min(max_work - work - meter.free_work.get()));
         }
         left
     });
@@ -319,9 +319,9 @@ pub(in crate::kv) fn push<T, const SIZE: usize>(vector: &mut Vec<T>, item: T) {
 pub(in crate::kv) fn collect<T, const SIZE: usize>(
     mut items: impl Iterator<Item = T>,
 ) -> Result<Vec<T>, Exceeded> {
-    let known = items.size_hint().0;
-    let mut all = vector::<T, SIZE>(known)?;
-    all.extend(items.by_ref().take(known));
+    let min_len = items.size_hint().0;
+    let mut all = vector::<T, SIZE>(min_len)?;
+    all.extend(items.by_ref().take(min_len));
     for item in items {
         push::<T, SIZE>(&mut all, item);
         check()?;

@@ -265,8 +265,8 @@ impl Limits {
     /// # Errors
     /// What is wrong with the answer.
     pub(in crate::kv) fn check_reply(&self, reply: &Transacted) -> Result<(), String> {
-        let most = self.max_answers() + MAX_STEPS * OUTCOME_OVERHEAD;
-        if reply.outcomes.len() <= MAX_STEPS && reply.weight() <= most {
+        let max_weight = self.max_answers() + MAX_STEPS * OUTCOME_OVERHEAD;
+        if reply.outcomes.len() <= MAX_STEPS && reply.weight() <= max_weight {
             Ok(())
         } else {
             Err("the answer to a transaction is longer than it can be".into())

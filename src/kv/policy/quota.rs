@@ -96,8 +96,8 @@ impl QuotaState {
     /// follows the automatic quota of cluster version 6. Half of the larger quota, on top of a full
     /// store, would not fit into the memory.
     pub fn reply_bytes(&self, limits: &Limits) -> Option<u64> {
-        let least = limits.max_session_reply_bytes.saturating_mul(2);
-        Some((self.bytes(limits, cluster_version::V6_BUDGET)? / 2).max(least))
+        let min_bytes = limits.max_session_reply_bytes.saturating_mul(2);
+        Some((self.bytes(limits, cluster_version::V6_BUDGET)? / 2).max(min_bytes))
     }
 }
 

@@ -117,7 +117,7 @@ fn flush(cx: &Context, spec: &Spec, words: &[&[u8]], result: &Outcome) -> Option
     })
 }
 
-/// `None` unless the command may remove or replace a function library.
+/// The audit record of a command that may remove or replace a function library; `None` for others.
 fn libraries(cx: &Context, spec: &Spec, words: &[&[u8]], result: &Outcome) -> Option<Record> {
     let record = by_redis_client(cx, Event::Function);
     let record = match (spec.name, words) {

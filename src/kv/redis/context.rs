@@ -185,15 +185,15 @@ impl Room {
             return Ok(Vec::new());
         }
 
-        let known = items.size_hint().0;
-        if known > self.0 / MIN_SIZE {
+        let min_len = items.size_hint().0;
+        if min_len > self.0 / MIN_SIZE {
             return Err(Self::exceeded());
         }
 
-        let mut all = budget::vector::<T, SIZE>(known)?;
+        let mut all = budget::vector::<T, SIZE>(min_len)?;
         for item in items {
             take(&mut self, &item)?;
-            if all.len() < known {
+            if all.len() < min_len {
                 all.push(item);
             } else {
                 budget::push::<T, SIZE>(&mut all, item);
@@ -450,7 +450,7 @@ impl Context<'_> {
         Ok(self.value(key)?.is_some())
     }
 
-    /// `None` if the key is missing.
+    /// How long a key lives; `None` if the key is missing.
     pub fn until(&self, key: &[u8]) -> Outcome<Option<Until>> {
         let until = |stamp: Option<Stamp>| stamp.map_or(Until::Deleted, |stamp| stamp.until);
         Ok(self.value(key)?.map(|value| until(value.stamp())))
@@ -514,8 +514,9 @@ impl Context<'_> {
         self.check_length(value.len())?;
         let at = self.at;
         let source = self.source;
-        let most = self.limits.max_value_bytes;
-        let make = |_: Option<&_>, stamp| value::Value::new(source, value, stamp).marked_long(most);
+        let max_len = self.limits.max_value_bytes;
+        let make =
+            |_: Option<&_>, stamp| value::Value::new(source, value, stamp).marked_long(max_len);
         self.writing(key)?.with_event(event, |keys| keys.set(at, key, until, make));
         Ok(())
     }

@@ -610,8 +610,9 @@ impl<'a> Executor<'a> {
         result
     }
 
-    /// Call once a unit's savepoint has ended. The savepoint holds the old values, so the history's
-    /// copies of a large deletion would double their memory.
+    /// Ends the history's batch of the current changes. Call once a unit's savepoint has ended.
+    /// The savepoint holds the old values, so the history's copies of a large deletion would double
+    /// their memory.
     fn settle_history(&mut self) {
         if self.cx.version >= cluster_version::V7_DATABASES {
             let history = &mut self.cx.keyspace.db0.details_mut().history;
@@ -733,14 +734,14 @@ impl<'a> Executor<'a> {
     /// Checks all keys first, so that a command on several cannot fail halfway.
     fn check_write(&self, spec: &Spec, words: &[&[u8]]) -> Outcome<()> {
         // Shorter words may be numbers or options, even if values are limited to less.
-        let most = match spec.group == "string" || spec.name == "restore" {
+        let max_len = match spec.group == "string" || spec.name == "restore" {
             true => self.cx.max_string.max(64),
             false => self.cx.limits.max_value_bytes.max(64),
         };
         let has_values = spec.is(GROW) && !matches!(spec.group, "scripting" | "native");
-        if has_values && words.iter().any(|word| word.len() > most) {
+        if has_values && words.iter().any(|word| word.len() > max_len) {
             let keys: BTreeSet<&[u8]> = spec.keys(words).copied().collect();
-            for word in words.iter().filter(|word| word.len() > most && !keys.contains(*word)) {
+            for word in words.iter().filter(|word| word.len() > max_len && !keys.contains(*word)) {
                 let checked = self.cx.limits.check_value("an argument", word.len());
                 checked.map_err(|why| Stop::Refused(format!("ERR {why}")))?;
             }

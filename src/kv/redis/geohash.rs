@@ -54,7 +54,7 @@ fn even_bits(bits: u64) -> u64 {
 }
 
 impl Position {
-    /// `None` outside the range that scores can represent.
+    /// A position in degrees; `None` outside the range that scores can represent.
     pub fn new(longitude: f64, latitude: f64) -> Option<Self> {
         let is_valid = longitude.abs() <= MAX_LONGITUDE && latitude.abs() <= MAX_LATITUDE;
         is_valid.then_some(Self { longitude, latitude })

@@ -222,7 +222,7 @@ pub struct Envelope<'a> {
 }
 
 impl<'a> Envelope<'a> {
-    /// `None` for a command of another kind.
+    /// Splits a Redis command into its parts; `None` for a command of another kind.
     pub fn open(command: &'a [u8]) -> Option<Self> {
         let (principal, command) = Principal::read(command).ok()?;
         let after_mark = command.strip_prefix(&[SOLE]);
@@ -294,7 +294,7 @@ impl<B: AsRef<[u8]>> Call<B> {
         self.words.iter().for_each(|word| put_string(out, word.as_ref()));
     }
 
-    /// `None` if the command is unknown or has the wrong number of arguments.
+    /// The command's flags; `None` if it is unknown or has the wrong number of arguments.
     pub fn flags(&self) -> Option<Flags> {
         let spec = table::spec(self.words.first()?.as_ref())?;
         spec.accepts(self.words.len()).then(|| spec.flags_with(self.words.len()))
@@ -396,7 +396,8 @@ struct Tally {
 }
 
 impl Tally {
-    /// `None` if a command is unknown or has the wrong number of arguments.
+    /// Adds the flags and the words of a job. `None` if a command is unknown or has the wrong
+    /// number of arguments.
     fn add<B: AsRef<[u8]>>(&mut self, job: &Job<B>) -> Option<()> {
         if let Mode::Transaction(watched) = &job.mode {
             self.words += watched.len();
@@ -427,7 +428,8 @@ impl Tally {
 }
 
 impl<B: AsRef<[u8]>> Request<B> {
-    /// `None` if a command is unknown or has the wrong number of arguments.
+    /// The traits of all jobs together; `None` if a command is unknown or has the wrong number of
+    /// arguments.
     pub fn traits(&self) -> Option<Traits> {
         self.traits_after(Tally::default())
     }
@@ -611,8 +613,8 @@ impl<'a> Body<'a> {
         Some(())
     }
 
-    /// `None` if the body is malformed, or a command is unknown or has the wrong number of
-    /// arguments.
+    /// Computes the traits of all jobs together. `None` if the body is malformed, or a command is
+    /// unknown or has the wrong number of arguments.
     pub fn traits(&self) -> Option<Traits> {
         let mut tally = Tally::default();
         self.for_each(&Bytes::copy_from_slice, |job| tally.add(job))?;

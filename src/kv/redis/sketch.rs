@@ -147,7 +147,8 @@ fn take_run(runs: &mut &[u8]) -> Option<(u8, usize)> {
     Some((rank, (low & 0x3f >> (4 * has_rank)) + 1))
 }
 
-/// `None` unless the runs have exactly as many registers as there are `indexes`.
+/// Decodes sparse runs into the registers whose rank is not zero. `None` unless the runs have
+/// exactly as many registers as there are `indexes`.
 fn decode_runs(mut runs: &[u8], indexes: Range<usize>) -> Option<Vec<Register>> {
     budget::work(REGISTER_WORK * runs.len());
     let mut registers = Vec::new();

@@ -78,7 +78,8 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// `None` unless `reply` is an empty collection.
+    /// The head for `elements` diverted elements, with the type of `reply`. `None` unless `reply`
+    /// is an empty collection.
     pub fn of(reply: &Value, elements: usize, version: Version) -> Option<Self> {
         let mut empty = Vec::new();
         reply.write(version, &mut empty);

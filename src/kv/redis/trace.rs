@@ -132,7 +132,7 @@ impl Traced {
         }
     }
 
-    /// `None` if the script was not run because it may write.
+    /// Decodes the reply to a traced script; `None` if the script was not run because it may write.
     pub fn decode(reply: Value) -> Option<Self> {
         let parts = match reply {
             Value::Null => return None,

@@ -89,7 +89,7 @@ pub fn execution_traits(body: Traits) -> Traits {
 }
 
 impl<'a> Upload<'a> {
-    /// `None` for an ordinary body, and for a malformed one.
+    /// Decodes a step of an upload; `None` for an ordinary body, and for a malformed one.
     pub fn open(body: &'a [u8]) -> Option<Self> {
         let mut input = Reader(body);
         let traits = Traits(input.byte()?);

@@ -65,7 +65,8 @@ pub(in crate::kv) fn operation(
     })
 }
 
-/// `None` unless the transaction has deleted a range, or was to delete all keys.
+/// The audit record of a transaction that has deleted a range, or was to delete all keys; `None`
+/// for others.
 fn range_deleted(
     record: impl Fn(Event) -> Record,
     database: u8,

@@ -14,7 +14,7 @@ use crate::wire::codec;
 const PAGE_BYTES: usize = 64 << 10;
 
 impl Kv {
-    /// `None` if the reply needs more than `room`.
+    /// Answers a query for changed keys; `None` if the reply needs more than `room`.
     pub(super) fn changed_keys(
         &self,
         principal: Principal,

@@ -113,8 +113,8 @@ impl Kv {
                 0 => "mean_ttl_ms",
                 number => &names(number).mean_ttl_ms,
             };
-            let end = store.details()?.deadlines.mean_end()?;
-            Some((name, end.saturating_sub(self.last.time_ms)))
+            let mean_end_ms = store.details()?.deadlines.mean_end()?;
+            Some((name, mean_end_ms.saturating_sub(self.last.time_ms)))
         });
 
         ttls.chain([

@@ -59,7 +59,8 @@ enum Effect {
 }
 
 impl EarlyRenewals {
-    /// `None` if there is nothing to renew, which spares the cost of writing beside a copy.
+    /// Starts from a copy of the store. `None` if there is nothing to renew, which spares the cost
+    /// of writing beside a copy.
     pub fn of(kv: &Kv) -> Option<Self> {
         let has_leases = kv.keyspace.db0.details()?.deadlines.leases() > 0;
         (has_leases && kv.version >= cluster_version::V7_DATABASES).then(|| Self {

@@ -117,7 +117,8 @@ impl Kv {
         reply
     }
 
-    /// `None` if the answer would be larger than `room`, but might be sent with more.
+    /// Answers an etcd query; `None` if the answer would be larger than `room`, but might be sent
+    /// with more.
     pub(super) fn query_etcd(
         &self,
         now_ms: u64,
@@ -214,8 +215,9 @@ impl Write<'_> {
         executor.check(request)?;
 
         // A key's name is also in the index of a lease.
-        let most = 2 * self.request_bytes as u64 + ops as u64 * STEP_GROWTH;
-        let guard = Guard::new(self.keyspace, self.quota, || request.may_grow().then_some(most));
+        let max_growth = 2 * self.request_bytes as u64 + ops as u64 * STEP_GROWTH;
+        let guard =
+            Guard::new(self.keyspace, self.quota, || request.may_grow().then_some(max_growth));
 
         let mut before = None;
         let result = self.change(executor, &mut before, request);

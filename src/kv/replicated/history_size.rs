@@ -45,12 +45,13 @@ impl Kv {
             return Reply::Denied(why);
         }
 
-        let most = memory.map_or(MAX_HISTORY, |memory| MAX_HISTORY.min(memory / HISTORY_SHARE));
-        let most = most.max(self.default_history_bytes as u64);
-        if let Some(bytes) = bytes.filter(|bytes| !(MIN_HISTORY..=most).contains(bytes)) {
+        let max_bytes =
+            memory.map_or(MAX_HISTORY, |memory| MAX_HISTORY.min(memory / HISTORY_SHARE));
+        let max_bytes = max_bytes.max(self.default_history_bytes as u64);
+        if let Some(bytes) = bytes.filter(|bytes| !(MIN_HISTORY..=max_bytes).contains(bytes)) {
             return Reply::Refused(format!(
-                "the history cannot have {bytes} bytes; choose from {MIN_HISTORY} to {most}. It \
-                 may take an eighth of the smallest node's memory, and at most 4 GiB"
+                "the history cannot have {bytes} bytes; choose from {MIN_HISTORY} to {max_bytes}. \
+                 It may take an eighth of the smallest node's memory, and at most 4 GiB"
             ));
         }
 
@@ -95,7 +96,7 @@ impl Kv {
         }
     }
 
-    /// `None` if the history has an explicit size.
+    /// The memory that the history may borrow; `None` if the history has an explicit size.
     fn spare_for_history(&self) -> Option<Spare> {
         let is_default = self.default_history_bytes as u64 == replicated::HISTORY;
         (is_default && self.etcd?.history_bytes.is_none()).then_some(())?;

@@ -39,8 +39,8 @@ impl Kv {
             let keyspace = &mut self.keyspace;
             let limits = &self.limits;
             // A key's name is also in the index of a lease.
-            let most = 2 * body.len() as u64 + import.len() as u64 * STEP_GROWTH;
-            let guard = Guard::new(keyspace, quota, || Some(most));
+            let max_growth = 2 * body.len() as u64 + import.len() as u64 * STEP_GROWTH;
+            let guard = Guard::new(keyspace, quota, || Some(max_growth));
             let before = keyspace.db0.clone();
             let result = import.execute(&mut keyspace.db0, first, limits);
             let result =
@@ -63,7 +63,7 @@ impl Kv {
         reply
     }
 
-    /// Makes `revision` that of the current command, and continues the history from there.
+    /// Gives the current command this revision, and continues the history from there.
     fn skip_to(&mut self, revision: u64) {
         if let (skipped @ 1.., Some(state)) = (revision - self.last.index, &mut self.maintenance) {
             state.offset += skipped;

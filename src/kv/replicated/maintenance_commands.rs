@@ -42,10 +42,10 @@ impl Kv {
             let is_forked = self.index_offset() > 0;
             let etcd_since = self.etcd.map_or(0, |state| state.since);
             let details = self.keyspace.db0.details_mut();
-            let known = details.history.forgotten().max(etcd_since);
+            let known_after = details.history.forgotten().max(etcd_since);
             // No change has a revision before the history's first, so none of them can be missed.
-            let is_whole = known == details.since && !is_forked;
-            details.history.raise(self.last.time_ms, if is_whole { 0 } else { known });
+            let is_whole = known_after == details.since && !is_forked;
+            details.history.raise(self.last.time_ms, if is_whole { 0 } else { known_after });
             if level >= cluster_version::V8_ISOLATION {
                 details.history.require_earning(self.last.time_ms, self.limits.history_bytes);
             }

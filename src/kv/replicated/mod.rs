@@ -255,7 +255,7 @@ impl Kv {
         self.keyspace.usage() - self.keyspace.db0.usage()
     }
 
-    /// `None` below cluster version 4.
+    /// The state of the cluster's quota; `None` below cluster version 4.
     fn quota(&self) -> Option<QuotaState> {
         let mut quota = self.maintenance?.quota?;
         if let Some(bytes) = self.keyspace.eviction.maxmemory {

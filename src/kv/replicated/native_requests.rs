@@ -101,7 +101,7 @@ impl Kv {
         Reply::Done
     }
 
-    /// `None` if the answer would weigh more than `room`.
+    /// Answers a native query; `None` if the answer would weigh more than `room`.
     pub(super) fn query_native(&self, now_ms: u64, query: &Bytes, room: usize) -> Option<Reply> {
         // A query does not pass the gate, so it may be malformed. That is the client's fault:
         // answer with a refusal, and do not panic.

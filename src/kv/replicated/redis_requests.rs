@@ -168,7 +168,7 @@ impl Kv {
         reply
     }
 
-    /// `None` if the answer needs more than `read` allows.
+    /// Answers a Redis query; `None` if the answer needs more than `read` allows.
     pub(super) fn query_redis(
         &self,
         now_ms: u64,

@@ -135,7 +135,7 @@ impl Reader<'_> {
         let mut details = self.details(last, have_owners)?;
         let since = details.ordered_since;
         let first = details.first_stamp();
-        let most = max_lease_keys(self.cluster_version >= cluster_version::V7_DATABASES);
+        let max_keys = max_lease_keys(self.cluster_version >= cluster_version::V7_DATABASES);
 
         let deadlines = &mut details.deadlines;
         let mut expiring = Vec::new();
@@ -148,7 +148,7 @@ impl Reader<'_> {
             |key, stamp| {
                 let until = stamp.map_or(Until::Deleted, |stamp| stamp.until);
                 if let Until::Lease(id) = until {
-                    let room = deadlines.check_room(id, key, most);
+                    let room = deadlines.check_room(id, key, max_keys);
                     room.map_err(|failure| failure.to_string())?;
                 }
                 match until {

@@ -92,10 +92,11 @@ impl Writer<'_> {
         self.u64(history.len() as u64)?;
         let mut later = BTreeMap::new();
         for event in history.newest_first() {
-            let known = later.remove(event.key);
-            let known = || known.or_else(|| store.map().get(event.key).map(Value::by_ref));
+            let later_value = later.remove(event.key);
+            let later_value =
+                || later_value.or_else(|| store.map().get(event.key).map(Value::by_ref));
             let is_shared = matches!(event.now, Now::Value(now) if now.len() >= CHUNK
-                && known().is_some_and(|value| is_same(value, now.len(), now.stamp())));
+                && later_value().is_some_and(|value| is_same(value, now.len(), now.stamp())));
             let stamp = etcd.previous_stamp(&event, details);
             self.change(&event, is_shared, stamp)?;
             if let Some(previous) = event.previous.filter(|value| value.len() >= CHUNK)
@@ -182,8 +183,8 @@ impl Reader<'_> {
                 return Err(invalid("the latest changes are not in order"));
             }
             let change = self.change(revision, details, last, |key| {
-                let known = later.remove(key);
-                store.map(|store| known.or_else(|| store.map().get(&key[..]).cloned()))
+                let later_value = later.remove(key);
+                store.map(|store| later_value.or_else(|| store.map().get(&key[..]).cloned()))
             })?;
             let Some(change) = change.filter(|_| store.is_some()) else {
                 continue;

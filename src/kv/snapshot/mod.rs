@@ -639,9 +639,9 @@ impl<'a> Reader<'a> {
 
     fn reply(&mut self) -> io::Result<Reply> {
         let len = self.u32()?;
-        let most = self.limits.max_answers() + MAX_STEPS * OUTCOME_OVERHEAD;
-        let most = if self.has_collections() { most.max(MAX_RESPONSE) } else { most };
-        if len > most + REPLY_BESIDES_VALUE {
+        let max_len = self.limits.max_answers() + MAX_STEPS * OUTCOME_OVERHEAD;
+        let max_len = if self.has_collections() { max_len.max(MAX_RESPONSE) } else { max_len };
+        if len > max_len + REPLY_BESIDES_VALUE {
             return Err(invalid(format!("a reply of {len} bytes is too long")));
         }
 

@@ -8,7 +8,7 @@ use crate::kv::policy::limits::Limits;
 pub(super) struct Allowance {
     /// The limit on the bytes of all answers together, and on those of all values that steps copy
     /// or overwrite. The errors name it.
-    most: usize,
+    max_bytes: usize,
     /// How many bytes the next answers may have: what the earlier ones have left of the limit.
     pub answers: usize,
     /// False if `answers` started below the limit, because the reading thread must not stall.
@@ -25,7 +25,7 @@ impl Allowance {
     pub fn new(limits: &Limits, max_weight: usize) -> Self {
         let whole = limits.max_answers();
         Self {
-            most: whole,
+            max_bytes: whole,
             answers: whole.min(max_weight),
             is_whole: max_weight >= whole,
             records: limits.max_scan_items,
@@ -40,7 +40,7 @@ impl Allowance {
     /// [`Failure::AnswersTooLong`] if there is no room for so much.
     pub fn take(&mut self, weight: usize) -> Result<(), Failure> {
         let left = self.answers.checked_sub(weight);
-        self.answers = left.ok_or(Failure::AnswersTooLong(self.most as u64))?;
+        self.answers = left.ok_or(Failure::AnswersTooLong(self.max_bytes as u64))?;
         Ok(())
     }
 
@@ -51,7 +51,7 @@ impl Allowance {
     /// [`Failure::CopiesTooLong`] if there is no room for so much. There is room for any one value.
     pub fn copy(&mut self, len: usize) -> Result<(), Failure> {
         let left = self.copies.checked_sub(len);
-        self.copies = left.ok_or(Failure::CopiesTooLong(self.most as u64))?;
+        self.copies = left.ok_or(Failure::CopiesTooLong(self.max_bytes as u64))?;
         Ok(())
     }
 }

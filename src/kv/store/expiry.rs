@@ -169,8 +169,8 @@ impl Deadlines {
         let key = self.keys_by_end.nth(0).map(|(deadline, ())| deadline.end());
         let lease = self.leases_by_end.nth(0).map(|((end, _), ())| *end);
         let field = self.hashes_by_end.nth(0).map(|(deadline, ())| deadline.end());
-        let end = key.into_iter().chain(lease).chain(field).min()?;
-        end.checked_add(1)
+        let first_end_ms = key.into_iter().chain(lease).chain(field).min()?;
+        first_end_ms.checked_add(1)
     }
 
     /// The hash with the field that has expired first at `now_ms`.
@@ -280,10 +280,10 @@ impl Deadlines {
         }
     }
 
-    /// Checks that a key can get this lease, which may have `most` keys.
-    pub fn check_room(&self, id: LeaseId, key: &[u8], most: usize) -> Result<(), Failure> {
+    /// Checks that a key can get this lease, which may have `max_keys` keys.
+    pub fn check_room(&self, id: LeaseId, key: &[u8], max_keys: usize) -> Result<(), Failure> {
         let lease = self.leases.get(&id).ok_or(Failure::NoLease(id))?;
-        if lease.keys.len() < most || lease.keys.get(key).is_some() {
+        if lease.keys.len() < max_keys || lease.keys.get(key).is_some() {
             Ok(())
         } else {
             Err(Failure::LeaseFull(id))

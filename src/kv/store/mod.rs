@@ -147,7 +147,7 @@ impl Store {
         self.totals.bytes
     }
 
-    /// `None` at cluster version 1.
+    /// The state that cluster version 2 adds to the store; `None` at cluster version 1.
     pub fn details(&self) -> Option<&Details> {
         self.details.as_ref()
     }

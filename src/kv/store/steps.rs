@@ -136,8 +136,9 @@ impl Store {
     pub fn prefetch_keys(&self, keys: &[&[u8]]) {
         // With fewer, there is too little to overlap.
         if keys.len() >= 4 {
-            self.map
-                .prefetch(keys, |long, value| long.map_or(0, |key| key[0].into()) ^ value.sample());
+            self.map.prefetch(keys, |long, value| {
+                long.map_or(0, |key| key[0].into()) ^ value.load_into_cache()
+            });
         }
     }
 
@@ -334,13 +335,13 @@ impl Store {
     ) -> Result<Outcome, Failure> {
         let mut records = Vec::new();
         let mut next = None;
-        let most = at_most(requested, allowance.records);
+        let max_records = at_most(requested, allowance.records);
         for (key, value) in self.map.range(start, end) {
             let value_len = if keys_only { 0 } else { value.by_ref().for_other_protocols().len() };
             let weight = OUTCOME_OVERHEAD + key.len() + value_len;
             // There is always room left for the key where the next page starts.
             let is_full = allowance.is_whole && weight + limits.max_key_bytes > allowance.answers;
-            if !records.is_empty() && (records.len() == most || is_full) {
+            if !records.is_empty() && (records.len() == max_records || is_full) {
                 allowance.take(key.len())?;
                 next = Some(Bytes::copy_from_slice(&key));
                 break;

@@ -58,11 +58,11 @@ impl Totals {
     #[inline]
     pub fn charge(&self, version: u32) -> u64 {
         let short = self.short_values * least_overhead(version);
-        let others = (self.keys - self.short_values) * KEY_OVERHEAD;
+        let long = (self.keys - self.short_values) * KEY_OVERHEAD;
         let added = match version {
             ..cluster_version::V8_ISOLATION => 0,
             _ => self.overhead,
         };
-        self.bytes + short + others + added
+        self.bytes + short + long + added
     }
 }

@@ -38,10 +38,10 @@ enum Token {
 fn long_brackets(text: &[u8]) -> Option<usize> {
     let rest = text.strip_prefix(b"[")?;
     let level = rest.iter().take_while(|byte| **byte == b'=').count();
-    let end = [b"]", &rest[..level], b"]"].concat();
-    let mut windows = rest[level..].strip_prefix(b"[")?.windows(end.len());
-    let inner = windows.position(|window| window[0] == b']' && window == end);
-    Some(inner.map_or(text.len(), |len| len + 2 * end.len()))
+    let closing = [b"]", &rest[..level], b"]"].concat();
+    let mut windows = rest[level..].strip_prefix(b"[")?.windows(closing.len());
+    let inner = windows.position(|window| window[0] == b']' && window == closing);
+    Some(inner.map_or(text.len(), |len| len + 2 * closing.len()))
 }
 
 /// The length of the first token of `text`, and the token unless it is a space or a comment.
@@ -142,6 +142,8 @@ struct Splitter {
 }
 
 impl Splitter {
+    /// Ends a chain, and splits it into statements within a function call if it is too long.
+    /// Returns whether it did.
     fn finish(&mut self, chain: &mut Chain) -> bool {
         let Chain { start, operators, cuts } = std::mem::take(chain);
         let Some(start) = start.filter(|_| operators >= self.length) else {

@@ -258,6 +258,7 @@ impl<'a> Reader<'a> {
 
     fn skip_constant(&mut self) -> Option<()> {
         match self.byte()? {
+            // 0 is nil, 1 a boolean, and 2 a number.
             0 => Some(()),
             1 => self.byte().map(drop),
             2 => self.bytes(8).map(drop),

@@ -64,7 +64,8 @@ pub fn isolate_script_compiler() -> Option<ExitCode> {
     })
 }
 
-/// `None` if this program has no child process for compiling, or cannot start one.
+/// Compiles a script in the child process. `None` if this program has no child process for
+/// compiling, or cannot start one.
 pub fn compile(text: &[u8], time_limit: Duration) -> Option<Compiled> {
     if !IS_ENABLED.load(Ordering::Relaxed) {
         return None;

@@ -302,8 +302,8 @@ impl ProcessCluster {
     pub fn end(&mut self, id: NodeId) -> io::Result<End> {
         let down = || io::Error::other(format!("node {id} is down"));
         let process = self.member_mut(id).process.take().ok_or_else(down)?;
-        let end = process.end();
-        end.map_err(|error| io::Error::new(error.kind(), format!("node {id}: {error}")))
+        let ended = process.end();
+        ended.map_err(|error| io::Error::new(error.kind(), format!("node {id}: {error}")))
     }
 
     /// A node's exit, if it has exited by itself since the last call. It then counts as down.
@@ -410,9 +410,9 @@ fn free_listener() -> io::Result<TcpListener> {
     }
 }
 
-/// The host whose ports this program gives to its nodes. On Linux it is another one for each
-/// program, because all of 127/8 is this machine. Connections that go out come from 127.0.0.1. So
-/// while a node is down, neither a connection nor the node of another program gets its port.
+/// The host whose ports this program gives to its nodes. On Linux each program has its own host,
+/// because all of 127/8 is this machine. Connections that go out come from 127.0.0.1. So while a
+/// node is down, neither a connection nor the node of another program gets its port.
 fn host() -> Ipv4Addr {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     if cfg!(target_os = "linux") {

@@ -197,10 +197,10 @@ impl<K: Packable> Packed<K> {
     }
 
     /// Reads a word of each cache line, which loads the node into the CPU's cache.
-    fn sample(&self) -> usize {
+    fn load_into_cache(&self) -> usize {
         let heads = self.heads.iter().step_by(16).chain(self.heads.last());
-        let others = [self.len, self.lens[0], self.lens[CAPACITY - 1]];
-        let words = heads.copied().chain(others.map(u32::from));
+        let lengths = [self.len, self.lens[0], self.lens[CAPACITY - 1]];
+        let words = heads.copied().chain(lengths.map(u32::from));
         words.fold(self.tails.len(), |mixed, word| mixed ^ word as usize)
     }
 }
@@ -308,7 +308,7 @@ impl<K: Packable + TreeKey<Keys = Packed<K>>, V> Tree<K, V> {
                     *node = &children[place].node;
                 }
             }
-            loaded = nodes.iter().fold(loaded, |mixed, node| mixed ^ node.keys.sample());
+            loaded = nodes.iter().fold(loaded, |mixed, node| mixed ^ node.keys.load_into_cache());
         }
 
         let mut found = [None; PREFETCHED];

@@ -41,6 +41,7 @@ impl<'a> Options<'a> {
         Some(*values)
     }
 
+    /// Takes the option `name`, which has no argument, if it is next. Returns whether it was.
     pub fn flag(&mut self, name: &str) -> bool {
         self.take::<0>(name).is_some()
     }

@@ -132,7 +132,8 @@ impl<'a> Claim<'a> {
         })
     }
 
-    /// Returns false, and changes nothing, if the reply has no room for the entry.
+    /// Claims an entry if it qualifies. Returns false, and changes nothing, if the reply has no
+    /// room for the entry.
     fn take(&mut self, cx: &Context, id: Id) -> Outcome<bool> {
         budget::check()?;
         cx.charge_v5(10 + pending_size(self.group, self.consumer) / 64)?;

@@ -73,12 +73,12 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
     let bad_count = "ERR Parameter `numFields` should be greater than 0";
     let names = names(options.0, bad_count)?;
 
-    let end = cx.at.time_ms.saturating_add_signed(left);
+    let expires_ms = cx.at.time_ms.saturating_add_signed(left);
     let is_allowed = |old: Option<u64>| match condition {
         Some("nx") => old.is_none(),
         Some("xx") => old.is_some(),
-        Some("gt") => old.is_some_and(|old| end > old),
-        Some(_) => old.is_none_or(|old| end < old),
+        Some("gt") => old.is_some_and(|old| expires_ms > old),
+        Some(_) => old.is_none_or(|old| expires_ms < old),
         None => true,
     };
 
@@ -87,7 +87,7 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
         if !is_allowed(hash.field_end(name)) {
             CONDITION_FAILED
         } else if left > 0 {
-            hash.set_field_end(name, end);
+            hash.set_field_end(name, expires_ms);
             DONE
         } else {
             hash.remove_field(name);

@@ -184,7 +184,7 @@ impl<'a> Search<'a> {
         self.with_distance || self.with_hash || self.with_position
     }
 
-    /// Checks the combination of options. `name` is that of the command.
+    /// Checks the combination of options. `name` is the command's name.
     fn check(&self, name: &[u8]) -> Outcome<()> {
         let error = if self.destination.is_some() && self.has_details() {
             let subject = match self.form {
@@ -221,9 +221,9 @@ impl<'a> Search<'a> {
         let cells: Vec<_> = area.cells().into_iter().map(ranks).collect();
 
         let count = self.count.unwrap_or(usize::MAX);
-        let mut most: usize = cells.iter().map(Range::len).sum();
+        let mut max_found: usize = cells.iter().map(Range::len).sum();
         if self.takes_any {
-            most = most.min(count);
+            max_found = max_found.min(count);
         }
 
         let candidates = cells.into_iter().flat_map(|ranks| set.scored(ranks));
@@ -232,7 +232,7 @@ impl<'a> Search<'a> {
             let distance = area.distance_within(Position::of_score(score))?;
             Some(Found { member, score, distance })
         });
-        let found = found.take(most);
+        let found = found.take(max_found);
         if self.is_descending.is_none() && (self.count.is_none() || self.takes_any) {
             return Ok(budget::collect::<_, 32>(found)?);
         }
@@ -243,7 +243,7 @@ impl<'a> Search<'a> {
             let by_distance = (sign * a.1.distance).total_cmp(&(sign * b.1.distance));
             by_distance.then(a.0.cmp(&b.0))
         };
-        let first = smallest::<_, 40>(found.enumerate().map(Ok), most, count, |_| 0, compare)?;
+        let first = smallest::<_, 40>(found.enumerate().map(Ok), max_found, count, |_| 0, compare)?;
         let first = first.into_iter().take(count).map(|(_, found)| found);
         Ok(budget::collect::<_, 32>(first)?)
     }

@@ -237,26 +237,26 @@ impl Delivery {
     }
 }
 
-/// Up to `most` ids that fit the page: for `>` those after `last`, else the consumer's pending
+/// Up to `max_ids` ids that fit the page: for `>` those after `last`, else the consumer's pending
 /// ones after `word`.
 fn to_deliver(
     stream: &Collection,
     [group, consumer]: [&[u8]; 2],
     word: &[u8],
     last: Id,
-    most: usize,
+    max_ids: usize,
     page: &mut Page,
 ) -> Outcome<Vec<Id>> {
     Ok(match word {
         b">" => {
-            let entries = stream.entries(after(stream, last, most));
+            let entries = stream.entries(after(stream, last, max_ids));
             let fitting = entries.take_while(|(_, fields)| page.admits_entry(Some(*fields)));
             budget::collect::<_, 16>(fitting.map(|(id, _)| id))?
         }
         _ => {
             let start = id(word)?.next().unwrap_or(Id::MAX);
             let ids = stream.pending_ids(group, Some(consumer), start..=Id::MAX);
-            let fitting = ids.take(most).take_while(|id| page.admits_entry(stream.entry(*id)));
+            let fitting = ids.take(max_ids).take_while(|id| page.admits_entry(stream.entry(*id)));
             budget::collect::<_, 16>(fitting)?
         }
     })
@@ -289,13 +289,13 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
         }
 
         let adds_pending = !is_repeated && !read.no_ack;
-        let mut most = read.count.min(room.0 / 16 + 1);
+        let mut max_ids = read.count.min(room.0 / 16 + 1);
         if adds_pending {
             // Near the quota, deliver what fits. One slot is for a new consumer.
             let slots = cx.growth_left().saturating_sub(growth) / pending_size;
-            most = most.min(slots.saturating_sub(1).max(1));
+            max_ids = max_ids.min(slots.saturating_sub(1).max(1));
         }
-        let ids = to_deliver(&stream, [name, consumer], word, *last, most, &mut page)?;
+        let ids = to_deliver(&stream, [name, consumer], word, *last, max_ids, &mut page)?;
         cx.charge_v5((10 + pending_size / 64) * ids.len())?;
 
         let is_listed = is_repeated || !ids.is_empty();

@@ -19,7 +19,7 @@ pub const ROWS: Rows = &[
         "Adds the elements of HyperLogLogs to another"),
 ];
 
-/// `None` if the key is missing.
+/// Decodes the sketch that a key holds; `None` if the key is missing.
 fn load(cx: &Context, key: &[u8]) -> Outcome<Option<Sketch>> {
     cx.string(key)?.map(decode).transpose()
 }

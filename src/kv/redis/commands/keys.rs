@@ -127,9 +127,9 @@ fn copy(cx: &mut Context, words: Words) -> Outcome {
     budget::work(value.size() / 2);
 
     if let (Until::Lease(lease), Some(details)) = (until, cx.keyspace.db0.details()) {
-        let most = details.max_lease_keys();
+        let max_keys = details.max_lease_keys();
         let full =
-            |_| format!("ERR lease {lease} has {most} keys already, the limit for one lease");
+            |_| format!("ERR lease {lease} has {max_keys} keys already, the limit for one lease");
         details.check_room(lease, to).map_err(full)?;
     }
 

@@ -132,8 +132,8 @@ fn page(cx: &Context, from: &[u8], words: Words) -> Outcome<(Value, Value)> {
     let scan = Scan::parse(&words[1..], true)?;
     let (map, ranks) = candidates(cx, &scan.pattern)?;
 
-    let known = cx.script_cursor.as_ref().filter(|_| cx.caller == Caller::Script);
-    let resumed = known.and_then(Cell::take);
+    let script_cursor = cx.script_cursor.as_ref().filter(|_| cx.caller == Caller::Script);
+    let resumed = script_cursor.and_then(Cell::take);
     let resumed = resumed.filter(|(name, _)| *name == (cx.database, cursor));
     let start = match resumed.as_ref().map_or(from, |(_, key)| key) {
         [] => locate(cx, &map, &ranks, cursor)?,
@@ -155,8 +155,8 @@ fn page(cx: &Context, from: &[u8], words: Words) -> Outcome<(Value, Value)> {
         Some((key, _)) => {
             let bucket = ((end - ranks.start) % PERIOD / BUCKET) as u64;
             let cursor = bucket << HASH_BITS | hash_of(&key);
-            if let Some(known) = known {
-                known.set(Some(((cx.database, cursor), key.convert())));
+            if let Some(script_cursor) = script_cursor {
+                script_cursor.set(Some(((cx.database, cursor), key.convert())));
             }
             (Scan::reply(cursor, found), Value::copied(&key))
         }

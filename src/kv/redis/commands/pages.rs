@@ -39,7 +39,8 @@ impl Page {
         self.begins_stream = true;
     }
 
-    /// Adds an element of `strings` strings if it fits. The first always fits.
+    /// Adds an element of `strings` strings if it fits, and returns whether it did. The first
+    /// always fits.
     fn admits(&mut self, strings: usize, bytes: usize) -> bool {
         let size = bytes + STRING_SIZE * strings;
         let memory = bytes + STRING_MEMORY * strings;
@@ -52,7 +53,8 @@ impl Page {
         fits
     }
 
-    /// Adds a stream entry if it fits. `None` stands for an entry that is returned without fields.
+    /// Adds a stream entry if it fits, and returns whether it did. `None` stands for an entry that
+    /// is returned without fields.
     pub fn admits_entry(&mut self, fields: Option<Fields>) -> bool {
         let add = |(strings, bytes), field: &[u8]| (strings + 1, bytes + field.len());
         let (strings, bytes) = fields.into_iter().flatten().fold((3, NUMBER), add);

@@ -116,7 +116,7 @@ impl Visitor for Builder<'_, '_> {
     }
 }
 
-/// `None` for a hash whose fields have all expired.
+/// Decodes the payload of `RESTORE`; `None` for a hash whose fields have all expired.
 fn decode(cx: &Context, payload: &[u8]) -> Outcome<Option<value::Value>> {
     let payload = Payload::open(payload).and_then(|payload| payload.at_cluster_version(cx.version));
     let payload = payload.ok_or("ERR DUMP payload version or checksum are wrong")?;

@@ -145,7 +145,7 @@ fn full(cx: &Context, stream: &Collection, count: usize) -> Outcome {
 fn describe(cx: &Context, stream: &Collection, words: Words) -> Outcome {
     match &words[3..] {
         [] => {
-            let end = |is_last| {
+            let entry_at_end = |is_last| {
                 stream
                     .entries(end_ranks(stream.len(), 1, is_last))
                     .next()
@@ -153,8 +153,8 @@ fn describe(cx: &Context, stream: &Collection, words: Words) -> Outcome {
             };
             let rest = [
                 ("groups", Value::count(stream.groups().len())),
-                ("first-entry", end(false)),
-                ("last-entry", end(true)),
+                ("first-entry", entry_at_end(false)),
+                ("last-entry", entry_at_end(true)),
             ];
             let reply = Value::map(overview(stream).into_iter().chain(rest));
             { cx.room }.take_value(&reply).map(|()| reply)

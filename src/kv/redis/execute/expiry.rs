@@ -30,7 +30,8 @@ pub(super) struct Pace {
 }
 
 impl Executor<'_> {
-    /// Call before the jobs, and pass the result to [`keep_pace`](Self::keep_pace) after them.
+    /// Deletes a limited number of overdue keys. Call before the jobs, and pass the result to
+    /// [`keep_pace`](Self::keep_pace) after them.
     #[must_use]
     pub(super) fn expire(&mut self, is_evaluated: bool) -> Option<Pace> {
         let deferred = self.deferred_databases();

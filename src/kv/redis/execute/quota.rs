@@ -48,8 +48,9 @@ impl Executor<'_> {
         estimate.exempt_growth > 0 && named.any(is_above)
     }
 
-    /// Call before a unit, once it is decided whether the unit is checked. A share that the unit
-    /// cannot make larger passes every check, so `only_database` saves measuring the others.
+    /// Records the size of each share for the checks of the quota. Call before a unit, once it is
+    /// decided whether the unit is checked. A share that the unit cannot make larger passes every
+    /// check, so `only_database` saves measuring the others.
     pub(super) fn measure_shares(&mut self, only_database: Option<u8>) {
         let keyspace = &*self.cx.keyspace;
         self.shares_before.clear();
@@ -123,8 +124,8 @@ impl Executor<'_> {
             return Ok(());
         }
 
-        let most = before.contents.saturating_add(allows(quota));
-        if usage > quota && self.cx.keyspace.contents_in(share) > most {
+        let max_contents = before.contents.saturating_add(allows(quota));
+        if usage > quota && self.cx.keyspace.contents_in(share) > max_contents {
             return Err(self.cx.over_quota(share, usage, quota));
         }
         Ok(())

@@ -52,8 +52,8 @@ impl Query {
 
     /// The work that a quick query has left.
     pub fn work_after(self, done: u64) -> u64 {
-        let most = if self.is_brief { BRIEF_WORK } else { QUICK_WORK };
-        most.saturating_sub(done)
+        let max_work = if self.is_brief { BRIEF_WORK } else { QUICK_WORK };
+        max_work.saturating_sub(done)
     }
 }
 

@@ -149,8 +149,8 @@ pub(super) fn collection(
         }),
         Kind::Hash => all.fields().for_each(|(name, value)| {
             if let Some(earliest) = earliest {
-                let end = all.field_end(name).map(unix_ms);
-                out.number(end.map_or(0, |end| end.saturating_sub(earliest) + 1));
+                let expires_ms = all.field_end(name).map(unix_ms);
+                out.number(expires_ms.map_or(0, |ms| ms.saturating_sub(earliest) + 1));
             }
             out.string(name);
             out.string(value);

@@ -113,7 +113,7 @@ impl<R: Read> File<R> {
         self.input.inner().position
     }
 
-    /// `None` at the end, once the checksum is verified.
+    /// Reads the next record; `None` at the end, once the checksum is verified.
     pub fn next_record(&mut self) -> Result<Option<Record>, Error> {
         let input = &mut self.input;
         let mut end_ms = None;

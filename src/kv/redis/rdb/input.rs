@@ -94,7 +94,7 @@ impl<R: Read> Input<R> {
                 let compressed_len = self.number()?;
                 let len = self.number()?;
                 let compressed = self.exactly(compressed_len)?;
-                let bytes = decompress(&compressed, self.checked(len)?);
+                let bytes = decompress(&compressed, self.admit_string(len)?);
                 return bytes.ok_or(Error::Malformed("a compressed string is invalid"));
             }
             first => {
@@ -105,10 +105,11 @@ impl<R: Read> Input<R> {
         Ok(integer.to_string().into_bytes())
     }
 
-    fn checked(&self, len: u64) -> Result<usize, Error> {
+    /// Checks a string's length against the limit, and charges the string to the budget.
+    fn admit_string(&self, len: u64) -> Result<usize, Error> {
         if len > self.max_string as u64 {
-            let most = self.max_string;
-            let what = format!("a string of {len} bytes, above the limit of {most},");
+            let max_len = self.max_string;
+            let what = format!("a string of {len} bytes, above the limit of {max_len},");
             return Err(Error::Unsupported(what));
         }
         charge(20 + len as usize, len as usize)?;
@@ -116,7 +117,7 @@ impl<R: Read> Input<R> {
     }
 
     pub fn exactly(&mut self, len: u64) -> Result<Vec<u8>, Error> {
-        let len = self.checked(len)?;
+        let len = self.admit_string(len)?;
         let mut bytes = vec![0; len.min(TRUSTED_LEN)];
         self.bytes.read_exact(&mut bytes)?;
         if bytes.len() < len {

@@ -119,7 +119,7 @@ pub(crate) struct Payload<'a> {
 }
 
 impl<'a> Payload<'a> {
-    /// `None` if the checksum is wrong.
+    /// Splits a payload into its value and its version; `None` if the checksum is wrong.
     pub fn open(bytes: &'a [u8]) -> Option<Self> {
         let (covered, checksum) = bytes.split_last_chunk()?;
         let (value, version) = covered.split_last_chunk()?;

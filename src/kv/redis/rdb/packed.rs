@@ -61,10 +61,11 @@ pub(super) fn is_disputed(word: &[u8]) -> bool {
 
 impl<'a> Elements<'a> {
     pub fn of(format: Format, bytes: &'a [u8]) -> Result<Self, Error> {
-        Self::checked(format, bytes).ok_or(INVALID)
+        Self::after_header(format, bytes).ok_or(INVALID)
     }
 
-    fn checked(format: Format, bytes: &'a [u8]) -> Option<Self> {
+    /// The elements behind the header; `None` if the header or the end marker is wrong.
+    fn after_header(format: Format, bytes: &'a [u8]) -> Option<Self> {
         let word = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
         let (width, rest) = match format {
             Format::Intset => {
@@ -113,6 +114,8 @@ impl<'a> Elements<'a> {
 
     fn of_listpack(&mut self) -> Option<Cow<'a, [u8]>> {
         let before = self.rest.len();
+        // The first byte selects the encoding. `decimal` and `signed` give an integer, `take` a
+        // string.
         let word = match self.byte()? {
             first @ ..0x80 => decimal(first as i64),
             first @ 0x80..0xc0 => self.take(first & 0x3f)?.into(),
@@ -142,6 +145,7 @@ impl<'a> Elements<'a> {
             self.take(4)?;
         }
 
+        // The first byte starts the length of a string, or selects the encoding of an integer.
         let len = match self.byte()? {
             first @ ..0x40 => first,
             first @ 0x40..0x80 => (first & 0x3f) << 8 | self.byte()?,

@@ -127,13 +127,13 @@ fn group(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> R
 
     for _ in 0..input.number()? {
         let consumer = input.string()?;
-        let seen = input.time()?.max(0);
-        let active = if kind >= kind::STREAM_3 { input.time()? } else { seen };
-        if active == seen {
-            visitor.row(RowType::Consumer, &[&name, &consumer, &text(seen)])?;
+        let seen_ms = input.time()?.max(0);
+        let active_ms = if kind >= kind::STREAM_3 { input.time()? } else { seen_ms };
+        if active_ms == seen_ms {
+            visitor.row(RowType::Consumer, &[&name, &consumer, &text(seen_ms)])?;
         } else {
-            let active = if active < 0 { Vec::new() } else { text(active) };
-            visitor.row(RowType::IdleConsumer, &[&name, &consumer, &text(seen), &active])?;
+            let active = if active_ms < 0 { Vec::new() } else { text(active_ms) };
+            visitor.row(RowType::IdleConsumer, &[&name, &consumer, &text(seen_ms), &active])?;
         }
         for _ in 0..input.number()? {
             claim(visitor, input.array()?, &consumer)?;

@@ -28,6 +28,8 @@ pub(super) fn decode(
         kind::HASH_LISTPACK => (input.listpack, RowType::Hash),
         kind::SORTED_SET_ZIPLIST => (Ziplist, RowType::SortedSet),
         kind::SORTED_SET_LISTPACK => (input.listpack, RowType::SortedSet),
+        // The range has the numbers of `LIST`, `SET`, `SORTED_SET_AS_TEXT`, `HASH` and
+        // `SORTED_SET`.
         kind::LIST..=kind::SORTED_SET | kind::LIST_OF_ZIPLISTS | kind::LIST_OF_LISTPACKS => {
             return (0..input.number()?).try_for_each(|_| item(input, kind, visitor));
         }
@@ -35,8 +37,8 @@ pub(super) fn decode(
             return (0..input.number()?).try_for_each(|_| {
                 let name = input.string()?;
                 let value = input.string()?;
-                let end = input.time()?;
-                field(visitor, [&name, &value], u64::try_from(end).ok())
+                let expires_ms = input.time()?;
+                field(visitor, [&name, &value], u64::try_from(expires_ms).ok())
             });
         }
         kind::STREAM_1 | kind::STREAM_2 | kind::STREAM_3 => {
@@ -77,6 +79,7 @@ fn item(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> Re
             visitor.row(RowType::SortedSet, &[&first, score.as_bytes()])
         }
         (kind::SORTED_SET_AS_TEXT, _) => {
+            // The first byte is the length of the score's text, or stands for a special score.
             let score = match input.byte()? {
                 253 => b"nan".into(),
                 254 => b"inf".into(),
@@ -106,9 +109,13 @@ fn packed(
     Ok(())
 }
 
-fn field(visitor: &mut dyn Visitor, pair: [&[u8]; 2], end: Option<u64>) -> Result<(), Error> {
-    match end.map(|end| end.to_string()) {
-        Some(end) => visitor.row(RowType::Hash, &[pair[0], pair[1], end.as_bytes()]),
+fn field(
+    visitor: &mut dyn Visitor,
+    pair: [&[u8]; 2],
+    expires_ms: Option<u64>,
+) -> Result<(), Error> {
+    match expires_ms.map(|expires_ms| expires_ms.to_string()) {
+        Some(expires_ms) => visitor.row(RowType::Hash, &[pair[0], pair[1], expires_ms.as_bytes()]),
         None => visitor.row(RowType::Hash, &pair),
     }
 }
@@ -117,8 +124,8 @@ fn hash_with_ttls(input: &mut Input<impl Read>, visitor: &mut dyn Visitor) -> Re
     let earliest = input.time()?.cast_unsigned();
     (0..input.number()?).try_for_each(|_| {
         // 0 stands for no TTL, and 1 for the earliest time.
-        let end = input.number()?.checked_sub(1).map(|later| earliest.saturating_add(later));
-        field(visitor, [&input.string()?, &input.string()?], end)
+        let expires_ms = input.number()?.checked_sub(1).map(|later| earliest.saturating_add(later));
+        field(visitor, [&input.string()?, &input.string()?], expires_ms)
     })
 }
 
@@ -132,9 +139,9 @@ fn packed_hash_with_ttls(
     while !elements.is_empty() {
         let name = elements.word()?;
         let value = elements.word()?;
-        let end = elements.integer()?;
-        let end = (end != 0).then_some(end.max(0).cast_unsigned());
-        field(visitor, [&name, &value], end)?;
+        let expires_ms = elements.integer()?;
+        let expires_ms = (expires_ms != 0).then_some(expires_ms.max(0).cast_unsigned());
+        field(visitor, [&name, &value], expires_ms)?;
     }
     Ok(())
 }
@@ -161,7 +168,9 @@ fn array(input: &mut Input<impl Read>, visitor: &mut dyn Visitor) -> Result<(), 
         let _index = input.number()?;
         let tag = input.number()?;
         match tag {
+            // A string, or a small string.
             0 | 3 => _ = input.string()?,
+            // An integer, or a double.
             1 | 2 => _ = input.array::<8>()?,
             _ => return Err(Error::Malformed("an array's element is invalid")),
         }

@@ -27,8 +27,8 @@ pub(in crate::kv::redis) enum Edit {
 }
 
 impl Edit {
-    /// `None` if the whole value must be decoded: it is invalid, becomes dense, or gets many
-    /// elements.
+    /// The edit that adds elements to a stored sketch. `None` if the whole value must be decoded:
+    /// it is invalid, becomes dense, or gets many elements.
     pub fn adding(value: &Value, elements: &[&[u8]]) -> Option<Self> {
         let registers = elements.iter().map(|element| Register::of_element(element));
         let stored = value.read(0..HEADER);

@@ -25,8 +25,8 @@ pub(in crate::kv) struct RedisState {
 }
 
 impl RedisState {
-    /// An upper bound on the size of [`encode`](Self::encode) without the libraries, plus that of
-    /// the records for `WATCH`.
+    /// An upper bound on the size of [`encode`](Self::encode) without the libraries, plus the size
+    /// of the records for `WATCH`.
     pub fn encoded_size(&self, keyspace: &Keyspace) -> u64 {
         let unstamped = keyspace.unstamped.as_ref().map_or(0, Unstamped::size);
         (keyspace.removals.size() + unstamped + self.scripts.size() + self.subscribers.size())
@@ -46,7 +46,8 @@ impl RedisState {
         out
     }
 
-    /// `None` unless [`encode`](Self::encode) writes exactly these bytes for some state.
+    /// Decodes the state, and puts the removals and libraries into `keyspace`. `None` unless
+    /// [`encode`](Self::encode) writes exactly these bytes for some state.
     pub fn decode(bytes: &[u8], keyspace: &mut Keyspace, version: u32) -> Option<Self> {
         let input = &mut Reader(bytes);
         keyspace.removals = Removals::decode(input)?;

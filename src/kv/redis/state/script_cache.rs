@@ -104,7 +104,8 @@ impl ScriptCache {
         if is_loaded { &mut self.loaded } else { &mut self.evaluated }
     }
 
-    /// Moves a script to the end of its queue, or of that of `SCRIPT LOAD`.
+    /// Moves a script to the end of its queue. With `is_load`, it moves to the queue of `SCRIPT
+    /// LOAD`.
     pub fn renew(&mut self, name: &[u8], is_load: bool) {
         let was_loaded = self.is_loaded(name);
         if let Some((name, body)) = self.queue(was_loaded).remove(name) {

@@ -69,10 +69,10 @@ impl Uploads {
         if number == 0 && self.0.get(&key).is_none_or(|stored| stored.name != name) {
             Arc::make_mut(&mut self.0).remove(&key);
 
-            let most = share(owner, room);
-            if name.len as u64 > most {
+            let max_bytes = share(owner, room);
+            if name.len as u64 > max_bytes {
                 return Err(format!(
-                    "the request has {} bytes, which exceeds the budget of a request, {most} \
+                    "the request has {} bytes, which exceeds the budget of a request, {max_bytes} \
                      bytes; split it, or give the smallest node more memory",
                     name.len
                 ));
