@@ -87,9 +87,9 @@ impl<T> FairQueue<T> {
     pub fn charge(&mut self, user: User, took: Duration) {
         let debt =
             |user: &User| self.accounts.get(user).map_or(Duration::ZERO, |account| account.debt);
-        let least = self.queues.keys().map(debt).fold(debt(&user), Duration::min);
+        let min_debt = self.queues.keys().map(debt).fold(debt(&user), Duration::min);
         self.accounts.retain(|user, account| {
-            account.debt = account.debt.saturating_sub(least);
+            account.debt = account.debt.saturating_sub(min_debt);
             !account.debt.is_zero() || self.queues.contains_key(user)
         });
 

@@ -40,7 +40,8 @@ pub(crate) struct RoundTrip {
 }
 
 impl RoundTrip {
-    /// The time of TCP's handshake counts only until the server answers: it may be that of a proxy.
+    /// Starts with the time of TCP's handshake. That time counts only until the server answers,
+    /// because a proxy may have completed the handshake.
     pub(crate) fn connected_in(connect: Duration) -> Self {
         Self { connect, fastest: None }
     }
@@ -67,7 +68,7 @@ impl Latency {
         recent[0] = took;
     }
 
-    /// `None` before the first reply.
+    /// The allowance for the fastest recent reply; `None` before the first reply.
     pub(crate) fn allowance(self) -> Option<Duration> {
         self.0?.into_iter().min().map(allowance)
     }

@@ -83,6 +83,7 @@ impl Limiter {
 }
 
 impl Window {
+    /// Counts a record from `source`. Returns true if it may be written, false if it is suppressed.
     fn admits(&mut self, mut source: Source) -> bool {
         let of_source = self.written.iter().filter(|written| **written == source).count();
         let of_address = self.written.iter().filter(|written| written.ip == source.ip).count();

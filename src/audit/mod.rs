@@ -335,7 +335,7 @@ pub(crate) fn totals() -> Totals {
 }
 
 /// Logs how many refusals were suppressed, if their window has ended by `now`; `None` ends it.
-/// Without this call, the next record does so.
+/// Without this call, the count is logged with the next record.
 #[cfg(feature = "cli")]
 pub(crate) fn report_suppressed(now: Option<Instant>) {
     let summaries = STATE.lock().limiter.take_summaries(now);

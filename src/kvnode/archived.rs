@@ -100,16 +100,16 @@ impl Archived {
     /// Rebuilds the state before the stop point, or else the last one.
     pub fn replay(&self, stop: &StopPoint) -> Result<Replayed<'_>, Failure> {
         let log = Log::Archived(self);
-        let end = self.archive.last();
+        let last_archived = self.archive.last();
         let cut = stop.index_in(&log)?;
         if cut.is_none() && self.archive.may_end_later {
             let damage = self.archive.damage().join("; ");
-            let next = end + 1;
+            let next = last_archived + 1;
             let advice = format!("To go on without that directory, use --before-index {next}");
             return Err((Exit::Folder, format!("{damage}. {advice}. Nothing was changed")));
         }
 
-        let last = cut.map_or(end, |index| index.saturating_sub(1));
+        let last = cut.map_or(last_archived, |index| index.saturating_sub(1));
         let logged = self.archive.spans();
         let leads_there = |base: &&Base| {
             let windows = Self::windows([*base].into_iter(), &logged);
@@ -123,8 +123,10 @@ impl Archived {
                 Ok(state) => {
                     let mut replayed = self.replay_from(base, state, last)?;
 
-                    replayed.report += &describe_cut_in(&log, last + 1, end);
-                    if !logged.iter().any(|run| *run.end() >= end) && last == end {
+                    replayed.report += &describe_cut_in(&log, last + 1, last_archived);
+                    if !logged.iter().any(|run| *run.end() >= last_archived)
+                        && last == last_archived
+                    {
                         let time = UnixMs(base.info.created_ms);
                         eprintln!(
                             "kvnode: warning: no archived log follows this backup of {time}, so \
@@ -148,7 +150,7 @@ impl Archived {
         let choices = self.choices();
         let problem = match cut {
             Some(index) => format!("it does not have the state before entry {index}"),
-            None => format!("no backup leads to its last entry, {end}"),
+            None => format!("no backup leads to its last entry, {last_archived}"),
         };
         let message = format!("{directory}: {problem}. {choices}. Nothing was changed");
         Err(failure.unwrap_or((Exit::Usage, message)))

@@ -114,8 +114,8 @@ impl Command {
     /// Parses the process's arguments if they start with an offline command.
     pub fn from_args() -> Option<Self> {
         let word = std::env::args_os().nth(1)?;
-        let known = Self::command().find_subcommand(&word).is_some();
-        known.then(Self::parse)
+        let is_offline_command = Self::command().find_subcommand(&word).is_some();
+        is_offline_command.then(Self::parse)
     }
 }
 
@@ -235,7 +235,7 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     let mut stored = offline::read(folder).map_err(failed)?;
     warn_of_quarantine(folder, stored.quarantined());
     let committed = stored.committed();
-    let end = stored.last().index;
+    let last_index = stored.last().index;
     let cut = stop.index(folder).and_then(|index| {
         let stopped = index.map(|index| stored.stop_before(index));
         stopped.transpose().map(|_| index).map_err(failed)
@@ -288,7 +288,7 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     let committed = committed.min(last);
     report(file, &format!("{}: {}\n", file.display(), Described(&info)));
     if let Some(index) = stop {
-        report(file, &describe_cut(folder, index, end));
+        report(file, &describe_cut(folder, index, last_index));
     }
     report(file, &format!("known to be committed: up to entry {committed}\n"));
     if committed < last {

@@ -28,7 +28,7 @@ pub(super) fn recover(
     let (folder, mut survivor) = choose(folders)?;
     let address = offline::address_of(&survivor, address.as_deref()).map_err(of_offline)?;
     let stop = stop.index(folder).map_err(|failure| with_archive_hint(folder, failure))?;
-    let end = survivor.last().index;
+    let last_index = survivor.last().index;
     if let Some(index) = stop {
         survivor
             .stop_before(index)
@@ -40,9 +40,9 @@ pub(super) fn recover(
     let state = store.map(|empty| offline::state_of(&survivor, empty));
     let state = state.transpose().map_err(of_offline)?;
 
-    say(&describe(folder, &survivor, &address, end));
+    say(&describe(folder, &survivor, &address, last_index));
     if let Some(index) = stop {
-        say(&describe_cut(folder, index, end));
+        say(&describe_cut(folder, index, last_index));
     }
     if !yes && !is_confirmed() {
         return Err(not_confirmed());

@@ -116,8 +116,8 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
         let id = name.get_ref().replace('-', "_");
         let is_option = |arg: &&Arg| arg.get_id() == id.as_str() && arg.get_long().is_some();
         let option = command.get_arguments().find(is_option);
-        let known = option.filter(|_| !FLAGS_ONLY.contains(&id.as_str()));
-        let Some(option) = known else {
+        let setting = option.filter(|_| !FLAGS_ONLY.contains(&id.as_str()));
+        let Some(option) = setting else {
             let names = settings(&command).filter_map(Arg::get_long);
             return Err(format!(
                 "{place}: \"{}\" is not a setting; the settings are {}",

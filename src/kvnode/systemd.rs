@@ -62,7 +62,8 @@ fn notify(states: &[NotifyState<'_>]) {
     }
 }
 
-/// `None` unless the socket is abstract. The library would take its name for a path.
+/// Notifies systemd through an abstract socket, whose name the library would take for a path.
+/// Returns `None` if `NOTIFY_SOCKET` names no abstract socket.
 #[cfg(target_os = "linux")]
 fn notify_abstract(states: &[NotifyState<'_>]) -> Option<std::io::Result<()>> {
     use std::os::linux::net::SocketAddrExt;

@@ -128,7 +128,7 @@ pub(super) fn check(config: &Config) -> Result<(), String> {
 pub(super) struct Files([Option<Vec<u8>>; 3]);
 
 impl Files {
-    /// `None` without certificates.
+    /// Reads the CA, certificate and key files; `None` if the node has no certificate files.
     pub fn read(tls: Option<&Credentials>) -> Option<Self> {
         let settings = tls?.settings()?;
         let (certificate, key) = settings.own.as_ref()?;

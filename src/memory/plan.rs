@@ -178,8 +178,8 @@ impl Plan {
             return usize::MAX;
         };
         let used = self.reserved() + store.min(Self::full_store(memory));
-        let least = self.enforceable().map_or(128 * MIB, |_| 32 * MIB);
-        size(memory.saturating_sub(used).max(least))
+        let min_bytes = self.enforceable().map_or(128 * MIB, |_| 32 * MIB);
+        size(memory.saturating_sub(used).max(min_bytes))
     }
 
     /// What a process with this many resident bytes can add before memory is tight.

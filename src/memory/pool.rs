@@ -268,12 +268,12 @@ impl Pool {
         usage.used > usage.limit()
     }
 
-    /// `None` if there is no room.
+    /// Claims `amount` for no particular user; `None` if there is no room.
     pub fn claim(&self, amount: usize) -> Option<Claim> {
         self.claim_for(None, amount)
     }
 
-    /// `None` if the user would have more than its share.
+    /// Claims `amount` for `user`; `None` if there is no room in the pool or in the user's share.
     pub fn claim_for(&self, user: Option<UserId>, amount: usize) -> Option<Claim> {
         let mut usage = self.0.lock();
         let is_oversized = !usage.has_room(user, amount);

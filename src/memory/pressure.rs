@@ -22,7 +22,7 @@ pub(crate) enum Pressure {
     Low,
     /// The copy is read at full speed.
     Rising,
-    /// The copy is given up, unless it is that of a snapshot.
+    /// The copy is given up, unless a snapshot reads it.
     High,
     /// All writes wait, because deletions copy tree nodes too.
     Critical,

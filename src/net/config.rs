@@ -125,9 +125,10 @@ impl Limits {
         let accepted = open_files.saturating_sub(RESERVED_FILES.min(open_files / 2).max(own));
 
         // Under a low limit, most descriptors go to clients.
-        let least = Self::default().beside_clients.min(accepted / 2);
+        let min_beside_clients = Self::default().beside_clients.min(accepted / 2);
         let surplus = accepted.saturating_sub(self.max_clients);
-        let beside_clients = self.beside_clients.min(least.max(accepted / 32).max(surplus));
+        let beside_clients =
+            self.beside_clients.min(min_beside_clients.max(accepted / 32).max(surplus));
 
         Self {
             max_clients: self.max_clients.min(accepted - beside_clients),

@@ -105,7 +105,7 @@ pub(super) struct PendingAudit {
 }
 
 impl PendingAudit {
-    /// `None` for a request that is not audited.
+    /// Begins the record of a request; `None` if the request is not audited.
     pub fn of<S: StateMachine>(shared: &Shared<S>, ask: &Ask, reply: &ReplyTo) -> Option<Self> {
         let mut download = None;
         let record = match ask {
@@ -150,7 +150,8 @@ impl PendingAudit {
         })
     }
 
-    /// `None` if the answer is nothing new, or makes the client try again.
+    /// Completes the record with the outcome; `None` if the answer is nothing new, or makes the
+    /// client try again.
     fn concluded(self, answer: &Answer) -> Option<Record> {
         let record = self.record;
         match (answer, self.download) {

@@ -501,7 +501,8 @@ impl<S: StateMachine> Shared<S> {
         }
     }
 
-    /// Call once it is durable that this node no longer founds its cluster. It may then join.
+    /// Notes that this node no longer founds its cluster, so it may join. Call once that is
+    /// durable.
     pub(super) fn stop_founding(&self) {
         self.membership.stop_founding();
         self.notify_changed();

@@ -53,7 +53,7 @@ pub(crate) enum Extension {
 }
 
 impl Extension {
-    /// `None` for an ordinary Raft message.
+    /// Decodes the extension that a message carries; `None` for an ordinary Raft message.
     pub fn of(message: &Message) -> Option<Self> {
         match *message {
             Message::HeartbeatReply { round: round @ CLOCK.., .. } => {

@@ -155,8 +155,8 @@ impl Raft {
         }
     }
 
-    /// Call before a tick. While committed entries are unapplied, this node could not serve as the
-    /// leader, so it lets other voters campaign first.
+    /// Lets other voters campaign first while committed entries are unapplied, because this node
+    /// could not serve as the leader. Call before a tick.
     pub(crate) fn defer_campaign_if_behind(&mut self) {
         if self.applied_index() < self.commit()
             && let Role::Follower(follower) = &mut self.role

@@ -15,7 +15,8 @@ pub(crate) const NAME: &str = "address";
 pub(crate) const LISTEN: &str = "listen";
 pub(super) const MOVING: &str = "moving";
 
-/// `None` if the file cannot be read, or is missing, as in a directory of 0.5.0.
+/// Reads the address in the file `name`; `None` if the file cannot be read, or is missing, as in a
+/// directory of 0.5.0.
 pub(crate) fn read(disk: Arc<dyn Disk>, name: &str) -> Option<String> {
     let bytes = Folder::new(disk).read_if_present(name).ok()??;
     let line = String::from_utf8(bytes).ok()?;

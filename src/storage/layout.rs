@@ -55,12 +55,13 @@ pub(super) fn is_set_aside(name: &str) -> bool {
 }
 
 /// The identity file of a running node, with the directory's format. A copy of the directory has
-/// the same names, so only this shows that one has taken the directory's place.
+/// the same names, so only this open file shows that a copy has taken the directory's place.
 #[derive(Default)]
 pub(crate) struct HeldIdentity(Mutex<Option<(u32, Option<fs::File>)>>);
 
 impl HeldIdentity {
-    /// False on a simulated disk. The file stays open, so that no other file can get its inode.
+    /// Whether another file has replaced the identity file; false on a simulated disk. The file
+    /// stays open, so that no other file can get its inode.
     fn is_replaced(&self, folder: &Folder) -> bool {
         // An upgrade of the format replaces the file, and holds this lock meanwhile.
         let format = folder.format.lock();

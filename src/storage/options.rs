@@ -47,8 +47,8 @@ impl Options {
     /// Shrinks the segments for a disk with `bytes` of space. No snapshot frees the current segment
     /// and two spares, so they must fit in the quarter of the disk that is reserved for the log.
     pub(super) fn within(mut self, bytes: u64) -> Self {
-        let most = (bytes / SEGMENTS_PER_DISK / MIN_SEGMENT).max(1) * MIN_SEGMENT;
-        self.segment_bytes = self.segment_bytes.min(most);
+        let max_segment_bytes = (bytes / SEGMENTS_PER_DISK / MIN_SEGMENT).max(1) * MIN_SEGMENT;
+        self.segment_bytes = self.segment_bytes.min(max_segment_bytes);
         self
     }
 }

@@ -47,7 +47,7 @@ enum End {
 }
 
 impl Pipe {
-    /// `None` if the path is that of an ordinary file, or of nothing.
+    /// The pipe to read at `path`; `None` if the path names an ordinary file, or does not exist.
     pub fn source(path: &Path) -> Result<Option<Self>, StorageError> {
         // A file behind `/dev/stdin` can be read in place, without room in `TMPDIR`.
         if path.as_os_str() != "-" && path.is_file() {

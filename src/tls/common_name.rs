@@ -4,7 +4,8 @@ use yasna::{ASN1Result, BERReader, Tag};
 
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
-/// `None` unless there is exactly one, because programs disagree on which of several counts.
+/// The common name of the certificate's subject; `None` unless there is exactly one, because
+/// programs disagree on which of several counts.
 pub(super) fn of(certificate: &[u8]) -> Option<Vec<u8>> {
     // The subject follows the serial number, the algorithm, the issuer and the validity.
     let names = yasna::parse_der(signed_fields(certificate)?.get(4)?, common_names).ok()?;

@@ -138,7 +138,7 @@ pub struct PeerHello {
     /// directory has forgotten its votes, and is refused.
     pub folder: FolderId,
     /// The directory of the other node, as the calling node knows it: the other node refuses if it
-    /// has another one. `None` if the calling node knows none.
+    /// has a different directory. `None` if the calling node knows none.
     pub to_folder: Option<FolderId>,
     /// Where the calling node is reached, as `host:port`: a node that does not know it yet
     /// answers there.

@@ -263,24 +263,24 @@ impl Archiver {
     fn read(&mut self, open: &mut Open, last: EntryId) -> Result<bool, String> {
         while open.pending_bytes < open.frame_bytes / 2 {
             let written = open.writer.last().max(self.dropped);
-            let known = open.pending.last().map_or(written, |entry| entry.id.index);
-            if known >= last.index {
+            let last_read = open.pending.last().map_or(written, |entry| entry.id.index);
+            if last_read >= last.index {
                 return Ok(false);
             }
 
             let room = (open.frame_bytes - open.pending_bytes) as usize;
-            let entries = self.log.read_committed(known + 1, last, room)?;
+            let entries = self.log.read_committed(last_read + 1, last, room)?;
             let Some(first) = entries.first().map(|entry| entry.id.index) else {
                 return Ok(false);
             };
-            if first > known + 1 && known > 0 {
+            if first > last_read + 1 && last_read > 0 {
                 if !open.pending.is_empty() {
                     break;
                 }
                 log::warn!(
                     "the log archive lacks the entries {} to {}, which this node's log no longer \
                      has",
-                    known + 1,
+                    last_read + 1,
                     first - 1
                 );
             }
@@ -349,9 +349,9 @@ impl Archiver {
 
     /// Whether a replay of `runs` leads from this backup to the last entry that was archived.
     fn leads_to_end(&self, backup: &Backup, runs: &[Span], open: &Open) -> bool {
-        let end = open.writer.last().max(self.reached);
-        let covers = |run: &Span| *run.start() <= backup.index + 1 && *run.end() >= end;
-        backup.index >= end || runs.iter().any(covers)
+        let last_archived = open.writer.last().max(self.reached);
+        let covers = |run: &Span| *run.start() <= backup.index + 1 && *run.end() >= last_archived;
+        backup.index >= last_archived || runs.iter().any(covers)
     }
 
     /// The bytes of the log files and the extra backups.

@@ -164,7 +164,7 @@ impl Schedule {
         check_outside(&resolved(&self.directory), &resolved(&self.data))
     }
 
-    /// `None` until the node belongs to a cluster.
+    /// The series of this node's backups; `None` until the node belongs to a cluster.
     fn series(&self, node: &Handle<Kv>) -> Option<Series> {
         let status = node.status();
         let lineage = status.gauge(gauge::LINEAGE).filter(|lineage| *lineage != 0)?;
@@ -207,7 +207,8 @@ pub(super) struct BackupThread {
 }
 
 impl BackupThread {
-    /// Call once the node has stopped, which cancels a backup in progress.
+    /// Stops the backup and archive threads, and waits for them up to [`STOP_TIMEOUT`]. Call once
+    /// the node has stopped, which cancels a backup in progress.
     pub fn stop(self) {
         drop(self.stop);
         if self.ended.recv_timeout(STOP_TIMEOUT) == Err(RecvTimeoutError::Timeout) {

@@ -125,7 +125,8 @@ impl Client {
         has_many
     }
 
-    /// Call after adding to a plug-in's output.
+    /// Requests a turn for the connection if its output is watched and has reached
+    /// [`MANY_UNREAD`]. Call after adding to a plug-in's output.
     pub(super) fn output_grew(&self) {
         if self.writer.queued() >= MANY_UNREAD && self.watches_output.swap(false, Ordering::SeqCst)
         {

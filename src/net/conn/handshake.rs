@@ -309,7 +309,7 @@ impl Handshake {
     fn identify(&mut self, caller: &Caller, turn: &mut Turn<'_>) -> Option<LoginResult> {
         let login = match caller {
             Caller::User(login) => login,
-            // Its certificate was checked, as that of a peer.
+            // The node's certificate was checked like a peer's.
             Caller::Node { .. } => return Some(Ok(ConnectionIdentity::Node)),
             Caller::Client | Caller::Peer(_) | Caller::Probe { .. } => {
                 return Some(Ok(ConnectionIdentity::Nobody));

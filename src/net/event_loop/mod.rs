@@ -399,7 +399,8 @@ impl EventLoop {
     }
 
     /// Serves the oldest handshakes, of which the last `queued` are new in this round. Does not
-    /// visit the others, so that thousands of them do not slow every round.
+    /// visit the others, so that thousands of them do not slow every round. Returns whether a
+    /// message was delivered.
     fn give_handshake_turns(&mut self, queued: usize, service: &mut dyn Service) -> bool {
         let mut delivered = false;
         let mut turns = 0;

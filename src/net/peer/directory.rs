@@ -120,7 +120,7 @@ impl Lists {
 
 impl Target {
     /// Whether the connection can be kept for `contact`. Learning the data directory does not break
-    /// it: a node with another one rejects the first message.
+    /// it: a node with a different directory rejects the first message.
     pub(crate) fn is_reached_as(&self, contact: &Contact) -> bool {
         self.address == contact.address && fits(self.folder, contact.folder)
     }

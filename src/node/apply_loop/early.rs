@@ -32,8 +32,9 @@ impl<R> Default for Early<R> {
 
 type Entries<R> = [(Entry, Option<Waiter<R>>)];
 
-/// Call before the slow command at `index` is applied to `state`. `rest` follows the command in its
-/// batch. Returns false if the machine has no early replies; otherwise [`end`] must follow.
+/// Starts the early replies. Call before the slow command at `index` is applied to `state`. `rest`
+/// follows the command in its batch. Returns false if the machine has no early replies; otherwise
+/// [`end`] must follow.
 pub(super) fn begin<S: StateMachine>(
     shared: &Shared<S>,
     state: &S,

@@ -38,7 +38,8 @@ pub(crate) fn leader_time(raft: &Raft) -> Option<(Term, u64)> {
     (raft.last().term == raft.term()).then(|| (raft.term(), raft.time_ms()))
 }
 
-/// Call on each tick, with the current [`leader_time`].
+/// Checks for a slow entry, and compares cluster time with the wall clock. Wakes the marker's task
+/// if there is something to record. Call on each tick, with the current [`leader_time`].
 pub(crate) fn tick<S: StateMachine>(shared: &Shared<S>, now: Option<(Term, u64)>) {
     let Some((nudger, observed)) = shared.execution.observations.0.get() else {
         return;

@@ -134,8 +134,8 @@ fn defragment<S: StateMachine>(shared: &Shared<S>) {
     };
 
     let mut machine = shared.execution.machine.lock();
-    let end = sync::now() + slice;
-    while !machine.is_invalid && sync::now() < end {
+    let deadline = sync::now() + slice;
+    while !machine.is_invalid && sync::now() < deadline {
         if !machine.state.defragment() {
             return shared.replica().end_defragmentation();
         }

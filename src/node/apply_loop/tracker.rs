@@ -151,7 +151,8 @@ impl Tracker {
         }
     }
 
-    /// Call on each tick. Returns whether [`mark_slow`](Self::mark_slow) has work.
+    /// Notes an entry as slow if it was already being applied at the previous tick. Call on each
+    /// tick. Returns whether [`mark_slow`](Self::mark_slow) has work.
     pub fn tick(&self) -> bool {
         let index = self.index.load(Relaxed);
         let is_slow = self.seen.swap(index, Relaxed) == index;
@@ -191,7 +192,7 @@ pub(super) fn warn_of_no_marker(data: &Path, error: &dyn std::fmt::Display) {
 pub(crate) struct Batch<'a>(&'a Tracker);
 
 impl Batch<'_> {
-    /// Call before the entry is applied.
+    /// Records `id` as the entry that is being applied. Call before applying it.
     pub fn enter(&self, id: EntryId) {
         self.0.term.store(id.term, Relaxed);
         self.0.index.store(id.index, Release);

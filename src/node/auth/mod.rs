@@ -2,7 +2,7 @@
 //!
 //! [`login`] verifies passwords and [`access`] authorizes requests, both against [`known_users`].
 //! Before the node grants access, [`confirmation`] and [`confirmer`] check with the leader that
-//! those users are current. During a slow command, [`lookahead`] does so for a single user.
+//! those users are current. During a slow command, [`lookahead`] checks this for a single user.
 
 pub(crate) mod access;
 pub(crate) mod confirmation;

@@ -190,7 +190,7 @@ impl Files {
         self.free_bytes.store(free, Ordering::Relaxed);
     }
 
-    /// `None` if the disk does not say.
+    /// The free disk space as last measured; `None` if the disk does not report it.
     pub fn free_bytes(&self) -> Option<u64> {
         Some(self.free_bytes.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
     }
@@ -212,6 +212,7 @@ impl Files {
         is_known
     }
 
+    /// Returns whether a check of the reserve was requested, and clears the request.
     pub fn take_space_check(&self) -> bool {
         self.is_space_check_due.swap(false, Ordering::SeqCst)
     }

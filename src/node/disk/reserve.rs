@@ -32,7 +32,7 @@ pub(in crate::node) fn check<S: StateMachine>(shared: &Shared<S>) {
     let replaced = snapshots + files.log_bytes();
     let for_log = LOG_RESERVE.min((free + replaced) / 4);
     // A snapshot can be larger than the files that it replaces, for example by the watch history.
-    // There must still be room for another one after it.
+    // There must still be room for the next snapshot after it.
     let reserve = outlook.bytes + outlook.bytes.saturating_sub(replaced) + for_log;
     files.note_reserve(reserve);
 
@@ -71,7 +71,7 @@ pub(in crate::node) fn check<S: StateMachine>(shared: &Shared<S>) {
 }
 
 /// Frees spare segments and the older snapshot if the next one would not fit. The next [`check`]
-/// would come too late for a backup that directly follows another one.
+/// would come too late for a backup that directly follows another backup.
 pub(crate) fn make_room_for_snapshot<S: StateMachine>(shared: &Shared<S>) {
     let outlook = shared.replica().snapshot_outlook();
     let lacks_room = || {

@@ -96,8 +96,8 @@ impl Scrubber {
     fn wait_after(&self, bytes: u64, period: Duration) -> Duration {
         let total_bytes = self.scrub.bytes().max(bytes).max(1);
         let budget = period.mul_f64(bytes as f64 / total_bytes as f64);
-        let least = Duration::from_secs_f64(bytes as f64 / MAX_BYTES_PER_SECOND as f64);
-        budget.min(period / LONGEST_WAIT).max(least)
+        let min_wait = Duration::from_secs_f64(bytes as f64 / MAX_BYTES_PER_SECOND as f64);
+        budget.min(period / LONGEST_WAIT).max(min_wait)
     }
 
     fn begin_repair<S: StateMachine>(
@@ -147,7 +147,8 @@ impl Scrubber {
         let newest = newest.map_or(0, |info| info.meta.last.index);
         let is_repaired = match repair.part {
             DamagedPart::Segment(number) => !self.scrub.is_in_log(number),
-            // It was set aside, so this is another one, perhaps of the same entry.
+            // The damaged snapshot was set aside, so `newest` is a different file, even if it ends
+            // with the same entry.
             DamagedPart::Snapshot(last) => newest >= last.index,
         };
         if is_repaired {

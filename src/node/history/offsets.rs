@@ -30,7 +30,8 @@ impl Offsets {
         self.0.get(reached.saturating_sub(1)).map_or(0, |change| change.1)
     }
 
-    /// Exact for an index at which the state was published, as that of a snapshot is.
+    /// The revision at `index`. It is exact if the state was published at that index, which is true
+    /// of every snapshot's index.
     pub fn revision_at(&self, index: Index) -> u64 {
         index + self.find(|start, _| start <= index)
     }

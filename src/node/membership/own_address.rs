@@ -42,7 +42,9 @@ pub(crate) struct AddressSetting {
 }
 
 impl AddressSetting {
-    /// `None` if the node has not moved, and the settings give no address that peers would accept.
+    /// Compares the address in the settings with the saved setting and the `recorded` address.
+    /// Returns `None` if the node has not moved, and the settings give no address that peers would
+    /// accept.
     pub fn read(config: &Config, recorded: Option<&str>, disk: Arc<dyn Disk>) -> Option<Self> {
         let is_accepted = |address: &str| is_accepted(config, address);
         // Only a joining node advertises its listen address.

@@ -62,7 +62,7 @@ impl Published {
     }
 
     /// The configuration whose addresses count. Until it hears a leader, a restarted node takes
-    /// that of its snapshot as `committed`, which may be from before a move.
+    /// its snapshot's configuration as `committed`, which may be from before a move.
     fn latest<'a>(&'a self, committed: &'a LoggedConfiguration) -> &'a LoggedConfiguration {
         let stored = self.stored.as_ref().filter(|stored| {
             stored.index > committed.index
@@ -263,7 +263,7 @@ impl Membership {
 
 /// The [allowlist](super::allowlist).
 impl Membership {
-    /// Call before the first update is published.
+    /// Sets the addresses that this node may contact. Call before the first update is published.
     pub fn set_allowlist(&self, allowlist: Option<Allowlist>) {
         self.known.lock().allowlist = allowlist;
     }

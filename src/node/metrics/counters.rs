@@ -91,7 +91,8 @@ impl Counters {
     }
 }
 
-/// `None` for a forwarded request, which the front end at its client's node counts.
+/// The kind and arrival time of a native client's request; `None` for any other waiter. A forwarded
+/// request is counted by the front end at its client's node.
 pub(crate) fn native_request<R>(waiter: &Waiter<R>) -> Option<RequestInfo> {
     match waiter {
         Waiter::Remote(to) if to.who() != ConnectionIdentity::Node => to.asked(),

@@ -159,9 +159,9 @@ impl Stages {
             execution.reply.note(executed, replied);
         }
 
-        let end = replied.unwrap_or(executed);
+        let finished = replied.unwrap_or(executed);
         for RequestInfo { kind, at } in asked {
-            execution.requests[kind as usize].note_time(end.saturating_duration_since(at));
+            execution.requests[kind as usize].note_time(finished.saturating_duration_since(at));
         }
     }
 

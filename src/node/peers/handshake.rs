@@ -81,8 +81,8 @@ impl HandshakeHandler {
                     self.registry.settled();
                 }
                 let witness_status = self.registry.meet(who.id, who.folder, greeted);
-                let known = self.registry.folder_of(who.id);
-                let_in(witness_status, welcome, known.zip(address))
+                let recorded_folder = self.registry.folder_of(who.id);
+                let_in(witness_status, welcome, recorded_folder.zip(address))
             }
         }
     }

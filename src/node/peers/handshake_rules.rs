@@ -195,7 +195,7 @@ fn founders(peer: &PeerHello) -> u64 {
     Founding::unpack(peer.founding).founders
 }
 
-/// Why node `id`, which has this lineage, refuses a peer of another one.
+/// Why node `id`, which has this lineage, refuses a peer of a different lineage.
 pub(crate) fn other_lineage(peer: &PeerHello, id: NodeId, lineage: u64) -> Option<String> {
     let from = peer.from;
     let theirs = peer.lineage;

@@ -110,7 +110,7 @@ impl Defragmentation {
         }
     }
 
-    /// `None` unless a pass is running.
+    /// The effort of the running pass; `None` if no pass is running.
     pub fn effort(&self) -> Option<Effort> {
         match self.state {
             State::Idle => None,

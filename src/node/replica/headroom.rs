@@ -51,9 +51,9 @@ impl HeadroomMonitor {
         }
         let has_lasted = now_ms >= self.short_since_ms.max(self.copy_seen_ms) + RELEASE_MS;
 
-        let most =
+        let max_state_bytes =
             caches.threshold.map(|threshold| threshold.min(caches.quota.unwrap_or(u64::MAX)));
-        let unused = most.map(|most| most.saturating_sub(usage.state));
+        let unused = max_state_bytes.map(|bytes| bytes.saturating_sub(usage.state));
         self.headroom = if has_lasted && passes.ensure_pass_since(self.short_since_ms, now_ms) {
             Headroom::Short
         } else if unused.is_some_and(|unused| lasting.saturating_add(unused) < AMPLE * percent) {

@@ -115,7 +115,7 @@ impl<W> Replica<W> {
         self.snapshot_policy.is_in_progress() || self.is_installing()
     }
 
-    /// `None` unless the state machine should defragment now.
+    /// How hard the state machine should defragment now; `None` if it should not.
     pub(crate) fn defragmentation_effort(&self) -> Option<Effort> {
         let effort = self.resident.defragmentation.effort()?;
         if self.has_copy() { None } else { Some(effort) }
@@ -226,8 +226,8 @@ impl<W> Replica<W> {
             // Growth stops a little before the critical pressure, which would stop deletions too.
             let margin = limit / 200;
             // The guarantees are mostly unused, so they must not leave the writes without any room.
-            let most = (Pressure::critical_from(limit, used) - margin).max(used + limit / 100);
-            Pacing::new(used, most).aiming_at(limit / 100 * TIGHT)
+            let max_used = (Pressure::critical_from(limit, used) - margin).max(used + limit / 100);
+            Pacing::new(used, max_used).aiming_at(limit / 100 * TIGHT)
         });
         pacing.must_wait(used, self.snapshot_policy.progress(), now_ms)
     }

@@ -322,7 +322,7 @@ impl<W> Replica<W> {
         self.begin_read(query, timeout, waiter);
     }
 
-    /// `None` if the read is refused.
+    /// Starts a read, and returns its id. If the read is refused, ends `waiter` and returns `None`.
     fn begin_read(&mut self, query: Bytes, timeout: u64, waiter: W) -> Option<ReadId> {
         if self.stopped {
             self.refuse(waiter, End::Unknown(Doubt::ShuttingDown));
@@ -472,7 +472,8 @@ impl<W> Replica<W> {
         self.raft.snapshot_lost(lost);
     }
 
-    /// Reports that a snapshot from the leader is durable; see [`Raft::install`].
+    /// Reports that a snapshot from the leader is durable. Returns false if it is not installed;
+    /// see [`Raft::install`].
     pub fn install(&mut self, snapshot: StoredSnapshot) -> bool {
         self.snapshot_policy.installed(snapshot.bytes);
         self.resident.mark_snapshot();
@@ -549,9 +550,9 @@ impl<W> Replica<W> {
         }
 
         // Not the newest configuration, which may be rolled back.
-        let known = self.raft.configuration_at(applied.index);
-        let known = known.filter(|known| !known.configuration.is_empty());
-        let Some(configuration) = known.cloned() else {
+        let logged = self.raft.configuration_at(applied.index);
+        let logged = logged.filter(|logged| !logged.configuration.is_empty());
+        let Some(configuration) = logged.cloned() else {
             // The leader's snapshot is about to replace this state, or this joining node has not
             // applied any configuration yet.
             self.snapshot_policy.failed();

@@ -43,8 +43,8 @@ impl Pacing {
 
         let (start, began) = self.from;
         // Near or above the target, writes would have no room without this minimum.
-        let least = self.most.saturating_sub(start) / 3;
-        let room = self.target.saturating_sub(start).max(least) as f64;
+        let min_room = self.most.saturating_sub(start) / 3;
+        let room = self.target.saturating_sub(start).max(min_room) as f64;
         let allowed = room * (progress - began) / (END - began);
         let is_ahead = used.saturating_sub(start) as f64 > allowed;
 

@@ -52,8 +52,8 @@ impl Report {
     const HEADROOM_AT: u32 = 6;
 
     fn new(space: Space, memory: Option<u64>) -> Self {
-        let most = u64::from(u32::MAX >> Self::MEMORY_AT);
-        let memory_mib = memory.map_or(0, |bytes| (bytes >> 20).clamp(1, most) as u32);
+        let max_mib = u64::from(u32::MAX >> Self::MEMORY_AT);
+        let memory_mib = memory.map_or(0, |bytes| (bytes >> 20).clamp(1, max_mib) as u32);
         Self { space, memory_mib, headroom: Headroom::Adequate }
     }
 
@@ -190,7 +190,7 @@ impl MemberResources {
         self.own_space.max(self.memory_space)
     }
 
-    /// `None` until the cluster version allows reports.
+    /// This node's report of its resources; `None` until the cluster version allows reports.
     fn own_report(&self) -> Option<Report> {
         let own = self.own.filter(|own| own.is_shared)?;
         Some(Report { headroom: self.headroom, ..Report::new(self.space(), own.memory_limit) })

@@ -107,7 +107,7 @@ impl SlowCommands {
         }
     }
 
-    /// Call when leadership ends: the entries may never be applied.
+    /// Forgets all unapplied commands. Call when leadership ends: the entries may never be applied.
     pub fn clear(&mut self) {
         self.unapplied.clear();
         self.windows.clear();

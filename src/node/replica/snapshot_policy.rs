@@ -189,8 +189,8 @@ impl SnapshotPolicy {
     /// The memory for entries that a snapshot covers and a slow follower still needs: a fifth of
     /// the limit. A small node spares up to a third, because a few large values would fill that.
     pub fn most_retained(&self) -> usize {
-        let most = |memory: u64| (memory / 5).max((memory / 3).min(64 << 20));
-        usize::try_from(self.memory.map_or(u64::MAX, most)).unwrap_or(usize::MAX)
+        let share_of = |memory: u64| (memory / 5).max((memory / 3).min(64 << 20));
+        usize::try_from(self.memory.map_or(u64::MAX, share_of)).unwrap_or(usize::MAX)
     }
 
     /// The memory for applied entries: half the least threshold, within the plan. A follower that
@@ -204,9 +204,9 @@ impl SnapshotPolicy {
     fn enough(&self) -> Option<u64> {
         let bytes = self.log_bytes?;
         let memory = if self.loads_whole_log { self.memory } else { None };
-        let most = Plan::new(memory).recovered_log() as u64;
+        let max_bytes = Plan::new(memory).recovered_log() as u64;
         // At least one byte: with a threshold of 0 and nothing applied, there is nothing to save.
-        Some(bytes.max(self.last_bytes).min(most).max(1))
+        Some(bytes.max(self.last_bytes).min(max_bytes).max(1))
     }
 
     /// Whether a snapshot is being taken, or asked for.

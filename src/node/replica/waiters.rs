@@ -182,9 +182,9 @@ impl<W> Reads<W> {
             && let Some(&user) = self.large.users().first()
         {
             // More large reads would exceed the budget.
-            let most = (budget.reply_bytes / budget.large_from.max(1)).saturating_add(1);
+            let max_reads = (budget.reply_bytes / budget.large_from.max(1)).saturating_add(1);
             ready.large =
-                self.large.edit(user, |reads| reads.drain(..most.min(reads.len())).collect());
+                self.large.edit(user, |reads| reads.drain(..max_reads.min(reads.len())).collect());
         }
         ready
     }

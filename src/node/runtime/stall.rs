@@ -33,8 +33,8 @@ impl Stall {
     /// this once per step. Under load some call is nearly always running, so reporting every
     /// running call would keep suspending the election timer.
     pub fn step(&self, tick: Duration) -> bool {
-        let count = |steps| (steps > 0).then_some(steps + 1);
-        let steps = self.steps.fetch_update(Relaxed, Relaxed, count);
+        let increment_if_running = |steps| (steps > 0).then_some(steps + 1);
+        let steps = self.steps.fetch_update(Relaxed, Relaxed, increment_if_running);
         steps.is_ok_and(|seen| seen > 1 && u128::from(seen) * tick.as_nanos() <= LONGEST.as_nanos())
     }
 }

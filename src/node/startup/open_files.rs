@@ -34,11 +34,11 @@ pub(super) fn connection_limits(
     let wanted = Limits::for_clients(max_clients);
     let enough = wanted.open_files(own);
     // Clients can take half of the accepted connections.
-    let least = own + MIN_ACCEPTED + 2 * peers * PER_PEER;
-    if files < least {
+    let min_files = own + MIN_ACCEPTED + 2 * peers * PER_PEER;
+    if files < min_files {
         return Err(StartError::Config(format!(
-            "this process may have {files} files open, and the node needs {least}, or {enough} for \
-             {max_clients} clients: raise the limit (ulimit -n, or LimitNOFILE of systemd)"
+            "this process may have {files} files open, and the node needs {min_files}, or {enough} \
+             for {max_clients} clients: raise the limit (ulimit -n, or LimitNOFILE of systemd)"
         )));
     }
 

@@ -27,6 +27,7 @@ pub(crate) struct Stall {
 }
 
 impl Stall {
+    /// Records the commit index. Returns whether the node has lagged at that index for [`LIMIT`].
     fn is_stalled(&mut self, now: Duration, commit: Index) -> bool {
         if std::mem::replace(&mut self.commit, commit) != commit {
             self.behind_since = None;
@@ -34,6 +35,7 @@ impl Stall {
         self.behind_since.is_some_and(|since| now >= since + LIMIT)
     }
 
+    /// Returns whether a probe is due, and if so schedules the next probe.
     fn begin_probe(&mut self, now: Duration) -> bool {
         let is_due = now >= self.next_probe;
         if is_due {

@@ -202,6 +202,7 @@ impl Snapshots {
         }
     }
 
+    /// Returns whether a follower needs a newer snapshot, and clears the request.
     pub fn take_wanted(&mut self) -> bool {
         std::mem::take(&mut self.wanted)
     }

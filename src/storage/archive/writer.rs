@@ -56,15 +56,16 @@ impl ArchiveWriter {
     /// Whether the directory has exactly the files that this writer knows. The operator may have
     /// deleted some, or mounted another volume.
     pub fn is_unchanged(&self) -> bool {
-        let mut known = Vec::from_iter(self.spans().map(|span| (*span.start(), Some(*span.end()))));
-        if let Some((first, last)) = known.last_mut().filter(|_| self.open.is_some()) {
+        let mut expected =
+            Vec::from_iter(self.spans().map(|span| (*span.start(), Some(*span.end()))));
+        if let Some((first, last)) = expected.last_mut().filter(|_| self.open.is_some()) {
             *last = None;
             let bytes = self.folder.open(&file_name(*first, None)).and_then(|file| file.len());
             if bytes.ok() != self.files.back().map(|(_, bytes)| *bytes) {
                 return false;
             }
         }
-        list(&self.folder).is_ok_and(|found| found == known)
+        list(&self.folder).is_ok_and(|found| found == expected)
     }
 
     /// 0 if the archive was empty.

@@ -258,6 +258,7 @@ impl Spares {
         surplus.is_some_and(|surplus| self.remove(&surplus))
     }
 
+    /// Deletes the file of an old segment. Returns whether that succeeded.
     fn remove(&self, used: &Extent) -> bool {
         let name = unfinished(&segment::name(used.number));
         self.folder.remove(&name).is_ok()

@@ -171,6 +171,7 @@ impl Place {
         Ok((self.path().join(aside), made))
     }
 
+    /// Finishes an interrupted recovery. Returns whether there was one to finish.
     fn finish_recovery(&self) -> Result<bool, StorageError> {
         if !self.has(&self.name)? {
             return self.finish(Purpose::Recovering);

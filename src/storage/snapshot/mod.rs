@@ -377,11 +377,13 @@ impl Snapshots {
         length: u64,
     ) -> Result<Bytes, StorageError> {
         let file = open_file(&self.shared.folder, of.meta.last)?;
-        let end = file.len()?;
-        if end != of.bytes || offset.checked_add(length).is_none_or(|wanted| wanted > end) {
+        let file_bytes = file.len()?;
+        if file_bytes != of.bytes
+            || offset.checked_add(length).is_none_or(|wanted| wanted > file_bytes)
+        {
             let wanted = format!("a part of {length} bytes at {offset} of {}", of.bytes);
-            let problem = format!("it has {end} bytes, and {wanted} was to be read");
-            return Err(format::damaged(&file, end, problem));
+            let problem = format!("it has {file_bytes} bytes, and {wanted} was to be read");
+            return Err(format::damaged(&file, file_bytes, problem));
         }
 
         let mut bytes = vec![0; length as usize];

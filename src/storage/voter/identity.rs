@@ -195,8 +195,8 @@ pub(in crate::storage) fn finish(folder: &Folder) -> Result<(), StorageError> {
 /// The words of `text` that `other` lacks, or all of `text` if `other` lacks none. They show the
 /// operator where two long identities differ.
 fn words_not_in(other: &str, text: &str) -> String {
-    let known: Vec<&str> = other.split(' ').collect();
-    let words = text.split(' ').filter(|word| !known.contains(word));
+    let other_words: Vec<&str> = other.split(' ').collect();
+    let words = text.split(' ').filter(|word| !other_words.contains(word));
     let words: Vec<&str> = words.collect();
     if words.is_empty() { text.to_string() } else { words.join(" ") }
 }

@@ -179,7 +179,7 @@ pub enum PeerMatch {
     /// recorded its directory now.
     Known,
     /// The peer has another directory, so it may have forgotten votes and entries. This node is no
-    /// witness of that one.
+    /// witness of the new directory.
     OtherFolder,
 }
 

@@ -11,6 +11,7 @@ pub enum Outcome {
     Lost,
 }
 
+/// Decides whether one unsynced change survives the crash.
 pub(super) fn kept(outcome: Outcome, random: &mut u64) -> bool {
     match outcome {
         Outcome::Chance => next(random).is_multiple_of(2),
