@@ -119,10 +119,10 @@ impl Interrupt {
 
     /// Sleeps for `time` or until cancellation. Returns whether the command was cancelled.
     pub fn wait(&self, time: Duration) -> bool {
-        let end = Instant::now() + time;
+        let deadline = Instant::now() + time;
         let mut program = self.program.lock();
-        while !self.is_set() && Instant::now() < end {
-            self.cancelled.wait_until(&mut program, end);
+        while !self.is_set() && Instant::now() < deadline {
+            self.cancelled.wait_until(&mut program, deadline);
         }
         self.is_set()
     }

@@ -126,8 +126,8 @@ impl LeaderProbe {
 
     fn ask(&self, address: &str, term: Term, stop: &Stop) -> Option<(Term, usize)> {
         let ask = Ask::Query(Bytes::new());
-        let known = Routing::AwaitLeader(term);
-        let answered = self.transport.call(address, &ask, known.encode(0), POLL_TIMEOUT, stop);
+        let routing = Routing::AwaitLeader(term);
+        let answered = self.transport.call(address, &ask, routing.encode(0), POLL_TIMEOUT, stop);
         let answered = answered.ok()?;
 
         let routes = &mut self.clerk.lock().routes;

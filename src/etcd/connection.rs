@@ -68,8 +68,8 @@ impl Calls {
 
     fn is_at_unauthenticated_limit(&self) -> bool {
         let waiting = self.http.as_ref().map_or(0, Requests::waiting);
-        let others = self.open.len() + self.streams.len() - waiting;
-        (others >= MAX_UNAUTHENTICATED_CALLS || waiting >= MAX_UNAUTHENTICATED_WAITING)
+        let other_calls = self.open.len() + self.streams.len() - waiting;
+        (other_calls >= MAX_UNAUTHENTICATED_CALLS || waiting >= MAX_UNAUTHENTICATED_WAITING)
             && self.must_hurry()
     }
 

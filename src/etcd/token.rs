@@ -64,7 +64,7 @@ fn message(head: &[u8], user: &User) -> Vec<u8> {
 }
 
 impl Signer {
-    /// `None` if the system provides no random numbers.
+    /// Creates a signer with a random key. `None` if the system provides no random numbers.
     pub fn generate() -> Option<Self> {
         let mut seed = [0; 32];
         SystemRandom::new().fill(&mut seed).ok()?;
@@ -85,7 +85,8 @@ impl Signer {
     }
 }
 
-/// `None` unless the token is intact, has not expired, and is for a current password hash.
+/// Checks a signed token. `None` unless the token is intact, has not expired, and is for a current
+/// password hash.
 pub(super) fn verify<'a>(
     token: &str,
     find: impl FnOnce(UserId) -> Option<&'a User>,

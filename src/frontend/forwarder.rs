@@ -158,7 +158,8 @@ impl Forwarder {
         }
     }
 
-    /// `None` before the first [`flush`](Self::flush), and for a node without consensus.
+    /// The local node. `None` before the first [`flush`](Self::flush), and for a node without
+    /// consensus.
     pub fn node(&self) -> Option<&LocalNode> {
         self.node.get()
     }

@@ -16,7 +16,7 @@ struct Acceptor<F> {
     new_service: F,
 }
 
-/// Creates the plug-in. Register it before that of HTTP/1, which would claim the preface.
+/// Creates the plug-in. Register it before the HTTP/1 plug-in, which would claim the preface.
 ///
 /// A service may keep the handle to learn about its client, but must neither write to it nor pause
 /// it.

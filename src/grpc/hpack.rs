@@ -69,6 +69,7 @@ impl Decoder {
         let is_added = first & 0x40 != 0;
         self.literal.clear();
         match integer(block, if is_added { 6 } else { 4 })? {
+            // Index 0 means that the name follows as a string.
             0 => string(block, &mut self.literal)?,
             index => self.literal.extend(look_up(&self.table, index)?.0),
         }

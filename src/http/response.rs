@@ -86,7 +86,7 @@ impl Response {
         Self::new(status, "text/plain; charset=utf-8", body)
     }
 
-    /// `None` if it is empty.
+    /// The body, or `None` if it is empty.
     pub fn body(&self) -> Option<&Bytes> {
         Some(&self.body).filter(|body| !body.is_empty())
     }

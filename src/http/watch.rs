@@ -128,7 +128,7 @@ impl Streams {
             failing_since: None,
             is_ahead: false,
         };
-        stream.say(&json!({"next": stream.watch.from.revision}));
+        stream.send_line(&json!({"next": stream.watch.from.revision}));
         self.last_id += 1;
         self.open.insert(self.last_id, stream);
         self.idle.push((Duration::ZERO, self.last_id));
@@ -200,7 +200,7 @@ impl Streams {
         for id in ids {
             let stream = self.open.get_mut(&id).expect("a polling stream is open");
             let failing_since = *stream.failing_since.get_or_insert(at);
-            let end = match &reply {
+            let last_line = match &reply {
                 Some(Reply::Forgotten(_)) if stream.watch.from > key.1 => {
                     stream.is_ahead = true;
                     self.idle.push((at, id));
@@ -224,7 +224,7 @@ impl Streams {
                     "message": "this node does not follow a leader: resume at another node",
                 }),
             };
-            stream.say(&end);
+            stream.send_line(&last_line);
             self.open.remove(&id);
         }
     }
@@ -293,7 +293,7 @@ fn send_poll(worker: &Arc<Worker>, tag: usize, watch: Bytes) {
 }
 
 impl Stream {
-    fn say(&self, line: &Value) {
+    fn send_line(&self, line: &Value) {
         let line = format!("{line}\n");
         self.exchange.output.queue(&[line.as_bytes()], &mut Replies::new());
     }

@@ -77,8 +77,9 @@ impl Started {
     }
 }
 
-/// Times a request in flight.
-pub struct Timer {
+/// A request in flight: its client, its start time, and what the statistics and the slow log record
+/// about it.
+pub struct PendingRequest {
     pub records: Arc<Records>,
     pub client: Arc<ClientInfo>,
     pub since: Instant,
@@ -86,10 +87,11 @@ pub struct Timer {
     pub args: Vec<Bytes>,
     pub others: usize,
     pub started: Started,
-    pub words: Option<super::connection::word_budget::WordPermit>,
+    /// Counts the request's parsed words against the word budget. `None` for a few words.
+    pub word_permit: Option<super::connection::word_budget::WordPermit>,
 }
 
-impl Timer {
+impl PendingRequest {
     /// Called with each part of the replies, before it is sent.
     pub fn replied(&mut self, replies: &[Value]) {
         let account = Account {
@@ -127,9 +129,9 @@ impl Account<'_> {
 
         let timing = self.timing(started.commands.len() + started.queued);
         self.count(labels, replies, timing, "toplevel");
-        let end = started.answered;
+        let answered = started.answered;
         while let Some((place, queued)) =
-            started.transactions.pop_front_if(|transaction| transaction.0 < end)
+            started.transactions.pop_front_if(|transaction| transaction.0 < answered)
         {
             self.count_queued(&queued, &replies[place - first], timing);
         }

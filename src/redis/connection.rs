@@ -26,7 +26,7 @@ use bytes::Bytes;
 use self::gather::{Gathered, Next};
 use self::login::{Authenticator, Confirmation};
 use self::word_budget::FEW_WORDS;
-use super::accounting::{Started, Timer};
+use super::accounting::{PendingRequest, Started};
 use super::client::info::ClientInfo;
 use super::client::queue::Queue;
 use super::client::state::{ClientState, ReplyMode};
@@ -114,9 +114,9 @@ impl Connection {
         let budget = &self.client.server.word_budget;
         let mut is_used_up = None;
         let bytes = input.bytes();
-        let most = if self.client.needs_auth() { MAX_LOGIN_BACKLOG } else { MAX_BACKLOG };
+        let max_commands = if self.client.needs_auth() { MAX_LOGIN_BACKLOG } else { MAX_BACKLOG };
 
-        while found.len() < most && (found.is_empty() || len < MAX_BACKLOG_BYTES) {
+        while found.len() < max_commands && (found.is_empty() || len < MAX_BACKLOG_BYTES) {
             match self.parser.next(&bytes[len..]) {
                 // An earlier command may block, and would keep this one's admission permit.
                 Ok(Some(command)) if command.len > LARGE_REQUEST && !found.is_empty() => break,
@@ -219,8 +219,8 @@ impl Connection {
         match next {
             Next::Batch => self.start_batch(gathered),
             Next::Alone(plan, args) => {
-                let timer = self.timer(now, args, 0);
-                let outcome = self.begin(plan, timer, node);
+                let pending = self.pending_request(now, args, 0);
+                let outcome = self.begin(plan, pending, node);
                 self.advance_reply_mode();
                 return outcome;
             }
@@ -244,15 +244,20 @@ impl Connection {
     }
 
     fn await_subscriptions(&mut self, node: &mut dyn Service) -> ReadOutcome {
-        let timer = self.timer(Instant::now(), vec!["subscribe".into()], 0);
-        self.begin(pubsub::await_confirmations(&self.client), timer, node)
+        let pending = self.pending_request(Instant::now(), vec!["subscribe".into()], 0);
+        self.begin(pubsub::await_confirmations(&self.client), pending, node)
     }
 
-    fn timer(&mut self, since: Instant, args: Vec<Bytes>, others: usize) -> Timer {
+    fn pending_request(
+        &mut self,
+        since: Instant,
+        args: Vec<Bytes>,
+        others: usize,
+    ) -> PendingRequest {
         // A blocked command may wait for ever. Its backlog counts as a client buffer instead.
         let words = if self.may_block { 0 } else { self.backlog_words };
-        Timer {
-            words: self.client.server.word_budget.take(words),
+        PendingRequest {
+            word_permit: self.client.server.word_budget.take(words),
             records: self.client.server.records.clone(),
             client: self.client.info.clone(),
             since,
@@ -268,8 +273,8 @@ impl Connection {
         };
 
         let others = self.started.commands.len() - 1;
-        let timer = self.timer(gathered.since, gathered.first_args, others);
-        let mut responder = self.client.responder(timer);
+        let pending = self.pending_request(gathered.since, gathered.first_args, others);
+        let mut responder = self.client.responder(pending);
         responder.set_order(gathered.order);
 
         // The replies up to `EXEC` wait for its result, which saves a write to the socket.
@@ -287,8 +292,13 @@ impl Connection {
     }
 
     /// Starts a command that is not part of a batch.
-    fn begin(&mut self, plan: Plan, timer: Timer, node: &mut dyn Service) -> ReadOutcome {
-        let responder = self.client.responder(timer);
+    fn begin(
+        &mut self,
+        plan: Plan,
+        pending: PendingRequest,
+        node: &mut dyn Service,
+    ) -> ReadOutcome {
+        let responder = self.client.responder(pending);
         match plan {
             Plan::Node(ask, to_reply) => {
                 let reply = ReplyTo::function(move |answer, replies| {

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use crate::resp::number::integer;
 
-/// The maximum argument count. It exceeds that of any command, which gets a clearer error.
+/// The maximum argument count. It exceeds every command's own limit, which gives a clearer error.
 const MAX_WORDS: i64 = 3 << 20;
 /// Byte limit on an inline command or a length header.
 const MAX_LINE: usize = 64 << 10;
@@ -111,9 +111,11 @@ impl Parser {
     /// is limited, because one long argument may precede many short ones.
     pub fn expected_len(&self) -> usize {
         self.array.as_ref().map_or(0, |array| {
-            let seen = array.words.len() + 1;
-            let all = array.words.len() + array.missing;
-            (array.next_end / seen).saturating_mul(all).min(MAX_ARGUMENT.max(array.next_end))
+            let seen_words = array.words.len() + 1;
+            let all_words = array.words.len() + array.missing;
+            (array.next_end / seen_words)
+                .saturating_mul(all_words)
+                .min(MAX_ARGUMENT.max(array.next_end))
         })
     }
 

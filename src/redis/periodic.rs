@@ -61,9 +61,9 @@ fn sample(server: &Server, before: Traffic, elapsed: Duration) -> Traffic {
 fn close_idle(server: &Server, busy: &HashMap<u64, Instant>) -> HashMap<u64, Instant> {
     let timeout = Duration::from_secs(server.upkeep.timeout_s.load(Relaxed) as u64);
     let now = Instant::now();
-    let mut seen = HashMap::new();
+    let mut last_active = HashMap::new();
     if timeout.is_zero() {
-        return seen;
+        return last_active;
     }
 
     for client in server.clients() {
@@ -81,7 +81,7 @@ fn close_idle(server: &Server, busy: &HashMap<u64, Instant>) -> HashMap<u64, Ins
         if now.saturating_duration_since(active_at) > timeout {
             client.conn.cut("it was idle for longer than CONFIG SET timeout allows");
         }
-        seen.insert(client.id, active_at);
+        last_active.insert(client.id, active_at);
     }
-    seen
+    last_active
 }

@@ -109,7 +109,7 @@ impl Saves {
         self.has_failed.load(Relaxed)
     }
 
-    /// The Unix time of the last snapshot, in seconds. Without one, that of the node's start.
+    /// The Unix time of the last snapshot, in seconds. Without a snapshot, the node's start time.
     pub fn last_save_s(&self, status: &Status) -> i64 {
         let has_snapshot = status.snapshot_index > 0;
         let age_ms = if has_snapshot { status.snapshot_age_ms } else { status.uptime_ms };

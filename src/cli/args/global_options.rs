@@ -9,7 +9,7 @@ use crate::cli::commands::database;
 use crate::cli::parse::invocation::Invocation;
 
 /// The commands that have refused a selected database ever since `--db` exists. They would
-/// otherwise touch the keys of another one.
+/// otherwise touch the keys of another database.
 const ONLY_DATABASE_0: &[&str] = &["lease", "watch", "lock", "elect", "holder", "bench"];
 const ALL_DATABASES: &[&str] = &["restore", "import", "export"];
 

@@ -154,7 +154,7 @@ struct Axes {
 
 impl Axes {
     fn lines(&self, panel: &Panel<'_>, lines: &[(&str, Vec<(f64, f64)>)]) -> Drawn {
-        let values = || lines.iter().flat_map(|(_, points)| points.iter().map(|p| p.1));
+        let values = || lines.iter().flat_map(|(_, points)| points.iter().map(|point| point.1));
         let lowest = values().fold(f64::INFINITY, f64::min).clamp(0.1, 1e9);
         let highest = values().fold(lowest, f64::max);
 

@@ -21,12 +21,12 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
 /// The error for a name that [`find`] does not know. An exact Redis command is no typo, even if it
 /// resembles a command of kvcli, as `hset` resembles `set`.
 pub(crate) fn unknown(name: &[u8]) -> String {
-    let known = COMMANDS.iter().flat_map(Spec::names);
+    let command_names = COMMANDS.iter().flat_map(Spec::names);
     let hint = if names::is_served(name) {
         "this is a Redis command: run it with redis-cli, on the same host and port".to_string()
     } else if let Some(advice) = names::advice(name) {
         format!("redis-cli cannot run it here either, because {advice}")
-    } else if let Some(near) = nearest(&String::from_utf8_lossy(name), known) {
+    } else if let Some(near) = nearest(&String::from_utf8_lossy(name), command_names) {
         format!("did you mean {near}?")
     } else {
         "run help for a list".to_string()

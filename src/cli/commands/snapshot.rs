@@ -111,10 +111,10 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<SnapshotResult>, Vec<
     let mut writing = Vec::new();
     for server in status::of_all(clerk)? {
         let address = server.address;
-        let known = server.result.as_ref().ok().map(|status| status.id);
+        let server_id = server.result.as_ref().ok().map(|status| status.id);
         // Skip a node that was not asked for, and one that has answered at another address.
-        let is_wanted = id.is_none() || known == id;
-        if !is_wanted || known.is_some() && all.iter().any(|taken| taken.id == known) {
+        let is_wanted = id.is_none() || server_id == id;
+        if !is_wanted || server_id.is_some() && all.iter().any(|taken| taken.id == server_id) {
             continue;
         }
 
@@ -141,7 +141,7 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<SnapshotResult>, Vec<
                 State::Pending("it is still being written".into())
             }
         };
-        all.push(SnapshotResult { id: known, address, state });
+        all.push(SnapshotResult { id: server_id, address, state });
     }
 
     if let (Some(id), true) = (id, all.is_empty()) {

@@ -421,6 +421,7 @@ impl Report {
         }
 
         let align = |(column, text)| match column {
+            // The address and the role are text. The other columns are aligned as numbers.
             1 | 2 => Cell::new(text),
             _ => Cell::new(text).set_alignment(CellAlignment::Right),
         };

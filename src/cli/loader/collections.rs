@@ -23,7 +23,7 @@ const WORD_BYTES: usize = 8;
 /// A string that one message could not hold is sent in parts of this size.
 pub const STRING_PART: usize = 4 << 20;
 
-/// Follows the name of a key while that is built, before eight random digits.
+/// The suffix of a key's name while the key is being built. Eight random digits follow it.
 const STAGING: &str = "~load-";
 
 /// The collection that is being loaded.

@@ -51,7 +51,7 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// `None` if there is no quota.
+    /// Reads the quotas from a node's status. `None` if there is no quota.
     pub fn of(status: &Status) -> Option<Self> {
         let mut shares = [None; _];
         let mut shared = u16::MAX;

@@ -34,7 +34,8 @@ pub struct Line {
     pub library: Value,
 }
 
-/// The outer error is that of the request, and the inner one that of the command.
+/// Runs one Redis command in database 0. The outer error is the request's, and the inner error is
+/// the command's.
 fn execute(clerk: &Clerk, words: Vec<Bytes>) -> Result<Result<Vec<resp::Value>, Error>, Error> {
     let mut results = clerk.redis(vec![transaction(0, [words])])?;
     Ok(results.pop().unwrap_or(Ok(Vec::new())))

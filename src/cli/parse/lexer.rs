@@ -74,12 +74,12 @@ fn is_blank(byte: u8) -> bool {
 /// # Errors
 /// [`GrammarError`] tells the column and what to write instead.
 pub fn split(line: &[u8]) -> Result<Vec<Word>, GrammarError> {
-    let words = places(line)?.into_iter();
+    let words = split_with_offsets(line)?.into_iter();
     Ok(words.map(|(_, word)| word).collect())
 }
 
 /// Splits a line into its words. Returns each word with the offset at which it starts.
-fn places(line: &[u8]) -> Result<Vec<(usize, Word)>, GrammarError> {
+fn split_with_offsets(line: &[u8]) -> Result<Vec<(usize, Word)>, GrammarError> {
     let mut words = Vec::new();
     let mut at = 0;
     loop {
@@ -98,8 +98,8 @@ fn places(line: &[u8]) -> Result<Vec<(usize, Word)>, GrammarError> {
     }
 }
 
-/// The length of the first line of a text whose lines end with a carriage return. One within quotes
-/// is data.
+/// The length of the first line of a text whose lines end with a carriage return. A carriage return
+/// within quotes is data, and ends no line.
 pub(crate) fn until_carriage_return(text: &[u8]) -> usize {
     let mut at = 0;
     let mut is_first_word = true;
@@ -145,7 +145,7 @@ pub fn unfinished(line: &[u8]) -> Option<(Vec<Word>, Unfinished)> {
     // the quote first: one of these three endings fits.
     let closings: [&[u8]; 3] = [b"", b"'", b"\""];
     let (mut words, closing) = closings.iter().find_map(|closing| {
-        let words = places(&[line, *closing].concat()).ok()?;
+        let words = split_with_offsets(&[line, *closing].concat()).ok()?;
         Some((words, *closing))
     })?;
 
@@ -174,7 +174,7 @@ fn single(line: &[u8], start: usize) -> Result<(Word, usize), GrammarError> {
         .iter()
         .position(|&byte| byte == b'\'')
         .ok_or(GrammarError::Unterminated { quote: '\'', column: start + 1 })?;
-    closed(line, inside[..length].to_vec(), start + length + 2)
+    finish_quoted(line, inside[..length].to_vec(), start + length + 2)
 }
 
 fn double(line: &[u8], start: usize) -> Result<(Word, usize), GrammarError> {
@@ -185,7 +185,7 @@ fn double(line: &[u8], start: usize) -> Result<(Word, usize), GrammarError> {
             None => {
                 return Err(GrammarError::Unterminated { quote: '"', column: start + 1 });
             }
-            Some(b'"') => return closed(line, bytes, at + 1),
+            Some(b'"') => return finish_quoted(line, bytes, at + 1),
             Some(b'\\') => {
                 let (byte, length) =
                     escape(&line[at + 1..]).ok_or(GrammarError::BadEscape { column: at + 1 })?;
@@ -221,7 +221,7 @@ fn escape(rest: &[u8]) -> Option<(u8, usize)> {
 
 /// Completes a quoted word, whose closing quote is the byte before `end`. Only a blank or the end
 /// of the line may follow the quote.
-fn closed(line: &[u8], bytes: Vec<u8>, end: usize) -> Result<(Word, usize), GrammarError> {
+fn finish_quoted(line: &[u8], bytes: Vec<u8>, end: usize) -> Result<(Word, usize), GrammarError> {
     match line.get(end) {
         Some(&byte) if !is_blank(byte) => Err(GrammarError::Glued { column: end + 1 }),
         _ => Ok((Word { bytes, quoted: true }, end)),
@@ -295,16 +295,16 @@ fn double_quoted(bytes: &[u8]) -> String {
                 '\r' => out.push_str("\\r"),
                 '\t' => out.push_str("\\t"),
                 c if is_plain(c) => out.push(c),
-                c => hex(c.encode_utf8(&mut [0; 4]).as_bytes(), &mut out),
+                c => push_hex_escapes(c.encode_utf8(&mut [0; 4]).as_bytes(), &mut out),
             }
         }
-        hex(chunk.invalid(), &mut out);
+        push_hex_escapes(chunk.invalid(), &mut out);
     }
     out.push('"');
     out
 }
 
-fn hex(bytes: &[u8], out: &mut String) {
+fn push_hex_escapes(bytes: &[u8], out: &mut String) {
     for byte in bytes {
         write!(out, "\\x{byte:02x}").expect("writing into a string does not fail");
     }

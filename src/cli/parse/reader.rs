@@ -50,7 +50,7 @@ impl Statement {
         self.text.extend(line);
     }
 
-    /// `None` for a comment or a blank line.
+    /// Parses the line as a command. `None` for a comment or a blank line.
     pub fn parse(&self) -> Result<Option<Invocation>, UsageError> {
         if self.is_too_long() {
             return Err(UsageError(format!(

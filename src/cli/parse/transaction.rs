@@ -220,14 +220,14 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Consumes this connective if it is next.
+    /// Consumes this connective if it is next. Returns whether it was.
     fn accept_connective(&mut self, word: &'static str) -> bool {
         let is_next = self.accept(word);
         self.is_joined |= is_next;
         is_next
     }
 
-    /// Consumes this keyword if it is next.
+    /// Consumes this keyword if it is next. Returns whether it was.
     fn accept(&mut self, word: &'static str) -> bool {
         let is_next = self.words.get(self.at).is_some_and(|next| is(next, word));
         if is_next {

@@ -29,7 +29,7 @@ const NEEDS_V7: &str =
 pub(crate) struct Database(u8);
 
 impl Database {
-    /// `None` for database 0, which takes native requests directly.
+    /// The database with this number. `None` for database 0, which takes native requests directly.
     pub fn other_than_0(number: u8) -> Option<Self> {
         (number != 0).then_some(Self(number))
     }

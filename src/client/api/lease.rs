@@ -266,10 +266,10 @@ impl Lease {
 
     /// Waits until the lease is lost, at most for `timeout`. Returns whether it is lost.
     pub fn wait_until_lost(&self, timeout: Duration) -> bool {
-        let end = now().saturating_add(timeout);
+        let deadline = now().saturating_add(timeout);
         let mut held = self.state.held.lock();
-        while held.is_held() && now() < end {
-            let left = held.until.min(end).saturating_sub(now());
+        while held.is_held() && now() < deadline {
+            let left = held.until.min(deadline).saturating_sub(now());
             self.state.changed.wait_for(&mut held, left.min(CLOCK_CHECK));
         }
         !held.is_held()

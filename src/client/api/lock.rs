@@ -70,12 +70,12 @@ impl Clerk {
     ) -> Result<Option<Lock>, Error> {
         let prefix = prefix_of(name.as_ref());
         let who = own(who);
-        let end = Instant::now().checked_add(timeout);
+        let deadline = Instant::now().checked_add(timeout);
         let cancelled = self.shared.cancel_token();
         loop {
             // On an early return, dropping the lock removes its key from the queue.
             let lock = self.enqueue(&prefix, &who, ttl)?;
-            match self.wait_for_turn(&prefix, &lock, end, &cancelled)? {
+            match self.wait_for_turn(&prefix, &lock, deadline, &cancelled)? {
                 Turn::Acquired => return Ok(Some(lock)),
                 Turn::TimedOut => return Ok(None),
                 Turn::Lost => log::warn!("lost the place in a queue for a lock; queueing again"),
@@ -97,12 +97,12 @@ impl Clerk {
         Ok(Lock { lease: Lease::keep(&self.shared, id, asked, ttl), token: made.revision, key })
     }
 
-    /// Waits until no key is left in the queue before that of `lock`.
+    /// Waits until no key is left in the queue before the key of `lock`.
     fn wait_for_turn(
         &self,
         prefix: &Bytes,
         lock: &Lock,
-        end: Option<Instant>,
+        deadline: Option<Instant>,
         cancelled: &Stop,
     ) -> Result<Turn, Error> {
         loop {
@@ -116,7 +116,7 @@ impl Clerk {
             let earlier = earlier.filter(|(_, found)| found.created < lock.token);
             let predecessor = earlier.max_by_key(|(_, found)| found.created);
             if !lock.is_held() {
-                if end.is_some_and(|end| Instant::now() >= end) {
+                if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                     return Ok(Turn::TimedOut);
                 }
                 self.shared.pause(PAUSE);
@@ -127,7 +127,7 @@ impl Clerk {
                 return Ok(Turn::Acquired);
             };
             let watch = Watch::key(predecessor, seen_at + 1);
-            if !self.wait_for_delete(watch, lock, end, cancelled)? {
+            if !self.wait_for_delete(watch, lock, deadline, cancelled)? {
                 return Ok(Turn::TimedOut);
             }
         }
@@ -173,7 +173,7 @@ impl Clerk {
         &self,
         watch: Watch,
         lock: &Lock,
-        end: Option<Instant>,
+        deadline: Option<Instant>,
         cancelled: &Stop,
     ) -> Result<bool, Error> {
         let mut watcher = self.watch(watch);
@@ -184,7 +184,8 @@ impl Clerk {
                 return Err(Error::Cancelled { maybe_executed });
             }
 
-            let left = end.map_or(LEASE_CHECK, |end| end.saturating_duration_since(Instant::now()));
+            let left = deadline
+                .map_or(LEASE_CHECK, |deadline| deadline.saturating_duration_since(Instant::now()));
             match watcher.next_within(left.min(LEASE_CHECK)) {
                 Ok(revision) => {
                     let last = revision.changes.last();

@@ -137,7 +137,8 @@ pub(super) fn call_within(
     }
 }
 
-/// The answer, and whether its member list was refused because it is that of another cluster.
+/// Sends one request to `address`. Returns the answer, and whether its member list was refused
+/// because it belongs to another cluster.
 fn exchange(
     shared: &ClerkInner,
     address: &str,
@@ -194,16 +195,16 @@ impl crate::client::Clerk {
 type StatusRequest = fn(&ClerkInner, &str) -> Result<Status, NodeRequestError>;
 
 fn of_members(shared: &ClerkInner, request: StatusRequest) -> Vec<ServerStatus> {
-    let known = |is_gone: bool| {
+    let known_addresses = |is_gone: bool| {
         let routes = &shared.state.lock().routes;
         let servers = (0..routes.servers().len()).filter(|at| routes.is_gone(*at) == is_gone);
         let addresses = servers.map(|at| routes.address(at).to_string());
         addresses.collect::<Vec<_>>()
     };
 
-    let mut all = ask(shared, known(false), request);
+    let mut all = ask(shared, known_addresses(false), request);
     if all.iter().all(|server| server.result.is_err()) {
-        all.extend(ask(shared, known(true), request));
+        all.extend(ask(shared, known_addresses(true), request));
     }
 
     let mut unheard = unheard_members(&all);

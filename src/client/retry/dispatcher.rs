@@ -455,8 +455,8 @@ impl<T> Dispatcher<T> {
         self.number_waiting(now, client);
     }
 
-    /// Call before [`heard`](Self::heard). Restarts the timeout of a request that is near its
-    /// deadline and unanswered, if there is a leader: that leader is busy with a long request.
+    /// Restarts the timeout of a request that is near its deadline and unanswered, if there is a
+    /// leader: that leader is busy with a long request. Call it before [`heard`](Self::heard).
     pub(crate) fn prolong(
         &mut self,
         now: Duration,
@@ -493,7 +493,7 @@ impl<T> Dispatcher<T> {
         self.end(now, id, Err(error));
     }
 
-    /// Moves a write whose session is gone to another one. Any other request fails.
+    /// Moves a write whose session is gone to another session. Any other request fails.
     fn reopen(&mut self, now: Duration, id: usize, server: usize) {
         if let Some(request) = self.in_flight.get_mut(&id)
             && let Work::Write(.., numbered) = &mut request.work

@@ -71,7 +71,7 @@ pub(super) struct PoisonCheck {
 }
 
 impl PoisonCheck {
-    /// `None` for a request that needs no check.
+    /// Starts the check of a request. `None` for a request that needs no check.
     pub fn of(ask: &Ask) -> Option<Self> {
         let fingerprints = match ask {
             Ask::Submit(command) => {

@@ -78,30 +78,30 @@ impl Routes {
         I: IntoIterator<Item = S>,
         S: Into<String>,
     {
-        let mut known: Vec<String> = Vec::new();
+        let mut addresses: Vec<String> = Vec::new();
         for server in servers {
             let server: String = server.into();
             check(&server)?;
-            if !known.contains(&server) {
-                known.push(server);
+            if !addresses.contains(&server) {
+                addresses.push(server);
             }
-            if known.len() > MAX_SERVERS {
+            if addresses.len() > MAX_SERVERS {
                 return Err(Error::Servers(format!(
                     "the list names more than {MAX_SERVERS} servers: name some of one cluster"
                 )));
             }
         }
 
-        if known.is_empty() {
+        if addresses.is_empty() {
             return Err(Error::Servers(
                 "no server is named: name at least one, as host:port".into(),
             ));
         }
 
         Ok(Routes {
-            gone: vec![0; known.len()],
+            gone: vec![0; addresses.len()],
             newest: (0, 0),
-            servers: known,
+            servers: addresses,
             leader: None,
             answered_last: None,
             turn: 0,

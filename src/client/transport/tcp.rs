@@ -367,7 +367,7 @@ impl Tcp {
     }
 
     /// Tries the gateways in turn. `None` if none has a connection to the server either. An error
-    /// other than a denial is a clause to add to that of the direct attempt.
+    /// other than a denial is a clause to add to the direct attempt's error.
     fn dial_tunnel(&self, server: &str, wait: &Wait) -> Option<Dialled> {
         let gateways = self.gateways.lock().clone();
         let others = gateways.iter().filter(|gateway| *gateway != server);

@@ -45,7 +45,8 @@ pub(in crate::etcd) fn seal(user: &User, password: &str, expires_s: u64) -> Opti
     Some(URL_SAFE_NO_PAD.encode([&head, &nonce[..], &sealed].concat()))
 }
 
-/// `None` unless the token is intact, has not expired, and is for a current password hash.
+/// Decrypts a sealed token. `None` unless the token is intact, has not expired, and is for a
+/// current password hash.
 pub(in crate::etcd) fn open<'a>(
     token: &str,
     find: impl FnOnce(UserId) -> Option<&'a User>,

@@ -115,7 +115,7 @@ impl Engine {
 
     /// Cancels unverified watches or lets them continue, as a complete copy decides.
     pub(super) fn verify(&mut self, complete: &Events) {
-        let mut known = BTreeMap::new();
+        let mut resumptions = BTreeMap::new();
         let mut ranges = 0;
         for _ in 0..COHORT {
             let Some(id) = (ranges < RANGES).then(|| self.unverified.pop_first()).flatten() else {
@@ -123,7 +123,7 @@ impl Engine {
             };
 
             let Watch { keys, next, .. } = &self.watches[&id];
-            let resumption = known.entry((keys.key.clone(), keys.end.clone()));
+            let resumption = resumptions.entry((keys.key.clone(), keys.end.clone()));
             let resumption = resumption.or_insert_with(|| {
                 ranges += usize::from(!keys.is_one());
                 complete.resumption(keys)

@@ -67,7 +67,7 @@ pub(super) struct Charge {
 }
 
 impl Charge {
-    /// `None` if there is no room.
+    /// Claims `bytes` from the pools of the stream and of the node. `None` if there is no room.
     pub fn new(bytes: usize, stream: &Pool, node: &Pool) -> Option<Self> {
         let own = stream.claim(bytes)?;
         let shared = match stream.used() {

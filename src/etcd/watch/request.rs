@@ -34,7 +34,8 @@ pub(super) struct Format {
 }
 
 impl Request {
-    /// `None` for an unknown kind of request, which etcd ignores too.
+    /// Converts a request from its protobuf form. `None` for an unknown kind of request, which etcd
+    /// ignores too.
     pub fn new(request: pb::WatchRequest) -> Option<Self> {
         Some(match request.request_union? {
             pb::WatchUnion::Create(create) => Self::Create(Create::new(&create)),

@@ -106,6 +106,7 @@ impl Engine {
             (chosen, _) => chosen,
         };
         let start = match create.start {
+            // The client has named no start revision.
             0 => self.next,
             start => start as u64,
         };

@@ -96,10 +96,10 @@ impl Session {
 
     /// Appends all urgent frames, and then messages until about `room` bytes are appended.
     pub fn write(&mut self, out: &mut Vec<u8>, room: usize) {
-        let end = out.len().saturating_add(room);
+        let target_len = out.len().saturating_add(room);
         out.append(&mut self.urgent);
         self.urgent.shrink_to(1024);
-        while out.len() < end
+        while out.len() < target_len
             && self.window > 0
             && let Some(id) = self.ready.pop_front()
         {
@@ -122,9 +122,9 @@ impl Session {
         }
         let outbox = &mut stream.outbox;
         let memory = self.outbox_memory;
-        let others = memory - outbox.memory();
+        let other_streams_memory = memory - outbox.memory();
         frame::put(out, kind::DATA, 0, id, |out| outbox.write(count, out));
-        self.outbox_memory = others + outbox.memory();
+        self.outbox_memory = other_streams_memory + outbox.memory();
         self.unsent -= count;
         self.window -= count as i64;
         stream.window -= count as i64;

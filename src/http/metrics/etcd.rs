@@ -86,7 +86,7 @@ impl Page {
         // This is a gauge, but Prometheus reserves its suffix for counters.
         let name = "etcd_debugging_mvcc_keys_total";
         self.head(name, "untyped", "Keys in database 0.");
-        // The databases are listed only if another one is in use.
+        // The databases are listed only if one other than database 0 is in use.
         let keys = match status.databases().is_empty() {
             true => status.gauge(gauge::KEYS),
             false => status.database(0).map(|database| database.keys),

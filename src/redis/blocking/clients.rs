@@ -316,12 +316,13 @@ impl BlockedClients {
     /// Sends the attempts that the check has not shown to be useless.
     fn on_checked(&mut self, consumers: &[Consumer]) {
         // One bound for all, or a later consumer could be sent without an earlier one.
-        let known =
+        let known_revision =
             consumers.iter().filter_map(|consumer| self.waiters.known_revision(consumer.id)).max();
 
         let mut has_sent = false;
         for consumer in consumers {
-            if let Some(revision) = consumer.drained_at.filter(|revision| Some(*revision) >= known)
+            if let Some(revision) =
+                consumer.drained_at.filter(|revision| Some(*revision) >= known_revision)
             {
                 self.waiters.result(consumer.id, Outcome::Empty(revision + 1));
             } else {

@@ -94,7 +94,8 @@ impl<'a> StreamRead<'a> {
 }
 
 impl Blocking {
-    /// `None` if the command cannot wait, or is malformed. The keys are slices of the command.
+    /// Parses a blocking command. `None` if the command cannot wait, or is malformed. The keys are
+    /// slices of the command.
     pub fn parse(database: u8, words: &[Bytes]) -> Option<Self> {
         let is_side = |word: &Bytes| is(word, "left") || is(word, "right");
         let (name, args) = words.split_first()?;

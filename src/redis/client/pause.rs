@@ -59,7 +59,7 @@ impl Pause {
         self.is_active.store(true, Ordering::SeqCst);
     }
 
-    /// `None` unless clients are paused.
+    /// Which commands the current pause holds up. `None` unless clients are paused.
     pub fn scope(&self) -> Option<Scope> {
         if !self.is_active.load(Ordering::SeqCst) {
             return None;
@@ -86,6 +86,7 @@ impl Pause {
         self.end_if(|_| true)
     }
 
+    /// Ends the pause if `is_over` says so. Returns whether any clients were resumed.
     fn end_if(&self, is_over: impl FnOnce(&mut Current) -> bool) -> bool {
         let mut current = self.current.lock();
         let Some(ended) = current.take_if(is_over) else {

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::info::ClientInfo;
 use super::reply_order::ReplyOrder;
 use crate::net::{ConnectionHandle, ReadPause, Replies};
-use crate::redis::accounting::Timer;
+use crate::redis::accounting::PendingRequest;
 use crate::redis::outage::{OutageErrors, UNKNOWN_OUTCOME};
 use crate::redis::pubsub::tracking::Tracking;
 use crate::resp::{Value, Version};
@@ -23,7 +23,7 @@ pub struct Responder {
     is_answered: bool,
     outage_errors: OutageErrors,
     tracking: Option<Arc<Tracking>>,
-    timer: Timer,
+    pending: PendingRequest,
     /// Pauses reading until the replies are in the output buffer.
     _hold: ReadPause,
 }
@@ -49,9 +49,9 @@ impl Responder {
         version: Version,
         is_muted: bool,
         tracking: Option<Arc<Tracking>>,
-        timer: Timer,
+        pending: PendingRequest,
     ) -> Self {
-        let conn = &timer.client.conn;
+        let conn = &pending.client.conn;
         let responder = Self {
             _hold: conn.hold(),
             conn: conn.clone(),
@@ -59,7 +59,7 @@ impl Responder {
             is_answered: false,
             outage_errors: OutageErrors::default(),
             tracking,
-            timer,
+            pending,
         };
         responder.defer_invalidations();
         responder
@@ -76,14 +76,16 @@ impl Responder {
         self.encoder.order = (!order.is_plain()).then(|| Box::new(order));
     }
 
-    /// Call before the request waits for its client to read, which must not hold up others.
+    /// Returns the memory of the parsed words to the word budget. Call it before the request waits
+    /// for its client to read, which must not hold up other clients.
     pub fn release_words(&self) {
-        self.timer.words.iter().for_each(|permit| permit.release());
+        self.pending.word_permit.iter().for_each(|permit| permit.release());
     }
 
-    /// Call before the request waits for the cluster again.
+    /// Counts the parsed words against the word budget again. Call it before the request waits for
+    /// the cluster again.
     pub fn renew_words(&self) {
-        self.timer.words.iter().for_each(|permit| permit.renew());
+        self.pending.word_permit.iter().for_each(|permit| permit.renew());
     }
 
     /// Closes the connection instead of replying. The socket gets the earlier replies first.
@@ -102,7 +104,7 @@ impl Responder {
         let Some(values) = self.outage_errors.translate(values) else {
             return self.conn.flush_and_cut(UNKNOWN_OUTCOME);
         };
-        self.timer.replied(&values);
+        self.pending.replied(&values);
         self.conn.say(|out| self.encoder.write(&values, out));
     }
 
@@ -111,17 +113,18 @@ impl Responder {
         self.conn.queued() <= MAX_UNREAD
     }
 
-    /// Whether the reply after the next `skipped` ones may be sent in pieces. A published message
-    /// could get between them. If it may, the client cannot become the target of a tracking
-    /// redirect until its replies have ended.
-    pub fn can_stream(&self, skipped: usize) -> bool {
+    /// Tries to let the reply after the next `skipped` ones be sent in pieces. Returns false if
+    /// that reply is muted, or if a published message or a redirected invalidation could get
+    /// between the pieces. After true, the client cannot join a tracking redirect until this
+    /// responder is dropped.
+    pub fn try_begin_streaming(&self, skipped: usize) -> bool {
         let order = self.encoder.order.as_ref();
         let is_muted = order.map_or(self.encoder.is_muted, |order| order.is_muted(skipped));
         !is_muted && !self.client().has_subscribed() && self.client().begin_streaming()
     }
 
     pub fn client(&self) -> &ClientInfo {
-        &self.timer.client
+        &self.pending.client
     }
 
     pub fn connection(&self) -> &ConnectionHandle {
@@ -146,7 +149,7 @@ impl Responder {
 
     /// The time for which a client has blocked does not make its command slow.
     pub fn restart_timer(&mut self) {
-        self.timer.since = Instant::now();
+        self.pending.since = Instant::now();
     }
 
     /// Sends all remaining replies.
@@ -155,8 +158,8 @@ impl Responder {
             return self.close(UNKNOWN_OUTCOME);
         };
         self.is_answered = true;
-        self.timer.replied(values);
-        self.timer.answered();
+        self.pending.replied(values);
+        self.pending.answered();
 
         let write = |out: &mut Vec<u8>| {
             self.encoder.write(values, out);
@@ -170,7 +173,7 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        self.timer.client.end_streaming();
+        self.pending.client.end_streaming();
         if !self.is_answered {
             self.conn.cut("its last command was dropped without a reply");
         }

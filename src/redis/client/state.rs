@@ -11,7 +11,7 @@ use super::responder::Responder;
 use super::watched::Watched;
 use crate::kv::redis::request::Call;
 use crate::net::LoginError;
-use crate::redis::accounting::Timer;
+use crate::redis::accounting::PendingRequest;
 use crate::redis::blocking::read_ahead::ReadAhead;
 use crate::redis::outage::OutageErrors;
 use crate::redis::pubsub::tracking::Tracking;
@@ -96,10 +96,10 @@ impl ClientState {
     }
 
     /// Suspends the connection until the returned responder has replied.
-    pub fn responder(&self, timer: Timer) -> Responder {
+    pub fn responder(&self, pending: PendingRequest) -> Responder {
         let is_muted = self.reply_mode != ReplyMode::All;
-        let errors = self.outage_errors(timer.args.first().map_or(&[], |name| name));
-        Responder::new(self.version, is_muted, self.tracking.clone(), timer)
+        let errors = self.outage_errors(pending.args.first().map_or(&[], |name| name));
+        Responder::new(self.version, is_muted, self.tracking.clone(), pending)
             .with_outage_errors(errors)
     }
 

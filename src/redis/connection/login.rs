@@ -117,7 +117,7 @@ impl Authenticator {
     ) -> Clearance {
         // A node that turns stale disconnects its subscribers, so they need only one confirmation.
         self.may_subscribe &= client.info.has_subscribed() || client.info.unconfirmed.weight() > 0;
-        // A denial needs another one, because the node may not have applied a new grant yet.
+        // A denial needs a new confirmation, because the node may not have applied a new grant yet.
         let is_covered = || {
             self.may_subscribe && command.changes_subscriptions() && {
                 let users = (client.server.context.users)();

@@ -75,7 +75,7 @@ fn track<'a>(
     is_traced: bool,
 ) {
     // Reads are linearizable, so they see every revision that a reply has shown.
-    let seen = client.server.router.last_revision();
+    let seen_revision = client.server.router.last_revision();
     let mut is_selected = tracking.selects(client.is_after_caching);
     for (Command { spec, .. }, args) in commands {
         if let (b"client", [_, subcommand, choice]) = (spec.name.as_bytes(), args)
@@ -95,7 +95,7 @@ fn track<'a>(
         // A script that is not traced may read any of its declared keys.
         let is_read = spec.is(READ) || spec.is(SCRIPT) && !is_traced;
         if is_selected && is_read {
-            tracking.will_read(spec.keys(args), seen, spec.is(BLOCK));
+            tracking.will_read(spec.keys(args), seen_revision, spec.is(BLOCK));
         }
         if spec.is(WRITE) {
             tracking.will_write(spec.keys(args));

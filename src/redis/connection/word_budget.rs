@@ -70,7 +70,7 @@ impl WordPermit {
         self.claim.resize(self.bytes);
     }
 
-    /// Idempotent.
+    /// Stops counting the words, and resumes connections that wait for room. Idempotent.
     pub fn release(&self) {
         let mut waiting = self.budget.waiting.lock();
         self.claim.resize(0);

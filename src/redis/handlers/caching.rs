@@ -103,8 +103,8 @@ fn register(client: &mut ClientState, tracking: Arc<Tracking>) -> Plan {
                 }
 
                 // Tracking is on even after an error, so the client must get invalidations.
-                let known = server.router.last_revision();
-                let after = result.as_ref().map_or(known, |result| result.revision);
+                let last_revision = server.router.last_revision();
+                let after = result.as_ref().map_or(last_revision, |result| result.revision);
                 listeners.subscriptions.trackers.add(info, tracking, after);
                 responder.send(&[result.err().unwrap_or(Value::OK)], replies);
             });

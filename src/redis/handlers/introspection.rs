@@ -124,8 +124,8 @@ fn keys(args: &[Bytes], shown: fn(Value, &'static str) -> Value) -> Value {
 
     let keys = key_specs::keys(entry.spec, args);
     // A destination alone means that the number of source keys is invalid.
-    let least = 1 + usize::from(matches!(entry.spec.keys, Keys::StoreCounted));
-    if keys.len() < least && !entry.spec.is(SCRIPT) {
+    let min_keys = 1 + usize::from(matches!(entry.spec.keys, Keys::StoreCounted));
+    if keys.len() < min_keys && !entry.spec.is(SCRIPT) {
         return Value::error("ERR Invalid arguments specified for command");
     }
 

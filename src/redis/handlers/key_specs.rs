@@ -93,9 +93,9 @@ pub fn keys<'a>(spec: &Spec, args: &'a [Bytes]) -> Vec<(&'a Bytes, &'static str)
         }
     }
 
-    let most = if options.is_empty() { usize::MAX } else { 1 };
+    let max_keys = if options.is_empty() { usize::MAX } else { 1 };
     let flags = std::iter::once(first).chain(std::iter::repeat(others));
-    spec.keys(args).take(most).chain(stored).zip(flags).collect()
+    spec.keys(args).take(max_keys).chain(stored).zip(flags).collect()
 }
 
 /// The keys that a call names and may change.

@@ -19,8 +19,8 @@ pub fn check_size(spec: &Spec, args: &[Bytes], is_of_store: bool) -> Result<(), 
     if args.len() <= MAX_ARGS {
         return Ok(());
     }
-    let most = if is_of_store { MAX_STORE_ARGS } else { MAX_ARGS };
-    at_most(args.len() - 1, most, "arguments")?;
+    let max_args = if is_of_store { MAX_STORE_ARGS } else { MAX_ARGS };
+    at_most(args.len() - 1, max_args, "arguments")?;
     at_most(spec.keys(args).count(), MAX_KEYS, "keys")
 }
 

@@ -107,8 +107,8 @@ impl Run {
         if let Some(tracking) = self.tracking.as_ref().filter(|_| self.wanted.reads) {
             // Later commands of the same log entry share the script's revision.
             let is_shared = !tracking.needs_own_revision();
-            let seen = revision.saturating_sub(is_shared.into());
-            tracking.has_read(traced.reads.as_deref(), seen);
+            let seen_revision = revision.saturating_sub(is_shared.into());
+            tracking.has_read(traced.reads.as_deref(), seen_revision);
         }
 
         if let Some(tracking) = &self.tracking

@@ -182,7 +182,7 @@ pub fn set_ttl(key: &Bytes, left_ms: i64) -> Step {
     }
 }
 
-/// `None` if the TTL is not positive.
+/// Converts a TTL into a key's lifetime. `None` if the TTL is not positive.
 pub fn life(left_ms: i64) -> Option<Life> {
     let left_ms = u64::try_from(left_ms).ok()?;
     (left_ms > 0).then_some(Life::For(left_ms))

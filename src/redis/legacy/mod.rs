@@ -47,7 +47,8 @@ impl State {
     }
 }
 
-/// `None` for a command that needs cluster version 5, or that must run in [`optimistic`].
+/// Translates a call into part of a native transaction. `None` for a command that needs cluster
+/// version 5, or that must run in [`optimistic`].
 fn translate(call: &Call<Bytes>) -> Option<TxnFragment> {
     let translate: fn(&[Bytes]) -> Translated = match &call.words[0].to_ascii_lowercase()[..] {
         _ if call.database != 0 => return None,

@@ -362,13 +362,14 @@ impl Attempt {
         };
 
         // Write the changes only if no key that was read or watched has changed.
-        let seen = read.iter().map(|(key, found)| Watched {
+        let read_keys = read.iter().map(|(key, found)| Watched {
             database: 0,
             key: key.clone(),
             revision,
             left_ms: found.as_ref().map(|found| found.expiry.left_ms()),
         });
-        let conditions = unchanged(&seen.chain(self.watched().iter().cloned()).collect::<Vec<_>>());
+        let conditions =
+            unchanged(&read_keys.chain(self.watched().iter().cloned()).collect::<Vec<_>>());
         let write = Transaction { conditions, then, ..Transaction::default() };
         self.request(RequestKind::Write(Op::Transact(write)), |attempt, done, out| {
             match done.held {

@@ -136,7 +136,7 @@ impl Notifier {
         &self.memory
     }
 
-    /// `None` until [`attach`](Self::attach) has found a node.
+    /// The local node. `None` until [`attach`](Self::attach) has found a node.
     pub fn node(&self) -> Option<&LocalNode> {
         self.node.get()
     }

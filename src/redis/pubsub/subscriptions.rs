@@ -322,9 +322,10 @@ impl Subscriptions {
 
         // Moves the subscriptions from the old principal's counters to the new one's.
         let names = client.names.clone();
-        let taken = Vec::from_iter(names.iter().map(|name| self.set_databases(id, name, |_| 0)));
+        let old_databases =
+            Vec::from_iter(names.iter().map(|name| self.set_databases(id, name, |_| 0)));
         self.clients.entry(id).and_modify(|client| client.principal = principal);
-        for (name, databases) in names.iter().zip(taken) {
+        for (name, databases) in names.iter().zip(old_databases) {
             self.set_databases(id, name, |_| databases.unwrap_or(0));
         }
 
@@ -480,12 +481,12 @@ impl Subscriptions {
             return vec![self.confirm(id, topic, "unsubscribe", Value::Null)];
         }
 
-        let end = |name: Name| {
+        let unsubscribe_from = |name: Name| {
             let removed = self.remove(id, &name);
             self.changed.extend(removed.map(Counter::total));
             self.confirm(id, topic, "unsubscribe", Value::Bulk(name.1))
         };
-        names.into_iter().map(end).collect()
+        names.into_iter().map(unsubscribe_from).collect()
     }
 
     /// Ends one subscription. Returns its name if it existed.

@@ -180,7 +180,7 @@ impl Tracker {
     }
 
     /// Disconnects the client. The connection that gets its invalidations is closed too, because a
-    /// library empties its cache only when that one is lost.
+    /// library empties its cache only when it loses the invalidation connection.
     pub fn close(&self, why: &str) {
         if let Some(receiver) = self.receiver() {
             receiver.conn.cut(why);
@@ -188,7 +188,8 @@ impl Tracker {
         self.info.conn.cut(why);
     }
 
-    /// `None` if the target of a redirect has left, or has logged in as another user.
+    /// The connection that gets the client's invalidations. `None` if the target of a redirect has
+    /// left, or has logged in as another user.
     fn receiver(&self) -> Option<Arc<ClientInfo>> {
         let Some(redirect) = self.tracking.options().redirect else {
             return Some(self.info.clone());

@@ -212,8 +212,8 @@ impl Tracking {
         }
     }
 
-    /// The pending reply is that of a script which has read these keys after revision `seen`;
-    /// `None` if they were too many. Changes that were delivered meanwhile have passed unnoticed.
+    /// Records that the script whose reply is pending has read `keys` after revision `seen`; `None`
+    /// if they were too many. Changes that were delivered meanwhile have passed unnoticed.
     pub fn has_read(&self, keys: Option<&[Bytes]>, seen: Revision) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -503,6 +503,7 @@ impl State {
         true
     }
 
+    /// Stops tracking one key, and queues its invalidation. Returns false if no key is tracked.
     fn evict(&mut self) -> bool {
         let Some(key) = self.keys.as_mut().and_then(ReadKeys::evict) else {
             return false;

@@ -80,12 +80,13 @@ impl Task {
         }
     }
 
-    /// `unsent` replies precede that of the job.
+    /// Whether the job only reads, and its reply can be streamed. If so, the client is marked as
+    /// streaming. `unsent` replies precede the job's reply.
     fn is_streamable(&self, unsent: usize) -> bool {
         let mut calls = self.job.calls().take(self.streamed_steps());
         !self.tail.writes()
             && calls.all(|call| call.flags().is_some_and(|flags| flags & WRITE == 0))
-            && self.responder().is_some_and(|responder| responder.can_stream(unsent))
+            && self.responder().is_some_and(|responder| responder.try_begin_streaming(unsent))
     }
 }
 
@@ -104,12 +105,12 @@ impl Router {
         let words = task.job.calls().flat_map(|call| &call.words);
         // No argument can be that long, and a node without consensus has no threads.
         let is_hopeless = words.map(Bytes::len).max() > Some(MAX_JOB);
-        let most = match self.forwarder.node() {
+        let max_bytes = match self.forwarder.node() {
             Some(_) if !is_hopeless => self.max_request(),
             _ => MAX_JOB,
         };
-        if bytes > most {
-            let error = format!("ERR the request has {bytes} bytes; the limit is {most}");
+        if bytes > max_bytes {
+            let error = format!("ERR the request has {bytes} bytes; the limit is {max_bytes}");
             return task.fail(Value::error(error), &mut Replies::new());
         }
 
@@ -127,8 +128,8 @@ impl Router {
             }
 
             let user = task.principal.user();
-            let most = self.max_request();
-            let bytes = most.min(bytes + task.words() * size_of::<Bytes>());
+            let max_bytes = self.max_request();
+            let bytes = max_bytes.min(bytes + task.words() * size_of::<Bytes>());
             let Some(claim) = self.large_requests.claim_for(user, bytes) else {
                 task.fail(try_again(NO_ROOM), &mut Replies::new());
                 continue;
@@ -176,7 +177,7 @@ impl Router {
         matches!(step, Some(Step::Call(call)) if can_stream(&call.words[0]))
             && task
                 .responder()
-                .is_some_and(|responder| responder.can_stream(unsent + earlier.len()))
+                .is_some_and(|responder| responder.try_begin_streaming(unsent + earlier.len()))
     }
 
     /// Sends the `earlier` replies, and runs the task's first unit again as a stream.

@@ -97,7 +97,8 @@ fn full_databases(report: &Report) -> Vec<Finding> {
     status.databases().into_iter().filter_map(check).collect()
 }
 
-/// Raising such a database's quota would not help, so this finding replaces that of a full one.
+/// Reports a database that may take less than its configured quota. Raising the quota would not
+/// help, so this finding replaces the finding that the database is full.
 fn lowered_quota(status: &Status, number: u8) -> Option<Finding> {
     let configured = size(status.gauge(&format!("db{number}_{CONFIGURED_QUOTA_BYTES}"))?);
     let left = size(status.database(number)?.quota?);
@@ -157,14 +158,14 @@ pub(super) fn shared_database(report: &Report, clerk: &Clerk) -> Option<Finding>
     let users = clerk.users().ok()?;
     let limited = clerk.database_grants().ok()?;
     exposed.into_iter().find_map(|(number, policy): (u8, Policy)| {
-        let mut seen = BTreeSet::new();
+        let mut distinct_grants = BTreeSet::new();
         let mut names = Vec::new();
         for user in users.iter().filter(|user| !user.is_admin()) {
             let own = limited.get(&user.id).into_iter().flatten();
             let own = own.filter(|scoped| scoped.database == number).map(|scoped| &scoped.grant);
             let writes = |grant: &&Grant| grant.right == Right::Write;
             let grants: BTreeSet<_> = user.grants.iter().chain(own).filter(writes).collect();
-            if !grants.is_empty() && seen.insert(grants) {
+            if !grants.is_empty() && distinct_grants.insert(grants) {
                 names.push(&*user.name);
             }
         }

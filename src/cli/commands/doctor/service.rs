@@ -106,7 +106,8 @@ fn lost_packet_findings(results: &[(NodeId, bool)]) -> Vec<Finding> {
     findings.collect()
 }
 
-/// `None` without a verdict, as when the node does not answer a small request either.
+/// Whether the node answers a large `PING`. `None` without a verdict, as when the node does not
+/// answer a small request either.
 fn answers_large_ping(address: &str, options: &Options) -> Option<bool> {
     match connect(address, options)?.call(&[b"PING", &[b'x'; LARGE_PING_BYTES]]) {
         Ok(_) => Some(true),

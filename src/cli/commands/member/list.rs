@@ -62,8 +62,8 @@ impl Listing {
                 rows.push(row);
             }
         }
-        for known in report.members.iter().filter(|known| known.is_departing) {
-            rows.push(Row::of_departing(known));
+        for progress in report.members.iter().filter(|progress| progress.is_departing) {
+            rows.push(Row::of_departing(progress));
         }
 
         rows.sort_by_key(|row| row.id);
@@ -95,7 +95,7 @@ impl Listing {
 
     fn is_live(&self, voter: &Member) -> bool {
         let is_leader = voter.id == self.report.id && self.is_of_leader();
-        let is_heard = |known: &MemberReport| known.silent_ms < SILENT_MS;
+        let is_heard = |progress: &MemberReport| progress.silent_ms < SILENT_MS;
         let is_empty_seat = self.configuration().is_empty_seat(voter);
         !is_empty_seat && (is_leader || progress_of(&self.report, voter).is_some_and(is_heard))
     }
@@ -105,8 +105,8 @@ impl Listing {
     fn may_fail(&self) -> Option<i64> {
         let spare = |set: &VoterSet| set.live as i64 - (set.voters / 2 + 1) as i64;
         let voter_sets = self.voter_sets();
-        let least = voter_sets.iter().map(spare).min();
-        least.filter(|_| self.is_of_leader())
+        let min_spare = voter_sets.iter().map(spare).min();
+        min_spare.filter(|_| self.is_of_leader())
     }
 
     /// The member table, followed by a summary.
@@ -209,7 +209,8 @@ impl Listing {
         let is_stable =
             !configuration.is_joint() && self.report.committed >= self.report.configuration.index;
         let silent = |member: &&Member| {
-            progress_of(&self.report, member).is_some_and(|known| known.silent_ms >= SILENT_MS)
+            progress_of(&self.report, member)
+                .is_some_and(|progress| progress.silent_ms >= SILENT_MS)
         };
         let members = || configuration.members().iter();
 
@@ -243,8 +244,8 @@ impl Listing {
         }
 
         let is_paused = |member: &&Member| {
-            let known = progress_of(&self.report, member);
-            member.role == MemberRole::Joining && known.is_some_and(is_paused)
+            let progress = progress_of(&self.report, member);
+            member.role == MemberRole::Joining && progress.is_some_and(is_paused)
         };
         if let Some(Member { id, .. }) = members().find(is_paused) {
             return Some(format!(
@@ -288,8 +289,8 @@ impl Listing {
 impl Row {
     fn of(report: &MembersReport, member: &Member, before: MemberRole) -> Self {
         let leads = report.leader == Some(member.id) && report.leader == Some(report.id);
-        let known = progress_of(report, member);
-        let behind = known.map(|known| report.last_index.saturating_sub(known.matched));
+        let progress = progress_of(report, member);
+        let behind = progress.map(|progress| report.last_index.saturating_sub(progress.matched));
         Row {
             id: member.id,
             address: member.address.clone(),
@@ -297,24 +298,24 @@ impl Row {
             role: name(before),
             becomes: (before != member.role).then(|| name(member.role)),
             behind: if leads { Some(0) } else { behind },
-            silent_ms: known.map(|known| known.silent_ms),
+            silent_ms: progress.map(|progress| progress.silent_ms),
             note: if report.configuration.configuration.is_empty_seat(member) {
                 Some("not counted: its directory id is unknown".into())
             } else {
-                known.and_then(|known| note(known, member.role))
+                progress.and_then(|progress| note(progress, member.role))
             },
         }
     }
 
-    fn of_departing(known: &MemberReport) -> Self {
+    fn of_departing(progress: &MemberReport) -> Self {
         Row {
-            id: known.id,
+            id: progress.id,
             address: "-".into(),
-            folder: known.folder.map(|folder| format!("{folder:032x}")),
+            folder: progress.folder.map(|folder| format!("{folder:032x}")),
             role: GONE,
             becomes: None,
             behind: None,
-            silent_ms: Some(known.silent_ms),
+            silent_ms: Some(progress.silent_ms),
             note: Some("removed; being notified".into()),
         }
     }
@@ -363,8 +364,8 @@ impl Row {
             ("silent_ms", self.silent_ms.map(|ms| ms.to_string())),
             ("note", note),
         ];
-        let known = more.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        words.extend(known.map(|(name, value)| format!("{name}={value}")));
+        let present = more.into_iter().filter_map(|(name, value)| Some((name, value?)));
+        words.extend(present.map(|(name, value)| format!("{name}={value}")));
         words.join(" ")
     }
 
@@ -383,22 +384,22 @@ impl Row {
 }
 
 /// The text of a member's note column.
-fn note(known: &MemberReport, role: MemberRole) -> Option<String> {
-    if let Some((received, bytes)) = known.snapshot {
+fn note(progress: &MemberReport, role: MemberRole) -> Option<String> {
+    if let Some((received, bytes)) = progress.snapshot {
         let percent = percent(received, bytes);
         return Some(format!("gets a snapshot: {percent} % of {}", size(bytes)));
     }
-    match (role, known.round) {
+    match (role, progress.round) {
         (MemberRole::Joining, Some(round)) => Some(format!("catches up, round {round}")),
         (MemberRole::Joining, None) => Some("too slow: tried again after a while".into()),
-        _ if known.silent_ms >= SILENT_MS => Some("silent".into()),
+        _ if progress.silent_ms >= SILENT_MS => Some("silent".into()),
         _ => None,
     }
 }
 
 /// Whether the leader has paused the catch-up of a member that was too slow.
-fn is_paused(known: &MemberReport) -> bool {
-    known.round.is_none() && known.snapshot.is_none()
+fn is_paused(progress: &MemberReport) -> bool {
+    progress.round.is_none() && progress.snapshot.is_none()
 }
 
 fn is_same(one: &Member, other: &Member) -> bool {

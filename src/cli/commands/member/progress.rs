@@ -108,14 +108,14 @@ pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> ChangeState {
 
     let mut members = configuration.members().iter();
     let member = members.find(|member| member.id == goal.id());
-    let known = member.and_then(|member| progress_of(report, member));
+    let progress = member.and_then(|member| progress_of(report, member));
     if configuration.is_joint() {
         let text = "joint consensus needs both the old and the new quorum";
-        return step(report, known, blocked(report, text));
+        return step(report, progress, blocked(report, text));
     }
     if report.committed < newest.index {
         let text = format!("entry {} has to be committed", newest.index);
-        return step(report, known, blocked(report, &text));
+        return step(report, progress, blocked(report, &text));
     }
 
     match (goal.is_reached(member), member) {
@@ -126,7 +126,7 @@ pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> ChangeState {
             "superseded by another change: {}; `kvcli member list` shows the members",
             describe(goal.id(), member)
         )),
-        (None, Some(member)) => catching_up(report, member, known),
+        (None, Some(member)) => catching_up(report, member, progress),
     }
 }
 
@@ -150,11 +150,11 @@ fn describe(id: NodeId, member: Option<&Member>) -> String {
 fn catching_up(
     report: &MembersReport,
     member: &Member,
-    known: Option<&MemberReport>,
+    progress: Option<&MemberReport>,
 ) -> ChangeState {
     let id = member.id;
     let address = &member.address;
-    let Some(known) = known else {
+    let Some(progress) = progress else {
         let why = match report.leader {
             Some(leader) => format!("leader {leader} reports no progress for it"),
             None => format!("there is no leader, and node {} answers", report.id),
@@ -162,17 +162,17 @@ fn catching_up(
         return step(report, None, format!("node {id} catches up: {why}"));
     };
 
-    let text = match (known.snapshot, known.round) {
-        _ if known.silent_ms >= SILENT_MS => format!(
+    let text = match (progress.snapshot, progress.round) {
+        _ if progress.silent_ms >= SILENT_MS => format!(
             "node {id} has not answered for {}: is it running with --join at {address}?",
-            duration(known.silent_ms)
+            duration(progress.silent_ms)
         ),
         (Some((received, bytes)), _) => {
             let (received, bytes) = (size(received), size(bytes));
             format!("node {id}: snapshot, {received} of {bytes}")
         }
         (None, Some(round)) => {
-            let behind = grouped(report.last_index.saturating_sub(known.matched));
+            let behind = grouped(report.last_index.saturating_sub(progress.matched));
             format!("node {id}: {behind} entries behind, round {round}")
         }
         (None, None) => {
@@ -183,7 +183,7 @@ fn catching_up(
             ));
         }
     };
-    step(report, Some(known), text)
+    step(report, Some(progress), text)
 }
 
 fn not_there_yet(report: &MembersReport) -> String {
@@ -200,11 +200,11 @@ fn blocked(report: &MembersReport, otherwise: &str) -> String {
     report.blocker.clone().unwrap_or_else(|| otherwise.into())
 }
 
-fn step(report: &MembersReport, known: Option<&MemberReport>, text: String) -> ChangeState {
+fn step(report: &MembersReport, progress: Option<&MemberReport>, text: String) -> ChangeState {
     let index = report.configuration.index;
-    let matched = known.map_or(0, |known| known.matched);
-    let received = known.and_then(|known| known.snapshot);
-    let round = known.and_then(|known| known.round);
+    let matched = progress.map_or(0, |progress| progress.matched);
+    let received = progress.and_then(|progress| progress.snapshot);
+    let round = progress.and_then(|progress| progress.round);
     ChangeState::Step {
         text,
         measure: (
@@ -219,9 +219,9 @@ fn step(report: &MembersReport, known: Option<&MemberReport>, text: String) -> C
 
 /// A member's replication progress. Ignores other data directories with the same node ID.
 pub fn progress_of<'a>(report: &'a MembersReport, member: &Member) -> Option<&'a MemberReport> {
-    let is_this_member = |known: &&MemberReport| {
-        let same_folder = member.folder.is_none() || known.folder == member.folder;
-        known.id == member.id && same_folder && !known.is_departing
+    let is_this_member = |progress: &&MemberReport| {
+        let same_folder = member.folder.is_none() || progress.folder == member.folder;
+        progress.id == member.id && same_folder && !progress.is_departing
     };
     report.members.iter().find(is_this_member)
 }

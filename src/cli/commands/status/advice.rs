@@ -3,7 +3,8 @@
 use crate::client::cause::no_status::NoStatus;
 
 impl NoStatus {
-    /// `None` for a node that is down: that advice depends on the state of the cluster.
+    /// What the operator can do about the node. `None` for a node that is down: that advice
+    /// depends on the state of the cluster.
     pub fn advice(self) -> Option<&'static str> {
         Some(match self {
             Self::Down => return None,

@@ -84,21 +84,21 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         return Err("unexpected argument after NAME".into());
     }
 
-    let known = || name.clone().ok_or("NAME is missing");
+    let required_name = || name.clone().ok_or("NAME is missing");
     Ok(Command::User(match &*word {
         b"list" if name.is_some() => return Err("user list takes no arguments".into()),
         b"list" => UserCommand::List,
-        b"add" => UserCommand::Add { name: known()?, grants: granted, proof },
+        b"add" => UserCommand::Add { name: required_name()?, grants: granted, proof },
         b"passwd" => UserCommand::Password { name, proof },
         b"grant" | b"revoke" => {
-            let name = known()?;
+            let name = required_name()?;
             let grant = grant(right, arguments.operand())?;
             UserCommand::Change(match &*word {
                 b"grant" => Change::Grant { name, grant },
                 _ => Change::Revoke { name, grant },
             })
         }
-        b"remove" => UserCommand::Change(Change::Remove { name: known()? }),
+        b"remove" => UserCommand::Change(Change::Remove { name: required_name()? }),
         other => {
             let other = lexer::word(other);
             let words = SUBCOMMANDS.join(", ");

@@ -353,7 +353,8 @@ impl<'a> Copy<'a> {
         self.report.skip_key(&Key { database: 0, name: name.clone() }, why);
     }
 
-    /// `None` if the source does not list them, as it may for root only.
+    /// The ids of the source's leases. `None` if the source does not list them, as it may for root
+    /// only.
     fn leases_of_source(&mut self) -> Result<Option<BTreeSet<i64>>, Failure> {
         let listed = self.etcd.lease_ids(self.settings.prefix);
         listed.map_err(|error| self.failed(error))

@@ -40,7 +40,7 @@ impl Summary {
     }
 }
 
-/// The keys that a page covers: from its `start` to that of the `next` page, if there is one.
+/// The keys that a page covers: from its `start` to the start of the `next` page, if there is one.
 pub fn between(
     inventory: &Inventory,
     start: Bytes,

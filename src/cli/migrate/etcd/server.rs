@@ -60,7 +60,8 @@ pub fn revision_of(reply: &pb::RangeResponse) -> Result<u64, Error> {
     Ok(header.revision.unsigned_abs())
 }
 
-/// `None` if etcd refuses the request, which may need root, or if the reply is too large.
+/// The reply to a request that the import can do without. `None` if etcd refuses the request, which
+/// may need root, or if the reply is too large.
 fn optional<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
         Err(Error::Refused(_) | Error::TooLarge) => Ok(None),
@@ -99,7 +100,7 @@ impl Client {
         Ok(optional(reply)?.map(|reply| reply.leases.iter().map(|lease| lease.id).collect()))
     }
 
-    /// `None` if the lease has ended.
+    /// Asks for a lease's granted and remaining TTL. `None` if the lease has ended.
     pub fn lease(&mut self, id: i64) -> Result<Option<Lease>, Error> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: false };
         let reply: pb::LeaseTimeToLiveResponse = self.call(TIME_TO_LIVE, &request)?;
@@ -214,10 +215,10 @@ struct Leases(HashMap<i64, (Instant, Duration)>);
 impl Leases {
     /// The milliseconds that a lease has left; `None` if it has ended.
     fn time_left(&mut self, etcd: &mut Client, id: i64) -> Result<Option<u64>, Error> {
-        let known = self.0.get(&id).copied();
+        let cached = self.0.get(&id).copied();
         // A lease whose time has run out since may have been renewed.
-        let known = known.filter(|(asked, ttl)| ttl.is_zero() || asked.elapsed() < *ttl);
-        let (asked, ttl) = known.map_or_else(|| self.look_up(etcd, id), Ok)?;
+        let cached = cached.filter(|(asked, ttl)| ttl.is_zero() || asked.elapsed() < *ttl);
+        let (asked, ttl) = cached.map_or_else(|| self.look_up(etcd, id), Ok)?;
         let left = ttl.saturating_sub(asked.elapsed()).as_millis();
         Ok((!ttl.is_zero()).then(|| u64::try_from(left).unwrap_or(u64::MAX)))
     }

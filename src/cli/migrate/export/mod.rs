@@ -333,8 +333,8 @@ impl Export<'_> {
             results => results?,
         };
 
-        let end = vec![resp::Value::text("0"), resp::Value::Array(Vec::new())];
-        let nothing = [resp::Value::Array(end)];
+        let empty_last_page = vec![resp::Value::text("0"), resp::Value::Array(Vec::new())];
+        let nothing = [resp::Value::Array(empty_last_page)];
         for replies in results {
             match replies {
                 Ok(replies) if replies == nothing => {}

@@ -77,6 +77,7 @@ impl Reader<'_, '_> {
         (self.on_row)(row_type, row)
     }
 
+    /// Reads the rows by ranges of ranks. Returns whether they came in several replies.
     fn by_rank(
         &mut self,
         row_type: RowType,
@@ -103,6 +104,7 @@ impl Reader<'_, '_> {
         }
     }
 
+    /// Reads the rows with a scan. Returns whether they came in several replies.
     fn by_cursor(
         &mut self,
         row_type: RowType,
@@ -238,8 +240,8 @@ impl Reader<'_, '_> {
         let time = |idle: &[u8]| Bytes::from(now_ms.saturating_sub(number(idle)).to_string());
 
         for consumer in self.call(&[b"XINFO", b"CONSUMERS", key, &group])?.items() {
-            let seen = time(&consumer.field("idle", "0"));
-            let row = vec![group.clone(), consumer.field("name", ""), seen];
+            let seen_at = time(&consumer.field("idle", "0"));
+            let row = vec![group.clone(), consumer.field("name", ""), seen_at];
             self.row(RowType::Consumer, row)?;
         }
 

@@ -133,7 +133,7 @@ impl From<io::Error> for Stop {
     }
 }
 
-/// The database that the keys go to. `chosen` is that of `--db`.
+/// The database that the keys go to. `chosen` is the value of `--db`.
 pub fn target(url: &Url, chosen: Option<u8>) -> Result<u8, Failure> {
     let own = u8::try_from(url.database).ok().filter(|number| *number < DATABASES);
     chosen.or(own).ok_or_else(|| {

@@ -93,7 +93,7 @@ pub fn too_long(len: u64) -> String {
     format!("a value has {len} bytes, more than any cluster takes")
 }
 
-/// `None` if the command was refused.
+/// The count in an integer reply. `None` if the command was refused.
 pub fn count(answer: Answer) -> Option<u64> {
     match answer {
         Ok(Tree::Number(number)) => u64::try_from(number).ok(),

@@ -163,6 +163,7 @@ pub fn wait_for_link(server: &mut Server) -> io::Result<bool> {
     wait_until(server, |info| !info.is_link_down())
 }
 
+/// Waits until the source has reached the primary's offset. Returns false after [`MAX_LAG`].
 fn catch_up(server: &mut Server, primary: &Info) -> io::Result<bool> {
     wait_until(server, |info| {
         info.history() == primary.history() && info.offset() >= primary.offset()

@@ -196,7 +196,8 @@ impl<'a> Server<'a> {
         })
     }
 
-    /// `None` if the server is no shard, or the user may not ask.
+    /// Reads the hash slots from `CLUSTER NODES`. `None` if the server is no shard, or the user may
+    /// not ask.
     pub fn read_slots(&mut self) -> io::Result<Option<Slots>> {
         if !self.is_shard() {
             return Ok(None);

@@ -47,7 +47,7 @@ pub struct Ttl {
 }
 
 impl Ttl {
-    /// `None` for a key without a TTL.
+    /// The TTL that is left now. `None` for a key without a TTL.
     pub fn left_ms(self) -> Option<u64> {
         Some(self.ms?.saturating_sub(self.read_at.elapsed().as_millis() as u64))
     }

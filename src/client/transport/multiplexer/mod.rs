@@ -138,9 +138,11 @@ impl Multiplexer {
         self.start.elapsed()
     }
 
-    /// Queues a request for the next [`wait`](Self::wait). `known` is the index of the client's
-    /// member list. Connecting to a host name may block for DNS. If the server index had another
-    /// address before, the connections to that one are closed. `timeout` is the server's time: the
+    /// Queues a request for the next [`wait`](Self::wait). Its [`Completion`] carries `tag`, which
+    /// the caller chooses. `known` is the log index of the newest member list that the client has.
+    ///
+    /// Connecting to a host name may block for DNS. If the index `server` had another address
+    /// before, the connections to the old address are closed. `timeout` is the server's time: the
     /// wait for a distant server is longer.
     pub fn ask(
         &mut self,
@@ -211,7 +213,7 @@ impl Multiplexer {
         Ok(())
     }
 
-    /// Ends the requests to a server that have waited for `age`, because another one leads.
+    /// Ends the requests to a server that have waited for `age`, because another server leads.
     pub(crate) fn abandon(&mut self, server: usize, age: Duration) {
         let now = self.now();
         let first = server * self.lanes;

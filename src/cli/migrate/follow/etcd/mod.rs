@@ -129,8 +129,9 @@ impl Following<'_, '_> {
         }
     }
 
-    /// `None` if a read at the applied revision came after its compaction. The watch may still have
-    /// the changes since, so the read can be repeated at a later revision.
+    /// Returns the result of a read at the applied revision, or catches up and returns `None` if
+    /// that revision was compacted. The watch may still have the changes since, so the read can be
+    /// repeated at a later revision.
     fn unless_compacted<T>(&mut self, read: Result<T, Error>) -> Result<Option<T>, Stop> {
         match read {
             Err(Error::Lost(COMPACTED)) => self.catch_up().map(|()| None),
@@ -147,9 +148,9 @@ impl Following<'_, '_> {
             return Ok(());
         };
 
-        let known = between(&self.copy.inventory, start, self.pages.start.clone());
+        let expected = between(&self.copy.inventory, start, self.pages.start.clone());
         let found = page.iter().map(|found| (&found.key, Summary::of(found)));
-        if !found.eq(known.map(|(key, summary)| (key, *summary))) {
+        if !found.eq(expected.map(|(key, summary)| (key, *summary))) {
             return Err(Stop::Lost(REPLACED.into()));
         }
         Ok(())
@@ -196,9 +197,9 @@ impl Source for Following<'_, '_> {
     }
 
     fn step(&mut self, mut wait: Duration) -> Result<(), Stop> {
-        let end = self.copy.revision + MAX_STEPS as u64;
+        let end_revision = self.copy.revision + MAX_STEPS as u64;
         let writes = self.writes;
-        while self.copy.revision < end
+        while self.copy.revision < end_revision
             && let Ok(changes) = self.responses.recv_timeout(wait)
         {
             for change in changes.map_err(|error| self.stop(error))? {

@@ -147,10 +147,10 @@ impl Following<'_> {
     }
 
     fn read_batch(&mut self, mut wait: Duration) -> io::Result<Vec<Vec<Command>>> {
-        let end = self.stream.offset + BATCH_BYTES as u64;
+        let end_offset = self.stream.offset + BATCH_BYTES as u64;
         let mut units = Vec::new();
         while units.len() < BATCH_JOBS
-            && self.stream.offset < end
+            && self.stream.offset < end_offset
             && self.stream.has_command(wait)?
         {
             units.push(self.read_unit()?);

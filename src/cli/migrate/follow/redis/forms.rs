@@ -8,7 +8,8 @@ use super::commands::{Command, is};
 use crate::kv::redis::rdb::Payload;
 use crate::resp::number::integer;
 
-/// `None` for a command that changes nothing that the store holds.
+/// Rewrites a command into a form that the store accepts. `None` for a command that changes nothing
+/// that the store holds.
 pub fn accepted(words: Command) -> Option<Command> {
     match &words[0].to_ascii_lowercase()[..] {
         b"xadd" | b"xtrim" => without_idle_options(words),

@@ -138,7 +138,8 @@ struct Names {
 struct LastDeadline(Option<i64>);
 
 impl LastDeadline {
-    /// `None` unless the value is a hash whose fields all have a TTL.
+    /// When the last field expires, in Unix milliseconds. `None` unless the value is a hash whose
+    /// fields all have a TTL.
     fn of_all_fields(&self) -> Option<i64> {
         self.0.filter(|end_ms| *end_ms < i64::MAX)
     }
@@ -259,15 +260,16 @@ impl Following<'_> {
 
     /// Returns whether a clock has been set, or has drifted, since the last call.
     pub fn measure_clocks(&mut self) -> Result<bool, Failure> {
-        let known = self.clocks;
-        let source =
-            self.server.ask(|redis| ahead_ms(known.source_ahead_ms, || clocks::of_source(redis)));
+        let previous = self.clocks;
+        let source = self
+            .server
+            .ask(|redis| ahead_ms(previous.source_ahead_ms, || clocks::of_source(redis)));
         self.clocks = Clocks {
             source_ahead_ms: source.map_err(|error| unreadable(self.server.url, &error))?,
-            target_ahead_ms: ahead_ms(known.target_ahead_ms, || self.target.clock())?,
+            target_ahead_ms: ahead_ms(previous.target_ahead_ms, || self.target.clock())?,
         };
         self.translator.shift_ms = self.clocks.target_ahead_ms - self.clocks.source_ahead_ms;
-        Ok(self.clocks != known)
+        Ok(self.clocks != previous)
     }
 
     pub fn key(&self, name: &Bytes) -> Key {

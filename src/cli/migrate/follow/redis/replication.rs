@@ -268,7 +268,8 @@ impl Receiver {
         self.shared()?.backlog.push(bytes)
     }
 
-    /// Returns `None` if the import must stay disconnected, and misses nothing by that.
+    /// Reconnects, and continues the replication after the current offset. Returns `None` if the
+    /// import must stay disconnected, and misses nothing by that.
     fn reconnect(&mut self) -> io::Result<Option<Link>> {
         let mut redis = connect(&self.url, MAX_SILENCE)?;
         let info = Info::read(&mut redis)?;
