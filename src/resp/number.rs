@@ -58,9 +58,12 @@ pub fn format_float(number: f64, digits: usize) -> String {
         return (number as i64).to_string();
     }
 
-    let trimmed = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_string(),
-        false => text.to_string(),
+    let trimmed = |text: &str| {
+        if text.contains('.') {
+            text.trim_end_matches('0').trim_end_matches('.').to_string()
+        } else {
+            text.to_string()
+        }
     };
 
     let scientific = format!("{number:.*e}", digits - 1);

@@ -206,9 +206,10 @@ impl Leader {
         }
 
         let at = At { index: self.log.len() as u64 + 1, time_ms: self.now_ms };
-        let commands = match Kv::needs_evaluation(&command) {
-            true => self.kv.evaluate_in_parts(at, &command),
-            false => vec![command],
+        let commands = if Kv::needs_evaluation(&command) {
+            self.kv.evaluate_in_parts(at, &command)
+        } else {
+            vec![command]
         };
 
         let mut reply = Reply::Done;

@@ -10,9 +10,10 @@ use crate::input::BOM;
 /// The longest password, in bytes.
 pub const MAX_PASSWORD: usize = 1024;
 
-/// The memory and the passes that a hash may take, so that no hash can stop a node. The library's
-/// own choice is 19 MiB and 2.
-const MAX_COST: (u32, u32) = (64 << 10, 4);
+/// The memory that a hash may take, so that no hash can stop a node. The library chooses 19 MiB.
+const MAX_MEMORY_KIB: u32 = 64 << 10;
+/// The passes over that memory that a hash may take. The library chooses 2.
+const MAX_PASSES: u32 = 4;
 
 /// Hashes a password with a random salt, as a PHC string.
 ///
@@ -48,7 +49,7 @@ pub fn is_password(password: &str, hash: &str) -> bool {
     };
 
     let cost = |name| hash.params.get_decimal(name).unwrap_or(u32::MAX);
-    let is_cheap = cost("m") <= MAX_COST.0 && cost("t") <= MAX_COST.1;
+    let is_cheap = cost("m") <= MAX_MEMORY_KIB && cost("t") <= MAX_PASSES;
     let fits = |text: &str| Argon2::default().verify_password(text.as_bytes(), &hash).is_ok();
     let other_form = || match password.strip_prefix(BOM) {
         Some(rest) => rest.to_string(),

@@ -173,7 +173,7 @@ impl Roles {
 
     /// Makes a change that concerns no active user's entry in the table of users.
     fn change(&mut self, index: UserId, change: &RoleChange) -> Result<(), String> {
-        let require = |is_met: bool, why: &str| is_met.then_some(()).ok_or(why.to_string());
+        let require = |is_met: bool, why: &str| if is_met { Ok(()) } else { Err(why.to_string()) };
         match change {
             RoleChange::Enable | RoleChange::Disable => {}
             RoleChange::AddUser { name, password } => {

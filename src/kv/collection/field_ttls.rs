@@ -45,7 +45,7 @@ impl FieldTtls {
     }
 
     fn count_expired(&self, now_ms: u64) -> usize {
-        self.by_end.find(&now_ms.to_be_bytes()).0
+        self.by_end.count_below(&now_ms.to_be_bytes())
     }
 }
 
@@ -69,7 +69,7 @@ impl Collection {
 
     /// The deadline of a field, even if it has passed.
     pub fn field_end(&self, name: &[u8]) -> Option<u64> {
-        end_in(self.ttls.as_ref()?.by_name.find(name).1?)
+        end_in(self.ttls.as_ref()?.by_name.value_of(name)?)
     }
 
     pub fn is_field_expired(&self, name: &[u8], now_ms: u64) -> bool {
@@ -163,7 +163,7 @@ impl Collection {
         let is_listed = |(name, end): Entry| {
             end.len() == END
                 && self.field(name).is_some()
-                && ttls.by_end.find(&[end, name].concat()).1 == Some(b"")
+                && ttls.by_end.value_of(&[end, name].concat()) == Some(b"")
         };
         !ttls.by_name.is_empty()
             && ttls.by_name.len() == ttls.by_end.len()

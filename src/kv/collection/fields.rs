@@ -88,7 +88,7 @@ impl Collection {
     pub(super) fn rank_of(&self, name: &[u8]) -> usize {
         match self.find_unindexed(name) {
             Some((rank, _)) => rank,
-            None => self.index.find(&index_key(name)).0,
+            None => self.index.count_below(&index_key(name)),
         }
     }
 
@@ -102,7 +102,7 @@ impl Collection {
         if self.index.is_empty() {
             return self.find_unindexed(name).map(|(_, value)| value);
         }
-        self.index.find(&index_key(name)).1
+        self.index.value_of(&index_key(name))
     }
 
     /// Sets a field and removes its TTL. Returns whether the field is new.
@@ -194,7 +194,7 @@ impl Collection {
         count: usize,
     ) -> Option<(impl Iterator<Item = Entry<'_>>, u64)> {
         let rank_of = |hash: u64| match u32::try_from(hash) {
-            Ok(hash) => self.index.find(&hash.to_be_bytes()).0,
+            Ok(hash) => self.index.count_below(&hash.to_be_bytes()),
             Err(_) => self.index.len(),
         };
         let hash_at = |rank| {

@@ -140,9 +140,10 @@ impl Collection {
             Some((_, Ok(_))) => Some(false),
             Some((number, Err(rank))) if integers.len() < MAX_INTEGERS => {
                 let width = integers.width.max(width_of(number));
-                let mut bytes = match width == integers.width {
-                    true => integers.bytes.to_vec(),
-                    false => encode(integers.iter(), width),
+                let mut bytes = if width == integers.width {
+                    integers.bytes.to_vec()
+                } else {
+                    encode(integers.iter(), width)
                 };
 
                 let place = rank * width;

@@ -276,6 +276,16 @@ impl Packed {
         self.find_uncharged(key)
     }
 
+    /// In a sequence with ascending keys: the number of keys below `key`.
+    pub fn count_below(&self, key: &[u8]) -> usize {
+        self.find(key).0
+    }
+
+    /// In a sequence with ascending keys: the value of `key`.
+    pub fn value_of(&self, key: &[u8]) -> Option<&[u8]> {
+        self.find(key).1
+    }
+
     /// As [`find`](Self::find), but the caller charges the budget.
     pub fn find_uncharged(&self, key: &[u8]) -> (usize, Option<&[u8]>) {
         let wanted = head(key);

@@ -157,9 +157,10 @@ pub(crate) fn id(word: &[u8]) -> Result<Id, String> {
 }
 
 fn name(word: &[u8]) -> Result<&[u8], String> {
-    (word.len() <= MAX_NAME)
-        .then_some(word)
-        .ok_or_else(|| format!("names of groups and consumers are limited to {MAX_NAME} bytes"))
+    if word.len() > MAX_NAME {
+        return Err(format!("names of groups and consumers are limited to {MAX_NAME} bytes"));
+    }
+    Ok(word)
 }
 
 fn text<'a>(value: impl ToString) -> Cow<'a, [u8]> {

@@ -86,7 +86,7 @@ impl Collection {
             let mut members = self.items.linear_search(member.len()).map(scored);
             return members.find_map(|(other, score)| (other == member).then_some(score));
         }
-        self.index.find(&index_key(member)).1.map(score_of)
+        self.index.value_of(&index_key(member)).map(score_of)
     }
 
     /// Sets the score of a member whose [`score`](Self::score) is `old`.
@@ -111,13 +111,13 @@ impl Collection {
     }
 
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
-        Some(self.items.find(&item_key(member, self.score(member)?)).0)
+        Some(self.items.count_below(&item_key(member, self.score(member)?)))
     }
 
     /// The number of members with a lower score, or also with an equal one.
     pub fn count_below(&self, score: f64, or_equal: bool) -> usize {
         let bound = sortable(score) + u64::from(or_equal);
-        self.items.find(&bound.to_be_bytes()).0
+        self.items.count_below(&bound.to_be_bytes())
     }
 
     /// Members with their scores, in ascending order.

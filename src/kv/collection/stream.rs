@@ -163,10 +163,7 @@ impl<'a> Iterator for Fields<'a> {
         budget::work(20);
         let is_name = !self.is_at_value;
         self.is_at_value = is_name;
-        match is_name && !self.names.0.is_empty() {
-            true => self.names.string(),
-            false => self.own.string(),
-        }
+        if is_name && !self.names.0.is_empty() { self.names.string() } else { self.own.string() }
     }
 }
 
@@ -192,7 +189,7 @@ fn decoded<T: serde::de::DeserializeOwned + Default>(bytes: &[u8]) -> T {
 
 impl Collection {
     pub(in crate::kv) fn counters(&self) -> Counters {
-        self.index.find(b"m").1.map(decoded).unwrap_or_default()
+        self.index.value_of(b"m").map(decoded).unwrap_or_default()
     }
 
     /// Also creates the stream.
@@ -254,7 +251,7 @@ impl Collection {
 
     /// The ranks of the entries with these ids.
     pub(in crate::kv) fn ranks_of(&self, ids: RangeInclusive<Id>) -> Range<usize> {
-        let start = self.items.find(&ids.start().after(b"")).0;
+        let start = self.items.count_below(&ids.start().after(b""));
         let (end, found) = self.items.find(&ids.end().after(b""));
         start..start.max(end + usize::from(found.is_some()))
     }
@@ -276,13 +273,13 @@ impl Collection {
     }
 
     pub(in crate::kv) fn entry(&self, id: Id) -> Option<Fields<'_>> {
-        self.items.find(&id.after(b"")).1.map(|value| Fields::new(value, self.name_lists()))
+        self.items.value_of(&id.after(b"")).map(|value| Fields::new(value, self.name_lists()))
     }
 
     /// The ranks of the records whose keys begin with `prefix`.
     fn records(&self, prefix: &[u8]) -> Range<usize> {
         let end = crate::users::prefix_end(prefix).unwrap_or_default();
-        self.index.find(prefix).0..self.index.find(&end).0
+        self.index.count_below(prefix)..self.index.count_below(&end)
     }
 
     fn remove_records(&mut self, prefix: &[u8]) {
@@ -295,7 +292,7 @@ impl Collection {
     }
 
     pub(in crate::kv) fn group(&self, name: &[u8]) -> Option<Group> {
-        self.index.find(&[b"g", name].concat()).1.map(decoded)
+        self.index.value_of(&[b"g", name].concat()).map(decoded)
     }
 
     pub(in crate::kv) fn set_group(&mut self, name: &[u8], group: Group) {
@@ -321,7 +318,7 @@ impl Collection {
 
     fn consumer(&self, group: &[u8], name: &[u8]) -> Option<Consumer> {
         let key = [&prefix(b'c', &[group]), name].concat();
-        self.index.find(&key).1.map(Consumer::decode)
+        self.index.value_of(&key).map(Consumer::decode)
     }
 
     pub(in crate::kv) fn has_consumer(&self, group: &[u8], name: &[u8]) -> bool {
@@ -377,14 +374,14 @@ impl Collection {
             None => prefix(b'p', &[group]),
         };
 
-        let start = self.index.find(&ids.start().after(&prefix)).0;
+        let start = self.index.count_below(&ids.start().after(&prefix));
         let (end, found) = self.index.find(&ids.end().after(&prefix));
         let records = self.index.range(start..end + usize::from(found.is_some()));
         records.map(move |(key, _)| Id::read(&key[prefix.len()..]))
     }
 
     pub(in crate::kv) fn pending(&self, group: &[u8], id: Id) -> Option<Pending> {
-        self.index.find(&id.after(&prefix(b'p', &[group]))).1.map(decoded)
+        self.index.value_of(&id.after(&prefix(b'p', &[group]))).map(decoded)
     }
 
     pub(in crate::kv) fn set_pending(&mut self, group: &[u8], id: Id, pending: &Pending) {

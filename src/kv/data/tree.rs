@@ -327,9 +327,10 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
             }
         });
 
-        *self = match children.is_empty() {
-            true => Self::leaf(keys, values),
-            false => Self::branch(keys, children),
+        *self = if children.is_empty() {
+            Self::leaf(keys, values)
+        } else {
+            Self::branch(keys, children)
         };
         upper
     }
@@ -415,9 +416,10 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
         let (mut keys, mut values, children) = self.take();
         let mut rest = values.iter_mut();
         keys.iter_mut().for_each(|key| visit(key, rest.next()));
-        *self = match children.is_empty() {
-            true => Self::leaf(keys, values),
-            false => Self::branch(keys, children),
+        *self = if children.is_empty() {
+            Self::leaf(keys, values)
+        } else {
+            Self::branch(keys, children)
         };
         next
     }

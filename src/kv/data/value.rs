@@ -123,10 +123,17 @@ fn flagged(flag: u8, stamp: Option<Stamp>, parts: [&[u8]; 2]) -> Value {
     Value::Small(SmallBytes::concat(&all))
 }
 
+/// The parts of a small value.
+struct SmallParts<'a> {
+    stamp: &'a [u8],
+    /// Empty for a collection.
+    string: &'a [u8],
+}
+
 /// Divides a small value into the stamp and the value itself.
-fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
+fn split(bytes: &[u8]) -> SmallParts<'_> {
     let (stamp, value) = bytes[1..].split_at(usize::from(bytes[0] & !COLLECTION));
-    (stamp, if bytes[0] & COLLECTION == 0 { value } else { &[] })
+    SmallParts { stamp, string: if bytes[0] & COLLECTION == 0 { value } else { &[] } }
 }
 
 /// The type and the leaf of a small value that is a collection.
@@ -215,7 +222,7 @@ impl Value {
     pub fn restamp(&mut self, stamp: Option<Stamp>) {
         match self {
             Self::Small(bytes) => {
-                let content = &bytes[1 + split(bytes).0.len()..];
+                let content = &bytes[1 + split(bytes).stamp.len()..];
                 *self = flagged(bytes[0] & COLLECTION, stamp, [content, b""]);
             }
             Self::Large(large) => Arc::make_mut(large).stamp = stamp,
@@ -233,7 +240,7 @@ impl Value {
         budget::allocate(part.len() + self.len().min(2 * CHUNK));
         match self {
             Self::Small(bytes) => {
-                let (_, value) = split(bytes);
+                let value = split(bytes).string;
                 *self = if value.len() + part.len() < CHUNK {
                     small(stamp, [value, part])
                 } else {
@@ -323,7 +330,9 @@ impl Value {
         pages: Vec<(usize, Bytes)>,
         stamp: Option<Stamp>,
     ) -> Option<Self> {
-        (CHUNK..=self.len()).contains(&len).then_some(())?;
+        if !(CHUNK..=self.len()).contains(&len) {
+            return None;
+        }
 
         let mut rope = match self.shared() {
             Some(bytes) if pages.is_empty() => {
@@ -338,7 +347,7 @@ impl Value {
 
     fn to_rope(&self) -> Rope {
         match self {
-            Self::Small(bytes) => Rope::from_tail(split(bytes).1),
+            Self::Small(bytes) => Rope::from_tail(split(bytes).string),
             Self::Large(large) => match &large.content {
                 Content::Whole(bytes) => Rope::from_chunk(bytes.clone()),
                 Content::Rope(rope) => rope.clone(),
@@ -519,7 +528,7 @@ impl Value {
     #[inline]
     pub fn is_short(&self) -> bool {
         matches!(self, Self::Small(bytes)
-            if bytes[0] & COLLECTION == 0 && split(bytes).1.len() <= SHORT_VALUE)
+            if bytes[0] & COLLECTION == 0 && split(bytes).string.len() <= SHORT_VALUE)
     }
 
     /// Moves a part of the value to new memory, beginning at the piece `from`. Returns the next
@@ -599,18 +608,15 @@ impl<'a> ValueRef<'a> {
 
     /// The value as other protocols than Redis see it, without its stamp.
     pub fn for_other_protocols(self) -> Self {
-        match self.is_long() {
-            true => Self::Small(&[0]),
-            false => self,
-        }
+        if self.is_long() { Self::Small(&[0]) } else { self }
     }
 
     /// The stamp of the key that has this value; `None` if the key has not changed since the store
     /// began to stamp keys.
     pub fn stamp(self) -> Option<Stamp> {
         match self {
-            Self::Small(bytes) => Stamp::decode(split(bytes).0),
-            Self::Shared(bytes) => Stamp::decode(split(bytes).0),
+            Self::Small(bytes) => Stamp::decode(split(bytes).stamp),
+            Self::Shared(bytes) => Stamp::decode(split(bytes).stamp),
             Self::Large(large) => large.stamp,
         }
     }
@@ -618,8 +624,8 @@ impl<'a> ValueRef<'a> {
     /// The length of the value, in bytes.
     pub fn len(self) -> usize {
         match self {
-            Self::Small(bytes) => split(bytes).1.len(),
-            Self::Shared(bytes) => split(bytes).1.len(),
+            Self::Small(bytes) => split(bytes).string.len(),
+            Self::Shared(bytes) => split(bytes).string.len(),
             Self::Large(large) => match &large.content {
                 Content::Whole(bytes) => bytes.len(),
                 Content::Rope(rope) => rope.len(),
@@ -671,8 +677,8 @@ impl<'a> ValueRef<'a> {
     /// The value's only piece, or else its rope.
     fn content(self) -> Result<&'a [u8], &'a Rope> {
         match self {
-            Self::Small(bytes) => Ok(split(bytes).1),
-            Self::Shared(bytes) => Ok(split(bytes).1),
+            Self::Small(bytes) => Ok(split(bytes).string),
+            Self::Shared(bytes) => Ok(split(bytes).string),
             Self::Large(large) => match &large.content {
                 Content::Whole(bytes) => Ok(bytes),
                 Content::Rope(rope) => Err(rope),

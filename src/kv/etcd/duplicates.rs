@@ -18,10 +18,8 @@ struct Writes<'a> {
 pub(super) fn check(txn: &Txn, visit: usize) -> Result<(), Refusal> {
     let is_trivial = |ops: &[Op]| ops.len() < 2 && !matches!(ops, [Op::Txn(_)]);
     let mut branches = [&txn.success, &txn.failure].into_iter();
-    branches.try_for_each(|ops| match is_trivial(ops) {
-        true => Ok(()),
-        false => writes_of(ops, visit).map(drop),
-    })
+    branches
+        .try_for_each(|ops| if is_trivial(ops) { Ok(()) } else { writes_of(ops, visit).map(drop) })
 }
 
 fn writes_of(ops: &[Op], visit: usize) -> Result<Writes<'_>, Refusal> {

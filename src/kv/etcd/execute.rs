@@ -143,8 +143,10 @@ impl<'a> Executor<'a> {
         if revision >= self.at.index {
             return Err(Refusal::FutureRevision);
         }
-        let is_new = revision > self.state.compacted;
-        is_new.then_some(Outcome::Done).ok_or(Refusal::Compacted)
+        if revision <= self.state.compacted {
+            return Err(Refusal::Compacted);
+        }
+        Ok(Outcome::Done)
     }
 
     /// Executes an operation. If it can fail after its first change, `saved` first gets a copy of

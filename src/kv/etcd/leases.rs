@@ -34,14 +34,19 @@ impl Executor<'_> {
     fn authorize(self, store: &Store, allows: impl Fn(&Authorizer) -> bool) -> Result<(), Refusal> {
         let authorizer = Authorizer { users: self.users, principal: self.principal, store };
         let is_allowed = self.users.allow_all(self.principal).is_ok() || allows(&authorizer);
-        is_allowed.then_some(()).ok_or(Refusal::PermissionDenied)
+        if !is_allowed {
+            return Err(Refusal::PermissionDenied);
+        }
+        Ok(())
     }
 
     /// As [`own_lease`](Self::own_lease), but a lease from before a fork counts as ended.
     fn current_lease(self, store: &Store, id: i64) -> Result<LeaseId, Refusal> {
         let id = self.own_lease(store, id)?;
-        let is_current = details(store).check_current(id).is_ok();
-        is_current.then_some(id).ok_or(Refusal::LeaseNotFound)
+        if details(store).check_current(id).is_err() {
+            return Err(Refusal::LeaseNotFound);
+        }
+        Ok(id)
     }
 
     /// The lease with this id, if `key` can be attached to it.

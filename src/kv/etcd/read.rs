@@ -172,7 +172,9 @@ impl<'a> Reader<'a> {
             budget::search(history.len(), 0);
             let mut events = history.since(modified, 0);
             let event = events.find(|event| !visit(event.key.len()) || event.key == key)?;
-            (event.key == key).then_some(())?;
+            if event.key != key {
+                return None;
+            }
             (name, value) = (Some(event.key), event.previous?);
         }
         None
@@ -269,9 +271,12 @@ impl<'a> Reader<'a> {
 
         budget::sort(keyed.len(), bytes)?;
         // A stable sort would take memory that the budget does not count.
-        keyed.sort_unstable_by(|(a, place, _), (b, other, _)| match range.is_descending {
-            true => b.cmp(a).then(place.cmp(other)),
-            false => a.cmp(b).then(place.cmp(other)),
+        keyed.sort_unstable_by(|(a, place, _), (b, other, _)| {
+            if range.is_descending {
+                b.cmp(a).then(place.cmp(other))
+            } else {
+                a.cmp(b).then(place.cmp(other))
+            }
         });
         Ok(keyed.into_iter().map(|(_, _, entry)| entry))
     }

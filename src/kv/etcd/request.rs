@@ -292,7 +292,8 @@ fn counted<T, E: de::Error>(decode: impl FnOnce() -> Result<T, E>) -> Result<T, 
     let room = parts.checked_sub(1).zip(depth.checked_sub(1));
     ROOM.set(room.ok_or_else(|| E::custom("too many operations"))?);
     let result = decode();
-    ROOM.set((ROOM.get().0, depth));
+    let (parts_left, _) = ROOM.get();
+    ROOM.set((parts_left, depth));
     result
 }
 

@@ -379,9 +379,8 @@ impl History {
         let dropped = &self.retained.blocks;
         let mut skipped = 0..skip;
         let from = revision.max(self.retained.after + 1);
-        let is_earlier = |(_, block): &(u64, Arc<Block>)| match block.last_revision() < from {
-            true => Ordering::Less,
-            false => Ordering::Greater,
+        let is_earlier = |(_, block): &(u64, Arc<Block>)| {
+            if block.last_revision() < from { Ordering::Less } else { Ordering::Greater }
         };
         let (Ok(first) | Err(first)) = dropped.binary_search_by(is_earlier);
 
@@ -442,9 +441,10 @@ impl History {
                     digest.number(2);
                     // A later change or the store has a large value too. Hashing it for each of
                     // many appends would take minutes.
-                    match self.retention.is_some() && value.len() >= CHUNK {
-                        true => digest.number(value.len() as u64),
-                        false => value.digest(digest),
+                    if self.retention.is_some() && value.len() >= CHUNK {
+                        digest.number(value.len() as u64);
+                    } else {
+                        value.digest(digest);
                     }
                     value.stamp().inspect(|stamp| stamp.digest(digest));
                 }

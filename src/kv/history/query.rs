@@ -171,7 +171,9 @@ impl Events {
         let (start, end) = (&watch.start[..], watch.end.as_deref());
         let deleted = history.retention.as_ref()?.deletions.latest(start, end);
         let count = end.map_or(keys.len(), |end| keys.rank(end)).saturating_sub(keys.rank(start));
-        (count <= MAX_CHECKED_KEYS).then_some(())?;
+        if count > MAX_CHECKED_KEYS {
+            return None;
+        }
 
         let dropped = |value: ValueRef| {
             let modified = Stamp::visible(value.stamp(), *fork).modified;

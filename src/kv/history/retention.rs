@@ -99,9 +99,8 @@ impl History {
         let used = retention.borrowed.min(self.bytes.saturating_sub(size));
         let min_borrowed = used.saturating_sub(STEP + command_bytes);
         let may_borrow = (retention.paused_until_ms..retention.borrows_until_ms).contains(&now_ms);
-        retention.borrowed = spare.map_or(0, |spare| match may_borrow {
-            true => min_borrowed.max(spare.replicated),
-            false => min_borrowed,
+        retention.borrowed = spare.map_or(0, |spare| {
+            if may_borrow { min_borrowed.max(spare.replicated) } else { min_borrowed }
         });
 
         if let Some(earned) = &mut self.earned {

@@ -40,8 +40,14 @@ type Name = (u8, MapKey);
 /// A key in its database, with its value if that was found on the way.
 type Drawn<'a> = (&'a Store, MapKey, Option<&'a Value>);
 
-/// The first drawn key with the lowest score is evicted.
-type Score = (u64, u64);
+/// The first drawn key with the lowest score is evicted. The fields are compared in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Score {
+    /// How often the key is used; 0 unless the order is LFU.
+    frequency: u64,
+    /// The revision of the key's last use, or its expiry time if the order is by TTL.
+    moment: u64,
+}
 
 /// The write that needs room.
 pub(in crate::kv) struct Write {
@@ -100,7 +106,9 @@ impl Group {
                 groups.extend(group(1 << database, eviction));
             }
         }
-        groups.extend(group(others, &keyspace.eviction).filter(|_| share == Share::Shared));
+        if share == Share::Shared {
+            groups.extend(group(others, &keyspace.eviction));
+        }
 
         groups.sort_by_key(|group| Reverse(group.stores(keyspace).map(Store::usage).sum::<u64>()));
         groups
@@ -313,11 +321,13 @@ impl Chooser<'_> {
         let last_use = || stamp.modified.max(eviction.last_use(database, key));
         Some(match self.group.order {
             // A read can only raise the score, so this saves hashing the key and looking it up.
-            Order::Lru if best.is_some_and(|(_, best)| stamp.modified >= best) => return None,
-            Order::Lru => (0, last_use()),
-            Order::Lfu => (eviction.frequency(database, key).into(), last_use()),
-            Order::Random => (0, 0),
-            Order::Ttl => (0, expires_ms),
+            Order::Lru if best.is_some_and(|best| stamp.modified >= best.moment) => return None,
+            Order::Lru => Score { frequency: 0, moment: last_use() },
+            Order::Lfu => {
+                Score { frequency: eviction.frequency(database, key).into(), moment: last_use() }
+            }
+            Order::Random => Score { frequency: 0, moment: 0 },
+            Order::Ttl => Score { frequency: 0, moment: expires_ms },
         })
     }
 }

@@ -208,10 +208,10 @@ impl Authorizer<'_> {
             owner => Some(owner) == self.principal.user(),
         });
 
-        match is_allowed {
-            true => Ok(()),
-            false => Err(format!("lease {id} belongs to another user")),
+        if !is_allowed {
+            return Err(format!("lease {id} belongs to another user"));
         }
+        Ok(())
     }
 }
 

@@ -111,9 +111,10 @@ impl Meter {
     }
 
     fn schedule_review(&self) {
-        self.review_below.set(match self.may_be_abandoned.get() {
-            true => self.work_left.get().saturating_sub(WORK_PER_CHECK).max(0),
-            false => 0,
+        self.review_below.set(if self.may_be_abandoned.get() {
+            self.work_left.get().saturating_sub(WORK_PER_CHECK).max(0)
+        } else {
+            0
         });
     }
 

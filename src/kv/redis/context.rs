@@ -607,7 +607,10 @@ impl Context<'_> {
 
     fn stored(&self, key: &[u8], kind: Kind) -> Outcome<Collection> {
         let found = self.collection(key)?.unwrap_or(Collection::new(kind));
-        (found.kind == kind).then_some(found).ok_or(WRONG_TYPE.into())
+        if found.kind != kind {
+            return Err(WRONG_TYPE.into());
+        }
+        Ok(found)
     }
 
     /// A key's collection of any type, with its expired fields; `None` if the key is missing.

@@ -477,10 +477,7 @@ impl<'a> Executor<'a> {
 
         let estimate = Estimate::of(step, self.cx.version);
         let may_exceed_quota = self.may_exceed_quota(&estimate);
-        self.contents_before = match may_exceed_quota {
-            true => self.contents(),
-            false => u64::MAX,
-        };
+        self.contents_before = if may_exceed_quota { self.contents() } else { u64::MAX };
 
         let may_exceed_budget = self.budget.is_some() && estimate.is_write && estimate.is_costly;
         self.checks_ceiling = may_exceed_quota || self.may_exceed_ceiling(&estimate);
@@ -734,9 +731,10 @@ impl<'a> Executor<'a> {
     /// Checks all keys first, so that a command on several cannot fail halfway.
     fn check_write(&self, spec: &Spec, words: &[&[u8]]) -> Outcome<()> {
         // Shorter words may be numbers or options, even if values are limited to less.
-        let max_len = match spec.group == "string" || spec.name == "restore" {
-            true => self.cx.max_string.max(64),
-            false => self.cx.limits.max_value_bytes.max(64),
+        let max_len = if spec.group == "string" || spec.name == "restore" {
+            self.cx.max_string.max(64)
+        } else {
+            self.cx.limits.max_value_bytes.max(64)
         };
         let has_values = spec.is(GROW) && !matches!(spec.group, "scripting" | "native");
         if has_values && words.iter().any(|word| word.len() > max_len) {

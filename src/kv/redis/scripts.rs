@@ -368,9 +368,10 @@ impl Recorder<'_, '_> {
 
         let reply = time.run(program, input, &mut host);
         let reply = reply.and_then(|reply| {
-            match self.writes.len() > unwritten && lua::is_too_deep(&reply) {
-                true => Err("ERR the script's reply is nested too deeply".into()),
-                false => Ok(reply),
+            if self.writes.len() > unwritten && lua::is_too_deep(&reply) {
+                Err("ERR the script's reply is nested too deeply".into())
+            } else {
+                Ok(reply)
             }
         });
         reply.map_err(|why| Stop::Limit(format!("{why}; the script has changed nothing")))
@@ -411,9 +412,8 @@ pub(super) fn run(
     };
 
     let bytes = recorder.writes.len() + result.as_ref().map_or(0, Value::size) + 16;
-    let result = result.and_then(|reply| match bytes <= room {
-        true => Ok(reply),
-        false => Err(Stop::Limit(recorder.too_large())),
+    let result = result.and_then(|reply| {
+        if bytes <= room { Ok(reply) } else { Err(Stop::Limit(recorder.too_large())) }
     });
 
     engine.logged += bytes;

@@ -59,10 +59,7 @@ pub fn can_stream(command: &[u8]) -> bool {
 
 /// The most bytes that a streamed command may build as its reply.
 pub(super) fn room_for(command: &[u8]) -> usize {
-    match is_among(&STRINGS, command) {
-        true => MAX_STREAMED,
-        false => MAX_REPLY,
-    }
+    if is_among(&STRINGS, command) { MAX_STREAMED } else { MAX_REPLY }
 }
 
 /// Whether this is the error of a read whose reply is too large to be built in memory.

@@ -251,9 +251,10 @@ impl Spec {
         let mut names = names.unwrap_or("").trim_start_matches('[').split('|');
         let is_known = is_help || names.any(|known| known.as_bytes().eq_ignore_ascii_case(name));
         let name = String::from_utf8_lossy(shown(name));
-        match is_known {
-            true => wrong_arity(&format!("{command}|{name}").to_ascii_lowercase()),
-            false => Value::error(format!("ERR unknown subcommand '{name}'. Try {command} HELP.")),
+        if is_known {
+            wrong_arity(&format!("{command}|{name}").to_ascii_lowercase())
+        } else {
+            Value::error(format!("ERR unknown subcommand '{name}'. Try {command} HELP."))
         }
     }
 }

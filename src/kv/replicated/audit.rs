@@ -78,10 +78,7 @@ fn range_deleted(
         return is_flush.then(|| concluded(record(Event::Flush), reply));
     };
 
-    let steps = match transacted.held {
-        true => &transaction.then,
-        false => &transaction.otherwise,
-    };
+    let steps = if transacted.held { &transaction.then } else { &transaction.otherwise };
     let ranges = steps.iter().zip(&transacted.outcomes).filter_map(|pair| match pair {
         (
             step @ StepOf::DeleteRange { start, end },
@@ -176,10 +173,7 @@ fn user_change(record: Record, change: &Change) -> Record {
     let grants = change.grants();
     let mut record = record.with("action", action).with("name", change.name());
     if let Some(hash) = password {
-        let method = match hash.is_empty() {
-            true => "certificate",
-            false => "password",
-        };
+        let method = if hash.is_empty() { "certificate" } else { "password" };
         record = record.with("method", method);
     }
 

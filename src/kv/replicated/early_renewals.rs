@@ -249,8 +249,5 @@ fn effect_of_op(op: &OpOf<&[u8]>) -> Effect {
         }
     }
 
-    match renewals::is_renewal(op) {
-        true => Effect::Renews(renewed),
-        false => Effect::Revokes(revoked),
-    }
+    if renewals::is_renewal(op) { Effect::Renews(renewed) } else { Effect::Revokes(revoked) }
 }

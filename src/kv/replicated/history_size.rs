@@ -99,7 +99,9 @@ impl Kv {
     /// The memory that the history may borrow; `None` if the history has an explicit size.
     fn spare_for_history(&self) -> Option<Spare> {
         let is_default = self.default_history_bytes as u64 == replicated::HISTORY;
-        (is_default && self.etcd?.history_bytes.is_none()).then_some(())?;
+        if !is_default || self.etcd?.history_bytes.is_some() {
+            return None;
+        }
 
         let quota = self.quota()?;
         // A raised quota does not mean that there is more memory.

@@ -39,7 +39,10 @@ pub(super) fn admit(envelope: &Envelope) -> Result<(), String> {
         return Ok(());
     }
     let traits = Body::open(envelope.body).and_then(|body| body.traits());
-    (traits == Some(envelope.traits.of_commands())).then_some(()).ok_or_else(|| MALFORMED.into())
+    if traits != Some(envelope.traits.of_commands()) {
+        return Err(MALFORMED.into());
+    }
+    Ok(())
 }
 
 pub(super) fn response(bytes: Bytes) -> Reply {
@@ -83,7 +86,10 @@ impl Source {
         let traits =
             body.traits().filter(|traits| version >= V7_DATABASES || !traits.are(SINCE_V7));
         let traits = execution_traits(traits.ok_or(TOO_MANY_WORDS)?);
-        (traits == envelope.traits).then_some(body).ok_or(MALFORMED)
+        if traits != envelope.traits {
+            return Err(MALFORMED);
+        }
+        Ok(body)
     }
 }
 

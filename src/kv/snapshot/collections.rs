@@ -81,10 +81,10 @@ impl Reader<'_> {
         if has_ttls {
             collection.ttls = Some(Box::new(FieldTtls::of(self.sequence()?, self.sequence()?)));
         }
-        match collection.is_valid() {
-            true => Ok(collection),
-            false => Err(invalid(format!("a {} is inconsistent", kind.name()))),
+        if !collection.is_valid() {
+            return Err(invalid(format!("a {} is inconsistent", kind.name())));
         }
+        Ok(collection)
     }
 
     fn length(&mut self) -> io::Result<usize> {
@@ -95,9 +95,10 @@ impl Reader<'_> {
         }
         let length = binary::Reader(&bytes).number().unwrap_or(0);
         binary::put_number(&mut canonical, length);
-        (canonical == bytes)
-            .then_some(length as usize)
-            .ok_or_else(|| invalid("a length is malformed"))
+        if canonical != bytes {
+            return Err(invalid("a length is malformed"));
+        }
+        Ok(length as usize)
     }
 
     fn sequence(&mut self) -> io::Result<Packed> {
@@ -124,10 +125,10 @@ impl Reader<'_> {
             bytes.drain(..canonical.len());
         }
 
-        match bytes.is_empty() {
-            true => Ok(builder.finish()),
-            false => Err(invalid("the entries of a collection are malformed")),
+        if !bytes.is_empty() {
+            return Err(invalid("the entries of a collection are malformed"));
         }
+        Ok(builder.finish())
     }
 
     /// The number of the next database, which is above `previous`; `None` after the last.

@@ -42,9 +42,10 @@ impl Extension {
             period.last_ms <= last.time_ms && period.changes.max(period.bytes) <= MAX_EARNED
         };
         let earned = &self.earned;
-        match is_valid(&earned.open) && earned.closed.iter().all(is_valid) {
-            true => Ok(earned.clone()),
-            false => Err(invalid(BAD_ROOM)),
+        if is_valid(&earned.open) && earned.closed.iter().all(is_valid) {
+            Ok(earned.clone())
+        } else {
+            Err(invalid(BAD_ROOM))
         }
     }
 }
@@ -89,10 +90,10 @@ impl Reader<'_> {
             earned: earned(&mut next)?,
         };
 
-        match numbers.next().is_none() && rest.is_empty() {
-            true => Ok(extension),
-            false => Err(invalid(BAD_LENGTH)),
+        if numbers.next().is_some() || !rest.is_empty() {
+            return Err(invalid(BAD_LENGTH));
         }
+        Ok(extension)
     }
 }
 

@@ -548,10 +548,12 @@ impl<'a> Reader<'a> {
             visit(&key, stamp).map_err(in_item)?;
             previous_key = key.clone();
 
-            let value = match is_collection {
-                true => Value::of_collection(self.collection()?, stamp),
-                false if is_paged => self.value(value_len, stamp)?.into_paged(),
-                false => self.value(value_len, stamp)?,
+            let value = if is_collection {
+                Value::of_collection(self.collection()?, stamp)
+            } else if is_paged {
+                self.value(value_len, stamp)?.into_paged()
+            } else {
+                self.value(value_len, stamp)?
             };
             let value = value.marked_long(self.limits.max_value_bytes);
             if value.is_paged() != is_paged {
@@ -575,9 +577,10 @@ impl<'a> Reader<'a> {
     }
 
     fn check_string(&self, len: usize) -> Result<(), String> {
-        match len <= self.limits.max_string_bytes(self.cluster_version, u64::MAX) {
-            true => Ok(()),
-            false => self.limits.check_value("the value", len),
+        if len <= self.limits.max_string_bytes(self.cluster_version, u64::MAX) {
+            Ok(())
+        } else {
+            self.limits.check_value("the value", len)
         }
     }
 
@@ -585,10 +588,8 @@ impl<'a> Reader<'a> {
         if len < BUFFER {
             self.with_bytes(len, |bytes| Value::copied(bytes, stamp))
         } else {
-            let bytes = match len > self.limits.max_value_bytes {
-                true => self.long(len)?,
-                false => self.bytes(len)?,
-            };
+            let bytes =
+                if len > self.limits.max_value_bytes { self.long(len)? } else { self.bytes(len)? };
             Ok(Value::restored(bytes, stamp))
         }
     }

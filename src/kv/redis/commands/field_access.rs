@@ -42,10 +42,7 @@ impl<'a> Arguments<'a> {
         let mut ttl = None;
         let mut exist = None;
         let mut fields = None;
-        let (flag, flag_ttl) = match sets {
-            true => ("KEEPTTL", Ttl::Keep),
-            false => ("PERSIST", Ttl::Remove),
-        };
+        let (flag, flag_ttl) = if sets { ("KEEPTTL", Ttl::Keep) } else { ("PERSIST", Ttl::Remove) };
 
         while let [word, after @ ..] = rest {
             rest = after;

@@ -62,11 +62,13 @@ impl<'a> Read<'a> {
     fn parse(cx: &Context, words: Words<'a>, in_group: bool) -> Outcome<Self> {
         let mut options = Options(&words[1..]);
         let mut read = Self::default();
-        let only_in_group = |name| match in_group {
-            true => Ok(()),
-            false => Err(format!(
+        let only_in_group = |name| {
+            if in_group {
+                return Ok(());
+            }
+            Err(format!(
                 "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
-            )),
+            ))
         };
 
         while options.0.len() < 2 || !options.flag("streams") {
@@ -142,9 +144,10 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
 
     let mut positions = Vec::new();
     for (key, word) in read.keys.iter().zip(read.ids) {
-        let stream = match cx.skips(key, Kind::Stream)? {
-            true => Collection::new(Kind::Stream),
-            false => cx.read(key, Kind::Stream)?,
+        let stream = if cx.skips(key, Kind::Stream)? {
+            Collection::new(Kind::Stream)
+        } else {
+            cx.read(key, Kind::Stream)?
         };
         let position = match *word {
             b"$" => stream.counters().last,

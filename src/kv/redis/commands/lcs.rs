@@ -77,13 +77,14 @@ fn lcs(cx: &mut Context, words: Words) -> Outcome {
     budget::check()?;
 
     let runs = runs(&a, &b);
-    let length = Value::count(runs.iter().map(|run| run.2).sum());
+    let length = Value::count(runs.iter().map(|(_, _, len)| *len).sum());
     if !indexes {
         let bytes = runs.iter().rev().flat_map(|(start, _, len)| &a[*start..][..*len]);
         return Ok(if only_length { length } else { Value::Bulk(bytes.copied().collect()) });
     }
 
-    let matches = runs.iter().filter(|run| run.2 as i64 >= shortest).map(|(i, j, len)| {
+    let long_runs = runs.iter().filter(|(_, _, len)| *len as i64 >= shortest);
+    let matches = long_runs.map(|(i, j, len)| {
         let span = |start: usize| Value::Array([start, start + len - 1].map(Value::count).into());
         let length = with_lengths.then(|| Value::count(*len));
         Value::Array([span(*i), span(*j)].into_iter().chain(length).collect())

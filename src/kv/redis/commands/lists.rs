@@ -137,9 +137,10 @@ fn blmpop(cx: &mut Context, words: Words) -> Outcome {
 fn transfer(cx: &mut Context, words: Words, from: bool, to: bool, wait: Option<&&[u8]>) -> Outcome {
     let timeout = wait.map(|word| timeout(cx, word)).transpose()?;
     let (source, destination) = (words[1], words[2]);
-    let list = match cx.skips(source, Kind::List)? {
-        true => Collection::new(Kind::List),
-        false => cx.read(source, Kind::List)?,
+    let list = if cx.skips(source, Kind::List)? {
+        Collection::new(Kind::List)
+    } else {
+        cx.read(source, Kind::List)?
     };
     let element = cx.room.strings(list.elements(end_ranks(list.len(), 1, from)))?.pop();
     // While this clone exists, the changes below would have to copy shared tree nodes.
@@ -181,7 +182,9 @@ fn lindex(cx: &mut Context, words: Words) -> Outcome {
 
 fn lset(cx: &mut Context, words: Words) -> Outcome {
     cx.update(words[1], Kind::List, "lset", |list| {
-        list.exists().then_some(()).ok_or(NO_KEY)?;
+        if !list.exists() {
+            return Err(NO_KEY.into());
+        }
         let rank = rank_of(words[2], list.len())?.ok_or("ERR index out of range")?;
         list.splice(rank..rank + 1, Some(words[3]));
         Ok(Value::OK)

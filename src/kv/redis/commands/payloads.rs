@@ -105,8 +105,10 @@ impl Visitor for Builder<'_, '_> {
     fn row(&mut self, row_type: RowType, row: &[&[u8]]) -> Result<(), Error> {
         self.has_rows = true;
         self.refusal = self.add(row_type, row).err();
-        let is_fine = self.refusal.is_none() && budget::check().is_ok();
-        is_fine.then_some(()).ok_or(Error::Stopped)
+        if self.refusal.is_some() || budget::check().is_err() {
+            return Err(Error::Stopped);
+        }
+        Ok(())
     }
 
     fn omit(&mut self, _: &str) {}

@@ -50,9 +50,10 @@ pub(super) fn listing<'a>(
     members: impl Iterator<Item = (&'a [u8], f64)>,
     with_scores: bool,
 ) -> Outcome {
-    match with_scores {
-        true => room.pairs(members.map(pair)).map(Value::Pairs),
-        false => room.strings(members.map(|(member, _)| member)).map(Value::Array),
+    if with_scores {
+        room.pairs(members.map(pair)).map(Value::Pairs)
+    } else {
+        room.strings(members.map(|(member, _)| member)).map(Value::Array)
     }
 }
 

@@ -118,9 +118,10 @@ impl Trim {
                     value = next;
                     options.0 = rest;
                 }
-                trim.threshold = Some(match is(word, "maxlen") {
-                    true => Threshold::Length(not_negative(value, "MAXLEN")?),
-                    false => Threshold::Id(id(value)?),
+                trim.threshold = Some(if is(word, "maxlen") {
+                    Threshold::Length(not_negative(value, "MAXLEN")?)
+                } else {
+                    Threshold::Id(id(value)?)
                 });
             } else if let Some(value) = options.value("limit") {
                 trim.limit = Some(not_negative(value, "LIMIT")?);
@@ -212,7 +213,10 @@ fn next_id(last: Id, wanted: (Option<u64>, Option<u64>), unix_ms: u64) -> Outcom
         (Some(ms), seq) => Id(ms, seq.unwrap_or(0)),
     };
     let error = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
-    Ok((id > last).then_some(id).ok_or(error)?)
+    if id <= last {
+        return Err(error.into());
+    }
+    Ok(id)
 }
 
 fn xadd(cx: &mut Context, words: Words) -> Outcome {

@@ -147,10 +147,7 @@ impl Executor<'_> {
     pub(in crate::kv::redis) fn check_margin(&self) -> Outcome<()> {
         self.shares_before.iter().try_for_each(|before| {
             // Eviction can make room for a whole quota, but only when the unit has ended.
-            self.check_quota(*before, |quota| match before.may_evict {
-                true => quota,
-                false => margin(quota),
-            })
+            self.check_quota(*before, |quota| if before.may_evict { quota } else { margin(quota) })
         })
     }
 }

@@ -12,6 +12,17 @@ const INT16: u8 = 0xc1;
 const INT32: u8 = 0xc2;
 const LZF: u8 = 0xc3;
 
+/// The markers in a module's data. Each but the first precedes a value of its type.
+const MODULE_END: u64 = 0;
+const MODULE_SIGNED: u64 = 1;
+const MODULE_UNSIGNED: u64 = 2;
+const MODULE_FLOAT: u64 = 3;
+const MODULE_DOUBLE: u64 = 4;
+const MODULE_STRING: u64 = 5;
+
+/// The work of reading a string, besides one unit for each byte.
+const STRING_WORK: usize = 20;
+
 /// At most this much is allocated before the bytes have arrived.
 const TRUSTED_LEN: usize = 64 << 10;
 
@@ -112,7 +123,7 @@ impl<R: Read> Input<R> {
             let what = format!("a string of {len} bytes, above the limit of {max_len},");
             return Err(Error::Unsupported(what));
         }
-        charge(20 + len as usize, len as usize)?;
+        charge(STRING_WORK + len as usize, len as usize)?;
         Ok(len as usize)
     }
 
@@ -124,7 +135,10 @@ impl<R: Read> Input<R> {
             let mut rest = self.bytes.by_ref().take((len - bytes.len()) as u64);
             rest.read_to_end(&mut bytes)?;
         }
-        (bytes.len() == len).then_some(bytes).ok_or(Error::Truncated)
+        if bytes.len() != len {
+            return Err(Error::Truncated);
+        }
+        Ok(bytes)
     }
 
     /// Skips what modules have attached to a key of any type.
@@ -140,11 +154,11 @@ impl<R: Read> Input<R> {
     pub fn skip_module_data(&mut self) -> Result<(), Error> {
         loop {
             match self.number()? {
-                0 => return Ok(()),
-                1 | 2 => _ = self.number()?,
-                3 => _ = self.array::<4>()?,
-                4 => _ = self.array::<8>()?,
-                5 => _ = self.string()?,
+                MODULE_END => return Ok(()),
+                MODULE_SIGNED | MODULE_UNSIGNED => _ = self.number()?,
+                MODULE_FLOAT => _ = self.array::<4>()?,
+                MODULE_DOUBLE => _ = self.array::<8>()?,
+                MODULE_STRING => _ = self.string()?,
                 _ => return Err(Error::Malformed("a module's data is invalid")),
             }
         }

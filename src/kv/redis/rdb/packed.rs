@@ -71,8 +71,10 @@ impl<'a> Elements<'a> {
             Format::Intset => {
                 let width = word(0)?;
                 let rest = bytes.get(8..)?;
-                (matches!(width, 2 | 4 | 8) && rest.len() == width * word(4)?)
-                    .then_some((width, rest))?
+                if !matches!(width, 2 | 4 | 8) || rest.len() != width * word(4)? {
+                    return None;
+                }
+                (width, rest)
             }
             _ if word(0)? != bytes.len() => return None,
             Format::Listpack | Format::PaddedListpack => (0, bytes.get(6..)?.strip_suffix(&[END])?),

@@ -77,10 +77,7 @@ fn node(base: Id, mut elements: Elements, visitor: &mut dyn Visitor) -> Result<(
         let id = text(Id(ms, base.1.wrapping_add_signed(elements.integer()?)));
 
         let shares_names = flags & SAME_FIELDS != 0;
-        let count = match shares_names {
-            true => count,
-            false => elements.integer()?.saturating_mul(2),
-        };
+        let count = if shares_names { count } else { elements.integer()?.saturating_mul(2) };
         let own = words(&mut elements, count)?;
         let _length = elements.integer()?;
 
@@ -146,7 +143,10 @@ fn group(input: &mut Input<impl Read>, kind: u8, visitor: &mut dyn Visitor) -> R
             claim(visitor, input.array()?, b"")?;
         }
     }
-    pending.is_empty().then_some(()).ok_or(INVALID)
+    if !pending.is_empty() {
+        return Err(INVALID);
+    }
+    Ok(())
 }
 
 fn skip_producers(input: &mut Input<impl Read>, visitor: &mut dyn Visitor) -> Result<(), Error> {

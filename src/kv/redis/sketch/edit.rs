@@ -87,7 +87,9 @@ fn changed_groups(
 /// run can merge across those. Returns whether the register has changed; `None` if the value is
 /// corrupt or cannot hold the rank.
 fn raise_in_runs(bytes: &mut Vec<u8>, new: Register) -> Option<bool> {
-    (new.rank <= MAX_SPARSE_RANK).then_some(())?;
+    if new.rank > MAX_SPARSE_RANK {
+        return None;
+    }
     budget::work(REGISTER_WORK * bytes.len() / 2);
 
     let target = usize::from(new.index);
@@ -111,9 +113,12 @@ fn raise_in_runs(bytes: &mut Vec<u8>, new: Register) -> Option<bool> {
     // The remaining runs are read only to validate the value.
     let mut count = indexes.end;
     while !runs.is_empty() {
-        count += take_run(&mut runs)?.1;
+        let (_, len) = take_run(&mut runs)?;
+        count += len;
     }
-    (count == REGISTERS).then_some(())?;
+    if count != REGISTERS {
+        return None;
+    }
 
     let mut registers = decode_runs(&bytes[offsets.clone()], indexes.clone())?;
     let is_changed = raise_sparse(&mut registers, new);
