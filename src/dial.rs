@@ -30,10 +30,7 @@ pub(crate) fn is_valid(text: &str) -> bool {
 /// Returns at least one address. Blocks for as long as DNS takes.
 pub(crate) fn resolve(text: &str) -> io::Result<Vec<SocketAddr>> {
     let found: Vec<_> = text.to_socket_addrs()?.take(MAX_ADDRESSES).collect();
-    match found.is_empty() {
-        true => Err(io::Error::other(NO_ADDRESS)),
-        false => Ok(found),
-    }
+    if found.is_empty() { Err(io::Error::other(NO_ADDRESS)) } else { Ok(found) }
 }
 
 /// Connects to the first address that accepts, giving each at most `timeout`.

@@ -20,7 +20,8 @@ const MAX_CHARGE: Duration = Duration::from_secs(3);
 
 /// The sender of a command or a query.
 pub fn user_of(request: &[u8]) -> User {
-    Principal::read(request).ok()?.0.user()
+    let (principal, _) = Principal::read(request).ok()?;
+    principal.user()
 }
 
 #[derive(Clone, Copy, Debug, Default)]

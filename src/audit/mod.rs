@@ -240,10 +240,7 @@ impl Record {
     }
 
     fn log(&self) {
-        let level = match self.outcome.is_refusal() {
-            true => Level::Warn,
-            false => Level::Info,
-        };
+        let level = if self.outcome.is_refusal() { Level::Warn } else { Level::Info };
         let mut line = log::Record::builder();
         line.level(level).target(TARGET);
         log::logger().log(&line.args(format_args!("{self}")).build());

@@ -200,10 +200,8 @@ impl Archived {
             let directory = self.directory.display();
             let next = meta.last.index + 1;
             let damage = self.archive.damage().join("; ");
-            let why = match damage.is_empty() {
-                true => "the log does not continue the backup",
-                false => &damage,
-            };
+            let why =
+                if damage.is_empty() { "the log does not continue the backup" } else { &damage };
             let message = format!(
                 "{directory}: entry {next} is missing: {why}. Use --before-index {next}, or \
                  another node's archive. Nothing was changed"
@@ -286,9 +284,10 @@ impl Archived {
 
         damage.extend(self.archive.damage());
         damage.iter().for_each(|problem| line("damage", problem.clone()));
-        let (verdict, exit) = match damage.is_empty() {
-            true => ("sound: all checksums hold\n", Exit::Stopped),
-            false => ("damaged: see above\n", Exit::Folder),
+        let (verdict, exit) = if damage.is_empty() {
+            ("sound: all checksums hold\n", Exit::Stopped)
+        } else {
+            ("damaged: see above\n", Exit::Folder)
         };
         say(&(text + verdict));
         Ok(exit)

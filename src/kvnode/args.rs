@@ -391,7 +391,10 @@ pub(super) fn front_end_options(args: &Args) -> front_ends::Options {
 fn script_millis(text: &str) -> Result<u64, String> {
     let limit = millis(text)?;
     let max = Kv::MAX_SCRIPT_TIME_LIMIT.as_millis() as u64;
-    (limit <= max).then_some(limit).ok_or(format!("a script may run for at most {max} ms"))
+    if limit > max {
+        return Err(format!("a script may run for at most {max} ms"));
+    }
+    Ok(limit)
 }
 
 #[cfg(test)]

@@ -138,10 +138,7 @@ pub fn run(command: Command) -> Exit {
 
 fn run_inspect(path: &Path, selection: &Selection) -> Done {
     if is_one_backup(path)? {
-        return match selection.is_given() {
-            true => Err(has_no_log(path)),
-            false => inspect_backup(path),
-        };
+        return if selection.is_given() { Err(has_no_log(path)) } else { inspect_backup(path) };
     }
     match (Lineages::open(path), selection.is_given()) {
         (Some(lineages), true) => {

@@ -197,9 +197,10 @@ fn printed(command: &Command, matches: &ArgMatches) -> String {
 
         let values = matches.get_raw(id);
         let values = values.into_iter().flatten();
-        let values: Vec<String> = match takes_no_value(option) {
-            true => vec![matches.get_flag(id).to_string()],
-            false => values.map(|value| value.to_string_lossy().into_owned()).collect(),
+        let values: Vec<String> = if takes_no_value(option) {
+            vec![matches.get_flag(id).to_string()]
+        } else {
+            values.map(|value| value.to_string_lossy().into_owned()).collect()
         };
 
         // clap sees settings from a file or --dev as defaults, so compare with the built-in ones.

@@ -210,10 +210,7 @@ pub(super) fn describe_cut_in(log: &Log<'_>, index: Index, last: Index) -> Strin
         } else if at == index {
             text += &format!("first cut  {}\n", listed.summary());
         }
-        match at < index {
-            true => ControlFlow::Continue(()),
-            false => ControlFlow::Break(()),
-        }
+        if at < index { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
 
     match log {

@@ -199,15 +199,17 @@ impl<S: StateMachine> Handle<S> {
             let is_whole =
                 output.copy_to(|chunk| check_may_continue().and_then(|()| out.write_all(chunk)))?;
             check_may_continue()?;
-            is_whole.then_some(()).ok_or_else(|| {
-                io::Error::other(match has_yielded.load(Ordering::Relaxed) {
-                    true => {
-                        "the node needs its remaining memory. If this repeats, lower the quota or \
-                         use a faster directory"
-                    }
-                    false => "the state could not be encoded",
-                })
-            })
+            if is_whole {
+                return Ok(());
+            }
+
+            let why = if has_yielded.load(Ordering::Relaxed) {
+                "the node needs its remaining memory. If this repeats, lower the quota or \
+                 use a faster directory"
+            } else {
+                "the state could not be encoded"
+            };
+            Err(io::Error::other(why))
         };
 
         Ok(thread::scope(|scope| {

@@ -274,7 +274,8 @@ pub(crate) fn open_verified<T>(
 /// The name of the cluster that wrote a backup.
 #[cfg(feature = "cli")]
 pub(crate) fn cluster_of_backup(file: &Path) -> Result<String, StorageError> {
-    Ok(open(file)?.0.cluster)
+    let (owner, _) = open(file)?;
+    Ok(owner.cluster)
 }
 
 /// Makes a new data directory for one node of a new cluster, with the state of the snapshot in

@@ -176,7 +176,8 @@ pub fn inspect_with(
 /// # Errors
 /// As [`inspect`].
 pub fn identity_of(disk: Arc<dyn Disk>) -> Result<Identity, StorageError> {
-    Ok(identity::look(&Folder::new(disk))?.1)
+    let (_, identity) = identity::look(&Folder::new(disk))?;
+    Ok(identity)
 }
 
 /// The state that a restore or a recovery started a data directory with; `None` if it started
@@ -186,7 +187,8 @@ pub fn identity_of(disk: Arc<dyn Disk>) -> Result<Identity, StorageError> {
 /// As [`inspect`], also for the file `origin`.
 pub fn origin_of(disk: Arc<dyn Disk>) -> Result<Option<Origin>, StorageError> {
     let folder = Folder::new(disk);
-    origin::read(&folder, &identity::look(&folder)?.0)
+    let (owner, _) = identity::look(&folder)?;
+    origin::read(&folder, &owner)
 }
 
 /// Why a data directory is quarantined; `None` if it is not.

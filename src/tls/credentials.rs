@@ -228,11 +228,10 @@ impl Credentials {
     /// be given. Fails without a certificate.
     pub(crate) fn answer(&self, hello: &[u8], prefers_http2: bool) -> Result<Session, String> {
         let loaded = self.loaded.read().clone();
-        let config = match alpn::offers_http2(hello) {
-            true => {
-                loaded.alpn_servers.as_ref().map(|configs| &configs[usize::from(prefers_http2)])
-            }
-            false => loaded.server.as_ref(),
+        let config = if alpn::offers_http2(hello) {
+            loaded.alpn_servers.as_ref().map(|configs| &configs[usize::from(prefers_http2)])
+        } else {
+            loaded.server.as_ref()
         };
         let mut session = Session::answer(config.ok_or("this node has no certificate")?.clone())?;
         session.uses_common_name = self.uses_common_names.load(Ordering::Relaxed);

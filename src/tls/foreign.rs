@@ -85,8 +85,11 @@ fn certified_key(
         (Some(certified), Some(actual)) => certified.public_key[..] == actual[..],
         _ => true,
     };
-    let why = "the private key does not belong to the certificate";
-    matches.then_some(own).ok_or_else(|| unusable(chain, &why))
+    if !matches {
+        let why = "the private key does not belong to the certificate";
+        return Err(unusable(chain, &why));
+    }
+    Ok(own)
 }
 
 fn advise(error: &Error) -> String {
@@ -172,7 +175,8 @@ impl Verifier {
         let key = bits.strip_prefix(b"\0")?;
 
         let mut schemes = self.algorithms.mapping.iter();
-        let mut candidates = schemes.find(|mapping| mapping.0 == signed.scheme)?.1.iter();
+        let (_, algorithms) = schemes.find(|(scheme, _)| *scheme == signed.scheme)?;
+        let mut candidates = algorithms.iter();
         let algorithm =
             candidates.find(|algorithm| algorithm.public_key_alg_id()[..] == kind[..])?;
         algorithm.verify_signature(key, message, signed.signature()).ok()

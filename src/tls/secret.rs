@@ -28,8 +28,11 @@ pub(super) const NAME: &str = "raftkv-node";
 /// Domain separation: another purpose or derivation needs another string.
 const PURPOSE: &str = "raftkv: authority of the cluster ";
 
-/// Argon2 memory in KiB, and passes: about 0.2 s. Changing them changes the CA.
-const COST: (u32, u32) = (64 << 10, 3);
+/// The memory that Argon2 fills. Changing it changes the CA.
+const ARGON2_MEMORY_KIB: u32 = 64 << 10;
+
+/// The passes over that memory, which take about 0.2 s in all. Changing them changes the CA.
+const ARGON2_PASSES: u32 = 3;
 
 /// The shortest secret, in characters.
 const SHORTEST: usize = 24;
@@ -66,9 +69,12 @@ impl ClusterSecret {
 
         // In 0.2.0 a byte-order mark is part of the secret. So a node presents the form that its
         // file has, and trusts both.
-        let other_forms = secrets.iter().map(|secret| match secret.starts_with(BOM) {
-            true => unmarked(secret).to_string(),
-            false => format!("{BOM}{secret}"),
+        let other_forms = secrets.iter().map(|secret| {
+            if secret.starts_with(BOM) {
+                unmarked(secret).to_string()
+            } else {
+                format!("{BOM}{secret}")
+            }
         });
         let forms = secrets.iter().map(|secret| secret.to_string()).chain(other_forms);
         let authorities = forms.map(|secret| self.authority(&secret));
@@ -90,9 +96,8 @@ impl ClusterSecret {
     /// The authority that all nodes make from this secret.
     fn authority(&self, secret: &str) -> Result<Authority, String> {
         let salt = format!("{PURPOSE}{}", self.cluster);
-        let (memory, rounds) = COST;
         let mut seed = [0; 32];
-        let params = Params::new(memory, rounds, 1, Some(seed.len()));
+        let params = Params::new(ARGON2_MEMORY_KIB, ARGON2_PASSES, 1, Some(seed.len()));
         let made = params.and_then(|params| {
             let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
             argon2.hash_password_into(secret.as_bytes(), salt.as_bytes(), &mut seed)

@@ -164,9 +164,10 @@ impl Trust {
 
         while valid + 1 < expired {
             let middle = valid + (expired - valid) / 2;
-            match self.has_expired(middle) {
-                false => valid = middle,
-                true => expired = middle,
+            if self.has_expired(middle) {
+                expired = middle;
+            } else {
+                valid = middle;
             }
         }
         Some(expired)

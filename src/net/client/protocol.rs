@@ -67,7 +67,8 @@ impl Protocol for ClientProtocol {
             let Some(request) = self.next(input)? else {
                 return Ok(read_if_admitted(input, &turn.local.native_admission, turn.token));
             };
-            self.client.knows(Routing::decode(request.known).1);
+            let (_, members_index) = Routing::decode(request.known);
+            self.client.knows(members_index);
 
             // A watch may wait for minutes, and needs no more memory meanwhile.
             let permit = input.take_permit();

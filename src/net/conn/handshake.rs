@@ -179,9 +179,10 @@ fn tunnel(input: &mut ReadBuffer, turn: &Turn<'_>) -> Result<Next, Close> {
     let member = String::from_utf8_lossy(member).into_owned();
     input.consume(TUNNEL.len() + len);
     let own = turn.local.announced.address();
-    Ok(match member == *own.as_ref().unwrap_or(&turn.local.address) {
-        true => Next::Become(Box::new(Handshake::default())),
-        false => Next::Tunnel(member),
+    Ok(if member == *own.as_ref().unwrap_or(&turn.local.address) {
+        Next::Become(Box::new(Handshake::default()))
+    } else {
+        Next::Tunnel(member)
     })
 }
 

@@ -48,10 +48,7 @@ impl EventLoop {
         // outpaced the handshakes, every new connection would be evicted before it is served.
         let take = match room {
             0 if self.evictable(port).is_some() => {
-                Take::AtMost(match self.has_waiting_handshakes {
-                    true => 1,
-                    false => EVICTIONS_PER_ROUND,
-                })
+                Take::AtMost(if self.has_waiting_handshakes { 1 } else { EVICTIONS_PER_ROUND })
             }
             0 => Take::Refuse,
             room => Take::AtMost(room),

@@ -67,7 +67,8 @@ impl<S: StateMachine> ApplyState<S> {
 
     pub fn installing(&self) -> Option<SnapshotMeta> {
         let machine = self.machine.lock();
-        machine.taken.as_ref()?.0.install.clone()
+        let (batch, _) = machine.taken.as_ref()?;
+        batch.install.clone()
     }
 
     pub fn executed(&self) -> EntryId {
@@ -190,9 +191,10 @@ impl<S: StateMachine> Machine<S> {
             }
 
             let mut apply = || self.applier.apply_entry(&mut self.state, &entry);
-            let result = match S::QUICK && !is_slow {
-                true => shared.execution.command_stall.track(apply),
-                false => apply(),
+            let result = if S::QUICK && !is_slow {
+                shared.execution.command_stall.track(apply)
+            } else {
+                apply()
             };
             if has_early_replies {
                 early::end(shared, entries.as_mut_slice());

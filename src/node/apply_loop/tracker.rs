@@ -25,8 +25,11 @@ use crate::storage::{ApplyMark, ApplyMarker};
 const MARKED_TAIL: u64 = 1 << 16;
 
 /// A follower can apply an entry, and die, before it has written it. So marking continues beyond
-/// the log that was found, for at most this many entries and this long.
-const MARKED_BEYOND: (u64, Duration) = (4096, Duration::from_secs(5));
+/// the log that was found, for at most this many entries.
+const MARKED_BEYOND_ENTRIES: u64 = 4096;
+
+/// Marking continues beyond the log that was found for at most this long.
+const MARKED_BEYOND_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Tracker {
@@ -86,9 +89,10 @@ impl File {
 
         if let Some(replay) = self.replay.as_mut().filter(|replay| done >= replay.last) {
             mark.is_replaying = false;
-            let (entries, time) = MARKED_BEYOND;
             let since = *replay.ended.get_or_insert_with(sync::now);
-            if done - replay.last > entries || sync::now() - since > time {
+            if done - replay.last > MARKED_BEYOND_ENTRIES
+                || sync::now() - since > MARKED_BEYOND_TIME
+            {
                 self.replay = None;
             }
         }

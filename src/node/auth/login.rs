@@ -303,10 +303,7 @@ impl Authenticator {
             Record::failed_login_as(&login.user, is_secret, "no such user")
         };
 
-        let method = match login.password.is_empty() {
-            true => "certificate",
-            false => "password",
-        };
+        let method = if login.password.is_empty() { "certificate" } else { "password" };
         let record = record.client(client.address(), client.protocol());
         match attempt.confirmed {
             Ok(()) => record.with("method", method),

@@ -27,7 +27,7 @@ impl Offsets {
     /// The last offset for whose start `is_reached` returns true.
     fn find(&self, is_reached: impl Fn(Index, u64) -> bool) -> u64 {
         let reached = self.0.partition_point(|(index, offset)| is_reached(*index, *offset));
-        self.0.get(reached.saturating_sub(1)).map_or(0, |change| change.1)
+        self.0.get(reached.saturating_sub(1)).map_or(0, |(_, offset)| *offset)
     }
 
     /// The revision at `index`. It is exact if the state was published at that index, which is true

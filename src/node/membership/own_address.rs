@@ -156,10 +156,8 @@ impl AddressSetting {
         if self.is_saved || self.is_pending {
             return;
         }
-        let name = match self.is_listen_only {
-            true => address_setting::LISTEN,
-            false => address_setting::NAME,
-        };
+        let name =
+            if self.is_listen_only { address_setting::LISTEN } else { address_setting::NAME };
         if let Err(error) = address_setting::write(self.disk.clone(), name, &self.address) {
             log::warn!("cannot save this node's address setting: {error}");
         }

@@ -74,10 +74,7 @@ pub(super) struct Defragmentation {
 impl Defragmentation {
     /// `has_copy`: a snapshot shares the state, so nothing can move, and its memory is no waste.
     pub fn note(&mut self, usage: Usage, has_copy: bool, now_ms: u64) {
-        let effort = match usage.is_short() {
-            true => Effort::High,
-            false => Effort::Low,
-        };
+        let effort = if usage.is_short() { Effort::High } else { Effort::Low };
         if !usage.is_high() {
             self.attempts = 0;
         }

@@ -279,10 +279,8 @@ impl<W> Replica<W> {
         let mut last = self.evaluations.base;
         let mut unlogged = results.len();
         // If commands have commuted with the round, only its first result is still valid.
-        let (time_ms, valid) = match last == round.last {
-            true => (Some(round.time_ms), results.len()),
-            false => (None, 1),
-        };
+        let (time_ms, valid) =
+            if last == round.last { (Some(round.time_ms), results.len()) } else { (None, 1) };
 
         for ((number, request), verdict) in round.commands.iter().zip(results).take(valid) {
             // Each result assumes that all before it, and nothing else, has entered the log.
@@ -358,10 +356,12 @@ impl<W> Replica<W> {
         let leads = self.raft.role() == RoleName::Leader && !self.stopped;
         self.evaluations.reserved_until.take_if(|until| !leads || *until <= now);
 
-        let end = match leads {
-            true => End::Busy,
-            false if self.stopped => End::Unknown(Doubt::ShuttingDown),
-            false => self.not_leader(),
+        let end = if leads {
+            End::Busy
+        } else if self.stopped {
+            End::Unknown(Doubt::ShuttingDown)
+        } else {
+            self.not_leader()
         };
 
         let now_ms = self.elapsed_ms();

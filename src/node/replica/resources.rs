@@ -77,6 +77,7 @@ impl Report {
             _ => Space::NoMemory,
         };
         let memory_mib = level >> Self::MEMORY_AT;
+        // The numbers are the discriminants of `Headroom`, which `pack` writes.
         let headroom = match level >> Self::HEADROOM_AT & 3 {
             1 => Headroom::Short,
             2 => Headroom::Ample,

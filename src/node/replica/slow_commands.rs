@@ -88,9 +88,10 @@ impl SlowCommands {
         while let Some((_, user)) = self.unapplied.pop_front_if(|(index, _)| *index <= applied) {
             let window = self.windows.entry(user).or_default();
             window.used -= 1;
-            window.extra = match was_slow {
-                true => 0,
-                false => MAX_EXTRA.min(window.extra + usize::from(window.is_too_small)),
+            window.extra = if was_slow {
+                0
+            } else {
+                MAX_EXTRA.min(window.extra + usize::from(window.is_too_small))
             };
             window.is_too_small &= window.used > 0;
         }

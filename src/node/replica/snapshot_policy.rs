@@ -11,11 +11,15 @@ const LATE: u64 = 16;
 
 /// A rough cost of loading a snapshot, for each byte of the state.
 const LOAD_NS_PER_BYTE: u64 = 4;
-/// Under load, a snapshot is due once a replay would take this long, and this multiple of loading
-/// the snapshot. Earlier ones would shorten the log that point-in-time recovery reads.
-const BUSY_REPLAY: (Duration, u32) = (Duration::from_secs(10), 8);
-/// The same once writes pause, when a snapshot slows nobody.
-const IDLE_REPLAY: (Duration, u32) = (Duration::from_secs(1), 1);
+/// Under load, a snapshot is due once a replay would take this long. Earlier snapshots would
+/// shorten the log that point-in-time recovery reads.
+const BUSY_REPLAY_TIME: Duration = Duration::from_secs(10);
+/// The replay must also take this many times as long as loading the snapshot.
+const BUSY_REPLAY_MULTIPLE: u32 = 8;
+/// Replaces [`BUSY_REPLAY_TIME`] once writes pause, when a snapshot slows nobody.
+const IDLE_REPLAY_TIME: Duration = Duration::from_secs(1);
+/// Replaces [`BUSY_REPLAY_MULTIPLE`] once writes pause.
+const IDLE_REPLAY_MULTIPLE: u32 = 1;
 /// Writes pause if applying them takes less than a thousandth of this time.
 const PAUSE_MS: u64 = 30_000;
 
@@ -129,13 +133,14 @@ impl SnapshotPolicy {
 
     /// Whether a restart would take much longer from the log than from a new snapshot.
     fn is_replay_slow(&self) -> bool {
-        let (least, multiple) = match self.is_idle {
-            true => IDLE_REPLAY,
-            false => BUSY_REPLAY,
+        let (min_time, multiple) = if self.is_idle {
+            (IDLE_REPLAY_TIME, IDLE_REPLAY_MULTIPLE)
+        } else {
+            (BUSY_REPLAY_TIME, BUSY_REPLAY_MULTIPLE)
         };
         let load = Duration::from_nanos(self.bound.saturating_mul(LOAD_NS_PER_BYTE));
         // Without a reported size, the snapshot could take longer to load than the log.
-        self.bound > 0 && self.replay >= least.max(load.saturating_mul(multiple))
+        self.bound > 0 && self.replay >= min_time.max(load.saturating_mul(multiple))
     }
 
     /// `bound` ignores compression, so the size of the `newest` snapshot and the changes since then

@@ -115,7 +115,8 @@ impl<S: StateMachine> Intake<S> {
             Err(_) => return self.shared.fail_requests(vec![(waiter, End::Busy)]),
         };
         let ticks = self.shared.timeout_ticks(timeout);
-        self.inputs.push(Input::Query(Routing::decode(known).0, query, ticks, waiter));
+        let (routing, _) = Routing::decode(known);
+        self.inputs.push(Input::Query(routing, query, ticks, waiter));
     }
 
     /// Feeds the inputs to the replica, sends messages and applies newly committed entries.

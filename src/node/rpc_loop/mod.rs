@@ -194,7 +194,8 @@ impl<S: StateMachine> Service for NodeService<S> {
                 self.intake.submit(command, timeout, waiter);
             }
             Ask::Query(query) => {
-                let reply = match Routing::decode(request.known).0 {
+                let (routing, _) = Routing::decode(request.known);
+                let reply = match routing {
                     Routing::AwaitLeader(_) => reply,
                     _ => reply.counted(Kind::Read, self.now()),
                 };

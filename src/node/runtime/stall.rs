@@ -34,8 +34,14 @@ impl Stall {
     /// running call would keep suspending the election timer.
     pub fn step(&self, tick: Duration) -> bool {
         let increment_if_running = |steps| (steps > 0).then_some(steps + 1);
-        let steps = self.steps.fetch_update(Relaxed, Relaxed, increment_if_running);
-        steps.is_ok_and(|seen| seen > 1 && u128::from(seen) * tick.as_nanos() <= LONGEST.as_nanos())
+        let Ok(steps) = self.steps.fetch_update(Relaxed, Relaxed, increment_if_running) else {
+            return false;
+        };
+
+        // `steps` is the count before the increment, so 1 means that the call began in this tick.
+        let has_outlasted_tick = steps > 1;
+        let is_within_limit = u128::from(steps) * tick.as_nanos() <= LONGEST.as_nanos();
+        has_outlasted_tick && is_within_limit
     }
 }
 

@@ -58,10 +58,7 @@ impl<F: Fn() -> bool> Write for Input<F> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        match self.chunk.is_empty() {
-            true => Ok(()),
-            false => self.send(),
-        }
+        if self.chunk.is_empty() { Ok(()) } else { self.send() }
     }
 }
 

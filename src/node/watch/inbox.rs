@@ -84,7 +84,8 @@ impl<R> Inbox<R> {
     pub(super) fn take_reader(&self, applied: Index) -> Option<OnEvents> {
         let mut readers = self.readers.lock();
         let position = readers.iter().position(|(index, ..)| *index <= applied)?;
-        Some(readers.swap_remove(position).1)
+        let (_, on_events, ..) = readers.swap_remove(position);
+        Some(on_events)
     }
 
     pub(super) fn has_readers(&self) -> bool {

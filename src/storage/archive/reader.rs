@@ -38,7 +38,8 @@ impl Base {
     }
 
     pub fn read(&self) -> Result<SnapshotReader, StorageError> {
-        Ok(backup::open(&self.path)?.1)
+        let (_, reader) = backup::open(&self.path)?;
+        Ok(reader)
     }
 
     pub fn verify(&self) -> Result<(), StorageError> {
@@ -201,7 +202,8 @@ impl Archive {
         read.map_err(|error| error.to_string())?;
 
         let mut valid = first - 1;
-        for frame in frames(&bytes, first).0 {
+        let (valid_frames, _) = frames(&bytes, first);
+        for frame in valid_frames {
             if frame.span.end() >= next && valid < last {
                 let Some(entries) = frame.entries() else {
                     break;

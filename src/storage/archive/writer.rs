@@ -35,7 +35,8 @@ impl ArchiveWriter {
                 file.sync()?;
                 file.forget(0, file.len()?);
                 file.read_all(&mut bytes)?;
-                match frames(&bytes, first).0.last() {
+                let (valid_frames, _) = frames(&bytes, first);
+                match valid_frames.last() {
                     Some(frame) => {
                         folder.rename(&name, &file_name(first, Some(*frame.span.end())))?
                     }
@@ -91,8 +92,8 @@ impl ArchiveWriter {
         file.read_all(&mut bytes)?;
         file.forget(0, bytes.len() as u64);
 
-        let frame = frames(&bytes, *span.start()).0.pop();
-        let last = frame.and_then(|frame| frame.entries()?.pop());
+        let (mut valid_frames, _) = frames(&bytes, *span.start());
+        let last = valid_frames.pop().and_then(|frame| frame.entries()?.pop());
         Ok(last.filter(|entry| entry.id.index >= *span.end()))
     }
 

@@ -127,7 +127,7 @@ impl OldEntries {
 
         self.read(&read).or_else(|error| {
             // If `from` has been compacted away, retry from the first entry of the oldest segment.
-            let oldest = self.open(self.files.next(0).ok_or(GONE)?)?.1;
+            let (_, oldest) = self.open(self.files.next(0).ok_or(GONE)?)?;
             if oldest.previous.index < read.from {
                 return Err(error);
             }
@@ -141,7 +141,8 @@ impl OldEntries {
         let next = |number: &u64| self.files.next(number + 1);
         let numbers: Vec<u64> = std::iter::successors(self.files.next(0), next).collect();
         for segment in numbers.into_iter().rev() {
-            if self.open(segment)?.1.previous.index < index {
+            let (_, header) = self.open(segment)?;
+            if header.previous.index < index {
                 return Ok(Cursor {
                     next: index,
                     decoded: VecDeque::new(),
@@ -204,6 +205,9 @@ impl OldEntries {
             cursor.offset += header.record_len() as u64;
             rest = &rest[header.record_len()..];
         }
-        (cursor.offset > offset).then_some(()).ok_or_else(invalid)
+        if cursor.offset <= offset {
+            return Err(invalid());
+        }
+        Ok(())
     }
 }

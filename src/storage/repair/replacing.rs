@@ -226,7 +226,7 @@ impl Place {
 
     /// Takes the last step, if a crash came before it. Returns whether it did.
     pub(super) fn finish(&self, purpose: Purpose) -> Result<bool, StorageError> {
-        let complete = self.names(purpose).1;
+        let (_, complete) = self.names(purpose);
         if self.has(&self.name)? || !self.has(&complete)? {
             return Ok(false);
         }
@@ -292,7 +292,7 @@ impl Place {
             log::info!("{} was set aside, and replaced by a new directory", folder.display());
         }
 
-        let recovered = self.names(Purpose::Recovering).1;
+        let (_, recovered) = self.names(Purpose::Recovering);
         if self.has(&self.name)? || !self.has(&recovered)? {
             return Ok(());
         }
@@ -316,7 +316,7 @@ pub fn interrupted_recovery(folder: &Path) -> Result<Option<PathBuf>, StorageErr
     let Ok(place) = Place::named(&linked(folder)) else {
         return Ok(None);
     };
-    let complete = place.names(Purpose::Recovering).1;
+    let (_, complete) = place.names(Purpose::Recovering);
     let is_left = !place.has(&place.name)? && place.has(&complete)?;
     Ok(is_left.then(|| place.parent.path().join(complete)))
 }

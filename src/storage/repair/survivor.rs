@@ -243,7 +243,8 @@ impl Survivor {
 
         let candidates = survivors.iter().enumerate().rev();
         let best = candidates.max_by_key(|(_, survivor)| (survivor.last.term, survivor.last.index));
-        Ok(best.expect("there is a survivor").0)
+        let (position, _) = best.expect("there is a survivor");
+        Ok(position)
     }
 
     /// What shows that the two are of different clusters.

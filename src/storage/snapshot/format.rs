@@ -212,7 +212,8 @@ impl SnapshotHeader {
 
     /// Reads the header of a snapshot's file. The snapshot may belong to any cluster.
     pub(super) fn read(file: &NamedFile) -> Result<Self, StorageError> {
-        Ok(read_block(file, HEADER_MAGIC, 0, "header")?.0)
+        let (header, _) = read_block(file, HEADER_MAGIC, 0, "header")?;
+        Ok(header)
     }
 
     /// Why the snapshot does not belong to this cluster and state machine; `None` if it does.
@@ -265,9 +266,10 @@ impl Footer {
     /// footer unchanged, because a new checksum would hide the damage.
     pub(super) fn for_client(bytes: Bytes) -> Bytes {
         let is_valid = block::unseal::<Self>(FOOTER_MAGIC, &bytes).is_ok();
-        match is_valid && block::format_of(&bytes) == EXTENDED {
-            true => block::with_format(bytes.into(), EXTENDED - 1).into(),
-            false => bytes,
+        if is_valid && block::format_of(&bytes) == EXTENDED {
+            block::with_format(bytes.into(), EXTENDED - 1).into()
+        } else {
+            bytes
         }
     }
 
