@@ -111,9 +111,10 @@ impl Caller {
             Err(status) => return then(self, Err(status), &mut Replies::new()),
         };
 
-        let (outgoing, read) = match writes {
-            true => (Outgoing::Etcd(body), None),
-            false => (Outgoing::Query(request::query(&body)), Some(body)),
+        let (outgoing, read) = if writes {
+            (Outgoing::Etcd(body), None)
+        } else {
+            (Outgoing::Query(request::query(&body)), Some(body))
         };
         let server = self.server.clone();
         let principal = self.principal;

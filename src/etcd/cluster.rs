@@ -29,9 +29,10 @@ pub(super) fn look(caller: &Caller) -> (client::Status, Option<pb::ResponseHeade
 pub(super) fn look_publicly(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
     let (node, header) = look(caller);
     let context = &caller.server.context;
-    match caller.principal == Principal::Nobody && context.turns_strangers_away() {
-        true => (node, Some(caller.server.headers.at(0))),
-        false => (node, header),
+    if caller.principal == Principal::Nobody && context.turns_strangers_away() {
+        (node, Some(caller.server.headers.at(0)))
+    } else {
+        (node, header)
     }
 }
 
@@ -189,9 +190,10 @@ pub(super) fn health(caller: Caller, message: Bytes) -> Started {
     if !service.is_empty() {
         return Err(status::other(Code::NotFound, "unknown service"));
     }
-    let status = match caller.server.has_leader() {
-        true => pb::ServingStatus::Serving as i32,
-        false => pb::ServingStatus::NotServing as i32,
+    let status = if caller.server.has_leader() {
+        pb::ServingStatus::Serving as i32
+    } else {
+        pb::ServingStatus::NotServing as i32
     };
     caller.respond(&pb::HealthCheckResponse { status });
     Ok(None)

@@ -120,10 +120,7 @@ impl http::Gateway for Gateway {
             self.next_sweep = now + SWEEP_INTERVAL;
             self.open.retain(|relay| relay.sweep());
         }
-        match self.open.is_empty() {
-            true => Duration::MAX,
-            false => self.next_sweep,
-        }
+        if self.open.is_empty() { Duration::MAX } else { self.next_sweep }
     }
 }
 

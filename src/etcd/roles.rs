@@ -134,10 +134,7 @@ fn list<M: Message>(
 
 /// The refusal of a name that the listing lacks.
 fn absent(listing: &RoleListing, why: &str) -> Status {
-    match listing.is_complete {
-        true => refused(why),
-        false => status::PERMISSION_DENIED,
-    }
+    if listing.is_complete { refused(why) } else { status::PERMISSION_DENIED }
 }
 
 /// The prefix whose keys are exactly those of the range.

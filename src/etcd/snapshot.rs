@@ -95,9 +95,10 @@ fn send(caller: &Caller, revision: Revision) -> Result<(), Status> {
         let padding = Bytes::from(padding(length));
         let is_end = bytes.is_empty();
         offset += bytes.len() as u64;
-        let (blob, remaining) = match is_end {
-            true => (padding, 0),
-            false => (bytes, length.saturating_sub(offset) + padding.len() as u64),
+        let (blob, remaining) = if is_end {
+            (padding, 0)
+        } else {
+            (bytes, length.saturating_sub(offset) + padding.len() as u64)
         };
         hash.update(&blob);
         send(blob, remaining);

@@ -102,9 +102,10 @@ impl Connection {
                 Event::Open(id, head) => self.service.open(Call::new(self.link.clone(), id), head),
                 Event::Message(id, Message::Plain(message)) => self.service.message(id, message),
                 Event::Message(id, Message::Compressed(message)) => {
-                    let limit = match self.service.must_hurry() {
-                        true => MAX_UNAUTHENTICATED_BYTES,
-                        false => self.link.state.lock().session.limits().max_message,
+                    let limit = if self.service.must_hurry() {
+                        MAX_UNAUTHENTICATED_BYTES
+                    } else {
+                        self.link.state.lock().session.limits().max_message
                     };
                     self.compressed = Some((id, Box::new(Decompression::new(message, limit))));
                 }

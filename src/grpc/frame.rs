@@ -97,9 +97,10 @@ impl<'a> Frame<'a> {
 
     /// The payload of `DATA` or `HEADERS`, without padding and priority.
     pub fn content(&self) -> Result<&'a [u8], Violation> {
-        let (&padding, mut rest) = match self.has(flag::PADDED) {
-            true => self.payload.split_first().ok_or(WRONG_SIZE)?,
-            false => (&0, self.payload),
+        let (&padding, mut rest) = if self.has(flag::PADDED) {
+            self.payload.split_first().ok_or(WRONG_SIZE)?
+        } else {
+            (&0, self.payload)
         };
         if self.kind == kind::HEADERS && self.has(flag::PRIORITY) {
             rest = rest.get(5..).ok_or(WRONG_SIZE)?;

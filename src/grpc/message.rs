@@ -10,6 +10,10 @@ use super::status::{Code, Status};
 
 const PREFIX: usize = 5;
 
+/// The values of the flag byte.
+const PLAIN: u8 = 0;
+const COMPRESSED: u8 = 1;
+
 /// The only compression that is accepted.
 pub const GZIP: &str = "gzip";
 
@@ -45,12 +49,12 @@ impl Inbox {
         let [flag, len @ ..] = self.prefix;
         let len = u32::from_be_bytes(len) as usize;
         match flag {
-            1 if !accepts_gzip => {
+            COMPRESSED if !accepts_gzip => {
                 let why = "the only supported compression is gzip";
                 return Err(Status::new(Code::Unimplemented, why));
             }
-            0 | 1 if len <= limits.max_message => {}
-            0 | 1 => return Err(limits.too_large.clone()),
+            PLAIN | COMPRESSED if len <= limits.max_message => {}
+            PLAIN | COMPRESSED => return Err(limits.too_large.clone()),
             _ => return Err(Status::new(Code::Internal, "a message has an invalid flag")),
         }
 
@@ -67,7 +71,7 @@ impl Inbox {
         }
 
         Ok(Some(match flag {
-            0 => Message::Plain(self.take_body()),
+            PLAIN => Message::Plain(self.take_body()),
             _ => Message::Compressed(self.take_body()),
         }))
     }
@@ -146,7 +150,7 @@ impl Outbox {
             let len = self.prefix_len() + head.len() + tail.len();
             let (from, to) = (self.sent, len.min(self.sent + count));
             let mut start = 0;
-            for piece in [&[0, a, b, c, d][..self.prefix_len()], head, tail] {
+            for piece in [&[PLAIN, a, b, c, d][..self.prefix_len()], head, tail] {
                 let within = |offset: usize| offset.saturating_sub(start).min(piece.len());
                 out.extend_from_slice(&piece[within(from)..within(to)]);
                 start += piece.len();

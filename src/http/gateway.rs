@@ -80,9 +80,10 @@ impl Responder {
     /// The first line decides the status.
     pub fn queue_line(&mut self, status: Status, json: &str) {
         self.begin_stream(status);
-        let (start, end) = match self.exchange.request.accepts_chunks {
-            true => (format!("{:x}\r\n", json.len() + 1), "\n\r\n"),
-            false => (String::new(), "\n"),
+        let (start, end) = if self.exchange.request.accepts_chunks {
+            (format!("{:x}\r\n", json.len() + 1), "\n\r\n")
+        } else {
+            (String::new(), "\n")
         };
         self.exchange.output.queue(&[&start, json, end].map(str::as_bytes), &mut self.replies);
     }

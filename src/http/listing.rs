@@ -15,8 +15,10 @@ use crate::client::{Error, Preview};
 use crate::kv::{Expiry, Outcome, Reply, Step, Versioned};
 use crate::users::prefix_end;
 
-/// The default and maximum page size.
-const PAGE: (u32, u32) = (100, 1000);
+/// The page size of a request without `limit`.
+const DEFAULT_LIMIT: u32 = 100;
+/// A larger `limit` is lowered to this page size.
+const MAX_LIMIT: u32 = 1000;
 
 /// A page ends early after this many reads, or once they have returned this many bytes of keys.
 const MAX_READS: usize = 32;
@@ -42,8 +44,8 @@ impl Listing {
     pub fn of(request: &Request, database: u8) -> Result<Self, String> {
         let prefix = parameter(request, "prefix").unwrap_or_default();
         let limit = match text_parameter(request, "limit").map(|text| text.parse()) {
-            None => PAGE.0,
-            Some(Ok(limit @ 1..)) => PAGE.1.min(limit),
+            None => DEFAULT_LIMIT,
+            Some(Ok(limit @ 1..)) => MAX_LIMIT.min(limit),
             Some(_) => return Err("limit must be a positive integer".into()),
         };
 

@@ -188,10 +188,7 @@ fn method(name: &str, path: &str) -> Result<Method, Response> {
             let why = format!(
                 "method {name} not allowed: use GET, or PUT, PATCH and DELETE for /keys/KEY\n"
             );
-            let allowed = match is_for_keys {
-                true => "GET, HEAD, PUT, PATCH, DELETE",
-                false => "GET, HEAD",
-            };
+            let allowed = if is_for_keys { "GET, HEAD, PUT, PATCH, DELETE" } else { "GET, HEAD" };
             Err(Response::text(Status::MethodNotAllowed, why).with("allow", allowed))
         }
     }

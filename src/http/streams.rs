@@ -106,9 +106,10 @@ impl Requests {
         let awaits_login = !self.is_authenticated() && self.worker.context().turns_strangers_away();
         let is_read = matches!(request.method, Method::Get | Method::Head);
         let request = Request { body, ..request };
-        match request.path.starts_with("/keys") && (is_read || awaits_login) {
-            true => self.waiting.push_back((call, request)),
-            false => self.serve(call, request),
+        if request.path.starts_with("/keys") && (is_read || awaits_login) {
+            self.waiting.push_back((call, request));
+        } else {
+            self.serve(call, request);
         }
     }
 

@@ -371,9 +371,10 @@ impl Router {
             self.start_local(task, read);
         }
         for group in groups {
-            match self.is_upgraded.load(Ordering::Relaxed) {
-                true => self.send(group.principal, group.needs, group.tasks),
-                false => self.probe(group),
+            if self.is_upgraded.load(Ordering::Relaxed) {
+                self.send(group.principal, group.needs, group.tasks);
+            } else {
+                self.probe(group);
             }
         }
         has_work

@@ -164,8 +164,9 @@ fn places(spec: &Spec) -> std::ops::Range<usize> {
     if spec.syntax.starts_with("key") || matches!(spec.keys, Keys::Counted(_)) {
         return 0..0;
     }
-    let start = ALL.partition_point(|subcommand| subcommand.parts().0 < spec.name);
-    let own = ALL[start..].iter().take_while(|subcommand| subcommand.parts().0 == spec.name);
+    let command_name = |subcommand: &Subcommand| subcommand.parts().0;
+    let start = ALL.partition_point(|subcommand| command_name(subcommand) < spec.name);
+    let own = ALL[start..].iter().take_while(|subcommand| command_name(subcommand) == spec.name);
     start..start + own.count()
 }
 
@@ -185,7 +186,8 @@ pub fn help(spec: &Spec) -> Value {
     let command = spec.name.to_ascii_uppercase();
     let mut lines = vec![format!("{command} <subcommand> [argument ...], with one of:")];
     for subcommand in of(spec) {
-        let name = subcommand.parts().1.to_ascii_uppercase();
+        let (_, name) = subcommand.parts();
+        let name = name.to_ascii_uppercase();
         lines.push(format!("{name} {}", subcommand.syntax).trim_end().into());
         lines.push(format!("    {}.", subcommand.summary));
     }

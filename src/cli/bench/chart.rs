@@ -8,7 +8,9 @@ use super::load::Kind;
 use super::measure::{Latencies, Measure};
 use super::report::Report;
 
-const SIZE: (u32, u32) = (960, 760);
+/// The size of the image, in pixels.
+const WIDTH: u32 = 960;
+const HEIGHT: u32 = 760;
 const FONT: &str = "sans-serif";
 
 /// Colours that people with red-green colour blindness can tell apart.
@@ -41,11 +43,11 @@ pub fn svg(report: &Report) -> Result<String, String> {
 }
 
 fn draw(report: &Report, text: &mut String) -> Drawn {
-    let root = SVGBackend::with_string(text, SIZE).into_drawing_area();
+    let root = SVGBackend::with_string(text, (WIDTH, HEIGHT)).into_drawing_area();
     root.fill(&WHITE)?;
     let title = title(report);
     let root = root.titled(&title, (FONT, 15))?;
-    let (above, below) = root.split_vertically(SIZE.1 / 2);
+    let (above, below) = root.split_vertically(HEIGHT / 2);
 
     over_time(&report.measure, &above)?;
     by_percentile(&report.measure, &below)?;

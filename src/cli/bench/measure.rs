@@ -160,7 +160,8 @@ impl Measure {
         };
         if self.errors.len() < MAX_ERRORS || self.errors.contains_key(name) {
             let entry = self.errors.entry(name.into());
-            entry.or_insert_with(|| (0, error.to_string())).0 += 1;
+            let (count, _) = entry.or_insert_with(|| (0, error.to_string()));
+            *count += 1;
         }
     }
 

@@ -130,10 +130,7 @@ impl Usage {
         let limits = status.for_database(number);
         let limits = Self::of_status(&limits)?;
         // A node lists no database while all keys are in the first.
-        let unlisted = match number == 0 && limits.databases.is_empty() {
-            true => limits.used,
-            false => 0,
-        };
+        let unlisted = if number == 0 && limits.databases.is_empty() { limits.used } else { 0 };
         Some(Self {
             database: Some(number),
             used: own.map_or(unlisted, |usage| usage.used),

@@ -265,10 +265,7 @@ impl Footprint {
 
 /// What a TTL counts against the quota. `MEMORY USAGE` leaves it out.
 fn ttl_bytes(key: &Key, has_ttl: bool) -> u64 {
-    match has_ttl {
-        true => key.name.len() as u64 + DEADLINE_OVERHEAD,
-        false => 0,
-    }
+    if has_ttl { key.name.len() as u64 + DEADLINE_OVERHEAD } else { 0 }
 }
 
 /// Compares the keys of a load with those in the cluster, in batches. Writes nothing.

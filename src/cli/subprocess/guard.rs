@@ -101,8 +101,11 @@ fn listen() -> io::Result<Receiver<Event>> {
         for signal in signals.forever().filter_map(Signal::from_named_raw) {
             if signal == Signal::CHILD {
                 let _ = children.send(Event::ChildChanged);
-            } else if let Some(kvcli) = kvcli.filter(|_| process::getppid() == kvcli) {
-                // A program that signals its parent means kvcli.
+            } else if let Some(kvcli) = kvcli
+                && process::getppid() == Some(kvcli)
+            {
+                // A program that signals its parent means kvcli. If the guard has another parent
+                // by now, kvcli is dead, and its id may belong to another process.
                 let _ = process::kill_process(kvcli, signal);
             }
         }

@@ -220,10 +220,7 @@ impl Call {
 
     /// The [`known`](crate::wire::client::Request::known) field for the latest attempt.
     pub fn known(&self, routes: &Routes) -> Index {
-        match self.is_anywhere() {
-            true => Routing::AnyNode.encode(routes.known()),
-            false => routes.known(),
-        }
+        if self.is_anywhere() { Routing::AnyNode.encode(routes.known()) } else { routes.known() }
     }
 
     fn is_anywhere(&self) -> bool {

@@ -671,9 +671,10 @@ impl<T> Dispatcher<T> {
         let client = request.client;
         match &request.work {
             Work::Open(_) => {
-                self.clients[client].open_timeout = match request.call.is_backing_off() {
-                    true => request.call.attempt_timeout().min(self.timeout / 2),
-                    false => Duration::ZERO,
+                self.clients[client].open_timeout = if request.call.is_backing_off() {
+                    request.call.attempt_timeout().min(self.timeout / 2)
+                } else {
+                    Duration::ZERO
                 };
                 self.opened(now, client, &result);
             }

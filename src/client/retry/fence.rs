@@ -28,7 +28,8 @@ impl Fence {
 
     /// [`KNOWN`](Self::KNOWN), with the routing of an attempt's `known` field.
     pub(crate) fn known(field: Index) -> Index {
-        Routing::decode(field).0.encode(Self::KNOWN)
+        let (routing, _) = Routing::decode(field);
+        routing.encode(Self::KNOWN)
     }
 
     pub fn has_lineage(&self) -> bool {

@@ -140,7 +140,8 @@ impl Connection {
             return Ok(answer.into());
         }
 
-        let is_probe = matches!(Routing::decode(known).0, Routing::AwaitLeader(_));
+        let (routing, _) = Routing::decode(known);
+        let is_probe = matches!(routing, Routing::AwaitLeader(_));
         let id = self.register(is_large(ask), is_probe).map_err(CallError::NotSent)?;
         let bytes = request(self.speaks, id, ask, known, deadline.at);
 

@@ -189,10 +189,7 @@ impl Route {
 
     /// Converts a response into a body, or into a line of a stream.
     pub fn response(&self, message: Bytes) -> Result<String, String> {
-        let (start, end) = match self.streams() {
-            true => (r#"{"result":"#, "}"),
-            false => ("", ""),
-        };
+        let (start, end) = if self.streams() { (r#"{"result":"#, "}") } else { ("", "") };
         let mut json = String::with_capacity(256 + message.len() / 2 * 3);
         json.push_str(start);
         (self.to_json)(message, &mut json)?;

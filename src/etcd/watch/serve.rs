@@ -8,9 +8,14 @@ use crate::kv::Events;
 use crate::kv::etcd::request::Keys;
 use crate::users::{Principal, Right, Users};
 
-/// The most watches, and the most bytes of their keys.
-const STREAM_LIMITS: (usize, usize) = (1 << 16, 16 << 20);
-const NODE_LIMITS: (usize, usize) = (1 << 18, 64 << 20);
+/// The most watches of one stream.
+const MAX_STREAM_WATCHES: usize = 1 << 16;
+/// The most bytes of the keys that one stream watches.
+const MAX_STREAM_KEY_BYTES: usize = 16 << 20;
+/// The most watches of all streams of a node.
+const MAX_NODE_WATCHES: usize = 1 << 18;
+/// The most bytes of the keys that all streams of a node watch.
+const MAX_NODE_KEY_BYTES: usize = 64 << 20;
 /// The most requests of a stream that are answered in one turn.
 const REQUESTS_PER_TURN: usize = 256;
 
@@ -137,9 +142,6 @@ impl Engine {
         events.first_watchable().ok_or(NOT_UPGRADED)?;
         allow(events.users(), stream, keys)?;
 
-        let exceeds = |watches: usize, bytes: usize, limits: (usize, usize)| {
-            watches >= limits.0 || bytes + key_bytes(keys) > limits.1
-        };
         if create.start < 0 {
             Err(COMPACTED)
         } else if !keys.contains(&keys.key) {
@@ -147,9 +149,13 @@ impl Engine {
         } else if *watch_id == NO_WATCH || (*watch_id != 0 && stream.watches.contains_key(watch_id))
         {
             Err(DUPLICATE)
-        } else if exceeds(stream.watches.len(), stream.key_bytes, STREAM_LIMITS) {
+        } else if stream.watches.len() >= MAX_STREAM_WATCHES
+            || stream.key_bytes + key_bytes(keys) > MAX_STREAM_KEY_BYTES
+        {
             Err(STREAM_FULL)
-        } else if exceeds(self.watches.len(), self.key_bytes, NODE_LIMITS) {
+        } else if self.watches.len() >= MAX_NODE_WATCHES
+            || self.key_bytes + key_bytes(keys) > MAX_NODE_KEY_BYTES
+        {
             Err(NODE_FULL)
         } else {
             Ok(())

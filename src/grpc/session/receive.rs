@@ -65,8 +65,10 @@ impl Session {
             (_, kind::CONTINUATION | kind::PUSH_PROMISE) => false,
             _ => true,
         };
-        let violation = Violation(Reason::Protocol, "a frame is out of place");
-        is_allowed.then_some(()).ok_or(violation)
+        if !is_allowed {
+            return Err(Violation(Reason::Protocol, "a frame is out of place"));
+        }
+        Ok(())
     }
 
     /// Counts the work of this many frames.

@@ -75,9 +75,10 @@ impl Session {
         }
         self.last_stream = id;
 
-        let head = match size > limit {
-            true => Err(Rejection::Http("431", "the headers are too large")),
-            false => builder.finish(self.limits.max_http_body.is_some()),
+        let head = if size > limit {
+            Err(Rejection::Http("431", "the headers are too large"))
+        } else {
+            builder.finish(self.limits.max_http_body.is_some())
         };
         match head {
             Ok(_) if self.streams.len() >= self.concurrency.limit() => {

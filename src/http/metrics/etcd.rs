@@ -87,9 +87,10 @@ impl Page {
         let name = "etcd_debugging_mvcc_keys_total";
         self.head(name, "untyped", "Keys in database 0.");
         // The databases are listed only if one other than database 0 is in use.
-        let keys = match status.databases().is_empty() {
-            true => status.gauge(gauge::KEYS),
-            false => status.database(0).map(|database| database.keys),
+        let keys = if status.databases().is_empty() {
+            status.gauge(gauge::KEYS)
+        } else {
+            status.database(0).map(|database| database.keys)
         };
         self.line(&format_args!("{name} {}", keys.unwrap_or(0)));
 

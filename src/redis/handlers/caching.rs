@@ -142,11 +142,17 @@ pub fn limit_keys(server: &Server, limit: i64) {
     shrink_if_needed(&server.tracked_keys, &*server.notifier);
 }
 
-/// How many clients of this node track keys, and the sum of their prefixes.
-pub fn totals(server: &Server) -> (usize, usize) {
+/// Sums over the clients of this node that track keys.
+pub struct Totals {
+    pub clients: usize,
+    pub prefixes: usize,
+}
+
+pub fn totals(server: &Server) -> Totals {
     let tracking = |client: Arc<ClientInfo>| client.attrs.lock().tracking.clone();
     let all: Vec<_> = server.clients().into_iter().filter_map(tracking).collect();
-    (all.len(), all.iter().map(|tracking| tracking.prefix_count()).sum())
+    let prefixes = all.iter().map(|tracking| tracking.prefix_count()).sum();
+    Totals { clients: all.len(), prefixes }
 }
 
 /// `CLIENT GETREDIR`

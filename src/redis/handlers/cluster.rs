@@ -130,10 +130,8 @@ fn nodes(status: &Status, down: &[NodeId]) -> String {
             0 => ("master", "-", " 0-16383"),
             _ => ("slave", &*leader, ""),
         };
-        let (fail, link) = match down.contains(&id) {
-            true => (",fail", "disconnected"),
-            false => ("", "connected"),
-        };
+        let (fail, link) =
+            if down.contains(&id) { (",fail", "disconnected") } else { ("", "connected") };
 
         let flags = format!("{own}{role}{fail}");
         let term = status.term;
@@ -255,9 +253,10 @@ fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Va
             Listing::Replicas => ("slave", address),
             Listing::Sentinels => ("sentinel", node_name(id)),
         };
-        let (flags, link) = match down.contains(&id) {
-            true => (format!("s_down,{role},disconnected"), "err"),
-            false => (role.to_string(), "ok"),
+        let (flags, link) = if down.contains(&id) {
+            (format!("s_down,{role},disconnected"), "err")
+        } else {
+            (role.to_string(), "ok")
         };
         let master = master.iter().flat_map(|(host, port)| {
             [("master-host", Value::text(host)), ("master-port", Value::text(port.to_string()))]

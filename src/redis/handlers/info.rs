@@ -114,7 +114,7 @@ fn clients(server: &Server, status: &Status) -> String {
         ("total_blocking_keys_on_nokey", &server.notifier.blocking_keys.count_of_groups()),
         ("watching_clients", &watched.len()),
         ("total_watched_keys", &watched.iter().sum::<usize>()),
-        ("tracking_clients", &super::caching::totals(server).0),
+        ("tracking_clients", &super::caching::totals(server).clients),
         ("pubsub_clients", &all.iter().filter(|client| client.has_subscribed()).count()),
     ])
 }
@@ -173,7 +173,7 @@ fn stats(server: &Server, status: &Status) -> String {
         ("keyspace_misses", &stats.misses.get()),
         ("tracking_total_keys", &server.tracked_keys.len()),
         ("tracking_total_items", &server.tracked_keys.len()),
-        ("tracking_total_prefixes", &super::caching::totals(server).1),
+        ("tracking_total_prefixes", &super::caching::totals(server).prefixes),
         ("total_error_replies", &stats.error_replies.get()),
         ("acl_access_denied_auth", &stats.denied_logins.get()),
         ("acl_access_denied_cmd", &stats.denied_commands.get()),

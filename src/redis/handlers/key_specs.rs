@@ -60,9 +60,8 @@ fn store_options(spec: &Spec) -> (&'static [&'static str], usize) {
 
 /// Whether the first key, last key and step of `COMMAND INFO` miss some keys.
 pub fn are_movable(spec: &Spec) -> bool {
-    !matches!(spec.keys, Keys::Range(..))
-        || !store_options(spec).0.is_empty()
-        || spec.name == "sort_ro"
+    let (options, _) = store_options(spec);
+    !matches!(spec.keys, Keys::Range(..)) || !options.is_empty() || spec.name == "sort_ro"
 }
 
 /// The first key, the last key and the step.

@@ -50,7 +50,7 @@ fn peeking(key: &Bytes, to_reply: fn(Option<Versioned>) -> Value) -> Translated 
 pub fn rename(args: &[Bytes]) -> Translated {
     let (from, to) = (args[1].clone(), args[2].clone());
     let fragment = TxnFragment::new(vec![Step::Rename { from, to }], |done| {
-        done.existed()?.then_some(Value::OK).ok_or_else(no_key)
+        if done.existed()? { Ok(Value::OK) } else { Err(no_key()) }
     });
     fragment.into()
 }
@@ -62,7 +62,7 @@ pub fn rename_if_missing(args: &[Bytes]) -> Translated {
     let otherwise = vec![peek(&from)];
     let fragment = TxnFragment::new(vec![Step::Rename { from, to }], |done| {
         let existed = if done.held { done.existed()? } else { done.found()?.is_some() };
-        existed.then_some(Value::flag(done.held)).ok_or_else(no_key)
+        if existed { Ok(Value::flag(done.held)) } else { Err(no_key()) }
     });
     fragment.only_if(missing, otherwise).into()
 }

@@ -211,9 +211,10 @@ impl Sandbox<'_> {
                 _ => Life::UntilDeleted,
             };
 
-            match new.modified > filled {
-                true => Some(put(key, &new.value, life)),
-                false => (life != Life::AsBefore).then(|| expire(key, life)),
+            if new.modified > filled {
+                Some(put(key, &new.value, life))
+            } else {
+                (life != Life::AsBefore).then(|| expire(key, life))
             }
         };
         self.read.iter().filter_map(change).collect()
@@ -372,10 +373,7 @@ impl Attempt {
             unchanged(&read_keys.chain(self.watched().iter().cloned()).collect::<Vec<_>>());
         let write = Transaction { conditions, then, ..Transaction::default() };
         self.request(RequestKind::Write(Op::Transact(write)), |attempt, done, out| {
-            match done.held {
-                true => attempt.finish(Ok(replies), out),
-                false => attempt.read(out),
-            }
+            if done.held { attempt.finish(Ok(replies), out) } else { attempt.read(out) }
         });
     }
 }

@@ -29,9 +29,10 @@ pub fn submit(client: &ClientState, bytes: usize, change: Change) {
         info.set_subscribed(listeners.subscriptions.count(info.id));
 
         let is_ready = info.unconfirmed.hold(part) && before == after;
-        match is_ready {
-            true => info.confirm(weight, replies),
-            false => listeners.counts.report(move |replies| info.confirm(weight, replies)),
+        if is_ready {
+            info.confirm(weight, replies)
+        } else {
+            listeners.counts.report(move |replies| info.confirm(weight, replies))
         }
     });
 }

@@ -288,8 +288,9 @@ impl Subscriptions {
         if std::mem::take(&mut subscription.is_counted)
             && let Entry::Occupied(mut entry) = self.by_subscriber.entry(counter(old))
         {
-            entry.get_mut().0 -= 1;
-            if entry.get().0 == 0 {
+            let (count, _) = entry.get_mut();
+            *count -= 1;
+            if *count == 0 {
                 entry.remove();
             }
             self.changed.insert(counter(old));

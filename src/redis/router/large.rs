@@ -146,9 +146,10 @@ impl Router {
 
             let began = self.forwarder.now();
             let work = move || {
-                match is_stream {
-                    true => router.stream(task),
-                    false => router.upload(task, began),
+                if is_stream {
+                    router.stream(task);
+                } else {
+                    router.upload(task, began);
                 }
                 drop(claim);
             };

@@ -163,10 +163,7 @@ pub(crate) fn run(
         Restore { backup: &backup, clerk, status: leader_status(clerk)?, leases, args, interrupt };
 
     let source = backup.clerk(Options::default());
-    let names = match args.is_whole() {
-        true => libraries::names(&source)?,
-        false => Vec::new(),
-    };
+    let names = if args.is_whole() { libraries::names(&source)? } else { Vec::new() };
 
     let plan = restore.check(&names, may_ask && !args.is_confirmed && !args.is_missing_only)?;
     if args.includes_leased && plan.leased > 0 {
@@ -233,10 +230,8 @@ impl Restore<'_> {
         plan.libraries = library_names.len();
         let capacity = self.status.as_ref().and_then(Capacity::of);
         let is_tight = capacity.is_some_and(|capacity| !capacity.has_room_for(bytes));
-        let mut effect = match is_tight || asks || args.is_dry_run {
-            true => self.forecast()?,
-            false => Effect::default(),
-        };
+        let mut effect =
+            if is_tight || asks || args.is_dry_run { self.forecast()? } else { Effect::default() };
         if let Some(capacity) = capacity
             && let Some(warning) = capacity.check(&effect)?
         {
@@ -302,9 +297,10 @@ impl Restore<'_> {
         }
 
         let elsewhere = self.select(None, |_, _, _| Ok(()))?.databases;
-        sentence += &match elsewhere.is_empty() {
-            true => ". List its keys with kvcli --backup FILE export".to_string(),
-            false => format!(", only in {}", named(&elsewhere)),
+        sentence += &if elsewhere.is_empty() {
+            ". List its keys with kvcli --backup FILE export".to_string()
+        } else {
+            format!(", only in {}", named(&elsewhere))
         };
         let code = exit::NO;
         Ok(Failure::Unfinished { sentence, code })

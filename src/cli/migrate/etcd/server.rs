@@ -77,7 +77,10 @@ impl Client {
             pb::RangeRequest { range_end: Bytes::new(), count_only: true, ..range(prefix) };
         let reply = self.range(&request)?;
         let head = revision_of(&reply)?;
-        (head >= seen).then_some(head).ok_or(Error::Lost(REPLACED))
+        if head < seen {
+            return Err(Error::Lost(REPLACED));
+        }
+        Ok(head)
     }
 
     /// The number of keys at this revision, or with 0 at the current one.

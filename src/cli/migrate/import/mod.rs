@@ -537,8 +537,9 @@ fn read_file(name: &str, mut file: impl Read, args: &Args, sink: &mut Sink) -> R
     let fields = object.unwrap_or_default().trim_ascii_start();
     let is_etcd = ETCD_FIELDS.iter().any(|field| fields.starts_with(field.as_bytes()));
     let input: &mut dyn BufRead = &mut BufReader::with_capacity(64 << 10, head.chain(file));
-    match is_etcd {
-        true => etcdctl::read(name, input, args.allows_empty_values, sink),
-        false => lines::read(name, input, sink),
+    if is_etcd {
+        etcdctl::read(name, input, args.allows_empty_values, sink)
+    } else {
+        lines::read(name, input, sink)
     }
 }

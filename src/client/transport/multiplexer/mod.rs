@@ -161,8 +161,11 @@ impl Multiplexer {
         };
 
         match sent {
-            Ok(true) => self.dirty.push(index),
-            Ok(false) => {}
+            Ok(needs_flush) => {
+                if needs_flush {
+                    self.dirty.push(index);
+                }
+            }
             Err(why) => self.completions.push(Completion {
                 tag,
                 server,
@@ -271,10 +274,13 @@ impl Multiplexer {
 
     /// Closes the connections of a server index that has been reused for another address.
     fn close_if_reassigned(&mut self, server: usize, address: &str) {
-        let slot = self.addresses.get_mut(server);
-        if slot.is_none_or(|slot| slot.take_if(|known| known.text() != address).is_none()) {
+        let Some(Some(previous)) = self.addresses.get(server) else {
+            return;
+        };
+        if previous.text() == address {
             return;
         }
+        self.addresses[server] = None;
 
         let first = server * self.lanes;
         for index in first..(first + self.lanes).min(self.links.len()) {
@@ -313,7 +319,7 @@ impl Multiplexer {
                 continue;
             }
 
-            let index = event.token().0;
+            let Token(index) = event.token();
             // The link may be closed already, because of an earlier event of this wake-up.
             let Some(link) = self.links.get_mut(index).and_then(Option::as_deref_mut) else {
                 continue;

@@ -58,9 +58,10 @@ impl Backlog {
             }
         }
 
-        match fits {
-            true => state.memory += len,
-            false => state.on_disk += len as u64,
+        if fits {
+            state.memory += len;
+        } else {
+            state.on_disk += len as u64;
         }
         self.changed.notify_one();
         Ok(())
