@@ -22,7 +22,7 @@ use super::nudge::channels;
 use super::runtime::clock::Clock;
 use super::runtime::sync;
 use super::shared::Environment;
-use super::{ApplyBudgets, Config, Handle, NodeError, StartError, Transport};
+use super::{ApplyBudgets, Config, Danger, Handle, NodeError, StartError, Transport};
 use crate::machine::StateMachine;
 use crate::net::{self, NodeContext, ProtocolServer};
 use crate::storage::{Disk, RealDisk, StorageError, finish_interrupted};
@@ -243,7 +243,7 @@ impl Node {
         network::start_survey(&mut handle, transport, setting, stopped)?;
         handle.threads.start("rpc", move |_: &_| net.run(service).map_err(NodeError::Net))?;
 
-        addresses.log_exposure(&handle.shared.config);
+        log_exposure(&handle.shared.config, &addresses);
         Ok(handle)
     }
 
@@ -281,6 +281,35 @@ fn log_start(config: &Config, listen: SocketAddr) {
     let release = env!("CARGO_PKG_VERSION");
     let data = data.display();
     log::info!("raftkv {release} listens on {listen}, with the data directory {data}");
+}
+
+/// Tells the operator if the node is insecure, or out of reach of other machines.
+fn log_exposure(config: &Config, addresses: &Addresses) {
+    let listen = addresses.listen;
+    if let Some(setting) = &addresses.listen_setting {
+        warn_of_loopback_name(setting, listen);
+    }
+
+    if let Some(Danger { what, .. }) = &config.danger {
+        log::warn!("INSECURE: this node listens at {listen}, and {what}");
+    } else if listen.ip().is_loopback() {
+        log::info!("only programs on this machine reach this node");
+    }
+}
+
+/// Debian resolves a machine's own name to 127.0.1.1, while other machines get its real address.
+fn warn_of_loopback_name(setting: &str, listen: SocketAddr) {
+    let host = setting.rsplit_once(':').map_or(setting, |(host, _)| host);
+    let is_intended =
+        setting.parse::<SocketAddr>().is_ok() || host.eq_ignore_ascii_case("localhost");
+    if listen.ip().is_loopback() && !is_intended {
+        log::warn!(
+            "{host} resolves to the loopback address {} here, so other machines cannot reach this \
+             node. If they should, set --listen to an address that they reach, or correct \
+             /etc/hosts",
+            listen.ip()
+        );
+    }
 }
 
 /// Assembles a node and starts the threads that need no sockets.
