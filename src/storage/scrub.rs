@@ -170,7 +170,7 @@ impl Scrub {
         };
 
         let mut checked = self.read_records(&open, remaining);
-        // A segment's file may be reused during a read, so damage counts only if it is found twice.
+        // A single read may return wrong bytes, so damage counts only if it is found twice.
         if matches!(checked, Err(StorageError::Damaged { .. })) {
             checked = self.read_records(&open, remaining);
         }

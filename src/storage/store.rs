@@ -105,7 +105,7 @@ impl Storage {
             entries: std::mem::take(&mut replay.entries),
         };
 
-        // Every file has been read and verified, so the directory may be changed now.
+        // All that a start needs has been read and verified, so the cleanup may begin.
         in_place::remove_staged(&folder, &names)?;
         folder.remove_unfinished()?;
         let vote = vote.settle()?;

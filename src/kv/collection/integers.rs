@@ -152,7 +152,7 @@ impl Collection {
                 Some(true)
             }
             _ => {
-                // The member is no integer, or the set is full.
+                // The member is not an integer, or the packed set is full.
                 self.items = integers.to_items();
                 self.unpacked = Default::default();
                 if self.items.len() > MAX_UNINDEXED {

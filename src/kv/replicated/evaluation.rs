@@ -119,7 +119,7 @@ impl Kv {
                 return Some(evaluation);
             }
 
-            // Time alone has changed the state, so an empty request is logged in its place.
+            // Time alone has changed the state, so an empty request replaces the scripts.
             evaluation.reply = Some(Box::new(response(run.response.into())));
             request.jobs.fill_with(Job::empty);
             run.response = unexecuted(input.at.index, request.jobs.len());

@@ -115,7 +115,7 @@ impl Details {
     /// Refuses a lease from before the last fork. The discarded history may have ended it, and
     /// given its locks to others.
     pub fn check_current(&self, lease: LeaseId) -> Result<(), Failure> {
-        if self.deadlines.lease(lease).map_or(lease, |lease| lease.granted) < self.since {
+        if self.deadlines.lease(lease).map_or(lease, |record| record.granted) < self.since {
             return Err(Failure::NoLease(lease));
         }
         Ok(())

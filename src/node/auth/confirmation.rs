@@ -213,7 +213,6 @@ impl Confirmations {
             confirmed
         });
 
-        // The callbacks run without the queue's lock.
         for request in confirmed {
             (request.then)(Ok(()));
         }

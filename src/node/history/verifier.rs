@@ -214,7 +214,7 @@ impl Verifier {
         }
 
         let Results { index, digest, .. } = results;
-        // A copy only repeats the leader's state, so it does not count towards the majority.
+        // A member that has installed a snapshot only repeats the leader's state: do not count it.
         let mut independent = self.digests.clone();
         independent.retain(|id, _| !self.copies.contains(id));
         let Some(agreed) = agreed(&independent, members).filter(|agreed| *agreed != digest) else {
