@@ -168,11 +168,16 @@ fn a_command_that_exceeds_a_limit_ends_its_log_entry() {
     for _ in 0..3 {
         session.ask(&format!("RPUSH list {}", "x".repeat(6 << 20)));
     }
-    let before = session.0.log().len();
-    session.0.send(0, &b"LPOP list 3\r\n".repeat(5));
-    let replies = session.ask("LLEN list");
-    assert_eq!(replies.matches("reply exceeds").count(), 5, "{replies}");
-    assert!(session.0.log().len() >= before + 5);
+    session.ask("SADD set member");
+
+    // The second fails before it has done the work that would end the entry anyway.
+    for lines in ["LPOP list 3\r\n", "INCR n\r\nSRANDMEMBER set -100000000\r\n"] {
+        let before = session.0.log().len();
+        session.0.send(0, lines.repeat(5).as_bytes());
+        let replies = session.ask("LLEN list");
+        assert_eq!(replies.matches("reply exceeds").count(), 5, "{replies}");
+        assert!(session.0.log().len() >= before + 5, "{lines}");
+    }
 }
 
 /// If the pattern were searched for each element, this would take hours.
