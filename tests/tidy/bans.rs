@@ -63,7 +63,7 @@ const BANS: &[Ban] = &[
         place: Where::ShippedBut(&[
             "src/storage/disk",
             "src/redis/time",
-            "src/cli/migrate/files/rdb",
+            "src/cli/migrate/mod",
             "src/http/date",
             "src/etcd/auth",
         ]),
