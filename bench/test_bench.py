@@ -195,14 +195,14 @@ class Reporting(unittest.TestCase):
             ("leader_cpu_us", REDIS["SET64"].redis_label, "Redis"),
         ):
             table = report.Table([column])
-            # The median of these rounds' ratios is 5, but the chart must agree with the medians.
+            # The chart must agree with the page's ratio, which is 5; that of the medians is 4.
             for ours, theirs in ((4000, 800), (5000, 1000), (3000, 1500)):
                 table.add(case, "raftkv", {column: ours})
                 table.add(case, peer, {column: theirs})
             page += table.render() + "\n\n"
-        self.assertEqual(dict(chart.bars(page, "etcd")), {"puts/s, 64 clients": 4})
-        self.assertEqual(dict(chart.bars(page, "Redis")), {"leader's CPU time per SET": 0.25})
-        self.assertIn("4.0×", ElementTree.fromstring(chart.draw(page) or "").itertext())
+        self.assertEqual(dict(chart.bars(page, "etcd")), {"puts/s, 64 clients at the leader": 5})
+        self.assertEqual(dict(chart.bars(page, "Redis")), {"leader's CPU time per SET": 0.2})
+        self.assertIn("5.0×", ElementTree.fromstring(chart.draw(page) or "").itertext())
         self.assertIsNone(chart.draw(report.HEADER))
 
 

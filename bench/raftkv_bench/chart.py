@@ -14,7 +14,8 @@ STORE = [
 ]
 HEADLINES = {
     "etcd": [
-        (r"(put|get|transaction), 64 clients", "throughput", r"\1s/s, 64 clients"),
+        (r"(put|get|transaction), 64 clients", "throughput", r"\1s/s, 64 clients at the leader"),
+        (r"(put|get), 64 clients at all nodes", "throughput", r"\1s/s, 64 clients at all nodes"),
         (r"put, 1 client", "throughput", "puts/s, 1 client"),
         (r"watch, 1,000 watchers.*", "throughput", "events/s, 1,000 watchers"),
         (r"frozen leader, default timeouts", "gap_ms", "pause after a lost machine, defaults"),
@@ -31,17 +32,13 @@ WIDTH, LEFT, RIGHT, LINE = 760, 360, 700, 22
 
 
 def ratios(page: str) -> Iterator[tuple[str, str, str, float]]:
-    """Yields the case, the peer, the compared column, and raftkv's figure divided by the peer's.
-
-    The README shows these figures beside the chart, so the ratios of single rounds would not do.
-    """
+    """Yields the case, the peer, the compared column, and the ratio that the page gives."""
     for table in re.findall(r"(?:^\|.*\n)+", page, re.MULTILINE):
         head, _, *rows = ([c.strip() for c in line.split("|")[1:-1]] for line in table.splitlines())
         if head[3:4] == ["raftkv ÷ this"]:
-            figures = {(r[0], r[1]): float(r[2].split()[0].replace(",", "")) for r in rows if r[2]}
-            for (case, system), figure in figures.items():
-                if figure and (case, "raftkv") in figures:
-                    yield case, system, head[2], figures[case, "raftkv"] / figure
+            for case, system, _, ratio, *_ in rows:
+                if ratio:
+                    yield case, system, head[2], float(ratio.split()[0])
 
 
 def bars(page: str, peer: str) -> Iterator[tuple[str, float]]:
@@ -81,7 +78,7 @@ def draw(page: str) -> str | None:
                 f'<rect {box} fill="{"#0072b2" if better else "#d55e00"}"/>',
                 text(tip + 6, y, times) if better else text(tip - 6, y, times, "end"),
             ]
-    note = "Three raftkv nodes. Servers and load share one machine. Ratios of medians, log scale."
+    note = "Three raftkv nodes. Servers and load share one machine. Median ratios, log scale."
     size = f'width="{WIDTH}" height="{y + 52}"'
     font = 'font-family="Helvetica, Arial, sans-serif" font-size="13" fill="#1f2328"'
     lines = [
