@@ -1,12 +1,23 @@
 //! Fills real nodes to their automatic quota with generated data, beside a watcher, backups,
-//! verifications and changes of the settings. Whatever the seed draws:
+//! verifications and changes of the settings. A seed draws the types, sizes and TTLs of keys, and
+//! the quotas and policies of three databases. Whatever it draws:
 //!
 //! - the peak resident memory stays below the limit, also in a restart;
 //! - a database within its reservation is never refused or evicted;
 //! - a cache evicts, and never stops the cluster;
 //! - a small store has small snapshots.
 //!
-//! docs/internals/testing.md lists the variables that choose the seed, the size and the program.
+//! | variable | default | meaning |
+//! | --- | --- | --- |
+//! | `RAFTKV_SEED` | 1 | the first of three seeds; the gate runs only that one |
+//! | `RAFTKV_MEMORY_MIB` | 260 | each node's limit |
+//! | `RAFTKV_MEMORY_NODES` | 1 | the number of nodes |
+//! | `RAFTKV_BIN_DIR` | the test's build | the directory of `kvnode` |
+//!
+//! Other limits can draw millions of small keys, so use an optimised node for them. The release
+//! tier runs three nodes of 512 MiB and one of 2 GiB. The gate's node has too small a quota to
+//! reach its limit, so `cargo test --test fuzz sharing::` counts the allocations of a
+//! defragmentation and of a loaded snapshot.
 
 mod load;
 

@@ -1,8 +1,15 @@
 //! An operator follows the manual's procedures in a generated order. Afterwards `doctor` must have
 //! no finding, and every majority must serve all acknowledged writes.
 //!
+//! The check starts three real nodes, or grows them from one. A seed then draws five procedures
+//! among rename, move, replace, recover and restart. After each, `doctor` must pass, if necessary
+//! after the `member move` that it advises.
+//!
 //! The nodes dial each other directly, because the `--reach` of testkit's links would hide a wrong
 //! address. A node keeps its settings until a procedure changes them, so most are outdated.
+//!
+//! `RAFTKV_SEED` is the first seed, `RAFTKV_PROCEDURE_SEEDS` their number, and `RAFTKV_BIN_DIR`
+//! chooses other programs.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,6 +1,14 @@
 //! Histories of mixed pipelines and blocking pops at every node, while links fail and leaders
 //! change. The simulator does not run the connections and batches of the Redis front end.
 //!
+//! Random pipelines of commands, transactions and scripts go to three real nodes, each of which
+//! also has workers in `BLPOP` and `BLMOVE`. Some of them time out and reconnect. Meanwhile the
+//! leader is isolated and re-elected, loses its replies, or transfers leadership.
+//!
+//! Each step must take effect once, in real-time order and in the order of its connection. Each
+//! element must be delivered once, first in, first out. A run continues until every fault and every
+//! kind of step has occurred.
+//!
 //! `RAFTKV_SEED` draws the pipelines, and `RAFTKV_HISTORY_SEEDS=n` runs more seeds. The timing of
 //! threads differs between runs.
 

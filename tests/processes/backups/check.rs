@@ -1,12 +1,14 @@
-//! Mixes writes with what happens to a backup directory and to its nodes. The oracle is the test's
-//! own journal of acknowledged writes. After each event:
+//! Mixes writes with what happens to a backup directory and to its nodes: small, shared and
+//! replaced volumes, removed files, wrong clocks, restarts, a restore and a drill. The oracle is
+//! the test's own journal of acknowledged writes. After each event:
 //!
 //! - no write was refused, and the directory restores all of them;
 //! - `doctor` has no finding about backups;
 //! - the oldest moment that `doctor` or a metric promises is restored exactly;
 //! - so is the oldest moment that no event has destroyed, and the end of each other lineage.
 //!
-//! docs/internals/testing.md lists the variables that choose the seeds and the program.
+//! A seed draws the order of the events, and even seeds use three nodes. `RAFTKV_SEED` is the first
+//! seed, `RAFTKV_BACKUP_SEEDS` their number, and `RAFTKV_BIN_DIR` chooses another `kvnode`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};

@@ -1,4 +1,35 @@
-"""Runs the scenarios of scripts/checks/redis_moves.sh with the redis-server on PATH."""
+"""Runs the scenarios of scripts/checks/redis_moves.sh with the redis-server on PATH.
+
+The writes come from the templates of the other Redis tests, and must cover every write command that
+both sides have. The oracle compares plain reads of raftkv and of the application's current primary,
+and shares no code with the import. A move fails the check if:
+
+- the source evicts a key, or its FAILOVER chooses the import;
+- the import exits with 0, and a value, a TTL or a function library differs. Without --follow, the
+  warning that the source may have changed counts as a failed import;
+- the import fails after a fault that it should outlast, such as a restart or a failover;
+- keys expire late after the import has failed or was killed.
+
+Relays in front of both sides hold the import at a message while a fault (faults.py) happens, so
+reaching a phase needs no timing.
+
+    phase        the relay holds
+    handshake    PSYNC
+    transfer     the rest of the RDB file
+    load         raftkv's reply to a request with keys of that file
+    stream       the end of a transaction in the replication stream
+    apply        raftkv's reply to that transaction
+    comparison   a read of a value from the source
+    switch       a request for the source's offset, when the writers have stopped
+
+A seed runs each fault in one phase, and seven consecutive seeds cover all phases. It also runs
+other moves (workloads.py), such as those of a full cache and of a Redis Cluster. The tier `clients`
+draws 13 scenarios for each server, and `release` runs all with 14 seeds. A failure keeps its logs,
+and prints the command that repeats it.
+
+Expiry times may differ by the duration of the move, so the check does not notice a TTL that is a
+few seconds off. The number of writes between two phases depends on the machine's speed.
+"""
 
 import argparse
 import os
