@@ -93,6 +93,8 @@ def without_ids(text: str) -> str:
 def fits(shown: str, answer: str) -> bool:
     """A number from 100 on stands for any number, a line `...` for any lines. Spaces collapse."""
     shown, answer = without_ids(shown), without_ids(answer)
+    # The revision that `verify` prints depends on the number of elections.
+    shown = re.sub(r"(?<=equal at revision )\d+", "100", shown)
     parts = re.split("([0-9]+)", re.sub(" +", " ", shown))
     pattern = "".join(
         "[0-9]+" if index % 2 and int(part) >= 100 else re.escape(part)
