@@ -56,6 +56,7 @@ STREAMS=()
 WORK=
 MEMBERS=
 CHANGER=
+START_MS=
 
 parse_options() {
     while (($# > 0)); do
@@ -222,8 +223,13 @@ to_node() { # kill | restart ID
     return 1
 }
 
+report_kill() { # WHOM
+    say "$(printf '%4d' $((($(now_ms) - START_MS) / 1000))) s: killed $1"
+}
+
 kill_one() { # ID WHO
     to_node kill "$1" || return 0
+    report_kill "$2 $1"
     KILLS=$((KILLS + 1))
     if [[ $2 == leader ]]; then LEADER_KILLS=$((LEADER_KILLS + 1)); fi
     # Half of the time the others must go on alone; else the node comes back during the election.
@@ -238,10 +244,12 @@ kill_one() { # ID WHO
 }
 
 crash_all() {
-    local id
+    local id killed=()
     for id in $(ids); do
-        if to_node kill "$id"; then KILLS=$((KILLS + 1)); fi
+        if to_node kill "$id"; then killed+=("$id"); fi
     done
+    KILLS=$((KILLS + ${#killed[@]}))
+    report_kill "all nodes: ${killed[*]}"
     cluster start
 }
 
@@ -424,6 +432,7 @@ main() {
     choose_files
     write_commands
     say "seed:  $SEED"
+    say "time:  ${MEMBERS:+at least }$LENGTH s of kills under load, then a check of all data"
     local port number=0 text_rounds file deadline
     # One for each node that there may ever be.
     port=$(free_ports "$WANTED_PORT" 9)
@@ -439,7 +448,8 @@ main() {
         CHANGER=$!
         set +m
     fi
-    deadline=$(($(now_ms) + LENGTH * 1000))
+    START_MS=$(now_ms)
+    deadline=$((START_MS + LENGTH * 1000))
     while (($(now_ms) < deadline)); do
         number=$((number + 1))
         disturb "$number"
@@ -448,6 +458,7 @@ main() {
     ((LEADER_KILLS > 0)) || die "no leader was killed; give it more SECONDS"
     finish_load
     if [[ -n $MEMBERS ]]; then finish_changes; fi
+    say "the load has ended: one more crash, then the check"
     crash_all
     read -r text_rounds <"$WORK/text.commands.rounds"
     check_text "$text_rounds"

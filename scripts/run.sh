@@ -25,6 +25,7 @@
 # Once you have added a user, set RAFTKV_USER and RAFTKV_PASSWORD.
 #
 # The build is quick and unoptimised. Set RAFTKV_PROFILE=release before you measure speed.
+# RAFTKV_BIN_DIR names a folder with kvnode and kvcli to use instead, such as ~/.cargo/bin.
 #
 # If the cluster of the folder runs already, this joins it; it ends with what started it.
 set -euo pipefail
@@ -108,7 +109,10 @@ if [[ -t 0 && -t 1 && $# == 0 ]]; then
     say "cluster of $DATA: $addresses. Ctrl-D leaves and stops it; the data stays."
     scheme=http
     if [[ -d $DATA/certs ]]; then scheme=https; fi
-    say "web UI: $scheme://${addresses%%,*}/"
+    # Each node serves the page, and any of them may be the one that is killed.
+    pages=()
+    for address in ${addresses//,/ }; do pages+=("$scheme://$address/"); done
+    say "web UI: ${pages[*]}"
 fi
 code=0
 "$KVCLI" --cluster "$addresses" "$@" || code=$?

@@ -48,6 +48,13 @@ fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own
     };
     assert_eq!(ask("put k v"), "ok");
 
+    // The README's load joins the cluster and leaves it running.
+    let readme = include_str!("../../README.md");
+    let (_, rest) = readme.split_once("\nscripts/run.sh bench ").unwrap();
+    let (options, _) = rest.split_once(" --seconds ").unwrap();
+    let load = format!("run.sh -- --timeout 120s bench {options} --count 5 --warm-up 0");
+    assert!(expect_exit(&mut script(&root, &load), 0).contains("joining it"));
+
     // The second terminal does not have the variable.
     let mut kill = script(&root, "cluster.sh kill leader");
     let killed = expect_exit(kill.env_remove("RAFTKV_BIN_DIR"), 0);
@@ -76,6 +83,42 @@ fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own
     cluster("wipe", 1);
     assert!(cluster("restart 1", 1).contains("there is no cluster"));
     assert!(data.is_dir());
+}
+
+#[test]
+fn the_run_script_prints_the_address_of_the_web_ui_on_every_node() {
+    let root = checkout();
+    let mut terminal = program("script");
+    terminal.args(["-qec", "scripts/run.sh --ports 7701", "/dev/null"]);
+    terminal.current_dir(&root).env("RAFTKV_BIN_DIR", root.path());
+    terminal.env("HOME", root.path()).env("SHELL", "/bin/sh").env("TERM", "dumb");
+    let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+
+    // The input stays open, so that only this line ends the shell.
+    let mut input = terminal.stdin.take().unwrap();
+    writeln!(input, "exit").unwrap();
+    let output = terminal.wait_with_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let screen = String::from_utf8_lossy(&output.stdout);
+    let addresses = expect_exit(&mut script(&root, "cluster.sh --data data/run addresses"), 0);
+    let pages: Vec<String> =
+        addresses.trim().split(',').map(|address| format!("http://{address}/")).collect();
+    assert_eq!(pages.len(), 3);
+    assert!(screen.contains(&format!("web UI: {}", pages.join(" "))), "{screen}");
+}
+
+#[test]
+fn the_kill_script_states_its_duration_and_prints_every_kill() {
+    let root = checkout();
+    let said = expect_exit(&mut script(&root, "kill_restart.sh --ports 7751 5"), 0);
+
+    let (before, _) = said.split_once(" s: killed ").expect(&said);
+    assert!(before.contains("5 s of kills under load"), "{said}");
+
+    let kills = said.lines().filter_map(|line| line.split_once(" s: killed "));
+    let nodes: usize = kills.map(|(_, whom)| whom.matches(char::is_numeric).count()).sum();
+    assert!(said.contains(&format!("\nkills {nodes} (")), "{said}");
 }
 
 #[test]
