@@ -103,16 +103,26 @@ impl ClerkInner {
     }
 
     pub(super) fn query(&self, query: bytes::Bytes) -> Result<Reply, Error> {
+        self.query_within(query, self.options.deadline, &self.cancel_token())
+    }
+
+    /// As [`query`](Self::query), with a deadline and a cancellation signal of its own.
+    pub(super) fn query_within(
+        &self,
+        query: bytes::Bytes,
+        within: Duration,
+        stop: &Stop,
+    ) -> Result<Reply, Error> {
         check_len(query.len())?;
 
-        let mut call = self.begin(Idempotency::Harmless);
+        let mut call = self.begin_within(Idempotency::Harmless, within);
         if self.spreads_reads.load(Ordering::Relaxed)
             && let Some(server) = self.state.lock().routes.next_reader(self.now())
         {
             call.start_at(server);
         }
 
-        match self.run(&mut call, &Ask::Query(query), &self.cancel_token())? {
+        match self.run(&mut call, &Ask::Query(query), stop)? {
             AttemptOutcome::Reply(reply) => Ok(reply),
             other => Err(Error::bad_answer(&other, "a query")),
         }

@@ -1,5 +1,6 @@
 //! Leases: grant, renew and revoke by id, and [`Lease`], which a thread keeps alive.
 
+use std::fmt;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -42,6 +43,12 @@ pub struct Lease {
     shared: Arc<ClerkInner>,
     state: Arc<Shared>,
     id: LeaseId,
+}
+
+impl fmt::Debug for Lease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lease").field("id", &self.id).finish_non_exhaustive()
+    }
 }
 
 struct Shared {

@@ -4,6 +4,7 @@
 //! transaction. The key with the lowest create revision holds the lock. Each waiter watches only
 //! its predecessor, so a release wakes one waiter.
 
+use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,15 @@ pub struct Lock {
     lease: Lease,
     token: Revision,
     key: Bytes,
+}
+
+impl fmt::Debug for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lock")
+            .field("lease", &self.lease)
+            .field("token", &self.token)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Clerk {

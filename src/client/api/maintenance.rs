@@ -1,6 +1,7 @@
 //! Requests to one server, leader or not: status, taking a snapshot, and fetching one.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::thread;
 use std::time::Duration;
 
@@ -55,12 +56,19 @@ pub struct SnapshotBegun {
 }
 
 /// A chunk of a snapshot file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Piece {
     /// The bytes of the chunk; at least one.
     pub bytes: Bytes,
     /// The length of the whole file in bytes.
     pub length: u64,
+}
+
+/// Omits the bytes, because a snapshot holds password hashes.
+impl fmt::Debug for Piece {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Piece").field("length", &self.length).finish_non_exhaustive()
+    }
 }
 
 /// Asks one server for its status.

@@ -1,5 +1,6 @@
 //! The transaction builder.
 
+use std::fmt;
 use std::time::Duration;
 
 use crate::client::clerk::{Clerk, own};
@@ -15,6 +16,17 @@ pub struct Txn<'a> {
     transaction: Transaction,
     /// Whether steps go to the else branch.
     otherwise: bool,
+}
+
+/// Shows only counts, because keys and values may be secret.
+impl fmt::Debug for Txn<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Txn")
+            .field("conditions", &self.transaction.conditions.len())
+            .field("then", &self.transaction.then.len())
+            .field("otherwise", &self.transaction.otherwise.len())
+            .finish_non_exhaustive()
+    }
 }
 
 impl<'a> Txn<'a> {

@@ -4,6 +4,7 @@
 //! between polls, so any server can take over without losing a change.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use crate::client::clerk::Clerk;
 use crate::client::error::{AttemptError, EndpointError, Error, denied};
 use crate::client::inner::ClerkInner;
 use crate::client::transport::{CallError, Stop};
-use crate::kv::{Change, Changes, Position, Reply, Revision, Transaction, Watch};
+use crate::kv::{Change, Changes, Position, Query, Reply, Revision, Transaction, Watch};
 use crate::raft::{Index, RoleName};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
@@ -31,7 +32,7 @@ const OVERLOAD_PATIENCE: u32 = 6;
 /// The timeout of the status request that looks for a leader before the watcher gives up.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a watch tries to begin at a leader that is only slow. Nothing can stop it meanwhile.
+/// How long [`Clerk::watch`] waits for a leader that is only slow. It has no stopper yet.
 const SLOW_START: Duration = Duration::from_secs(60);
 
 /// The backoff after all servers have failed.
@@ -67,6 +68,12 @@ pub struct Watcher {
     stop: Stop,
 }
 
+impl fmt::Debug for Watcher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watcher").field("position", &self.position()).finish_non_exhaustive()
+    }
+}
+
 /// The failures since the last successful poll. They add up across short calls.
 #[derive(Default)]
 struct Failures {
@@ -79,17 +86,32 @@ struct Failures {
     forgotten: Option<Error>,
 }
 
+impl Failures {
+    /// Replaces the earlier failure at the same server.
+    fn note(&mut self, failure: EndpointError) {
+        self.asked.retain(|earlier| earlier.server != failure.server);
+        self.asked.push(failure);
+    }
+}
+
 /// Why a watcher returned no change.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Ended {
     /// The timeout passed without a change. The watcher remains usable.
+    #[error("no change arrived within the timeout")]
     Quiet,
     /// The watcher was [stopped](WatchStop).
+    #[error("the watcher was stopped")]
     Stopped,
     /// [`Error::Forgotten`] if the history was compacted, [`Error::Denied`] without read
     /// permission. After a [deadline](crate::client::Options::deadline) without an answer or a
-    /// leader, or a [cancellation](crate::client::Canceller::cancel), the watcher remains usable
-    /// and misses nothing. The deadline is six times as long while most servers time out.
+    /// leader, or a [cancellation](crate::client::Canceller::cancel), the watcher remains usable.
+    /// The deadline is six times as long while most servers time out.
+    ///
+    /// The watcher then resumes at its [position](Watcher::position), and misses nothing. But a
+    /// watch from revision 0 has no position until it has reached the cluster, and **misses the
+    /// changes before that**; see [`Clerk::watch`].
+    #[error(transparent)]
     Failed(Error),
 }
 
@@ -99,8 +121,15 @@ pub struct WatchStop {
     epoch: Arc<AtomicU64>,
 }
 
+impl fmt::Debug for WatchStop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WatchStop").finish_non_exhaustive()
+    }
+}
+
 impl WatchStop {
-    /// Ends the watcher, within 50 ms.
+    /// Ends the watcher: within 50 ms while it waits for an answer, within 100 ms during a backoff,
+    /// and within 500 ms while it connects.
     pub fn stop(&self) {
         self.epoch.fetch_add(1, Ordering::SeqCst);
     }
@@ -110,7 +139,8 @@ impl Clerk {
     /// Watches keys from a revision. Revision 0 starts with the first change after this call.
     ///
     /// For that, the call reads the current revision. If the read fails, the watcher first returns
-    /// the error, then starts with the first change after that.
+    /// the error. Its later calls repeat the read, and it misses all changes until one succeeds.
+    /// So to keep a copy of keys current, read them first, and watch from the next revision:
     ///
     /// ```
     /// use raftkv::kv::{Changed, Watch};
@@ -120,8 +150,6 @@ impl Clerk {
     /// let clerk = cluster.clerk();
     /// clerk.put("flags/dark", "off")?;
     ///
-    /// // Watching before reading misses nothing, but may show a change twice. To avoid that too,
-    /// // watch from the revision after that of the read.
     /// let read = clerk.txn().get("flags/dark").commit()?;
     /// let mut watcher = clerk.watch(Watch::prefix("flags/", read.revision + 1));
     /// clerk.put("flags/dark", "on")?;
@@ -173,7 +201,8 @@ impl Watcher {
         WatchStop { epoch }
     }
 
-    /// The revision from which another watcher can resume.
+    /// The revision from which another watcher can resume. It is 0 while a watch from revision 0
+    /// has not reached the cluster.
     pub fn position(&self) -> Revision {
         let ready = self.ready.front().map(|first| first.revision);
         let incomplete = self.incomplete.first().map(|first| first.revision);
@@ -181,7 +210,12 @@ impl Watcher {
     }
 
     /// Waits for the next change, at most for `timeout`, unless a response is still arriving then.
-    /// A distant server adds its round trips.
+    /// A distant server adds its round trips. Before the watcher reports an outage, it also looks
+    /// for a leader, for up to 3 seconds at each server.
+    ///
+    /// [`Duration::ZERO`] fetches nothing: it returns only changes that an earlier call has
+    /// received. To poll, pass a millisecond or more; a quiet poll then takes about 50 ms. A thread
+    /// that must never block can receive the changes from another one, which iterates.
     ///
     /// # Errors
     /// [`Ended`].
@@ -211,7 +245,7 @@ impl Watcher {
             }
 
             let left =
-                end.map_or(POLL_TIMEOUT, |end| end.saturating_duration_since(Instant::now()));
+                end.map_or(Duration::MAX, |end| end.saturating_duration_since(Instant::now()));
             if self.stop.is_set() {
                 return Err(Ended::Stopped);
             }
@@ -220,11 +254,12 @@ impl Watcher {
                 return Err(Ended::Failed(Error::Cancelled { maybe_executed }));
             }
 
-            if self.from_now {
-                self.begin_now().map_err(Ended::Failed)?;
-            }
             if left.is_zero() {
                 return Err(Ended::Quiet);
+            }
+            if self.from_now {
+                self.begin_late(left.max(SHORTEST), &stop).map_err(Ended::Failed)?;
+                continue;
             }
 
             let begun = Instant::now();
@@ -239,9 +274,7 @@ impl Watcher {
                     self.go_on(begun, &stop).map_err(Ended::Failed)?;
                 }
                 Err(Refusal::Server(failure)) => {
-                    let asked = &mut self.failures.asked;
-                    asked.retain(|earlier| earlier.server != failure.server);
-                    asked.push(failure);
+                    self.failures.note(failure);
                     self.go_on(begun, &stop).map_err(Ended::Failed)?;
                 }
             }
@@ -318,28 +351,61 @@ impl Watcher {
         asked.iter().all(may_be_slow) && servers.iter().any(leads)
     }
 
-    /// Starts after the current revision, which covers every acknowledged write.
+    /// Begins for [`Clerk::watch`]. It waits long, because the watcher misses changes otherwise.
     fn begin_now(&mut self) -> Result<(), Error> {
-        let query = crate::kv::Query::Transact(Transaction::default());
-        let stop = self.stop.or(&self.shared.cancel_token());
+        let stop = self.shared.cancel_token();
+        let deadline = self.shared.options.deadline;
 
         let began = Instant::now();
-        let mut reply = self.shared.query(query.to_bytes());
-        while let Err(Error::Unavailable { asked, .. }) = &reply
+        let mut result = self.begin_within(deadline, &stop);
+        while let Err(Error::Unavailable { asked, .. }) = &result
             && (self.has_time_left(asked, began.elapsed())
                 || began.elapsed() < SLOW_START && self.is_only_slow(asked, &stop))
         {
-            reply = self.shared.query(query.to_bytes());
+            result = self.begin_within(deadline, &stop);
+        }
+        result
+    }
+
+    /// Tries to begin after `begin_now` has failed. As with polls, an outage is an error only once
+    /// the failures add up to the deadline.
+    fn begin_late(&mut self, timeout: Duration, stop: &Stop) -> Result<(), Error> {
+        // A short timeout must still suffice for a distant cluster.
+        let deadline = self.shared.options.deadline;
+        let within = self.shared.state.lock().routes.latency.adapt(timeout).min(deadline);
+        let stop = stop.clone().with_slack(deadline - within);
+
+        let began = Instant::now();
+        match self.begin_within(within, &stop) {
+            Err(Error::Unavailable { asked, .. } | Error::Refused { asked, .. }) => {
+                asked.into_iter().for_each(|failure| self.failures.note(failure));
+            }
+            // The caller tells a stop from a cancellation.
+            Err(Error::Cancelled { .. }) => return Ok(()),
+            result => {
+                self.failures = Failures::default();
+                return result;
+            }
         }
 
-        match reply {
-            Ok(Reply::Transacted(read)) => {
+        self.failures.waited += began.elapsed();
+        if self.has_time_left(&self.failures.asked, self.failures.waited) {
+            return Ok(());
+        }
+        let Failures { asked, waited, .. } = std::mem::take(&mut self.failures);
+        Err(Error::Unavailable { asked, waited })
+    }
+
+    /// Starts after the current revision, which covers every acknowledged write.
+    fn begin_within(&mut self, within: Duration, stop: &Stop) -> Result<(), Error> {
+        let query = Query::Transact(Transaction::default());
+        match self.shared.query_within(query.to_bytes(), within, stop)? {
+            Reply::Transacted(read) => {
                 self.watch.from = Position::before(read.revision + 1);
                 self.from_now = false;
                 Ok(())
             }
-            Ok(other) => Err(Error::bad_answer(&other, "a query")),
-            Err(error) => Err(error),
+            other => Err(Error::bad_answer(&other, "a query")),
         }
     }
 

@@ -4,6 +4,7 @@ mod cluster;
 mod distance;
 mod exactly_once;
 mod half_sent;
+mod handles;
 mod locks;
 pub(crate) mod lost_answers;
 mod lost_writes;

@@ -1,9 +1,148 @@
 //! Watches of a Clerk that gets no answer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::{Clerk, Ended, Error, Options};
-use crate::kv::Watch;
+use parking_lot::Mutex;
+
+use crate::client::{Answered, CallError, Clerk, Ended, Error, Options, Stop, Transport, Watcher};
+use crate::kv::{Reply, Transacted, Watch};
+use crate::raft::Index;
+use crate::wire::client::{Answer, Ask};
+use crate::wire::codec;
+
+/// A deadline that no test reaches.
+const HOUR: Duration = Duration::from_secs(3600);
+
+type Script = Box<dyn FnMut(&str, Duration, &Stop) -> Result<Answer, CallError> + Send>;
+
+/// A transport that answers by a script, which gets the server, the timeout and the stop.
+struct Scripted(Mutex<Script>);
+
+impl Scripted {
+    fn set(
+        &self,
+        script: impl FnMut(&str, Duration, &Stop) -> Result<Answer, CallError> + Send + 'static,
+    ) {
+        *self.0.lock() = Box::new(script);
+    }
+}
+
+impl Transport for Scripted {
+    fn call(
+        &self,
+        server: &str,
+        _: &Ask,
+        _: Index,
+        timeout: Duration,
+        stop: &Stop,
+    ) -> Result<Answered, CallError> {
+        self.0.lock()(server, timeout, stop).map(Answered::from)
+    }
+}
+
+/// A watcher whose start has failed, and which has reported that.
+fn unbegun(deadline: Duration) -> (Clerk, Watcher, Arc<Scripted>) {
+    let refuse: Script = Box::new(|_, _, _| Ok(Answer::Invalid("not now".into())));
+    let transport = Arc::new(Scripted(Mutex::new(refuse)));
+    let options = Options { deadline, attempt_timeout: HOUR, ..Options::default() };
+    let clerk = Clerk::over(transport.clone(), ["a:1", "b:1", "c:1"], options).unwrap();
+
+    let mut watcher = clerk.watch(Watch::key("k", 0));
+    assert!(matches!(watcher.next(), Some(Err(_))));
+    assert_eq!(watcher.position(), 0);
+    (clerk, watcher, transport)
+}
+
+/// What a frozen server does with a request that has a short timeout.
+fn time_out(timeout: Duration) -> Result<Answer, CallError> {
+    assert!(timeout < HOUR / 2, "the request outlasts the caller's timeout");
+    std::thread::sleep(timeout);
+    Err(CallError::Lost("timed out".into()))
+}
+
+#[test]
+fn the_timeout_ends_the_wait_of_a_watcher_that_has_not_begun() {
+    let (_clerk, mut watcher, transport) = unbegun(HOUR);
+    transport.set(|_, timeout, _| time_out(timeout));
+
+    let ended = watcher.next_within(Duration::from_millis(20));
+    assert!(matches!(ended, Err(Ended::Quiet)), "{ended:?}");
+}
+
+#[test]
+fn a_stop_or_a_cancellation_ends_the_wait_of_a_watcher_that_has_not_begun() {
+    for is_stopped in [true, false] {
+        let (clerk, mut watcher, transport) = unbegun(HOUR);
+        let stopper = watcher.stopper();
+        let canceller = clerk.canceller();
+        transport.set(move |_, _, stop| {
+            if is_stopped {
+                stopper.stop();
+            } else {
+                canceller.cancel();
+            }
+            assert!(stop.is_set(), "the request goes on");
+            Err(CallError::Lost("cancelled".into()))
+        });
+
+        match watcher.next_within(Duration::MAX) {
+            Err(Ended::Stopped) => assert!(is_stopped),
+            Err(Ended::Failed(Error::Cancelled { .. })) => assert!(!is_stopped),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn short_calls_of_a_watcher_that_has_not_begun_add_up_to_an_outage() {
+    let deadline = Duration::from_millis(200);
+    let (_clerk, mut watcher, transport) = unbegun(deadline);
+    transport.set(|_, _, _| Err(CallError::NotSent("down".into())));
+
+    let mut calls = (0..1000).map(|_| watcher.next_within(Duration::from_millis(20)));
+    match calls.find(|result| !matches!(result, Err(Ended::Quiet))) {
+        Some(Err(Ended::Failed(Error::Unavailable { waited, .. }))) => assert!(waited >= deadline),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn short_calls_begin_a_watch_whichever_server_alone_answers() {
+    for alive in ["a:1", "b:1", "c:1"] {
+        let (_clerk, mut watcher, transport) = unbegun(HOUR);
+        let read = Transacted { revision: 7, held: true, outcomes: Vec::new() };
+        let mut reply = Some(codec::to_bytes(&Reply::Transacted(read)));
+        transport.set(move |server, timeout, _| match reply.take_if(|_| server == alive) {
+            Some(reply) => Ok(Answer::Reply(reply)),
+            None => time_out(timeout),
+        });
+
+        let has_begun = (0..100).any(|_| {
+            assert!(matches!(watcher.next_within(Duration::from_millis(5)), Err(Ended::Quiet)));
+            watcher.position() == 8
+        });
+        assert!(has_begun, "{alive}");
+    }
+}
+
+#[test]
+fn a_timeout_of_zero_sends_no_request() {
+    let (clerk, unbegun, transport) = unbegun(HOUR);
+    transport.set(|server, _, _| panic!("{server} was asked"));
+
+    for mut watcher in [unbegun, clerk.watch(Watch::key("k", 1))] {
+        assert!(matches!(watcher.next_within(Duration::ZERO), Err(Ended::Quiet)));
+    }
+}
+
+#[test]
+fn the_end_of_a_watch_is_an_error_with_the_message_of_its_cause() {
+    let cause = Error::Cancelled { maybe_executed: false };
+    let message = cause.to_string();
+    let ended: Box<dyn std::error::Error + Send + Sync> = Ended::Failed(cause).into();
+    assert_eq!(ended.to_string(), message);
+}
 
 /// Each call began to count again for how long no server had answered. So who waited a second at a
 /// time was told forever that nothing has changed.

@@ -139,8 +139,9 @@ impl Stop {
         Stop { overdue, ..self.clone() }
     }
 
+    /// Raises the slack to at least this.
     pub(super) fn with_slack(self, slack: Duration) -> Self {
-        Stop { slack, ..self }
+        Stop { slack: slack.max(self.slack), ..self }
     }
 
     /// How long to wait at most before the next check.
