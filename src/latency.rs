@@ -25,6 +25,13 @@ pub(crate) const LOGIN_TIME: Duration = Duration::from_secs(1);
 /// The largest allowance.
 pub(crate) const MAX_ALLOWANCE: Duration = Duration::from_secs(4);
 
+/// Limits a time that a user of the library has chosen to a century, which no process outlives.
+/// Sums and small multiples of the result cannot overflow a `Duration` or an `Instant`, so
+/// [`Duration::MAX`] means "no limit" everywhere.
+pub(crate) fn finite(time: Duration) -> Duration {
+    time.min(Duration::from_secs(100 * 365 * 24 * 60 * 60))
+}
+
 /// The time for an exchange whose fastest instance took `fastest`. It may have to wait for an
 /// earlier one, or for the three round trips of TCP, TLS and the hello.
 pub(crate) fn allowance(fastest: Duration) -> Duration {

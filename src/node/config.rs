@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::StartError;
+use crate::latency::finite;
 use crate::net::ServerFactory;
 use crate::raft::{self, Configuration, MemberRole, NodeId};
 use crate::tls::Credentials;
@@ -98,8 +99,16 @@ impl Default for Timing {
 }
 
 impl Timing {
+    fn finite(self) -> Self {
+        Self {
+            tick: finite(self.tick),
+            heartbeat: finite(self.heartbeat),
+            election: finite(self.election),
+        }
+    }
+
     fn validate(&self) -> Result<(), String> {
-        let Self { tick, heartbeat, election } = *self;
+        let Self { tick, heartbeat, election } = self.finite();
         if tick < Duration::from_millis(1) || heartbeat < tick {
             return Err(format!(
                 "a heartbeat every {heartbeat:?} is too often: choose at least {:?}",
@@ -248,6 +257,16 @@ impl Config {
         let own = self.members.get(&self.id);
         let listens = self.listen.as_ref().or(own).or(self.address.as_ref());
         listens.cloned().or(logged)
+    }
+
+    /// The settings with which a node runs: it can add each time to its clock.
+    pub(super) fn finite(self) -> Self {
+        Self {
+            timing: self.timing.finite(),
+            max_request_time: finite(self.max_request_time),
+            scrub: self.scrub.map(finite),
+            ..self
+        }
     }
 
     /// A time as a number of ticks, rounded up.

@@ -14,6 +14,7 @@ use super::transport::{InProcess, Nodes, address};
 use crate::client::{self, Clerk, Options};
 use crate::embed;
 use crate::kv::{Kv, Limits};
+use crate::latency::finite;
 use crate::machine::StateMachine;
 use crate::node::{Config, Handle, Node};
 use crate::raft::{Index, MemberRole, NodeId, RoleName};
@@ -455,7 +456,7 @@ impl<S: StateMachine> Cluster<S> {
 
     /// Polls `holds` until it is true or `timeout` passes. Returns its last result.
     pub fn wait_until(&self, timeout: Duration, mut holds: impl FnMut(&Self) -> bool) -> bool {
-        let deadline = Instant::now() + timeout;
+        let deadline = Instant::now() + finite(timeout);
         loop {
             if holds(self) {
                 return true;

@@ -10,6 +10,7 @@ use parking_lot::{Condvar, Mutex};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
+use crate::latency::finite;
 use crate::node::Transport;
 use crate::raft::{Envelope, NodeId};
 
@@ -222,9 +223,9 @@ impl State {
         } else {
             (link.min_delay, link.max_delay)
         };
-        let spread = most.saturating_sub(least).as_micros();
+        let spread = finite(most.saturating_sub(least)).as_micros();
         let extra = self.random.next_u64() % (spread as u64 + 1);
-        let delay = least + Duration::from_micros(extra);
+        let delay = finite(least) + Duration::from_micros(extra);
 
         self.in_flight.push(Reverse(Due {
             at: Instant::now() + delay,

@@ -10,6 +10,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use crate::client::{Answered, CallError, Stop, Transport};
+use crate::latency::finite;
 use crate::machine::StateMachine;
 use crate::node::Handle;
 use crate::raft::{Index, NodeId};
@@ -89,7 +90,7 @@ impl Unreliable {
     /// Draws the delay of a request, and whether the request and the answer get lost.
     fn draw(&self) -> (Duration, bool, bool) {
         let mut random = self.random.lock();
-        let longest = self.link.max_delay.as_micros() as u64;
+        let longest = finite(self.link.max_delay).as_micros() as u64;
         let delay = Duration::from_micros(random.next_u64() % (longest + 1));
         let mut lost = |permille| random.next_u32() % 1000 < permille;
         let request = lost(self.link.lost_requests_permille);

@@ -152,6 +152,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "testkit",
         &[
             "resp",
+            "latency",
             "frontend::forwarder::policy",
             "embed",
             "client",

@@ -15,6 +15,7 @@ mod replaced;
 pub(crate) mod rerouting;
 pub(super) mod server;
 mod sockets;
+mod timeouts;
 mod watches;
 
 use std::time::Duration;

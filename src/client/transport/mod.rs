@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::leader_probe::{CHECK_INTERVAL, Overdue};
+use crate::latency::finite;
 use crate::raft::Index;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::MemberList;
@@ -170,7 +171,7 @@ pub(crate) struct Deadline {
 
 impl Deadline {
     pub(crate) fn after(timeout: Duration, stop: &Stop) -> Self {
-        Self { at: Instant::now() + timeout, slack: stop.slack }
+        Self { at: Instant::now() + finite(timeout), slack: stop.slack }
     }
 
     fn extended(self, by: Duration) -> Self {

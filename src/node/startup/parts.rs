@@ -55,6 +55,7 @@ pub fn assemble<S: StateMachine>(
     env: Environment,
     now: Instant,
 ) -> Result<Parts<S>, StartError> {
+    let config = config.finite();
     validation::in_log(&machine.gate(), &config.data, &recovered.entries)?;
     let history = History::of(&storage)?;
     let files = Files::of(&storage)?;

@@ -83,7 +83,7 @@ impl CatchUp {
         }
 
         if self.round == ROUNDS {
-            self.pause = PAUSE * election_ticks;
+            self.pause = PAUSE.saturating_mul(election_ticks);
             return RoundResult::TooSlow;
         }
         self.round += 1;

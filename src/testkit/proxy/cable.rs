@@ -67,7 +67,8 @@ impl Quality {
 
     /// A quality with which each chunk takes `mean`, give or take up to `jitter`.
     pub fn delayed(mean: Duration, jitter: Duration) -> Self {
-        Self { min_delay: mean.saturating_sub(jitter), max_delay: mean + jitter, ..Self::default() }
+        let max_delay = mean.saturating_add(jitter);
+        Self { min_delay: mean.saturating_sub(jitter), max_delay, ..Self::default() }
     }
 }
 

@@ -13,6 +13,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::cable::{Cable, Flow, Quality, RETRANSMISSION, Way};
+use crate::latency::finite;
 
 /// The most bytes that one read takes from a socket.
 const CHUNK: usize = 16 << 10;
@@ -117,7 +118,7 @@ struct Direction {
 impl Direction {
     /// Delivers chunk after chunk, and then the end of the stream.
     fn deliver(mut self, chunks: &Receiver<Chunk>, mut to: TcpStream) {
-        let mut free_at = Instant::now() + self.cable.quality(self.way).accept_delay;
+        let mut free_at = Instant::now() + finite(self.cable.quality(self.way).accept_delay);
         for chunk in chunks {
             match self.treat(chunk, &mut free_at) {
                 Some(bytes) if to.write_all(&bytes).is_ok() => {}
@@ -183,7 +184,7 @@ impl Direction {
         let drawn = self.random.next_u64() % (range.as_nanos() as u64).saturating_add(1);
         let stall =
             if self.happens(quality.stalled_permille) { RETRANSMISSION } else { Duration::ZERO };
-        quality.min_delay + Duration::from_nanos(drawn) + stall
+        finite(quality.min_delay) + Duration::from_nanos(drawn) + stall
     }
 
     fn happens(&mut self, permille: u32) -> bool {
