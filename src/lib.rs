@@ -1,5 +1,16 @@
 //! A replicated key/value store on its own Raft: linearizable and durable.
 //!
+//! ```no_run
+//! use raftkv::client::Clerk;
+//!
+//! let clerk = Clerk::connect(["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"])?;
+//! clerk.put("config/limit", "100")?;
+//! assert_eq!(clerk.get("config/limit")?.as_deref(), Some(&b"100"[..]));
+//! # Ok::<(), raftkv::client::Error>(())
+//! ```
+//!
+//! The [`client`] page shows how to handle errors, share a Clerk and call it from async code.
+//!
 //! Three or five nodes each keep a copy of all data. A client sees one store that survives the loss
 //! of a minority of the nodes and loses no acknowledged write. Writes from `kvcli` and the Rust
 //! client execute exactly once, because these clients number their requests and the store
@@ -7,6 +18,22 @@
 //! client sends again can run twice. To prevent that, use the Redis command `ONCE`, or make the
 //! write conditional.
 //!
+//! # Cargo features
+//! A client needs none of them, even for TLS and logins:
+//!
+//! ```toml
+//! [dependencies]
+//! raftkv = { path = "../raftkv", default-features = false }
+//! ```
+//!
+//! | default feature | adds |
+//! | --- | --- |
+//! | `lua` | Redis scripts in a node that you embed. Needs a C++ compiler |
+//! | `cli` | the programs `kvnode` and `kvcli`, with their HTTP and etcd front ends. Enables `lua` |
+//!
+//! The features `unstable` and `shuttle` are only for this project's tests.
+//!
+//! # Where to start
 //! | to | use |
 //! | --- | --- |
 //! | talk to a cluster | [`client::Clerk`], with the types in [`kv`], [`users`] and [`tls`] |
@@ -18,20 +45,13 @@
 //!
 //! These pages show the supported API. Other public items serve the programs and the simulator;
 //! those of a release keep compiling. `docs/internals/architecture.md` is a guide to the code.
-//!
-//! ```
-//! use raftkv::testkit::Cluster;
-//!
-//! let cluster = Cluster::of_stores(3);
-//! let clerk = cluster.clerk();
-//! clerk.put("config/limit", "100")?;
-//! assert_eq!(clerk.get("config/limit")?.as_deref(), Some(&b"100"[..]));
-//! # Ok::<(), raftkv::client::Error>(())
-//! ```
 
 #![cfg_attr(not(test), warn(clippy::unwrap_used))]
 // Only the two programs own a terminal and choose an exit code.
 #![cfg_attr(not(test), warn(clippy::exit, clippy::print_stderr, clippy::print_stdout))]
+
+/// The crate of [`Bytes`](bytes::Bytes), in which keys and values are returned.
+pub use bytes;
 
 // Consensus, and the trait of the state that it replicates.
 pub mod machine;

@@ -158,7 +158,7 @@ pub enum Kind {
     Unknown,
     /// No leader answered; not executed.
     Unavailable,
-    /// The list of servers that was passed to the Clerk cannot be used.
+    /// Not executed: the Clerk's list of servers cannot be used, or leads to another cluster.
     Usage,
 }
 

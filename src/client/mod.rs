@@ -1,11 +1,109 @@
-//! The client library. A [`Clerk`] (or [`Client`]) finds the leader, retries lost requests, and
+//! The blocking client. A [`Clerk`] (or [`Client`]) finds the leader, retries lost requests, and
 //! executes each write exactly once.
 //!
-//! - `api/`: transactions, leases, locks, watches and administration, as methods of the Clerk.
-//! - `retry/`: routing, backoff and sessions. Pure, so that the simulator can drive it.
-//! - `transport/`: the [`Transport`] trait, blocking [`Tcp`], and a non-blocking multiplexer.
+//! ```no_run
+//! use std::time::Duration;
 //!
-//! A call runs entirely on the calling thread. Only a [`Lease`] has a background thread.
+//! use raftkv::client::Clerk;
+//!
+//! let clerk = Clerk::connect(["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"])?;
+//! clerk.put("greeting", "hello")?;
+//! clerk.put_with("session/ann", "online", Duration::from_secs(30))?;
+//! # Ok::<(), raftkv::client::Error>(())
+//! ```
+//!
+//! A TTL is a [`Duration`](std::time::Duration). A bare number is the id of a lease, so
+//! `put_with(key, value, 30)` means lease 30, not 30 seconds.
+//!
+//! | for | use |
+//! | --- | --- |
+//! | timeouts, TLS and the login | [`Clerk::with_options`] |
+//! | ranges of keys | [`Clerk::scan`], [`Clerk::pages`] |
+//! | conditional and atomic writes | [`Clerk::cas`], [`Txn`] |
+//! | keys that expire when your program stops, and locks | [`Lease`], [`Lock`] |
+//! | changes as they happen | [`Watcher`] |
+//!
+//! # Errors
+//! A call retries until its [deadline](Options::deadline). If it fails, [`Error::kind`] says
+//! whether the write may have been executed. A new call is a new write, so repeating one after
+//! [`Kind::Unknown`] can execute it twice.
+//!
+//! ```
+//! use raftkv::client::Kind;
+//! # let cluster = raftkv::testkit::Cluster::of_stores(1);
+//! # let clerk = cluster.clerk();
+//!
+//! match clerk.append("orders", "17,") {
+//!     Ok(length) => println!("the value has {length} bytes"),
+//!     Err(error) => match error.kind() {
+//!         // Not executed. The same call may succeed later.
+//!         Kind::Refused | Kind::Unavailable => println!("try again: {error}"),
+//!         // It may have been executed, or may still be. Repeat it only with a condition.
+//!         Kind::Unknown => println!("check the order: {error}"),
+//!         // Not executed. Correct the request, the permissions or the list of servers.
+//!         Kind::No | Kind::Usage => return Err(error),
+//!     },
+//! }
+//! # Ok::<(), raftkv::client::Error>(())
+//! ```
+//!
+//! # Sharing a Clerk
+//! Create one Clerk for the program, and share it by reference or in an [`Arc`](std::sync::Arc).
+//! Each call runs on its caller's thread, and calls do not wait for each other. A Clerk is not
+//! `Clone`, because dropping it closes its session.
+//!
+//! ```
+//! use std::sync::Arc;
+//! use std::thread;
+//! # let cluster = raftkv::testkit::Cluster::of_stores(1);
+//! # let clerk = cluster.clerk();
+//!
+//! let clerk = Arc::new(clerk);
+//! let workers = ["a", "b"].map(|name| {
+//!     let clerk = Arc::clone(&clerk);
+//!     thread::spawn(move || clerk.put(format!("workers/{name}"), "ready"))
+//! });
+//! for worker in workers {
+//!     worker.join().expect("the worker does not panic")?;
+//! }
+//! # Ok::<(), raftkv::client::Error>(())
+//! ```
+//!
+//! # From async code
+//! A call blocks its thread, so run it on the threads that your runtime has for blocking work. With
+//! Tokio:
+//!
+//! ```
+//! use std::error::Error;
+//! use std::sync::Arc;
+//!
+//! use raftkv::bytes::Bytes;
+//! use raftkv::client::Clerk;
+//! # // Stands in for Tokio, on which this crate does not depend.
+//! # mod tokio {
+//! #     pub mod task {
+//! #         pub async fn spawn_blocking<T: Send + 'static>(
+//! #             work: impl FnOnce() -> T + Send + 'static,
+//! #         ) -> std::io::Result<T> {
+//! #             Ok(work())
+//! #         }
+//! #     }
+//! # }
+//!
+//! async fn get(clerk: Arc<Clerk>, key: String) -> Result<Option<Bytes>, Box<dyn Error>> {
+//!     let value = tokio::task::spawn_blocking(move || clerk.get(key)).await??;
+//!     Ok(value)
+//! }
+//! ```
+//!
+//! Dropping the future, as an async timeout does, does not cancel the call, so a write may still be
+//! executed. Limit the time with [`Options::deadline`] instead.
+
+// - `api/`: transactions, leases, locks, watches and administration, as methods of the Clerk.
+// - `retry/`: routing, backoff and sessions. Pure, so that the simulator can drive it.
+// - `transport/`: the `Transport` trait, blocking `Tcp`, and a non-blocking multiplexer.
+//
+// A call runs entirely on the calling thread. Only a `Lease` has a background thread.
 
 // First, because rustdoc lists the methods of `Clerk` in the order of their modules.
 mod clerk;

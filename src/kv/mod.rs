@@ -1,32 +1,18 @@
-//! The key/value state machine.
+//! The key/value state machine, and the types of its requests and replies.
 //!
-//! [`Limits`] validates a command before it enters the log. [`Kv`] then checks its permissions,
+//! A program that talks to a cluster uses these types through a [`Clerk`](crate::client::Clerk):
+//!
+//! | to | request | result |
+//! | --- | --- | --- |
+//! | read a range of keys | [`Scan`] | [`Page`], [`Item`] |
+//! | read and write atomically | [`Transaction`], [`Condition`], [`Step`] | [`Transacted`], [`Outcome`], [`Versioned`] |
+//! | let keys expire | [`Life`] | [`Expiry`], [`Lease`] |
+//! | follow changes | [`Watch`] | [`Changes`], [`Change`] |
+//!
+//! To embed the store, pass a [`Kv`] to [`Node::start`](crate::node::Node::start). [`Limits`]
+//! validates a [`Command`] before it enters the log. [`Kv`] then checks its permissions,
 //! deduplicates retries and executes it. A command is a plain operation ([`Op`]), a [`Transaction`]
-//! or a Redis request.
-//!
-//! | module | job |
-//! | --- | --- |
-//! | `api` | the commands, queries and replies |
-//! | `policy` | what is allowed: limits, permissions, the quota, the budget and cluster versions |
-//! | `replicated` | [`Kv`], which joins the parts below and the users into one state machine |
-//! | `sessions` | deduplicates retries |
-//! | `keyspace` | the 16 databases with their quota and eviction |
-//! | `store` | one database: its keys, leases and their expiry by cluster time |
-//! | `redis` | executes Redis commands, and keeps their scripts and subscribers |
-//! | `etcd` | executes the requests of the etcd API |
-//! | `history` | recent changes, for [`Watch`] and the node's Redis clients |
-//! | `data`, `collection` | the structures in memory |
-//! | `snapshot`, `describe` | the state as bytes; requests as text for operators |
-//!
-//! # Cluster versions
-//! Replicas must agree even during a rolling upgrade, so the log decides which commands are
-//! allowed. Version 1 is the store of 0.1.0, 2 adds transactions and all that builds on them, 3
-//! adds [`Maintenance`], 4 the [`Quota`] and expiry in the order of deadlines, 5 the Redis
-//! commands (`redis`) with their types (`collection`) and databases, 6 the limit on a request's
-//! work and memory (`budget`) and the etcd requests, 7 the grants and quotas of single
-//! databases, 8 their channels and stricter reservations, and 9 corrects the results of some Redis
-//! commands.
-//! The leader proposes [`Command::Raise`] when all members support a version.
+//! or a Redis request. A [`Query`] needs no log entry. Both get a [`Reply`].
 //!
 //! Two properties hold for the whole state machine:
 //! - It is deterministic: the same commands at the same indexes give the same state on every
@@ -37,6 +23,36 @@
 //!
 //! A value that was appended to or partly overwritten is copied into one piece for each read, so a
 //! read costs as much as the value is long.
+//!
+//! # Cluster versions
+//! Replicas must agree even during a rolling upgrade, so the log decides which commands are
+//! allowed. The leader proposes [`Command::Raise`] when all members support a version.
+//!
+//! | version | adds |
+//! | --- | --- |
+//! | 1 | the store of 0.1.0 |
+//! | 2 | transactions and all that builds on them |
+//! | 3 | [`Maintenance`] |
+//! | 4 | the [`Quota`], and expiry in the order of deadlines |
+//! | 5 | the Redis commands with their types, and databases |
+//! | 6 | the limit on a request's work and memory, and the etcd requests |
+//! | 7 | the grants and quotas of single databases |
+//! | 8 | their channels, and stricter reservations |
+//! | 9 | corrected results of some Redis commands |
+
+// | module | job |
+// | --- | --- |
+// | `api` | the commands, queries and replies |
+// | `policy` | what is allowed: limits, permissions, the quota, the budget and cluster versions |
+// | `replicated` | `Kv`, which joins the parts below and the users into one state machine |
+// | `sessions` | deduplicates retries |
+// | `keyspace` | the 16 databases with their quota and eviction |
+// | `store` | one database: its keys, leases and their expiry by cluster time |
+// | `redis` | executes Redis commands, and keeps their scripts and subscribers |
+// | `etcd` | executes the requests of the etcd API |
+// | `history` | recent changes, for `Watch` and the node's Redis clients |
+// | `data`, `collection` | the structures in memory |
+// | `snapshot`, `describe` | the state as bytes; requests as text for operators |
 
 mod api;
 pub(crate) mod collection;

@@ -1,41 +1,52 @@
-//! A running node: the threads around the pure Raft core. Start one with [`Node::start`].
+//! A running node: the threads, storage and networking around the pure Raft core.
 //!
-//! The `replica` (the core and the requests that wait for it) makes every decision. Threads reach
-//! it through `shared`, feed it inputs and carry out its output. Four parts drive a command:
+//! [`Node::start`] takes a [`Config`] and a state machine: the store, [`Kv`](crate::kv::Kv), or
+//! your own state in an [`embed::Machine`](crate::embed::Machine). It returns a [`Handle`], and
+//! dropping that stops the node.
 //!
-//! | part | module | job |
-//! | --- | --- | --- |
-//! | ticker | `ticker` | turns time into election and heartbeat ticks |
-//! | RPC loop | `rpc_loop` | takes in peer messages and client requests |
-//! | `start()` nudge | `nudge` | [`Handle::start`] wakes `disk::log_writer`, which replicates and syncs the entry |
-//! | apply loop | `apply_loop` | applies committed entries and answers clients |
-//!
-//! Their threads are `ticker`, `rpc`, `replicator` and `apply`. The other subsystems:
-//!
-//! | module | threads | job |
-//! | --- | --- | --- |
-//! | `startup` | | opens the data directory and spawns the threads |
-//! | `disk` | `courier`, `scrub` | background file I/O and verification |
-//! | `snapshot` | `snapshot` | writes and reads snapshots |
-//! | `evaluator` | `evaluate` | runs scripts on the leader before they enter the log |
-//! | `membership` | `join` | changes members, joins a cluster |
-//! | `peers` | `peers`, `probe` | handshakes and the TCP transport |
-//! | `history` | `verify` | keeps forked histories apart, compares replicas |
-//! | `auth` | `login`, `confirm` | authentication and authorization |
-//! | `auditor` | | decides what this node writes to the audit log |
-//! | `watch` | `watch` | answers watches |
-//! | `backup` | `backup` | writes a backup from a running node's memory |
-//! | `lifecycle` | | decides whether the node is starting or removed; records a clean stop |
-//! | `local` | | answers the front ends in this process |
-//! | `metrics` | `health` | status and latencies |
-//! | `runtime` | | locks, threads, the clock and CPU scheduling |
-//! | `store` | | recognizes the key/value store among state machines |
-//!
-//! An embedding program uses the types in `config`, `handle`, `outcome`, `error` and `transport`.
-//! [`offline`] recovers, backs up and restores a data directory without a quorum.
-//!
-//! Tasks communicate through `shared`, which holds each subsystem's state. A task runs in steps,
-//! and `steps` exposes those, so that the simulator runs the production code.
+//! | to | use |
+//! | --- | --- |
+//! | propose a command in this process | [`Handle::start`], then [`Pending`] for its [`Outcome`] |
+//! | read linearizably | [`Handle::query`] |
+//! | observe the node | [`Handle::status`], [`Handle::members`] |
+//! | learn why it did not start, or stopped | [`StartError`], [`NodeError`] |
+//! | set heartbeats and election timeouts | [`Timing`] |
+//! | supply your own disk and network | [`Node::start_on`], [`Transport`] |
+//! | recover, back up or restore a data directory without a quorum | [`offline`] |
+
+// The `replica` (the core and the requests that wait for it) makes every decision. Threads reach
+// it through `shared`, feed it inputs and carry out its output. Four parts drive a command:
+//
+// | part | module | job |
+// | --- | --- | --- |
+// | ticker | `ticker` | turns time into election and heartbeat ticks |
+// | RPC loop | `rpc_loop` | takes in peer messages and client requests |
+// | `start()` nudge | `nudge` | `Handle::start` wakes `disk::log_writer`, which replicates and syncs the entry |
+// | apply loop | `apply_loop` | applies committed entries and answers clients |
+//
+// Their threads are `ticker`, `rpc`, `replicator` and `apply`. The other subsystems:
+//
+// | module | threads | job |
+// | --- | --- | --- |
+// | `startup` | | opens the data directory and spawns the threads |
+// | `disk` | `courier`, `scrub` | background file I/O and verification |
+// | `snapshot` | `snapshot` | writes and reads snapshots |
+// | `evaluator` | `evaluate` | runs scripts on the leader before they enter the log |
+// | `membership` | `join` | changes members, joins a cluster |
+// | `peers` | `peers`, `probe` | handshakes and the TCP transport |
+// | `history` | `verify` | keeps forked histories apart, compares replicas |
+// | `auth` | `login`, `confirm` | authentication and authorization |
+// | `auditor` | | decides what this node writes to the audit log |
+// | `watch` | `watch` | answers watches |
+// | `backup` | `backup` | writes a backup from a running node's memory |
+// | `lifecycle` | | decides whether the node is starting or removed; records a clean stop |
+// | `local` | | answers the front ends in this process |
+// | `metrics` | `health` | status and latencies |
+// | `runtime` | | locks, threads, the clock and CPU scheduling |
+// | `store` | | recognizes the key/value store among state machines |
+//
+// Tasks communicate through `shared`, which holds each subsystem's state. A task runs in steps,
+// and `steps` exposes those, so that the simulator runs the production code.
 
 mod apply_loop;
 mod auditor;

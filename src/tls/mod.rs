@@ -1,14 +1,16 @@
 //! TLS for peer and client connections: 1.3, and optionally 1.2 for clients.
 //!
 //! - [`Credentials`] hold a certificate and the trusted CAs, and can be reloaded at run time.
-//! - A `Session` encrypts buffers without I/O, so one thread can read a socket while others write.
-//! - A `Stream` is a blocking socket with an optional session.
+//! - [`Settings`] name their PEM files.
 //! - An [`Authority`] issues certificates. Nodes can also derive them from a [`ClusterSecret`].
 //!
 //! A node uses one certificate as server and as client. A connecting peer must present a server
 //! certificate for the address that it claims, so a client certificate cannot impersonate a node.
 //!
 //! Session resumption is disabled: it would let a client reconnect after its CA was removed.
+
+// A `Session` encrypts buffers without I/O, so one thread can read a socket while others write.
+// A `Stream` is a blocking socket with an optional session.
 
 mod alpn;
 mod authority;

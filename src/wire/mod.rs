@@ -1,7 +1,8 @@
-//! The bytes on a connection: the codec, frames, the handshake, and the messages of clients.
+//! The bytes on a connection: the messages of a [`client`], those about [`members`] and the state
+//! of a [`replica`], and the [`codec`] that encodes them.
 //!
-//! `docs/internals/formats.md` specifies all of it to the byte. Nothing in this module reads or
-//! writes a socket.
+//! `docs/internals/formats.md` specifies them to the byte, with frames and the handshake. Nothing
+//! in this module reads or writes a socket.
 
 pub mod client;
 pub mod codec;

@@ -4,8 +4,10 @@
 //! votes and entries, so it returns as a different member.
 //!
 //! All votes and replicas are counted through [`Configuration`], so callers need no special case
-//! for joint consensus (paper 6, thesis 4.3). In this folder, `change` computes the next
-//! configuration, `history` tracks those in the log, and `update` reports them to the caller.
+//! for joint consensus (paper 6, thesis 4.3).
+
+// `change` computes the next configuration, `history` tracks those in the log, and `update` reports
+// them to the caller.
 
 pub(crate) mod change;
 pub(crate) mod history;

@@ -266,6 +266,9 @@ pub enum StepOf<B> {
 }
 
 /// The key's TTL or lease.
+///
+/// A [`Duration`](std::time::Duration) converts into a TTL. A bare number converts into the lease
+/// with that id, not into seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Life {
     /// The key does not expire.
