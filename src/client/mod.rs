@@ -110,6 +110,7 @@ mod clerk;
 
 mod api;
 pub(crate) mod cause;
+mod debug;
 mod error;
 mod inner;
 mod leader_probe;

@@ -1,5 +1,6 @@
 //! Sends typed commands and queries through a Clerk.
 
+use std::fmt;
 use std::marker::PhantomData;
 
 use serde::de::DeserializeOwned;
@@ -16,6 +17,12 @@ use crate::kv::Reply;
 pub struct Client<S> {
     clerk: Clerk,
     state: PhantomData<fn() -> S>,
+}
+
+impl<S> fmt::Debug for Client<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("clerk", &self.clerk).finish_non_exhaustive()
+    }
 }
 
 impl<S: State> Client<S> {

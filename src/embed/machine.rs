@@ -1,5 +1,6 @@
 //! Joins a [`State`] and the store's session table into a [`StateMachine`].
 
+use std::fmt;
 use std::io;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
@@ -44,6 +45,15 @@ pub struct Machine<S> {
     pub(super) copy_token: Option<Arc<()>>,
     /// The token of the last copy, which lives until the node has hashed that copy.
     pub(super) last_copy: Weak<()>,
+}
+
+impl<S> fmt::Debug for Machine<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Machine")
+            .field("version", &self.version)
+            .field("last", &self.last)
+            .finish_non_exhaustive()
+    }
 }
 
 impl<S: State> Default for Machine<S> {

@@ -1,5 +1,7 @@
 //! Parses and validates HTTP/1.x requests.
 
+use std::fmt;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -35,7 +37,7 @@ pub enum Method {
     Options,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Request {
     pub method: Method,
     /// Without the query string.
@@ -59,6 +61,18 @@ pub struct Request {
     pub if_none_match: Option<String>,
     /// Empty until it is fully received.
     pub body: Bytes,
+}
+
+/// Omits the token, and the body, which may hold a password.
+impl fmt::Debug for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Request")
+            .field("method", &self.method)
+            .field("path", &self.path)
+            .field("query", &self.query)
+            .field("login", &self.login)
+            .finish_non_exhaustive()
+    }
 }
 
 /// A request whose headers are complete.
@@ -429,5 +443,14 @@ mod tests {
         }
         assert_eq!(login("Bearer YW5uOmE="), None);
         assert_eq!(login("Basic !"), None);
+    }
+
+    #[test]
+    fn debug_omits_the_token() {
+        let text = b"GET /status HTTP/1.1\r\nHost: kv:7001\r\nAuthorization: sesame\r\n\r\n";
+        let head = parse(text).unwrap().unwrap();
+
+        assert_eq!(head.request.token.as_deref(), Some("sesame"));
+        assert!(!format!("{head:?}").contains("sesame"));
     }
 }

@@ -1,5 +1,6 @@
 //! The embedding program's handle to a running node.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +38,15 @@ pub struct Handle<S: StateMachine> {
     pub(super) threads: Threads<S>,
     pub(super) address: Option<SocketAddr>,
     pub(super) admin_address: Option<SocketAddr>,
+}
+
+impl<S: StateMachine> fmt::Debug for Handle<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Handle")
+            .field("address", &self.address)
+            .field("admin_address", &self.admin_address)
+            .finish_non_exhaustive()
+    }
 }
 
 impl<S: StateMachine> Handle<S> {

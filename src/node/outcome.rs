@@ -1,5 +1,6 @@
 //! Request outcomes, and their delivery to clients.
 
+use std::fmt;
 use std::time::Duration;
 
 use super::replica::output::End;
@@ -54,6 +55,12 @@ impl<R> Waiter<R> {
 pub struct Pending<R> {
     pub(super) id: EntryId,
     pub(super) outcome: Receiver<Outcome<R>>,
+}
+
+impl<R> fmt::Debug for Pending<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pending").field("id", &self.id).finish_non_exhaustive()
+    }
 }
 
 impl<R> Pending<R> {

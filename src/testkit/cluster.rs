@@ -1,6 +1,7 @@
 //! A cluster in one process, whose nodes a test can crash, restart and isolate.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -44,6 +45,12 @@ pub struct Cluster<S: StateMachine = Kv> {
     network: Network,
     /// The seed of the next disk.
     blanks: AtomicU64,
+}
+
+impl<S: StateMachine> fmt::Debug for Cluster<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cluster").finish_non_exhaustive()
+    }
 }
 
 impl Cluster<Kv> {

@@ -1,5 +1,6 @@
 //! An in-memory disk that calls a hook before each file access.
 
+use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -29,6 +30,12 @@ pub struct HookedDisk {
     hook: Hook,
     lean: bool,
     clock: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
+}
+
+impl fmt::Debug for HookedDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HookedDisk").field("disk", &self.disk).finish_non_exhaustive()
+    }
 }
 
 struct HookedFile {

@@ -1,6 +1,7 @@
 //! A naive reference implementation of the store. It shares no logic, and so no bugs, with it.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use bytes::Bytes;
 
@@ -61,6 +62,15 @@ pub struct Model {
     is_v8_or_newer: bool,
     /// What the other databases count against the quota.
     elsewhere: u64,
+}
+
+impl fmt::Debug for Model {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Model")
+            .field("keys", &self.keys.len())
+            .field("leases", &self.leases.len())
+            .finish_non_exhaustive()
+    }
 }
 
 impl Model {

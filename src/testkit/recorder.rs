@@ -1,6 +1,7 @@
 //! A state machine that only remembers its commands, and a journal that compares what all replicas
 //! remember.
 
+use std::fmt;
 use std::io;
 use std::sync::Arc;
 
@@ -22,6 +23,12 @@ pub type Executed = (Index, Bytes);
 #[derive(Clone, Default)]
 pub struct Journal {
     shared: Arc<Mutex<Entries>>,
+}
+
+impl fmt::Debug for Journal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Journal").finish_non_exhaustive()
+    }
 }
 
 #[derive(Default)]
@@ -66,6 +73,12 @@ impl Journal {
 pub struct Recorder {
     journal: Journal,
     executed: Vec<Executed>,
+}
+
+impl fmt::Debug for Recorder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Recorder").field("executed", &self.executed.len()).finish_non_exhaustive()
+    }
 }
 
 impl Recorder {

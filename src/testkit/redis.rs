@@ -3,6 +3,7 @@
 #[cfg(test)]
 pub(super) mod fake_node;
 
+use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -45,6 +46,12 @@ pub struct RedisNode {
     host: Box<dyn ProtocolServer>,
     clients: Vec<TestConnection>,
     leader: Leader,
+}
+
+impl fmt::Debug for RedisNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RedisNode").field("clients", &self.clients.len()).finish_non_exhaustive()
+    }
 }
 
 /// The node as its clients' requests reach it: it leads, and executes every command at once.

@@ -1,6 +1,7 @@
 //! In-process client transports, with optional loss and delay.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,6 +80,12 @@ pub struct Unreliable {
     inner: Arc<dyn Transport>,
     link: ClientLink,
     random: Mutex<ChaCha8Rng>,
+}
+
+impl fmt::Debug for Unreliable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Unreliable").field("link", &self.link).finish_non_exhaustive()
+    }
 }
 
 impl Unreliable {

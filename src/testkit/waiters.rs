@@ -1,5 +1,7 @@
 //! The state machine of a node's blocked Redis clients. It has no clock, thread or socket.
 
+use std::fmt;
+
 use crate::kv::{Events, Revision};
 use crate::redis::blocking::clients::record;
 pub use crate::redis::blocking::waiters::{Change, Demand, Id, Outcome, Output, Wait, Waiters};
@@ -8,6 +10,12 @@ use crate::redis::pubsub::reader::FeedReader;
 /// Reads one node's feed for its [`Waiters`], as the `feed` thread does.
 #[derive(Default)]
 pub struct Feed(FeedReader);
+
+impl fmt::Debug for Feed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Feed").finish_non_exhaustive()
+    }
+}
 
 impl Feed {
     /// Reports the changes since the last call. Returns the revision up to which `events` go.

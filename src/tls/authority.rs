@@ -3,6 +3,7 @@
 //! Generated keys are ECDSA P-256. A signature takes about 20 µs on the event loop; RSA would take
 //! many times that.
 
+use std::fmt;
 use std::time::Duration;
 
 use rcgen::{
@@ -31,6 +32,13 @@ pub struct Pair {
     pub key: String,
 }
 
+/// Omits the private key.
+impl fmt::Debug for Pair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pair").field("certificate", &self.certificate).finish_non_exhaustive()
+    }
+}
+
 /// Signs the certificates of nodes and clients.
 ///
 /// ```
@@ -42,6 +50,13 @@ pub struct Pair {
 /// # Ok::<(), String>(())
 /// ```
 pub struct Authority(Issuer<'static, KeyPair>);
+
+/// Omits the private key.
+impl fmt::Debug for Authority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Authority").finish_non_exhaustive()
+    }
+}
 
 impl Authority {
     /// How long the certificate of a node or a client is valid.

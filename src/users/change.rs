@@ -1,6 +1,7 @@
 //! Adding, changing and removing users.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,7 +22,7 @@ pub const MAX_PREFIX: usize = 1024;
 const MAX_HASH: usize = 256;
 
 /// A change to the user table. Passwords appear only as hashes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Adds a user. The first one must be an administrator.
     Add {
@@ -58,6 +59,29 @@ pub enum Change {
         /// The user's name.
         name: String,
     },
+}
+
+/// Omits the password hash.
+impl fmt::Debug for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Add { name, grants, password: _ } => f
+                .debug_struct("Add")
+                .field("name", name)
+                .field("grants", grants)
+                .finish_non_exhaustive(),
+            Self::Password { name, password: _ } => {
+                f.debug_struct("Password").field("name", name).finish_non_exhaustive()
+            }
+            Self::Grant { name, grant } => {
+                f.debug_struct("Grant").field("name", name).field("grant", grant).finish()
+            }
+            Self::Revoke { name, grant } => {
+                f.debug_struct("Revoke").field("name", name).field("grant", grant).finish()
+            }
+            Self::Remove { name } => f.debug_struct("Remove").field("name", name).finish(),
+        }
+    }
 }
 
 impl Change {

@@ -117,7 +117,7 @@ impl Grant {
 }
 
 /// A user.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     /// The id.
     pub id: UserId,
@@ -127,6 +127,17 @@ pub struct User {
     pub password: String,
     /// What the user may do, ascending.
     pub grants: Vec<Grant>,
+}
+
+/// Omits the password hash.
+impl fmt::Debug for User {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("User")
+            .field("id", &self.id)
+            .field("name", &self.name)
+            .field("grants", &self.grants)
+            .finish_non_exhaustive()
+    }
 }
 
 /// All users of a cluster, ascending by their ids. A copy is made in O(1).

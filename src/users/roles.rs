@@ -7,6 +7,7 @@
 //! table enables it at once. So the users that they add stay inactive until [`RoleChange::Enable`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -39,13 +40,24 @@ pub(crate) mod refusal {
 /// The right on each prefix.
 pub(crate) type Role = BTreeMap<Bytes, Right>;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Roles {
     pub roles: BTreeMap<String, Role>,
     /// The roles of each user that has any. Only an inactive user has [`ROOT`] here.
     held: BTreeMap<String, BTreeSet<String>>,
     /// The id and the password hash of each inactive user. Empty once there is an active one.
     inactive: BTreeMap<String, (UserId, String)>,
+}
+
+/// Omits the password hashes.
+impl fmt::Debug for Roles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Roles")
+            .field("roles", &self.roles)
+            .field("held", &self.held)
+            .field("inactive", &self.inactive.keys())
+            .finish_non_exhaustive()
+    }
 }
 
 /// What a principal may know of the users and their roles.

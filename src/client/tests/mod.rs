@@ -1,6 +1,7 @@
 //! Tests of the whole Clerk: over a simulated cluster that loses requests, and over real sockets.
 
 mod cluster;
+mod debug;
 mod distance;
 mod exactly_once;
 mod half_sent;

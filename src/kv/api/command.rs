@@ -3,6 +3,8 @@
 //! Each type is encoded by [`codec`], on the network and in the log. The encoding depends on the
 //! order of variants and fields, and existing logs contain it: add a new variant only at the end.
 
+use std::fmt;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +28,7 @@ pub type Op = OpOf<Bytes>;
 
 /// A command, generic over the type `B` of its keys and values: [`Bytes`] at the client, which
 /// builds it, and `&[u8]` at the server, which decodes it without a copy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandOf<B> {
     /// Opens a session. If the command is repeated, each copy opens a session; that is harmless,
     /// because a session that no client uses expires.
@@ -72,6 +74,35 @@ pub enum CommandOf<B> {
         /// The hash of the password.
         password: String,
     },
+}
+
+/// Omits the password hash.
+impl<B: fmt::Debug> fmt::Debug for CommandOf<B> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OpenSession => f.write_str("OpenSession"),
+            Self::KeepAlive { session, lowest_unanswered } => f
+                .debug_struct("KeepAlive")
+                .field("session", session)
+                .field("lowest_unanswered", lowest_unanswered)
+                .finish(),
+            Self::CloseSession { session } => {
+                f.debug_struct("CloseSession").field("session", session).finish()
+            }
+            Self::Execute { session, seq, lowest_unanswered, op } => f
+                .debug_struct("Execute")
+                .field("session", session)
+                .field("seq", seq)
+                .field("lowest_unanswered", lowest_unanswered)
+                .field("op", op)
+                .finish(),
+            Self::Raise { level } => f.debug_struct("Raise").field("level", level).finish(),
+            Self::Expire => f.write_str("Expire"),
+            Self::Begin { name, password: _ } => {
+                f.debug_struct("Begin").field("name", name).finish_non_exhaustive()
+            }
+        }
+    }
 }
 
 /// An operation on one key, generic over the type `B` of its key and values; see [`CommandOf`].

@@ -4,6 +4,7 @@
 //! what a command does depends on the command, its index, its cluster time, the state, and the
 //! limits, which are the same on all nodes.
 
+use std::fmt;
 use std::io;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -123,6 +124,15 @@ pub struct Kv {
     compactions: etcd::Compactions,
     /// Every other field is equal on all replicas at the same index.
     local: Local,
+}
+
+impl fmt::Debug for Kv {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Kv")
+            .field("version", &self.version)
+            .field("last", &self.last)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Kv {

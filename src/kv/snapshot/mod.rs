@@ -67,6 +67,7 @@
 //! length before the length is within the limits, and it refuses a state that breaks an invariant
 //! of the store or the sessions.
 
+use std::fmt;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
 use super::etcd;
@@ -157,6 +158,15 @@ pub struct Snapshot {
     pub(super) redis: RedisState,
     pub(super) etcd: Option<etcd::State>,
     pub(super) compactions: etcd::Compactions,
+}
+
+impl fmt::Debug for Snapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Snapshot")
+            .field("version", &self.version)
+            .field("last", &self.last)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Snapshot {

@@ -59,6 +59,7 @@ type StartFrontEnds<'a> = &'a dyn Fn(NodeContext) -> io::Result<Vec<Box<dyn Prot
 /// node.wait()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+#[derive(Debug)]
 pub struct Node;
 
 impl Node {

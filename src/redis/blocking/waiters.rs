@@ -14,6 +14,7 @@
 //!   attempt with an unknown outcome is not repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -172,6 +173,12 @@ pub struct Waiters<R> {
     /// The feed may have skipped changes up to this revision.
     skipped: Revision,
     has_leader: bool,
+}
+
+impl<R> fmt::Debug for Waiters<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Waiters").field("waiting", &self.all.len()).finish_non_exhaustive()
+    }
 }
 
 fn slot(key: &[u8]) -> usize {

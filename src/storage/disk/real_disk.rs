@@ -1,5 +1,6 @@
 //! A data directory in the machine's file system, locked against other processes.
 
+use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
@@ -25,7 +26,6 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// A directory in the machine's file system, locked against other processes.
 ///
 /// The operating system releases the lock when the process ends, however that happens.
-#[derive(Debug)]
 pub struct RealDisk {
     folder: PathBuf,
     /// A handle of the directory, for syncing it. `None` after a sync has failed: the kernel
@@ -34,6 +34,12 @@ pub struct RealDisk {
     handle: Mutex<Option<File>>,
     owner: Owner,
     _lock: Option<File>,
+}
+
+impl fmt::Debug for RealDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RealDisk").field("folder", &self.folder).finish_non_exhaustive()
+    }
 }
 
 impl RealDisk {

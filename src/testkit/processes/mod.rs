@@ -6,6 +6,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
+use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -36,6 +37,15 @@ pub struct ProcessCluster {
     /// The last field: if this removes the directory when it is dropped, the nodes have ended by
     /// then.
     folder: Box<dyn AsRef<Path> + Send + Sync>,
+}
+
+impl fmt::Debug for ProcessCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ProcessCluster")
+            .field("program", &self.program)
+            .field("founders", &self.founders)
+            .finish_non_exhaustive()
+    }
 }
 
 struct Member {

@@ -1,5 +1,6 @@
 //! A child process whose log lines a test can wait for.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -17,6 +18,12 @@ pub struct Process {
     child: Child,
     errors: Arc<SharedErrors>,
     reader: Option<JoinHandle<()>>,
+}
+
+impl fmt::Debug for Process {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Process").field("pid", &self.child.id()).finish_non_exhaustive()
+    }
 }
 
 /// How a program has ended.

@@ -1,5 +1,6 @@
 //! Fault settings and counters for proxied connections, adjustable at run time.
 
+use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -98,6 +99,12 @@ pub struct Counts {
 /// clones are the same cable.
 #[derive(Clone, Default)]
 pub struct Cable(Arc<SharedCable>);
+
+impl fmt::Debug for Cable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cable").finish_non_exhaustive()
+    }
+}
 
 #[derive(Default)]
 struct SharedCable {

@@ -186,3 +186,13 @@ fn a_change_beyond_a_limit_is_refused_and_changes_nothing() {
         assert_eq!(table.users, before);
     }
 }
+
+#[test]
+fn debug_omits_the_password_hash_of_an_inactive_user() {
+    let hash = crate::users::hash("open sesame").unwrap();
+    let mut table = Table::default();
+    table.change(AddUser { name: "ann".into(), password: hash.clone() });
+
+    let text = format!("{:?}", table.users);
+    assert!(text.contains("ann") && !text.contains(&hash), "{text}");
+}

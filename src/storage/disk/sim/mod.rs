@@ -13,6 +13,7 @@ pub(super) mod crash;
 pub(crate) mod names;
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,12 +29,19 @@ use names::{Names, Renaming};
 ///
 /// It is the data directory of a node. As a [`Parent`](super::Parent) it is the parent directory of
 /// other data directories, each of which is a `SimDisk`, too: they crash together.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct SimDisk {
     folder: Arc<PathBuf>,
     /// Which of the disk's directories this is, as an index into [`DiskState::folders`].
     at: usize,
     state: Arc<Mutex<DiskState>>,
+}
+
+/// Omits the files, which are behind a lock and may hold password hashes.
+impl fmt::Debug for SimDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SimDisk").field("folder", &self.folder).finish_non_exhaustive()
+    }
 }
 
 /// Which reads of a simulated disk fail.
