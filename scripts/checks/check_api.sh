@@ -6,7 +6,8 @@
 #
 #   library     public items, signatures, trait implementations, and the fields and variants of
 #               exhaustive types are as in tests/api/VERSION/library.txt; a new #[doc(hidden)] path,
-#               or one in a hidden module or type, needs the feature unstable
+#               or one in a hidden module or type, needs the feature unstable; every supported
+#               type has Debug, and no page of rustdoc links to a file
 #   dependents  the release's examples and verify/ (dependents.tar.gz) compile against this library
 #   programs    kvnode and kvcli have the commands, flags, environment variables, routes, JSON keys
 #               and metrics of programs.txt

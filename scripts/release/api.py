@@ -7,11 +7,14 @@ usage: api.py record|check library RUSTDOC_JSON RELEASE_DIR...
 import json
 import re
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import programs
-from library import Library
+from library import Library, tagged
+
+DEBUG = "core::Debug"
 
 
 def normalized(line: str) -> str:
@@ -54,6 +57,39 @@ def check_library(crate: Any, files: list[Path]) -> None:
     print(f"{file}: has all {len(library.hidden)} hidden paths")
 
 
+def debug_faults(library: Library) -> Iterator[str]:
+    """A supported type has Debug. Only one that shows all its fields may require it of them."""
+    for name, item in library.supported():
+        kind, inner = tagged(item["inner"])
+        if kind not in ("struct", "enum"):
+            continue
+
+        impls = [library.item(key)["inner"]["impl"] for key in inner["impls"]]
+        debug = [one for one in impls if one["trait"] and library.path(one["trait"]) == DEBUG]
+        is_open = kind == "enum" or any(
+            line.startswith(f"{name} exhaustive ") for line in library.parts(name, item)
+        )
+        if not debug:
+            yield f"{name} lacks Debug; add one that prints no secret and takes no lock"
+        elif not is_open and DEBUG in library.generics(debug[0]):
+            yield f"{name} has Debug only if its parameters do; implement it without that bound"
+
+
+def link_faults(library: Library) -> Iterator[str]:
+    """Rustdoc copies a link to a file without a warning, and its pages have no such file."""
+    for item in library.crate["index"].values():
+        if item["crate_id"] == 0:
+            for target in re.findall(r"\]\(([^):]*(?:/|\.rs|\.md)[^)]*)\)", item["docs"] or ""):
+                yield f"{item['span']['filename']} links to the file {target}; link to an item"
+
+
+def check_usability(crate: Any) -> None:
+    library = Library(crate, set())
+    if faults := [*debug_faults(library), *link_faults(library)]:
+        sys.exit("\n".join(faults))
+    print("every supported type has Debug, and no page links to a file")
+
+
 def main() -> None:
     action, part, *arguments = sys.argv[1:]
     paths = [*map(Path, arguments)]
@@ -68,6 +104,7 @@ def main() -> None:
         record(files[0], set(Library(crate, set()).facts()))
     else:
         check_library(crate, files)
+        check_usability(crate)
 
 
 if __name__ == "__main__":

@@ -153,6 +153,12 @@ class Library:
             else:
                 yield f"{name} from {self.crate['paths'][str(key)]['path'][0]}"
 
+    def supported(self) -> Iterator[tuple[str, Any]]:
+        """This crate's items that rustdoc shows under a path, without their members."""
+        for key, name in self.names.items():
+            if name not in self.hidden_owners and str(key) in self.crate["index"]:
+                yield name, self.item(key)
+
     def describe(self, name: str, item: Any) -> Iterator[str]:
         kind, it = tagged(item["inner"])
         match kind:
