@@ -32,6 +32,8 @@ impl Clerk {
     /// Sets a value with a TTL ([`Duration`](std::time::Duration)) or a lease
     /// ([`Lease::id`](crate::client::Lease::id)). Returns the key's new version.
     ///
+    /// A bare number is the id of a lease, not a number of seconds.
+    ///
     /// # Errors
     /// Any [`Error`]; [`Error::kind`] tells whether the value may have been set.
     pub fn put_with(

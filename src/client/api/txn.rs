@@ -67,7 +67,7 @@ impl<'a> Txn<'a> {
         self.put_with(key, value, Life::UntilDeleted)
     }
 
-    /// Sets a value with a TTL or a lease.
+    /// Sets a value with a TTL or a lease. A bare number is the id of a lease, not seconds.
     pub fn put_with(
         self,
         key: impl AsRef<[u8]>,
