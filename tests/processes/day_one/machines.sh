@@ -14,6 +14,7 @@ ssh() { # root@HOST COMMAND...
     local folder; folder=$(folder "$1")
     shift
     local command=$*
+    command=${command//\/var\/lib/$folder\/var\/lib}
     eval "${command//\/etc\/raftkv/$folder\/etc\/raftkv}"
 }
 apt-get() { :; }
