@@ -6,15 +6,14 @@
 //! run as an unprivileged user. Every command must succeed; its output is compared where the page
 //! shows one.
 
+use std::fs;
+use std::path::Path;
+
 use raftkv::testkit::free_addresses;
 
 use crate::processes::examples::{Example, blocks, check};
 
-const PAGES: [&str; 3] = [
-    include_str!("../../../docs/operate/backup.md"),
-    include_str!("../../../docs/operate/recovery.md"),
-    include_str!("../../../docs/operate/upgrading.md"),
-];
+const PAGES: [&str; 3] = ["backup.md", "recovery.md", "upgrading.md"];
 
 /// Three machines as directories, with `scp`, `ssh`, `apt-get` and `systemctl` for them.
 const MACHINES: &str = r#"
@@ -125,14 +124,8 @@ finish() {
 trap finish EXIT
 "#;
 
-/// The procedures that must also work when they are pasted again, after another incident.
-const REPEATED: [&str; 5] = [
-    "Backups",
-    "Rolling upgrade",
-    "Point-in-time recovery",
-    "Recovery from the log archive",
-    "A backup without a quorum",
-];
+/// The procedures that refuse a repetition, which `guards.sh` tests. All others run twice.
+const GUARDED: [&str; 2] = ["Restoring a cluster", "A lost majority"];
 
 /// A section of a page, what has happened before it, and what must hold after it. `$round` counts
 /// the repetitions. `@1` and `@2` run the first and second command of recovery.md's table of
@@ -142,7 +135,8 @@ const PROCEDURES: [[&str; 3]; 10] = [
     [
         "Backups",
         "kvcli put config/colour green; kvcli put round $round; healthy green",
-        "[ $(kvcli --backup $backup get round) = $round ]; first=$backup",
+        "[ $(kvcli --backup $backup get round) = $round ]; first=$backup
+         [ $(stat -c %a $compressed) = 600 ]",
     ],
     ["Rolling upgrade", "host=10.0.0.$round", "healthy green"],
     ["Restoring keys", "file=$first; kvcli put config/colour red", "healthy green"],
@@ -152,7 +146,7 @@ const PROCEDURES: [[&str; 3]; 10] = [
          kvcli put mistake$round yes; kvcli delete config/colour; kvcli put later$round yes
          eventually listed later$round
          db=0 prefix=config/ index=$(listed mistake$round | cut -d ' ' -f 1)",
-        "@1; healthy shade$round
+        "on 3 test ! -e /var/backups/$file; @1; healthy shade$round
          kvcli put config/colour red; @2; healthy shade$round",
     ],
     [
@@ -161,7 +155,8 @@ const PROCEDURES: [[&str; 3]; 10] = [
          kvcli put config/colour red
          eventually archived accident$round
          time=$(archived accident$round | awk '{ print $3 }')",
-        "[ $(kvcli --backup $file get config/colour) = yellow$round ]",
+        "[ $(kvcli --backup $file get config/colour) = yellow$round ]
+         on 3 test ! -e /var/backups/$file",
     ],
     [
         "Restoring a cluster",
@@ -195,16 +190,24 @@ fn hidden(command: &str) -> Example {
     Example { command: format!("{{\n{command}\n}} >&2\n"), shown: String::new() }
 }
 
-fn last_step(mistake: &str) -> &'static str {
-    let (_, row) = PAGES[1].split_once(&format!("| {mistake} | `")).expect(mistake);
-    row.split_once('`').unwrap().0
+fn read(path: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).expect(path)
+}
+
+fn page(name: &str) -> String {
+    read(&format!("docs/operate/{name}"))
+}
+
+fn last_step(mistake: &str) -> String {
+    let page = page("recovery.md");
+    let (_, row) = page.split_once(&format!("| {mistake} | `")).expect(mistake);
+    row.split_once('`').unwrap().0.into()
 }
 
 fn follow_the_page(layout: &str) {
-    let setup = super::PAGE.split("$ kvcli doctor").next().unwrap();
-    let setup = blocks(setup).into_iter().flatten();
-    let mut steps: Vec<_> = setup.map(|step| hidden(&step.command)).collect();
-    let sections = PAGES.iter().flat_map(|page| page.split("\n## "));
+    let mut steps = Vec::new();
+    let pages = PAGES.map(page);
+    let sections = pages.iter().flat_map(|page| page.split("\n## "));
     let sections = Vec::from_iter(sections.filter(|section| !blocks(section).is_empty()));
     assert_eq!(sections.len(), PROCEDURES.len(), "a procedure is not run");
     for [title, before, after] in PROCEDURES {
@@ -212,13 +215,13 @@ fn follow_the_page(layout: &str) {
         let section = sections.iter().find(has_title).expect(title);
         let first = &blocks(section)[0][0].command;
         let expand = |text: &str| {
-            text.replace("@1", last_step("keys were deleted"))
-                .replace("@2", last_step("keys were swapped or overwritten"))
+            text.replace("@1", &last_step("keys were deleted"))
+                .replace("@2", &last_step("keys were swapped or overwritten"))
                 // Under `!`, bash would ignore a `set -e` within the command.
                 .replace("@refused", &format!("set +e\n{first}code=$?; set -e; [ $code != 0 ]"))
         };
         let (before, after) = (expand(before), expand(after));
-        for round in 1..=if REPEATED.contains(&title) { 2 } else { 1 } {
+        for round in 1..=if GUARDED.contains(&title) { 1 } else { 2 } {
             steps.push(hidden(&format!("echo == {title}; new_terminal; round={round}; {before}")));
             for step in blocks(section).into_iter().flatten() {
                 steps.push(if step.shown.is_empty() { hidden(&step.command) } else { step });
@@ -226,6 +229,21 @@ fn follow_the_page(layout: &str) {
             steps.push(hidden(&after));
         }
     }
+    run_after_day_one(layout, steps);
+}
+
+/// Runs a function of `guards.sh`.
+fn play(scenario: &str) {
+    let functions = read("tests/processes/day_one/guards.sh");
+    run_after_day_one("plain", vec![hidden(&functions), hidden(scenario)]);
+}
+
+/// Sets up the cluster and runs the steps. They find each block in the file `blocks/TITLE/NUMBER`.
+fn run_after_day_one(layout: &str, later: Vec<Example>) {
+    let day_one = page("day-one.md");
+    let setup = blocks(day_one.split("$ kvcli doctor").next().unwrap()).into_iter().flatten();
+    let mut steps = Vec::from_iter(setup.map(|step| hidden(&step.command)).chain(later));
+
     let address = free_addresses(1).unwrap()[0];
     let (host, port) = (address.ip().to_string(), address.port().to_string());
     let (network, _) = host.rsplit_once('.').unwrap();
@@ -233,7 +251,18 @@ fn follow_the_page(layout: &str) {
     for step in &mut steps {
         step.command = here(&step.command);
     }
+
     let folder = tempfile::tempdir().unwrap();
+    let pages = PAGES.map(page).concat() + &day_one;
+    for section in pages.split("\n## ") {
+        let directory = folder.path().join("blocks").join(section.lines().next().unwrap());
+        for (number, block) in (1..).zip(blocks(section)) {
+            let commands = String::from_iter(block.iter().map(|step| here(&step.command)));
+            fs::create_dir_all(&directory).unwrap();
+            fs::write(directory.join(number.to_string()), commands).unwrap();
+        }
+    }
+
     check("bash", &here(MACHINES), &steps, |shell| {
         shell.current_dir(folder.path()).env("LAYOUT", layout);
         shell.env("PACKAGING", concat!(env!("CARGO_MANIFEST_DIR"), "/packaging"));
@@ -251,4 +280,40 @@ fn every_recovery_procedure_works_as_written() {
 #[ignore = "needs curl"]
 fn every_recovery_procedure_works_on_a_volume() {
     follow_the_page("volume");
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn a_lost_majority_pasted_again_loses_no_acknowledged_write() {
+    play("repeat_the_recovery_under_writes");
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn a_lost_majority_is_recovered_in_every_state_that_needs_it() {
+    play("recover_from_every_state");
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn a_serving_cluster_is_not_recovered_whatever_the_terminal_has_set() {
+    play("spare_a_serving_cluster");
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn a_restore_and_a_recovery_follow_each_other_in_both_orders() {
+    play("alternate_restores_and_recoveries");
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn day_one_pasted_again_keeps_passwords_certificates_and_settings() {
+    play("repeat_day_one");
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn an_upgrade_whose_installation_fails_reports_the_error() {
+    play("fail_an_installation");
 }
