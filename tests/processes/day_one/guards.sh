@@ -260,7 +260,7 @@ repeat_day_one() {
 # shellcheck disable=SC2034,SC2317 # The blocks use $host and these functions.
 fail_an_installation() {
     local host=10.0.0.1
-    mark blue
+    accepted 'Rolling upgrade' 3
     scp() { return 1; }
     refused 'Rolling upgrade' 2
 
