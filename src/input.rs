@@ -1,5 +1,8 @@
 //! Reads text as people type and save it: files, addresses and durations.
 
+#[cfg(feature = "cli")]
+pub(crate) mod quote;
+
 use std::io;
 #[cfg(feature = "cli")]
 use std::time::Duration;

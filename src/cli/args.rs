@@ -22,7 +22,7 @@ use super::parse::request::Format;
 use super::parse::{duration, values};
 use super::{batch, bench, defaults, shell};
 use crate::client::{Clerk, Options, Tcp};
-use crate::input;
+use crate::input::{self, quote};
 use crate::tls::{Credentials, Settings};
 
 #[cfg(test)]
@@ -128,7 +128,8 @@ Ctrl-C. A pipe exits with the code of its first failed command.",
 
 /// Runs `kvcli` with the arguments and the standard streams of the process.
 pub fn main() -> ExitCode {
-    ExitCode::from(run(&Args::parse()).unwrap_or_else(|error| {
+    let args = Args::try_parse().unwrap_or_else(|error| quote::exit(&error));
+    ExitCode::from(run(&args).unwrap_or_else(|error| {
         write_line(&mut io::stderr(), &format!("kvcli: {error}"));
         exit::USAGE
     }))
@@ -227,7 +228,8 @@ impl Args {
 
     /// Runs `kvcli bench`, with the options that follow the word `bench`.
     fn bench(&self) -> Result<u8, UsageError> {
-        let args = bench::args::Args::parse_from(&self.command);
+        let args = bench::args::Args::try_parse_from(&self.command);
+        let args = args.unwrap_or_else(|error| quote::exit(&error));
         if let Some(warning) = self.check_for_bench()? {
             write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
         }

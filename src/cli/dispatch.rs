@@ -28,6 +28,7 @@ use super::parse::request::{
 };
 use super::{confirm, defaults, globs};
 use crate::client::{CasOutcome, Clerk, Error};
+use crate::input::quote;
 use crate::kv::{Life, Scan};
 use crate::wire::frame::MAX_PAYLOAD;
 use crate::wire::members::ChangeRequest;
@@ -129,6 +130,7 @@ impl Session {
             Err(Failure::Output(error)) => Err(Failure::Output(error)),
             Err(failure) => {
                 let failure = defaults::add_hint(&self.clerk, failure);
+                let failure = shortened(failure, &invocation.long_words);
                 printer.failed(failure.kind(), &failure.to_string())?;
                 Err(failure)
             }
@@ -509,6 +511,16 @@ impl Session {
             ..Outcome::default()
         })
     }
+}
+
+/// Cuts the `words` that a failure quotes. One that ends a script must keep its variant.
+fn shortened(failure: Failure, words: &[Vec<u8>]) -> Failure {
+    let whole = failure.to_string();
+    let sentence = quote::shorten(&whole, words);
+    if sentence == whole || failure.is_final() {
+        return failure;
+    }
+    Failure::Unfinished { sentence, code: failure.code() }
 }
 
 fn print(

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use super::output::escape;
 use crate::client::{Error, Kind};
+use crate::input::quote;
 use crate::storage::StorageError;
 
 /// The exit codes of kvcli.
@@ -141,8 +142,8 @@ pub(crate) fn describe_file_error(error: &StorageError) -> String {
     }
 }
 
-/// Writes one line to standard error, with control characters escaped. A failure is ignored: there
-/// is no other place to report it.
+/// Writes one line to standard error, with long arguments cut and control characters escaped. A
+/// failure is ignored: there is no other place to report it.
 pub(crate) fn write_line(errors: &mut dyn Write, text: &str) {
-    let _ = writeln!(errors, "{}", escape::message(text));
+    let _ = writeln!(errors, "{}", escape::message(&quote::for_process(text)));
 }

@@ -20,12 +20,12 @@ pub fn hint(name: &[u8]) -> Option<String> {
 
     let (prefix, rest) = name.split_at(wildcard);
     let advice = if rest.iter().all(|byte| *byte == b'*') {
-        let prefix = lexer::word(prefix);
+        let prefix = lexer::excerpt(prefix);
         format!("give a prefix without the *, as in scan {prefix}")
     } else {
         "to list the keys that match it, use redis-cli --scan --pattern".to_string()
     };
-    let name = lexer::word(name);
+    let name = lexer::excerpt(name);
     Some(format!("{name} is taken literally, not as a pattern: {advice}"))
 }
 

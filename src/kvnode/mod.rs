@@ -49,6 +49,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::flag;
 use signal_hook::iterator::Signals;
 
+use crate::input::quote;
 use crate::kv::{Command, Kv};
 use crate::node::{Config, FrontEnds, Handle, Node, NodeError, StartError};
 use crate::raft::Fault;
@@ -94,7 +95,7 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
             return Exit::Stopped.into();
         }
         Err(message) => {
-            eprintln!("kvnode: {message}");
+            eprintln!("kvnode: {}", quote::for_process(&message));
             return Exit::Usage.into();
         }
     };
@@ -115,6 +116,7 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
     let ended = run(args, open_disk);
     log::logger().flush();
     let exit = ended.unwrap_or_else(|(exit, message)| {
+        let message = quote::for_process(&message);
         // The message may quote another node.
         let lines = message.lines().map(|line| format!("{}\n", logging::Escaped(line)));
         let message: String = lines.collect();
@@ -251,7 +253,7 @@ fn check_config(args: Args) -> Exit {
             Exit::Stopped
         }
         Err(message) => {
-            eprintln!("kvnode: {message}");
+            eprintln!("kvnode: {}", quote::for_process(&message));
             Exit::Usage
         }
     }

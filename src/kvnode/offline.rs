@@ -18,6 +18,7 @@ use super::lineages::Lineages;
 use super::output::{note_root_owner, say, warn_of_quarantine};
 use super::recover;
 use super::stop_point::{StopPoint, describe_cut};
+use crate::input::quote;
 use crate::kv::{Kv, Records};
 use crate::machine::StateMachine;
 use crate::node::offline;
@@ -115,7 +116,7 @@ impl Command {
     pub fn from_args() -> Option<Self> {
         let word = std::env::args_os().nth(1)?;
         let is_offline_command = Self::command().find_subcommand(&word).is_some();
-        is_offline_command.then(Self::parse)
+        is_offline_command.then(|| Self::try_parse().unwrap_or_else(|error| quote::exit(&error)))
     }
 }
 
@@ -131,7 +132,7 @@ pub fn run(command: Command) -> Exit {
         }
     };
     done.unwrap_or_else(|(exit, message)| {
-        eprintln!("kvnode: {message}");
+        eprintln!("kvnode: {}", quote::for_process(&message));
         exit
     })
 }

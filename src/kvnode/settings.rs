@@ -16,6 +16,7 @@ use toml::de::DeTable;
 
 use super::args::Args;
 use super::dev;
+use crate::input::quote;
 
 /// Options that are not allowed in the config file.
 const FLAGS_ONLY: [&str; 4] = ["dev", "config", "check_config", "print_config"];
@@ -46,13 +47,14 @@ pub(super) fn read() -> Result<Action, String> {
 
     if is_asked_to_print(&command, &words) {
         command = command.mut_args(|arg| arg.required(false));
-        let matches = command.clone().get_matches_from(words);
+        let matches = command.clone().try_get_matches_from(words);
+        let matches = matches.unwrap_or_else(|error| quote::exit(&error));
         return Ok(Action::Print(printed(&command, &matches)));
     }
 
     let matches = command.try_get_matches_from(words).unwrap_or_else(|error| {
         let is_mistake = error.use_stderr();
-        let _ = error.print();
+        quote::print(&error);
         if let Some(path) = file.filter(|_| is_mistake) {
             eprintln!("\nSettings come from {}, too.", path.display());
         } else if error.kind() == ErrorKind::MissingRequiredArgument {

@@ -31,7 +31,7 @@ pub(crate) fn unknown(name: &[u8]) -> String {
     } else {
         "run help for a list".to_string()
     };
-    format!("unknown command {}: {hint}", lexer::word(name))
+    format!("unknown command {}: {hint}", lexer::excerpt(name))
 }
 
 /// Builds a command from its arguments. `Spec::build` is released and returns only a [`Command`].
@@ -105,7 +105,7 @@ const TIMING: Spec = Spec {
     build: |arguments| match &*arguments.required("on or off")? {
         b"on" => Ok(Command::Timing(true)),
         b"off" => Ok(Command::Timing(false)),
-        other => Err(format!("{} is neither on nor off", lexer::word(other))),
+        other => Err(format!("{} is neither on nor off", lexer::excerpt(other))),
     },
     ..Spec::BASE
 };

@@ -43,7 +43,7 @@ impl Args {
             return Ok(Self::Set(None));
         }
         let bytes = parse_size::parse_size(&word).map_err(|_| {
-            let shown = lexer::word(&word);
+            let shown = lexer::excerpt(&word);
             format!("{shown} is neither a size such as 256MiB nor default")
         })?;
         Ok(Self::Set(Some(bytes)))

@@ -63,7 +63,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         b"list" if operand.is_some() => return Err("lease list takes no arguments".into()),
         b"list" => LeaseCommand::List,
         other => {
-            let other = lexer::word(other);
+            let other = lexer::excerpt(other);
             let words = SUBCOMMANDS.join(", ");
             return Err(format!("lease has no subcommand {other}; expected one of {words}"));
         }

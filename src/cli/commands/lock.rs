@@ -154,7 +154,7 @@ pub fn hold(clerk: &Clerk, args: &LockArgs, interrupt: &Interrupt) -> Result<Out
         Failure::Input(format!("cannot start {name}: {error}"))
     })?;
     if is_lost {
-        let name = lexer::word(&args.name);
+        let name = lexer::excerpt(&args.name);
         let program = lexer::word(&args.program[0]);
         return Err(Failure::Unfinished {
             sentence: format!("the lock {name} could not be renewed, so {program} was terminated"),
@@ -235,7 +235,7 @@ fn wait_timed_out(clerk: &Clerk, args: &LockArgs) -> Failure {
         Ok(Some((value, _))) => format!(": {} holds it", lexer::word(&value)),
         _ => String::new(),
     };
-    let name = lexer::word(&args.name);
+    let name = lexer::excerpt(&args.name);
     let wait = duration::shown(args.wait);
     Failure::Unfinished {
         sentence: format!("the lock {name} was not acquired within {wait}{holder}"),

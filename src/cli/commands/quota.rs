@@ -69,7 +69,7 @@ fn setting(arguments: &mut Arguments) -> Result<Option<Quota>, String> {
     let Some(word) = arguments.operand() else {
         return Ok(None);
     };
-    let shown = lexer::word(&word);
+    let shown = lexer::excerpt(&word);
     Ok(Some(match &word.to_ascii_lowercase()[..] {
         b"auto" => Quota::Automatic,
         b"off" => Quota::Unlimited,

@@ -48,6 +48,8 @@ pub struct Invocation {
     /// Both readings of each lease ID that is written as `etcdctl` prints one: decimal,
     /// hexadecimal.
     pub padded_leases: Vec<(LeaseId, LeaseId)>,
+    /// The words that an error must not quote whole.
+    pub long_words: Vec<Vec<u8>>,
 }
 
 impl From<Request> for Invocation {
@@ -61,6 +63,7 @@ impl From<Request> for Invocation {
             target,
             format: request.format,
             padded_leases: Vec::new(),
+            long_words: Vec::new(),
         }
     }
 }

@@ -18,6 +18,8 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
+use crate::input::quote;
+
 /// One word of a command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Word {
@@ -242,6 +244,11 @@ pub fn word(bytes: &[u8]) -> Cow<'_, str> {
         }
         _ => Cow::Owned(double_quoted(bytes)),
     }
+}
+
+/// As [`word`], for an argument in an error, which may [`quote`] only its start.
+pub(crate) fn excerpt(bytes: &[u8]) -> String {
+    word(&quote::start(bytes)).into_owned()
 }
 
 /// Writes bytes as one line: as they are if they are plain text, else like [`word`].

@@ -11,6 +11,7 @@ use super::spec::{Arguments, Operand, Spec, nearest};
 use super::{transaction, values};
 use crate::cli::commands::catalog;
 use crate::cli::error::UsageError;
+use crate::input::quote;
 use crate::kv::LeaseId;
 use crate::redis::names;
 
@@ -46,13 +47,24 @@ impl Invocation {
             target = take_target(spec, arguments)?;
             catalog::build(spec, arguments)
         })?;
-        Ok(Some(Self { action, target, format, padded_leases: padded_leases(words) }))
+        Ok(Some(Self {
+            action,
+            target,
+            format,
+            padded_leases: padded_leases(words),
+            long_words: long_words(words),
+        }))
     }
 
     /// Parses a line; `None` if it is blank or a comment.
     pub fn parse_line(line: &[u8]) -> Result<Option<Self>, UsageError> {
         Self::parse(&split(line)?)
     }
+}
+
+fn long_words(words: &[Word]) -> Vec<Vec<u8>> {
+    let long = words.iter().filter(|word| quote::is_long(&word.bytes));
+    long.map(|word| word.bytes.clone()).collect()
 }
 
 /// Finds lease IDs of 16 digits: the operand of the `lease` command, and what follows `--lease` or,
@@ -209,6 +221,7 @@ fn parse_with<T: From<Command>>(
         catalog::find(&name.bytes).ok_or_else(|| UsageError(catalog::unknown(&name.bytes)))?;
 
     let usage = |problem: String| {
+        let problem = quote::shorten(&problem, &long_words(words));
         UsageError(format!("{problem} (usage: {}; more: help {})", spec.usage, spec.name))
     };
     let mut arguments = Arguments::collect(spec, rest).map_err(usage)?;
@@ -228,7 +241,7 @@ fn parse_with<T: From<Command>>(
         }));
     }
     if let Some(surplus) = spec.most().and_then(|most| arguments.operands.get(most)) {
-        let surplus = lexer::word(surplus);
+        let surplus = lexer::excerpt(surplus);
         let redis = if names::is_served(&name.bytes) {
             ", or use redis-cli for the Redis command of this name"
         } else {

@@ -193,7 +193,7 @@ impl Format {
             b"table" => Ok(Self::Table),
             other => Err(format!(
                 "{} is not an output format; use raw, json or table",
-                lexer::word(other)
+                lexer::excerpt(other)
             )),
         }
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::lexer::Word;
 use super::request::Command;
+use crate::input::quote;
 
 /// The syntax and help of a command.
 #[derive(Debug)]
@@ -242,7 +243,7 @@ fn find_option(spec: &'static Spec, name: &[u8]) -> Result<&'static Opt, String>
         option.name.as_bytes() == name || option.short.is_some_and(|short| short.as_bytes() == name)
     });
     found.ok_or_else(|| {
-        let name = String::from_utf8_lossy(name);
+        let name = quote::text(&String::from_utf8_lossy(name));
         let names = spec.options.iter().chain(COMMON).map(|option| option.name);
         let hint = match nearest(&name, names) {
             Some(near) => format!("did you mean {near}?"),

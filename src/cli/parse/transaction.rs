@@ -254,7 +254,7 @@ impl<'a> Parser<'a> {
         };
 
         let before = self.at.checked_sub(1).map(|before| &self.words[before]);
-        let place = before.map_or("txn".into(), |before| lexer::word(before));
+        let place = before.map_or("txn".into(), |before| lexer::excerpt(before));
         let Some(word) = self.words.get(self.at) else {
             return format!("after {place}: expected {names}");
         };
@@ -264,7 +264,7 @@ impl<'a> Parser<'a> {
             Some(before) if before.ends_with(b",") => "; separate steps with and, not with a comma",
             _ => "",
         };
-        let word = lexer::word(word);
+        let word = lexer::excerpt(word);
         format!("after {place}: expected {names}, not {word}{advice}")
     }
 }

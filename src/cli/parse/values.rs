@@ -13,7 +13,7 @@ pub(crate) fn text<'a>(bytes: &'a [u8], what: &str) -> Result<&'a str, String> {
 
 /// Parses an integer.
 pub(crate) fn number<N: FromStr>(bytes: &[u8], what: &str) -> Result<N, String> {
-    let shown = lexer::word(bytes);
+    let shown = lexer::excerpt(bytes);
     let number = text(bytes, what)?.parse();
     number.map_err(|_| {
         if bytes.iter().all(u8::is_ascii_digit) && !bytes.is_empty() {

@@ -26,6 +26,7 @@ mod live;
 mod member;
 mod mistakes;
 mod refused;
+mod secrets;
 mod transactions;
 mod verify;
 

@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use rustix::fs::{Access, access};
 
 use super::args::{bytes, seconds};
+use crate::input::quote;
 use crate::kv::Kv;
 use crate::node::Handle;
 use crate::node::backup::{ArchiveStatus, BackupError};
@@ -148,13 +149,13 @@ impl Schedule {
     /// For `--check-config`. Only a warning, because the node serves without its backups.
     pub fn warn_if_unusable(&self) {
         if let Err(error) = self.check_links() {
-            log::warn!("backups would fail: {error}");
+            log::warn!("backups would fail: {}", quote::for_process(&error.to_string()));
         }
         let parent = self.directory.parent().filter(|_| !self.directory.exists());
         // With the dot, the check also fails for a file.
         let checked = parent.unwrap_or(&self.directory).join(".");
         if let Err(error) = access(checked, Access::WRITE_OK) {
-            let directory = self.directory.display();
+            let directory = quote::for_process(&self.directory.to_string_lossy());
             log::warn!("backups would fail: cannot write to {directory}: {error}");
         }
     }

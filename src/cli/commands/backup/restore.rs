@@ -286,7 +286,7 @@ impl Restore<'_> {
     fn no_match(&self) -> Result<Failure, Failure> {
         let args = self.args;
         let mut sentence = format!("nothing was restored: {} has no key", args.file.display());
-        let start = lexer::word(&args.start);
+        let start = lexer::excerpt(&args.start);
         if args.end.as_deref().and_then(|end| end.strip_suffix(b"\0")) == Some(&args.start[..]) {
             sentence += &format!(" {start}");
         } else if !args.start.is_empty() {

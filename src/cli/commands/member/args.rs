@@ -76,7 +76,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         }
         other => {
             let words = SUBCOMMANDS.join(", ");
-            let other = lexer::word(other);
+            let other = lexer::excerpt(other);
             return Err(format!("member has no subcommand {other}; expected one of {words}"));
         }
     };
@@ -105,8 +105,9 @@ fn id_and_perhaps_address(node: Option<Bytes>) -> Result<(NodeId, Option<String>
         None => (text, None),
     };
 
-    let wrong =
-        || format!("{} is not a node ID: expected a positive integer", lexer::word(id.as_bytes()));
+    let wrong = || {
+        format!("{} is not a node ID: expected a positive integer", lexer::excerpt(id.as_bytes()))
+    };
     let id = id.parse().ok().filter(|id| *id != 0).ok_or_else(wrong)?;
 
     // `Routes` validates the address format.

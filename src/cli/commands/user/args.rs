@@ -100,7 +100,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         }
         b"remove" => UserCommand::Change(Change::Remove { name: required_name()? }),
         other => {
-            let other = lexer::word(other);
+            let other = lexer::excerpt(other);
             let words = SUBCOMMANDS.join(", ");
             return Err(format!("user has no subcommand {other}; expected one of {words}"));
         }
@@ -152,7 +152,7 @@ fn grant(right: Option<Bytes>, prefix: Option<Bytes>) -> Result<Grant, String> {
         (b"read", _) => Right::Read,
         (b"write", _) => Right::Write,
         (other, _) => {
-            let other = lexer::word(other);
+            let other = lexer::excerpt(other);
             let rights = RIGHTS.join(", ");
             return Err(format!("unknown permission {other}; expected one of {rights}"));
         }
