@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use super::output::escape;
-use crate::client::{Error, Kind};
+use crate::client::{Cause, Error, Kind};
 use crate::input::quote;
 use crate::storage::StorageError;
 
@@ -52,10 +52,10 @@ pub enum Failure {
     #[error("cannot read input: {0}")]
     Unreadable(io::Error),
     /// The cluster did not execute the command, or it is not known whether it did.
-    #[error(transparent)]
+    #[error("{}", explained(.0))]
     Client(#[from] Error),
     /// A command of several steps failed at one of them.
-    #[error("{done}: {error}")]
+    #[error("{done}: {}", explained(.error))]
     Partly {
         /// What was done before.
         done: String,
@@ -123,6 +123,15 @@ impl Failure {
                 | Failure::Client(Error::Cancelled { .. })
                 | Failure::Partly { error: Error::Cancelled { .. }, .. }
         )
+    }
+}
+
+/// Adds how to log in. The server's text cannot say it: released clients compare that text.
+fn explained(error: &Error) -> String {
+    if matches!(error.refusal(), Some(Cause::LoginRequired)) {
+        format!("{error} (hint: start kvcli with --user NAME, or set RAFTKV_USER)")
+    } else {
+        error.to_string()
     }
 }
 

@@ -73,7 +73,7 @@ fn the_first_user_is_an_administrator_and_ends_anonymous_access() {
     assert!(text(&added.stderr).contains("all clients must now log in"));
     for words in ["get a/1", "put a/1 x", "status", "user list", "member list"] {
         let words: Vec<_> = words.split(' ').collect();
-        assert_no(&cluster.run(&words), "log in first: only users are served here");
+        assert_no(&cluster.run(&words), "served here (hint: start kvcli with --user NAME");
     }
     assert_eq!(text(&run(&cluster, "root", "get a/1").stdout), "before");
     assert_done(&add(&cluster, "ann", &[]));

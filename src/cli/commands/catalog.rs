@@ -18,11 +18,39 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
         .find(|spec| spec.names().any(|known| known.as_bytes().eq_ignore_ascii_case(name)))
 }
 
+/// What to do instead, for words that users know from other tools.
+const ADVICE: &[(&[&str], &str)] = &[
+    (&["keys"], "use scan [PREFIX] --keys --all, or redis-cli for a pattern"),
+    (&["ls", "list"], "use scan [PREFIX] --keys for keys, or member list for nodes"),
+    (&["leader"], "use status for the cluster's leader, or leader NAME for an election's"),
+    (&["endpoint"], "use status for the state of each node, or doctor to check their health"),
+    (
+        &["kill"],
+        "kvcli stops no node; use transfer to change the leader, or scripts/cluster.sh kill \
+         leader in another terminal for a cluster of scripts/run.sh",
+    ),
+    (
+        &["log", "logs"],
+        "use status for each node's log index, or watch for changes to keys; kvnode writes its \
+         messages to standard error",
+    ),
+    (&["auth", "login"], "to log in, start kvcli with --user NAME; to add users, see help user"),
+    (&["kvcli"], "omit the word kvcli, and give options such as --cluster when you start it"),
+];
+
+/// The entry of [`ADVICE`] for a word, in upper or lower case.
+pub(crate) fn advice(name: &[u8]) -> Option<&'static str> {
+    let is_name = |known: &&str| known.as_bytes().eq_ignore_ascii_case(name);
+    ADVICE.iter().find(|(names, _)| names.iter().any(is_name)).map(|(_, advice)| *advice)
+}
+
 /// The error for a name that [`find`] does not know. An exact Redis command is no typo, even if it
 /// resembles a command of kvcli, as `hset` resembles `set`.
 pub(crate) fn unknown(name: &[u8]) -> String {
     let command_names = COMMANDS.iter().flat_map(Spec::names);
-    let hint = if names::is_served(name) {
+    let hint = if let Some(advice) = advice(name) {
+        advice.to_string()
+    } else if names::is_served(name) {
         "this is a Redis command: run it with redis-cli, on the same host and port".to_string()
     } else if let Some(advice) = names::advice(name) {
         format!("redis-cli cannot run it here either, because {advice}")

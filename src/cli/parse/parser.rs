@@ -235,6 +235,9 @@ fn parse_with<T: From<Command>>(
 
     let given = arguments.operands.len();
     if given < spec.required {
+        if let Some(advice) = catalog::advice(&name.bytes) {
+            return Err(UsageError(advice.into()));
+        }
         return Err(usage(match given {
             0 => format!("{} requires an argument", spec.name),
             _ => format!("{} requires at least {} arguments", spec.name, spec.required),
@@ -262,9 +265,6 @@ fn equivalent(name: &Word, rest: &[Word]) -> Option<&'static str> {
     let mut options = options.take_while(|word| word.bytes != b"--");
     let first = rest.first().map(|word| &word.bytes[..]);
     match (&name.bytes.to_ascii_lowercase()[..], first) {
-        (b"keys", _) => {
-            Some("unknown command keys: use scan [PREFIX] --keys --all, or redis-cli for a pattern")
-        }
         (b"get", _) if options.any(|word| word.bytes == b"--prefix") => {
             Some("get has no option --prefix: use scan PREFIX")
         }

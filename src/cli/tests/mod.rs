@@ -576,3 +576,14 @@ fn a_quoted_value_of_several_lines_is_stored_whole_and_none_of_it_runs() {
     assert_eq!((errors.as_str(), code), ("", exit::DONE));
     assert_eq!(cluster.all(), expected);
 }
+
+#[test]
+fn only_a_missing_login_gets_the_hint_on_how_to_log_in() {
+    for (reason, has_hint) in [(crate::users::LOG_IN, true), ("wrong password", false)] {
+        let error = || Error::Denied { server: "one:1".into(), reason: reason.into() };
+        for failure in [error().into(), Failure::Partly { done: "half".into(), error: error() }] {
+            assert_eq!(failure.to_string().contains("--user NAME"), has_hint, "{failure}");
+            assert_eq!(failure.code(), exit::NO);
+        }
+    }
+}

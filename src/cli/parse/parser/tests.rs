@@ -235,6 +235,8 @@ proptest! {
 #[test]
 fn every_redis_command_that_kvcli_lacks_points_to_redis_cli() {
     let lacking = names::served().filter(|name| catalog::find(name.as_bytes()).is_none());
+    // A login in redis-cli would not help kvcli.
+    let lacking = lacking.filter(|name| *name != "auth");
     let lacking: Vec<_> = lacking.chain(["shutdown", "replicaof"]).collect();
     assert!(lacking.contains(&"hset") && lacking.contains(&"ping"));
     let lines = lacking
@@ -247,4 +249,27 @@ fn every_redis_command_that_kvcli_lacks_points_to_redis_cli() {
         assert!(!message.contains("did you mean"), "{line}: {message}");
     }
     assert!(!refused("put k two words").contains("redis-cli"));
+}
+
+#[test]
+fn a_word_from_another_tool_gets_the_command_to_use() {
+    for (line, advice) in [
+        ("ls", "use scan"),
+        ("LIST fruit/", "use scan"),
+        ("help ls", "use scan"),
+        ("leader", "use status"),
+        ("leader -o json", "use status"),
+        ("endpoint health", "use status"),
+        ("kill 1", "use transfer"),
+        ("log", "use status"),
+        ("auth ann secret", "--user NAME"),
+        ("kvcli get k", "omit the word kvcli"),
+    ] {
+        let message = refused(line);
+        assert!(message.contains(advice), "{line}: {message}");
+    }
+
+    for (line, same) in [("leader jobs", "holder jobs"), ("leader --help", "help holder")] {
+        assert_eq!(parse_line(line.as_bytes()).unwrap(), parse_line(same.as_bytes()).unwrap());
+    }
 }
