@@ -49,6 +49,14 @@ fn the_configuration_page_lists_every_option() {
     assert_generated("configuration", &text);
 }
 
+/// The lines of `kvcli help COMMAND` that the page has only once.
+const COMMON_OPTIONS: &str = concat!(
+    "  -o, --output raw|json|table    output format for this command\n",
+    "  -h, --help                     show help for the command\n",
+);
+const DATABASE_OPTION: &str =
+    "  --db N                         the database; default: the selected one, or 0\n";
+
 #[test]
 fn the_kvcli_page_has_the_help_of_every_command() {
     let help = |words: &[&str]| {
@@ -58,16 +66,33 @@ fn the_kvcli_page_has_the_help_of_every_command() {
         Vec::from_iter(text.lines().map(str::trim_end)).join("\n")
     };
     let overview = help(&["--help"]);
-    let mut page = format!(
-        "# kvcli commands\n\nThis page is generated from `kvcli --help` and `kvcli help`.\n\n\
-         ```text\n{overview}\n```\n"
-    );
     let (_, commands) = overview.split_once("\nCommands:\n").unwrap();
-    let lines = commands.lines().map_while(|it| it.split_whitespace().next());
-    let sections = lines.map(|name| (name, help(&["help", name])));
-    for (name, help) in sections.chain([("bench", help(&["bench", "--help"]))]) {
-        write!(page, "\n## {name}\n\n```text\n{help}\n```\n").unwrap();
+    let names = commands.lines().map_while(|line| line.split_whitespace().next());
+
+    let mut sections = String::new();
+    let mut with_database = Vec::new();
+    for name in names {
+        let help = help(&["help", name]);
+        assert!(help.contains(COMMON_OPTIONS), "{name}");
+        if help.contains(DATABASE_OPTION) {
+            with_database.push(name);
+        }
+
+        let help = help.replace(COMMON_OPTIONS, "").replace(DATABASE_OPTION, "");
+        let help = help.replace("Options:\n\n", "");
+        write!(sections, "\n## {name}\n\n```text\n{help}\n```\n").unwrap();
     }
+
+    let with_database = with_database.join(", ");
+    let bench = help(&["bench", "--help"]);
+    let page = format!(
+        "# kvcli commands\n\nThis page is generated from `kvcli --help` and `kvcli help`.\n\n\
+         ```text\n{overview}\n```\n\n\
+         ## Common options\n\nThe sections below omit these options.\n\n\
+         ```text\nAll commands but bench:\n{COMMON_OPTIONS}\n\
+         {with_database}:\n{DATABASE_OPTION}```\n\
+         {sections}\n## bench\n\n```text\n{bench}\n```\n"
+    );
     assert_generated("kvcli", &page);
 }
 
