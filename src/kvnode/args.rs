@@ -83,8 +83,8 @@ pub(super) struct Args {
     /// Listen address, if it differs from the advertised address.
     #[arg(long, env = "RAFTKV_LISTEN", value_name = "HOST:PORT")]
     pub listen: Option<String>,
-    /// Serve HTTP (metrics, health, web page) here instead of on the main port. Use the same port
-    /// on all nodes, so that the web page finds them.
+    /// Serve HTTP (metrics, health, web UI) here instead of on the main port. Use the same port
+    /// on all nodes, so that the web UI finds them.
     #[arg(long, env = "RAFTKV_ADMIN_LISTEN", value_name = "HOST:PORT")]
     pub admin_listen: Option<String>,
     /// Also serve probes and metrics here, and nothing else. They need no TLS and no login.
