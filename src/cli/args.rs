@@ -128,7 +128,7 @@ Ctrl-C. A pipe exits with the code of its first failed command.",
 
 /// Runs `kvcli` with the arguments and the standard streams of the process.
 pub fn main() -> ExitCode {
-    let args = Args::try_parse().unwrap_or_else(|error| quote::exit(&error));
+    let args = Args::try_parse().unwrap_or_else(|error| quote::for_clap(error).exit());
     ExitCode::from(run(&args).unwrap_or_else(|error| {
         write_line(&mut io::stderr(), &format!("kvcli: {error}"));
         exit::USAGE
@@ -229,7 +229,7 @@ impl Args {
     /// Runs `kvcli bench`, with the options that follow the word `bench`.
     fn bench(&self) -> Result<u8, UsageError> {
         let args = bench::args::Args::try_parse_from(&self.command);
-        let args = args.unwrap_or_else(|error| quote::exit(&error));
+        let args = args.unwrap_or_else(|error| quote::for_clap(error).exit());
         if let Some(warning) = self.check_for_bench()? {
             write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
         }

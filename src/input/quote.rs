@@ -52,22 +52,14 @@ pub(crate) fn for_process(message: &str) -> String {
     shorten(message, &OF_PROCESS)
 }
 
-/// Prints an error of clap, or the help that it stands for.
-pub(crate) fn print(error: &clap::Error) {
+/// As [`for_process`], for an error of clap. The help, which clap treats as one, stays as it is.
+pub(crate) fn for_clap(error: clap::Error) -> clap::Error {
     let whole = error.to_string();
     let short = shorten_to(WORD, &whole, &OF_PROCESS);
-    if error.use_stderr() && short != whole {
-        eprint!("{short}");
-    } else {
-        // This keeps the colours.
-        let _ = error.print();
+    if !error.use_stderr() || short == whole {
+        return error;
     }
-}
-
-/// Replaces [`clap::Error::exit`].
-pub(crate) fn exit(error: &clap::Error) -> ! {
-    print(error);
-    std::process::exit(error.exit_code())
+    clap::Error::raw(error.kind(), short.strip_prefix("error: ").unwrap_or(&short))
 }
 
 /// The length of the part that may be quoted. `None` if only white space follows that part: a stray

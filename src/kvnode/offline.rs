@@ -116,7 +116,8 @@ impl Command {
     pub fn from_args() -> Option<Self> {
         let word = std::env::args_os().nth(1)?;
         let is_offline_command = Self::command().find_subcommand(&word).is_some();
-        is_offline_command.then(|| Self::try_parse().unwrap_or_else(|error| quote::exit(&error)))
+        is_offline_command
+            .then(|| Self::try_parse().unwrap_or_else(|error| quote::for_clap(error).exit()))
     }
 }
 

@@ -48,13 +48,14 @@ pub(super) fn read() -> Result<Action, String> {
     if is_asked_to_print(&command, &words) {
         command = command.mut_args(|arg| arg.required(false));
         let matches = command.clone().try_get_matches_from(words);
-        let matches = matches.unwrap_or_else(|error| quote::exit(&error));
+        let matches = matches.unwrap_or_else(|error| quote::for_clap(error).exit());
         return Ok(Action::Print(printed(&command, &matches)));
     }
 
     let matches = command.try_get_matches_from(words).unwrap_or_else(|error| {
+        let error = quote::for_clap(error);
         let is_mistake = error.use_stderr();
-        quote::print(&error);
+        let _ = error.print();
         if let Some(path) = file.filter(|_| is_mistake) {
             eprintln!("\nSettings come from {}, too.", path.display());
         } else if error.kind() == ErrorKind::MissingRequiredArgument {

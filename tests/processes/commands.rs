@@ -7,6 +7,7 @@ mod deleting;
 mod escaping;
 mod pasting;
 mod restoring;
+mod secrets;
 pub mod terminal;
 
 use std::fs;
