@@ -27,7 +27,7 @@ use crate::machine::StateMachine;
 use crate::net::{self, NodeContext, ProtocolServer};
 use crate::storage::{Disk, RealDisk, StorageError, finish_interrupted};
 use addresses::Addresses;
-use data_dir::{Opened, admin_address, check_bootstrap, joiner, listen_address, open, resolve};
+use data_dir::{Opened, check_bootstrap, joiner, listen_address, open, resolve};
 use network::KnownPeers;
 use parts::assemble;
 
@@ -169,7 +169,7 @@ impl Node {
             Ok(listen)
                 if config.admin_listen.as_deref().is_none_or(|admin| resolve(admin).is_ok()) =>
             {
-                admin_address(config, listen).map(drop)
+                data_dir::admin_address(config, listen).map(drop)
             }
             Err(error)
                 if listens.map_or(is_new, |address| super::check_address(&address).is_err()) =>
