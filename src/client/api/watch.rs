@@ -35,6 +35,10 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long [`Clerk::watch`] waits for a leader that is only slow. It has no stopper yet.
 const SLOW_START: Duration = Duration::from_secs(60);
 
+/// Up to this, a watcher that begins late doubles its timeout for each unanswered read. That covers
+/// a login and a read between continents.
+const LONGEST_BEGIN: Duration = Duration::from_secs(2);
+
 /// The backoff after all servers have failed.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -57,6 +61,8 @@ pub struct Watcher {
     from_now: bool,
     /// Why that failed when the watcher was created.
     not_begun: Option<Error>,
+    /// The minimum timeout of the next attempt to read it.
+    begin_timeout: Duration,
     /// Complete revisions that have not been returned yet.
     ready: VecDeque<Changeset>,
     /// The changes of a revision of which more are to come.
@@ -170,6 +176,7 @@ impl Clerk {
             shared: self.shared.clone(),
             from_now: watch.from.revision == 0,
             not_begun: None,
+            begin_timeout: SHORTEST,
             watch,
             ready: VecDeque::new(),
             incomplete: Vec::new(),
@@ -211,7 +218,8 @@ impl Watcher {
 
     /// Waits for the next change, at most for `timeout`, unless a response is still arriving then.
     /// A distant server adds its round trips. Before the watcher reports an outage, it also looks
-    /// for a leader, for up to 3 seconds at each server.
+    /// for a leader, for up to 3 seconds at each server. A watcher whose start has failed does not,
+    /// but after several unanswered reads it waits up to 2 seconds for the next.
     ///
     /// [`Duration::ZERO`] fetches nothing: it returns only changes that an earlier call has
     /// received. To poll, pass a millisecond or more; a quiet poll then takes about 50 ms. A thread
@@ -258,7 +266,7 @@ impl Watcher {
                 return Err(Ended::Quiet);
             }
             if self.from_now {
-                self.begin_late(left.max(SHORTEST), &stop).map_err(Ended::Failed)?;
+                self.begin_late(left.max(self.begin_timeout), &stop).map_err(Ended::Failed)?;
                 continue;
             }
 
@@ -378,6 +386,10 @@ impl Watcher {
         let began = Instant::now();
         match self.begin_within(within, &stop) {
             Err(Error::Unavailable { asked, .. } | Error::Refused { asked, .. }) => {
+                // Otherwise short calls would never begin at a cluster that needs longer to read.
+                if asked.iter().any(|failure| matches!(failure.word, AttemptError::Lost(_))) {
+                    self.begin_timeout = LONGEST_BEGIN.min(2 * self.begin_timeout);
+                }
                 asked.into_iter().for_each(|failure| self.failures.note(failure));
             }
             // The caller tells a stop from a cancellation.

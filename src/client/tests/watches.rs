@@ -127,6 +127,24 @@ fn short_calls_begin_a_watch_whichever_server_alone_answers() {
 }
 
 #[test]
+fn short_calls_begin_a_watch_at_a_cluster_whose_reads_take_longer() {
+    let (_clerk, mut watcher, transport) = unbegun(HOUR);
+    let read = Transacted { revision: 7, held: true, outcomes: Vec::new() };
+    let mut reply = Some(codec::to_bytes(&Reply::Transacted(read)));
+    let read_time = Duration::from_millis(300);
+    transport.set(move |_, timeout, _| match reply.take_if(|_| timeout >= read_time) {
+        Some(reply) => Ok(Answer::Reply(reply)),
+        None => time_out(timeout.min(read_time)),
+    });
+
+    let has_begun = (0..20).any(|_| {
+        assert!(matches!(watcher.next_within(Duration::from_millis(5)), Err(Ended::Quiet)));
+        watcher.position() == 8
+    });
+    assert!(has_begun);
+}
+
+#[test]
 fn a_timeout_of_zero_sends_no_request() {
     let (clerk, unbegun, transport) = unbegun(HOUR);
     transport.set(|server, _, _| panic!("{server} was asked"));
