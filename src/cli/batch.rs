@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::dispatch::Session;
-use super::error::{Failure, Outcome, exit, write_line};
+use super::error::{Failure, Outcome, exit, write_line, write_whole_line};
 use super::output::Style;
 use super::parse::invocation::Invocation;
 use super::parse::reader::Reader;
@@ -115,7 +115,9 @@ pub(super) fn report(
     match result {
         Ok(outcome) => {
             if let Some(note) = &outcome.note {
-                write_line(errors, &format!("{prefix}{note}"));
+                // After a success, the note may give the key at which to continue.
+                let write = if outcome.code == 0 { write_whole_line } else { write_line };
+                write(errors, &format!("{prefix}{note}"));
             }
             outcome.code
         }

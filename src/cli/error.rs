@@ -127,7 +127,7 @@ impl Failure {
 }
 
 /// Adds how to log in. The server's text cannot say it: released clients compare that text.
-fn explained(error: &Error) -> String {
+pub(super) fn explained(error: &Error) -> String {
     if matches!(error.refusal(), Some(Cause::LoginRequired)) {
         format!("{error} (hint: start kvcli with --user NAME, or set RAFTKV_USER)")
     } else {
@@ -154,5 +154,10 @@ pub(crate) fn describe_file_error(error: &StorageError) -> String {
 /// Writes one line to standard error, with long arguments cut and control characters escaped. A
 /// failure is ignored: there is no other place to report it.
 pub(crate) fn write_line(errors: &mut dyn Write, text: &str) {
-    let _ = writeln!(errors, "{}", escape::message(&quote::for_process(text)));
+    write_whole_line(errors, &quote::for_process(text));
+}
+
+/// As [`write_line`], without cutting arguments.
+pub(crate) fn write_whole_line(errors: &mut dyn Write, text: &str) {
+    let _ = writeln!(errors, "{}", escape::message(text));
 }

@@ -8,7 +8,7 @@ use crate::raft::NodeId;
 
 /// The body of a 404 response.
 const PATHS: &str = "not found. Available paths:\n\
-                     /          web page\n\
+                     /          web UI\n\
                      /livez     liveness probe\n\
                      /readyz    readiness probe; details: /readyz?verbose\n\
                      /status    node status as JSON; of another member: /status/ID\n\

@@ -150,7 +150,7 @@ fn banner(config: &Config, address: &str, has_users: bool) -> String {
         "\nraftkv is ready on {address} (development mode: one node, no replication)\n\n\
          Connect:   {kvcli}\n\
          Redis:     {redis}\n\
-         Web page:  http://{http}/\n\
+         Web UI:    http://{http}/\n\
          Data:      {}\n\n\
          Ctrl-C stops the node. The data is kept; delete its directory to start empty.\n",
         data.display()

@@ -36,7 +36,7 @@ pub enum Failure {
     #[error("{0}")]
     Usage(String),
     /// A step before the measurement failed at the cluster, such as opening the sessions.
-    #[error("{what}: {error}")]
+    #[error("{what}: {}", crate::cli::error::explained(.error))]
     Cluster {
         /// The step that failed.
         what: &'static str,

@@ -1,6 +1,21 @@
 //! A misplaced argument may be a secret. Unit tests cover the commands; these errors need a process.
 
-use crate::common::processes::{kvcli, kvnode, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
+
+#[test]
+fn the_key_at_which_a_scan_continues_is_not_cut() {
+    let cluster = Cluster::start(1);
+    let clerk = cluster.clerk();
+    let prefix = "first\nsecond/";
+    for batch in 0..11 {
+        let keys = (0..100).map(|number| format!("{prefix}{batch}/{number}"));
+        keys.fold(clerk.txn(), |txn, key| txn.put(key, "")).commit().unwrap();
+    }
+
+    let address = cluster.address(1).to_string();
+    let output = kvcli().args(["--cluster", &address, "scan", prefix]).output().unwrap();
+    assert!(text(&output.stderr).contains("second/"), "{}", text(&output.stderr));
+}
 
 #[test]
 fn an_error_about_an_option_quotes_only_its_first_line() {
