@@ -105,6 +105,12 @@ old_majority_returns() {
     each start 1 2
     eventually curl -fsk "https://10.0.0.1:7000/readyz"
     refused 'A lost majority' 3
+    https_proxy=127.0.0.1:1 refused 'A lost majority' 3
+    (
+        # shellcheck disable=SC2317
+        curl() { return 127; }
+        refused 'A lost majority' 3
+    )
     each stop 1 2
 }
 
