@@ -18,8 +18,8 @@ const MIN_SEEDS: u64 = 400;
 const MEMBERS: u64 = 100;
 /// The number of seeds with restores and recoveries.
 const FORKS: u64 = 150;
-/// The number of overload seeds.
-const OVERLOAD: u64 = 24;
+/// The number of overload seeds. Only about one in six installs a snapshot.
+const OVERLOAD: u64 = 96;
 /// The number of seeds with the etcd workload.
 const ETCD: u64 = 40;
 
