@@ -7,9 +7,9 @@ fn the_key_at_which_a_scan_continues_is_not_cut() {
     let cluster = Cluster::start(1);
     let clerk = cluster.clerk();
     let prefix = "first\nsecond/";
-    for batch in 0..11 {
-        let keys = (0..100).map(|number| format!("{prefix}{batch}/{number}"));
-        keys.fold(clerk.txn(), |txn, key| txn.put(key, "")).commit().unwrap();
+    // Only one of these fits into a page.
+    for name in ["a", "b"] {
+        clerk.put(format!("{prefix}{name}"), "v".repeat(5 << 20)).unwrap();
     }
 
     let address = cluster.address(1).to_string();
