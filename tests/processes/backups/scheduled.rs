@@ -150,10 +150,18 @@ fn a_cluster_that_came_back_empty_keeps_the_backups_of_its_lost_data() {
     let (mut cluster, directory) = start(1, "backups", &OFTEN);
     cluster.clerk().put("k", "v").unwrap();
     await_rotation(&cluster, &directory, 1);
+    let lost = cluster.clerk().revision().unwrap();
     cluster.kill([1]).unwrap();
     let before = backups(&directory, 1);
+
+    // Retention spares backups beyond the end of the log anyway, so the new log must be longer.
     cluster.lose_data(1).unwrap();
     cluster.restart([1]).unwrap();
+    let clerk = cluster.clerk();
+    while clerk.revision().unwrap() < 2 * lost {
+        clerk.put("other", "").unwrap();
+    }
+
     await_rotation(&cluster, &directory, 1);
     let are_kept = before.iter().all(|file| file.exists());
     assert!(are_kept, "empty backups displaced good ones");
