@@ -158,8 +158,8 @@ impl Forwarder {
         }
     }
 
-    /// The local node. `None` before the first [`flush`](Self::flush), and for a node without
-    /// consensus.
+    /// The node in this process, whose state the front ends read without a request. `None` until
+    /// the first [`flush`](Self::flush) attaches the node, and for a server that runs no Raft.
     pub fn node(&self) -> Option<&LocalNode> {
         self.node.get()
     }

@@ -145,8 +145,8 @@ pub(super) fn call_within(
     }
 }
 
-/// Sends one request to `address`. Returns the answer, and whether its member list was refused
-/// because it belongs to another cluster.
+/// Sends one request to `address`, and learns the members from the answer. Returns the answer, and
+/// whether the server belongs to another cluster, whose answer must not pass for this cluster's.
 fn exchange(
     shared: &ClerkInner,
     address: &str,

@@ -75,7 +75,8 @@ pub(super) struct Stream {
     pub behind: BTreeSet<Id>,
     /// The watch that went first in this stream's last turn to catch up.
     pub last_served: Id,
-    /// The watches that were created with a future start revision, by that revision.
+    /// The watches that were created with a future start revision, ordered by that revision. The
+    /// stream withholds a requested progress response until the last of them has started.
     pub early: BTreeSet<(Revision, Id)>,
     pub owes_progress: bool,
 }

@@ -40,7 +40,8 @@ type Name = (u8, MapKey);
 /// A key in its database, with its value if that was found on the way.
 type Drawn<'a> = (&'a Store, MapKey, Option<&'a Value>);
 
-/// The first drawn key with the lowest score is evicted. The fields are compared in their order.
+/// Ranks the sampled keys: eviction removes the first key with the lowest score. The derived order
+/// compares `frequency` before `moment`, so the order of the fields matters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Score {
     /// How often the key is used; 0 unless the order is LFU.

@@ -45,7 +45,8 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
             return Vec::new();
         }
 
-        // If the users have changed, the review of subscriptions may have run already too.
+        // A grant may have been revoked while this job waited. The node then checked only the
+        // existing subscriptions, so the new ones need their own check.
         let current = (server.context.users)();
         let allow = |name: &Name| access::allow(&current, subscriber, name.0, &name.1);
         if !current.is_same(&users)

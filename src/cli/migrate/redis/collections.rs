@@ -77,7 +77,8 @@ impl Reader<'_, '_> {
         (self.on_row)(row_type, row)
     }
 
-    /// Reads the rows by ranges of ranks. Returns whether they came in several replies.
+    /// Reads a list or a sorted set with `LRANGE` or `ZRANGE`. Returns whether that took several
+    /// replies, between which a writer may have changed the collection.
     fn by_rank(
         &mut self,
         row_type: RowType,
@@ -104,7 +105,8 @@ impl Reader<'_, '_> {
         }
     }
 
-    /// Reads the rows with a scan. Returns whether they came in several replies.
+    /// Reads a set or a hash with `SSCAN` or `HSCAN`. Returns whether that took several replies,
+    /// between which a writer may have changed the collection.
     fn by_cursor(
         &mut self,
         row_type: RowType,
