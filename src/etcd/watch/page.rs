@@ -9,9 +9,9 @@ use prost::Message;
 
 use super::request::Format;
 use super::{Header, Id};
+use crate::etcd::kv::key_value;
 use crate::etcd::pb;
 use crate::kv::etcd::changes::Change;
-use crate::kv::etcd::response::KeyValue;
 use crate::kv::{Events, Revision};
 use crate::watch_index::WatchIndex;
 
@@ -231,16 +231,5 @@ impl Responses {
             response.watch_id = watch_id;
             [response.encode_to_vec().into(), events.clone()]
         })
-    }
-}
-
-fn key_value(found: KeyValue) -> pb::KeyValue {
-    pb::KeyValue {
-        key: found.key,
-        create_revision: found.created as i64,
-        mod_revision: found.modified as i64,
-        version: found.version as i64,
-        value: found.value,
-        lease: found.lease,
     }
 }
