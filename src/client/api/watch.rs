@@ -16,7 +16,7 @@ use crate::client::inner::ClerkInner;
 use crate::client::transport::{CallError, Stop};
 use crate::kv::{Change, Changes, Position, Query, Reply, Revision, Transaction, Watch};
 use crate::raft::{Index, RoleName};
-use crate::wire::client::{Answer, Ask};
+use crate::wire::client::{Answer, Ask, Doubt};
 use crate::wire::codec;
 
 /// The timeout of a poll. After an empty one the watcher moves on: the server may be partitioned.
@@ -35,8 +35,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long [`Clerk::watch`] waits for a leader that is only slow. It has no stopper yet.
 const SLOW_START: Duration = Duration::from_secs(60);
 
-/// Up to this, a watcher that begins late doubles its timeout for each unanswered read. That covers
-/// a login and a read between continents.
+/// Up to this, a watcher that begins late doubles its timeout for each read that times out. That
+/// covers a login and a read between continents.
 const LONGEST_BEGIN: Duration = Duration::from_secs(2);
 
 /// The backoff after all servers have failed.
@@ -97,6 +97,19 @@ impl Failures {
     fn note(&mut self, failure: EndpointError) {
         self.asked.retain(|earlier| earlier.server != failure.server);
         self.asked.push(failure);
+    }
+}
+
+/// Whether a longer attempt might succeed. Time can run out while the client connects, logs in or
+/// waits for the answer, or while the server waits for a quorum.
+fn may_need_more_time(failure: &EndpointError) -> bool {
+    match &failure.word {
+        AttemptError::NotSent(why) => matches!(
+            ConnectionFailure::of(why),
+            Some(ConnectionFailure::TimedOut | ConnectionFailure::HandshakeTimedOut)
+        ),
+        AttemptError::Lost(_) | AttemptError::InDoubt(Doubt::Timeout) => true,
+        _ => false,
     }
 }
 
@@ -219,7 +232,7 @@ impl Watcher {
     /// Waits for the next change, at most for `timeout`, unless a response is still arriving then.
     /// A distant server adds its round trips. Before the watcher reports an outage, it also looks
     /// for a leader, for up to 3 seconds at each server. A watcher whose start has failed does not,
-    /// but after several unanswered reads it waits up to 2 seconds for the next.
+    /// but after several reads that time out it waits up to 2 seconds for the next.
     ///
     /// [`Duration::ZERO`] fetches nothing: it returns only changes that an earlier call has
     /// received. To poll, pass a millisecond or more; a quiet poll then takes about 50 ms. A thread
@@ -387,7 +400,7 @@ impl Watcher {
         match self.begin_within(within, &stop) {
             Err(Error::Unavailable { asked, .. } | Error::Refused { asked, .. }) => {
                 // Otherwise short calls would never begin at a cluster that needs longer to read.
-                if asked.iter().any(|failure| matches!(failure.word, AttemptError::Lost(_))) {
+                if asked.iter().any(may_need_more_time) {
                     self.begin_timeout = LONGEST_BEGIN.min(2 * self.begin_timeout);
                 }
                 asked.into_iter().for_each(|failure| self.failures.note(failure));

@@ -1,14 +1,17 @@
 //! Watches of a Clerk that gets no answer.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::client::cause::{HANDSHAKE_TIMED_OUT, TIMED_OUT};
 use crate::client::{Answered, CallError, Clerk, Ended, Error, Options, Stop, Transport, Watcher};
 use crate::kv::{Reply, Transacted, Watch};
 use crate::raft::Index;
-use crate::wire::client::{Answer, Ask};
+use crate::testkit::{Cluster, Link};
+use crate::wire::client::{Answer, Ask, Doubt};
 use crate::wire::codec;
 
 /// A deadline that no test reaches.
@@ -127,21 +130,63 @@ fn short_calls_begin_a_watch_whichever_server_alone_answers() {
 }
 
 #[test]
-fn short_calls_begin_a_watch_at_a_cluster_whose_reads_take_longer() {
+fn short_calls_begin_a_watch_however_a_slow_server_times_out() {
+    let failures = [
+        Err(CallError::NotSent(TIMED_OUT.into())),
+        Err(CallError::NotSent(HANDSHAKE_TIMED_OUT.into())),
+        Err(CallError::Lost(TIMED_OUT.into())),
+        Ok(Answer::Unknown(Doubt::Timeout)),
+    ];
+    for failure in failures {
+        let (_clerk, mut watcher, transport) = unbegun(HOUR);
+        let name = format!("{failure:?}");
+        let read = Transacted { revision: 7, held: true, outcomes: Vec::new() };
+        let mut reply = Some(codec::to_bytes(&Reply::Transacted(read)));
+        let read_time = Duration::from_millis(300);
+        transport.set(move |_, timeout, _| match reply.take_if(|_| timeout >= read_time) {
+            Some(reply) => Ok(Answer::Reply(reply)),
+            None => {
+                std::thread::sleep(timeout.min(read_time));
+                failure.clone()
+            }
+        });
+
+        let has_begun = (0..20).any(|_| {
+            assert!(matches!(watcher.next_within(Duration::from_millis(5)), Err(Ended::Quiet)));
+            watcher.position() == 8
+        });
+        assert!(has_begun, "{name}");
+    }
+}
+
+#[test]
+fn short_calls_begin_a_watch_at_a_near_leader_with_distant_followers() {
+    let cluster = Cluster::of_stores(3);
+    let deadline = Duration::from_secs(1);
+    let clerk = cluster.clerk_with(Options { deadline, ..Options::default() });
+    cluster.set_all_links(Link::CUT);
+    let mut watcher = clerk.watch(Watch::key("k", 0));
+    assert!(matches!(watcher.next(), Some(Err(_))));
+
+    let delay = Duration::from_millis(40);
+    cluster.set_all_links(Link { min_delay: delay, max_delay: delay, ..Link::default() });
+    cluster.wait_for("the start of the watch", |_| {
+        assert!(watcher.next_within(Duration::from_millis(5)).is_err());
+        (watcher.position() > 0).then_some(())
+    });
+}
+
+#[test]
+fn short_calls_stay_short_while_no_server_listens() {
     let (_clerk, mut watcher, transport) = unbegun(HOUR);
-    let read = Transacted { revision: 7, held: true, outcomes: Vec::new() };
-    let mut reply = Some(codec::to_bytes(&Reply::Transacted(read)));
-    let read_time = Duration::from_millis(300);
-    transport.set(move |_, timeout, _| match reply.take_if(|_| timeout >= read_time) {
-        Some(reply) => Ok(Answer::Reply(reply)),
-        None => time_out(timeout.min(read_time)),
+    transport.set(|_, timeout, _| {
+        assert!(timeout < Duration::from_secs(1), "{timeout:?}");
+        Err(CallError::NotSent(ErrorKind::ConnectionRefused.to_string()))
     });
 
-    let has_begun = (0..20).any(|_| {
+    for _ in 0..8 {
         assert!(matches!(watcher.next_within(Duration::from_millis(5)), Err(Ended::Quiet)));
-        watcher.position() == 8
-    });
-    assert!(has_begun);
+    }
 }
 
 #[test]
