@@ -71,7 +71,7 @@ fn the_first_user_is_an_administrator_and_ends_anonymous_access() {
     let added = add(&cluster, "root", &["--admin"]);
     assert_done(&added);
     assert!(text(&added.stderr).contains("all clients must now log in"));
-    for words in ["get a/1", "put a/1 x", "status", "user list", "member list"] {
+    for words in ["get a/1", "put a/1 x", "status", "user list", "member list", "bench"] {
         let words: Vec<_> = words.split(' ').collect();
         assert_no(&cluster.run(&words), "served here (hint: start kvcli with --user NAME");
     }
