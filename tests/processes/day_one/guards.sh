@@ -98,19 +98,17 @@ founders() {
     each stop 1 2
 }
 
-# Nodes 1 and 2 have their data, and elect a leader between the two blocks.
+# Nodes 1 and 2 have their data, and elect a leader between the two blocks. Their main port serves
+# no HTTP, so the guard cannot rely on /readyz.
 old_majority_returns() {
     all_stopped
     accepted 'A lost majority' 2
+    for id in 1 2; do
+        on $id "echo 'admin-listen = \"10.0.0.$id:7100\"' >>/etc/raftkv/kvnode.toml"
+    done
     each start 1 2
-    eventually curl -fsk "https://10.0.0.1:7000/readyz"
+    eventually kvcli --cluster 10.0.0.1:7000 count
     refused 'A lost majority' 3
-    https_proxy=127.0.0.1:1 refused 'A lost majority' 3
-    (
-        # shellcheck disable=SC2317
-        curl() { return 127; }
-        refused 'A lost majority' 3
-    )
     each stop 1 2
 }
 
@@ -184,6 +182,14 @@ spare_a_serving_cluster() {
         harmless 'A lost majority' 3
         new_terminal
     done
+
+    # With a wrong CA, only curl notices the cluster.
+    https_proxy=127.0.0.1:1 RAFTKV_TLS_CA=other/ca.pem refused 'A lost majority' 2
+    (
+        # shellcheck disable=SC2317
+        curl() { return 127; }
+        RAFTKV_TLS_CA=other/ca.pem refused 'A lost majority' 2
+    )
 
     # A majority serves without the chosen survivor.
     each stop 3
