@@ -10,6 +10,7 @@ import os
 import re
 import shlex
 import shutil
+import socket
 import subprocess
 import tempfile
 import threading
@@ -25,6 +26,8 @@ DOCKERFILE = (PACKAGING / "docker/Dockerfile").read_text()
 ENTRYPOINT = json.loads(re.search(r"^ENTRYPOINT (.*)", DOCKERFILE, re.MULTILINE)[1])
 IMAGE_ENV = dict(re.findall(r"^ENV (\w+)=(.*)", DOCKERFILE, re.MULTILINE))
 UID, GID = map(int, re.search(r"^USER (\d+):(\d+)", DOCKERFILE, re.MULTILINE).groups())
+AS_USER = ["setpriv", f"--reuid={UID}", f"--regid={GID}", "--clear-groups", "--no-new-privs"]
+PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 SECRETS = {"cluster-secret": "x" * 44, "admin-password": "correct horse"}
 BACKUPS = "/var/backups/raftkv"
 HOSTS = itertools.count(10)
@@ -72,15 +75,15 @@ class Containers(unittest.TestCase):
         lines = (f"{ip} {name}{domain}\n" for name, ip in self.ips.items())
         (self.folder / "hosts").write_text("".join(lines))
 
-    def start(self, name, words, env, data, secrets):
-        """Starts a container with a new IP address."""
+    def start(self, name, command, env, data, secrets, volume=None):
+        """Starts a container with a new IP address, and by default with the volume of its name."""
         host, folder = next(HOSTS), self.folder
         self.ips[name] = f"10.77.0.{host}"
         run(f"""ip netns add n{host}
             ip link add v{host} up master br0 type veth peer eth0 netns n{host}
             ip -n n{host} address add {self.ips[name]}/24 dev eth0
             ip -n n{host} link set eth0 up && ip -n n{host} link set lo up""")
-        volume = folder / name
+        volume = folder / (volume or name)
         if not volume.exists():
             (volume / "lost+found").mkdir(0o700, parents=True)
             os.chown(volume, UID, GID)
@@ -91,11 +94,10 @@ class Containers(unittest.TestCase):
             mount --bind {volume} {data}; mount --bind -o ro {folder}/secrets {secrets}
             mount --bind {folder}/bin /usr/local/bin; mount --bind {folder}/hosts /etc/hosts
             mount --bind {folder}/nsswitch.conf /etc/nsswitch.conf
-            mount -o remount,bind,ro /; cd /
-            exec setpriv --reuid {UID} --regid {GID} --clear-groups --no-new-privs \
-                {shlex.join(ENTRYPOINT + words)}"""
+            mount -t tmpfs tmp /tmp; mount -o remount,bind,ro /; cd /
+            exec {shlex.join(AS_USER + command)}"""
         enter = ["ip", "netns", "exec", f"n{host}", "unshare", "--uts", "sh", "-ec", script]
-        env = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", **IMAGE_ENV, **env}
+        env = {"PATH": PATH, **IMAGE_ENV, **env}
         with open(folder / f"{name}.log", "a") as log:
             process = self.processes[name] = subprocess.Popen(
                 enter, env=env, stdout=log, stderr=log
@@ -150,7 +152,7 @@ class Compose(Containers):
             self.assertEqual(service["hostname"], name)
             self.assertEqual(set(service["secrets"]), set(SECRETS))
             data = service["volumes"][0].split(":")[1]
-            self.start(name, service["command"], {}, data, "/run/secrets")
+            self.start(name, ENTRYPOINT + service["command"], {}, data, "/run/secrets")
         self.publish()
         for name, service in services.items():
             enter = ["nsenter", "--net", "--target", str(self.processes[name].pid)]
@@ -161,7 +163,9 @@ class Compose(Containers):
             self.await_health(ip)
 
 
-class Kubernetes(Containers):
+class Pods(Containers):
+    """The pods of raftkv.yaml."""
+
     def setUp(self):
         super().setUp()
         manifests = yaml.safe_load_all((PACKAGING / "kubernetes/raftkv.yaml").read_text())
@@ -180,7 +184,7 @@ class Kubernetes(Containers):
             env[variable["name"]] = expand(variable.get("value", "shop"))
         mounts = {it["name"]: it["mountPath"] for it in self.container["volumeMounts"]}
         words = [expand(word) for word in words or self.container["args"]]
-        self.start(pod, words, env, mounts["data"], mounts["secrets"])
+        self.start(pod, ENTRYPOINT + words, env, mounts["data"], mounts["secrets"])
 
     def passes(self, pod, kind):
         ports = {it["name"]: it["containerPort"] for it in self.container["ports"]}
@@ -205,6 +209,8 @@ class Kubernetes(Containers):
         for pod in pods:
             self.await_ready(pod)
 
+
+class Kubernetes(Pods):
     def add_members(self, ordinals, through):
         """Starts pods with empty volumes, and adds them to the cluster of the pod `through`."""
         for ordinal in ordinals:
@@ -320,6 +326,215 @@ class Kubernetes(Containers):
             self.remove(pod, "kill")
         self.wait_for(lambda: not self.passes(pods[0], "readinessProbe"))
         self.wait_for(lambda: self.passes(pods[0], "livenessProbe"))
+
+
+# Stands for kubectl. It passes its arguments to the test, which replies.
+KUBECTL = """
+kubectl() {
+    local code output
+    if [[ $* == 'apply -f -' ]]; then set -- apply "$(grep -o 'data-raftkv-[0-9]*')"; fi
+    echo "${*@Q}" >&"$CHANNEL"
+    read -r -d '' code output <&"$CHANNEL"
+    [[ -z $output ]] || echo "$output"
+    return "$code"
+}
+"""
+MAINTENANCE = "raftkv-maintenance"
+
+
+def blocks(heading):
+    """The commands under a heading of the manual's page on containers."""
+    page = (PACKAGING.parent / "docs/operate/containers.md").read_text()
+    section = re.split(r"\n##+ ", page.split(f"# {heading}\n")[1])[0]
+    return re.findall(r"```sh\n(.*?)```", section.replace(".default.", ".shop."), re.DOTALL)
+
+
+_, DEFINE_KV = blocks("Kubernetes")
+DEFINE_FUNCTIONS, STOP, RECOVER, ADD_MEMBERS = blocks("Recovering from a lost majority")
+(RESTORE,) = blocks("Restoring a backup")
+
+
+class Procedures(Pods):
+    """Pastes the manual's recovery and restore. The test plays Kubernetes, with real nodes."""
+
+    def setUp(self):
+        super().setUp()
+        (self.folder / "packaging").symlink_to(PACKAGING.resolve())
+        self.replicas, self.config_maps = 0, set()
+        self.scale(3)
+        self.increment(1)
+
+    def running(self):
+        return [pod for pod in self.pods if pod in self.ips]
+
+    def ready(self):
+        return [pod for pod in self.running() if self.passes(pod, "readinessProbe")]
+
+    def scale(self, replicas):
+        self.replicas = replicas
+        for pod in self.running():
+            if pod not in self.pods[:replicas]:
+                self.remove(pod)
+        for pod in self.pods[:replicas]:
+            if pod not in self.ips:
+                self.start_pod(pod)
+        self.wait_for(lambda: all(self.passes(pod, "startupProbe") for pod in self.running()))
+        self.publish(f".{self.spec['serviceName']}.shop.svc")
+
+    def execute(self, pod, command, **options):
+        enter = ["nsenter", "--net", "--mount", "--target", str(self.processes[pod].pid)]
+        env = {"PATH": PATH, **IMAGE_ENV, "RAFTKV_TIMEOUT": "30s"}
+        words = enter + AS_USER + command
+        done = subprocess.run(words, env=env, capture_output=True, check=False, **options)
+        return done.returncode, (done.stdout + done.stderr).decode()
+
+    def kubectl(self, words):
+        match words:
+            case ["get", "statefulset", "raftkv", "--output", "jsonpath={.status.readyReplicas}"]:
+                return 0, len(self.ready()) or ""
+            case ["get", "statefulset", "raftkv", "--output", "jsonpath={.spec.replicas}"]:
+                return 0, self.replicas
+            case ["scale", "statefulset", "raftkv", "--replicas", replicas]:
+                self.scale(int(replicas))
+            case ["wait", "--for", "delete", *_]:
+                self.assertEqual(self.running(), [])
+            case ["apply", claim]:
+                sleep, volume = ["sleep", "infinity"], claim.removeprefix("data-")
+                self.start(MAINTENANCE, sleep, {}, "/var/lib/raftkv", "/run/secrets", volume)
+            case ["wait", "--for", "condition=Ready", "pod", pod, *_]:
+                program = Path(f"/proc/{self.processes[pod].pid}/comm")
+                self.wait_for(lambda: program.read_text() == "sleep\n")
+            case ["exec", pod, "--", *command]:
+                return self.execute(pod, command)
+            case ["cp", file, target]:
+                pod, path = target.split(":")
+                content = (self.folder / file).read_bytes()
+                return self.execute(pod, ["dd", f"of={path}", "status=none"], input=content)
+            case ["delete", "pod", pod, *_]:
+                if pod in self.ips:
+                    self.remove(pod)
+            case ["delete", "pvc", *claims, "--ignore-not-found"]:
+                for claim in claims:
+                    shutil.rmtree(self.folder / claim.removeprefix("data-"), ignore_errors=True)
+            case ["get", "configmap", name, "--ignore-not-found", "--output", "name"]:
+                return 0, f"configmap/{name}" if name in self.config_maps else ""
+            case ["create", "configmap", name]:
+                self.config_maps.add(name)
+            case _:
+                self.fail(f"unexpected: kubectl {words}")
+        return 0, ""
+
+    def paste(self, block, failing_call=None):
+        """Runs a block in a new terminal. Returns whether it succeeds, and sets self.calls."""
+        near, far = socket.socketpair()
+        with near, near.makefile("rw") as channel, open(self.folder / "terminal.log", "w") as log:
+            with far:
+                shell = subprocess.Popen(
+                    ["bash", "-c", KUBECTL + DEFINE_KV + DEFINE_FUNCTIONS + block],
+                    cwd=self.folder,
+                    env={"PATH": f"{self.folder}/bin:{PATH}", "CHANNEL": str(far.fileno())},
+                    stdout=log,
+                    stderr=log,
+                    pass_fds=[far.fileno()],
+                )
+            self.calls = []
+            while line := channel.readline():
+                self.calls.append(shlex.split(line))
+                fails = len(self.calls) == failing_call
+                code, output = (1, "connection refused") if fails else self.kubectl(self.calls[-1])
+                print(code, output, end="\0", file=channel, flush=True)
+        return shell.wait() == 0
+
+    def output(self):
+        return (self.folder / "terminal.log").read_text()
+
+    def paste_with_an_error_at_each_step(self, block):
+        """Each attempt gets one call further than the last. It must end at the call that fails."""
+        for failing_call in itertools.count(1):
+            succeeds = self.paste(block, failing_call)
+            if len(self.calls) < failing_call:
+                self.assertTrue(succeeds, self.output())
+                return
+            self.assertEqual((succeeds, len(self.calls)), (False, failing_call), self.calls)
+
+    def assert_refused(self, *blocks):
+        for block in blocks:
+            self.assertFalse(self.paste(block), block)
+            self.assertEqual([words for words in self.calls if words[0] != "get"], [], block)
+
+    def increment(self, expected):
+        self.wait_for(lambda: self.ready() == self.pods)
+        self.assertEqual(self.kvcli([self.ips["raftkv-1"]], "incr", "n"), str(expected))
+        self.await_health(self.ips["raftkv-1"])
+
+    def back_up(self):
+        (self.folder / "last.backup").unlink()
+        self.kvcli([self.ips["raftkv-1"]], "backup", self.folder / "last.backup")
+
+    def lose(self, *pods):
+        for pod in pods:
+            self.remove(pod, "kill")
+        for pod in pods:
+            shutil.rmtree(self.folder / pod)
+
+    def recover(self):
+        self.wait_for(lambda: not self.ready())
+        self.assert_refused(RECOVER)
+        self.paste_with_an_error_at_each_step(STOP)
+        self.paste_with_an_error_at_each_step(RECOVER)
+
+        # The recovered pod serves alone until the others are added.
+        self.wait_for(self.ready)
+        self.assert_refused(STOP, RECOVER)
+        # The commands are idempotent, and fail if a pod is slow to answer.
+        self.wait_for(lambda: self.paste(f"set -e\n{ADD_MEMBERS}"))
+
+    def test_a_recovery_runs_whenever_it_is_needed_and_never_otherwise(self):
+        self.assert_refused(STOP, RECOVER)
+
+        # The other pods stay down.
+        self.lose("raftkv-0", "raftkv-2")
+        self.recover()
+        self.increment(2)
+        self.assert_refused(STOP, RECOVER)
+        self.assertTrue(self.paste(ADD_MEMBERS), self.output())
+
+        # They run on empty volumes.
+        self.lose("raftkv-0", "raftkv-2")
+        self.scale(3)
+        self.recover()
+        self.increment(3)
+
+        # A majority serves without the chosen survivor, whose volume is therefore not locked.
+        self.remove("raftkv-1")
+        self.wait_for(self.ready)
+        self.assert_refused(STOP, RECOVER)
+
+    def test_a_restore_runs_once_before_and_after_a_recovery(self):
+        self.assert_refused(RESTORE)
+        (self.folder / "last.backup").write_text("damaged")
+        self.assert_refused(RESTORE)
+        self.back_up()
+        self.increment(2)
+        self.assert_refused(f"unset peers\n{RESTORE}", f"unset stop_pods\n{RESTORE}")
+
+        # After an error in its last command, the page says to run that alone.
+        *steps, last, end = RESTORE.splitlines(keepends=True)
+        self.paste_with_an_error_at_each_step("".join([*steps, end]))
+        self.assertTrue(self.paste(last), self.output())
+        self.increment(2)
+        self.assert_refused(RESTORE)
+
+        self.lose("raftkv-0", "raftkv-2")
+        self.recover()
+        self.increment(3)
+        self.assert_refused(RESTORE)
+
+        # Another backup is no repetition.
+        self.back_up()
+        self.increment(4)
+        self.assertTrue(self.paste(RESTORE), self.output())
+        self.increment(4)
 
 
 if __name__ == "__main__":
