@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::client::cause::{HANDSHAKE_TIMED_OUT, TIMED_OUT};
 use crate::client::{Answered, CallError, Clerk, Ended, Error, Options, Stop, Transport, Watcher};
-use crate::kv::{Reply, Transacted, Watch};
+use crate::kv::{Reply, Revision, Transacted, Watch};
 use crate::raft::Index;
 use crate::testkit::{Cluster, Link};
 use crate::wire::client::{Answer, Ask, Doubt};
@@ -64,6 +64,12 @@ fn time_out(timeout: Duration) -> Result<Answer, CallError> {
     Err(CallError::Lost("timed out".into()))
 }
 
+/// The answer to a watcher's read of the current revision.
+fn read_at(revision: Revision) -> Answer {
+    let read = Transacted { revision, held: true, outcomes: Vec::new() };
+    Answer::Reply(codec::to_bytes(&Reply::Transacted(read)))
+}
+
 #[test]
 fn the_timeout_ends_the_wait_of_a_watcher_that_has_not_begun() {
     let (_clerk, mut watcher, transport) = unbegun(HOUR);
@@ -114,10 +120,9 @@ fn short_calls_of_a_watcher_that_has_not_begun_add_up_to_an_outage() {
 fn short_calls_begin_a_watch_whichever_server_alone_answers() {
     for alive in ["a:1", "b:1", "c:1"] {
         let (_clerk, mut watcher, transport) = unbegun(HOUR);
-        let read = Transacted { revision: 7, held: true, outcomes: Vec::new() };
-        let mut reply = Some(codec::to_bytes(&Reply::Transacted(read)));
+        let mut reply = Some(read_at(7));
         transport.set(move |server, timeout, _| match reply.take_if(|_| server == alive) {
-            Some(reply) => Ok(Answer::Reply(reply)),
+            Some(reply) => Ok(reply),
             None => time_out(timeout),
         });
 
@@ -140,11 +145,10 @@ fn short_calls_begin_a_watch_however_a_slow_server_times_out() {
     for failure in failures {
         let (_clerk, mut watcher, transport) = unbegun(HOUR);
         let name = format!("{failure:?}");
-        let read = Transacted { revision: 7, held: true, outcomes: Vec::new() };
-        let mut reply = Some(codec::to_bytes(&Reply::Transacted(read)));
+        let mut reply = Some(read_at(7));
         let read_time = Duration::from_millis(300);
         transport.set(move |_, timeout, _| match reply.take_if(|_| timeout >= read_time) {
-            Some(reply) => Ok(Answer::Reply(reply)),
+            Some(reply) => Ok(reply),
             None => {
                 std::thread::sleep(timeout.min(read_time));
                 failure.clone()
