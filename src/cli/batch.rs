@@ -115,7 +115,7 @@ pub(super) fn report(
     match result {
         Ok(outcome) => {
             if let Some(note) = &outcome.note {
-                // After a success, the note may give the key at which to continue.
+                // A scan's note names the key of its next page. A cut key would resume elsewhere.
                 let write = if outcome.code == 0 { write_whole_line } else { write_line };
                 write(errors, &format!("{prefix}{note}"));
             }

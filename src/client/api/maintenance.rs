@@ -145,8 +145,9 @@ pub(super) fn call_within(
     }
 }
 
-/// Sends one request to `address`, and learns the members from the answer. Returns the answer, and
-/// whether the server belongs to another cluster, whose answer must not pass for this cluster's.
+/// Sends one request to `address`, and updates the routes from the answer's member list. Returns
+/// the answer, and whether that list belongs to another cluster. A caller that acts on this cluster
+/// must then discard the answer.
 fn exchange(
     shared: &ClerkInner,
     address: &str,

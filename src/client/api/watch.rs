@@ -35,8 +35,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long [`Clerk::watch`] waits for a leader that is only slow. It has no stopper yet.
 const SLOW_START: Duration = Duration::from_secs(60);
 
-/// Up to this, a watcher that begins late doubles its timeout for each read that times out. That
-/// covers a login and a read between continents.
+/// The limit to which a watcher doubles the timeout for reading its start revision. The limit
+/// allows for a login and a read between continents, and bounds how late `next_within` returns.
 const LONGEST_BEGIN: Duration = Duration::from_secs(2);
 
 /// The backoff after all servers have failed.
@@ -59,9 +59,9 @@ pub struct Watcher {
     watch: Watch,
     /// Whether the start revision still has to be read.
     from_now: bool,
-    /// Why that failed when the watcher was created.
+    /// Why [`Clerk::watch`] could not read the start revision.
     not_begun: Option<Error>,
-    /// The minimum timeout of the next attempt to read it.
+    /// The minimum timeout of the next attempt to read the start revision.
     begin_timeout: Duration,
     /// Complete revisions that have not been returned yet.
     ready: VecDeque<Changeset>,
@@ -231,8 +231,11 @@ impl Watcher {
 
     /// Waits for the next change, at most for `timeout`, unless a response is still arriving then.
     /// A distant server adds its round trips. Before the watcher reports an outage, it also looks
-    /// for a leader, for up to 3 seconds at each server. A watcher whose start has failed does not,
-    /// but after several reads that time out it waits up to 2 seconds for the next.
+    /// for a leader, for up to 3 seconds at each server.
+    ///
+    /// If [`Clerk::watch`] could not read the start revision, this call repeats that read instead
+    /// of looking for a leader. Each read that times out doubles the time for the next read, so the
+    /// call can take 2 seconds although `timeout` is shorter.
     ///
     /// [`Duration::ZERO`] fetches nothing: it returns only changes that an earlier call has
     /// received. To poll, pass a millisecond or more; a quiet poll then takes about 50 ms. A thread
@@ -399,7 +402,8 @@ impl Watcher {
         let began = Instant::now();
         match self.begin_within(within, &stop) {
             Err(Error::Unavailable { asked, .. } | Error::Refused { asked, .. }) => {
-                // Otherwise short calls would never begin at a cluster that needs longer to read.
+                // With a fixed timeout, a caller that polls would never get the start revision from
+                // a cluster whose reads take longer than that timeout.
                 if asked.iter().any(may_need_more_time) {
                     self.begin_timeout = LONGEST_BEGIN.min(2 * self.begin_timeout);
                 }

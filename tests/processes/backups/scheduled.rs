@@ -154,7 +154,8 @@ fn a_cluster_that_came_back_empty_keeps_the_backups_of_its_lost_data() {
     cluster.kill([1]).unwrap();
     let before = backups(&directory, 1);
 
-    // Retention spares backups beyond the end of the log anyway, so the new log must be longer.
+    // Retention also keeps every backup whose index is beyond the end of the log. The new log must
+    // outgrow the lost log, or that rule would keep the old backups and mask the rule under test.
     cluster.lose_data(1).unwrap();
     cluster.restart([1]).unwrap();
     let clerk = cluster.clerk();
