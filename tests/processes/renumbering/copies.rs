@@ -213,11 +213,17 @@ fn a_clone_that_answers_at_its_originals_address_does_not_take_its_place() {
     let alias = Proxy::start(listener, clone.addresses[&3], &Cable::default(), 0).unwrap();
     clone.launch(&[3]);
     clone.running[&3].line("node 3 answers at its recorded address");
+
+    // `member list` may be answered by the clone, which does not reveal its recorded address.
+    let recorded_by_node_1 = || {
+        let report = wait_for(|| original.clerk(1).members_of(&original.addresses[&1].to_string()));
+        report.configuration.configuration.contact(3).unwrap().address.clone()
+    };
     let await_finding = |finding| {
         wait_for(|| {
             let said = original.cli(1, &["doctor"]);
-            let members = original.cli(1, &["member", "list"]);
-            assert!(members.contains(&original.addresses[&3].to_string()), "the clone has moved");
+            let unmoved = original.addresses[&3].to_string();
+            assert_eq!(recorded_by_node_1(), unmoved, "the clone has moved");
             said.contains(finding).then_some(()).ok_or(said)
         })
     };
