@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use raftkv::raft::NodeId;
 use raftkv::testkit::{Process, free_addresses};
@@ -56,12 +57,16 @@ fn a_wiped_founder_rejoins_after_a_restart_and_its_old_directory_stops() {
     cluster.kill([2]).unwrap();
     let (data, old) = (cluster.data(2), cluster.data(2).with_extension("old"));
     fs::rename(&data, &old).unwrap();
+    let began = Instant::now();
     cluster.restart([2]).unwrap();
     cluster.node(2).line("since entry");
+    // Split votes or a slow machine can delay the join until a warning is due.
+    let log = cluster.node(2).lines().concat();
+    let is_warning_due = began.elapsed() > Duration::from_millis(1500);
+    assert!(is_warning_due || !log.contains("has not joined yet"), "{log}");
     change(&cluster, &["promote", "2"]);
     let lost = cluster.node(2).lines().concat();
     assert!(lost.contains("asks to take its place"), "{lost}");
-    assert!(!lost.contains("has not joined yet"), "{lost}");
     // It counts: without node 3 it is one of the two that are needed.
     cluster.kill([3]).unwrap();
     assert_eq!(cluster.clerk().get("k").unwrap().as_deref(), Some(&b"v"[..]));

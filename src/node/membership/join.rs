@@ -49,7 +49,7 @@ struct Addresses {
 enum Next {
     /// The change is in the leader's log.
     Accepted,
-    /// Ask the next node, and log the reason if there is one.
+    /// Ask the next node. The reason, if there is one, is for the log.
     Other(Option<String>),
     /// No other node will answer otherwise in this round.
     Later(Option<String>),
@@ -158,38 +158,51 @@ impl Joiner {
             shared.files.record_join_request();
         }
 
+        let request = Ask::Join(self.request.clone());
+        let ask = |address: &str| shared.transport().ask(address, &request, TIMEOUT);
         while !shared.is_stopping() && !shared.with_raft(is_member) {
-            self.round(shared);
+            self.round(ask, || shared.is_stopping());
             if shared.wait_until(self.pause, |replica| is_member(replica.raft())) {
                 break;
             }
-            self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+            self.back_off();
         }
         Ok(())
     }
 
-    /// Asks each node in turn, until one accepts or gives a final refusal.
-    fn round<S: StateMachine>(&mut self, shared: &Shared<S>) {
+    fn back_off(&mut self) {
+        self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+    }
+
+    /// Asks each node in turn, until one accepts or gives a final refusal. Refusals are logged only
+    /// if no node accepts.
+    fn round(
+        &mut self,
+        ask: impl Fn(&str) -> Result<Answer, String>,
+        is_stopping: impl Fn() -> bool,
+    ) {
         let mut asked = BTreeSet::new();
+        let mut refusals = Vec::new();
         self.addresses.begin_round();
         while let Some(address) = self.addresses.left.pop() {
-            if shared.is_stopping() {
+            if is_stopping() {
                 return;
             }
 
-            let ask = Ask::Join(self.request.clone());
-            let answer = shared.transport().ask(&address, &ask, TIMEOUT);
+            let answer = ask(&address);
             asked.insert(address.clone());
-            let (reason, is_over) = match self.next(&address, answer, &asked) {
-                Next::Accepted => (None, true),
-                Next::Other(reason) => (reason, false),
-                Next::Later(reason) => (reason, true),
-            };
-
-            self.log_refusal(reason);
-            if is_over {
-                return;
+            match self.next(&address, answer, &asked) {
+                Next::Accepted => return,
+                Next::Other(reason) => refusals.push(reason),
+                Next::Later(reason) => {
+                    refusals.push(reason);
+                    break;
+                }
             }
+        }
+
+        for reason in refusals {
+            self.log_refusal(reason);
         }
     }
 
@@ -289,6 +302,7 @@ pub fn estranged<S: StateMachine>(shared: &Shared<S>, exclusion: &Exclusion) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::Timing;
     use crate::raft::{MemberRole, RoleName};
     use crate::wire::client::NotLeader;
 
@@ -333,6 +347,41 @@ mod tests {
         let asked = BTreeSet::from(["a:1".to_string()]);
         joiner.next("a:1", not_leader(Some("c:1")), &asked);
         assert_eq!(joiner.addresses.left, ["way:1"]);
+    }
+
+    /// Without a split vote, an election takes up to two election timeouts. The new leader refuses
+    /// to replace the old one for two more.
+    #[test]
+    fn a_wiped_leader_rejoins_without_a_warning() {
+        let accepted_from = 4 * Timing::default().election;
+        let mut joiner = joiner(&["follower:1", "leader:1"]);
+        let mut now = Duration::ZERO;
+        while now < accepted_from {
+            joiner.round(|_| Ok(Answer::Invalid("still alive".into())), || false);
+            now += joiner.pause;
+            joiner.back_off();
+        }
+        assert_eq!(joiner.pause, LONGEST_PAUSE, "a refusal in this round would be logged");
+
+        let ask = |address: &str| match address {
+            "leader:1" => Ok(Answer::Changed { index: 7, is_new: true }),
+            _ => not_leader(None),
+        };
+        joiner.round(ask, || false);
+        assert_eq!(joiner.reasons, BTreeSet::new());
+    }
+
+    #[test]
+    fn a_failed_round_gives_each_reason_up_to_a_final_refusal() {
+        let mut joiner = joiner(&["down:1", "leader:1", "unasked:1"]);
+        joiner.pause = LONGEST_PAUSE;
+        let ask = |address: &str| match address {
+            "down:1" => Err("not reached".into()),
+            "leader:1" => Ok(Answer::Invalid("refused".into())),
+            _ => panic!("{address} is asked after a final refusal"),
+        };
+        joiner.round(ask, || false);
+        assert_eq!(Vec::from_iter(joiner.reasons), ["not reached", "refused"]);
     }
 
     #[test]

@@ -214,7 +214,7 @@ fn a_clone_that_answers_at_its_originals_address_does_not_take_its_place() {
     clone.launch(&[3]);
     clone.running[&3].line("node 3 answers at its recorded address");
 
-    // `member list` may be answered by the clone, which does not reveal its recorded address.
+    // Not `member list`: that asks the leader, and a clone that leads hides its recorded address.
     let recorded_by_node_1 = || {
         let report = wait_for(|| original.clerk(1).members_of(&original.addresses[&1].to_string()));
         report.configuration.configuration.contact(3).unwrap().address.clone()
