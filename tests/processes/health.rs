@@ -314,11 +314,12 @@ fn a_lost_majority_ends_when_the_old_directories_are_put_back() {
 
 #[test]
 fn doctor_advises_a_replacement_for_an_empty_node_that_may_not_rejoin() {
-    let mut cluster = Cluster::start_with(3, &["--no-rejoin"]);
-    cluster.settle();
+    let mut cluster = Cluster::start_newest(3, &["--no-rejoin"]);
     wipe(&mut cluster, &[3]);
     let parts = ["node 3 has lost its data, and does not vote", "kvcli member replace 3"];
     await_doctor(&cluster, &parts, &["a read through it", "kvnode recover"]);
+    // The leader refuses to replace a member that it has heard recently.
+    cluster.await_silence(3);
     cluster.change(&["replace", "3"]);
     await_three_voters(&cluster);
 }
