@@ -115,7 +115,8 @@ pub(super) fn report(
     match result {
         Ok(outcome) => {
             if let Some(note) = &outcome.note {
-                // A scan's note names the key of its next page. A cut key would resume elsewhere.
+                // A successful scan's note names the key at which its next page starts. If that key
+                // were truncated, the user would continue the scan at the wrong key.
                 let write = if outcome.code == 0 { write_whole_line } else { write_line };
                 write(errors, &format!("{prefix}{note}"));
             }

@@ -60,7 +60,8 @@ fn a_wiped_founder_rejoins_after_a_restart_and_its_old_directory_stops() {
     let began = Instant::now();
     cluster.restart([2]).unwrap();
     cluster.node(2).line("since entry");
-    // Split votes or a slow machine can delay the join until a warning is due.
+    // The node rightly warns if its join takes over 1.55 s, as after split votes or on a slow
+    // machine. So this test forbids only an earlier warning.
     let log = cluster.node(2).lines().concat();
     let is_warning_due = began.elapsed() > Duration::from_millis(1500);
     assert!(is_warning_due || !log.contains("has not joined yet"), "{log}");

@@ -49,7 +49,7 @@ struct Addresses {
 enum Next {
     /// The change is in the leader's log.
     Accepted,
-    /// Ask the next node. The reason, if there is one, is for the log.
+    /// Ask the next node. If no node accepts the request, the round logs this node's reason.
     Other(Option<String>),
     /// No other node will answer otherwise in this round.
     Later(Option<String>),
@@ -174,8 +174,8 @@ impl Joiner {
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
     }
 
-    /// Asks each node in turn, until one accepts or gives a final refusal. Refusals are logged only
-    /// if no node accepts.
+    /// Sends the join request to each known node, until one accepts it or gives a final refusal.
+    /// The round logs its refusals only at its end, so that a successful join causes no warning.
     fn round(
         &mut self,
         ask: impl Fn(&str) -> Result<Answer, String>,
@@ -349,8 +349,8 @@ mod tests {
         assert_eq!(joiner.addresses.left, ["way:1"]);
     }
 
-    /// Without a split vote, an election takes up to two election timeouts. The new leader refuses
-    /// to replace the old one for two more.
+    /// The join must wait up to four election timeouts, barring a split vote: two for the election,
+    /// and two in which the new leader assumes that the old leader still runs.
     #[test]
     fn a_wiped_leader_rejoins_without_a_warning() {
         let accepted_from = 4 * Timing::default().election;
