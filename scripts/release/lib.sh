@@ -19,6 +19,7 @@ extract_release() { # VERSION|REVISION
     0.6.0) revision=24a0615 ;;
     0.7.0) revision=fc03309 ;;
     0.8.0) revision=f02abf5 ;;
+    0.9.0) revision=3023669 ;;
     esac
     commit=$(git -C "$ROOT" rev-parse --verify --quiet "$revision^{commit}") ||
         die 2 "revision $revision is not in this repository;" \
