@@ -5,22 +5,16 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 TARGET=$(cd "$ROOT" && realpath -m "${CARGO_TARGET_DIR:-target}")
+# Each line has the version of a release, and its commit.
+PINNED=$ROOT/scripts/release/pinned.txt
 export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$ROOT/scripts
 
 # Extracts the source of a release, or of any other revision, and sets SOURCE to its directory.
 extract_release() { # VERSION|REVISION
-    local revision=$1 commit
-    case $1 in
-    0.1.0) revision=ead76cd ;;
-    0.2.0) revision=030144a ;;
-    0.3.0) revision=2980117 ;;
-    0.4.0) revision=ee0ba57 ;;
-    0.5.0) revision=8ff1dd7 ;;
-    0.6.0) revision=24a0615 ;;
-    0.7.0) revision=fc03309 ;;
-    0.8.0) revision=f02abf5 ;;
-    0.9.0) revision=3023669 ;;
-    esac
+    local revision=$1 commit version pinned
+    while read -r version pinned; do
+        if [[ $version == "$1" ]]; then revision=$pinned; fi
+    done <"$PINNED"
     commit=$(git -C "$ROOT" rev-parse --verify --quiet "$revision^{commit}") ||
         die 2 "revision $revision is not in this repository;" \
             "in a shallow clone, run git fetch --unshallow"
@@ -29,7 +23,7 @@ extract_release() { # VERSION|REVISION
     git -C "$ROOT" archive "$commit" | tar -x -C "$SOURCE"
 }
 
-last_release() { basename -a "$ROOT"/tests/api/*/ | sort -V | tail -n 1; }
+last_release() { cut -d' ' -f1 "$PINNED" | sort -V | tail -n 1; }
 
 # Runs a command in SOURCE. Every caller gets the same settings, so that a release compiles once.
 in_release() ( # COMMAND...

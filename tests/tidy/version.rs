@@ -19,10 +19,11 @@ fn numbers(version: &str) -> Vec<u32> {
 #[test]
 fn the_version_is_above_every_pinned_release() {
     let version = version();
-    for release in fs::read_dir(root().join("tests/api")).unwrap() {
-        let release = release.unwrap().file_name().into_string().unwrap();
+    let pinned = fs::read_to_string(root().join("scripts/release/pinned.txt")).unwrap();
+    for line in pinned.lines() {
+        let (release, _commit) = line.split_once(' ').expect(line);
         assert!(
-            numbers(&version) > numbers(&release),
+            numbers(&version) > numbers(release),
             "{release} is released: raise the version {version} in Cargo.toml"
         );
     }
