@@ -1,127 +1,87 @@
 #!/usr/bin/env bash
-# Fails if this tree breaks a program or a script that was written against a release.
+# Fails if this tree breaks a program that follows the last release's user docs, unless
+# tests/compat/breaks.txt lists the break. See docs/internals/compatibility.md.
 #
-# usage: scripts/checks/check_api.sh [library] [dependents] [programs] [behaviour]
-#        scripts/checks/check_api.sh --record VERSION
+# usage: scripts/checks/check_api.sh [docs] [exports] [behaviour]
+#        scripts/checks/check_api.sh --paths | --record
 #
-#   library     public items, signatures, trait implementations, and the fields and variants of
-#               exhaustive types are as in tests/api/VERSION/library.txt; a new #[doc(hidden)] path,
-#               or one in a hidden module or type, needs the feature unstable; every supported
-#               type has Debug, and no page of rustdoc links to a file
-#   dependents  the release's examples and verify/ (dependents.tar.gz) compile against this library
-#   programs    kvnode and kvcli have the commands, flags, environment variables, routes, JSON keys
-#               and metrics of programs.txt
-#   behaviour   the documented command lines of 0.4.0 and later still work against this kvnode,
-#               with the release's kvcli and with this one; builds those releases, unoptimised
+#   docs        the Rust of those docs, in tests/compat/rust.txt, compiles without unstable
+#   exports     only the programs' entry points are hidden from rustdoc, every supported type has
+#               Debug, and no page links to a file; prints the number of public paths
+#   behaviour   the command lines of those docs work against this kvnode, with the release's kvcli
+#               and with this one; builds the release, unoptimised
+#   --paths     prints the public paths
+#   --record    rewrites tests/compat/rust.txt from the last release
 #
-# The default is the first three, for every release in tests/api. Only behaviour and --record need
-# the git history.
+# The default is docs and exports. Only behaviour and --record need the git history.
 #
 #   RAFTKV_BIN_DIR    a directory with this version's kvnode and kvcli; without it they are built
-#   RAFTKV_OLDER_DIR  the same for the release that is recorded
-#   RAFTKV_RELEASES   for behaviour, a directory with VERSION/kvnode and VERSION/kvcli
+#   RAFTKV_OLDER_DIR  the same for the last release
 set -euo pipefail
 # shellcheck source=scripts/release/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../release/lib.sh"
 export CARGO_TARGET_DIR=$TARGET
+RELEASE=$(last_release)
+DEPENDENT=$TARGET/api/dependent
+RUSTDOC_JSON=$TARGET/doc/raftkv.json
 
-api() { python3 "$ROOT/scripts/release/api.py" "$@"; }
+run() { python3 "$ROOT/scripts/release/$1.py" "${@:2}"; } # SCRIPT ARGUMENT...
+
+# Creates an empty crate that depends on the library. It is a workspace of its own, because in the
+# library's workspace a dev-dependency turns unstable on.
+create_dependent() { # SOURCE_DIR
+    rm -rf "$DEPENDENT"
+    mkdir -p "$DEPENDENT/src"
+    touch "$DEPENDENT/src/main.rs"
+    cp "$1/Cargo.lock" "$DEPENDENT"
+    {
+        printf '[package]\nname = "dependent"\nedition = "2024"\n[workspace]\n'
+        printf '[dependencies]\nraftkv = { path = "%s" }\n' "$1"
+        # The examples use serde, tempfile and bytes. The other crates, and the profiles, give the
+        # dependencies the features and settings with which Clippy has already checked them.
+        grep -E '^(bytes|serde) =' "$1/Cargo.toml"
+        sed -n '/^\[dev-dependencies\]/,/^$/{/^\[\|^raftkv /!p}' "$1/Cargo.toml"
+        sed -n '/^\[profile/,$p' "$1/Cargo.toml" | sed '/package.raftkv-verify\]/,/^$/d'
+    } >"$DEPENDENT/Cargo.toml"
+}
 
 document() { # SOURCE_DIR
+    create_dependent "$1"
     # A file from an earlier run must not stand in for this one.
-    rm -f "$TARGET/doc/raftkv.json"
-    RUSTDOC=$ROOT/scripts/release/rustdoc.sh cargo rustdoc --quiet --locked --lib \
-        --manifest-path "$1/Cargo.toml" -- -Z unstable-options --output-format json \
+    rm -f "$RUSTDOC_JSON"
+    RUSTDOC=$ROOT/scripts/release/rustdoc.sh cargo rustdoc --quiet --package raftkv --lib \
+        --manifest-path "$DEPENDENT/Cargo.toml" -- -Z unstable-options --output-format json \
         --document-hidden-items --cap-lints allow
 }
 
-library() { # RELEASE_DIR...
-    document "$ROOT"
-    api check library "$TARGET/doc/raftkv.json" "$@"
-}
-
-# The releases are the members of one workspace, so that cargo checks the library only once.
-dependents() { # RELEASE_DIR...
-    local workspace=$TARGET/api/dependents release name package
-    rm -rf "$workspace"
-    mkdir -p "$workspace"
-    grep -E '^(clap_complete|clap_mangen|hdrhistogram|lz4_flex) =' Cargo.toml >"$workspace/extra"
-    for release in "$@"; do
-        name=release-${release##*/}
-        package=$workspace/$name
-        mkdir "$package"
-        # The examples become part of the verify package.
-        tar -xzmf "$release/dependents.tar.gz" -C "$package" --transform 's,^verify/,./,'
-        sed -i -e "s|^raftkv = .*|raftkv = { path = \"$ROOT\" }|" \
-            -e "s|^name = \"raftkv-verify\"|name = \"${name//./-}\"|" \
-            -e "/^\[dev-dependencies\]/r $workspace/extra" "$package/Cargo.toml"
-        if [[ -d $package/src ]]; then
-            printf '[lib]\nname = "raftkv_verify"\n' >>"$package/Cargo.toml"
-        else
-            sed -Ei '/^\[+(lib|bin|test)\]/,/^$/d' "$package/Cargo.toml"
-        fi
-    done
-    printf '[workspace]\nresolver = "3"\nmembers = ["release-*"]\n' >"$workspace/Cargo.toml"
-    # The same profiles and versions let cargo reuse the dependencies that it has checked.
-    sed -n '/^\[profile/,$p' Cargo.toml >>"$workspace/Cargo.toml"
-    cp Cargo.lock "$workspace"
-    cargo check --quiet --workspace --all-targets --manifest-path "$workspace/Cargo.toml"
-    say "$*: the dependents compile"
-}
-
-programs() { # RELEASE_DIR...
-    [[ -n ${RAFTKV_BIN_DIR:-} ]] || cargo build --quiet --locked --bins
-    api check programs "$ROOT" "${RAFTKV_BIN_DIR:-$TARGET/debug}" "$@"
-}
-
-behaviour() { # RELEASE_DIR...
-    local version
-    [[ -n ${RAFTKV_BIN_DIR:-} ]] || cargo build --quiet --locked --bins
-    for version in "${@##*/}"; do
-        # The kvcli of these releases has no --db.
-        [[ $version != 0.[23].* ]] || continue
-        extract_release "$version"
-        RAFTKV_OLDER_DIR=${RAFTKV_RELEASES:+$RAFTKV_RELEASES/$version} build_release "$version"
-        python3 "$ROOT/scripts/release/behaviour.py" "$version" "$SOURCE" "$OLDER" \
-            "${RAFTKV_BIN_DIR:-$TARGET/debug}"
-    done
-}
-
-record() { # VERSION
-    local release=tests/api/$1 files=(examples tests/upgrade/contents.rs verify/Cargo.toml)
-    [[ ! -e $release ]] || die "$release exists and is not overwritten"
-    extract_release "$1"
-    build_release "$1"
-    mkdir -p "$release"
-    document "$SOURCE"
-    api record library "$TARGET/doc/raftkv.json" "$release"
-    api record programs "$SOURCE" "$OLDER" "$release"
-    # A dependent that uses unstable items would freeze them.
-    grep -q '"unstable"' "$SOURCE/verify/Cargo.toml" || files+=(verify/src verify/tests)
-    git archive -9 --output "$release/dependents.tar.gz" "${SOURCE##*/}" "${files[@]}"
-}
-
-check() { # PART...
-    local releases=(tests/api/*) part
-    [[ -d ${releases[0]} ]] || die "no release is recorded in tests/api; restore it from git"
-    for part in "$@"; do
-        case $part in
-        library) library "${releases[@]}" ;;
-        dependents) dependents "${releases[@]}" ;;
-        programs) programs "${releases[@]}" ;;
-        behaviour) behaviour "${releases[@]}" ;;
-        *) die 2 "there is no check $part; see --help" ;;
-        esac
-    done
-}
-
-if [[ ${1:-} == -h || ${1:-} == --help ]]; then
-    print_help
-    exit 0
-fi
 cd "$ROOT"
-case ${1:-} in
---record) need_value "$1" "$#" && record "$2" ;;
-'') check library dependents programs ;;
-*) check "$@" ;;
-esac
+(($#)) || set -- docs exports
+for part in "$@"; do
+    case $part in
+    docs)
+        create_dependent "$ROOT"
+        run snippets check "$RELEASE" "$DEPENDENT"
+        ;;
+    exports)
+        document "$ROOT"
+        run library check "$RUSTDOC_JSON"
+        ;;
+    behaviour)
+        [[ -n ${RAFTKV_BIN_DIR:-} ]] || cargo build --quiet --locked --bins
+        extract_release "$RELEASE"
+        build_release "$RELEASE"
+        run behaviour "$RELEASE" "$SOURCE" "$OLDER" "${RAFTKV_BIN_DIR:-$TARGET/debug}"
+        ;;
+    --paths)
+        document "$ROOT"
+        run library paths "$RUSTDOC_JSON"
+        ;;
+    --record)
+        extract_release "$RELEASE"
+        document "$SOURCE"
+        run snippets record "$RELEASE" "$SOURCE" "$RUSTDOC_JSON"
+        ;;
+    -h | --help) print_help ;;
+    *) die 2 "there is no check $part; see --help" ;;
+    esac
+done

@@ -1,10 +1,11 @@
-"""Runs a release's documented kvcli lines across versions. Run by scripts/checks/check_api.sh.
+"""Runs a release's documented command lines. Run by scripts/checks/check_api.sh.
 
 usage: behaviour.py VERSION SOURCE_DIR RELEASE_BINARY_DIR BINARY_DIR
 
 The reference is the release's kvcli against the release's node. What succeeds there must succeed
 against today's node, with the release's kvcli and with today's, and with each set of global
 options. Key commands must also have the same output and exit code, and JSON must keep its keys.
+The lines for kvnode are only parsed.
 """
 
 import json
@@ -17,9 +18,10 @@ from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
+from typing import Any
 
+import breaks
 from nodes import PATIENCE_S, Nodes, free_address
-from programs import json_keys
 from redis_data import Redis
 from testbed.processes import call, spawn
 
@@ -43,9 +45,6 @@ LONG_BENCH = r"bench (?!-n 20 )"
 KEY_COMMANDS = r"(get|show|put|append|incr|decr|delete|cas|scan|count|txn|expire|persist|ttl)\b"
 # Revisions, ids and remaining times differ between two runs.
 VARYING = r'\b(revision|created|modified|lease|ttl\w*|time\w*)("?[=: ])[\d.]+'
-# kvcli 0.4.0 cannot read the state of 0.5.0, which is frozen. The upgrade steps say to use a later
-# kvcli, so this check does too.
-NEWER_SNAPSHOT = {"0.4.0": r"it has the (unknown|format) version 8"}
 
 
 @dataclass
@@ -55,17 +54,28 @@ class Result:
     errors: str
 
 
+def in_manual(source: Path, program: str) -> Iterator[str]:
+    """The arguments of each line that starts with the program."""
+    for page in [source / "README.md", *sorted(source.glob("docs/**/*.md"))]:
+        if not page.is_relative_to(source / "docs/internals"):
+            text = re.sub(r" *\\\n *", " ", page.read_text())
+            for line in re.findall(rf"(?m)^ *(?:\$ )?{program} ([\w-].*)", text):
+                yield without_shell(line)
+
+
+def without_shell(line: str) -> str:
+    return re.split(r"  | [#|<>] | 2>| &| \|\|", line)[0]
+
+
 def documented(source: Path, kvcli: Path) -> list[str]:
     """The examples of the help and of the manual. Those that need a login come last."""
-    lines = []
+    lines: list[str] = []
     for name in re.findall(r"(?m)^  (\w+)  ", call(kvcli, "--help").split("Commands:")[1]):
         examples = re.split(r"(?m)^Examples?:", call(kvcli, "help", name))[1:]
-        lines += re.findall(r"(?m)^  (\S.*)", "".join(examples))
-    for page in [source / "README.md", *sorted((source / "docs").rglob("*.md"))]:
-        lines += re.findall(r"(?m)^ *(?:\$ )?kvcli ([\w-].*)", page.read_text())
+        lines += map(without_shell, re.findall(r"(?m)^  (\S.*)", "".join(examples)))
+    lines += in_manual(source, "kvcli")
     # The programs that the examples start must not run here.
     lines = [re.sub(r"^((?:watch|lock|elect) .*? --) .*", r"\1 true", line) for line in lines]
-    lines = [re.split(r"  | [#|<>] | 2>| && ", line)[0] for line in lines]
     if len(lines) < 100:
         sys.exit(f"only {len(lines)} command lines were found in {source}")
     return sorted(dict.fromkeys(lines + MORE_LINES), key=needs_login)
@@ -86,7 +96,7 @@ def invoke(nodes: Nodes, binaries: Path, line: str) -> Result:
 
 def run_line(nodes: Nodes, client: Path, options: str, line: str) -> Result:
     # No example may reach the host that it names.
-    line = re.sub(r"(?<=://)[^/ ]+|[\w.-]+:\d{4,5}\b", nodes.env["RAFTKV_CLUSTER"], line)
+    line = re.sub(r"(?<=://)[^/ ]+|[\w.$-]+:\d{4,5}\b", nodes.env["RAFTKV_CLUSTER"], line)
     if re.match(LONG_BENCH, line):
         return invoke(nodes, client, f"{options} {line} --help")
     if re.match(ONLY_PARSED, line):
@@ -109,10 +119,8 @@ def start(nodes: Nodes) -> None:
         (nodes.directory / f"{name}-password").write_text(f"password of {name}")
 
 
-def transcript(
-    client: Path, server: Path, options: str, lines: list[str], too_old: str | None = None
-) -> Iterator[Result]:
-    """Runs the lines on a new node. After the error `too_old`, the node's own kvcli takes over."""
+def transcript(client: Path, server: Path, options: str, lines: list[str]) -> Iterator[Result]:
+    """Runs the lines on a new node."""
     with tempfile.TemporaryDirectory() as work, closing(Nodes(server, Path(work))) as nodes:
         start(nodes)
         for line in lines:
@@ -124,12 +132,19 @@ def transcript(
                 nodes.env["RAFTKV_NEW_PASSWORD"] = nodes.env["RAFTKV_PASSWORD"]
             if "lease" in line:
                 line = re.sub(r"\b812\b|\$lease", nodes.cli("lease", "grant", "1h").strip(), line)
-            result = run_line(nodes, client, options, line)
-            if too_old and re.search(too_old, result.errors):
-                result = run_line(nodes, server, options, line)
-            yield result
+            yield run_line(nodes, client, options, line)
         # Without a working node and login, all runs would fail alike.
         nodes.cli("user", "list")
+
+
+def json_keys(value: Any, path: str) -> Iterator[str]:
+    if isinstance(value, dict):
+        for key, inner in value.items():
+            yield f"{path}.{key}"
+            yield from json_keys(inner, f"{path}.{key}")
+    elif isinstance(value, list):
+        for inner in value:
+            yield from json_keys(inner, f"{path}[]")
 
 
 def keys_of(output: str) -> set[str]:
@@ -152,26 +167,42 @@ def difference(line: str, expected: Result, actual: Result) -> str | None:
     return None
 
 
+def kvnode_refusal(binaries: Path, line: str) -> str | None:
+    """With --help at the end, kvnode parses the arguments and starts nothing."""
+    with spawn([binaries / "kvnode", *shlex.split(line), "--help"], errors=PIPE) as child:
+        errors = child.communicate(timeout=PATIENCE_S)[1]
+    return f"exits with {child.returncode}: {errors.strip()}" if child.returncode else None
+
+
 def main() -> None:
     version = sys.argv[1]
     source, released, current = (Path(it).resolve() for it in sys.argv[2:])
+    listed = breaks.deliberate(version, "kvcli", "kvnode")
+    broken: dict[str, str] = {}
+
+    node_lines = [it for it in in_manual(source, "kvnode") if not kvnode_refusal(released, it)]
+    if len(node_lines) < 5:
+        sys.exit(f"only {len(node_lines)} command lines for kvnode were found in {source}")
+    for line in node_lines:
+        if why := kvnode_refusal(current, line):
+            broken[f"kvnode {line}"] = f"    {why}"
+
     lines = documented(source, released / "kvcli")
-    breaks = succeeded = 0
+    compared = len(node_lines)
     for options in GLOBAL_OPTIONS:
         reference = list(transcript(released, released, options, lines))
         count = sum(result.code == 0 for result in reference)
         if count < len(lines) / 2:
             sys.exit(f"only {count} lines succeed on {version} itself with '{options}'")
-        succeeded += count
+        compared += count
         for name, client in (f"kvcli {version}", released), ("today's kvcli", current):
-            results = transcript(client, current, options, lines, NEWER_SNAPSHOT.get(version))
+            results = transcript(client, current, options, lines)
             for line, expected, actual in zip(lines, reference, results, strict=True):
                 if why := difference(line, expected, actual):
-                    print(f"{name}: {options} {line}\n    {why}", flush=True)
-                    breaks += 1
-    if breaks:
-        sys.exit(f"{version}: {breaks} breaking changes; accept what it accepted, and warn instead")
-    print(f"{version}: all {succeeded} command lines still succeed")
+                    broken.setdefault(f"kvcli {line}", f"    {name} with '{options}' {why}")
+
+    breaks.judge(broken, listed)
+    print(f"{version}: {compared} command lines compared; {len(listed)} listed breaks")
 
 
 if __name__ == "__main__":
