@@ -445,14 +445,14 @@ pub struct Resources {
     /// free.
     pub snapshot_bytes: u64,
     /// Whether the cluster version allows [`StateMachine::limit_memory`]. From then on followers
-    /// report their memory and disk space to the leader, which releases before 0.3.0 would misread.
+    /// report their memory and disk space to the leader.
     pub is_shared: bool,
     /// The smallest member's memory limit, as the state has it.
     pub smallest_memory_limit: Option<u64>,
     /// Unix time minus cluster time, as the state has it; see [`StateMachine::set_unix_clock`].
     pub unix_offset_ms: Option<i64>,
-    /// Whether a follower may answer the queries of clients that accept it. Every member must run
-    /// 0.4.0 or later, and a query must not depend on the replica that answers it.
+    /// Whether a follower may answer the queries of clients that accept it. A query must not depend
+    /// on the replica that answers it.
     pub allows_follower_reads: bool,
     /// Memory that the state keeps only until a later write. Refusing that write for lack of memory
     /// would keep the memory in use permanently.
@@ -461,8 +461,10 @@ pub struct Resources {
     /// when a quorum lacks disk space or memory.
     pub(crate) release: Option<&'static [u8]>,
     /// Finds the commands that change users, so that a login need not wait for the others. `None`
-    /// while some member may be too old to give a follower a read index.
+    /// if logins must wait for all commands.
     pub(crate) user_commands: Option<Decoder>,
+    /// The cluster version below which no client is served; 0 unless the state machine is the store.
+    pub(crate) min_cluster_version: u32,
     /// `None` unless the state machine is the store.
     pub(crate) caches: Option<Caches>,
     /// `None` unless the state machine is the store.

@@ -3,7 +3,7 @@
 #
 # usage: scripts/checks/upgrade.sh REVISION [SECONDS] [SEED]
 #
-# REVISION is a release (0.1.0 to 0.8.0) or any other commit. Three kvnode processes of it serve
+# REVISION is a release from 0.7.0 on, or a later commit. Three kvnode processes of it serve
 # native clients of both versions, and Redis clients. Then each is replaced by one of this version,
 # two of them go back and come again, and between the steps nodes are killed, frozen, and late so
 # that they get a snapshot of the other version. In the end the older version must refuse the

@@ -27,8 +27,6 @@ pub struct Config {
     pub address: String,
     /// The digest of the founders' ids; 0 unless bootstrapping.
     pub founding: u64,
-    /// Whether peers may run 0.1.0 during bootstrap: that release can open this data directory.
-    pub has_older_peers: bool,
     /// The initial contacts, as id and `host:port`; this node is skipped. Host names are resolved
     /// in the background, and again after failures.
     pub peers: Vec<(NodeId, String)>,

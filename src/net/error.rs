@@ -100,6 +100,8 @@ pub(crate) enum Close {
          was replaced"
     )]
     OtherFolder(NodeId),
+    #[error("{0}")]
+    Unsupported(String),
     #[error("it answered with the handshake for a client")]
     NotAsPeer,
     #[error("it was removed from the configuration, or its address changed")]

@@ -24,15 +24,11 @@ pub trait Service: Send {
     /// Authenticates a client and calls `tell` from any thread, possibly with a
     /// [provisional](ConnectionIdentity::is_provisional) identity. A login without a password
     /// has already presented the user's certificate. By default there are no users.
-    fn log_in(&mut self, login: Login, from: SocketAddr, tell: LoginCallback) {
-        let _ = (login, from);
-        tell(Err(LoginError::Wrong("there are no users here".into())));
-    }
-
-    /// As [`log_in`](Self::log_in), for a service that needs to know whether the client still
-    /// waits. The connection does not time out until `tell` is called.
+    ///
+    /// The connection does not time out until `tell` is called.
     fn queue_login(&mut self, login: Login, client: LoginClient, tell: LoginCallback) {
-        self.log_in(login, client.address(), tell);
+        let _ = (login, client);
+        tell(Err(LoginError::Wrong("there are no users here".into())));
     }
 
     /// Whether this client may use a connection that is reserved for operators.
@@ -52,6 +48,12 @@ pub trait Service: Send {
     /// Whether clients that have not logged in are refused.
     fn turns_strangers_away(&self) -> bool {
         false
+    }
+
+    /// Why the node that sent this welcome cannot be a peer, if it cannot. The connection then ends.
+    fn check_peer(&mut self, welcome: &PeerWelcome) -> Result<(), String> {
+        let _ = welcome;
+        Ok(())
     }
 
     /// Reports a successful handshake with the peer that this node dialled at `address`.

@@ -14,6 +14,7 @@ use super::metrics::stages::Acknowledged;
 use super::metrics::status;
 use super::nudge::Receivers;
 use super::outcome::{AnswerCallback, Outcome, Pending, channel, receive};
+use super::replica::Replica;
 use super::rpc_loop::admin;
 use super::rpc_loop::intake::accepts;
 use super::runtime::sync::{self, Receiver, bounded};
@@ -28,9 +29,6 @@ use crate::users::Users;
 use crate::wire::client::{Answer, Ask, Doubt, Status};
 use crate::wire::handshake::{PeerWelcome, Standing};
 use crate::wire::members::{MemberList, MembersReport};
-
-#[cfg(any(feature = "shuttle", feature = "unstable"))]
-use super::replica::Replica;
 
 /// A running node. Dropping it stops the node.
 pub struct Handle<S: StateMachine> {
@@ -90,6 +88,9 @@ impl<S: StateMachine> Handle<S> {
     /// Appends a command to the log, nudges the log writer to replicate it, and returns at once.
     /// The command ends within `timeout`, with or without a reply.
     ///
+    /// Only the store's leader may block: in a new, restored or upgraded cluster, it first raises
+    /// the cluster version.
+    ///
     /// # Errors
     /// The command was refused, and is never executed.
     pub fn start(
@@ -99,6 +100,7 @@ impl<S: StateMachine> Handle<S> {
     ) -> Result<Pending<S::Reply>, Outcome<S::Reply>> {
         let command = command.into();
         validation::in_request(self.shared.execution.gate(), &command).map_err(Outcome::Invalid)?;
+        let timeout = self.await_min_version(timeout, |raft| raft.role() == RoleName::Leader);
         let (waiter, outcome) = channel();
         let ticks = self.shared.timeout_ticks(timeout);
 
@@ -122,9 +124,25 @@ impl<S: StateMachine> Handle<S> {
     /// Waits for matching events until the timeout. Any node that has a leader answers; see
     /// [`Events`](crate::machine::Events).
     pub fn watch(&self, question: impl Into<Bytes>, timeout: Duration) -> Outcome<S::Reply> {
+        let timeout = self.await_min_version(timeout, Raft::hears_leader);
         let (waiter, outcome) = channel();
         watch::watch(&self.shared, question.into(), timeout, waiter);
         receive(&outcome, timeout)
+    }
+
+    /// Waits for the minimum cluster version while this node `would_serve` a request, since a local
+    /// caller does not retry. Returns the rest of the timeout.
+    fn await_min_version(&self, timeout: Duration, would_serve: fn(&Raft) -> bool) -> Duration {
+        let must_wait =
+            |replica: &Replica<_>| replica.awaits_min_version() && would_serve(replica.raft());
+        if !must_wait(&self.shared.replica()) {
+            return timeout;
+        }
+
+        let began = sync::now();
+        let limit = timeout.min(self.shared.config.max_request_time);
+        self.shared.wait_until(limit, |replica| !must_wait(replica));
+        timeout.saturating_sub(sync::now() - began)
     }
 
     /// Serves one protocol request and waits for its answer.

@@ -18,11 +18,8 @@ pub struct Config {
     /// may have lost votes and entries with an earlier one.
     pub admitted: bool,
     /// The highest cluster version that the state machine supports, from 1. The core only reports
-    /// it to the leader's [`MemberProgress`](super::MemberProgress). Release 0.1.0 counts as 0.
+    /// it to the leader's [`MemberProgress`](super::MemberProgress).
     pub level: u32,
-    /// Whether some founders may run 0.1.0, which cannot read configuration entries. If so, none is
-    /// logged until all founders confirm support, or a membership change is requested.
-    pub has_older_founders: bool,
     /// The minimum election timeout; timeouts are randomized up to twice this (paper 5.2). A node
     /// refuses votes for this long after hearing from a leader (thesis 4.2.3).
     pub election_ticks: u32,
@@ -66,7 +63,6 @@ impl Config {
             founding,
             admitted: true,
             level: 1,
-            has_older_founders: false,
             election_ticks: 25,
             heartbeat_ticks: 5,
             tick_ms: 10,

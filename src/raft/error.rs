@@ -25,13 +25,6 @@ pub enum ReadError {
     Busy,
 }
 
-/// A list such as "nodes 1, 2".
-fn names(ids: &[NodeId]) -> String {
-    let list: Vec<String> = ids.iter().map(NodeId::to_string).collect();
-    let noun = if list.len() == 1 { "node" } else { "nodes" };
-    format!("{noun} {}", list.join(", "))
-}
-
 /// Why a membership change was refused. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
@@ -58,12 +51,6 @@ pub enum ChangeError {
         /// Whether it is a joint one.
         joint: bool,
     },
-    /// These members run 0.1.0, which cannot read configuration entries.
-    #[error(
-        "members cannot change before all nodes run this version: upgrade {}",
-        names(.0)
-    )]
-    OlderMembers(Vec<NodeId>),
     /// The id belongs to a member.
     #[error(
         "node {id} is a member already, at {address}; to replace its data directory use `member \
@@ -139,17 +126,4 @@ pub enum ChangeError {
         /// How many of them answer the leader.
         live: usize,
     },
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_refusal_names_the_nodes_to_upgrade() {
-        for (ids, advice) in [(vec![3], "upgrade node 3"), (vec![1, 2], "upgrade nodes 1, 2")] {
-            let text = ChangeError::OlderMembers(ids).to_string();
-            assert!(text.ends_with(advice), "{text}");
-        }
-    }
 }

@@ -33,7 +33,7 @@ pub(super) const BLOCK: usize = 4096;
 pub(super) const FORMAT: u32 = 3;
 
 /// The oldest version that it reads.
-pub(super) const OLDEST: u32 = 2;
+const OLDEST: u32 = 2;
 
 const BODY: usize = 16;
 const CHECKSUM: usize = BLOCK - 4;
@@ -63,33 +63,21 @@ pub(super) trait Body: Serialize + DeserializeOwned {
     fn decode(_format: u32, bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes)
     }
-
-    /// The body as [`OLDEST`] has it; `None` if that version cannot hold this value.
-    fn older(&self) -> Option<Vec<u8>> {
-        Some(codec::to_bytes(self).to_vec())
-    }
 }
 
 /// Encodes a value as a block of the current format.
 ///
 /// # Panics
-/// As [`with_body`].
-pub(super) fn seal<T: Body>(magic: &[u8; 8], value: &T) -> Vec<u8> {
-    with_body(magic, FORMAT, &codec::to_bytes(value))
-}
-
-/// A block with this encoded value in it.
-///
-/// # Panics
 /// If the encoded value does not fit into a block. All values that become blocks have a bounded
 /// size.
-pub(super) fn with_body(magic: &[u8; 8], format: u32, body: &[u8]) -> Vec<u8> {
+pub(super) fn seal<T: Body>(magic: &[u8; 8], value: &T) -> Vec<u8> {
+    let body = codec::to_bytes(value);
     assert!(body.len() <= CHECKSUM - BODY, "a block's body has a bounded size");
     let mut block = Vec::with_capacity(BLOCK);
     block.extend_from_slice(magic);
-    block.extend_from_slice(&format.to_le_bytes());
+    block.extend_from_slice(&FORMAT.to_le_bytes());
     block.extend_from_slice(&(body.len() as u32).to_le_bytes());
-    block.extend_from_slice(body);
+    block.extend_from_slice(&body);
     resize_zeroed(&mut block, CHECKSUM);
 
     let checksum = crc32c::crc32c(&block);

@@ -31,7 +31,7 @@ impl CleanStop {
     #[cfg(feature = "cli")]
     pub fn write(&self, disk: Arc<dyn Disk>) -> Result<(), StorageError> {
         let folder = Folder::new(disk);
-        let block = folder.seal(MAGIC, self)?;
+        let block = block::seal(MAGIC, self);
         folder.create(NAME, |file| file.write(&block, 0)).map(drop)
     }
 

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use parking_lot::Mutex;
+use std::sync::OnceLock;
 
 use super::disk::{Folder, is_unfinished};
 use super::error::StorageError;
@@ -54,22 +54,17 @@ pub(super) fn is_set_aside(name: &str) -> bool {
     [DAMAGED, BEFORE_RECOVER].contains(&stem)
 }
 
-/// The identity file of a running node, with the directory's format. A copy of the directory has
-/// the same names, so only this open file shows that a copy has taken the directory's place.
+/// The identity file of a running node. A copy of the directory has the same names, so
+/// only this open file shows that a copy has taken the directory's place.
 #[derive(Default)]
-pub(crate) struct HeldIdentity(Mutex<Option<(u32, Option<fs::File>)>>);
+pub(crate) struct HeldIdentity(OnceLock<Option<fs::File>>);
 
 impl HeldIdentity {
     /// Whether another file has replaced the identity file; false on a simulated disk. The file
     /// stays open, so that no other file can get its inode.
     fn is_replaced(&self, folder: &Folder) -> bool {
-        // An upgrade of the format replaces the file, and holds this lock meanwhile.
-        let format = folder.format.lock();
         let path = folder.path().join(identity::NAME);
-        let mut held = self.0.lock();
-        held.take_if(|(opened_in, _)| *opened_in != *format);
-        let (_, held) = held.get_or_insert_with(|| (*format, fs::File::open(&path).ok()));
-
+        let held = self.0.get_or_init(|| fs::File::open(&path).ok());
         let held = held.as_ref().and_then(|file| file.metadata().ok());
         let both = held.zip(fs::metadata(&path).ok());
         both.is_some_and(|(held, found)| (held.dev(), held.ino()) != (found.dev(), found.ino()))
@@ -166,29 +161,4 @@ pub(super) fn check_not_half_restored(folder: &Path) -> Result<(), StorageError>
         problem: format!("a restore into {} was interrupted", folder.display()),
         advice: "Remove it and restore again, or remove it to start without the backup",
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::storage::RealDisk;
-    use crate::storage::block::{OLDEST, with_body};
-
-    #[test]
-    fn an_upgrade_of_the_format_is_not_taken_for_a_replaced_directory() {
-        let directory = tempfile::tempdir().unwrap();
-        let folder = Folder::new(Arc::new(RealDisk::open(directory.path()).unwrap()));
-        let block = with_body(b"anything", OLDEST, b"");
-        let replace = || drop(folder.create(identity::NAME, |it| it.write(&block, 0)).unwrap());
-        replace();
-        folder.set_format(OLDEST);
-        let held = HeldIdentity::default();
-        assert!(!held.is_replaced(&folder));
-        folder.upgrade().unwrap();
-        assert!(!held.is_replaced(&folder), "an upgrade would stop the node");
-        replace();
-        assert!(held.is_replaced(&folder));
-    }
 }

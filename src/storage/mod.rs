@@ -40,7 +40,6 @@
 // | `scrub.rs` | reads the files of a running node again, and verifies them | |
 // | `inspection.rs` | reports what a directory holds, for `kvnode inspect` | |
 // | `block.rs` | the format of the small files, and of the heads of segments and snapshots | |
-// | `format.rs` | the version of the directory's format, and its upgrade | |
 // | `options.rs` | the settings of the storage | |
 // | `error.rs` | the errors, each with advice for the operator | |
 //
@@ -102,7 +101,6 @@ mod block;
 mod clean_stop;
 mod disk;
 mod error;
-mod format;
 mod inspection;
 mod layout;
 mod log;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::raft::{Entry, EntryId, FolderId, HardState, Index, Payload, Write};
+use crate::raft::{Entry, EntryId, FolderId, HardState, Index, Write};
 
 use super::disk::{Disk, Folder, Owner, RealDisk};
 use super::error::StorageError;
@@ -55,8 +55,8 @@ impl Storage {
     /// is returned is durable.
     ///
     /// Recovery reads and checks every file before it changes any of them. So after an error about
-    /// what the directory holds, the directory is unchanged. Only then recovery writes the last
-    /// record and the vote again, cuts off a torn record, resets the log if it does not fit the
+    /// what the directory holds, the directory is unchanged. Only then recovery upgrades an older
+    /// format, writes the last record and the vote again, cuts off a torn record, resets the log if it does not fit the
     /// snapshot, and renames or removes files that nothing depends on. A crash during these changes
     /// leaves a directory from which the next start recovers the same state.
     ///
@@ -83,10 +83,7 @@ impl Storage {
         let names = in_place::finish(&folder)?;
         let found = identity::read(&folder, &names, identity)?;
         let owner = match found {
-            Some((owner, format)) => {
-                folder.set_format(format);
-                owner
-            }
+            Some(owner) => owner,
             None => {
                 in_place::check_nothing_staged(&folder, &names)?;
                 create(&folder, identity, &options)?
@@ -108,6 +105,7 @@ impl Storage {
         // All that a start needs has been read and verified, so the cleanup may begin.
         in_place::remove_staged(&folder, &names)?;
         folder.remove_unfinished()?;
+        identity::upgrade(&folder)?;
         let vote = vote.settle()?;
 
         let writing = snapshot::SnapshotOptions::from(&options);
@@ -200,11 +198,6 @@ impl Storage {
     pub fn let_go_if_covered(&mut self, up_to: Index) -> ObsoleteSegments {
         let covered = self.snapshots.log_needed_behind();
         self.log.let_go(up_to.min(covered))
-    }
-
-    /// Whether the directory is still in the format of version 0.1.0.
-    pub fn is_older(&self) -> bool {
-        self.folder.is_older()
     }
 
     /// The id of this directory.
@@ -304,12 +297,6 @@ impl Storage {
     ) -> Result<(), StorageError> {
         if let Some(hard_state) = write.hard_state {
             self.vote.store(hard_state)?;
-        }
-
-        // Format 2 cannot hold a configuration, so the directory is upgraded before the first one.
-        let has_members = |entry: &Entry| matches!(entry.payload, Payload::Configuration(_));
-        if write.entries.iter().any(has_members) {
-            self.folder.upgrade().map_err(StorageError::or_no_space)?;
         }
 
         let last = write.entries.last().map(|entry| entry.id);

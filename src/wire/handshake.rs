@@ -23,9 +23,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::codec::DecodeError;
+use super::codec::{self, DecodeError};
 use super::frame;
-use super::version::{self, Version};
 use crate::raft::{FolderId, Index, NodeId};
 
 /// The first bytes of every connection. Text protocols never start with them, because they contain
@@ -35,8 +34,7 @@ pub const MAGIC: [u8; 8] = *b"raftkv\0\n";
 /// Instead of [`MAGIC`], asks a node to relay the connection to another member.
 pub(crate) const TUNNEL: [u8; 8] = *b"raftkv\0T";
 
-/// Instead of [`MAGIC`], asks for a reserved connection if the node is at its client limit. Nodes
-/// before 0.4.0 do not know it, so it is sent only after a refusal with [`FULL`].
+/// Instead of [`MAGIC`], asks for a reserved connection. Sent after a refusal with [`FULL`].
 pub(crate) const RESERVED: [u8; 8] = *b"raftkv\0R";
 
 /// Part of the refusal at the client limit, in all versions.
@@ -49,8 +47,13 @@ pub(crate) fn tunnel_request(member: &str) -> Vec<u8> {
     bytes
 }
 
-/// The protocol version. A caller falls back to [version 3](crate::wire::v3) for older nodes.
-pub const VERSION: u16 = version::CURRENT;
+/// The protocol version.
+pub const VERSION: u16 = 4;
+
+/// What to do when a peer is too old to share a cluster with this node.
+pub(crate) const UPGRADE_TOGETHER: &str = "A cluster below version 9 cannot be upgraded node by \
+                                           node: take a backup with its own kvcli, then stop all \
+                                           nodes and upgrade them together";
 
 /// The largest [`Hello`] or [`Welcome`] that is accepted, in bytes.
 pub const MAX_HELLO: usize = 4096;
@@ -64,6 +67,20 @@ pub struct Hello {
     pub cluster: String,
     /// What has opened the connection: a client or a peer.
     pub caller: Caller,
+}
+
+impl Hello {
+    /// Decodes a hello, beginning with its version.
+    ///
+    /// # Errors
+    /// [`HelloError::Version`] if this node does not speak the version, whatever bytes follow;
+    /// [`HelloError::Malformed`] if the bytes are not a hello.
+    pub fn decode(payload: &[u8]) -> Result<Self, HelloError> {
+        match codec::decode_prefix::<u16>(payload)? {
+            VERSION => Ok(codec::decode(payload)?),
+            theirs => Err(HelloError::Version { theirs }),
+        }
+    }
 }
 
 /// What may open a connection: a client or a peer.
@@ -245,17 +262,8 @@ pub enum HelloError {
 }
 
 /// Encodes the first bytes that a caller sends: [`MAGIC`] and a framed [`Hello`].
-pub(crate) fn client_hello(version: Version, cluster: &str, caller: &Caller) -> Vec<u8> {
-    let hello = Hello {
-        version: version.number(),
-        cluster: cluster.to_string(),
-        caller: match version {
-            Version::Present => caller.clone(),
-            // Version 3 has no logins. Its client hello has the same three fields.
-            Version::V3 => Caller::Client,
-        },
-    };
-
+pub(crate) fn client_hello(cluster: &str, caller: &Caller) -> Vec<u8> {
+    let hello = Hello { version: VERSION, cluster: cluster.to_string(), caller: caller.clone() };
     let mut bytes = MAGIC.to_vec();
     frame::put(&hello, &mut bytes);
     bytes
@@ -299,7 +307,6 @@ impl Welcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::codec;
 
     #[test]
     fn a_client_stays_with_the_first_cluster_that_accepts_it() {

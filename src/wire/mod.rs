@@ -19,12 +19,3 @@ pub mod replica;
 pub(crate) mod routing;
 pub(crate) mod split_response;
 pub(crate) mod usage;
-#[doc(hidden)]
-pub mod v3;
-mod version;
-#[doc(hidden)]
-pub mod versioned;
-
-// The name in 0.2.0.
-#[doc(hidden)]
-pub use versioned as spoken;

@@ -16,19 +16,19 @@ use std::sync::Arc;
 use raftkv::client::Clerk;
 use raftkv::kv::{Kv, Limits};
 use raftkv::node::{Config, Handle, Node, Transport};
-use raftkv::raft::{Configuration, Envelope, Member, MemberRole, NodeId, Raft};
+use raftkv::raft::{Configuration, Envelope, Member, MemberRole, NodeId};
 use raftkv::storage::{Inspection, ReadOnlyDisk, RealDisk, inspect, restore};
 use raftkv::testkit::free_addresses;
+use raftkv::wire::client::Status;
 use tempfile::TempDir;
 
 mod contents;
 mod embedded;
-mod frames;
 mod logs;
 mod names;
 mod recorded;
 
-use crate::common::PATIENCE;
+use crate::common::{PATIENCE, wait_for};
 use contents::{BACKUP, CLUSTER};
 
 fn kept() -> PathBuf {
@@ -64,30 +64,46 @@ fn look(folder: &Path) -> Inspection {
     inspect(Arc::new(ReadOnlyDisk::new(folder))).expect("the folder can be read")
 }
 
-/// Nodes on the directories `1`, `2`, ... and a client of all of them.
-fn start(folder: &Path, size: u64) -> (Vec<Handle<Kv>>, Clerk) {
+/// A function that starts a node on the directory `1`, `2`, ..., and a client of all of them.
+fn cluster(folder: &Path, size: u64) -> (impl Fn(NodeId) -> Handle<Kv>, Clerk) {
     let addresses = free_addresses(size as usize).expect("ports are free");
     let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     let members: Vec<(NodeId, String)> = (1..).zip(addresses.clone()).collect();
-    let start = |id: NodeId| {
+    let start = move |id: NodeId| {
         let mut config = Config::new(id, members.clone(), folder.join(id.to_string()));
         config.cluster = CLUSTER.into();
         let node = Node::start(config, Kv::new(Limits::default()));
         node.unwrap_or_else(|error| panic!("node {id} does not start: {error}"))
     };
-    let nodes = (1..=size).map(start).collect();
-    (nodes, Clerk::connect(addresses).expect("a client"))
+    (start, Clerk::connect(addresses).expect("a client"))
 }
 
 #[test]
-fn a_cluster_starts_from_the_directories_of_0_1_0() {
-    let folder = TempDir::new().expect("a folder");
-    (1..=3).for_each(|id| unpack_folder(id, &folder.path().join(id.to_string())));
-    let (nodes, clerk) = start(folder.path(), 3);
-    assert_eq!(contents::read_all(&clerk).expect("the cluster answers"), contents::in_the_end());
-    clerk.put("since", "then").expect("a write");
-    assert_eq!(clerk.get("since").expect("a read").as_deref(), Some(&b"then"[..]));
-    nodes.iter().for_each(Handle::shutdown);
+fn the_directories_of_0_1_0_serve_with_all_members_and_with_one_down() {
+    for running in [3, 2] {
+        let folder = TempDir::new().expect("a folder");
+        (1..=3).for_each(|id| unpack_folder(id, &folder.path().join(id.to_string())));
+        let (start, clerk) = cluster(folder.path(), 3);
+        let mut nodes: Vec<_> = (1..=running).map(&start).collect();
+        let found = contents::read_all(&clerk).expect("the cluster answers");
+        assert_eq!(found, contents::in_the_end());
+        assert_eq!(clerk.add("since", 1), Ok(1));
+
+        nodes.extend((running + 1..=3).map(&start));
+        nodes.iter().for_each(wait_for_newest_version);
+    }
+}
+
+#[track_caller]
+fn wait_for_status(node: &Handle<Kv>, holds: impl Fn(&Status) -> bool) {
+    wait_for(|| match node.status() {
+        status if holds(&status) => Ok(()),
+        status => Err(format!("{status:?}")),
+    });
+}
+
+fn wait_for_newest_version(node: &Handle<Kv>) {
+    wait_for_status(node, |status| status.level == status.newest_level);
 }
 
 /// Waits until each node knows that the log has members for which this holds.
@@ -157,47 +173,24 @@ fn format(file: &Path) -> u32 {
     u32::from_le_bytes([8, 9, 10, 11].map(|at: usize| bytes[at]))
 }
 
-/// Version 0.1.0 reads the identity first, and no other number than 2.
 #[test]
-fn a_directory_can_go_back_to_0_1_0_until_members_are_in_its_log() {
+fn a_start_upgrades_the_format_of_0_1_0_and_an_inspection_does_not() {
     let folder = TempDir::new().expect("a folder");
     let path = folder.path().join("1");
     unpack_folder(1, &path);
-    // To look changes nothing.
-    let voted = look(&path).hard_state.expect("the vote can be read").vote;
-    assert_eq!(voted.map(|vote| vote.folder), Some(0));
-    let run = |founders: u64, until: &dyn Fn(&Handle<Kv>) -> bool| {
-        let founders = (1..=founders).map(|id| (id, "127.0.0.1:0".to_string()));
-        let config = Config { cluster: CLUSTER.into(), ..Config::new(1, founders, &path) };
-        let disk = Arc::new(RealDisk::open(&path).expect("the folder is there"));
-        let store = Kv::new(Limits::default());
-        let node = Node::start_on(config, store, disk, Arc::new(Nowhere));
-        let node = node.expect("the node starts");
-        assert!(until(&node), "{:?}", node.members());
-        node.shutdown();
-    };
-    let before = look(&path).hard_state.map_or(0, |state| state.term);
-    // It asks for votes, which are written down, and no peer answers.
-    run(3, &|node| {
-        node.take_snapshot();
-        node.wait_until(PATIENCE, |raft| raft.newest_snapshot().is_some())
-    });
-    assert!(look(&path).hard_state.is_some_and(|state| state.term >= before));
-    for file in ["identity", "vote", "peers", &found_snapshot(&path)] {
-        assert_eq!(format(&path.join(file)), 2, "{file}");
-    }
-    // A cluster of one leads itself.
-    run(1, &|node| {
-        let has_members = |raft: &Raft| raft.committed_configuration().index > 0;
-        node.wait_until(PATIENCE, has_members)
-    });
-    assert_eq!(format(&path.join("identity")), 3);
-    assert!(look(&path).damage.is_empty());
-}
+    let before = look(&path).hard_state.expect("the vote can be read");
+    assert_eq!(before.vote.map(|vote| vote.folder), Some(0));
+    assert_eq!(format(&path.join("identity")), 2);
 
-/// The name of the snapshot in a directory.
-fn found_snapshot(folder: &Path) -> String {
-    look(folder).snapshots[0].name.clone()
+    let founders = (1..=3).map(|id| (id, "127.0.0.1:0".to_string()));
+    let config = Config { cluster: CLUSTER.into(), ..Config::new(1, founders, &path) };
+    let disk = Arc::new(RealDisk::open(&path).expect("the folder is there"));
+    let node = Node::start_on(config, Kv::new(Limits::default()), disk, Arc::new(Nowhere));
+    node.expect("the node starts").shutdown();
+
+    assert_eq!(format(&path.join("identity")), 3);
+    let after = look(&path);
+    assert_eq!((after.hard_state, after.damage), (Some(before), Vec::new()));
 }
 
 /// The way to no other node.
@@ -238,10 +231,11 @@ fn a_backup_of_0_1_0_becomes_a_cluster() {
     let members = Configuration::founding([(1, "127.0.0.1:1".into())]);
     let restored = restore(&file, &folder.path().join("1"), CLUSTER, 1, members);
     restored.expect("the backup can be restored");
-    let (nodes, clerk) = start(folder.path(), 1);
+    let (start, clerk) = cluster(folder.path(), 1);
+    let node = start(1);
     assert_eq!(
         contents::read_all(&clerk).expect("the cluster answers"),
         contents::before_the_snapshot()
     );
-    nodes.iter().for_each(Handle::shutdown);
+    wait_for_newest_version(&node);
 }

@@ -30,8 +30,7 @@ use crate::tls::Stream;
 use crate::wire::client::{Ask, Request, Response};
 use crate::wire::members::MemberList;
 use crate::wire::routing::Routing;
-use crate::wire::versioned::Version;
-use crate::wire::{codec, frame, v3};
+use crate::wire::{codec, frame};
 
 /// How often a waiting thread checks for cancellation.
 pub(crate) const SLICE: Duration = Duration::from_millis(50);
@@ -55,8 +54,6 @@ const TRANSFER_PAUSE: Duration = Duration::from_secs(5);
 /// A connection to one server, with the handshake done. Many threads use it at once.
 pub(crate) struct Connection {
     stream: Stream,
-    /// The version that the server speaks.
-    speaks: Version,
     /// Held while a frame is written. The value is the time of the last write.
     writer: Mutex<Instant>,
     /// No thread holds this lock during a read from the stream or a write to it.
@@ -100,10 +97,9 @@ struct Slot {
 impl Connection {
     /// Creates a connection of a stream whose handshake is done. `frames` holds the bytes that were
     /// read after the handshake. The stream's write timeout must be [`SLICE`].
-    pub(crate) fn new(stream: Stream, frames: Frames, speaks: Version) -> Self {
+    pub(crate) fn new(stream: Stream, frames: Frames) -> Self {
         Connection {
             stream,
-            speaks,
             writer: Mutex::new(Instant::now()),
             inbox: Mutex::new(Inbox {
                 last_id: 0,
@@ -134,16 +130,10 @@ impl Connection {
         deadline: Deadline,
         stop: &Stop,
     ) -> Result<Answered, CallError> {
-        if self.speaks == Version::V3
-            && let Some(answer) = v3::unknown(ask)
-        {
-            return Ok(answer.into());
-        }
-
         let (routing, _) = Routing::decode(known);
         let is_probe = matches!(routing, Routing::AwaitLeader(_));
         let id = self.register(is_large(ask), is_probe).map_err(CallError::NotSent)?;
-        let bytes = request(self.speaks, id, ask, known, deadline.at);
+        let bytes = request(id, ask, known, deadline.at);
 
         let allowance = self.inbox.lock().round_trip.allowance();
         let until = deadline.extended(allowance).at;
@@ -313,7 +303,7 @@ impl Connection {
         let mut heard = false;
         let result = frames.read(&self.stream, timeout).and_then(|count| {
             heard = count > 0;
-            while let Some(response) = self.next(&mut frames)? {
+            while let Some(response) = frames.next::<Response>(frame::MAX_PAYLOAD)? {
                 responses.push(response);
             }
             Ok(())
@@ -331,13 +321,6 @@ impl Connection {
             self.close(&mut inbox, &why);
         }
         inbox
-    }
-
-    fn next(&self, frames: &mut Frames) -> Result<Option<Response>, String> {
-        match self.speaks {
-            Version::Present => frames.next(frame::MAX_PAYLOAD),
-            Version::V3 => frames.next_by(frame::MAX_PAYLOAD, v3::read_response),
-        }
     }
 
     /// Closes the connection and wakes all threads that wait for an answer, because none will come.
@@ -403,19 +386,10 @@ impl Inbox {
 }
 
 /// Encodes a request as a frame.
-fn request(
-    speaks: Version,
-    id: u64,
-    ask: &Ask,
-    known: Index,
-    until: Instant,
-) -> Result<Vec<u8>, String> {
+fn request(id: u64, ask: &Ask, known: Index, until: Instant) -> Result<Vec<u8>, String> {
     let left = until.saturating_duration_since(Instant::now());
     let request = Request::new(id, ask.clone(), known, left);
-    let payload = match speaks {
-        Version::Present => codec::to_bytes(&request),
-        Version::V3 => v3::request(&request),
-    };
+    let payload = codec::to_bytes(&request);
     if payload.len() > frame::MAX_PAYLOAD {
         let len = payload.len();
         let limit = frame::MAX_PAYLOAD;
@@ -451,7 +425,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let stream = Stream::new(socket, None);
-        let connection = Connection::new(stream, Frames::new(), Version::default());
+        let connection = Connection::new(stream, Frames::new());
         for _ in 0..requests {
             let id = connection.register(false, false).unwrap();
             let mut inbox = connection.inbox.lock();

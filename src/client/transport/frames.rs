@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::cause::CLOSED;
 use crate::tls::Stream;
-use crate::wire::codec::{self, DecodeError};
+use crate::wire::codec;
 use crate::wire::frame;
 
 /// The bytes that have been read from a stream and not yet been decoded as frames.
@@ -62,22 +62,13 @@ impl Frames {
     /// Decodes the next frame; `None` if it is not complete yet. A payload of more than `limit`
     /// bytes is an error.
     pub(crate) fn next<T: DeserializeOwned>(&mut self, limit: usize) -> Result<Option<T>, String> {
-        self.next_by(limit, |payload| codec::decode(payload))
-    }
-
-    /// As [`next`](Self::next), for a frame that `decode` decodes.
-    pub(crate) fn next_by<T>(
-        &mut self,
-        limit: usize,
-        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
-    ) -> Result<Option<T>, String> {
         let unread = &self.buffer[self.start..self.end];
         let split = frame::split(unread, limit).map_err(|error| error.to_string())?;
         let Some((payload, used)) = split else {
             return Ok(None);
         };
 
-        let value = decode(payload).map_err(|error| error.to_string())?;
+        let value = codec::decode(payload).map_err(|error| error.to_string())?;
         self.start += used;
         Ok(Some(value))
     }

@@ -110,10 +110,6 @@ pub struct Stop {
     slack: Duration,
 }
 
-// 0.2.0 released this type with both auto traits, which the probe's locks would remove.
-impl std::panic::UnwindSafe for Stop {}
-impl std::panic::RefUnwindSafe for Stop {}
-
 impl Stop {
     /// Creates a stop that is never set, for a call that nobody cancels.
     pub fn never() -> Self {

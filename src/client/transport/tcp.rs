@@ -23,8 +23,6 @@ use crate::wire::client::{Answer, Ask};
 use crate::wire::handshake::{
     Caller, HandshakeError, Login, MAX_HELLO, RESERVED, Welcome, client_hello, tunnel_request,
 };
-use crate::wire::v3;
-use crate::wire::versioned::Version;
 
 /// The longest time to connect to one address. A cancelled call may go on for as long, because
 /// connecting cannot be interrupted.
@@ -386,33 +384,28 @@ impl Tcp {
         None
     }
 
-    /// Connects, falling back to the previous protocol version.
+    /// Connects. At the client limit, an operator asks for a reserved connection.
     fn dial_via(
         &self,
         server: &str,
         gateway: Option<&str>,
         wait: &Wait,
     ) -> Result<Connection, Failure> {
-        let handshake = |speaks, is_reserved| {
+        let handshake = |is_reserved| {
             let began = Instant::now();
             let until = began + wait.left();
             let socket =
                 open(server, gateway, until).map_err(|error| Failure::of_connect(&error))?;
             *wait.link.round_trip.lock() = RoundTrip::connected_in(began.elapsed());
-            self.handshake(socket, server, speaks, is_reserved, wait)
+            self.handshake(socket, server, is_reserved, wait)
         };
 
-        let mut result = handshake(Version::Present, false)?;
-        if matches!(&result, Err(HandshakeError::Refused(why)) if v3::is_refusal(why)) {
-            result = handshake(Version::V3, false)?;
-        }
-
-        // An older server does not understand the request. Its first refusal then stands.
+        let mut result = handshake(false)?;
         if self.is_operator
             && let Err(HandshakeError::Refused(why)) = &result
             && ConnectionFailure::of(why) == Some(ConnectionFailure::TooManyClients)
         {
-            result = handshake(Version::Present, true).unwrap_or(result);
+            result = handshake(true).unwrap_or(result);
         }
 
         result.map_err(|error| Failure {
@@ -422,19 +415,18 @@ impl Tcp {
         })
     }
 
-    /// Shakes hands in one version. The inner error comes from the server's welcome.
+    /// Shakes hands. The inner error comes from the server's welcome.
     fn handshake(
         &self,
         socket: TcpStream,
         server: &str,
-        speaks: Version,
         is_reserved: bool,
         wait: &Wait,
     ) -> Result<Result<Connection, HandshakeError>, Failure> {
         let session = self.tls.as_ref().map(|tls| tls.call(server));
         let stream = Stream::new(socket, session.transpose()?.flatten());
 
-        let mut hello = client_hello(speaks, &self.cluster.lock(), &self.caller);
+        let mut hello = client_hello(&self.cluster.lock(), &self.caller);
         if is_reserved {
             hello[..RESERVED.len()].copy_from_slice(&RESERVED);
         }
@@ -457,7 +449,7 @@ impl Tcp {
 
         let accepted = welcome.validate(&mut self.cluster.lock());
         let round_trip = *wait.link.round_trip.lock();
-        Ok(accepted.map(|()| Connection::new(stream, frames, speaks).with_round_trip(round_trip)))
+        Ok(accepted.map(|()| Connection::new(stream, frames).with_round_trip(round_trip)))
     }
 }
 

@@ -65,7 +65,6 @@ fn config() -> net::Config {
         folder: FolderId::default(),
         address: String::new(),
         founding: 0,
-        has_older_peers: false,
         peers: Vec::new(),
         reach: Default::default(),
         tls: None,

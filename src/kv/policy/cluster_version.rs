@@ -32,6 +32,10 @@ pub(crate) const V8_ISOLATION: u32 = 8;
 /// write get distinct times, and mass deletions need less memory.
 pub(crate) const V9_CORRECTIONS: u32 = 9;
 
+/// The lowest cluster version at which a node serves clients. Lower ones occur in old logs and
+/// snapshots, and at the start of every log.
+pub(in crate::kv) const OLDEST_SERVED: u32 = V9_CORRECTIONS;
+
 /// The highest cluster version that this release supports.
 pub(in crate::kv) const NEWEST: u32 = V9_CORRECTIONS;
 

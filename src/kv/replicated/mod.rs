@@ -469,6 +469,7 @@ impl StateMachine for Kv {
             memory_limit: self.local.memory_limit,
             snapshot_bytes,
             is_shared: self.quota().is_some(),
+            min_cluster_version: cluster_version::OLDEST_SERVED,
             caches: Some(self.caches()),
             speculation: Some(Factory(Speculative::of)),
             smallest_memory_limit: self.quota().and_then(|quota| quota.memory),

@@ -17,8 +17,6 @@ use crate::time_slice;
 use crate::users::ConnectionIdentity;
 use crate::wire::client::{Ask, Request};
 use crate::wire::routing::Routing;
-use crate::wire::v3;
-use crate::wire::versioned::Version;
 
 /// After this time a plug-in's connection starts no further request in its turn.
 const TURN_TIME: Duration = Duration::from_millis(5);
@@ -34,25 +32,12 @@ fn read_if_admitted(input: &mut ReadBuffer, admission: &Arc<Admission>, token: T
 /// Passes native requests to the service, pausing while the client is throttled.
 pub(crate) struct ClientProtocol {
     client: Arc<Client>,
-    speaks: Version,
     slot: Slot,
 }
 
 impl ClientProtocol {
-    pub(crate) fn new(
-        turn: &Turn<'_>,
-        who: ConnectionIdentity,
-        speaks: Version,
-        slot: Slot,
-    ) -> Self {
-        Self { client: turn.new_client(who, turn.local.limits.max_in_flight), speaks, slot }
-    }
-
-    fn next(&self, input: &mut ReadBuffer) -> Result<Option<Request>, Close> {
-        match self.speaks {
-            Version::Present => input.next("request"),
-            Version::V3 => input.next_by("request", v3::read_request),
-        }
+    pub(crate) fn new(turn: &Turn<'_>, who: ConnectionIdentity, slot: Slot) -> Self {
+        Self { client: turn.new_client(who, turn.local.limits.max_in_flight), slot }
     }
 }
 
@@ -64,7 +49,7 @@ impl Protocol for ClientProtocol {
                 return Ok(Next::Suspend);
             }
 
-            let Some(request) = self.next(input)? else {
+            let Some(request) = input.next::<Request>("request")? else {
                 return Ok(read_if_admitted(input, &turn.local.native_admission, turn.token));
             };
             let (_, members_index) = Routing::decode(request.known);

@@ -328,7 +328,7 @@ impl ReplyTo {
     }
 
     /// As [`queue`](Self::queue), for the reply `start` + `rest` to a watch, without copying
-    /// `start`. Protocol version 3, whose responses differ, has no watches.
+    /// `start`.
     pub(crate) fn queue_shared(self, start: &Arc<SharedBytes>, rest: &[u8], replies: &mut Replies) {
         let Destination::Response(waiting, id) = &self.destination else {
             let reply = [&start.bytes[..], rest].concat();

@@ -22,7 +22,6 @@ use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::advertised::Advertised;
 use crate::net::service::Service;
 use crate::raft::FolderId;
-use crate::wire::versioned::Version;
 
 /// A test client. Requests pass in memory; responses use a socket pair, which the writer needs.
 pub struct TestConnection {
@@ -47,7 +46,7 @@ impl TestConnection {
         let writer = Arc::new(Writer::new(client_bounds(&local.limits)));
         // The writer only writes and shuts down, which works on any stream socket.
         let sends = TcpStream::from_std(OwnedFd::from(sends).into());
-        writer.open(Arc::new(sends), Version::default(), None, &[]);
+        writer.open(Arc::new(sends), None, &[]);
         let handler =
             PluginProtocol::new(server, Admitted::Client, &turn(service, &local, &writer));
         Ok(Self {
@@ -121,7 +120,6 @@ fn local() -> io::Result<Local> {
         machine: String::new(),
         folder: FolderId::default(),
         address: String::new(),
-        has_older_peers: false,
         limits: Limits::default(),
         announced: Arc::new(Advertised::new(0)),
         servers: Vec::new(),

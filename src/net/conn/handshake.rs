@@ -19,10 +19,9 @@ use crate::tls::{self, Credentials};
 use crate::users::{ConnectionIdentity, LOG_IN};
 use crate::wire::frame;
 use crate::wire::handshake::{
-    Caller, FULL, Hello, HelloError, MAGIC, MAX_HELLO, PeerHello, RESERVED, Standing, TUNNEL,
-    Welcome,
+    Caller, FULL, Hello, HelloError, MAGIC, MAX_HELLO, PeerHello, RESERVED, TUNNEL,
+    UPGRADE_TOGETHER, VERSION, Welcome,
 };
-use crate::wire::versioned::Version;
 
 /// How many leading bytes of an unknown protocol are logged.
 const SHOWN: usize = 32;
@@ -110,9 +109,13 @@ impl Protocol for Handshake {
                     Ok(Next::Suspend)
                 }
             },
-            Err(error @ HelloError::Version { .. }) => {
-                let refusal = Welcome::Refused(error.to_string());
-                Ok(Next::Become(refuse("a caller", refusal, turn)))
+            Err(error @ HelloError::Version { theirs }) => {
+                let why = if theirs < VERSION {
+                    format!("{error}: upgrade the caller. {UPGRADE_TOGETHER}")
+                } else {
+                    error.to_string()
+                };
+                Ok(Next::Become(refuse("a caller", Welcome::Refused(why), turn)))
             }
             Err(error) => Err(Close::Hello(error)),
         }
@@ -253,7 +256,6 @@ impl Handshake {
             _ => return Some(refuse(&description, Welcome::Refused(limit_message(turn)), turn)),
         };
 
-        turn.writer.set_version(hello.speaks());
         if turn.port != Port::Main {
             let why = if turn.port == Port::Admin { OPERATORS_ONLY } else { METRICS_ONLY };
             return Some(refuse(&description, Welcome::Refused(why.into()), turn));
@@ -274,8 +276,7 @@ impl Handshake {
 
         let mut welcome = turn.service.hello(hello, turn.address)?;
         if let (Caller::Peer(peer), Welcome::Peer(_)) = (&hello.caller, &welcome)
-            && let Some(why) =
-                refuse_unroutable(peer, turn).or_else(|| refuse_legacy(hello, &welcome))
+            && let Some(why) = refuse_unroutable(peer, turn)
         {
             welcome = Welcome::Refused(why);
         }
@@ -286,14 +287,11 @@ impl Handshake {
             }
             (welcome @ Welcome::Accepted { .. }, _) => {
                 turn.writer.send([&welcome]);
-                Box::new(ClientProtocol::new(turn, identity, hello.speaks(), slot))
+                Box::new(ClientProtocol::new(turn, identity, slot))
             }
             (Welcome::Peer(welcome), Caller::Peer(peer)) => {
-                let accepted = AcceptedPeer {
-                    hello: peer.clone(),
-                    speaks: hello.speaks(),
-                    standing: welcome.standing.clone(),
-                };
+                let accepted =
+                    AcceptedPeer { hello: peer.clone(), standing: welcome.standing.clone() };
                 turn.writer.send([&Welcome::Peer(welcome)]);
                 Box::new(InboundPeer::new(accepted))
             }
@@ -412,17 +410,6 @@ fn refuse_unroutable(peer: &PeerHello, turn: &Turn<'_>) -> Option<String> {
              which is the limit: stop those that are not members",
             local.id
         )
-    })
-}
-
-/// Refuses a 0.1.0 peer unless its data directory is recorded here, as it assumes from any welcome.
-fn refuse_legacy(hello: &Hello, welcome: &Welcome) -> Option<String> {
-    let is_witness = matches!(welcome, Welcome::Peer(told) if told.standing == Standing::Witness);
-    (hello.speaks() == Version::V3 && !is_witness).then(|| {
-        "this node knows the caller with another data directory, or not at all. A node that lost \
-         its directory has forgotten its votes and what it acknowledged: upgrade all nodes, and \
-         it is let in again"
-            .to_string()
     })
 }
 

@@ -21,7 +21,6 @@ use crate::raft::{FolderId, NodeId};
 use crate::tls::Credentials;
 use crate::users::ConnectionIdentity;
 use crate::wire::handshake::{PeerHello, Standing};
-use crate::wire::versioned::Version;
 
 /// Decodes a connection's input. An accepted connection starts with
 /// [`Handshake`](super::handshake::Handshake), then switches to a client or peer protocol.
@@ -154,8 +153,6 @@ pub(crate) struct Local {
     pub(crate) folder: FolderId,
     /// The address advertised to peers.
     pub(crate) address: String,
-    /// Whether peers may run 0.1.0 during bootstrap.
-    pub(crate) has_older_peers: bool,
     pub(crate) limits: Limits,
     pub(crate) announced: Arc<Advertised>,
     /// The plug-in protocols, in the order in which they are tried.
@@ -206,7 +203,6 @@ impl Turn<'_> {
 /// The handshake of an accepted inbound peer.
 pub(crate) struct AcceptedPeer {
     pub(crate) hello: PeerHello,
-    pub(crate) speaks: Version,
     /// The membership status reported to the peer.
     pub(crate) standing: Standing,
 }

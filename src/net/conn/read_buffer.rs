@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::admission::{Admission, LARGE, Permit};
 use crate::net::error::Close;
-use crate::wire::codec::{self, DecodeError};
+use crate::wire::codec;
 use crate::wire::frame;
 
 /// How much memory a connection's input buffer keeps when it becomes empty, in bytes.
@@ -28,10 +28,6 @@ pub struct ReadBuffer {
     /// That message's permit, if it is large.
     permit: Option<Permit>,
 }
-
-// 0.2.0 released this type with both auto traits, which the lock inside a permit would remove.
-impl std::panic::UnwindSafe for ReadBuffer {}
-impl std::panic::RefUnwindSafe for ReadBuffer {}
 
 impl ReadBuffer {
     /// The bytes that were not consumed yet.
@@ -129,20 +125,11 @@ impl ReadBuffer {
         &mut self,
         what: &'static str,
     ) -> Result<Option<T>, Close> {
-        self.next_by(what, |payload| codec::decode(payload))
-    }
-
-    /// As [`next`](Self::next), for a frame that `decode` decodes.
-    pub(crate) fn next_by<T>(
-        &mut self,
-        what: &'static str,
-        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
-    ) -> Result<Option<T>, Close> {
         let Some((payload, len)) = frame::split(self.bytes(), frame::MAX_PAYLOAD)? else {
             self.expected = frame::claimed_len(self.bytes());
             return Ok(None);
         };
-        let value = decode(payload).map_err(|error| Close::Decode { what, error })?;
+        let value = codec::decode(payload).map_err(|error| Close::Decode { what, error })?;
         self.consume(len);
         Ok(Some(value))
     }

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use parking_lot::Mutex;
+use serde::Serialize;
 
 use super::shared_output::{SharedBytes, SharedQueue};
 use super::usage::Charge;
 use crate::net::error::Close;
 use crate::tls::{Credentials, Session};
-use crate::wire::versioned::{Encode, Version};
+use crate::wire::frame;
 
 /// Batched output is flushed at this size, to keep the receiver busy and the buffer small.
 const EAGER: usize = 256 << 10;
@@ -69,8 +70,6 @@ pub(crate) struct Writer {
 #[derive(Default)]
 struct State {
     socket: Option<Arc<TcpStream>>,
-    /// The negotiated protocol version.
-    version: Version,
     /// The TLS session, which holds plaintext until it is encrypted into `buffer`.
     session: Option<Box<Session>>,
     buffer: Vec<u8>,
@@ -118,20 +117,10 @@ impl Writer {
     }
 
     /// Attaches a socket and sends `prelude`.
-    pub(crate) fn open(
-        &self,
-        socket: Arc<TcpStream>,
-        version: Version,
-        session: Option<Session>,
-        prelude: &[u8],
-    ) {
+    pub(crate) fn open(&self, socket: Arc<TcpStream>, session: Option<Session>, prelude: &[u8]) {
         self.with(|state, bounds| {
-            *state = State {
-                socket: Some(socket),
-                version,
-                session: session.map(Box::new),
-                ..State::default()
-            };
+            *state =
+                State { socket: Some(socket), session: session.map(Box::new), ..State::default() };
             state.queue().extend_from_slice(prelude);
             state.write(bounds);
         });
@@ -194,11 +183,6 @@ impl Writer {
         state.session.as_deref().is_some_and(|session| !session.shown().is_empty())
     }
 
-    /// Sets the protocol version from the hello.
-    pub(crate) fn set_version(&self, version: Version) {
-        self.state.lock().version = version;
-    }
-
     /// Drops the socket and unsent bytes. Returns the reason if the connection was aborted.
     pub(crate) fn close(&self) -> Option<Close> {
         self.with(|state, _| std::mem::take(state).broken)
@@ -225,13 +209,18 @@ impl Writer {
     }
 
     /// Buffers a message, flushing only at [`EAGER`] bytes.
-    pub(crate) fn queue<T: Encode>(&self, value: &T) {
-        self.queue_in(|version, buffer| value.put(version, buffer));
+    pub(crate) fn queue<T: Serialize>(&self, value: &T) {
+        self.queue_bytes(|buffer| frame::put(value, buffer));
     }
 
     /// As [`queue`](Self::queue), for bytes that `fill` appends to the buffer.
     pub(crate) fn queue_bytes(&self, fill: impl FnOnce(&mut Vec<u8>)) {
-        self.queue_in(|_, buffer| fill(buffer));
+        self.with(|state, bounds| {
+            state.push(fill, bounds);
+            if state.waiting() >= EAGER {
+                state.write_unless_blocked(bounds);
+            }
+        });
     }
 
     /// Buffers one message of three parts, without copying the second.
@@ -239,7 +228,7 @@ impl Writer {
         self.charge.iter().for_each(|own| shared.charge_like(own));
         self.with(|state, bounds| {
             let mut is_accepted = false;
-            let fill = |_, buffer: &mut Vec<u8>| {
+            let fill = |buffer: &mut Vec<u8>| {
                 buffer.extend_from_slice(head);
                 is_accepted = true;
             };
@@ -251,20 +240,11 @@ impl Writer {
         });
     }
 
-    fn queue_in(&self, fill: impl FnOnce(Version, &mut Vec<u8>)) {
-        self.with(|state, bounds| {
-            state.push(fill, bounds);
-            if state.waiting() >= EAGER {
-                state.write_unless_blocked(bounds);
-            }
-        });
-    }
-
     /// Buffers the messages and flushes.
-    pub(crate) fn send<'a, T: Encode + 'a>(&self, values: impl IntoIterator<Item = &'a T>) {
+    pub(crate) fn send<'a, T: Serialize + 'a>(&self, values: impl IntoIterator<Item = &'a T>) {
         self.with(|state, bounds| {
             for value in values {
-                state.push(|version, buffer| value.put(version, buffer), bounds);
+                state.push(|buffer| frame::put(value, buffer), bounds);
             }
             state.write_unless_blocked(bounds);
         });
@@ -356,7 +336,7 @@ impl State {
         !self.buffer.is_empty()
     }
 
-    fn push(&mut self, fill: impl FnOnce(Version, &mut Vec<u8>), bounds: &Bounds) {
+    fn push(&mut self, fill: impl FnOnce(&mut Vec<u8>), bounds: &Bounds) {
         if self.socket.is_none() || self.finishing {
             return;
         }
@@ -382,7 +362,7 @@ impl State {
         if matches!(bounds.when_full, WhenFull::Abort) && self.queue().len() >= CHUNK {
             self.shared.split();
         }
-        fill(self.version, self.queue());
+        fill(self.queue());
     }
 
     fn check_progress(&mut self, timeout: Duration) {
@@ -478,7 +458,7 @@ mod tests {
 
         let writer = Writer::new(Bounds { queue: 1024, when_full: WhenFull::Abort, keep: 0 });
         let socket = Arc::new(TcpStream::from_std(socket));
-        writer.open(socket, Version::default(), None, b"reply");
+        writer.open(socket, None, b"reply");
         assert!(writer.close().unwrap().is_ordinary());
     }
 }

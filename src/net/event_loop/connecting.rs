@@ -22,7 +22,6 @@ use crate::net::error::Close;
 use crate::net::peer::dialer::Dialer;
 use crate::net::peer::directory::DialerId;
 use crate::net::peer::protocol::OutboundPeer;
-use crate::wire::versioned::Version;
 
 /// The limit on evictions per round. Each briefly needs an extra file descriptor.
 const EVICTIONS_PER_ROUND: usize = 8;
@@ -179,7 +178,7 @@ impl EventLoop {
 
         let writer = Writer::new(client_bounds(&self.local.limits));
         let writer = Arc::new(writer.with_charge(self.buffers.charge()));
-        writer.open(socket.clone(), Version::default(), None, &[]);
+        writer.open(socket.clone(), None, &[]);
 
         let opening = Box::new(Handshake::default());
         let mut connection = Connection::new(socket, address, writer, opening);
@@ -231,9 +230,7 @@ impl EventLoop {
         };
 
         dialer.dialled = Some(address);
-        let speaks = dialer.choose_version(&self.local);
-        let outbound =
-            OutboundPeer::new(dialer.peer(), dialer.folder, dialer.address.clone(), speaks);
+        let outbound = OutboundPeer::new(dialer.peer(), dialer.folder, dialer.address.clone());
         let mut protocol = Box::new(outbound);
         protocol.is_bulk = dialer.is_bulk;
         let mut connection = Connection::new(socket, address, dialer.writer.clone(), protocol);
@@ -266,7 +263,7 @@ impl EventLoop {
             let session = session.transpose().map_err(Close::Tls)?.flatten();
             connection.is_encrypted = session.is_some();
             let prelude = dialer.prelude(&self.local);
-            dialer.writer.open(socket, dialer.speaks, session, &prelude);
+            dialer.writer.open(socket, session, &prelude);
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ use crate::net::peer::dialer::Dialer;
 use crate::net::peer::directory::{DialerId, MAX_UNKNOWN_PEERS, Target, caller};
 use crate::net::service::Service;
 use crate::raft::{Contact, MemberId, NodeId};
-use crate::wire::handshake::{Caller, Hello, Welcome};
+use crate::wire::handshake::{Caller, Hello, VERSION, Welcome};
 
 impl EventLoop {
     /// Dials these contacts from now on. The connections to contacts that stay are left alone.
@@ -148,7 +148,7 @@ impl EventLoop {
             };
 
             let hello = Hello {
-                version: peer.speaks.number(),
+                version: VERSION,
                 cluster: self.local.cluster.clone(),
                 caller: Caller::Peer(peer.hello.clone()),
             };

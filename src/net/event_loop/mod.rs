@@ -127,7 +127,6 @@ impl EventLoop {
                 machine: config.machine,
                 folder: config.folder,
                 address: config.address,
-                has_older_peers: config.has_older_peers,
                 limits: config.limits,
                 announced: Arc::new(Advertised::new(config.founding)),
                 servers: Vec::new(),

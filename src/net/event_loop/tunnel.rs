@@ -16,7 +16,6 @@ use crate::net::conn::protocol::{Next, Protocol, Slot, Stage, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::conn::writer::Writer;
 use crate::net::error::Close;
-use crate::wire::versioned::Version;
 
 /// One end is not read while this many bytes wait for the other.
 const WINDOW: usize = 256 << 10;
@@ -93,7 +92,7 @@ impl EventLoop {
         let (far_token, socket) = self.register(socket)?;
         let writer = Writer::new(client_bounds(&self.local.limits));
         let writer = Arc::new(writer.with_charge(self.buffers.charge()));
-        writer.open(socket.clone(), Version::default(), None, &[]);
+        writer.open(socket.clone(), None, &[]);
 
         let client = self.connections.get_mut(&token).ok_or(Close::Ended)?;
         let end = |token, writer: &Arc<Writer>, socket: &Arc<TcpStream>| {

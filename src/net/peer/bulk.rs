@@ -22,7 +22,7 @@ const MAX_WAITING: usize = 512;
 
 pub(crate) struct Bulk {
     pub writer: Arc<Writer>,
-    /// Whether the peer has accepted the first connection, and does not run 0.1.0.
+    /// Whether the peer has accepted the first connection.
     is_offered: AtomicBool,
     is_wanted: AtomicBool,
     /// Whether the peer has accepted the connection.

@@ -14,9 +14,8 @@ use crate::net::conn::writer::Writer;
 use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::raft::{FolderId, NodeId};
+use crate::wire::frame;
 use crate::wire::handshake::{Caller, Hello, MAGIC, PeerHello, VERSION};
-use crate::wire::versioned::Version;
-use crate::wire::{frame, v3};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -47,11 +46,6 @@ pub(crate) struct Dialer {
     reset_at: Option<Instant>,
     /// The last connection error, so that repeats are not logged.
     last_error: Option<String>,
-    /// Whether the peer refused us because it supports only protocol version 3. The fallback lasts
-    /// for one attempt, since the peer may be upgraded.
-    is_older: bool,
-    /// The protocol version of the current attempt or connection.
-    pub(crate) speaks: Version,
 }
 
 enum State {
@@ -88,16 +82,7 @@ impl Dialer {
             pause: FIRST_PAUSE,
             reset_at: None,
             last_error: None,
-            is_older: false,
-            speaks: Version::default(),
         })
-    }
-
-    /// Chooses the protocol version for this attempt.
-    pub(crate) fn choose_version(&mut self, local: &Local) -> Version {
-        let has_older_peers = local.has_older_peers && local.announced.founding() != 0;
-        self.speaks = if self.is_older && has_older_peers { Version::V3 } else { Version::Present };
-        self.speaks
     }
 
     /// When to dial next; `None` while connecting or connected.
@@ -174,10 +159,7 @@ impl Dialer {
         };
 
         let mut bytes = MAGIC.to_vec();
-        match self.speaks {
-            Version::Present => frame::put(&hello, &mut bytes),
-            Version::V3 => frame::put(&v3::hello(&hello), &mut bytes),
-        }
+        frame::put(&hello, &mut bytes);
         bytes
     }
 
@@ -194,7 +176,7 @@ impl Dialer {
     pub(crate) fn welcomed(&mut self, now: Instant) {
         match &self.bulk {
             Some(bulk) if self.is_bulk => bulk.connected(),
-            Some(bulk) => bulk.offer(self.speaks == Version::Present),
+            Some(bulk) => bulk.offer(true),
             None => {}
         }
         if !self.is_bulk {
@@ -239,17 +221,6 @@ impl Dialer {
         // The peer is down, so its next call follows a restart.
         if why.is_refusal() {
             self.reset_at = None;
-        }
-
-        // A peer that speaks only version 3 is redialled at once, but not twice in a row.
-        let was_older = std::mem::take(&mut self.is_older);
-        if let Close::Refused(reason) = why
-            && v3::is_refusal(reason)
-            && !was_older
-        {
-            self.is_older = true;
-            self.state = State::Waiting(now);
-            return;
         }
 
         let why = why.to_string();

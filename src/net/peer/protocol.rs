@@ -5,8 +5,7 @@ use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
 use crate::raft::{Envelope, FolderId, NodeId};
 use crate::wire::handshake::{MAX_HELLO, PeerWelcome, Welcome};
-use crate::wire::versioned::Version;
-use crate::wire::{codec, frame, v3};
+use crate::wire::{codec, frame};
 
 /// A connection between nodes, at the node that was dialled: it receives messages and sends none.
 pub(crate) struct InboundPeer {
@@ -17,23 +16,13 @@ impl InboundPeer {
     pub(crate) fn new(called: AcceptedPeer) -> Self {
         Self { called }
     }
-
-    fn next(&self, input: &mut ReadBuffer) -> Result<Option<Envelope>, Close> {
-        let what = "peer's message";
-        match self.called.speaks {
-            Version::Present => input.next(what),
-            Version::V3 => {
-                input.next_by(what, |payload| v3::read_envelope(payload, self.called.hello.folder))
-            }
-        }
-    }
 }
 
 impl Protocol for InboundPeer {
     fn on_bytes(&mut self, input: &mut ReadBuffer, turn: &mut Turn<'_>) -> Result<Next, Close> {
         let hello = &self.called.hello;
         while turn.messages_left > 0 {
-            let Some(envelope) = self.next(input)? else {
+            let Some(envelope) = input.next::<Envelope>("peer's message")? else {
                 return Ok(Next::Read);
             };
 
@@ -71,21 +60,14 @@ pub(crate) struct OutboundPeer {
     folder: Option<FolderId>,
     /// Where the peer was dialled.
     address: String,
-    /// The protocol version of our hello.
-    speaks: Version,
     welcomed: bool,
     /// Whether this is the second connection, whose welcome tells the node nothing new.
     pub(crate) is_bulk: bool,
 }
 
 impl OutboundPeer {
-    pub(crate) fn new(
-        peer: NodeId,
-        folder: Option<FolderId>,
-        address: String,
-        speaks: Version,
-    ) -> Self {
-        Self { peer, folder, address, speaks, welcomed: false, is_bulk: false }
+    pub(crate) fn new(peer: NodeId, folder: Option<FolderId>, address: String) -> Self {
+        Self { peer, folder, address, welcomed: false, is_bulk: false }
     }
 
     /// Whether the node that has responded is the one that was dialled.
@@ -93,9 +75,6 @@ impl OutboundPeer {
         let welcome = match welcome {
             Welcome::Peer(welcome) => welcome,
             Welcome::Refused(why) | Welcome::Denied(why) => return Err(Close::Refused(why)),
-            Welcome::Accepted { cluster, id } if self.speaks == Version::V3 => {
-                v3::welcomed(cluster, id)
-            }
             Welcome::Accepted { .. } => return Err(Close::NotAsPeer),
         };
 
@@ -120,6 +99,7 @@ impl Protocol for OutboundPeer {
             let what = "welcome";
             let decoded = codec::decode(payload).map_err(|error| Close::Decode { what, error })?;
             let welcome = self.check(decoded, &turn.local.cluster)?;
+            turn.service.check_peer(&welcome).map_err(Close::Unsupported)?;
 
             self.welcomed = true;
             if !self.is_bulk {

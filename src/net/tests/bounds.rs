@@ -1,7 +1,6 @@
 use super::peers::peer_hello;
 use super::*;
 use crate::net::conn::writer::{Bounds, WhenFull, Writer};
-use crate::wire::versioned::{Encode, Version};
 
 /// How long to wait for something that must not happen.
 const A_WHILE: Duration = Duration::from_millis(200);
@@ -208,8 +207,6 @@ fn the_connection_limit_leaves_file_descriptors_for_the_process() {
     assert_eq!(Limits::within(65_536), Limits::default());
 }
 
-impl Encode for Vec<u8> {}
-
 #[test]
 fn a_stalled_full_writer_is_disconnected_and_reports_it() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -218,7 +215,7 @@ fn a_stalled_full_writer_is_disconnected_and_reports_it() {
         socket.set_nonblocking(true).unwrap();
         let writer = Writer::new(Bounds { queue: 1000, when_full, keep: 0 });
         let socket = Arc::new(mio::net::TcpStream::from_std(socket));
-        writer.open(socket, Version::default(), None, &[]);
+        writer.open(socket, None, &[]);
         writer
     };
     let fill = |writer: &Writer| {

@@ -16,7 +16,6 @@ use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::protocol::OutboundPeer;
-use crate::wire::versioned::Version;
 
 /// A service that accepts everybody and keeps all messages.
 #[derive(Default)]
@@ -127,7 +126,7 @@ fn good_streams() -> [Vec<u8>; 3] {
 
 fn protocol(stream: usize) -> Box<dyn Protocol> {
     match stream {
-        2 => Box::new(OutboundPeer::new(2, Some(2), String::new(), Version::default())),
+        2 => Box::new(OutboundPeer::new(2, Some(2), String::new())),
         _ => Box::new(Handshake::default()),
     }
 }
@@ -188,7 +187,6 @@ fn local(poll: &Poll) -> Local {
         machine: config.machine,
         folder: config.folder,
         address: config.address,
-        has_older_peers: config.has_older_peers,
         limits: config.limits,
         servers: Vec::new(),
         has_admin: false,

@@ -130,7 +130,6 @@ fn config(id: NodeId) -> Config {
         folder: id.into(),
         address: String::new(),
         founding: 0,
-        has_older_peers: false,
         peers: Vec::new(),
         reach: BTreeMap::new(),
         tls: None,

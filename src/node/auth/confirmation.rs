@@ -3,7 +3,7 @@
 //! The node asks the leader for its revision with a linearizable read that begins after the request
 //! arrived, and waits until it has applied that revision. Its users then include every change that
 //! was acknowledged before the request. Requests that wait together share one read. The read is an
-//! ordinary [query](StateMachine::revision_query), so a leader of an older version answers it too.
+//! ordinary [query](StateMachine::revision_query).
 //!
 //! This file decides; [`confirmer`](super::confirmer) carries the reads to the leader.
 

@@ -13,7 +13,6 @@ use crate::node::peers::tcp::Link;
 use crate::node::runtime::sync;
 use crate::node::shared::Shared;
 use crate::wire::client::{Answer, Ask};
-use crate::wire::v3;
 
 /// The pause after a failed read, and between two checks for a leader.
 const RETRY: Duration = Duration::from_millis(20);
@@ -34,8 +33,6 @@ pub(crate) fn run<S: StateMachine>(shared: &Shared<S>, mut link: Link) -> Result
         match begin_confirmation(shared) {
             Some(read) => match timed_ask(shared, &mut link, &read, &mut latency) {
                 Ok(answer) if finish_confirmation(shared, &read, &answer) => {}
-                // A cluster that version 0.1.0 leads has no users.
-                Err(why) if v3::is_refusal(&why) => record_leader_revision(shared, &read, 0),
                 failed => {
                     log::debug!("node {} has not confirmed a read: {failed:?}", read.leader);
                     shared.wait_until(RETRY, |_| false);
@@ -135,13 +132,9 @@ pub fn finish_confirmation<S: StateMachine>(
     let Some(revision) = S::revision_in(reply) else {
         return false;
     };
-    record_leader_revision(shared, read, revision);
-    true
-}
-
-fn record_leader_revision<S: StateMachine>(shared: &Shared<S>, read: &LeaderRead, revision: u64) {
     shared.confirmations.answer(read, revision);
     release_confirmed(shared);
+    true
 }
 
 /// Ends the requests whose revision is applied.

@@ -15,7 +15,6 @@ use super::registry::{HelloFacts, PeerRegistry, WitnessStatus};
 use crate::raft::{EntryId, FolderId, Index, LoggedConfiguration, MemberId, NodeId, Raft};
 use crate::wire::handshake::{Caller, Hello, PeerHello, PeerWelcome, Standing, Welcome};
 use crate::wire::replica::Founding;
-use crate::wire::versioned::Version;
 
 /// The state of the node that receives a hello.
 #[derive(Clone, Copy, Debug)]
@@ -36,8 +35,6 @@ pub struct View<'a> {
     pub founding: u64,
     /// Whether its data directory has no log, no snapshot and no admission.
     pub is_blank: bool,
-    /// Whether peers may run 0.1.0: its log has nothing yet that they cannot read.
-    pub has_older_peers: bool,
 }
 
 /// The verdict on a hello, before the peer registry is consulted.
@@ -76,9 +73,7 @@ pub fn judge(hello: &Hello, view: &View<'_>) -> HelloVerdict {
             let who = MemberId { id: peer.from, folder: peer.folder };
             let greeted = HelloFacts {
                 logged_here: view.newest.index > 0,
-                // A node of version 0.1.0 does not say which founders it was given.
-                same_founders: view.founding != 0
-                    && (founders(peer) == view.founding || hello.speaks() == Version::V3),
+                same_founders: view.founding != 0 && founders(peer) == view.founding,
             };
             let contact = view.newest.configuration.contact(who.id);
             let address = contact.map(|member| member.address.clone());
@@ -126,13 +121,6 @@ fn objection(hello: &Hello, view: &View<'_>) -> Option<String> {
         Caller::Client | Caller::User(_) | Caller::Node { .. } => None,
         Caller::Probe { to } => {
             (*to != id).then(|| format!("this is node {id}, not node {to}: check the address"))
-        }
-        Caller::Peer(peer) if hello.speaks() == Version::V3 && !view.has_older_peers => {
-            Some(format!(
-                "node {} runs version 0.1.0, and node {id} has data that this version cannot read: \
-                 start node {} with the version that the others run. It keeps its data directory",
-                peer.from, peer.from
-            ))
         }
         Caller::Peer(peer) => peer_objection(peer, view),
     }
@@ -227,7 +215,6 @@ impl<'a> View<'a> {
             committed: raft.committed_configuration(),
             founding: if founds { config.founding } else { 0 },
             is_blank: raft.last() == EntryId::ZERO && !registry.is_admitted(),
-            has_older_peers: config.has_older_peers && founds,
         }
     }
 
@@ -288,8 +275,6 @@ pub struct HandshakeConfig {
     pub address: String,
     /// The index of a committed configuration with its directory, as known at startup; else 0.
     pub seated: Index,
-    /// Whether co-founders may run 0.1.0: that version created its directory and can still open it.
-    pub has_older_peers: bool,
     /// Whether it must ask to join: its directory replaces a damaged one, or a join is unfinished.
     pub begins_anew: bool,
 }

@@ -25,7 +25,6 @@ use crate::wire::handshake::{
     Caller, HandshakeError, MAX_HELLO, PeerWelcome, Welcome, client_hello,
 };
 use crate::wire::members::MemberList;
-use crate::wire::versioned::Version;
 use crate::wire::{codec, frame};
 
 /// How long a probed address may take to answer.
@@ -110,7 +109,7 @@ impl Tcp {
         welcome.ok().map(|welcome| welcome.folder)
     }
 
-    /// Identifies the process that answers at `address`, unless it runs an older release. Blocks.
+    /// Identifies the process that answers at `address`. Blocks.
     pub fn process_at(&self, address: &str) -> Option<u64> {
         match self.ask(address, &Ask::Status, PROBE) {
             Ok(Answer::Status(status)) => status.gauge(gauges::PROCESS),
@@ -264,7 +263,7 @@ impl Connection {
         caller: Caller,
         request: Option<&Request>,
     ) -> Result<(), String> {
-        let mut bytes = client_hello(Version::Present, cluster, &caller);
+        let mut bytes = client_hello(cluster, &caller);
         if let Some(request) = request {
             frame::put(request, &mut bytes);
         }

@@ -9,6 +9,16 @@
 //! - A node that does not support the current or a proposed version cannot join
 //!   ([`Replica::check_new_member`]).
 //!
+//! The store also has a minimum version, so that no front end has to serve older ones. Every log
+//! begins below it, and old data directories and backups may end there.
+//!
+//! - Below the minimum, requests for data [wait](Replica::awaits_min_version). Logins, backups and
+//!   membership changes work.
+//! - The leader raises to the minimum without silent members, or one dead member would stop the
+//!   service.
+//! - A node ignores peers that do not support the minimum ([`Replica::check_peer`]). It could
+//!   otherwise be elected among them, and stop their service.
+//!
 //! A leader knows the version once it has applied its own first entry. Followers need no check,
 //! because the raise precedes the new commands in the log. A node that is downgraded after its
 //! report stops at the first unknown command without writing it, and can be upgraded again.
@@ -19,20 +29,23 @@ use super::Replica;
 use super::output::End;
 use crate::machine::StateMachine;
 use crate::raft::{EntryId, MemberProgress, NodeId, RoleName};
+use crate::users::Principal;
+use crate::wire::handshake::UPGRADE_TOGETHER;
 
 /// A replica's view of the cluster version.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterVersion {
     /// The highest version that this node supports.
     newest: u32,
+    /// The lowest version at which clients are served.
+    min: u32,
+    revision_query: fn() -> Option<Bytes>,
     level_of: fn(&[u8]) -> u32,
     raise: fn(u32) -> Option<Bytes>,
     /// The version at the applied index.
     in_force: u32,
     /// This node's last proposal to raise the version, and its target.
     raising: Option<(EntryId, u32)>,
-    /// Whether founders may run 0.1.0.
-    has_older_founders: bool,
 }
 
 /// For a state machine with a single version.
@@ -40,11 +53,12 @@ impl Default for ClusterVersion {
     fn default() -> Self {
         Self {
             newest: 1,
+            min: 0,
+            revision_query: || None,
             level_of: |_| 1,
             raise: |_| None,
             in_force: 1,
             raising: None,
-            has_older_founders: true,
         }
     }
 }
@@ -52,19 +66,17 @@ impl Default for ClusterVersion {
 impl ClusterVersion {
     /// For a machine that is at the replica's applied index.
     pub fn of<S: StateMachine>(machine: &S) -> Self {
+        let newest = machine.newest_level();
         Self {
-            newest: machine.newest_level(),
+            newest,
+            // A wrapper of the store may support fewer versions than the store.
+            min: machine.resources().map_or(0, |own| own.min_cluster_version.min(newest)),
+            revision_query: S::revision_query,
             level_of: S::level_of,
             raise: S::raise,
             in_force: machine.level(),
             raising: None,
-            has_older_founders: true,
         }
-    }
-
-    pub(crate) fn with_older_founders(mut self, has_older_founders: bool) -> Self {
-        self.has_older_founders = has_older_founders;
-        self
     }
 }
 
@@ -75,17 +87,11 @@ pub struct VersionBlockers {
     pub older: Vec<NodeId>,
     /// Members that have been silent for an election timeout.
     pub silent: Vec<NodeId>,
-    /// Whether a member has yet to report its version.
-    is_awaited: bool,
 }
 
 impl VersionBlockers {
     fn is_known(&self) -> bool {
         !(self.older.is_empty() && self.silent.is_empty())
-    }
-
-    fn is_empty(&self) -> bool {
-        !self.is_known() && !self.is_awaited
     }
 
     /// Why a command is refused; `None` if the cause is transient.
@@ -153,16 +159,40 @@ impl<W> Replica<W> {
     /// for that, or they would ask for an upgrade. With other members or a full disk, the wait
     /// might not end.
     pub(super) fn awaits_own_version(&self) -> bool {
-        let version = &self.cluster_version;
         let raft = self.raft();
-        version.in_force < version.newest
+        self.awaits_raise_to(self.cluster_version.newest)
             && raft.role() == RoleName::Leader
             && raft.configuration().configuration.contacts().count() == 1
-            && !self.disk_health.is_full()
-            && match version.raising {
-                Some((entry, _)) => entry.index > raft.applied_index(),
-                None => (version.raise)(version.newest).is_some(),
-            }
+    }
+
+    /// Whether requests for data must wait for the minimum version. On a leader with a full disk
+    /// they do not, because it cannot log the raise.
+    pub(crate) fn awaits_min_version(&self) -> bool {
+        self.awaits_raise_to(self.cluster_version.min)
+    }
+
+    fn awaits_raise_to(&self, level: u32) -> bool {
+        let version = &self.cluster_version;
+        let raft = self.raft();
+        if version.in_force >= level {
+            return false;
+        }
+
+        let is_full = raft.role() == RoleName::Leader && self.disk_health.is_full();
+        // A wrapper that does not forward `level` or `raise` would wait forever.
+        let was_ignored = version.raising.is_some_and(|(id, target)| {
+            target >= level && id.term == raft.term() && id.index <= raft.applied_index()
+        });
+        !is_full && !was_ignored && (version.raise)(level).is_some()
+    }
+
+    /// Which confirmed queries may be answered. Logins need the revision at any cluster version.
+    pub(super) fn query_filter(&self) -> impl Fn(&Bytes) -> bool + use<W> {
+        let only = self.awaits_min_version().then(self.cluster_version.revision_query);
+        move |query| match &only {
+            None => true,
+            Some(only) => Principal::read(query).ok().map(|(_, body)| body) == only.as_deref(),
+        }
     }
 
     /// The members that are not known to support this cluster version.
@@ -172,8 +202,7 @@ impl<W> Replica<W> {
             match member.level {
                 Some(supported) if supported < level => lacking.older.push(member.id),
                 _ if self.raft().is_silent(&member) => lacking.silent.push(member.id),
-                None => lacking.is_awaited = true,
-                Some(_) => {}
+                _ => {}
             }
         }
         lacking
@@ -189,9 +218,19 @@ impl<W> Replica<W> {
     /// until then, and the handshake has refused releases that cannot fork.
     fn is_absent_founder(&self, member: &MemberProgress) -> bool {
         let is_unknown = member.folder.is_none() && member.level.is_none();
-        (is_unknown || self.is_forking())
-            && self.raft().is_silent(member)
-            && !self.cluster_version.has_older_founders
+        (is_unknown || self.is_forking()) && self.raft().is_silent(member)
+    }
+
+    /// Whether this node exchanges messages with a peer that supports versions up to `newest`.
+    pub(crate) fn check_peer(&self, newest: u32) -> Result<(), String> {
+        let min = self.cluster_version.min;
+        if newest >= min {
+            return Ok(());
+        }
+        Err(format!(
+            "it supports only cluster version {newest}, and this release needs {min}. \
+             {UPGRADE_TOGETHER}"
+        ))
     }
 
     /// Whether a node that supports versions up to `newest` may join. Call under the same lock as
@@ -200,6 +239,7 @@ impl<W> Replica<W> {
         let term = self.raft().term();
         let raising = self.cluster_version.raising.filter(|(id, _)| id.term == term);
         let needed = raising.map_or(0, |(_, level)| level).max(self.level());
+        let needed = needed.max(self.cluster_version.min);
         if newest < needed {
             return Err(TooOld::Older { needed });
         }
@@ -210,6 +250,17 @@ impl<W> Replica<W> {
             return Err(TooOld::NotKnownYet);
         }
         Ok(())
+    }
+
+    /// Whether a member lets the leader raise the cluster version to `level`.
+    fn allows(&self, member: &MemberProgress, level: u32) -> bool {
+        let ClusterVersion { min, newest, .. } = self.cluster_version;
+        match member.level {
+            _ if self.raft().is_silent(member) => level == min,
+            Some(supported) => supported >= level,
+            // Waiting for its report lets a new cluster rise once, if there is a choice of versions.
+            None => min == newest,
+        }
     }
 
     /// Proposes a higher cluster version, if this node leads and all members support it.
@@ -224,18 +275,17 @@ impl<W> Replica<W> {
             return;
         }
 
-        // An uncommitted change may be rolled back and restore an older member. The configuration
-        // is also logged first: 0.1.0 then refuses the directory, and never sees a new command.
+        // An uncommitted change may be rolled back and restore an older member.
         let newest_members = raft.configuration();
-        let configuration = &newest_members.configuration;
-        let may_be_older = configuration.is_founding() && self.cluster_version.has_older_founders;
-        let is_changing = configuration.is_joint() || may_be_older || self.awaits_lineage();
+        let is_changing = newest_members.configuration.is_joint() || self.awaits_lineage();
         if newest_members.index > raft.commit() || is_changing {
             return;
         }
 
-        let mut higher = (in_force + 1..=newest).rev();
-        let Some(level) = higher.find(|level| self.lacking(*level).is_empty()) else {
+        let mut higher = (self.cluster_version.min.max(in_force + 1)..=newest).rev();
+        let Some(level) =
+            higher.find(|level| self.others().all(|member| self.allows(&member, *level)))
+        else {
             return;
         };
         let command = (self.cluster_version.raise)(level);

@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `admission`, `held` | whether a command is logged, held or refused |
 //! | `apply_batch` | what the state machine gets at a time |
-//! | `cluster_version` | when new commands may be logged |
+//! | `cluster_version` | when new commands may be logged, and from which version on clients are served |
 //! | `defragmentation` | when the state moves to new memory |
 //! | `disk_health` | when the disk counts as full or slow |
 //! | `evaluation` | when the leader runs scripts, and whose |
@@ -607,7 +607,7 @@ impl<W> Replica<W> {
             _ => ApplyBatch::default(),
         };
 
-        let reads_wait = self.reads.has_ready(self.readable_index());
+        let reads_wait = self.reads.has_ready(self.readable_index(), self.query_filter());
         self.membership_updates += u64::from(output.news.is_some());
         Ready {
             fault: output.fault,
@@ -675,7 +675,7 @@ impl<W> Replica<W> {
             install,
             entries: entries.collect(),
             now_ms: self.raft.read_time_ms(),
-            reads: self.reads.take_ready(self.readable_index(), budget),
+            reads: self.reads.take_ready(self.readable_index(), self.query_filter(), budget),
         }
     }
 

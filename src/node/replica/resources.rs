@@ -62,7 +62,6 @@ impl Report {
             Space::Enough => 0,
             Space::Compacting => 1,
             Space::Low => 2,
-            // 0.4.0 reads this as a full disk, and refuses the same writes.
             Space::NoMemory => 3,
         };
         let headroom = (self.headroom as u32) << Self::HEADROOM_AT;

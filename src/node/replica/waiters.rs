@@ -162,21 +162,24 @@ impl<W> Reads<W> {
         beyond.into_values().map(|read| read.waiter)
     }
 
-    /// Whether a read may be answered once `index` is applied.
-    pub fn has_ready(&self, index: Index) -> bool {
-        let first = self.confirmed.first_key_value();
-        !self.large.is_empty() || first.is_some_and(|((needed, _), _)| *needed <= index)
+    /// Whether a read whose query `is_allowed` may be answered once `index` is applied.
+    pub fn has_ready(&self, index: Index, is_allowed: impl Fn(&Bytes) -> bool) -> bool {
+        let mut ready = self.confirmed.range(..=(index, ReadId::MAX));
+        !self.large.is_empty() || ready.any(|(_, read)| is_allowed(&read.query))
     }
 
-    /// Takes reads that are ready at `index`. [Give back](Self::give_back) the unanswered ones.
-    pub fn take_ready(&mut self, index: Index, budget: ApplyBudget) -> ReadyReads<W> {
+    /// Takes the reads that are [ready](Self::has_ready). [Give back](Self::give_back) the
+    /// unanswered ones.
+    pub fn take_ready(
+        &mut self,
+        index: Index,
+        is_allowed: impl Fn(&Bytes) -> bool,
+        budget: ApplyBudget,
+    ) -> ReadyReads<W> {
         let mut ready = ReadyReads::default();
-        while ready.untried.len() < READS_AT_ONCE
-            && let Some(first) = self.confirmed.first_entry()
-            && first.key().0 <= index
-        {
-            ready.untried.push_back(first.remove());
-        }
+        let allowed =
+            self.confirmed.extract_if(..=(index, ReadId::MAX), |_, read| is_allowed(&read.query));
+        ready.untried.extend(allowed.take(READS_AT_ONCE).map(|(_, read)| read));
 
         if budget.takes == ApplyScope::All
             && let Some(&user) = self.large.users().first()
@@ -294,9 +297,9 @@ mod tests {
         reads.add(a, Bytes::from("a"), 100, "a");
         reads.add(b, Bytes::from("b"), 100, "b");
         reads.confirm(a, 7);
-        assert!(!reads.has_ready(6) && reads.has_ready(7));
-        assert!(reads.take_ready(6, ApplyBudget::EVERYTHING).is_empty());
-        let ready = reads.take_ready(7, ApplyBudget::EVERYTHING).untried;
+        assert!(!reads.has_ready(6, |_| true) && reads.has_ready(7, |_| true));
+        assert!(reads.take_ready(6, |_| true, ApplyBudget::EVERYTHING).is_empty());
+        let ready = reads.take_ready(7, |_| true, ApplyBudget::EVERYTHING).untried;
         let ready: Vec<_> = ready.iter().map(|read| (&read.query[..], read.waiter)).collect();
         assert_eq!(ready, [(&b"a"[..], "a")]);
         assert_eq!(reads.fail(b), Some("b"));
@@ -309,6 +312,6 @@ mod tests {
         reads.add(a, Bytes::new(), 10, "a");
         assert_eq!(reads.expired(10), ["a"]);
         reads.confirm(a, 1);
-        assert!(!reads.has_ready(1));
+        assert!(!reads.has_ready(1, |_| true));
     }
 }

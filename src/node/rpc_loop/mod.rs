@@ -11,6 +11,7 @@
 pub(crate) mod admin;
 pub(crate) mod intake;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -52,6 +53,9 @@ pub(super) struct NodeService<S: StateMachine> {
     tcp: Arc<Tcp>,
     clients: ClientCount,
     intake: Intake<S>,
+    /// The peers whose last welcome was below the minimum cluster version. A hello has no version,
+    /// so their own connections stay open, and their messages are ignored.
+    too_old: BTreeSet<NodeId>,
     /// The status requests of this wake-up. They share one status, which is expensive to build.
     ask_for_status: Vec<ReplyTo>,
     /// The requests that wait for this node to confirm their rights.
@@ -83,6 +87,7 @@ impl<S: StateMachine> NodeService<S> {
             clients,
             intake: Intake::new(shared.clone()),
             shared: shared.clone(),
+            too_old: BTreeSet::new(),
             ask_for_status: Vec::new(),
             unconfirmed: shared.memory.pool(Purpose::UnconfirmedRequests),
             now: None,
@@ -123,10 +128,6 @@ impl<S: StateMachine> Service for NodeService<S> {
         Some(super::local::local_node(&self.shared))
     }
 
-    fn log_in(&mut self, login: Login, from: SocketAddr, respond: LoginCallback) {
-        self.queue_login(login, LoginClient::at(from), respond);
-    }
-
     fn queue_login(&mut self, login: Login, client: LoginClient, respond: LoginCallback) {
         self.logins.put(&self.shared, login, client, respond);
     }
@@ -151,6 +152,15 @@ impl<S: StateMachine> Service for NodeService<S> {
         access::requires_login(&self.shared)
     }
 
+    fn check_peer(&mut self, welcome: &PeerWelcome) -> Result<(), String> {
+        let checked = self.shared.replica().check_peer(welcome.level);
+        match checked {
+            Ok(()) => self.too_old.remove(&welcome.id),
+            Err(_) => self.too_old.insert(welcome.id),
+        };
+        checked
+    }
+
     fn welcomed(&mut self, welcome: &PeerWelcome, address: &str) {
         self.shared.history.note_welcome(welcome);
         // The peer may have restarted. The `health` thread finds out when it can serve.
@@ -168,7 +178,9 @@ impl<S: StateMachine> Service for NodeService<S> {
     }
 
     fn peer(&mut self, envelope: Envelope) {
-        self.intake.message(envelope);
+        if !self.too_old.contains(&envelope.from) {
+            self.intake.message(envelope);
+        }
     }
 
     fn request(&mut self, request: Request, reply: ReplyTo) {

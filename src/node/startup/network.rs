@@ -73,7 +73,6 @@ pub(super) fn handshake_config(
         founding: founding_digest(founders.filter(|_| registry.is_founding())),
         address: address.unwrap_or_default(),
         seated: opened.seated,
-        has_older_peers: opened.storage.is_older(),
         begins_anew: opened.rejoin.is_some(),
     }
 }
@@ -107,7 +106,6 @@ pub(super) fn bind(
         folder: peers.file.own_folder(),
         address: handshake.address.clone(),
         founding: Founding::pack(opened.origin(), handshake.founding),
-        has_older_peers: handshake.has_older_peers,
         peers: opened.contacts(config),
         reach: config.reach.clone(),
         tls: config.tls.clone(),

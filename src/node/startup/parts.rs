@@ -69,12 +69,7 @@ pub fn assemble<S: StateMachine>(
     let logged = unapplied.last().map(|entry| (entry.id, users));
 
     let snapshot = recovered.snapshot.clone().map(stored_as);
-    let core = raft::Config {
-        folder: storage.own_folder(),
-        level: machine.newest_level(),
-        has_older_founders: storage.is_older(),
-        ..core
-    };
+    let core = raft::Config { folder: storage.own_folder(), level: machine.newest_level(), ..core };
     let mut raft = Raft::restore_abridged(core, recovered.hard_state, snapshot, recovered.entries);
     for (&id, &folder) in storage.peers()?.known() {
         raft.founder_met(MemberId { id, folder });
@@ -89,7 +84,7 @@ pub fn assemble<S: StateMachine>(
     );
 
     let mut replica = Replica::new(raft, config.max_waiting, config.snapshot_log_bytes)
-        .with_levels(ClusterVersion::of(&machine).with_older_founders(storage.is_older()))
+        .with_levels(ClusterVersion::of(&machine))
         .with_machine(&machine);
     history.note_index_offset(0, machine.index_offset());
     replica.awaits_fork = history.pending_fork(&machine, &files.snapshots).is_some();

@@ -67,6 +67,12 @@ impl Raw {
         }
     }
 
+    /// Waits until the other side has closed the connection.
+    pub fn await_end(&mut self) {
+        let read = self.0.read_to_end(&mut Vec::new());
+        assert!(!read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "it stays open");
+    }
+
     /// Whether no byte has arrived on the connection.
     fn has_nothing(&mut self) -> bool {
         self.0.set_nonblocking(true).unwrap();

@@ -266,7 +266,6 @@ fn transport(config: &Config, opened: &Opened, address: &str) -> Tcp {
         folder: opened.storage.own_folder(),
         address: address.to_string(),
         founding: 0,
-        has_older_peers: false,
         peers: Vec::new(),
         reach: config.reach.clone(),
         tls: None,

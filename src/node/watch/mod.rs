@@ -86,11 +86,15 @@ pub fn watch<S: StateMachine>(
     }
 }
 
-/// The refusal for watches, if this node has no leader.
+/// The refusal for watches, if this node has no leader or is below the minimum cluster version.
 fn refusal<S: StateMachine>(shared: &Shared<S>) -> Option<End> {
-    Some(match shared.followed_leader().err()? {
-        Stale::Stopping => End::Unknown(Doubt::ShuttingDown),
-        _ => shared.replica().not_leader(),
+    let leader = shared.followed_leader();
+    let replica = shared.replica();
+    Some(match leader {
+        Ok(_) if !replica.awaits_min_version() => return None,
+        Ok(leader) if leader == shared.config.id => End::Busy,
+        Err(Stale::Stopping) => End::Unknown(Doubt::ShuttingDown),
+        _ => replica.not_leader(),
     })
 }
 

@@ -89,10 +89,7 @@ impl Leader {
         }
 
         if current.is_founding() {
-            return Err(match self.older_members() {
-                older if older.is_empty() => ChangeError::Busy,
-                older => ChangeError::OlderMembers(older),
-            });
+            return Err(ChangeError::Busy);
         }
 
         self.check_replaced(common, change, &current)?;

@@ -58,7 +58,7 @@ pub(crate) struct Progress {
     /// Whether the follower has responded since the last quorum check (thesis 6.2); initially true.
     /// Inactive followers get heartbeats but no snapshot chunks, which cost disk reads.
     pub active: bool,
-    /// The highest cluster version that it supports, once reported. 0 means release 0.1.0.
+    /// The highest cluster version that it supports, once reported.
     pub level: Option<u32>,
     /// The highest ReadIndex round acknowledged, or 0. Never above the last round started.
     pub round: u64,

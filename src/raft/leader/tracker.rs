@@ -91,10 +91,6 @@ impl Leader {
     /// [`FOUNDER_WAIT`]. Meanwhile any majority of admitted founders can serve. A requested
     /// membership change ends the wait, since it may replace the silent founder.
     ///
-    /// Release 0.1.0 cannot read the entry: such a node would be cut off, and rollback impossible.
-    /// So every responder must have reported a newer version. In a cluster that 0.1.0 may have
-    /// bootstrapped, silent founders are awaited until a change is requested.
-    ///
     /// A single entry is safe: the voter ids do not change, so old and new quorums share a node,
     /// which counts in both with the same directory.
     pub(crate) fn record_founders(&self, common: &mut Common) -> Option<Change> {
@@ -117,27 +113,14 @@ impl Leader {
 
         // No member is replaced during bootstrap, so `silent_ticks` counts from the election.
         let timeout = FOUNDER_WAIT.saturating_mul(common.config.election_ticks);
-        let may_be_older = common.config.has_older_founders;
         let is_awaited = |id: &NodeId| {
             let progress = self.progress.get(id).filter(|progress| progress.answered.is_none());
-            progress.is_some_and(|progress| may_be_older || progress.silent_ticks < timeout)
-        };
-        let cannot_read = |id: &NodeId| {
-            let progress = self.progress.get(id).filter(|progress| progress.answered.is_some());
-            progress.is_some_and(|progress| progress.level.unwrap_or(0) == 0)
+            progress.is_some_and(|progress| progress.silent_ticks < timeout)
         };
 
-        let waits = is_founding
-            && (seats.iter().any(cannot_read)
-                || !self.skip_absent_founders && seats.iter().any(is_awaited));
+        let waits = is_founding && !self.skip_absent_founders && seats.iter().any(is_awaited);
         let is_due = !folders.is_empty() && !waits;
         is_due.then(|| Change::Settle { folders, lineage: common.generate_lineage() })
-    }
-
-    /// The members that run 0.1.0, which cannot read configuration entries.
-    pub(crate) fn older_members(&self) -> Vec<NodeId> {
-        let older = self.progress.iter().filter(|(_, progress)| progress.level == Some(0));
-        older.map(|(id, _)| *id).collect()
     }
 
     /// A joining member that has caught up, if there is one.

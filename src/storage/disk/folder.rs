@@ -9,9 +9,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
-use crate::storage::block::FORMAT;
 use crate::storage::error::{ALLOCATE, CREATE, StorageError, WRITE, at};
 
 use super::{Disk, DiskFile};
@@ -24,8 +21,6 @@ const UNFINISHED: &str = ".new";
 #[derive(Clone)]
 pub(in crate::storage) struct Folder {
     disk: Arc<dyn Disk>,
-    /// The format version in which files are written, shared by all clones.
-    pub(in crate::storage) format: Arc<Mutex<u32>>,
 }
 
 /// An open file that knows its path, for error messages.
@@ -38,8 +33,7 @@ pub(in crate::storage) struct NamedFile {
 
 impl Folder {
     pub(in crate::storage) fn new(disk: Arc<dyn Disk>) -> Self {
-        let format = Arc::new(Mutex::new(FORMAT));
-        Self { disk, format }
+        Self { disk }
     }
 
     fn file(&self, path: PathBuf, file: Box<dyn DiskFile>) -> NamedFile {

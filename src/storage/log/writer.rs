@@ -48,7 +48,7 @@ use std::sync::Arc;
 
 use crate::raft::{Entry, EntryId, Index};
 use crate::storage::Options;
-use crate::storage::block::BLOCK;
+use crate::storage::block::{self, BLOCK};
 use crate::storage::disk::SECTOR;
 use crate::storage::disk::{Folder, NamedFile};
 use crate::storage::error::StorageError;
@@ -391,7 +391,7 @@ fn create_segment(
     options: &Options,
 ) -> Result<NamedFile, StorageError> {
     folder.create(&segment::name(header.number), |file| {
-        file.write(&folder.seal(segment::MAGIC, header)?, 0)?;
+        file.write(&block::seal(segment::MAGIC, header), 0)?;
         file.allocate(BLOCK as u64, first_allocation(options))
     })
 }
@@ -403,7 +403,7 @@ fn activate_spare(
     file: NamedFile,
     header: &SegmentHeader,
 ) -> Result<NamedFile, StorageError> {
-    let block = folder.seal(segment::MAGIC, header)?;
+    let block = block::seal(segment::MAGIC, header);
     let written = file.write(&block, 0);
     if let (Err(_), Some(name)) = (&written, file.path().file_name()) {
         // The file is no longer tracked. If this fails too, the next start removes it.

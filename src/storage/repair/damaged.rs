@@ -191,7 +191,7 @@ fn problem_of(
 ) -> Result<Option<(FolderOwner, StorageError)>, StorageError> {
     let names = in_place::finish(folder)?;
     let owner = match identity::read(folder, &names, wanted) {
-        Ok(Some((owner, _))) => owner,
+        Ok(Some(owner)) => owner,
         // An empty directory, or one whose creation was interrupted.
         Ok(None) => return Ok(None),
         Err(error @ StorageError::Damaged { .. }) => {

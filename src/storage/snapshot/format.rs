@@ -23,9 +23,9 @@
 //!    CRC-32C of the checksums of all the pieces (4 bytes each).
 //!
 //! If the first piece would begin with a whole [extension], the extension is stored after the
-//! footer's body instead. 0.5.0 does not look there, and reads the rest of the state. That suits
-//! its `kvcli`, but its node would apply the log by outdated rules. So such a footer has the format
-//! [`EXTENDED`], which 0.5.0 refuses, except in the copy that a client downloads.
+//! footer's body instead. Such a footer has the format [`EXTENDED`], so that a release that does not
+//! look there refuses the file. Backups that 0.6.0 to 0.9.0 served have format 3 and an extension,
+//! so the reader looks for one in any format.
 //!
 //! The checksum of a piece covers the salt and the piece's number. So a piece that was changed,
 //! moved, or taken from another snapshot is noticed before a byte of it is used. The footer is read
@@ -36,12 +36,11 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::raft::{Configuration, EntryId, LoggedConfiguration, NodeId, SnapshotMeta};
 use crate::storage::block::{self, BLOCK, BlockError, Body};
-use crate::storage::disk::{Folder, NamedFile};
+use crate::storage::disk::NamedFile;
 use crate::storage::error::{SNAPSHOT_ADVICE, StorageError};
 use crate::storage::resize_zeroed;
 use crate::storage::voter::owner::Identity;
@@ -125,14 +124,14 @@ pub(super) struct SnapshotHeader {
 }
 
 /// The start of a snapshot as format 2 has it.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct SnapshotHeaderV2 {
     owner: SnapshotOwner,
     last: EntryId,
     time_ms: u64,
     voters: BTreeSet<NodeId>,
-    outgoing: BTreeSet<NodeId>,
-    learners: BTreeSet<NodeId>,
+    _outgoing: BTreeSet<NodeId>,
+    _learners: BTreeSet<NodeId>,
     created_ms: u64,
     salt: u64,
     compression: Compression,
@@ -160,23 +159,6 @@ impl Body for SnapshotHeader {
             compression: old.compression,
         })
     }
-
-    fn older(&self) -> Option<Vec<u8>> {
-        let configuration = &self.meta.configuration.configuration;
-        let old = SnapshotHeaderV2 {
-            owner: self.owner.clone(),
-            last: self.meta.last,
-            time_ms: self.meta.time_ms,
-            voters: configuration.voters().map(|voter| voter.id).collect(),
-            outgoing: BTreeSet::new(),
-            learners: BTreeSet::new(),
-            created_ms: self.created_ms,
-            salt: self.salt,
-            compression: self.compression,
-        };
-        let is_founding = configuration.is_founding();
-        is_founding.then(|| codec::to_bytes(&old).to_vec())
-    }
 }
 
 /// The footer of a snapshot's file, by which missing pieces are noticed.
@@ -192,24 +174,6 @@ pub(super) struct Footer {
 }
 
 impl SnapshotHeader {
-    /// The header as a block of the directory's format, and what a reader will find in it: in
-    /// format 2 the members have no addresses.
-    pub(super) fn seal(self, folder: &Folder) -> Result<(Vec<u8>, Self), StorageError> {
-        let block = folder.seal(HEADER_MAGIC, &self)?;
-        let found = block::unseal(HEADER_MAGIC, &block);
-        Ok((block, found.unwrap_or(self)))
-    }
-
-    /// Upgrades the directory's format if a received snapshot has a newer one.
-    pub(super) fn settle(file: &NamedFile, folder: &Folder) -> Result<(), StorageError> {
-        let mut bytes = vec![0; BLOCK];
-        file.read(&mut bytes, 0)?;
-        match block::format_of(&bytes) {
-            block::OLDEST => Ok(()),
-            _ => folder.upgrade(),
-        }
-    }
-
     /// Reads the header of a snapshot's file. The snapshot may belong to any cluster.
     pub(super) fn read(file: &NamedFile) -> Result<Self, StorageError> {
         let (header, _) = read_block(file, HEADER_MAGIC, 0, "header")?;
@@ -244,14 +208,14 @@ impl Footer {
         Self { salt: header.salt, pieces: 0, state_bytes: 0, checksum: 0 }
     }
 
-    pub(super) fn seal(&self, folder: &Folder, extension: &[u8]) -> Result<Vec<u8>, StorageError> {
-        let mut bytes = folder.seal(FOOTER_MAGIC, self)?;
+    pub(super) fn seal(&self, extension: &[u8]) -> Vec<u8> {
+        let mut bytes = block::seal(FOOTER_MAGIC, self);
         if extension.is_empty() {
-            return Ok(bytes);
+            return bytes;
         }
         let padding = block::padding(&bytes);
         bytes[padding][..extension.len()].copy_from_slice(extension);
-        Ok(block::with_format(bytes, EXTENDED))
+        block::with_format(bytes, EXTENDED)
     }
 
     /// Reads the footer of a file of `len` bytes, which must be at least one block. Also returns
@@ -260,17 +224,6 @@ impl Footer {
         let (footer, bytes) = read_block(file, FOOTER_MAGIC, len - BLOCK as u64, "footer")?;
         let padding = &bytes[block::padding(&bytes)];
         Ok((footer, extension::at_start(padding).to_vec()))
-    }
-
-    /// Lowers the footer's format, so that `kvcli` 0.5.0 accepts the download. Leaves a damaged
-    /// footer unchanged, because a new checksum would hide the damage.
-    pub(super) fn for_client(bytes: Bytes) -> Bytes {
-        let is_valid = block::unseal::<Self>(FOOTER_MAGIC, &bytes).is_ok();
-        if is_valid && block::format_of(&bytes) == EXTENDED {
-            block::with_format(bytes.into(), EXTENDED - 1).into()
-        } else {
-            bytes
-        }
     }
 
     /// Counts one more piece in the footer, and returns the piece's checksum. `lengths` are the

@@ -115,7 +115,6 @@ impl Incoming {
             return Err(self.failed("it is not the snapshot that was announced".into()));
         }
 
-        SnapshotHeader::settle(&self.temp.file, folder)?;
         Ok(Sealed { snapshots: self.snapshots, temp: self.temp, info: verified })
     }
 

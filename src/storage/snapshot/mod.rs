@@ -51,7 +51,6 @@ use crate::storage::disk::{Folder, NamedFile, unfinished};
 use crate::storage::error::StorageError;
 use crate::storage::options::{Options, PIECE};
 
-use format::Footer;
 use loans::Loans;
 
 pub(super) use format::HEADER_MAGIC;
@@ -323,8 +322,7 @@ impl Snapshots {
     /// Reads up to `max` bytes of the snapshot up to `index`, from `offset` on, for a client that
     /// copies it. Returns them and the length of the whole file. The bytes are not verified here,
     /// because the client verifies its copy. The file stays for a minute after each piece, so that
-    /// the client can read all of it although there are newer snapshots by then. The copy has a
-    /// footer that older clients accept.
+    /// the client can read all of it although there are newer snapshots by then.
     ///
     /// # Errors
     /// [`StorageError::NoSnapshot`] if the snapshot does not exist or was removed;
@@ -348,19 +346,7 @@ impl Snapshots {
         let is_complete = offset.saturating_add(max as u64) >= info.bytes;
         self.shared.loans.lock().note_backup(&info, is_complete, now_ms);
 
-        let piece = self.read_chunk(info.meta.last, offset, max)?;
-        let footer_at = info.bytes.saturating_sub(BLOCK as u64);
-        if offset.saturating_add(piece.len() as u64) <= footer_at {
-            return Ok((piece, info.bytes));
-        }
-
-        // The piece reaches into the footer, whose format older clients may refuse: convert it.
-        let footer = Footer::for_client(self.read_chunk(info.meta.last, footer_at, BLOCK)?);
-        let mut piece = Vec::from(piece);
-        let before = footer_at.saturating_sub(offset) as usize;
-        let converted = footer.iter().skip(offset.saturating_sub(footer_at) as usize);
-        piece[before..].iter_mut().zip(converted).for_each(|(byte, new)| *byte = *new);
-        Ok((piece.into(), info.bytes))
+        Ok((self.read_chunk(info.meta.last, offset, max)?, info.bytes))
     }
 
     /// Reads `length` bytes of a snapshot's file from `offset` on, to send them to another node.

@@ -5,11 +5,11 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use crate::raft::SnapshotMeta;
-use crate::storage::block::BLOCK;
+use crate::storage::block::{self, BLOCK};
 use crate::storage::error::StorageError;
 use crate::wire::codec::extension;
 
-use super::format::{Compression, Footer, PIECE_HEADER, SnapshotHeader, compress};
+use super::format::{Compression, Footer, HEADER_MAGIC, PIECE_HEADER, SnapshotHeader, compress};
 use super::sealed::{Sealed, UnfinishedFile};
 use super::{SnapshotInfo, Snapshots};
 
@@ -51,8 +51,7 @@ impl SnapshotWriter {
         };
 
         let temp = UnfinishedFile::create(snapshots, name)?;
-        let (block, header) = header.seal(&shared.folder)?;
-        temp.file.write(&block, 0)?;
+        temp.file.write(&block::seal(HEADER_MAGIC, &header), 0)?;
         shared.written.store(BLOCK as u64, Ordering::Relaxed);
 
         Ok(Self {
@@ -85,7 +84,7 @@ impl SnapshotWriter {
     pub fn seal(mut self) -> Result<Sealed, StorageError> {
         self.end_piece()?;
         let extension = self.extension.unwrap_or_default();
-        let footer = self.footer.seal(&self.snapshots.shared.folder, &extension)?;
+        let footer = self.footer.seal(&extension);
         self.temp.file.write(&footer, self.at)?;
         self.temp.file.sync()?;
         let info = self.header.info(self.at + BLOCK as u64);

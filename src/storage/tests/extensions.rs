@@ -1,4 +1,4 @@
-//! A state's extension survives every copy. Older clients skip it, and older nodes refuse it.
+//! A state's extension survives every copy. Nodes that would skip it refuse the file.
 
 use std::io::{Read, Write};
 
@@ -63,21 +63,26 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn older_releases_read_only_the_download_of_an_extended_state(
+    fn an_extension_survives_a_download_and_a_restore(
         body_len in prop_oneof![0..MAX_BODY, Just(MAX_BODY)],
         len in prop_oneof![0..3usize, 0..150_000usize],
         chunk in 1000..3 * BLOCK,
     ) {
         let rest = state(id(1, 1), len);
-        let whole = [extension::frame(&vec![7; body_len]), rest.clone()].concat();
+        let whole = [extension::frame(&vec![7; body_len]), rest].concat();
         let (_, snapshots) = snapshot_of(&whole);
         let copy = download(&snapshots, chunk);
         assert!(read(&copy).unwrap() == whole, "the backup is incomplete");
-        assert!(read_as_released(&copy) == Some(rest), "an older client cannot read it");
 
-        let restored = SimDisk::new(3);
-        restore_from(&disk_with(&copy), &restored).unwrap();
-        for snapshots in [snapshots, open(&restored).0.snapshots()] {
+        // As 0.6.0 to 0.9.0 served it.
+        let (start, footer) = copy.split_at(copy.len() - BLOCK);
+        let lowered = [start, &block::with_format(footer.to_vec(), RELEASED)].concat();
+        let restore = |file: &[u8]| {
+            let restored = SimDisk::new(3);
+            restore_from(&disk_with(file), &restored).unwrap();
+            open(&restored).0.snapshots()
+        };
+        for snapshots in [snapshots, restore(&copy), restore(&lowered)] {
             let last = snapshots.newest().unwrap().meta.last;
             let file = snapshots.read_chunk(last, 0, usize::MAX).unwrap();
             assert!(read(&file).unwrap() == whole);

@@ -17,7 +17,7 @@ fn most_held(disk: &SimDisk, covered: Index) -> (usize, Replay) {
     let folder = Folder::new(Arc::new(disk.clone()));
     let names = folder.list().expect("a simulated folder can be listed");
     let owner = identity::read(&folder, &names, &identity()).expect("nothing is damaged");
-    let owner = owner.expect("the folder is complete").0;
+    let owner = owner.expect("the folder is complete");
     let mut replay = Replay::new(Abridger::after(usize::MAX), covered);
     let (mut bytes, mut most) = (Vec::new(), 0);
     for name in segments(disk) {

@@ -1,5 +1,4 @@
-//! Tests of a directory of version 0.1.0, which is in format 2: it stays so until something is
-//! written that this format cannot hold.
+//! Tests of a directory of version 0.1.0, which is in format 2 until a node starts on it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -85,26 +84,17 @@ fn formats(disk: &SimDisk) -> BTreeMap<String, Vec<u32>> {
 
 /// Version 0.1.0 reads the identity first. While it takes the directory for one of its own, there
 /// is nothing in it that it does not know.
-fn is_open_to_0_1_0(disk: &SimDisk, entries: &[Entry]) -> bool {
+fn assert_identity_is_upgraded_first(disk: &SimDisk) {
     let formats = formats(disk);
-    let is_open = formats["identity"] == [2];
-    if is_open {
-        let mut all = formats.values().flatten();
-        assert!(all.all(|format| *format == 2), "{formats:?}");
-        assert!(!formats.contains_key("members"));
-        let mut payloads = entries.iter().map(|entry| &entry.payload);
-        assert!(!payloads.any(|payload| matches!(payload, Payload::Configuration(_))));
-    }
-    is_open
+    let mut all = formats.values().flatten();
+    assert!(formats["identity"] == [3] || all.all(|format| *format == 2), "{formats:?}");
 }
 
 /// A write of the newer version: a term, a vote, and entries.
-fn next_write(after: EntryId, first: Option<Payload>) -> Write {
+fn next_write(after: EntryId, first: Payload) -> Write {
     let index = after.index + 1;
     let mut entries = vec![entry(9, index, 700), entry(9, index + 1, 700)];
-    if let Some(first) = first {
-        entries[0].payload = first;
-    }
+    entries[0].payload = first;
     Write { id: 1, hard_state: term(9, Some(2)), entries, restart: None }
 }
 
@@ -115,10 +105,10 @@ fn founders() -> LoggedConfiguration {
 }
 
 /// Power fails at each operation with which a node opens the directory, writes to its log, writes
-/// down whom it has met, and takes a snapshot. After each, an older version finds a directory that
-/// it knows, and this version all that was durable.
-fn go_on(first: Option<Payload>) {
-    let is_raised = first.is_some();
+/// down whom it has met, and takes a snapshot. After each, a start finds all that was durable.
+#[test]
+fn a_crash_while_a_directory_of_0_1_0_is_upgraded_loses_nothing() {
+    let first = Payload::Configuration(Box::new(Configuration::of_voters(1..=3)));
     let identity = inspect(Arc::new(kept())).expect("it can be read").identity;
     // A twin tells what is in the directory.
     let opened = try_open_kept(&kept(), &identity);
@@ -135,23 +125,18 @@ fn go_on(first: Option<Payload>) {
         peers.meet(4, 44)?;
         let meta = SnapshotMeta { last, time_ms: 7, configuration: founders() };
         storage.snapshots().create(meta)?.finish()?;
-        assert_eq!(storage.is_older(), !is_raised);
         Ok(())
     };
     let check = |disk: &SimDisk| {
+        assert_identity_is_upgraded_first(disk);
         let opened = try_open_kept(disk, &identity);
-        let (storage, recovered, peers) = opened.unwrap_or_else(|error| panic!("{error}"));
+        assert_eq!(formats(disk)["identity"], [3]);
+        let (_, recovered, peers) = opened.unwrap_or_else(|error| panic!("{error}"));
         let found = Found::new(recovered, &peers);
         let entries = &found.recovered.entries;
-        let is_open = is_open_to_0_1_0(disk, entries);
-        assert!(is_open || is_raised, "nothing new is in it");
-        assert_eq!(storage.is_older(), is_open);
         let (old, new) = (before.recovered.hard_state, next.hard_state);
         let state = found.recovered.hard_state;
-        // Format 2 has the candidate without its directory.
-        let (voted, wanted) = (state.vote, new.and_then(|new| new.vote));
-        let is_new = Some(state.term) == new.map(|new| new.term)
-            && voted.map(|vote| vote.id) == wanted.map(|vote| vote.id);
+        let is_new = Some(state) == new;
         assert!(state == old || is_new, "{state:?}");
         let start = found.recovered.base.index;
         let behind = |entries: &[Entry]| -> Vec<Entry> {
@@ -173,12 +158,9 @@ fn go_on(first: Option<Payload>) {
 }
 
 #[test]
-fn a_directory_of_0_1_0_stays_readable_by_0_1_0_until_it_holds_something_new() {
-    go_on(None);
-}
-
-#[test]
-fn a_crash_while_a_directory_of_0_1_0_is_upgraded_loses_nothing() {
-    let members = Configuration::of_voters(1..=3);
-    go_on(Some(Payload::Configuration(Box::new(members))));
+fn an_inspection_leaves_a_directory_of_0_1_0_in_its_format() {
+    let disk = kept();
+    inspect(Arc::new(disk.clone())).expect("it can be read");
+    assert_eq!(formats(&disk), formats(&kept()));
+    assert_eq!(formats(&disk)["identity"], [2]);
 }

@@ -6,7 +6,9 @@
 //!    directory;
 //! 2. the identity of the state machine.
 //!
-//! Its format is that of the directory: see `storage/format.rs`.
+//! Its format is that of the directory, whose other files keep an older format until they are
+//! replaced. Every release reads this file first, so a start [upgrades](upgrade) it before it writes
+//! any other.
 //!
 //! # What a crash may leave on disk
 //!
@@ -50,8 +52,8 @@ struct Body {
 
 impl block::Body for Body {}
 
-/// Reads the directory's owner, and in which format it is, and checks that it is the one that is
-/// `wanted`. `None` if the directory is new, or a crash interrupted the creation of the directory.
+/// Reads the directory's owner, and checks that it is the one that is `wanted`.
+/// `None` if the directory is new, or a crash interrupted the creation of the directory.
 ///
 /// # Errors
 /// If the directory belongs to something else, or holds files of a node but no `identity`.
@@ -59,7 +61,7 @@ pub(in crate::storage) fn read(
     folder: &Folder,
     names: &[String],
     wanted: &Identity,
-) -> Result<Option<(FolderOwner, u32)>, StorageError> {
+) -> Result<Option<FolderOwner>, StorageError> {
     let wrong = |problem, advice| StorageError::WrongFolder {
         folder: folder.path().to_path_buf(),
         problem,
@@ -90,10 +92,10 @@ pub(in crate::storage) fn read(
         });
     }
 
-    let (body, format) = load(folder)?;
+    let (body, _) = load(folder)?;
     match body.difference(wanted) {
         Some((problem, advice)) => Err(wrong(problem, advice)),
-        None => Ok(Some((body.owner, format))),
+        None => Ok(Some(body.owner)),
     }
 }
 
@@ -105,6 +107,16 @@ pub(in crate::storage) fn look(folder: &Folder) -> Result<(FolderOwner, Identity
     let (Body { owner, machine }, _) = load(folder)?;
     let identity = Identity { cluster: owner.cluster.clone(), node: owner.node, machine };
     Ok((owner, identity))
+}
+
+/// Durably raises the directory's format to the one that this release writes.
+pub(in crate::storage) fn upgrade(folder: &Folder) -> Result<(), StorageError> {
+    let (body, format) = load(folder)?;
+    if format < block::FORMAT {
+        folder.create(NAME, |file| file.write(&block::seal(MAGIC, &body), 0))?;
+        log::info!("the data directory was upgraded from format {format} to {}", block::FORMAT);
+    }
+    Ok(())
 }
 
 fn load(folder: &Folder) -> Result<(Body, u32), StorageError> {

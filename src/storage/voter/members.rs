@@ -42,11 +42,6 @@ impl Body for MembersFile {
         let validated = contents.members.configuration.validate();
         validated.map(|()| contents).map_err(DecodeError::Malformed)
     }
-
-    /// Version 0.1.0 knows no such file.
-    fn older(&self) -> Option<Vec<u8>> {
-        None
-    }
 }
 
 /// The members that a data directory names for a node that cannot read its log any more.
@@ -160,7 +155,7 @@ impl AddressBook {
         begins_anew: bool,
     ) -> Result<(), StorageError> {
         let contents = MembersFile { owner: self.owner.clone(), members, begins_anew };
-        let block = self.folder.seal(MAGIC, &contents)?;
+        let block = block::seal(MAGIC, &contents);
         self.folder.create(NAME, |file: &NamedFile| file.write(&block, 0))?;
         self.written = Some(contents);
         Ok(())

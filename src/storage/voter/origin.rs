@@ -58,7 +58,7 @@ impl<W: io::Write> OriginWriter<W> {
     ) -> Result<W, StorageError> {
         // In the handshake, 0 stands for a directory that started empty.
         self.origin.checksum = self.origin.checksum.max(1);
-        let block = folder.seal(MAGIC, &(owner.clone(), self.origin))?;
+        let block = block::seal(MAGIC, &(owner.clone(), self.origin));
         folder.create(NAME, |file| file.write(&block, 0))?;
         Ok(self.out)
     }

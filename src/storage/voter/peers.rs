@@ -148,7 +148,7 @@ struct PeersFile {
 }
 
 /// The file's body in format 2.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct PeersFileV2 {
     owner: FolderOwner,
     admitted: bool,
@@ -162,12 +162,6 @@ impl Body for PeersFile {
         }
         let old: PeersFileV2 = codec::decode(bytes)?;
         Ok(Self { owner: old.owner, admitted: old.admitted, folders: old.folders, founding: true })
-    }
-
-    fn older(&self) -> Option<Vec<u8>> {
-        let Self { owner, admitted, folders, founding } = self.clone();
-        let old = PeersFileV2 { owner, admitted, folders };
-        founding.then(|| codec::to_bytes(&old).to_vec())
     }
 }
 
@@ -265,7 +259,7 @@ impl Peers {
     fn change(&mut self, change: impl FnOnce(&mut PeersFile)) -> Result<(), StorageError> {
         let mut book = self.book.clone();
         change(&mut book);
-        let block = self.folder.seal(MAGIC, &book)?;
+        let block = block::seal(MAGIC, &book);
         self.folder.create(NAME, |file: &NamedFile| file.write(&block, 0))?;
         self.book = book;
         Ok(())

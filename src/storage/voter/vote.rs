@@ -48,7 +48,7 @@ struct Ballot {
 }
 
 /// A copy as format 2 has it.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct BallotV2 {
     owner: FolderOwner,
     sequence: u64,
@@ -71,22 +71,10 @@ impl Body for Ballot {
             },
         })
     }
-
-    fn older(&self) -> Option<Vec<u8>> {
-        let HardState { term, vote } = self.state;
-        let old = BallotV2 {
-            owner: self.owner.clone(),
-            sequence: self.sequence,
-            term,
-            vote: vote.map(|candidate| candidate.id),
-        };
-        Some(codec::to_bytes(&old).to_vec())
-    }
 }
 
 /// The vote file of a running node, open for writing.
 pub(in crate::storage) struct VoteFile {
-    folder: Folder,
     file: NamedFile,
     current: Ballot,
 }
@@ -151,7 +139,7 @@ pub(in crate::storage) fn read(
         let path = path.display();
         format!("the {which} copy of term and vote in {path}: {bad}")
     });
-    Ok(FoundVote { vote: VoteFile { folder: folder.clone(), file, current }, place, bad })
+    Ok(FoundVote { vote: VoteFile { file, current }, place, bad })
 }
 
 /// The owner that the vote file names; `None` if no copy in it can be read.
@@ -222,7 +210,7 @@ impl VoteFile {
     }
 
     fn write(&self, at: u64) -> Result<(), StorageError> {
-        let block = self.folder.seal(MAGIC, &self.current)?;
+        let block = block::seal(MAGIC, &self.current);
         self.file.write(&block, at)?;
         self.file.sync()
     }

@@ -73,7 +73,7 @@ impl Service for FakeNode {
         None
     }
 
-    fn log_in(&mut self, _: Login, _: SocketAddr, tell: LoginCallback) {
+    fn queue_login(&mut self, _: Login, _: crate::net::LoginClient, tell: LoginCallback) {
         tell(self.login.ok_or(LoginError::Wrong("wrong password".into())));
     }
 

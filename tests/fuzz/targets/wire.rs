@@ -94,7 +94,6 @@ fn greeted(hello: &Hello) {
         committed: &newest,
         founding: 0,
         is_blank: true,
-        has_older_peers: true,
     };
     if let HelloVerdict::Peer { who, welcome, .. } = judge(hello, &view) {
         let Caller::Peer(peer) = &hello.caller else {

@@ -14,12 +14,15 @@ use raftkv::raft::{Configuration, Index, NodeId};
 use raftkv::storage::restore;
 use raftkv::testkit::free_addresses;
 use raftkv::testkit::server;
-use raftkv::wire::client::{Ask, Status};
+use raftkv::wire::client::Ask;
 
-use crate::common::{PATIENCE, wait_for};
-use crate::upgrade::{CLUSTER, look, unpack_directory};
+use crate::common::PATIENCE;
+use crate::upgrade::{CLUSTER, look, unpack_directory, wait_for_status};
 
-const MEMBERS: [NodeId; 4] = [1, 2, 4, 5];
+pub const MEMBERS: [NodeId; 4] = [1, 2, 4, 5];
+
+/// The cluster version that needs only a quorum.
+const MIN_VERSION: u32 = 9;
 
 pub fn unpack_nodes(from: &Path, to: &Path) {
     for id in MEMBERS {
@@ -30,24 +33,16 @@ pub fn unpack_nodes(from: &Path, to: &Path) {
     }
 }
 
-#[track_caller]
-fn wait_for_status(node: &Handle<Kv>, holds: impl Fn(&Status) -> bool) {
-    wait_for(|| match node.status() {
-        status if holds(&status) => Ok(()),
-        status => Err(format!("{status:?}")),
-    });
-}
-
 pub struct Cluster {
     nodes: Vec<Handle<Kv>>,
     listening: BTreeMap<NodeId, String>,
 }
 
 impl Cluster {
-    pub fn of_fixture(directory: &Path) -> Self {
+    pub fn of_fixture(directory: &Path, running: &[NodeId]) -> Self {
         let addresses = free_addresses(5).unwrap();
         let addresses = addresses.iter().map(ToString::to_string);
-        Self::start(directory, &MEMBERS, (1..).zip(addresses).collect())
+        Self::start(directory, running, (1..).zip(addresses).collect())
     }
 
     pub fn of_backup(file: &Path, directory: &Path) -> Self {
@@ -66,7 +61,7 @@ impl Cluster {
         self.listening[&1].parse().unwrap()
     }
 
-    /// Returns once every node has the newest cluster version in force.
+    /// Returns once every node has the newest cluster version that these members can reach.
     fn start(directory: &Path, ids: &[NodeId], listening: BTreeMap<NodeId, String>) -> Self {
         let store = || Kv::new(Limits::default());
         let start = |id: &NodeId| {
@@ -86,7 +81,10 @@ impl Cluster {
                 raft.leader().is_some() && raft.applied_index() == raft.last().index
             });
             assert!(replayed, "{:?}", node.status());
-            wait_for_status(node, |status| status.level == status.newest_level);
+            wait_for_status(node, |status| {
+                let is_complete = ids.len() == 1 || ids == MEMBERS;
+                status.level >= if is_complete { status.newest_level } else { MIN_VERSION }
+            });
         }
         Self { nodes, listening }
     }

@@ -1,6 +1,10 @@
 //! Frames recorded between nodes and clients of a release, each named after its enum and variant.
+//!
+//! A file has a line for each frame: its name, a colon, and its bytes in hexadecimal.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
 
 use raftkv::kv::{Kv, Limits, Query, Reply, Watch};
 use raftkv::machine::StateMachine;
@@ -14,7 +18,29 @@ use serde::de::DeserializeOwned;
 
 use super::fixture;
 use super::replay::store_at;
-use crate::upgrade::frames::{framed, recorded};
+
+/// What a frame is, and its bytes.
+fn recorded(file: &Path) -> Vec<(String, Vec<u8>)> {
+    let packed = fs::read(file).expect("the frames are kept");
+    let text = lz4_flex::block::decompress_size_prepended(&packed).expect("they can be unpacked");
+    let text = String::from_utf8(text).expect("they are lines of text");
+    let byte = |pair: &[u8]| {
+        let pair = str::from_utf8(pair).expect("two digits");
+        u8::from_str_radix(pair, 16).expect("two digits")
+    };
+    let frame = |line: &str| {
+        let (name, digits) = line.split_once(": ").expect("a name and the bytes");
+        let bytes = digits.as_bytes().chunks(2).map(byte);
+        (name.to_string(), bytes.collect())
+    };
+    text.lines().map(frame).collect()
+}
+
+fn framed(payload: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    frame::put_with(&mut out, |out| out.extend_from_slice(payload));
+    out
+}
 
 fn round_trip<T: Serialize + DeserializeOwned>(name: &str, bytes: &[u8]) -> T {
     let value = codec::decode(bytes).expect(name);

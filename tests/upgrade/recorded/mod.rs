@@ -19,11 +19,12 @@ use std::path::{Path, PathBuf};
 use raftkv::client::{Clerk, Error};
 use raftkv::kv::{Changed, Expiry, Revision, Watch};
 use raftkv::raft::MemberRole::{Learner, Voter};
+use raftkv::raft::NodeId;
 use raftkv::storage::open_backup;
 use tempfile::TempDir;
 
 use super::{PATIENCE, contents, unpack};
-use cluster::Cluster;
+use cluster::{Cluster, MEMBERS};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -91,13 +92,24 @@ fn assert_history(clerk: &Clerk, history: &str) {
     assert_eq!(seen, history.lines().collect::<Vec<_>>());
 }
 
-/// Checks the contents, then again after a restart from a snapshot that this version wrote.
 fn assert_upgrades(name: &str, admin: Option<&str>, also: impl Fn(&Cluster)) {
+    assert_upgrades_with(&MEMBERS, name, admin, &also);
+    assert_upgrades_with(&[1, 4, 5], name, admin, &also);
+}
+
+/// Checks the contents with the `first` members, then again after a restart of all members from a
+/// snapshot that this version wrote.
+fn assert_upgrades_with(
+    first: &[NodeId],
+    name: &str,
+    admin: Option<&str>,
+    also: impl Fn(&Cluster),
+) {
     let directory = TempDir::new().unwrap();
     cluster::unpack_nodes(&fixture(name), directory.path());
     let history = history(name);
-    for _ in 0..2 {
-        let cluster = Cluster::of_fixture(directory.path());
+    for running in [first, &MEMBERS] {
+        let cluster = Cluster::of_fixture(directory.path(), running);
         let clerk = cluster.clerk(admin);
         assert_keys(&clerk, &["snapshot/", "log/"]);
         assert_metadata(&clerk, "snapshot/", &history);

@@ -118,7 +118,6 @@ pub fn run(options: &Options, interrupted: &AtomicBool) -> Result<RunResult, Str
     let mut run = Run {
         options,
         plan,
-        has_transactions: options.older.as_ref().map_or(Ok(true), upgrade::has_transactions)?,
         etcd_clients: 0..0,
         history,
         keys: Keys::new(),
@@ -152,7 +151,6 @@ pub fn check(folder: &Path) -> Result<usize, String> {
 struct Run<'a> {
     options: &'a Options,
     plan: Plan,
-    has_transactions: bool,
     /// The numbers of the etcd clients in the history.
     etcd_clients: Range<usize>,
     history: History,
@@ -187,9 +185,7 @@ impl Run<'_> {
             );
             callers.push(Box::new(older));
         }
-        if self.options.older.as_ref().map_or(Ok(true), upgrade::has_etcd)? {
-            self.etcd_clients = callers.len()..callers.len() + etcd::CLIENTS;
-        }
+        self.etcd_clients = callers.len()..callers.len() + etcd::CLIENTS;
         for client in self.etcd_clients.clone() {
             let seed = self.options.seed.wrapping_add(client as u64);
             let caller = EtcdCaller::new(self.testbed.sockets(), accounts.shop.clone(), seed);
@@ -198,16 +194,8 @@ impl Run<'_> {
         let last_reader = callers.len();
         let (history, keys, plan) = (&self.history, &self.keys, &self.plan);
         let seed = self.options.seed;
-        let has_transactions = self.has_transactions;
         let (servers, sockets) = (self.testbed.routes(), self.testbed.sockets());
-        let redis = redis::Clients::new(
-            sockets,
-            accounts.queue,
-            seed,
-            self.options.older.is_some(),
-            history,
-            &self.redis,
-        );
+        let redis = redis::Clients::new(sockets, accounts.queue, seed, history, &self.redis);
         let mut nemesis = Nemesis {
             testbed: &mut self.testbed,
             history,
@@ -226,12 +214,10 @@ impl Run<'_> {
             let added = Accounts::add(&self.options.programs.kvcli, &nemesis.testbed.nodes);
             added.map_err(|error| error.to_string())?;
         }
-        // The cluster refuses transactions while it has 0.1.0 nodes.
-        let txn_clients = has_transactions
-            .then(|| Clients::connect(servers, accounts.kubernetes, seed, history, &self.notes));
-        let txn_clients = txn_clients.transpose()?;
+        let txn_clients =
+            Clients::connect(servers, accounts.kubernetes, seed, history, &self.notes)?;
         let result = thread::scope(|scope| {
-            txn_clients.iter().for_each(|all| drop(scope.spawn(|| all.work())));
+            scope.spawn(|| txn_clients.work());
             scope.spawn(|| redis.work());
             for (client, mut caller) in callers.into_iter().enumerate() {
                 let seed = seed.wrapping_mul(1000).wrapping_add(client as u64);
@@ -326,21 +312,14 @@ impl Run<'_> {
         let mut logged = logs.iter().flat_map(|log| log.lines());
         let panicked = logged.find(|line| line.contains("panicked at"));
         let notes = self.notes.into_inner();
-        let has_transactions = self.has_transactions;
-        if has_transactions {
-            let written = transactions::write(&self.options.folder, &notes);
-            written.map_err(|error| error.to_string())?;
-        }
+        transactions::write(&self.options.folder, &notes).map_err(|error| error.to_string())?;
         let redis = self.redis.into_inner();
         redis::write(&self.options.folder, &redis).map_err(|error| error.to_string())?;
         let etcd = etcd::answers(&lines, &self.etcd_clients);
         let verdict = result
             .and_then(|()| panicked.map_or(Ok(()), |line| Err(line.to_string())))
             .and_then(|()| each_client_was_served(&lines))
-            .and_then(|()| match has_transactions {
-                true => transactions::judge(&notes),
-                false => Ok(()),
-            })
+            .and_then(|()| transactions::judge(&notes))
             .and_then(|()| redis::judge(&redis))
             .and_then(|()| judge::judge(&lines))
             .and_then(|()| etcd::each_kind_was_answered(&etcd));

@@ -1,7 +1,4 @@
 //! Clients that run the [Redis workload](crate::sim::redis) over the Redis protocol, at any node.
-//!
-//! During an upgrade, the available commands depend on the node's release and the cluster version.
-//! Each connection probes for them, and falls back to string commands.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Write};
@@ -17,7 +14,7 @@ use super::accounts::{Account, Stream};
 use super::clients::History;
 use super::nemesis::PROGRESS_TIMEOUT;
 use crate::sim::Random;
-use crate::sim::redis::{self, Event, Op, Outcome, QUEUE, Resp, TAKEN, Variant, WIDTH};
+use crate::sim::redis::{self, Event, Op, Outcome, QUEUE, Resp, TAKEN, Variant};
 
 /// The Redis history file in the output directory.
 const EVENTS: &str = "redis.jsonl";
@@ -37,7 +34,6 @@ pub struct Clients<'a> {
     servers: Vec<SocketAddr>,
     account: Account,
     seed: u64,
-    is_upgrade: bool,
     history: &'a History,
     events: &'a Mutex<Vec<Event>>,
     /// Numbers the producers' operations.
@@ -49,9 +45,6 @@ struct Client<'a> {
     number: u64,
     random: Random,
     connection: Option<BufReader<Box<dyn Stream>>>,
-    /// The commands that this connection supports besides strings.
-    has_scripts: bool,
-    has_lists: bool,
 }
 
 impl<'a> Clients<'a> {
@@ -59,11 +52,10 @@ impl<'a> Clients<'a> {
         servers: Vec<SocketAddr>,
         account: Account,
         seed: u64,
-        is_upgrade: bool,
         history: &'a History,
         events: &'a Mutex<Vec<Event>>,
     ) -> Self {
-        Self { servers, account, seed, is_upgrade, history, events, begun: AtomicU64::new(0) }
+        Self { servers, account, seed, history, events, begun: AtomicU64::new(0) }
     }
 
     /// Runs the clients until the history is stopped.
@@ -108,30 +100,18 @@ impl<'a> Clients<'a> {
             number,
             random: Random::new(self.seed.wrapping_mul(1000).wrapping_add(500 + number)),
             connection: None,
-            has_scripts: true,
-            has_lists: true,
         }
     }
 }
 
 impl Client<'_> {
     fn draw(&mut self) -> Op {
-        if self.number >= PRODUCERS && self.has_lists {
+        if self.number >= PRODUCERS {
             return self.random.pick(&[Op::Pop, Op::Move]).clone();
         }
         let number = self.shared.begun.fetch_add(1, Ordering::Relaxed);
         let key = |name| format!("{name}:{}", number / PER_LIST);
-        let element = format!("{number:0WIDTH$}");
-        if !self.has_lists || self.shared.is_upgrade && self.random.chance(0.3) {
-            return match self.random.below(6) {
-                0 => Op::Get(key("string")),
-                1 => Op::Get(key("string-journal")),
-                2..4 if self.has_scripts => {
-                    Op::CountInString { key: key("string-journal"), element }
-                }
-                _ => Op::Append { key: key("string"), element },
-            };
-        }
+        let element = format!("{number:08}");
         match self.random.below(10) {
             0 => Op::Read(key("list")),
             1 => Op::Read(key("journal")),
@@ -209,11 +189,6 @@ impl Client<'_> {
             Resp::Null => connection.get_ref().socket().set_read_timeout(Some(TIMEOUT))?,
             reply => return Err(io::Error::other(format!("{reply:?}"))),
         }
-        if self.shared.is_upgrade {
-            let script = ["EVAL", "return redis.call('INCRBY', KEYS[1], 0)", "1", "zero"];
-            self.has_scripts = call(&mut connection, &script)? == Resp::Int(0);
-            self.has_lists = call(&mut connection, &["LPUSHX", "probe", "x"])? == Resp::Int(0);
-        }
         self.connection = Some(connection);
         Ok(())
     }
@@ -227,9 +202,8 @@ fn call(
     Resp::read(connection)
 }
 
-/// The commands of every run, and those that only an upgrade adds.
+/// The commands of every run.
 const COMMANDS: [&str; 6] = ["RPUSH", "LRANGE", "BLPOP", "BLMOVE", "EVAL", "EVAL without a write"];
-const STRING_COMMANDS: [&str; 3] = ["APPEND", "GET", "EVAL on strings"];
 
 /// How often each command succeeded.
 fn successes(events: &[Event]) -> BTreeMap<&'static str, usize> {
@@ -244,9 +218,6 @@ fn successes(events: &[Event]) -> BTreeMap<&'static str, usize> {
             (Op::Move, _) => "BLMOVE",
             (Op::Count { .. }, Outcome::Saw { .. }) => "EVAL without a write",
             (Op::Count { .. }, _) => "EVAL",
-            (Op::Append { .. }, _) => "APPEND",
-            (Op::Get(_), _) => "GET",
-            (Op::CountInString { .. }, _) => "EVAL on strings",
         };
         *counts.entry(command).or_default() += 1;
     }
@@ -256,11 +227,8 @@ fn successes(events: &[Event]) -> BTreeMap<&'static str, usize> {
 /// Checks the history, and that every required command succeeded at least once.
 pub fn judge(events: &[Event]) -> Result<(), String> {
     redis::check(events).map_err(|failure| failure.to_string())?;
-    // An upgrade from before cluster version 5 has lists only at its very end.
-    let is_upgrade = events.iter().any(|it| matches!(it.op.read(), Op::Get(_)));
-    let needed: &[&str] = if is_upgrade { &STRING_COMMANDS } else { &COMMANDS };
     let successes = successes(events);
-    match needed.iter().find(|it| !successes.contains_key(*it)) {
+    match COMMANDS.iter().find(|it| !successes.contains_key(*it)) {
         None => Ok(()),
         Some(command) => Err(format!("no {command} succeeded in the whole run")),
     }

@@ -29,8 +29,8 @@ pub struct Testbed {
 }
 
 impl Testbed {
-    /// Sets up nodes of an older release. They connect directly, because that release cannot be
-    /// configured to use proxies. It may lack the manual's settings too, so there are no users.
+    /// Sets up nodes of an older release. They connect directly and have no users, because that
+    /// release may lack settings of today's manual.
     pub fn with_older_release(
         older: &Programs,
         folder: &Path,

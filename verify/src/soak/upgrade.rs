@@ -1,38 +1,18 @@
 //! Rolling upgrades and rollbacks.
 
-use super::Programs;
 use super::nemesis::{Nemesis, Verdict, error_text};
 use super::plan::{Fault, Kind};
 use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
 use raftkv::raft::NodeId;
 
-/// The messages with which an older release refuses a data directory: 0.1.0 because of its format,
-/// 0.2.0 because of the command that raised the cluster version or a later snapshot. Later releases
-/// word this differently. The log is checked before the snapshot, so a newer command may be refused
-/// first.
-const REFUSALS: [&str; 5] = [
+/// The messages with which an older release refuses a data directory. The log is checked before the
+/// snapshot, so a newer command may be refused first.
+const REFUSALS: [&str; 3] = [
     "holds a command that this node cannot execute",
-    "Run the version of kvnode that wrote it",
-    "this version knows levels up to",
     "this program supports up to",
     "this program reads versions",
 ];
-
-/// Whether a release supports transactions. `--version` cannot tell: 0.2.0 reports 0.1.0.
-pub fn has_transactions(programs: &Programs) -> Verdict<bool> {
-    let help = raftkv::testkit::program(&programs.kvcli).args(["help", "txn"]).output();
-    let help = help.map_err(|error| format!("{}: {error}", programs.kvcli.display()))?;
-    Ok(help.status.success())
-}
-
-/// Whether a release serves the etcd API, which came with 0.4.0.
-pub fn has_etcd(programs: &Programs) -> Verdict<bool> {
-    let output = raftkv::testkit::program(&programs.kvnode).arg("--version").output();
-    let output = output.map_err(|error| format!("{}: {error}", programs.kvnode.display()))?;
-    let version = String::from_utf8_lossy(&output.stdout);
-    Ok(![" 0.1.", " 0.2.", " 0.3."].iter().any(|it| version.contains(it)))
-}
 
 impl Nemesis<'_> {
     /// Stops a node and restarts it with another release, on the same directory.

@@ -26,7 +26,6 @@ use crate::tls::{self, Session};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{Caller, HandshakeError, MAX_HELLO, Welcome, client_hello};
 use crate::wire::members::MemberList;
-use crate::wire::versioned::Version;
 use crate::wire::{codec, frame};
 
 /// A connection is closed if a request's time is up, the request has waited for at least this long,
@@ -96,7 +95,7 @@ impl Link {
         token: Token,
         now: Duration,
     ) -> Result<Self, String> {
-        let mut greeting = client_hello(Version::Present, cluster, caller);
+        let mut greeting = client_hello(cluster, caller);
         let connect = || {
             let mut stream = TcpStream::connect(address)?;
             stream.set_nodelay(true)?;

@@ -38,7 +38,6 @@ fn view<'a>(newest: &'a LoggedConfiguration, committed: &'a LoggedConfiguration)
             _ => 0,
         },
         is_blank: false,
-        has_older_peers: true,
     }
 }
 

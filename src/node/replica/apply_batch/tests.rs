@@ -84,7 +84,7 @@ fn reads(weights: &[usize]) -> Reads<usize> {
 /// The places of the reads that one batch answers.
 fn answered(reads: &mut Reads<usize>, budget: ApplyBudget) -> Vec<usize> {
     let mut answered = Vec::new();
-    let mut ready = reads.take_ready(7, budget);
+    let mut ready = reads.take_ready(7, |_| true, budget);
     ready.answer(&Echo, 0, &budget, Duration::default, |place, _, _| answered.push(place));
     reads.give_back(ready);
     answered
@@ -99,10 +99,10 @@ fn a_latency_sensitive_thread_answers_only_a_limited_share_of_small_reads() {
     assert_eq!(answered(&mut all, IN_PASSING), [3, 4]);
     assert_eq!(answered(&mut all, IN_PASSING), [6]);
     assert!(answered(&mut all, IN_PASSING).is_empty());
-    assert!(all.has_ready(7), "the large ones are the apply thread's");
+    assert!(all.has_ready(7, |_| true), "the large ones are the apply thread's");
     assert_eq!(answered(&mut all, APPLY), [1]);
     assert_eq!(answered(&mut all, APPLY), [5]);
-    assert!(!all.has_ready(7) && all.len() == 0);
+    assert!(!all.has_ready(7, |_| true) && all.len() == 0);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_requeued_read_still_ends_at_its_deadline_or_at_shutdown() {
     let mut late = all.expired(DEADLINE);
     late.sort_unstable();
     assert_eq!(late, [0, 3, 4]);
-    assert!(!all.has_ready(7));
+    assert!(!all.has_ready(7, |_| true));
 
     let mut all = reads(&[5000, 90]);
     assert_eq!(answered(&mut all, IN_PASSING), [1]);
@@ -138,7 +138,7 @@ fn a_requeued_read_still_ends_at_its_deadline_or_at_shutdown() {
 #[test]
 fn reads_with_short_answers_end_a_batch_by_their_time() {
     let (mut all, now) = (reads(&[1; 10]), std::cell::Cell::new(Duration::ZERO));
-    let mut ready = all.take_ready(7, APPLY);
+    let mut ready = all.take_ready(7, |_| true, APPLY);
     let take_time = |_, _, _| now.set(now.get() + READ_TIME / 2);
     ready.answer(&Echo, 0, &APPLY, || now.get(), take_time);
     assert_eq!(ready.untried.len(), 8, "a write waits for all these reads");

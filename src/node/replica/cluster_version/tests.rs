@@ -27,12 +27,11 @@ const OTHERS: [NodeId; 3] = [2, 3, 4];
 /// one.
 fn levels(newest: u32) -> ClusterVersion {
     ClusterVersion {
-        has_older_founders: true,
         newest,
         level_of: |command| command.first().map_or(1, |first| (*first).into()),
         raise: |level| Some(vec![level as u8, b'!'].into()),
-        in_force: 1,
-        raising: None,
+        revision_query: || Some("revision".into()),
+        ..ClusterVersion::default()
     }
 }
 
@@ -41,9 +40,20 @@ struct Leader(Replica<&'static str>);
 impl Leader {
     /// A leader whose first entry is not committed yet.
     fn new(newest: u32) -> Self {
+        Self::of(levels(newest))
+    }
+
+    /// A leader at version 1 that serves from version 3, and has applied its first entry.
+    fn below_minimum(newest: u32) -> Self {
+        let mut leader = Self::of(ClusterVersion { min: 3, ..levels(newest) });
+        leader.commit();
+        leader
+    }
+
+    fn of(version: ClusterVersion) -> Self {
         let config = Config { keeps_matched: true, ..Config::new(1, members(), 1) };
         let raft = Raft::new(config, HardState::default(), Vec::new());
-        let mut leader = Self(Replica::new(raft, 10, None).with_levels(levels(newest)));
+        let mut leader = Self(Replica::new(raft, 10, None).with_levels(version));
         while leader.0.raft().role() == RoleName::Follower {
             leader.0.tick();
         }
@@ -131,6 +141,17 @@ impl Leader {
         is_answered
     }
 
+    /// Begins a read that a quorum confirms, and returns how many reads are answered then.
+    fn read(&mut self, query: Bytes) -> usize {
+        self.0.query(query, 1000, "reader");
+        for envelope in self.0.output(ReadyFilter::MESSAGES).messages {
+            if let Message::Heartbeat { round, .. } = envelope.message {
+                self.says(envelope.to, 1, Message::HeartbeatReply { round, level: 3 });
+            }
+        }
+        self.apply()
+    }
+
     /// The indexes and levels of the commands that raise the cluster version.
     fn raises(&self) -> Vec<(Index, u8)> {
         let raft = self.0.raft();
@@ -194,7 +215,6 @@ fn a_silent_member_is_assumed_to_run_an_older_release() {
 #[test]
 fn a_failed_founder_does_not_hold_back_the_cluster_version_of_a_restored_cluster() {
     let mut leader = Leader::new(3);
-    leader.0.cluster_version.has_older_founders = false;
     leader.0.awaits_fork = true;
     leader.commit();
     for _ in 0..100 {
@@ -263,4 +283,83 @@ fn reads_do_not_wait_for_a_cluster_version_that_may_never_come() {
     ignored.0.tick();
     ignored.commit();
     assert!(ignored.answers_reads(), "the command has had no effect");
+}
+
+#[test]
+fn writes_wait_until_the_minimum_version_is_applied() {
+    let mut leader = Leader::below_minimum(3);
+    leader.0.submit_or_hold(vec![1].into(), 1000, "remote");
+    assert_eq!(leader.submit(1), Some(End::Busy), "a write is logged below the minimum");
+
+    leader.0.tick();
+    leader.0.tick();
+    assert_eq!(leader.raises(), [(2, 3)]);
+    assert_eq!(leader.0.raft().last().index, 2, "the raise is not applied yet");
+
+    leader.commit();
+    leader.0.tick();
+    assert_eq!(leader.0.waiting(), (1, 0), "the held write is logged");
+}
+
+#[test]
+fn below_the_minimum_version_only_the_revision_is_read() {
+    let mut leader = Leader::below_minimum(3);
+    assert_eq!(leader.read("data".into()), 0, "data is read below the minimum");
+    assert!(!leader.0.output(ReadyFilter::MESSAGES).left.work, "the apply loop would spin");
+    for principal in [Principal::Nobody, Principal::Node] {
+        assert_eq!(leader.read(principal.with_header(&"revision".into())), 1, "a login waits");
+    }
+
+    leader.0.tick();
+    leader.commit();
+    assert_eq!(leader.apply(), 1, "the read has waited");
+}
+
+#[test]
+fn reads_do_not_wait_for_a_minimum_version_that_cannot_be_logged() {
+    let mut leader = Leader::below_minimum(3);
+    leader.0.note_disk(DiskState { is_full: true, write: None });
+    assert_eq!(leader.read("data".into()), 1);
+}
+
+#[test]
+fn a_silent_member_holds_back_only_the_versions_above_the_minimum() {
+    // Node 3 has reported nothing, or an old release before its link was dropped.
+    for reported in [&[][..], &[(3, 2)]] {
+        let mut leader = Leader::below_minimum(4);
+        leader.hears(reported);
+        leader.hears(&[(2, 4)]);
+        leader.0.tick();
+        assert_eq!(leader.raises(), [], "node 4 is not silent yet");
+
+        for _ in 0..100 {
+            leader.hears(&[(2, 4), (4, 4)]);
+            leader.0.tick();
+        }
+        assert_eq!(leader.raises(), [(2, 3)], "a dead member stops the service");
+
+        leader.commit();
+        leader.hears(&[(2, 4), (3, 4), (4, 4)]);
+        leader.0.tick();
+        assert_eq!(leader.raises(), [(2, 3), (3, 4)]);
+    }
+}
+
+#[test]
+fn a_new_cluster_rises_once() {
+    let mut leader = Leader::below_minimum(4);
+    leader.hears(&[(2, 4), (3, 4)]);
+    leader.0.tick();
+    leader.hears(&[(4, 4)]);
+    leader.0.tick();
+    assert_eq!(leader.raises(), [(2, 4)]);
+}
+
+#[test]
+fn no_version_is_raised_while_a_member_that_answers_lacks_the_minimum() {
+    let mut leader = Leader::below_minimum(3);
+    leader.hears(&[(2, 3), (3, 3), (4, 2)]);
+    leader.0.tick();
+    assert_eq!(leader.raises(), []);
+    assert_eq!(leader.0.check_new_member(2), Err(TooOld::Older { needed: 3 }));
 }

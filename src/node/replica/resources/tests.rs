@@ -24,7 +24,7 @@ impl Leader {
         let kv = Kv::new(Limits::default()).with_memory_limit(Some(8 * GIB));
         let config = Config::new(1, Configuration::of_voters([1, 2, 3]), 1);
         let raft = Raft::new(config, HardState::default(), Vec::new());
-        let levels = ClusterVersion::of(&kv).with_older_founders(false);
+        let levels = ClusterVersion::of(&kv);
         let replica = Replica::new(raft, 10, None).with_levels(levels);
         let replica = replica.with_machine(&kv);
         let mut leader = Self { replica, kv };

@@ -166,34 +166,3 @@ fn uncommitted_directory_ids_may_be_logged_differently_by_the_next_leader() {
     let all = [Some(1), Some(2), Some(3)];
     cluster.until("the former leader is entered", |cluster| folders(cluster) == all);
 }
-
-#[test]
-fn members_are_not_logged_while_a_founder_runs_an_older_release() {
-    for size in [3, 4, 5, 7] {
-        // A node of version 0.1.0 says nothing of levels, which counts as 0.
-        let mut cluster = Cluster::founded(size, |config| {
-            config.has_older_founders = true;
-            if config.id == size {
-                // It does not lead: this core would do what that version does not.
-                (config.level, config.election_ticks) = (0, 100_000);
-            }
-        });
-        cluster.add(9);
-        let change = newcomer(&cluster, 9, MemberRole::Learner);
-        let none: [Option<FolderId>; 0] = [];
-        // Also not while it is down: it may come back as it was.
-        for is_up in [true, false] {
-            let leader = cluster.elect();
-            if !is_up {
-                cluster.crash(size);
-            }
-            (0..3000).for_each(|_| cluster.tick());
-            assert_eq!(folders(&cluster), none, "node {size} could not read them");
-            let refused = cluster.node(leader).change(&change, false);
-            assert_eq!(refused, Err(ChangeError::OlderMembers(vec![size])));
-        }
-        cluster.restart_as(size, |config| config.level = 1);
-        let all: Vec<_> = (1..=size).map(|id| Some(FolderId::from(id))).collect();
-        cluster.until("all can read them", |cluster| folders(cluster) == all);
-    }
-}

@@ -115,18 +115,6 @@ fn a_change_that_needs_an_empty_seat_may_be_retried_for_one_election_timeout() {
 }
 
 #[test]
-fn a_change_is_refused_with_the_founders_that_cannot_read_configurations() {
-    let mut raft = leader(three_founders());
-    tick(&mut raft, &[2]);
-
-    let term = raft.term();
-    give(&mut raft, 3, term, Message::HeartbeatReply { round: 0, level: 0 });
-
-    let refused = raft.change(&add(4, MemberRole::Learner), false);
-    assert_eq!(refused, Err(ChangeError::OlderMembers(vec![3])));
-}
-
-#[test]
 fn a_member_that_has_caught_up_is_not_promoted_after_an_election_timeout_of_silence() {
     let timeout = leader(three()).election_ticks();
     for (silent_ticks, is_promoted) in [(timeout - 1, true), (timeout, false)] {

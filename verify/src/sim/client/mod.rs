@@ -387,7 +387,7 @@ impl World {
 /// The leader may log an empty request in place of a read-only script, or of a script whose session
 /// is full. The duplicate table then holds the reply to that empty request.
 fn is_unevaluated(op: &RedisOp, reply: &Reply) -> bool {
-    matches!(op, RedisOp::Count { .. } | RedisOp::CountInString { .. })
+    matches!(op, RedisOp::Count { .. })
         && matches!(reply, Reply::Value(Some(_)))
         && RedisRequest::reply(reply).is_none()
 }

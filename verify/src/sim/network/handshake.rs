@@ -115,7 +115,6 @@ impl Handshakes {
             address: address(n),
             seated: book.seated(),
             begins_anew: book.begins_anew(),
-            has_older_peers: false,
         };
         let origin = origin.map_or(0, |origin| origin.checksum);
         let announced = outbox.announce(Founding::pack(origin, founding));

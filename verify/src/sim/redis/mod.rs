@@ -33,16 +33,6 @@ redis.call('RPUSH', KEYS[1], ARGV[1])
 if ARGV[4] == 'ThenFail' then error(string.format('counted %d %d %d ', count, left, queued)) end
 return {count, left, queued}";
 
-/// Like [`SCRIPT`], for a list that is stored in a string.
-const STRING_SCRIPT: &str = "\
-local count = (redis.call('GET', KEYS[2]) or 0) + 1
-redis.call('SET', KEYS[2], count)
-redis.call('APPEND', KEYS[1], ARGV[1])
-return count";
-
-/// The length of each element of a list in a string.
-pub const WIDTH: usize = 8;
-
 /// When the script writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -95,22 +85,6 @@ pub enum Op {
     Pop,
     /// `BLMOVE` from the [`QUEUE`] to [`TAKEN`].
     Move,
-    /// `APPEND` to a list in a string.
-    Append {
-        /// The string.
-        key: String,
-        /// Unique in the run, and 8 bytes long.
-        element: String,
-    },
-    /// `EVAL` of a script that counts, and appends to a list in a string.
-    CountInString {
-        /// A string that only the script writes.
-        key: String,
-        /// Unique in the run, and 8 bytes long.
-        element: String,
-    },
-    /// `GET` of a list in a string.
-    Get(String),
 }
 
 /// How an operation ended.
@@ -173,11 +147,6 @@ impl Op {
             Self::Read(key) => own(&["LRANGE", key, "0", "-1"]),
             Self::Pop => own(&["BLPOP", QUEUE, WAIT_SECONDS]),
             Self::Move => own(&["BLMOVE", QUEUE, TAKEN, "LEFT", "RIGHT", WAIT_SECONDS]),
-            Self::Append { key, element } => own(&["APPEND", key, element]),
-            Self::CountInString { key, element } => {
-                own(&["EVAL", STRING_SCRIPT, "2", key, &format!("{key}:count"), element])
-            }
-            Self::Get(key) => own(&["GET", key]),
         }
     }
 
@@ -185,7 +154,6 @@ impl Op {
     pub fn key(&self) -> &str {
         match self {
             Self::Push { key, .. } | Self::Count { key, .. } | Self::Read(key) => key,
-            Self::Append { key, .. } | Self::CountInString { key, .. } | Self::Get(key) => key,
             Self::Pop | Self::Move => QUEUE,
         }
     }
@@ -194,8 +162,7 @@ impl Op {
     pub fn element(&self) -> Option<&str> {
         match self {
             Self::Push { element, .. } | Self::Count { element, .. } => Some(element),
-            Self::Append { element, .. } | Self::CountInString { element, .. } => Some(element),
-            Self::Read(_) | Self::Get(_) | Self::Pop | Self::Move => None,
+            Self::Read(_) | Self::Pop | Self::Move => None,
         }
     }
 
@@ -240,23 +207,7 @@ impl Op {
                 _ => wrong(),
             },
             (Self::Move, Resp::Text(element)) => Outcome::Popped(Some(element.clone())),
-            (Self::Append { .. }, Resp::Int(bytes)) => Outcome::Pushed(bytes / WIDTH as i64),
-            (Self::CountInString { .. }, Resp::Int(count)) => Outcome::Pushed(*count),
-            (Self::Get(_), Resp::Null) => Outcome::Elements(Vec::new()),
-            (Self::Get(_), Resp::Text(all)) => {
-                let elements = all.as_bytes().chunks(WIDTH).map(String::from_utf8_lossy);
-                Outcome::Elements(elements.map(String::from).collect())
-            }
             _ => wrong(),
-        }
-    }
-
-    /// The operation that reads this one's whole list.
-    pub fn read(&self) -> Self {
-        let key = self.key().into();
-        match self {
-            Self::Append { .. } | Self::CountInString { .. } | Self::Get(_) => Self::Get(key),
-            _ => Self::Read(key),
         }
     }
 }
@@ -277,6 +228,6 @@ fn counted_before_error(text: &str) -> Option<Outcome> {
 
 /// The last reads that [`check`] needs, except those of [`QUEUE`] and [`TAKEN`].
 pub fn last_reads(events: &[Event]) -> std::collections::BTreeSet<Op> {
-    let reads = events.iter().map(|event| event.op.read());
+    let reads = events.iter().map(|event| Op::Read(event.op.key().into()));
     reads.filter(|op| ![QUEUE, TAKEN].contains(&op.key())).collect()
 }

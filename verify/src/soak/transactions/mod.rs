@@ -87,7 +87,7 @@ pub fn write(folder: &Path, notes: &[Note]) -> io::Result<()> {
     fs::write(folder.join(NOTES), lines)
 }
 
-/// Reads the observations of an earlier run. An upgrade from 0.1.0 has none.
+/// Reads the observations of an earlier run. `None` if it has not recorded any.
 ///
 /// # Errors
 /// An I/O error, or an invalid line.

@@ -57,7 +57,7 @@ impl Site {
         at: Position,
     ) -> Result<(), Failure> {
         let state = self.ledger.lock().state(at).clone();
-        let read = push.op.read();
+        let read = Op::Read(push.op.key().into());
         let stored = outcome(&read, &query(&state, push.database, &read.words()));
         let is_executed = match (outcome(&push.op, reply), &stored) {
             (Outcome::Pushed(length), Outcome::Elements(all)) => {
