@@ -43,8 +43,7 @@
 //! | drive Raft with your own I/O | [`raft::Raft`] |
 //! | test against a whole cluster | [`testkit::Cluster`] |
 //!
-//! These pages show the supported API. Other public items serve the programs and the simulator;
-//! those of a release keep compiling. `docs/internals/architecture.md` is a guide to the code.
+//! These pages show the whole API. `docs/internals/architecture.md` is a guide to the code.
 
 #![cfg_attr(not(test), warn(clippy::unwrap_used))]
 // Only the two programs own a terminal and choose an exit code.

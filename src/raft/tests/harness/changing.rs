@@ -77,13 +77,6 @@ impl Cluster {
         index
     }
 
-    /// Starts a node that is down with other settings.
-    pub fn restart_as(&mut self, id: NodeId, adjust: impl FnOnce(&mut Config)) {
-        let node = self.nodes.get_mut(&id).expect("a node of the cluster");
-        adjust(&mut node.config);
-        self.restart(id);
-    }
-
     /// The voters of the leader's configuration, once it is stable, committed, and no member is
     /// joining.
     pub fn voters(&mut self) -> Option<Vec<NodeId>> {
