@@ -73,9 +73,13 @@ impl Applier {
         replica: &mut Replica<W>,
     ) -> Option<SnapshotMeta> {
         if self.has_moved() {
+            let is_raised = machine.level() > replica.level();
             replica.has_level(machine.level());
             replica.applied(self.last.index, next);
             replica.note_resources(machine.resources());
+            if is_raised {
+                replica.release_held();
+            }
             self.reported = self.last;
         }
         replica.begin_snapshot(self.last, self.time_ms)

@@ -60,7 +60,7 @@ impl<W> Held<W> {
 
 impl<W> Replica<W> {
     /// Submits the held commands that need not wait any longer, and ends the overdue ones.
-    pub(super) fn release_held(&mut self) {
+    pub(in crate::node) fn release_held(&mut self) {
         for mut waiting in std::mem::take(&mut self.held.commands) {
             match (waiting.deadline.saturating_sub(self.ticks), waiting.waiter.take()) {
                 (0, None) => {}

@@ -575,6 +575,10 @@ impl<W> Replica<W> {
 
     /// Takes the `wanted` output. Call after each input, before releasing the replica lock.
     pub fn output(&mut self, wanted: ReadyFilter) -> Ready<W> {
+        // Clients wait for this raise, so it does not wait for a tick.
+        if self.awaits_min_version() {
+            self.maybe_raise_version();
+        }
         self.gate_read_requests();
         self.release_leader_waiters();
         let mut output = self.raft.output(Capacity {

@@ -291,9 +291,8 @@ fn writes_wait_until_the_minimum_version_is_applied() {
     leader.0.submit_or_hold(vec![1].into(), 1000, "remote");
     assert_eq!(leader.submit(1), Some(End::Busy), "a write is logged below the minimum");
 
+    assert_eq!(leader.raises(), [(2, 3)], "the raise waits for a tick");
     leader.0.tick();
-    leader.0.tick();
-    assert_eq!(leader.raises(), [(2, 3)]);
     assert_eq!(leader.0.raft().last().index, 2, "the raise is not applied yet");
 
     leader.commit();
@@ -310,7 +309,6 @@ fn below_the_minimum_version_only_the_revision_is_read() {
         assert_eq!(leader.read(principal.with_header(&"revision".into())), 1, "a login waits");
     }
 
-    leader.0.tick();
     leader.commit();
     assert_eq!(leader.apply(), 1, "the read has waited");
 }
