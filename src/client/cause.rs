@@ -1,7 +1,7 @@
 //! Recognises the failures that callers handle specially.
 //!
-//! The released error types cannot get a variant or field, and nodes of every release send a
-//! refusal as text. So the text is the contract, and only this module reads it.
+//! A node sends a refusal as text, and a client must understand the nodes of other releases. So the
+//! text is the contract, and only this module reads it.
 
 #[cfg(feature = "cli")]
 pub(crate) mod no_status;
@@ -50,14 +50,8 @@ pub(crate) enum Cause {
     UploadsFull,
     /// Earlier parts of a large request are missing.
     UploadLost,
-    /// The leader cannot decode the command, as in 0.2.0 for any Redis request.
-    UnknownCommand,
-    /// The leader cannot decode the query, as in 0.3.0 for any etcd request.
-    UnknownQuery,
-    /// The leader cannot decode the Redis request, as in 0.3.0 for one with a newer command.
-    UnknownRedisRequest,
-    /// The cluster version is below 5, which Redis requests need.
-    NotUpgraded,
+    /// The leader cannot decode the request, which a later release may have added.
+    UnknownRequest,
     /// The cluster has users, and the client has not logged in.
     LoginRequired,
 }
@@ -71,12 +65,17 @@ const REFUSALS: &[(&str, Cause)] = &[
     (RESPONSE_LOST, Cause::ResponseLost),
     (NO_ROOM, Cause::UploadsFull),
     (LOST, Cause::UploadLost),
-    (NOT_UPGRADED, Cause::NotUpgraded),
     // Released nodes send these three, so they stay even if this release changes its words.
-    ("this is not a command of the store", Cause::UnknownCommand),
-    ("this is not a query of the store", Cause::UnknownQuery),
-    ("this is not a Redis request of the store", Cause::UnknownRedisRequest),
+    ("this is not a command of the store", Cause::UnknownRequest),
+    ("this is not a query of the store", Cause::UnknownRequest),
+    ("this is not a Redis request of the store", Cause::UnknownRequest),
 ];
+
+/// Whether the store has refused a Redis read only because its cluster version is too low. A leader
+/// that does not hold such reads does that in the first moments of a new cluster.
+pub(super) fn is_before_raise(reason: &str) -> bool {
+    reason == NOT_UPGRADED
+}
 
 impl Error {
     /// The cause of a refusal or denial, if it is one that callers distinguish.
@@ -170,7 +169,7 @@ mod tests {
     #[test]
     fn the_gate_refuses_an_unknown_command_in_the_released_words() {
         let reason = (Kv::new(Limits::default()).gate())(&[0x7e]).unwrap_err();
-        assert_eq!(refused(&reason).refusal(), Some(Cause::UnknownCommand));
+        assert_eq!(refused(&reason).refusal(), Some(Cause::UnknownRequest));
     }
 
     #[test]

@@ -384,7 +384,7 @@ impl Clerk {
     }
 
     /// Sets the cluster's memory quota, and returns the revision from which it applies. Nothing is
-    /// deleted if the store is above it. Needs an administrator, and cluster version 4.
+    /// deleted if the store is above it. Needs an administrator.
     ///
     /// # Errors
     /// Any [`Error`]. The quota may have been set even so.
@@ -394,7 +394,7 @@ impl Clerk {
 
     /// Sets the size of the watch history, and returns the revision from which it applies. `None`
     /// returns to [`Limits::history_bytes`](crate::kv::Limits::history_bytes). A smaller size
-    /// drops the oldest changes. Needs an administrator, and cluster version 6.
+    /// drops the oldest changes. Needs an administrator.
     ///
     /// # Errors
     /// [`Error::No`] for less than 1 MiB, and for more than 4 GiB or an eighth of the smallest

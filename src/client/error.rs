@@ -10,6 +10,7 @@ use crate::wire::client::{Doubt, NotLeader};
 
 /// Why a call failed. [`Error::kind`] tells whether a write may have been executed anyway.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The cluster refuses the request, and would refuse it again, because the request breaks a
     /// limit or is malformed. Not executed.

@@ -140,20 +140,16 @@ impl ClerkInner {
 
     /// An embedded cluster refuses the store's checkpoint command, and then gets its own.
     pub(super) fn checkpoint(&self) -> Result<Revision, Error> {
-        let server = match self.maintain(Maintenance::Checkpoint) {
-            Err(Error::No { server, reason }) if reason.starts_with(embedded::REFUSAL) => server,
+        match self.maintain(Maintenance::Checkpoint) {
+            Err(Error::No { reason, .. }) if reason.starts_with(embedded::REFUSAL) => {}
             result => return result,
-        };
+        }
 
         let session = embedded::CHECKPOINT_SESSION;
         let ask = Ask::Submit(Command::CloseSession { session }.to_bytes());
         let mut call = self.begin(Idempotency::Harmless);
         match self.run(&mut call, &ask, &self.cancel_token())? {
             AttemptOutcome::Reply(Reply::Transacted(done)) => Ok(done.revision),
-            AttemptOutcome::Reopen => Err(Error::No {
-                server,
-                reason: "the leader embeds raftkv 0.5.0, which compares no replicas".into(),
-            }),
             other => Err(Error::bad_answer(&other, "a checkpoint")),
         }
     }

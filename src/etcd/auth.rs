@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::call::Credentials;
 use super::caller::{Caller, Started, decode};
 use super::server::Server;
-use super::token::{self, Signer, Verified, sealed};
+use super::token::{self, Signed, Signer, Verified};
 use super::{cluster, pb, status};
 use crate::audit::ETCD;
 use crate::client::RequestKind;
@@ -16,7 +16,6 @@ use crate::frontend::access::{Client, Scope, Verdict};
 use crate::frontend::forwarder::Outgoing;
 use crate::grpc::{Code, Status};
 use crate::kv::Administration;
-use crate::kv::policy::cluster_version;
 use crate::net::{LoginClient, LoginError};
 use crate::users::{ConnectionIdentity, Principal, TokenKey, User, UserId, Users};
 use crate::wire::handshake::Login;
@@ -33,16 +32,9 @@ pub(super) enum Identity {
 
 pub(super) struct Token {
     claim: Verified,
-    /// The token's text, and what is left to check. `None` if the node has cached the result.
-    unverified: Option<(String, Proof)>,
-}
-
-/// Anyone with a backup can sign or seal a token, so the node checks one of these once.
-enum Proof {
-    /// The cluster must know the key of the signature.
-    Key(TokenKey),
-    /// The sealed password must be right.
-    Password(Login),
+    /// The token's text and the key of its signature. Anyone with a backup can sign a token, so the
+    /// node checks once that the cluster knows the key. `None` if it has cached the result.
+    unverified: Option<(String, TokenKey)>,
 }
 
 impl Identity {
@@ -100,18 +92,10 @@ pub(super) fn identify(
         return Ok(Identity::Token(Box::new(Token { claim: cached.clone(), unverified: None })));
     }
 
-    let find = |id| users.get(id);
-    let (user, expires_s, proof) = match token::verify(token, find, now_s) {
-        Some(signed) => (signed.user, signed.expires_s, Proof::Key(signed.key)),
-        None => {
-            let opened =
-                sealed::open(token, find, now_s).ok_or_else(|| refuse(status::INVALID_TOKEN))?;
-            let login = Login { user: opened.user.name.clone(), password: opened.password };
-            (opened.user, opened.expires_s, Proof::Password(login))
-        }
-    };
+    let signed = token::verify(token, |id| users.get(id), now_s);
+    let Signed { user, expires_s, key } = signed.ok_or_else(|| refuse(status::INVALID_TOKEN))?;
     Ok(Identity::Token(Box::new(Token {
-        unverified: Some((token.into(), proof)),
+        unverified: Some((token.into(), key)),
         claim: Verified { user: user.id, hash: user.password.clone(), expires_s },
     })))
 }
@@ -126,11 +110,7 @@ impl Token {
         then: impl FnOnce(Caller) + Send + 'static,
     ) -> Result<(), Status> {
         let Self { claim, unverified } = self;
-        let (text, key, login) = match unverified {
-            Some((text, Proof::Key(key))) => (Some(text), Some(key), None),
-            Some((text, Proof::Password(login))) => (Some(text), None, Some(login)),
-            None => (None, None, None),
-        };
+        let (text, key) = unverified.unzip();
         let permits = caller.admit(|loads| &loads.tokens, text.as_ref().map_or(0, String::len))?;
 
         let user = claim.user;
@@ -161,12 +141,7 @@ impl Token {
         let frontend = caller.server.frontend.clone();
         let client = client_of(&caller, address);
         let then = resume(caller, outlasts_outages, checked);
-        match login {
-            Some(login) => frontend.authenticate(client, login, then),
-            None => {
-                frontend.confirm(Scope::Login, client, ConnectionIdentity::User(user), None, then)
-            }
-        }
+        frontend.confirm(Scope::Login, client, ConnectionIdentity::User(user), None, then);
         Ok(())
     }
 }
@@ -220,14 +195,14 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
         return Err(status::AUTH_FAILED);
     }
 
-    let login = Login { user: name, password: password.clone() };
+    let login = Login { user: name, password };
     let frontend = caller.server.frontend.clone();
     let client = client_of(&caller, address);
     let then = resume(caller, false, move |caller, user| {
         drop(permits);
         let users = (caller.server.context.users)();
         match user.and_then(|id| id.and_then(|id| users.get(id)).ok_or(status::AUTH_FAILED)) {
-            Ok(user) => issue(caller, user, &users, &password),
+            Ok(user) => issue(caller, user, &users),
             Err(status) => caller.sink.finish(status),
         }
     });
@@ -236,10 +211,10 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
 }
 
 /// Answers a login with a token, once the cluster knows this node's key.
-fn issue(caller: Caller, user: &User, users: &Users, password: &str) {
+fn issue(caller: Caller, user: &User, users: &Users) {
     let server = caller.server.clone();
     let expires_s = now_s() + TOKEN_LIFETIME_S;
-    let (node, header) = cluster::look(&caller);
+    let (_, header) = cluster::look(&caller);
     let respond = move |token: Result<String, Status>| match token {
         Ok(token) => {
             caller.sink.connection().inspect(|connection| connection.trust());
@@ -247,10 +222,6 @@ fn issue(caller: Caller, user: &User, users: &Users, password: &str) {
         }
         Err(status) => caller.sink.finish(status),
     };
-
-    if node.level < cluster_version::V7_DATABASES {
-        return respond(sealed::seal(user, password, expires_s).ok_or(status::AUTH_FAILED));
-    }
 
     let Some(signer) = server.tokens.signer.get_or_init(Signer::generate) else {
         let why = "raftkv: the system provides no random numbers";

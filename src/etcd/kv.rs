@@ -55,7 +55,12 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
         });
         caller.sink.respond_in(message, replies);
     };
-    large_reads::start(caller, Request::Op(op).encode(), Position::Index(floor), Box::new(then));
+    large_reads::start(
+        caller,
+        Request::Op(op).encode(),
+        Position::Unconfirmed(floor),
+        Box::new(then),
+    );
     Ok(None)
 }
 

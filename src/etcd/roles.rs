@@ -12,9 +12,7 @@ use crate::frontend::forwarder::Outgoing;
 use crate::frontend::workers::{Kind, Owner};
 use crate::grpc::{Code, Status};
 use crate::kv::etcd::request::Keys;
-use crate::kv::policy::cluster_version;
 use crate::kv::{ROLES_QUERY, Reply};
-use crate::users::name::is_plain_name;
 use crate::users::roles::{ROOT, RoleChange, RoleListing, refusal};
 use crate::users::{self, Grant, Right};
 use crate::wire::codec;
@@ -49,11 +47,7 @@ fn send<M: Message>(
     request: Outgoing,
     answer: impl FnOnce(Header, Reply) -> Result<M, Status> + Send + 'static,
 ) -> Started {
-    let (node, header) = cluster::look(&caller);
-    if node.level < cluster_version::V7_DATABASES {
-        return Err(refused("users and roles need cluster version 7 here: use kvcli user"));
-    }
-
+    let (_, header) = cluster::look(&caller);
     let permits = caller.admit(|loads| &loads.requests, 0)?;
     let server = caller.server.clone();
     server.frontend.forwarder.request(caller.principal, request, move |reply, replies| {
@@ -77,11 +71,6 @@ fn change(caller: Caller, change: RoleChange) -> Started {
     }
 
     change.check().map_err(invalid)?;
-    if !change.user().is_none_or(is_plain_name)
-        && cluster::look(&caller).0.level < cluster_version::V8_ISOLATION
-    {
-        return Err(refused("this name needs cluster version 8: upgrade all nodes"));
-    }
     let answer = |header, _| Ok(pb::AuthChangeResponse { header });
     send(caller, Outgoing::Roles(Box::new(change)), answer)
 }

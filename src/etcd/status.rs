@@ -82,11 +82,6 @@ pub(super) fn unexpected() -> Status {
     other(Code::Internal, "raftkv: unexpected reply from the cluster")
 }
 
-fn not_upgraded() -> Status {
-    let why = "raftkv: the etcd API needs cluster version 6: upgrade all nodes";
-    other(Code::Unavailable, why)
-}
-
 pub(super) fn status_of(refusal: Refusal) -> Status {
     match refusal {
         Refusal::Compacted => COMPACTED,
@@ -105,7 +100,8 @@ pub(super) fn status_of(refusal: Refusal) -> Status {
         Refusal::PermissionDenied => PERMISSION_DENIED,
         Refusal::ReadLocally { .. } => unexpected(),
         Refusal::Exceeded(why) => other(Code::ResourceExhausted, format!("raftkv: {why}")),
-        Refusal::NotUpgraded => not_upgraded(),
+        // A leader that does not hold early reads says this in the first moments of a new cluster.
+        Refusal::NotUpgraded => STARTING,
     }
 }
 
@@ -113,13 +109,15 @@ pub(super) fn status_of(refusal: Refusal) -> Status {
 pub(super) fn status_of_error(error: &Error) -> Status {
     match (error.refusal(), error) {
         (Some(Cause::StoreFull), _) | (_, Error::NoSpace { .. }) => NO_SPACE,
-        (Some(Cause::UnknownCommand | Cause::NotUpgraded), _) => not_upgraded(),
+        (Some(Cause::UnknownRequest), _) => {
+            let why = "raftkv: the leader does not know this request: upgrade all nodes";
+            other(Code::Unavailable, why)
+        }
         (Some(Cause::LoginRequired), _) => USER_EMPTY,
         (Some(Cause::ResponseLost | Cause::LeaderDied), _) => {
             other(Code::Unknown, format!("raftkv: {error}"))
         }
         (_, Error::Denied { .. }) => PERMISSION_DENIED,
-        (Some(Cause::UnknownQuery), _) => not_upgraded(),
         _ => match error.kind() {
             Kind::No | Kind::Usage => other(Code::FailedPrecondition, format!("raftkv: {error}")),
             Kind::Refused => TOO_MANY_REQUESTS,

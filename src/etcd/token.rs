@@ -6,9 +6,7 @@
 //! tokens. A token holds nothing secret.
 //!
 //! The layout is [`MARK`], then in Base64 the user's id, the expiry in Unix seconds, the public key
-//! and the signature. Below cluster version 7, tokens are [`sealed`] instead.
-
-pub(super) mod sealed;
+//! and the signature.
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -21,7 +19,7 @@ use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
 use crate::users::{TokenKey, User, UserId, Users};
 
-/// Its dot is in no sealed token.
+/// Names the layout. All nodes of a cluster must agree on it.
 const MARK: &str = "2.";
 /// The bytes that the signature follows.
 const HEAD: usize = 8 + 8 + size_of::<TokenKey>();
@@ -109,7 +107,7 @@ pub(super) fn verify<'a>(
 mod tests {
     use super::*;
 
-    pub(super) fn user(hash: &str) -> User {
+    fn user(hash: &str) -> User {
         User { id: 7, name: "ann".into(), password: hash.into(), grants: Vec::new() }
     }
 

@@ -72,7 +72,7 @@ pub enum Outgoing {
     Query(Bytes),
     /// The body of a Redis request that writes.
     Write(Bytes),
-    /// The same with scripts, from cluster version 8. If they change nothing, the result may have
+    /// The same with scripts. If they change nothing, the result may have
     /// the revision of another write, as that of a query does.
     Scripts(Bytes),
     /// The body of an etcd request that writes.

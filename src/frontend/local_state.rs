@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use crate::kv::{Kv, Revision};
 use crate::net::LocalNode;
+#[cfg(feature = "cli")]
+use crate::{kv::policy::cluster_version::V9_CORRECTIONS, machine::StateMachine};
 
 /// How often a read that waits for the node checks whether it is still wanted.
 const POLL: Duration = Duration::from_millis(50);
@@ -17,6 +19,10 @@ const POLL: Duration = Duration::from_millis(50);
 pub enum Position {
     #[cfg(feature = "cli")]
     Index(u64),
+    /// This index, and the cluster version from which the store serves. No leader has seen the
+    /// read, so none has held it until that version.
+    #[cfg(feature = "cli")]
+    Unconfirmed(u64),
     Revision(Revision),
 }
 
@@ -49,7 +55,9 @@ pub fn copy_at(
         let applied = state.last().index;
         let next = match position {
             #[cfg(feature = "cli")]
-            Position::Index(index) if index > applied => index,
+            Position::Index(index) | Position::Unconfirmed(index) if index > applied => index,
+            #[cfg(feature = "cli")]
+            Position::Unconfirmed(_) if state.level() < V9_CORRECTIONS => applied + 1,
             // A fork makes revisions jump, so the revision's index is unknown until it is applied.
             Position::Revision(revision) if revision > state.revision() => applied + 1,
             _ => return Ok(state),
@@ -88,7 +96,7 @@ pub(crate) mod tests {
         let mut kv = Kv::new(Limits::default());
         for index in 1..=applied {
             let command = match index {
-                1 => Command::Raise { level: 7 }.to_bytes(),
+                1 => Command::Raise { level: kv.newest_level() }.to_bytes(),
                 FORK => kv.fork(FORK - 1, 1_800_000_000_000).unwrap(),
                 _ => Command::OpenSession.to_bytes(),
             };
@@ -134,6 +142,13 @@ pub(crate) mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    #[cfg(feature = "cli")]
+    fn an_unconfirmed_read_waits_for_the_raise_of_a_new_cluster() {
+        let copy = copy_at(Some(&node_at(0)), Position::Unconfirmed(0), || Ok(())).unwrap();
+        assert_eq!((copy.last().index, copy.level()), (1, copy.newest_level()));
     }
 
     #[test]

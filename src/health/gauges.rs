@@ -1,7 +1,6 @@
 //! The gauges about health in a node's status. Most are there only while it hears no leader.
 //!
-//! The status message cannot grow, because released versions decode it. Nodes of 0.3.0 send none of
-//! these gauges.
+//! The status message cannot grow, because nodes and clients of other releases decode it.
 
 use std::collections::BTreeMap;
 

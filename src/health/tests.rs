@@ -66,7 +66,7 @@ fn restored(id: NodeId, origin: u64) -> Status {
 }
 
 fn follower(id: NodeId, voters: u64) -> Status {
-    let mut status = survivor(id, voters).of_0_3_0();
+    let mut status = survivor(id, voters).without_health_gauges();
     status.leader = Some(1);
     status
 }
@@ -81,7 +81,7 @@ fn leader(voters: u64, hears: &[NodeId]) -> Status {
 trait Changes: Sized {
     fn with(self, gauge: &str, value: u64) -> Self;
     fn ending_at(self, term: u64, index: u64) -> Self;
-    fn of_0_3_0(self) -> Self;
+    fn without_health_gauges(self) -> Self;
     fn with_full_disk(self) -> Self;
     /// With the verdict that the node reaches from these peers.
     fn having_asked(self, peers: &[Status]) -> Self;
@@ -99,7 +99,7 @@ impl Changes for Status {
         self.with(gauges::LAST_TERM, term)
     }
 
-    fn of_0_3_0(mut self) -> Self {
+    fn without_health_gauges(mut self) -> Self {
         self.gauges.retain(|it| !it.0.starts_with(gauges::PREFIX));
         self
     }
@@ -147,7 +147,7 @@ fn a_cluster_with_a_leader_and_a_quorum_is_available() {
         // It has crashed, or exits because of damage or a quarantine.
         (None, 2, Condition::Unreachable, 0),
         (Some(empty(3, 3)), 2, Condition::Empty, 0),
-        (Some(outsider(3, 3).of_0_3_0()), 2, Condition::Empty, 0),
+        (Some(outsider(3, 3).without_health_gauges()), 2, Condition::Empty, 0),
         // It is partitioned, or has a wrong secret or an expired certificate.
         (Some(survivor(3, 3)), 2, Condition::Unheard, 0),
         (Some(old_copy), 2, Condition::Unheard, 0),
@@ -180,7 +180,10 @@ fn a_lost_majority_names_the_only_copy_and_kvnode_recover() {
         (survivor(2, 3), joiners),
         (before_the_first_commit, [empty(1, 3), empty(3, 3)]),
         (once_restored, [empty(1, 3), empty(3, 3)]),
-        (survivor(2, 3).of_0_3_0(), [1, 3].map(|id| empty(id, 3).of_0_3_0())),
+        (
+            survivor(2, 3).without_health_gauges(),
+            [1, 3].map(|id| empty(id, 3).without_health_gauges()),
+        ),
     ] {
         let health = check(&[first, survivor, third], State::LostMajority, &says);
         assert!(health.is_only_copy() && !health.has_quorum());
@@ -215,7 +218,7 @@ fn the_survivor_has_the_highest_last_term_and_not_the_longest_log() {
     // Only one of them has applied the offset of an earlier restore.
     statuses[4] = survivor(2, 5).ending_at(5, 1039).with(gauge::INDEX_OFFSET, 1000);
     check(&statuses, State::LostMajority, &says);
-    statuses[4] = survivor(2, 5).of_0_3_0();
+    statuses[4] = survivor(2, 5).without_health_gauges();
     let says = ["only nodes 1 and 2 can hold a copy", "kvnode inspect"];
     assert_eq!(check(&statuses, State::LostMajority, &says).survivor, None);
     // The node that is down may have acknowledged more.
@@ -242,13 +245,13 @@ fn no_survivor_is_named_while_a_node_that_is_down_may_have_a_newer_log() {
 
 #[test]
 fn kvnode_recover_is_not_advised_where_no_data_is_lost() {
-    let mut joiner = outsider(4, 3).of_0_3_0();
+    let mut joiner = outsider(4, 3).without_health_gauges();
     joiner.members.clear();
-    let mut learner = follower(4, 3).ending_at(0, 0).of_0_3_0();
+    let mut learner = follower(4, 3).ending_at(0, 0).without_health_gauges();
     learner.learners.push(4);
     let mut slow = follower(3, 3);
     (slow.applied, slow.last_index) = (1, 2);
-    let old = |id| survivor(id, 3).of_0_3_0();
+    let old = |id| survivor(id, 3).without_health_gauges();
     let with_leader = |other| vec![leader(3, &[1, 2, 3]), follower(2, 3), other];
     for (statuses, state, says) in [
         // The first node of a new or a restored cluster.
@@ -263,7 +266,7 @@ fn kvnode_recover_is_not_advised_where_no_data_is_lost() {
         (with_leader(slow), State::Available, "leader 1"),
         // A rolling upgrade restarts the leader.
         (vec![old(2), survivor(3, 3)], State::NoLeader, "wait"),
-        // A leader of 0.3.0 has just checked its quorum.
+        // The leader has not read the latest replies of its followers yet.
         (vec![leader(3, &[1]), follower(2, 3), follower(3, 3)], State::Available, "leader 1"),
         // A backup was restored on one node of a cluster that has its data.
         (vec![restored(1, 9), survivor(2, 3), survivor(3, 3)], State::NoLeader, "wait"),

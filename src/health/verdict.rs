@@ -292,14 +292,14 @@ impl Reports<'_> {
         Some(self.reference).filter(|status| status.role == RoleName::Leader)
     }
 
-    /// Only voters count: a learner of 0.3.0 names its last leader indefinitely.
+    /// Only voters count, because only they elect the next leader.
     fn hears_leader(&self, status: &Status) -> bool {
         let is_member = self.is_voter(status.id) && !self.condition(status.id).is_lost();
         is_member && status.leader.is_some() && !gauges::is_leaderless(status)
     }
 
-    /// Whether another voter follows the leader. After each quorum check, a leader of 0.3.0
-    /// briefly reports that it hears nobody.
+    /// Whether another voter follows the leader. The statuses are not taken at one instant, so
+    /// that outweighs a leader which reports that it hears nobody.
     fn is_followed(&self) -> bool {
         let leader = self.reference.id;
         let mut others = self.statuses().filter(|status| status.id != leader);

@@ -163,8 +163,6 @@ impl Listing {
     pub fn answer(&self, result: Result<Reply, Error>) -> Response {
         match result.and_then(|reply| Preview::from_reply(&reply)) {
             Ok(previews) => self.response(&previews),
-            // There are no previews below cluster version 5.
-            Err(Error::No { .. }) => self.response(&[]),
             Err(error) => failed(&error),
         }
     }

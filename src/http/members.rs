@@ -192,7 +192,7 @@ impl Connections {
             return Ok(reply.slice(MAGIC.len()..));
         }
 
-        // A node of 0.5.0, or one without the HTTP front end, has only the native reports.
+        // A node without the HTTP front end has only the native reports.
         let link = if request.is_anonymous { &mut self.anonymous } else { &mut self.as_node };
         let status = call(link, address, Ask::Status)?;
         match (status, call(link, address, Ask::Members)?) {

@@ -17,21 +17,16 @@ use crate::wire::replica::gauge;
 use crate::wire::usage::DatabaseUsage;
 
 /// The media type of the text.
-pub const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(super) const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Divisors that convert to a metric's base unit.
 const NS: f64 = 1e9;
 const MS: f64 = 1e3;
 const ONE: f64 = 1.0;
 
-/// Renders all metrics.
-pub fn text(overview: &Overview) -> String {
-    text_with(overview, None, None)
-}
-
-/// As [`text`]. A `node` adds its pools, and a label for the protocol to the request metrics.
-/// `calls` adds etcd's metrics.
-pub(super) fn text_with(
+/// Renders all metrics. A `node` adds its pools, and a label for the protocol to the request
+/// metrics. `calls` adds etcd's metrics.
+pub(super) fn text(
     overview: &Overview,
     node: Option<&LocalNode>,
     calls: Option<&[etcd::MethodCounts]>,

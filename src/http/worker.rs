@@ -381,7 +381,7 @@ impl Batch<'_> {
                 let node = self.worker.frontend.forwarder.node();
                 let text = self.metrics.get_or_insert_with(|| {
                     let calls = self.gateway.as_ref().map(|gateway| gateway.calls());
-                    metrics::text_with(overview, node, calls.as_deref()).into()
+                    metrics::text(overview, node, calls.as_deref()).into()
                 });
                 Response::new(Status::Ok, metrics::MEDIA_TYPE, text.clone())
             }

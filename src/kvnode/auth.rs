@@ -62,7 +62,7 @@ impl AuthArgs {
                 let read = std::fs::read(path).and_then(input::text);
                 let text = read.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
                 let line = text.lines().next().unwrap_or_default();
-                // Keep a byte-order mark: 0.2.0 nodes and clients treat it as part of the password.
+                // Keep a byte-order mark: stored hashes include it as part of the password.
                 let is_blank = line.trim_start_matches(input::BOM).is_empty();
                 Some(if is_blank { "" } else { line }.to_string())
             }

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use crate::client::{Cause, Error, Kind};
-use crate::kv::NOT_UPGRADED;
 use crate::resp::{Failure, Value};
 
 /// The error when the pool for subscriptions refuses a claim.
@@ -55,10 +54,8 @@ pub fn cluster_error(error: &Error) -> Value {
         (Error::No { reason, .. }, _) => match error.refusal() {
             Some(Cause::LeaderDied) => return failed(Failure::Withdrawn, reason),
             Some(Cause::StoreFull) => format!("OOM {reason}"),
-            Some(Cause::WrongType) => crate::resp::WRONG_TYPE.into(),
-            Some(Cause::UnknownCommand) => format!("ERR {NOT_UPGRADED}"),
-            Some(Cause::UnknownRedisRequest) => {
-                "ERR this command needs cluster version 6 or 7: upgrade all nodes".into()
+            Some(Cause::UnknownRequest) => {
+                "ERR the leader does not know this command: upgrade all nodes".into()
             }
             _ => format!("ERR {reason}"),
         },
@@ -75,14 +72,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_refusal_of_an_old_leader_names_the_missing_cluster_version() {
-        for (reason, version) in [
-            ("this is not a command of the store: invalid tag", "5"),
-            ("this is not a Redis request of the store", "6 or 7"),
+    fn a_command_that_the_leader_does_not_know_asks_for_an_upgrade() {
+        for reason in [
+            "this is not a command of the store: invalid tag",
+            "this is not a Redis request of the store",
         ] {
             let (server, reason) = ("leader".into(), reason.into());
-            let expected =
-                format!("ERR this command needs cluster version {version}: upgrade all nodes");
+            let expected = "ERR the leader does not know this command: upgrade all nodes";
             let reply = cluster_error(&Error::No { server, reason });
             assert_eq!(reply, Value::error(expected));
         }

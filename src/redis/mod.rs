@@ -19,8 +19,8 @@
 // The forwarder is an ordinary cluster client with sessions, which deduplicate its retries.
 //
 // `handlers` has the commands that concern the connection or the node. `pubsub` delivers
-// messages, and `blocking` serves clients that wait for a key. `legacy` serves clusters below
-// cluster version 5. The node sees only a protocol plug-in.
+// messages, and `blocking` serves clients that wait for a key. The node sees only a protocol
+// plug-in.
 
 mod acceptor;
 mod accounting;
@@ -33,8 +33,6 @@ mod denials;
 mod errors;
 mod failover;
 mod handlers;
-mod known_version;
-mod legacy;
 #[cfg(feature = "cli")]
 pub(crate) mod names;
 mod outage;
@@ -59,8 +57,7 @@ mod upkeep;
 pub(crate) use acceptor::serve;
 pub use acceptor::{Options, host, host_with};
 pub use outage::OutageErrors;
-#[doc(hidden)]
+#[cfg(feature = "unstable")]
 pub use parser::{Found, Parser, ProtocolError, Words};
 pub use pubsub::keyspace_events::EventClasses;
-#[doc(hidden)]
-pub use test_acceptor::host_alone;
+pub(crate) use test_acceptor::host_alone;

@@ -13,7 +13,7 @@ mod window;
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -22,9 +22,7 @@ use super::accounting::Records;
 use super::client::exec_reply::ExecReply;
 use super::client::info::ClientInfo;
 use super::client::responder::Responder;
-use super::errors::{cluster_error, unexpected_reply};
-use super::known_version::KnownVersion;
-use super::legacy;
+use super::errors::unexpected_reply;
 use super::pipeline::{Batch, MAX_BATCH_BYTES, MAX_BATCH_STEPS, Part};
 use super::pubsub::tracking::Tracking;
 use super::time::{now_us, random_number};
@@ -33,20 +31,16 @@ use crate::frontend::Frontend;
 use crate::frontend::forwarder::{Forwarder, HasLeft, Outgoing};
 use crate::frontend::metrics::outcome_of;
 use crate::frontend::workers::Workers;
-use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{self, Job, Mode, Request, Tail};
 use crate::kv::redis::response::{self, JobResult};
-use crate::kv::redis::table::{self, Flags, READ, SCRIPT, SINCE_V7, SLOW, WRITE};
-use crate::kv::{MAX_STEPS, NOT_UPGRADED, Reply, Revision, SessionId, SessionSeq};
+use crate::kv::redis::table::{Flags, READ, SCRIPT, SLOW, WRITE};
+use crate::kv::{Reply, Revision, SessionId, SessionSeq};
 use crate::memory::{Pool, Purpose};
 use crate::net::requests::{Outcome, Protocol};
 use crate::net::{ConnectionHandle, NodeContext, Replies};
 use crate::resp::Value;
 use crate::users::Principal;
 use local::LocalRead;
-
-/// A blocking command of more bytes gets a request of its own.
-const LONG_WAIT: usize = 64 << 10;
 
 /// A read counts as this many steps of a batch. The store starts over on another thread if the
 /// replies turn out large, whereas small batches share the leader's confirmation anyway.
@@ -136,7 +130,6 @@ struct Group {
 pub struct Router {
     pub context: NodeContext,
     pub forwarder: Arc<Forwarder>,
-    pub legacy: legacy::State,
     records: Arc<Records>,
     groups: Mutex<Vec<Group>>,
     /// Tasks that wait for their clients to read.
@@ -148,9 +141,6 @@ pub struct Router {
     workers: Arc<Workers>,
     /// The large tasks that the workers have not finished.
     large_requests: Pool,
-    pub version: KnownVersion,
-    /// Set once the cluster is known to be at cluster version 5.
-    is_upgraded: AtomicBool,
     last_revision: AtomicU64,
 }
 
@@ -214,8 +204,7 @@ impl Task {
     /// The router batches only tasks with equal flags, because the leader delays or refuses a batch
     /// as a whole. In a mixed batch, a read would wait for the log, a write for a script, and a
     /// small request for a [`SLOW`] one. A full disk would refuse a delete along with a growing
-    /// write, and a cluster in mid-upgrade would refuse an old command along with a new one.
-    /// Read-only scripts get [`READ`], because beside a write their replies would be logged.
+    /// write. Read-only scripts get [`READ`], because beside a write their replies would be logged.
     fn needs(&self) -> Flags {
         let calls = || self.jobs().flat_map(Job::calls);
         let flags = calls().fold(0, |all, call| all | call.flags().unwrap_or(0));
@@ -231,7 +220,12 @@ impl Task {
 
         let has_reading_scripts = flags & SCRIPT == SCRIPT && calls().all(|call| call.only_reads());
         let reading = if has_reading_scripts { READ } else { 0 };
-        flags & (SCRIPT | SINCE_V7 | WRITE | SLOW) | logged | long | reading
+        flags & (SCRIPT | WRITE | SLOW) | logged | long | reading
+    }
+
+    /// Whether the task needs a revision of its own, or a reply that its session keeps.
+    fn needs_entry(&self) -> bool {
+        self.once.is_some() || self.tracking.is_some() || self.is_logged || self.must_keep_reply
     }
 
     /// Whether the task costs too little to kill a leader.
@@ -270,20 +264,17 @@ impl Task {
 }
 
 impl Router {
-    pub fn new(frontend: &Frontend, records: Arc<Records>, legacy: legacy::State) -> Self {
+    pub fn new(frontend: &Frontend, records: Arc<Records>) -> Self {
         Self {
             context: frontend.context.clone(),
             forwarder: frontend.forwarder.clone(),
-            legacy,
             records,
             groups: Mutex::default(),
             paused: Mutex::default(),
             large: Mutex::default(),
             local: Mutex::default(),
-            version: KnownVersion::default(),
             workers: frontend.workers.clone(),
             large_requests: frontend.forwarder.pool(Purpose::RedisLargeRequests),
-            is_upgraded: AtomicBool::new(false),
             last_revision: AtomicU64::new(0),
         }
     }
@@ -300,7 +291,7 @@ impl Router {
 
     /// Queues a task for the next [`flush`](Self::flush). Call it on the event loop.
     pub fn run(&self, mut task: Task) {
-        self.choose_window(&mut task);
+        task.choose_window();
         let principal = task.principal;
         let needs = task.needs();
         // Watched keys count against a request's limit as steps do.
@@ -321,11 +312,7 @@ impl Router {
         }
 
         // A logged read gets its own entry, so that no later change shares its revision.
-        // So does a long blocking command: at cluster version 5 its response, which repeats it,
-        // could push the replies of other clients out of the message.
-        let may_block = matches!(task.job.mode, Mode::Blocking | Mode::Woken);
-        let is_alone = task.is_logged || task.once.is_some() || may_block && bytes > LONG_WAIT;
-        let is_alone = is_alone || task.tracking.is_some();
+        let is_alone = task.is_logged || task.once.is_some() || task.tracking.is_some();
         let steps = if is_alone {
             MAX_BATCH_STEPS
         } else if needs & WRITE == 0 {
@@ -371,67 +358,9 @@ impl Router {
             self.start_local(task, read);
         }
         for group in groups {
-            if self.is_upgraded.load(Ordering::Relaxed) {
-                self.send(group.principal, group.needs, group.tasks);
-            } else {
-                self.probe(group);
-            }
+            self.send(group.principal, group.needs, group.tasks);
         }
         has_work
-    }
-
-    /// Asks the leader for the cluster version, because this node's own may be stale.
-    fn probe(self: &Arc<Self>, group: Group) {
-        let router = self.clone();
-        let query = request::query(&new_request(Vec::new()).encode());
-        let sent = Sent { needs: group.needs, began: self.forwarder.now() };
-        self.forwarder.request_for(
-            group.principal,
-            Outgoing::Query(query),
-            has_left(group.needs, &group.tasks),
-            move |answer, replies| {
-                let tasks = match &answer {
-                    Ok(_) => group.tasks,
-                    Err(error) => router.resend_for_present_clients(sent, group.tasks, error),
-                };
-
-                let tasks = tasks.into_iter();
-                match answer {
-                    Ok(_) => {
-                        router.is_upgraded.store(true, Ordering::Relaxed);
-                        router.send(group.principal, group.needs, tasks.collect());
-                    }
-                    Err(Error::No { .. }) => {
-                        tasks.for_each(|task| router.run_legacy(task, replies))
-                    }
-                    Err(error) => {
-                        let sent = Sent { began: Duration::ZERO, ..sent };
-                        for task in tasks {
-                            router.count(sent, outcome_of(&error));
-                            task.fail(cluster_error(&error), replies);
-                        }
-                    }
-                }
-            },
-        );
-    }
-
-    /// Runs a task below cluster version 5, where it must fit into a native transaction.
-    fn run_legacy(self: &Arc<Self>, task: Task, replies: &mut Replies) {
-        let keys = |call: &request::Call<bytes::Bytes>| {
-            table::spec(&call.words[0]).map_or(0, |spec| spec.keys(&call.words).count())
-        };
-        if task.job.calls().any(|call| keys(call) > MAX_STEPS) {
-            return self.fail_job(task, Value::error(format!("ERR {NOT_UPGRADED}")), replies);
-        }
-        legacy::run(self, task, replies);
-    }
-
-    /// Sends a task that needs cluster version 5, although the cluster may not be there yet. The
-    /// leader holds it if the version is being raised, and otherwise says which node is too old.
-    pub fn send_anyway(self: &Arc<Self>, mut task: Task) {
-        task.is_logged = true;
-        self.send(task.principal, task.needs(), vec![task]);
     }
 
     fn send(self: &Arc<Self>, principal: Principal, needs: Flags, mut tasks: Vec<Task>) {
@@ -443,13 +372,13 @@ impl Router {
             *place = job;
         }
 
-        let is_brief = needs & (SLOW | WRITE) == SLOW && self.can_read_locally();
+        let is_brief = needs & (SLOW | WRITE) == SLOW && self.forwarder.node().is_some();
         let needs = if is_brief { needs } else { needs & !SLOW };
         let outgoing = if is_brief {
             Outgoing::Query(request::brief_query(&body))
         } else if needs & WRITE == 0 {
             Outgoing::Query(request::query(&body))
-        } else if needs & SCRIPT == SCRIPT && self.may_bypass_log(&tasks) {
+        } else if needs & SCRIPT == SCRIPT && !tasks.iter().any(Task::needs_entry) {
             Outgoing::Scripts(body.into())
         } else {
             tasks[0].as_write(body)
@@ -469,21 +398,6 @@ impl Router {
                 }
             }
         });
-    }
-
-    /// Whether no task needs a revision of its own, or a reply that its session keeps.
-    fn may_bypass_log(&self, tasks: &[Task]) -> bool {
-        let needs_entry = |task: &Task| {
-            task.once.is_some() || task.tracking.is_some() || task.is_logged || task.must_keep_reply
-        };
-        let now = self.forwarder.now();
-        !tasks.iter().any(needs_entry)
-            && self.version.had_reached(cluster_version::V8_ISOLATION, &self.context, now)
-    }
-
-    fn can_read_locally(&self) -> bool {
-        self.forwarder.node().is_some()
-            && self.version.has_reached(cluster_version::V7_DATABASES, &self.context)
     }
 
     /// The forwarder gives up a whole batch when one of its clients has left, so this runs the
@@ -536,7 +450,7 @@ fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
     }))
 }
 
-pub fn new_request(jobs: Vec<Job>) -> Request {
+fn new_request(jobs: Vec<Job>) -> Request {
     Request { unix_us: now_us() as u64, seed: random_number() >> 32, jobs }
 }
 
@@ -553,7 +467,7 @@ fn revision_of(reply: &Reply) -> Result<Revision, Value> {
 }
 
 /// The numbers of a `ONCE` write. The last [`WINDOW`] of them are deduplicated.
-pub fn numbered((session, seq): (SessionId, u64)) -> SessionSeq {
+fn numbered((session, seq): (SessionId, u64)) -> SessionSeq {
     SessionSeq { session, seq, lowest_unanswered: seq.saturating_sub(WINDOW - 1).max(1) }
 }
 

@@ -14,7 +14,6 @@ use super::client::monitor::Monitors;
 use super::client::pause::Pause;
 use super::connection::word_budget::WordBudget;
 use super::cursors::Cursors;
-use super::legacy;
 use super::outage::OutageErrors;
 use super::pubsub::notifier::Notifier;
 use super::pubsub::tracked_keys::TrackedKeys;
@@ -53,9 +52,7 @@ pub struct Server {
 impl Server {
     pub fn new(frontend: Arc<Frontend>, notifier: Arc<Notifier>, records: Records) -> Self {
         let records = Arc::new(records);
-        let feed = notifier.clone();
-        let legacy = legacy::State::new(move |job| feed.submit(|_, replies| job(replies)));
-        let router = Router::new(&frontend, records.clone(), legacy);
+        let router = Router::new(&frontend, records.clone());
         let pool = |purpose| frontend.forwarder.pool(purpose);
         Self {
             word_budget: Arc::new(WordBudget::new(pool(Purpose::RedisCommands))),
@@ -113,10 +110,5 @@ impl Server {
         self.notifier.stop();
         self.frontend.stop();
         self.router.stop();
-    }
-
-    /// Whether this node has applied the raise to a cluster version.
-    pub fn has_reached(&self, version: u32) -> bool {
-        self.router.version.has_reached(version, &self.context)
     }
 }

@@ -69,16 +69,7 @@ impl RedisNode {
     /// # Errors
     /// If the system refuses a file descriptor.
     pub fn new(limits: Limits) -> io::Result<Self> {
-        let level = Kv::new(limits.clone()).newest_level();
-        Self::at_cluster_version(limits, level)
-    }
-
-    /// As [`new`](Self::new), in a cluster that is not fully upgraded.
-    ///
-    /// # Errors
-    /// If the system refuses a file descriptor.
-    pub fn at_cluster_version(limits: Limits, level: u32) -> io::Result<Self> {
-        let leader = Leader::new(limits, level);
+        let leader = Leader::new(limits);
         let host = host_alone(leader.context())?;
         Ok(Self { host, clients: Vec::new(), leader })
     }
@@ -176,8 +167,9 @@ impl RedisNode {
 }
 
 impl Leader {
-    fn new(limits: Limits, level: u32) -> Self {
+    fn new(limits: Limits) -> Self {
         let kv = Kv::new(limits);
+        let level = kv.newest_level();
         let mut leader = Self { gate: kv.gate(), kv, now_ms: 0, log: Vec::new(), asked: 0 };
 
         leader.execute(Command::Raise { level }.to_bytes());
@@ -205,11 +197,6 @@ impl Leader {
     fn execute(&mut self, command: Bytes) -> Answer {
         if let Err(why) = (self.gate)(&command) {
             return Answer::Invalid(why);
-        }
-        let level = Kv::level_of(&command);
-        let is_too_new = self.kv.level() > 1 && level > self.kv.level();
-        if is_too_new && Kv::raise(level).as_ref() != Some(&command) {
-            return Answer::Invalid("this command needs a higher cluster version".into());
         }
 
         let at = At { index: self.log.len() as u64 + 1, time_ms: self.now_ms };

@@ -11,8 +11,8 @@ use crate::kv::redis::table::{self, BLOCK, WRITE};
 use crate::kv::{Kv, Reply, SessionId, SessionSeq};
 use crate::users::Principal;
 
-/// One Redis command or transaction for the store, which needs cluster version 5. A blocking
-/// command makes one attempt, and does not wait.
+/// One Redis command or transaction for the store. A blocking command makes one attempt, and does
+/// not wait.
 ///
 /// Its wall clock and random seed are zero, so that a simulation is repeatable.
 #[derive(Clone, Debug)]
@@ -50,8 +50,8 @@ impl RedisRequest {
         })
     }
 
-    /// Marks a request with scripts as a front end does from cluster version 8. It then needs no
-    /// log entry if it changes nothing.
+    /// Marks a request with scripts as a front end does. It then needs no log entry if it changes
+    /// nothing.
     #[cfg(feature = "unstable")]
     #[must_use]
     pub fn as_sole_copy(&self) -> Self {

@@ -8,6 +8,10 @@ use proptest::sample::select;
 use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
 use raftkv::testkit::{RedisNode, scaled, usage_outside_database_0};
+use store::Store;
+
+#[path = "../redis/store.rs"]
+mod store;
 
 /// For each command that can add data, the commands that add one more part to the key `{k}`. `{n}`
 /// counts the parts, and `{v}` is text. Of several commands, the last is the one that is covered.
@@ -92,7 +96,11 @@ const SHAPES: [(usize, usize, usize); 3] = [(50, 2, 8), (25, 4, 1100), (1, 150, 
 /// quarter, for which the automatic quota leaves room.
 const PADDING: i64 = 8;
 
-struct Node(RedisNode, usize);
+/// Only the store itself runs at an old cluster version.
+enum Node {
+    FrontEnd(Box<RedisNode>, usize),
+    Old(Box<Store>),
+}
 
 impl Node {
     fn new() -> Self {
@@ -102,18 +110,32 @@ impl Node {
     fn at(version: u32) -> Self {
         // The history and the feed of changes have their own limit, beside the quota.
         let limits = Limits { history_bytes: 1, ..Limits::default() };
-        let mut node = RedisNode::at_cluster_version(limits, version).unwrap();
+        if version < Kv::new(limits.clone()).newest_level() {
+            let mut store = Store::at_cluster_version(limits, version);
+            store.database = 1;
+            return Self::Old(Box::new(store));
+        }
+
+        let mut node = RedisNode::new(limits).unwrap();
         let client = node.connect().unwrap();
-        let mut node = Self(node, client);
+        let mut node = Self::FrontEnd(Box::new(node), client);
         node.ask("SELECT 1");
         node
     }
 
     fn ask(&mut self, commands: &str) -> String {
-        let lines = commands.replace(';', "\r\n") + "\r\n";
-        self.0.send(self.1, lines.as_bytes());
-        self.0.run();
-        String::from_utf8_lossy(&self.0.receive(self.1).unwrap()).into()
+        match self {
+            Self::FrontEnd(node, client) => {
+                let lines = commands.replace(';', "\r\n") + "\r\n";
+                node.send(*client, lines.as_bytes());
+                node.run();
+                String::from_utf8_lossy(&node.receive(*client).unwrap()).into()
+            }
+            Self::Old(store) => {
+                let all = commands.split(';').map(|line| Vec::from_iter(line.split_whitespace()));
+                all.filter(|words| !words.is_empty()).map(|words| store.log(&words)).collect()
+            }
+        }
     }
 
     /// The store's usage, and the bytes that dropping the store frees.
@@ -124,7 +146,10 @@ impl Node {
         for request in ["DEL source", &format!("SET {long} v"), &format!("DEL {long}")] {
             self.ask(request);
         }
-        let store = self.0.store().clone();
+        let store = match &self {
+            Self::FrontEnd(node, _) => node.store().clone(),
+            Self::Old(store) => store.kv.clone(),
+        };
         drop(self);
         let usage = usage_outside_database_0(&store) as i64;
         let freed = allocation_counter::measure(|| drop(store));

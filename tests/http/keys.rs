@@ -233,7 +233,6 @@ fn a_partial_write_does_not_replace_the_value() {
     assert_eq!(get(at, "/keys/k").text(), "0123456789");
 }
 
-/// 0.3.0 accepts all of these.
 #[test]
 fn unknown_or_repeated_parameters_and_headers_for_the_whole_value_are_accepted() {
     let nodes = Nodes::start(1);

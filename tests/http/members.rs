@@ -18,7 +18,7 @@ fn status_of(nodes: &Nodes, id: usize, headers: &[&str]) -> Value {
 
 #[test]
 fn a_node_reports_its_members_to_users_and_nothing_else() {
-    // Like a node of 0.5.0, node 3 has only the native reports.
+    // Without the HTTP front end, node 3 has only the native reports.
     let nodes = Nodes::start_with(3, |config| {
         if config.id == 3 {
             config.hosts = vec![raftkv::redis::host];

@@ -22,10 +22,7 @@ impl Redis {
         Self(Client::connect(address))
     }
 
-    /// Waits for cluster version 5.
     fn of(cluster: &Cluster) -> Self {
-        let is_upgraded = || cluster.run(&["show", "k"]).stdout == b"(missing)\n";
-        cluster.await_that("cluster version 5", is_upgraded);
         Self::at(cluster.address(1))
     }
 

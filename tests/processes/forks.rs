@@ -86,7 +86,7 @@ fn a_watch_ends_at_a_restore_but_not_at_a_restart_of_the_restored_cluster() {
 
     cluster.kill([1]).unwrap();
     cluster.restart([1]).unwrap();
-    // Clients of 0.2.0 compare revisions with the indexes of a status, as `backup` does.
+    // `backup` compares revisions with the indexes of a status.
     cluster.back_up("second");
     let seen = clerk.watch(Watch::key("k", after)).next_within(PATIENCE);
     assert_eq!(seen.unwrap().changes.len(), 1);

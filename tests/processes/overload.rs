@@ -266,7 +266,7 @@ fn hundreds_of_clients_connect_while_the_node_is_paused() {
 fn with_an_eviction_policy_a_full_store_takes_writes_and_warns_of_nothing() {
     let cluster = Cluster::start(1);
     let set = || cluster.run(&["quota", "64KiB", "--policy", "allkeys-random"]);
-    cluster.await_that("cluster version 6", || set().status.success());
+    assert!(set().status.success());
     let (clerk, value) = (cluster.clerk(), "x".repeat(10_000));
     for number in 0..10 {
         clerk.put(format!("k{number}"), value.clone()).unwrap();
@@ -284,8 +284,7 @@ fn with_an_eviction_policy_a_full_store_takes_writes_and_warns_of_nothing() {
 #[test]
 fn the_history_is_resized_while_the_cluster_runs_and_keeps_its_size_over_a_restart() {
     let mut cluster = Cluster::start(1);
-    let resize = || cluster.run(&["history", "4MiB"]).status.success();
-    cluster.await_that("cluster version 6", resize);
+    assert!(cluster.run(&["history", "4MiB"]).status.success());
     let (clerk, value) = (cluster.clerk(), "x".repeat(100_000));
     for _ in 0..20 {
         clerk.put("k", value.clone()).unwrap();

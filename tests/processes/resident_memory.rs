@@ -9,8 +9,7 @@ use crate::common::resp::bulk;
 /// A node just large enough to follow its resident memory, without a quota.
 fn node() -> Cluster {
     let cluster = Cluster::start_with(1, &["--memory-limit", "260MiB"]);
-    let is_off = || cluster.run(&["quota", "off"]).status.success();
-    cluster.await_that("cluster version 4", is_off);
+    assert!(cluster.run(&["quota", "off"]).status.success());
     cluster
 }
 

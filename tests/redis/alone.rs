@@ -10,11 +10,7 @@ pub struct Alone(pub RedisNode);
 
 impl Alone {
     pub fn new() -> Self {
-        Self::at_cluster_version(Kv::new(Limits::default()).newest_level())
-    }
-
-    pub fn at_cluster_version(level: u32) -> Self {
-        let mut node = RedisNode::at_cluster_version(Limits::default(), level).unwrap();
+        let mut node = RedisNode::new(Limits::default()).unwrap();
         node.connect().unwrap();
         Self(node)
     }

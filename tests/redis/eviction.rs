@@ -5,6 +5,7 @@ use raftkv::kv::{Command, Life, Query, Quota};
 use raftkv::machine::StateMachine;
 
 use super::alone::Alone;
+use super::socketless::OldStore;
 use crate::common;
 use crate::common::Nodes;
 use crate::common::resp::encoded;
@@ -312,14 +313,10 @@ fn the_settings_are_replicated_and_need_an_administrator() {
 }
 
 #[test]
-fn older_cluster_versions_accept_only_the_default_settings() {
+fn older_cluster_versions_have_no_eviction_policy() {
     for version in [4, 5] {
-        let mut node = Alone::at_cluster_version(version);
-        let defaults = "CONFIG SET maxmemory 0 maxmemory-policy noeviction";
-        assert_eq!(node.ask(defaults), "OK");
-        let reply = node.ask("CONFIG SET maxmemory-policy allkeys-lru");
+        let mut store = OldStore::at_cluster_version(version);
+        let reply = store.ask("setmemory maxmemory-policy allkeys-lru");
         assert!(reply.contains("cluster version"), "{reply}");
-        let policy = node.ask("CONFIG GET maxmemory-policy");
-        assert_eq!(policy, "maxmemory-policy noeviction");
     }
 }

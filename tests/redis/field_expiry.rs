@@ -3,6 +3,7 @@
 use raftkv::machine::StateMachine;
 
 use super::alone::Alone;
+use super::socketless::OldStore;
 use crate::common::Nodes;
 
 /// Adds `count` numbered fields to a hash, which expire after `ttl_ms`.
@@ -167,11 +168,10 @@ fn field_ttls_count_in_the_digest_and_the_quota() {
 
 #[test]
 fn cluster_version_5_has_no_field_ttls() {
-    let mut node = Alone::at_cluster_version(5);
-    node.ask("HSET h a 1");
+    let mut node = OldStore::at_cluster_version(5);
+    node.run(&["HSET h a 1"]);
     assert!(node.ask("HEXPIRE h 5 FIELDS 1 a").starts_with("-ERR"));
-    let replies = node.ask("MULTI; SET k v; HSCAN h 0 NOVALUES; EXEC");
-    assert!(replies.ends_with("-ERR syntax error"), "{replies}");
+    assert_eq!(node.ask("HSCAN h 0 NOVALUES"), "-ERR syntax error");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use raftkv::testkit::RedisNode;
 
 use super::differences::comparable;
 use super::oracle::Redis;
+use super::store::{Store, TOO_NEW};
 use crate::common;
 use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
@@ -264,14 +265,10 @@ fn only_administrators_change_libraries_and_users_share_no_variables() {
 }
 
 #[test]
-fn an_older_cluster_version_has_no_libraries_and_accepts_a_clean_up() {
+fn an_older_cluster_version_has_no_libraries() {
     for version in [4, 5] {
-        let node = RedisNode::at_cluster_version(Limits::default(), version);
-        let mut session = Session::new(node.unwrap());
-        assert!(session.load(LIBRARY).starts_with('-'));
-        assert!(session.ask("FCALL count 0").starts_with('-'));
-        assert_eq!(session.ask("FUNCTION FLUSH"), "+OK\r\n");
-        assert_eq!(session.ask("FUNCTION LIST"), "*0\r\n");
-        assert!(session.ask("SCRIPT LOAD return(1)").starts_with("$40"));
+        let mut store = Store::at_cluster_version(Limits::default(), version);
+        assert_eq!(store.log(&["loadlibrary", LIBRARY, "append"]), TOO_NEW);
+        assert_eq!(store.log(&["FCALL", "count", "0"]), TOO_NEW);
     }
 }

@@ -10,6 +10,7 @@ use raftkv::machine::StateMachine;
 use raftkv::testkit::RedisNode;
 use raftkv::users::{Change, hash};
 
+use super::store::Store;
 use crate::common::resp::{Client, bulk, encoded, words};
 use crate::common::{Nodes, add_users, connect};
 
@@ -57,8 +58,8 @@ fn transact(client: &mut Client, commands: &[String]) -> String {
 struct Alone(RedisNode);
 
 impl Alone {
-    fn at(cluster_version: u32) -> Self {
-        let mut node = RedisNode::at_cluster_version(Limits::default(), cluster_version).unwrap();
+    fn new() -> Self {
+        let mut node = RedisNode::new(Limits::default()).unwrap();
         node.connect().unwrap();
         Self(node)
     }
@@ -309,7 +310,7 @@ fn a_client_that_gets_a_streamed_reply_cannot_become_the_target_of_a_redirect() 
 
 #[test]
 fn a_script_logs_its_writes_in_parts_and_a_snapshot_between_them_loses_none() {
-    let mut node = Alone::at(6);
+    let mut node = Alone::new();
     node.0.allow_long_scripts();
     let script = "for i = 1, 6 do redis.call('SET', i, ARGV[1 + i % 3]) end return 7";
     let arguments = (0..3).map(|number| text(number, 3 * MIB));
@@ -357,7 +358,7 @@ fn the_leader_replicates_the_parts_of_a_script() {
 
 #[test]
 fn a_script_logs_no_deletion_of_a_missing_key() {
-    let mut node = Alone::at(6);
+    let mut node = Alone::new();
     node.ask("MSET a 1 b 2 c 3", []);
     let script = "redis.call('ZREM', ARGV[1], 1) return redis.call('DEL', 'a', ARGV[1], 'b')";
     assert_eq!(node.eval(script, ["missing".into()]), ":2\r\n");
@@ -368,7 +369,7 @@ fn a_script_logs_no_deletion_of_a_missing_key() {
 
 #[test]
 fn an_endless_script_is_stopped_only_after_the_time_that_it_has_earned() {
-    let mut node = Alone::at(6);
+    let mut node = Alone::new();
     node.ask("RPUSH ids", (0..20_000).map(|it| it.to_string()));
     let began = std::time::Instant::now();
     // The LRANGE reply extends the script's time limit by 200 ms. Each DEL extends it further, and
@@ -382,7 +383,7 @@ fn an_endless_script_is_stopped_only_after_the_time_that_it_has_earned() {
 
 #[test]
 fn reads_errors_and_repeated_samples_earn_a_script_no_time() {
-    let mut node = Alone::at(6);
+    let mut node = Alone::new();
     // The highest limit counts wall time, as `os.clock` does.
     node.0.allow_long_scripts();
     node.ask("SADD s", ["a".to_string()]);
@@ -461,17 +462,17 @@ fn stream_reads_return_the_entries_that_fit() {
 #[test]
 fn approximate_trimming_counts_bytes_from_cluster_version_6() {
     for (cluster_version, len, expected) in [(6, 5000, 10), (6, 10, 30), (5, 5000, 30)] {
-        let mut node = Alone::at(cluster_version);
+        let mut store = Store::at_cluster_version(Limits::default(), cluster_version);
         for _ in 0..30 {
-            node.ask("XADD s MAXLEN ~ 10 * f", [text(0, len)]);
+            store.log(&["XADD", "s", "MAXLEN", "~", "10", "*", "f", &text(0, len)]);
         }
-        assert_eq!(node.ask("XLEN s", []), format!(":{expected}\r\n"));
+        assert_eq!(store.log(&["XLEN", "s"]), format!(":{expected}\r\n"));
     }
 }
 
 #[test]
 fn approximate_trimming_counts_empty_values() {
-    let mut node = Alone::at(6);
+    let mut node = Alone::new();
     for _ in 0..3 {
         node.ask("XADD s MAXLEN ~ 1 *", vec![String::new(); 10_000]);
     }

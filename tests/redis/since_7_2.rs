@@ -1,6 +1,6 @@
 //! What Redis 7.2 and 7.4 have added to older commands. Cluster version 5 keeps the replies of 7.0.
 
-use super::socketless::Socketless;
+use super::socketless::{OldStore, Socketless};
 use crate::common::wait_until;
 
 const SETUP: &[&str] = &[
@@ -35,8 +35,8 @@ const CHANGES: &[(&str, &str, &str)] = &[
     ("PFADD visitors a", "cluster version", ":1"),
 ];
 
-fn filled(version: u32) -> Socketless {
-    let mut node = Socketless::at_cluster_version(version);
+fn filled(version: u32) -> OldStore {
+    let mut node = OldStore::at_cluster_version(version);
     node.run(SETUP);
     node
 }
@@ -45,9 +45,7 @@ fn filled(version: u32) -> Socketless {
 fn replies_change_with_cluster_version_6() {
     let (mut old, mut new) = (filled(5), filled(6));
     for (line, before, after) in CHANGES {
-        // A read is logged only together with a write.
-        old.run(&["MULTI", line, "DEL missing"]);
-        let (old, new) = (old.ask("EXEC"), new.ask(line));
+        let (old, new) = (old.ask(line), new.ask(line));
         assert!(old.contains(before) && !old.starts_with(after), "{line}: {old}");
         assert!(new.starts_with(after), "{line}: {new}");
     }
@@ -90,7 +88,8 @@ fn field(reply: &str, name: &str) -> i64 {
 
 #[test]
 fn only_a_delivery_makes_a_consumer_active() {
-    let mut node = filled(6);
+    let mut node = Socketless::new();
+    node.run(SETUP);
     let mut read = |before: &[&str]| {
         node.run(before);
         node.run(&["XREADGROUP GROUP g c STREAMS s >"]);
@@ -110,7 +109,7 @@ fn only_a_delivery_makes_a_consumer_active() {
 #[test]
 fn the_lag_of_a_group_excludes_trimmed_entries() {
     for (version, lag) in [(5, 4), (6, 1)] {
-        let mut node = Socketless::at_cluster_version(version);
+        let mut node = OldStore::at_cluster_version(version);
         node.run(&["XADD s 0-* f v"; 5]);
         node.run(&[
             "XGROUP CREATE s g 0",
@@ -126,7 +125,7 @@ fn the_lag_of_a_group_excludes_trimmed_entries() {
 #[test]
 fn approximate_trimming_ends_at_the_same_entries_after_exact_trimming() {
     for (version, expected) in [(5, ":0"), (6, ":55")] {
-        let mut node = Socketless::at_cluster_version(version);
+        let mut node = OldStore::at_cluster_version(version);
         node.run(&["XADD s 0-* f v"; 150]);
         node.run(&["XTRIM s MAXLEN 105"]);
         assert_eq!(node.ask("XTRIM s MAXLEN ~ 20"), expected);

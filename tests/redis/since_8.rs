@@ -1,7 +1,7 @@
 //! What cluster version 7 adds: commands of Redis 8, `DUMP` and `RESTORE`, and long strings.
 
 use super::oracle::Redis;
-use super::socketless::Socketless;
+use super::socketless::{OldStore, Socketless};
 use crate::common::processes::Cluster;
 use crate::common::resp::{Client, elements, words};
 
@@ -31,12 +31,11 @@ const DIALOGUE: &[(&str, &str)] = &[
 
 #[test]
 fn the_commands_of_redis_8_need_cluster_version_7() {
-    let (mut old, mut new) = (Socketless::at_cluster_version(6), Socketless::new());
+    let (mut old, mut new) = (OldStore::at_cluster_version(6), Socketless::new());
     for (line, expected) in DIALOGUE {
         let (old, new) = (old.ask(line), new.ask(line));
         assert!(new.starts_with(expected), "{line}: {new}");
-        // A read is not logged, so it needs no cluster version.
-        let is_old = ["HPERSIST", "EXISTS", "DIGEST", "DUMP"].iter().any(|it| line.starts_with(it));
+        let is_old = ["HPERSIST", "EXISTS"].iter().any(|it| line.starts_with(it));
         assert_eq!(old.starts_with("-ERR"), !is_old, "{line}: {old}");
     }
 }

@@ -1,15 +1,14 @@
 //! Native requests in the databases 1 to 15, for `kvcli --db` and `?db=` over HTTP.
 //!
 //! A request travels as the argument of an [internal Redis command](crate::kv::redis::native),
-//! which gives it sessions, permissions and the quota. Writes need cluster version 6. Leases and
-//! watches exist only in database 0.
+//! which gives it sessions, permissions and the quota. Leases and watches exist
+//! only in database 0.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::redis::{replies, request_of, transaction};
-use crate::client::cause::Cause;
 use crate::client::clerk::Clerk;
 use crate::client::error::Error;
 use crate::kv::redis::native;
@@ -19,10 +18,6 @@ use crate::kv::{Administration, DatabaseOp, GRANTS_QUERY, Op, Query, Reply};
 use crate::resp::Value;
 use crate::users::{DatabaseGrant, UserId};
 use crate::wire::codec;
-
-const NEEDS_UPGRADE: &str = "databases other than 0 need cluster version 6: upgrade all nodes";
-const NEEDS_V7: &str =
-    "grants and quotas of single databases need cluster version 7: upgrade all nodes";
 
 /// One of the databases 1 to 15. It encodes requests for a caller that does not block.
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +54,7 @@ impl Database {
     /// Turns the result of a [`query`](Self::query) or a [`write`](Self::write) into the one that
     /// the request would have in database 0.
     pub fn native_result(result: Result<Reply, Error>) -> Result<Reply, Error> {
-        let reply = result.map_err(explain_old_leader)?;
+        let reply = result?;
         let result = response::decode(&reply).and_then(|mut results| results.pop());
         let result = result.ok_or_else(|| Error::bad_answer(&reply, "a Redis request"))?;
         native_reply(&replies("the leader", result)?)
@@ -72,21 +67,6 @@ fn native_reply(replies: &[Value]) -> Result<Reply, Error> {
         _ => None,
     };
     reply.ok_or_else(|| Error::bad_answer(&replies, "a request in another database"))
-}
-
-/// A leader of an earlier release does not know the internal commands.
-fn explain_old_leader(error: Error) -> Error {
-    explain_with(error, NEEDS_UPGRADE)
-}
-
-fn explain_with(mut error: Error, explanation: &str) -> Error {
-    if let Some(Cause::UnknownCommand | Cause::UnknownRedisRequest | Cause::NotUpgraded) =
-        error.refusal()
-        && let Error::No { reason, .. } = &mut error
-    {
-        *reason = explanation.into();
-    }
-    error
 }
 
 impl Clerk {
@@ -109,7 +89,7 @@ impl Clerk {
             command.to_bytes()
         });
 
-        match reply.map_err(|error| explain_with(error, NEEDS_V7))? {
+        match reply? {
             Reply::Done => Ok(()),
             other => Err(Error::bad_answer(&other, "a change of a database")),
         }
@@ -117,12 +97,7 @@ impl Clerk {
 
     /// The grants in single databases of the users that [`users`](Self::users) lists.
     pub(crate) fn database_grants(&self) -> Result<BTreeMap<UserId, Vec<DatabaseGrant>>, Error> {
-        let reply = match self.shared.query(Bytes::from_static(GRANTS_QUERY)) {
-            // An earlier release does not know the query, and has no such grants.
-            Err(Error::No { .. }) => return Ok(BTreeMap::new()),
-            reply => reply?,
-        };
-
+        let reply = self.shared.query(Bytes::from_static(GRANTS_QUERY))?;
         let grants = match &reply {
             Reply::Value(Some(encoded)) => codec::decode::<Vec<_>>(encoded).ok(),
             _ => None,
@@ -140,7 +115,7 @@ impl Clerk {
     }
 
     fn native(&self, job: Job) -> Result<Reply, Error> {
-        let mut results = self.redis(vec![job]).map_err(explain_old_leader)?;
+        let mut results = self.redis(vec![job])?;
         native_reply(&results.remove(0)?)
     }
 }

@@ -12,7 +12,7 @@ use crate::kv::{
 use crate::wire::codec;
 
 impl Clerk {
-    /// The lowest revision that a key can have. Needs an administrator and cluster version 7.
+    /// The lowest revision that a key can have. Needs an administrator.
     pub(crate) fn first_revision(&self) -> Result<Revision, Error> {
         let reply = self.shared.query(Bytes::from_static(FIRST_REVISION_QUERY))?;
         let revision = match &reply {
@@ -22,7 +22,7 @@ impl Clerk {
         revision.ok_or_else(|| Error::bad_answer(&reply, "the first revision"))
     }
 
-    /// A page of the keys that any client has changed. A leader before 0.6.0 refuses.
+    /// A page of the keys that any client has changed.
     pub(crate) fn changed_keys(
         &self,
         database: u8,

@@ -56,8 +56,7 @@ impl Clerk {
         self
     }
 
-    /// Runs each [`transaction`] exactly once; those that write, in order. Below cluster version 5
-    /// the whole call fails with [`Error::No`].
+    /// Runs each [`transaction`] exactly once; those that write, in order.
     pub(crate) fn redis(&self, jobs: Vec<Job>) -> Result<Vec<Replies>, Error> {
         let mut done = vec![Ok(Vec::new()); jobs.len()];
         let mut places: Vec<usize> = (0..jobs.len()).collect();

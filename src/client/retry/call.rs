@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use super::poison::{PoisonCheck, Verdict};
 use super::routes::{ClusterIdMismatch, Routes};
-use crate::client::cause::{HANDSHAKE_TIMED_OUT, LEADER_DIED};
+use crate::client::cause::{HANDSHAKE_TIMED_OUT, LEADER_DIED, is_before_raise};
 use crate::client::error::{AttemptError, EndpointError, Error, denied};
 use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
 use crate::kv::{Op, Reply};
@@ -649,6 +649,9 @@ impl Call {
             }
             // A new cluster raises its cluster version as soon as all nodes are connected.
             Reply::NotYet => self.back_off(now, server, AttemptError::NotYet, routes),
+            Reply::Refused(reason) if is_before_raise(&reason) => {
+                self.back_off(now, server, AttemptError::NotYet, routes)
+            }
             // The session keeps a refusal like any other reply. So the first copy that arrived was
             // refused, and every other copy got that reply again: none was executed.
             Reply::Failed { step, failure } => AttemptOutcome::Failed(Error::No {

@@ -306,7 +306,7 @@ impl<T> Dispatcher<T> {
     }
 
     /// As [`begin_redis`](Self::begin_redis), for a request that needs no log entry if its scripts
-    /// change nothing. Needs cluster version 8.
+    /// change nothing.
     pub(crate) fn begin_scripts(
         &mut self,
         user: Principal,

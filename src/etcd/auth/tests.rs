@@ -26,12 +26,6 @@ impl FrontEnd {
         Ok(response.token)
     }
 
-    /// Presents a token of cluster version 6.
-    fn seal_token(&mut self) {
-        let users = (self.server.context.users)();
-        self.credentials.token = sealed::seal(users.named("ann").unwrap(), "secret", u64::MAX);
-    }
-
     /// A call that only the front end authorizes.
     fn status(&mut self) -> Result<(), Status> {
         self.call("/etcdserverpb.Maintenance/Status", &())
@@ -92,10 +86,11 @@ fn a_verified_token_ends_with_its_password_or_its_user() {
 #[test]
 fn a_verification_is_remembered_only_until_the_token_expires() {
     let (mut front, _) = with_token();
-    // Only a sealed token needs a login, which shows whether it is verified again.
-    front.seal_token();
     assert_eq!(front.status(), Ok(()));
-    front.node.login = None;
+    // Under the text of a forged token, only the remembered verification makes it valid.
+    let remembered = front.server.tokens.verified.lock().drain().next().unwrap().1;
+    front.server.tokens.verified.lock().insert("forged".into(), remembered);
+    front.credentials.token = Some("forged".into());
     assert_eq!(front.status(), Ok(()));
     for verified in front.server.tokens.verified.lock().values_mut() {
         verified.expires_s = 0;
@@ -103,31 +98,11 @@ fn a_verification_is_remembered_only_until_the_token_expires() {
     assert_eq!(front.status(), Err(status::INVALID_TOKEN));
 }
 
-/// Anyone with a backup can seal a token.
-#[test]
-fn an_intact_token_is_refused_unless_its_password_logs_in_its_user() {
-    let (mut front, admin) = with_token();
-    front.seal_token();
-    let ann = front.node.login;
-    for (login, expected) in [
-        (None, status::INVALID_TOKEN),
-        (Some(ConnectionIdentity::User(admin)), status::INVALID_TOKEN),
-        (Some(ConnectionIdentity::provisional(1)), status::NO_LEADER),
-    ] {
-        front.node.login = login;
-        assert_eq!(front.status(), Err(expected), "an unverified token works");
-    }
-    front.node.login = ann;
-    assert_eq!(front.status(), Ok(()));
-}
-
 /// Anyone with a backup can sign a token, but not with a key that the cluster knows.
 #[test]
 fn a_token_is_refused_unless_the_cluster_knows_its_key() {
     let (mut front, _) = with_token();
     let users = (front.server.context.users)();
-    let issued = front.credentials.token.as_deref().unwrap();
-    assert!(sealed::open(issued, |id| users.get(id), 0).is_none());
     assert_eq!(front.status(), Ok(()));
     let forged = Signer::generate().unwrap().sign(users.named("ann").unwrap(), u64::MAX);
     front.credentials.token = Some(forged);
@@ -199,20 +174,20 @@ fn checking_their_tokens_takes_no_room_from_the_requests() {
 #[test]
 fn a_watch_whose_token_cannot_be_confirmed_gets_an_error_that_clients_retry() {
     let (mut front, _) = with_token();
-    front.seal_token();
-    front.node.login = Some(ConnectionIdentity::provisional(1));
+    front.node.is_stale = true;
+    assert_eq!(front.status(), Err(status::NO_LEADER), "an unverified token works");
     let refusal = front.call::<()>("/etcdserverpb.Watch/Watch", &()).unwrap_err();
     assert_eq!(refusal.code, Code::Unavailable);
     assert_ne!(refusal, status::NO_LEADER);
 }
 
 impl FrontEnd {
-    /// A signed and a sealed token of ann.
-    fn tokens_until(&self, expires_s: u64) -> [String; 2] {
+    /// A token of ann.
+    fn token_until(&self, expires_s: u64) -> String {
         let users = (self.server.context.users)();
         let ann = users.named("ann").unwrap();
         let signer = self.server.tokens.signer.get().unwrap().as_ref().unwrap();
-        [signer.sign(ann, expires_s), sealed::seal(ann, "secret", expires_s).unwrap()]
+        signer.sign(ann, expires_s)
     }
 }
 
@@ -220,14 +195,13 @@ impl FrontEnd {
 fn a_token_is_cached_with_its_own_expiry() {
     let (mut front, _) = with_token();
     let expires_s = now_s() + 3600;
-    for token in front.tokens_until(expires_s) {
-        front.credentials.token = Some(token.clone());
-        // The second call finds the token in the cache, and must not extend it.
-        for _ in 0..2 {
-            assert_eq!(front.put("a/k", 1), Ok(()));
-            let cached_s = front.server.tokens.verified.lock()[&token].expires_s;
-            assert_eq!(cached_s, expires_s, "a cached token outlives its expiry");
-        }
+    let token = front.token_until(expires_s);
+    front.credentials.token = Some(token.clone());
+    // The second call finds the token in the cache, and must not extend it.
+    for _ in 0..2 {
+        assert_eq!(front.put("a/k", 1), Ok(()));
+        let cached_s = front.server.tokens.verified.lock()[&token].expires_s;
+        assert_eq!(cached_s, expires_s, "a cached token outlives its expiry");
     }
 }
 
@@ -236,13 +210,12 @@ fn a_token_is_refused_from_the_second_of_its_expiry_even_if_it_is_cached() {
     let (mut front, _) = with_token();
     let expires_s = now_s();
     let user = (front.server.context.users)().named("ann").unwrap().id;
-    for token in front.tokens_until(expires_s) {
-        front.credentials.token = Some(token.clone());
-        assert_eq!(front.status(), Err(status::INVALID_TOKEN));
-        let claim = Verified { user, hash: "hash".into(), expires_s };
-        front.server.tokens.verified.lock().insert(token, claim);
-        assert_eq!(front.status(), Err(status::INVALID_TOKEN));
-    }
+    let token = front.token_until(expires_s);
+    front.credentials.token = Some(token.clone());
+    assert_eq!(front.status(), Err(status::INVALID_TOKEN));
+    let claim = Verified { user, hash: "hash".into(), expires_s };
+    front.server.tokens.verified.lock().insert(token, claim);
+    assert_eq!(front.status(), Err(status::INVALID_TOKEN));
 }
 
 #[test]

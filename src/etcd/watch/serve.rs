@@ -30,7 +30,6 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
-const NOT_UPGRADED: &str = "the etcd API needs cluster version 6: upgrade all nodes";
 const STREAM_FULL: &str = "too many watches on this stream: cancel some, or open another stream";
 const NODE_FULL: &str = "too many watches on this node: cancel some, or use another node";
 
@@ -41,6 +40,10 @@ impl Engine {
         let Some(events) = events.filter(|events| self.next > events.revision()) else {
             return false;
         };
+        // A new cluster has no history until it has raised its version, so requests wait.
+        if events.first_watchable().is_none() {
+            return false;
+        }
 
         let mut is_busy = false;
         for id in Vec::from_iter(self.asking.iter().copied()) {
@@ -139,7 +142,6 @@ impl Engine {
 
     fn admit(&self, stream: &Stream, create: &Create, events: &Events) -> Result<(), &'static str> {
         let Create { keys, watch_id, .. } = create;
-        events.first_watchable().ok_or(NOT_UPGRADED)?;
         allow(events.users(), stream, keys)?;
 
         if create.start < 0 {

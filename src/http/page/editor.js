@@ -32,8 +32,6 @@ async function readKey({ path, version }) {
   const answer = await askAny(path);
   if (answer.ok) {
     const etag = answer.headers.get("etag");
-    // A node of an earlier release has no path for the keys . and ..
-    if (!etag) throw new Error("Use kvcli for this key.");
     const bytes = new Uint8Array(await answer.arrayBuffer());
     const [version, ttl_ms, lease] = ["version", "ttl-ms", "lease"]
       .map((name) => answer.headers.get(`kv-${name}`));

@@ -181,13 +181,9 @@ function learn() {
   // The nodes assess the cluster. A new leader of empty nodes does not know about the old data.
   const verdicts = [newest, ...answers].map((node) => node?.status.health).filter(Boolean);
   const health = verdicts.find((it) => it.recover_from) ?? newest?.status.health ??
-    verdicts.find((it) => it.nodes.length) ?? verdicts[0] ?? healthOfOldNodes(newest);
+    verdicts.find((it) => it.nodes.length) ?? verdicts[0];
   return { best: best.status, leads: newest, health };
 }
-
-/** Nodes of 0.3.0 report no health. */
-const healthOfOldNodes = (leads) =>
-  ({ state: leads ? "available" : "no_leader", leader: leads?.id, nodes: [] });
 
 // --- what is shown
 
@@ -350,7 +346,7 @@ function log(known) {
     const address = node.role.nextElementSibling;
     show(address, address.title = node.address);
     show(node.says, doing(node, known));
-    // Through another node, a node of 0.5.0 reports neither this index nor its requests.
+    // A node without the HTTP front end reports neither this index nor its requests.
     node.disk.hidden = status?.durable == null;
     if (!status) continue;
     const ends = { last: status.last_index, commit: status.commit, applied: status.applied };

@@ -33,5 +33,4 @@ mod v5;
 pub(crate) use commands::expiry::Unit;
 
 pub(crate) use commands::database;
-pub(crate) use commands::keyspace::hash_of as cursor_of;
 pub(crate) use commands::native;

@@ -2,8 +2,8 @@
 //! It also ends pauses and checks on monitors.
 //!
 //! Clients are not replicated state, so operations bypass the log. A request is a native query
-//! that only a node may send. A node of an older release refuses it as malformed, and is left out
-//! like one that does not answer.
+//! that only a node may send. A node without the Redis front end refuses it as malformed, and is
+//! left out like one that does not answer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

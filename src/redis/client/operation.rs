@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::listing::{Filter, base_of, describe, id_base};
 use super::pause::Scope;
-use crate::kv::policy::cluster_version;
 use crate::raft::NodeId;
 use crate::redis::server::Server;
 use crate::resp::Value;
@@ -103,7 +102,6 @@ impl Operation {
             }
             Self::Unblock { .. } => {}
             Self::Pause { ms, scope } => {
-                server.has_reached(cluster_version::V6_BUDGET);
                 server.pause.begin(Duration::from_millis(*ms), *scope);
                 server.coordinator.wake();
             }

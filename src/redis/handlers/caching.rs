@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::pubsub::on_notifier;
-use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{Job, Mode};
 use crate::redis::client::info::ClientInfo;
 use crate::redis::client::listing::base_of;
@@ -84,8 +83,6 @@ fn register(client: &mut ClientState, tracking: Arc<Tracking>) -> Plan {
 
     let server = client.server.clone();
     let info = client.info.clone();
-    // Refreshes the cached cluster version, which decides whether scripts are traced.
-    server.has_reached(cluster_version::V6_BUDGET);
 
     // The leader's revision comes first, so that even a lagging node reports only later changes.
     let principal = info.principal();

@@ -4,7 +4,6 @@
 use bytes::Bytes;
 
 use super::limits::check_names;
-use crate::kv::policy::cluster_version;
 use crate::net::Replies;
 use crate::redis::client::info::DEFAULT_USER;
 use crate::redis::client::listing::{Filter, Kind};
@@ -224,8 +223,6 @@ pub fn monitor(client: &mut ClientState, _: &[Bytes]) -> Plan {
 
     let server = client.server.clone();
     let info = client.info.clone();
-    // Refreshes the cached cluster version, which decides whether scripts are traced.
-    server.has_reached(cluster_version::V6_BUDGET);
     // The reply comes before the first line.
     Plan::handoff(move |responder| {
         responder.send(&[Value::OK], &mut Replies::new());

@@ -11,7 +11,6 @@ use super::limits::check_names;
 use super::memory::{Usage, human, ratio};
 use super::process;
 use crate::kv::keyspace::eviction::Policy;
-use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::DATABASES;
 use crate::net::Overview;
 use crate::raft::RoleName;
@@ -23,16 +22,9 @@ use crate::resp::Value;
 use crate::wire::client::Status;
 use crate::wire::replica::gauge::{self, EXPIRING_KEYS, KEYS, MAX_CLIENTS, MEAN_TTL_MS};
 
-/// `TIME`. The cluster has a clock from cluster version 6.
+/// `TIME`, by the cluster's clock.
 pub fn time(client: &mut ClientState, _: &[Bytes]) -> Plan {
-    let server = &client.server;
-    if server.has_reached(cluster_version::V6_BUDGET) {
-        return Plan::Call(client.call(vec!["clock".into()]));
-    }
-
-    let now = now_us();
-    let parts = [now / 1_000_000, now % 1_000_000];
-    Value::Array(parts.map(|part| Value::text(part.to_string())).into()).into()
+    Plan::Call(client.call(vec!["clock".into()]))
 }
 
 /// `INFO [section...]`

@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use crate::audit::{Event, REDIS, Record};
 use crate::kv::keyspace::eviction::Policy;
-use crate::kv::policy::cluster_version::V6_BUDGET;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
 use crate::redis::server::Server;
@@ -73,10 +72,7 @@ pub fn record_denial(client: &ClientState, args: &[Bytes], error: &Value) {
 
 /// Completes a `CONFIG SET` with its changes to shared settings.
 pub fn set(client: &ClientState, mut changes: Vec<Pair>) -> Plan {
-    // Below cluster version 6 the settings have their defaults, which clients may confirm.
-    let is_default = |[_, value]: &Pair| value == "0" || value == Policy::default().name();
-    let is_old = || (client.server.context.look)().status.level < V6_BUDGET;
-    if changes.is_empty() || changes.iter().all(is_default) && is_old() {
+    if changes.is_empty() {
         return Value::OK.into();
     }
 
@@ -101,9 +97,7 @@ pub fn get(client: &ClientState, reply: Value) -> Plan {
     if let Value::Map(found) = &reply
         && let Some(pairs) = found.iter().map(shared).collect::<Option<Vec<_>>>()
         && !pairs.is_empty()
-        && let status = (client.server.context.look)().status
-        && status.level >= V6_BUDGET
-        && status.leader.is_some()
+        && (client.server.context.look)().status.leader.is_some()
     {
         return call(client, "getmemory", pairs);
     }

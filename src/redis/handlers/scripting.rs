@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 
-use crate::kv::policy::cluster_version;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
 use crate::resp::{Value, shown};
@@ -40,11 +39,6 @@ pub fn script(client: &mut ClientState, args: &[Bytes]) -> Plan {
 /// `FUNCTION LOAD | DELETE | FLUSH | LIST | STATS | DUMP | RESTORE | KILL`
 pub fn function(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let text = |word| String::from_utf8_lossy(shown(word));
-    // Tools send `FLUSH` and `LIST` to clean up, and cluster version 5 cannot execute those.
-    let has_reached = |version| client.server.has_reached(version);
-    let is_v5_or_older =
-        || !has_reached(cluster_version::V6_BUDGET) && has_reached(cluster_version::V5_REDIS);
-
     match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"LOAD", [options @ .., code]) => {
             let is_unknown = |option: &&Bytes| !option.eq_ignore_ascii_case(b"REPLACE");
@@ -56,12 +50,10 @@ pub fn function(client: &mut ClientState, args: &[Bytes]) -> Plan {
             call(client, "loadlibrary", &[code.clone(), policy.into()])
         }
         (b"DELETE", name @ [_]) => call(client, "deletelibrary", name),
-        (b"FLUSH", mode) if is_flush_mode(mode) && is_v5_or_older() => Value::OK.into(),
         (b"FLUSH", mode) if is_flush_mode(mode) => call(client, "flushlibraries", &[]),
         (b"FLUSH", [_]) => {
             Value::error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option").into()
         }
-        (b"LIST", _) if is_v5_or_older() => Value::Array(Vec::new()).into(),
         (b"LIST", options) => call(client, "listlibraries", options),
         (b"STATS", []) => call(client, "countlibraries", &[]),
         (b"DUMP", []) => call(client, "dumplibraries", &[]),

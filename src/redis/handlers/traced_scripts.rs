@@ -2,8 +2,7 @@
 //! for client tracking; its calls, for monitors; or whether it may write, during a pause of writes.
 //!
 //! Only the leader runs scripts, so the store [traces](crate::kv::redis::trace) the script and
-//! returns the trace with the reply. That needs cluster version 6, and no script of a transaction
-//! is traced.
+//! returns the trace with the reply. No script of a transaction is traced.
 
 use std::slice;
 use std::sync::Arc;
@@ -12,7 +11,6 @@ use bytes::Bytes;
 
 use super::key_specs::written_keys;
 use crate::kv::Revision;
-use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{Call, Job, Mode};
 use crate::kv::redis::table::SCRIPT;
 use crate::kv::redis::trace::{Traced, Wanted};
@@ -31,7 +29,7 @@ use crate::resp::Value;
 /// What the node has to learn about a command; `None` if it runs as usual.
 pub fn wanted(client: &ClientState, command: Command) -> Option<Wanted> {
     let server = &client.server;
-    if !command.spec.is(SCRIPT) || server.router.version.last() < cluster_version::V6_BUDGET {
+    if !command.spec.is(SCRIPT) {
         return None;
     }
 

@@ -1,7 +1,7 @@
 //! Decides which keyspace events a change causes, by the setting `notify-keyspace-events`.
 //!
-//! Until that is set, every change has one event, which names its effect. Programs written for
-//! earlier releases rely on that. Afterwards, events have the names and classes of Redis.
+//! Until that is set, every change has one event, which names its effect. Afterwards, events have
+//! the names and classes of Redis.
 
 use std::fmt;
 use std::str::FromStr;

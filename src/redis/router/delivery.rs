@@ -11,14 +11,12 @@ use super::local::LocalRead;
 use super::window::units;
 use super::{Router, Sent, Sink, Task, only_reply};
 use crate::client::{Cause, Error};
-use crate::kv::policy::cluster_version;
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::{SLOW, WRITE};
 use crate::kv::{RESPONSE_LOST, Reply};
 use crate::net::Replies;
 use crate::net::requests::Outcome;
 use crate::redis::errors::{cluster_error, failed, unexpected_reply};
-use crate::redis::legacy;
 use crate::redis::pipeline::is_transaction;
 use crate::resp::{Failure, Value};
 
@@ -62,10 +60,7 @@ impl Router {
         });
         let relayed: Vec<bool> = relayed.collect();
         let is_relayed = |place| relayed.get(place) == Some(&true);
-        let results = match response::decode_for(&reply, is_relayed) {
-            Some(results) => Some(results),
-            None => legacy::retried(&tasks[0], reply).map(|result| vec![result]),
-        };
+        let results = response::decode_for(&reply, is_relayed);
         let Some(results) = results.filter(|results| results.len() == relayed.len()) else {
             for task in tasks {
                 task.fail(unexpected_reply("wrong reply type"), replies);
@@ -103,17 +98,10 @@ impl Router {
     }
 
     /// Handles a request that failed as a whole.
-    pub fn refused(&self, mut task: Task, error: &Error, replies: &mut Replies) {
+    pub(super) fn refused(&self, mut task: Task, error: &Error, replies: &mut Replies) {
         if error.refusal() == Some(Cause::ResponseLost) {
             let why = format!("{RESPONSE_LOST}; the command may have been executed");
             return task.fail(failed(Failure::Unknown, why), replies);
-        }
-
-        // Below cluster version 5, `legacy` sends commands as native string operations. If the
-        // version rises meanwhile and the key becomes a collection, the store refuses a valid
-        // command, so run it again. A `ONCE` write would only get its recorded refusal back.
-        if error.refusal() == Some(Cause::WrongType) && task.once.is_none() {
-            return self.run_and_wake(task);
         }
 
         let is_withdrawn = error.refusal() == Some(Cause::LeaderDied);
@@ -157,7 +145,7 @@ impl Router {
     }
 
     /// Passes on the result of the task's first job, and sends what remains of the task.
-    pub fn deliver(&self, task: Task, result: JobResult, replies: &mut Replies) {
+    pub(super) fn deliver(&self, task: Task, result: JobResult, replies: &mut Replies) {
         self.deliver_all(task, [result], replies);
     }
 
@@ -217,8 +205,7 @@ impl Router {
     /// Makes the next attempt of a read follow a log entry, at whose time overdue keys are missing.
     fn prepare_expiry(&self, task: &mut Task) {
         // Every replica would run a logged read.
-        let is_v7_or_newer = self.version.last() >= cluster_version::V7_DATABASES;
-        if task.needs() & SLOW != 0 && is_v7_or_newer && self.forwarder.node().is_some() {
+        if task.needs() & SLOW != 0 && self.forwarder.node().is_some() {
             task.local = Some(LocalRead::AfterWrite);
         } else {
             task.is_logged = true;

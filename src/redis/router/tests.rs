@@ -97,26 +97,24 @@ fn read_only_scripts_share_no_request_with_the_writes_of_other_clients() {
 /// The response to a blocking command repeats its keys.
 #[test]
 fn a_long_blocking_command_does_not_lose_what_another_client_has_popped() {
-    for cluster_version in [5, 6] {
-        let mut node = RedisNode::at_cluster_version(Limits::default(), cluster_version).unwrap();
-        let [waiter, popper] = [(); 2].map(|()| node.connect().unwrap());
-        for _ in 0..2 {
-            node.send(popper, &encoded(&[b"RPUSH", b"jobs", &vec![b'x'; 8_300_000]]));
-            node.run();
-        }
-        node.receive(popper).unwrap();
-        let key = [b'k'; 50_000];
-        let long = encoded(&[&[&b"BLPOP"[..]], &[&key[..]; 40][..], &[b"1"]].concat());
-        let (start, end) = long.split_at(long.len() - 1);
-        node.send(waiter, start);
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let [waiter, popper] = [(); 2].map(|()| node.connect().unwrap());
+    for _ in 0..2 {
+        node.send(popper, &encoded(&[b"RPUSH", b"jobs", &vec![b'x'; 8_300_000]]));
         node.run();
-        node.send(waiter, end);
-        node.send(popper, b"LPOP jobs 2\r\n");
-        node.run();
-        let reply = node.receive(popper).unwrap();
-        let start = reply[..reply.len().min(80)].escape_ascii().to_string();
-        assert!(reply.starts_with(b"*2\r\n$8300000"), "{start}");
     }
+    node.receive(popper).unwrap();
+    let key = [b'k'; 50_000];
+    let long = encoded(&[&[&b"BLPOP"[..]], &[&key[..]; 40][..], &[b"1"]].concat());
+    let (start, end) = long.split_at(long.len() - 1);
+    node.send(waiter, start);
+    node.run();
+    node.send(waiter, end);
+    node.send(popper, b"LPOP jobs 2\r\n");
+    node.run();
+    let reply = node.receive(popper).unwrap();
+    let start = reply[..reply.len().min(80)].escape_ascii().to_string();
+    assert!(reply.starts_with(b"*2\r\n$8300000"), "{start}");
 }
 
 #[test]
@@ -304,7 +302,7 @@ fn a_full_disk_refuses_only_the_growing_units_of_a_batch() {
 #[test]
 fn a_reading_script_is_logged_once_its_reply_was_lost() {
     crate::time_slice::make_unlimited();
-    let mut node = FakeNode::at_cluster_version(cluster_version::V8_ISOLATION);
+    let mut node = FakeNode::new();
     let host = crate::redis::host_alone(node.context()).unwrap();
     let mut client = TestConnection::new(&*host, &mut node).unwrap();
     for (commands, expected) in [
@@ -528,7 +526,7 @@ fn a_batch_that_fails_at_any_unit_gets_an_error_for_each_remaining_one() {
             }
             let mut task = take_task(router);
             task.max_units = window;
-            router.choose_window(&mut task);
+            task.choose_window();
             task.fail(Value::error("ERR failed"), &mut Replies::new());
             let expected = [0, 1, 2, 3].map(|unit| {
                 if unit < done { format!(":{unit}") } else { "-ERR failed".to_string() }

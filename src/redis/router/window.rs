@@ -8,8 +8,7 @@ use std::iter;
 
 use bytes::Bytes;
 
-use super::{Router, Sink, Task};
-use crate::kv::policy::cluster_version;
+use super::{Sink, Task};
 use crate::kv::redis::request::{Job, Step};
 use crate::kv::redis::table::WRITE;
 use crate::redis::pipeline::{Part, is_transaction};
@@ -101,19 +100,16 @@ impl Task {
             self.later.insert(self.joined, rest);
         }
     }
-}
 
-impl Router {
-    pub(super) fn choose_window(&self, task: &mut Task) {
-        if matches!(task.sink, Sink::Callback(..)) {
+    pub(super) fn choose_window(&mut self) {
+        if matches!(self.sink, Sink::Callback(..)) {
             return;
         }
-        let mut count = task.units_before_cut().min(task.max_units);
-        // Earlier cluster versions limit a request differently, or have no Redis requests.
-        let can_join = || self.version.has_reached(cluster_version::V6_BUDGET, &self.context);
-        if !task.later.is_empty() && (task.local.is_some() || !can_join()) {
-            count = count.min(units(&task.job));
+        let mut count = self.units_before_cut().min(self.max_units);
+        // A local read runs one job.
+        if self.local.is_some() && !self.later.is_empty() {
+            count = count.min(units(&self.job));
         }
-        task.set_window(count);
+        self.set_window(count);
     }
 }

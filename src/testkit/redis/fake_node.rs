@@ -11,7 +11,9 @@ use crate::kv::Limits;
 use crate::kv::redis::request;
 use crate::kv::redis::table::GROW;
 use crate::machine::StateMachine;
-use crate::net::{LoginCallback, LoginError, NodeContext, ReplyTo, Service};
+use crate::net::{
+    ConfirmTimeout, LoginCallback, LoginClient, LoginError, NodeContext, ReplyTo, Service,
+};
 use crate::raft::{Envelope, NodeId};
 use crate::users::ConnectionIdentity;
 use crate::wire::client::{Answer, Ask, DISK_FULL, Request};
@@ -23,6 +25,8 @@ pub(crate) struct FakeNode {
     leader: Arc<Mutex<Leader>>,
     /// The result of every login; `None`: the password is wrong.
     pub login: Option<ConnectionIdentity>,
+    /// Whether the node cannot confirm that its users are current.
+    pub is_stale: bool,
     /// On whose behalf the last request was made.
     pub requester: Option<ConnectionIdentity>,
     /// Whether Redis requests that may add data are refused.
@@ -34,13 +38,10 @@ pub(crate) struct FakeNode {
 
 impl FakeNode {
     pub fn new() -> Self {
-        Self::at_cluster_version(crate::kv::policy::cluster_version::V7_DATABASES)
-    }
-
-    pub fn at_cluster_version(level: u32) -> Self {
         Self {
-            leader: Arc::new(Mutex::new(Leader::new(Limits::default(), level))),
+            leader: Arc::new(Mutex::new(Leader::new(Limits::default()))),
             login: None,
+            is_stale: false,
             requester: None,
             is_disk_full: false,
             lost_replies: 0,
@@ -73,8 +74,12 @@ impl Service for FakeNode {
         None
     }
 
-    fn queue_login(&mut self, _: Login, _: crate::net::LoginClient, tell: LoginCallback) {
+    fn queue_login(&mut self, _: Login, _: LoginClient, tell: LoginCallback) {
         tell(self.login.ok_or(LoginError::Wrong("wrong password".into())));
+    }
+
+    fn confirm(&mut self, who: ConnectionIdentity, _: ConfirmTimeout, tell: LoginCallback) {
+        tell(if self.is_stale { Err(LoginError::NotNow("no leader".into())) } else { Ok(who) });
     }
 
     fn welcomed(&mut self, _: &PeerWelcome, _: &str) {}

@@ -10,8 +10,7 @@ use crate::common::{gateway, http, resp};
 
 fn cluster() -> Cluster {
     let cluster = Cluster::start(1);
-    let is_upgraded = || cluster.run(&["--db", "9", "quota", "auto"]).status.success();
-    cluster.await_that("cluster version 7", is_upgraded);
+    assert!(cluster.run(&["--db", "9", "quota", "auto"]).status.success());
     cluster
 }
 

@@ -4,12 +4,10 @@ use super::terminal::Terminal;
 use super::{DONE, NO, USAGE, fed};
 use crate::common::processes::{Cluster, text};
 
-/// Starts one node and waits for cluster version 6, which writes to other databases need. Sets `k`
-/// in database 0, so that a test notices a command that runs in the wrong database.
+/// Starts one node. Sets `k` in database 0, so that a test notices a command that runs in the
+/// wrong database.
 fn cluster() -> Cluster {
     let cluster = Cluster::start(1);
-    let is_upgraded = || cluster.run(&["delete", "k", "--db", "1"]).status.success();
-    cluster.await_that("cluster version 6", is_upgraded);
     cluster.clerk().put("k", "zero").unwrap();
     cluster
 }

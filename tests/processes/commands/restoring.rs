@@ -122,7 +122,7 @@ fn only_a_whole_restore_restores_function_libraries() {
     let exported = || text(&cluster.run(&["export"]).stdout).replace(key, "");
     cluster.clerk().put("x", "v").unwrap();
     let saved = [library("a", "f"), library("b", "g")].concat();
-    cluster.await_that("cluster version 6", || load(&saved));
+    assert!(load(&saved));
     let file = cluster.back_up("backup");
     let file = file.to_str().unwrap();
     // Function f moves to library b, so a cannot be restored before b.

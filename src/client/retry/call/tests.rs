@@ -129,6 +129,11 @@ fn every_attempt_outcome_leads_to_the_specified_next_step() {
             "a-ac|Done",
         ),
         ("the session is full: likewise", &[reply(Reply::TooManyInFlight), done()], "a-a|Done"),
+        (
+            "a Redis read before a new cluster's raise: likewise",
+            &[reply(Reply::Refused(crate::kv::NOT_UPGRADED.into())), done()],
+            "a-a|Done",
+        ),
         ("invalid: no", &[invalid()], "a|no"),
         ("refused by the store: no", &[reply(Reply::Refused("too large".into()))], "a|no"),
     ];

@@ -55,10 +55,19 @@ fn invalid_watches_are_refused_and_an_empty_key_is_the_lowest() {
     let written = node.put("k", "v");
     node.settle();
     assert_eq!(all.revisions(), [written]);
+}
 
-    let mut old = Node::with(1 << 20, 5);
-    let peer = old.open();
-    assert!(refusal(&mut old, &peer, key("k", 0)).contains("cluster version 6"));
+#[test]
+fn a_watch_waits_until_a_new_cluster_has_raised_its_version() {
+    let mut node = Node::with(1 << 20, 1);
+    let peer = node.open();
+    node.create(&peer, key("k", 0));
+    assert!(peer.read().is_empty());
+
+    node.apply(&Command::Raise { level: node.kv.newest_level() }.to_bytes());
+    node.settle();
+    let response = peer.only();
+    assert!(response.created && !response.canceled, "{response:?}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! From cluster version 7, a watch ends only if it has lost an event.
+//! A watch ends only if it has lost an event.
 
 use super::*;
 use crate::kv::redis::request::{Job, Request};

@@ -99,7 +99,7 @@ fn keys(cx: &mut Context, words: Words) -> Outcome {
 }
 
 /// The lower bits of a cursor that resumes at `key`. Cursors of 0.2.0 have the same ones.
-pub(crate) fn hash_of(key: &[u8]) -> u64 {
+fn hash_of(key: &[u8]) -> u64 {
     let mut digest = Digest::new();
     digest.bytes(key);
     let hash = digest.finish();

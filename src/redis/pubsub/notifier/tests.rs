@@ -8,8 +8,6 @@ use crate::client::OVERDUE;
 use crate::frontend::Frontend;
 use crate::frontend::forwarder::OUTAGE;
 use crate::frontend::forwarder::tests::lose_leader;
-use crate::kv::Command;
-use crate::kv::policy::cluster_version;
 use crate::machine::StateMachine;
 use crate::net::{FakeNodeApi, ProtocolServer, SharedBytes, TestConnection};
 use crate::redis::acceptor::{Acceptor, new_server};
@@ -50,10 +48,6 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(size: usize) -> Self {
-        Self::at_version(size, cluster_version::V8_ISOLATION)
-    }
-
     /// Starts a cluster, and creates the consumer group if `write` is a stream command. Without the
     /// group, `XREADGROUP` would fail instead of blocking.
     fn for_write(size: usize, write: &str) -> Self {
@@ -64,10 +58,10 @@ impl Cluster {
         cluster
     }
 
-    fn at_version(size: usize, level: u32) -> Self {
+    fn new(size: usize) -> Self {
         crate::time_slice::make_unlimited();
         let mut cluster = Self {
-            store: FakeNode::at_cluster_version(level),
+            store: FakeNode::new(),
             nodes: Vec::new(),
             readers: Arc::default(),
             now: Arc::default(),
@@ -272,30 +266,6 @@ fn a_refused_push_ends_no_wait() {
     cluster.store.is_disk_full = false;
     cluster.run(0, "RPUSH jobs late");
     assert!(received(&mut waiter).contains("late"));
-}
-
-#[test]
-fn a_command_that_began_before_the_version_was_raised_accepts_a_new_list() {
-    for (command, expected) in [
-        ("BRPOP jobs 0", "*2\r\n$4\r\njobs\r\n$3\r\njob\r\n"),
-        ("LPUSH jobs next", ":2\r\n"),
-        ("RENAME jobs other", "+OK\r\n"),
-        ("MGET jobs", "*1\r\n$-1\r\n"),
-        ("GET jobs", "-WRONGTYPE"),
-    ] {
-        let mut cluster = Cluster::at_version(2, cluster_version::V5_REDIS - 1);
-        let mut client = cluster.start(1, command);
-        // This node stalls once its probe has found the old version.
-        let stalled = cluster.nodes.pop().unwrap();
-        stalled.acceptor.flush(&mut cluster.store);
-        let level = cluster_version::V8_ISOLATION;
-        cluster.store.execute(Command::Raise { level }.to_bytes());
-        cluster.run(0, "LPUSH jobs job");
-        cluster.nodes.push(stalled);
-        while cluster.step() {}
-        let reply = received(&mut client);
-        assert!(reply.starts_with(expected), "{command}: {reply}");
-    }
 }
 
 #[test]

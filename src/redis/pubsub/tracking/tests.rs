@@ -23,7 +23,6 @@ impl Clients {
         let [cache, other] = [(); 2].map(|()| node.connect().unwrap());
         let mut clients = Self { node, cache, other };
 
-        // Scripts are traced only once the node has learned the cluster version.
         clients.ask(other, "HELLO 3\nINCR counter");
         let id = clients.ask(other, "CLIENT ID");
         if is_monitored {
