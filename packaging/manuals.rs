@@ -18,7 +18,7 @@ fn write(folder: &Path) -> io::Result<()> {
     let (man, completion) = (folder.join("man"), folder.join("completion"));
     fs::create_dir_all(&man)?;
     fs::create_dir_all(&completion)?;
-    for mut command in [raftkv::kvnode::described(), raftkv::cli::manual::command()] {
+    for mut command in [raftkv::kvnode::described(), raftkv::cli::described()] {
         let name = command.get_name().to_string();
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             generate_to(shell, &mut command, &name, &completion)?;

@@ -1,5 +1,5 @@
 //! The command-line client.
 
 fn main() -> std::process::ExitCode {
-    raftkv::cli::subprocess::run_if_guard().unwrap_or_else(raftkv::cli::main)
+    raftkv::cli::run_if_guard().unwrap_or_else(raftkv::cli::main)
 }

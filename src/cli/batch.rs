@@ -9,20 +9,9 @@ use super::error::{Failure, Outcome, exit, write_line, write_whole_line};
 use super::output::Style;
 use super::parse::invocation::Invocation;
 use super::parse::reader::Reader;
-use super::parse::request::Request;
 use super::script::Script;
 
 /// Executes the single command of a command line. Returns the exit code.
-pub fn one(
-    session: &mut Session,
-    request: &Request,
-    out: &mut dyn Write,
-    errors: &mut dyn Write,
-) -> u8 {
-    invoke(session, &request.clone().into(), out, errors)
-}
-
-/// As [`one`], for any command.
 pub(super) fn invoke(
     session: &mut Session,
     request: &Invocation,

@@ -13,7 +13,7 @@ use super::commands::member::list::Listing;
 use super::commands::status::Report;
 use super::commands::{
     backup, database, doctor, help, history, lease, lock, member, nodes, quota, show, snapshot,
-    tls, top, txn, user, verify, watch,
+    top, txn, user, verify, watch,
 };
 use super::error::{Failure, Outcome, exit, write_line};
 use super::interrupt::Interrupt;
@@ -21,11 +21,9 @@ use super::migrate::export::{self, Export};
 use super::migrate::import;
 use super::output::metadata::{Conditional, Exists, KeyMetadata, RemainingTtl};
 use super::output::{Answer, Forms, Printer, Style};
-use super::parse::invocation::{Action, Invocation, Target};
+use super::parse::invocation::{Invocation, Target};
 use super::parse::lexer;
-use super::parse::request::{
-    BackupCommand, Command, Extent, Format, Input, LeaseCommand, Range, Request,
-};
+use super::parse::request::{Command, Extent, Format, Input, LeaseCommand, Range};
 use super::{confirm, defaults, globs};
 use crate::client::{CasOutcome, Clerk, Error};
 use crate::input::quote;
@@ -56,7 +54,7 @@ pub struct Session {
 pub(super) enum Backend {
     Tcp,
     Backup(Arc<Contents>),
-    /// A transport of the program that embeds the session.
+    /// The transport of a test.
     Other,
 }
 
@@ -99,15 +97,8 @@ impl Session {
         Printer::new(out, style, self.format).on_terminal(self.is_terminal)
     }
 
-    /// Executes one command and writes its answer.
-    ///
-    /// # Errors
-    /// [`Failure`]. It is also marked in the output, where the output would be misread otherwise.
-    pub fn run(&mut self, request: &Request, printer: &mut Printer) -> Result<Outcome, Failure> {
-        self.invoke(&request.clone().into(), printer)
-    }
-
-    /// As [`run`](Self::run), for any command.
+    /// Executes one command and writes its answer. A failure is also marked in the output, where
+    /// the output would be misread otherwise.
     pub(super) fn invoke(
         &mut self,
         invocation: &Invocation,
@@ -155,8 +146,8 @@ impl Session {
         }
         lease::check_unambiguous(&self.clerk, &invocation.padded_leases)?;
 
-        match &invocation.action {
-            Action::Command(Command::User(command)) => {
+        match &invocation.command {
+            Command::User(command) => {
                 let execute = match invocation.target {
                     Target::Named(_) => user::execute_in,
                     Target::Selected | Target::All(_) => user::execute_in_selected,
@@ -169,42 +160,40 @@ impl Session {
                     ..Outcome::default()
                 })
             }
-            Action::Command(command) => self.execute(command, database, printer),
-            Action::Count => {
+            Command::Count => {
                 printer.answer(&Answer::Number(database::count(&self.clerk, database)?))?;
                 Ok(Outcome::default())
             }
-            Action::Select(number) if printer.is_single() => Err(Failure::Input(format!(
+            Command::Select(number) if printer.is_single() => Err(Failure::Input(format!(
                 "select lasts only for a shell or a pipe: add --db {number} to each command"
             ))),
-            Action::Select(number) => {
+            Command::Select(number) => {
                 // `select 0` restores the initial state.
                 self.selected = (*number != 0).then_some(*number);
                 self.has_selected = true;
                 printer.answer(&Answer::Done)?;
                 Ok(Outcome::default())
             }
-            Action::Verify => print(verify::run(&self.clerk, &self.interrupt), printer),
-            Action::Quota(args) => {
+            Command::Verify => print(verify::run(&self.clerk, &self.interrupt), printer),
+            Command::Quota(args) => {
                 let usage = quota::run(&self.clerk, *args, chosen)?;
                 let warning = quota::eviction_warning(*args, &usage);
                 print_with_note(usage, warning, printer)
             }
-            Action::History(args) => print(history::run(&self.clerk, *args), printer),
-            Action::Show(args) => {
+            Command::History(args) => print(history::run(&self.clerk, *args), printer),
+            Command::Show(args) => {
                 let shown = show::run(&self.clerk, database, args)?;
                 let hint = globs::hint(&args.key).filter(|_| shown.is_no());
                 print_with_note(shown, hint, printer)
             }
-            Action::Tls(args) => print(args.run(), printer),
-            Action::Export(args) => self.export(args, printer),
-            Action::Import(args) => {
+            Command::Export(args) => self.export(args, printer),
+            Command::Import(args) => {
                 let imported =
                     import::run(&self.clerk, args, printer.is_single(), &self.interrupt)?;
                 let hint = globs::hint(&args.prefix).filter(|_| imported.keys == 0);
                 print_with_note(imported, hint, printer)
             }
-            Action::Restore(args) => {
+            Command::Restore(args) => {
                 backup::uses_stream(&args.file, io::stdin(), printer.is_single())?;
                 match backup::restore::run(&self.clerk, args, self.confirms, &self.interrupt) {
                     // Unlike other commands, a restore fails if no key matches.
@@ -215,6 +204,7 @@ impl Session {
                     restored => print(restored, printer),
                 }
             }
+            command => self.execute(command, database, printer),
         }
     }
 
@@ -278,7 +268,7 @@ impl Session {
                 }
                 return watch::run(&self.clerk, args, &self.interrupt, printer);
             }
-            Command::Backup(BackupCommand::Make { file, .. })
+            Command::Backup { file, .. }
                 if backup::uses_stream(file, io::stdout(), printer.is_single())? =>
             {
                 let answer = self.ask(command, printer)?;
@@ -360,17 +350,28 @@ impl Session {
             Command::Snapshot { id } => {
                 Answer::Snapshots(snapshot::take(clerk, *id, &self.interrupt)?)
             }
-            Command::Backup(subcommand) => backup::execute(clerk, subcommand, &self.interrupt)?,
+            Command::Backup { file, node } => {
+                of(backup::download(clerk, file, *node, &self.interrupt)?)
+            }
             Command::Status { verbose } => {
                 Answer::Status { report: Box::new(Report::survey(clerk)?), verbose: *verbose }
             }
             Command::Doctor => of(doctor::run(clerk, matches!(self.backend, Backend::Tcp))?),
             Command::Members => Answer::Members(Listing::new(clerk.members()?)),
             Command::ChangeMembers { change, force } => self.change_members(change, *force)?,
-            Command::Tls(args) => of(tls::init(args)?),
+            Command::Tls(args) => of(args.run()?),
             Command::Help(name) => help::answer(*name),
             // Handled by the callers.
             Command::User(_)
+            | Command::Count
+            | Command::Select(_)
+            | Command::Verify
+            | Command::Quota(_)
+            | Command::History(_)
+            | Command::Show(_)
+            | Command::Export(_)
+            | Command::Import(_)
+            | Command::Restore(_)
             | Command::Scan(_)
             | Command::Transact(_)
             | Command::Watch(_)
@@ -394,7 +395,6 @@ impl Session {
                 let outcome = self.clerk.put_if_with(key, value, version, life)?;
                 return Ok(of(Conditional(outcome)));
             }
-            // A plain put also works on older nodes.
             (None, Life::UntilDeleted) => self.clerk.put(key, value)?,
             (None, life) => {
                 self.clerk.put_with(key, value, life)?;
@@ -488,7 +488,7 @@ impl Session {
 
             let with_values = if range.keys_only { &[][..] } else { &page.items };
             let types = show::collection_types(&self.clerk, database, with_values)?;
-            printer.scan_typed_items(&page.items, &types, range.keys_only)?;
+            printer.scan_items(&page.items, &types, range.keys_only)?;
 
             is_empty &= page.items.is_empty();
             left = left.saturating_sub(page.items.len() as u64);

@@ -14,33 +14,44 @@
 //! `bench` is the load generator, with its own options. `globs` explains a pattern given as a key.
 //! `migrate` has the commands `import` and `export`.
 
-pub mod args;
-pub mod batch;
-pub mod bench;
+mod args;
+mod batch;
+mod bench;
 mod commands;
-#[doc(hidden)]
-pub mod compat;
 mod confirm;
 mod defaults;
 mod dispatch;
 mod error;
 mod globs;
-pub mod interrupt;
+mod interrupt;
 mod loader;
-pub mod login;
-pub mod manual;
+mod login;
+#[cfg(feature = "unstable")]
+mod manual;
 mod migrate;
-pub mod output;
+mod output;
 mod parse;
 mod resp;
 mod script;
-pub mod shell;
+mod shell;
 mod socket;
-pub mod subprocess;
+mod subprocess;
 
 #[cfg(test)]
 mod tests;
 
 pub use args::main;
-#[doc(hidden)]
-pub use compat::*;
+pub use subprocess::run_if_guard;
+#[cfg(feature = "unstable")]
+pub use {
+    manual::command as described,
+    parse::lexer::{line, split, unfinished, unline, word},
+    shell::completion::{complete, hint},
+};
+
+/// Whether a line is a command, rather than blank or a comment. The error says what is wrong.
+#[cfg(feature = "unstable")]
+pub fn is_command(line: &[u8]) -> Result<bool, String> {
+    let parsed = parse::invocation::Invocation::parse_line(line);
+    parsed.map(|invocation| invocation.is_some()).map_err(|error| error.to_string())
+}

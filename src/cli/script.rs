@@ -43,7 +43,7 @@ impl Script {
 
         let result = match parsed {
             Ok(invocation) => {
-                if let Some(Command::Transact(txn)) = invocation.command()
+                if let Command::Transact(txn) = &invocation.command
                     && !txn.conditions.is_empty()
                 {
                     self.previous = Some(Conditional::of(statement));

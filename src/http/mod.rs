@@ -32,7 +32,7 @@ mod key_requests;
 mod keys;
 mod listing;
 mod members;
-pub mod metrics;
+pub(crate) mod metrics;
 mod output;
 mod preview;
 mod process;
@@ -88,6 +88,7 @@ struct Acceptor {
 ///
 /// # Errors
 /// If a thread or a file descriptor cannot be created.
+#[cfg(feature = "unstable")]
 pub fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
     Frontend::start(context, |frontend| serve(frontend, None))
 }

@@ -60,6 +60,7 @@ use exit::{Exit, explain};
 use settings::Action;
 
 /// The command line of `kvnode`, for its manual page and shell completions.
+#[cfg(feature = "unstable")]
 pub fn described() -> clap::Command {
     <Args as clap::CommandFactory>::command()
 }

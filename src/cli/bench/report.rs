@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::super::session::exit;
 use super::load::Kind;
 use super::measure::{Gap, Latencies, Measure};
+use crate::cli::error::exit;
 use crate::client::Stats;
 
 /// The percentiles in the report, with their names.

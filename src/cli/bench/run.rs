@@ -10,8 +10,6 @@ use rustix::time::{ClockId, clock_gettime};
 use signal_hook::consts::SIGINT;
 use signal_hook::flag;
 
-use super::super::command::Format;
-use super::super::session::exit;
 use super::args::Args;
 use super::chart;
 use super::clients::Clients;
@@ -21,6 +19,8 @@ use super::measure::Measure;
 use super::progress::Progress;
 use super::report::Report;
 use super::threads::Threads;
+use crate::cli::error::exit;
+use crate::cli::parse::request::Format;
 use crate::client::{Error, Options, Stats};
 
 /// The load with which the keys are put before the measurement (--prefill): how many clients, how

@@ -5,10 +5,9 @@ use super::{
     ttl, txn, user, verify, watch,
 };
 use crate::cli::migrate;
-use crate::cli::parse::invocation::Action;
+use crate::cli::parse::lexer;
 use crate::cli::parse::request::{Command, Format};
-use crate::cli::parse::spec::{Arguments, Operand, Spec, nearest};
-use crate::cli::parse::{lexer, values};
+use crate::cli::parse::spec::{Operand, Spec, nearest};
 use crate::redis::names;
 
 /// Finds a command by one of its names, in upper or lower case.
@@ -60,23 +59,6 @@ pub(crate) fn unknown(name: &[u8]) -> String {
         "run help for a list".to_string()
     };
     format!("unknown command {}: {hint}", lexer::excerpt(name))
-}
-
-/// Builds a command from its arguments. `Spec::build` is released and returns only a [`Command`].
-pub(crate) fn build(spec: &Spec, arguments: &mut Arguments) -> Result<Action, String> {
-    Ok(match spec.name {
-        "show" => Action::Show(show::Args::parse(arguments)?),
-        "count" => Action::Count,
-        "select" => Action::Select(values::database(&arguments.required("N")?)?),
-        "verify" => Action::Verify,
-        "quota" => Action::Quota(quota::Args::parse(arguments)?),
-        "history" => Action::History(history::Args::parse(arguments)?),
-        "export" => Action::Export(migrate::export::Args::parse(arguments)?),
-        "import" => Action::Import(migrate::import::Args::parse(arguments)?),
-        "restore" => Action::Restore(backup::args::RestoreArgs::parse(arguments)?),
-        "tls" => Action::Tls(tls::Args::parse(arguments)?),
-        _ => Action::Command((spec.build)(arguments)?),
-    })
 }
 
 /// All commands, in the order in which help lists them.

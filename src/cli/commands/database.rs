@@ -2,9 +2,10 @@
 
 use super::user;
 use crate::cli::error::{Failure, UsageError};
-use crate::cli::parse::invocation::{Action, Invocation, Target};
-use crate::cli::parse::request::{BackupCommand, Command, UserCommand};
+use crate::cli::parse::invocation::{Invocation, Target};
+use crate::cli::parse::request::{Command, UserCommand};
 use crate::cli::parse::spec::{Operand, Opt, Spec};
+use crate::cli::parse::values;
 use crate::client::{Clerk, Error, transaction};
 use crate::resp::Value;
 use crate::users::Change;
@@ -28,6 +29,7 @@ pub const SELECT: Spec = Spec {
     examples: &["select 3", "select 0"],
     operands: &[Operand::Value],
     required: 1,
+    build: |arguments| values::database(&arguments.required("N")?).map(Command::Select),
     ..Spec::BASE
 };
 
@@ -38,6 +40,7 @@ pub const COUNT: Spec = Spec {
     summary: "count the keys of a database",
     examples: &["count", "count --db 3"],
     options: &[DB],
+    build: |_| Ok(Command::Count),
     ..Spec::BASE
 };
 
@@ -59,17 +62,17 @@ pub fn chosen(invocation: &Invocation, selected: Option<u8>) -> Option<u8> {
 
 /// Checks a single command that has `--db`, and returns a warning if the option has no effect.
 ///
-/// Scripts pass the global option to all their commands, and releases have accepted that, so it is
-/// never refused here. The `--db` of `user` itself is refused if the change would reach further.
+/// Scripts pass the global option to all their commands, so it is never refused here. The `--db` of
+/// `user` itself is refused if the change would reach further.
 pub fn check_option(invocation: &Invocation, number: u8) -> Result<Option<String>, UsageError> {
     Ok(match unlimited_user_change(invocation) {
         Some(why) if matches!(invocation.target, Target::Named(_)) => {
-            let advice = match invocation.command() {
-                Some(Command::User(UserCommand::Add { .. })) => {
+            let advice = match &invocation.command {
+                Command::User(UserCommand::Add { .. }) => {
                     "add the user without --admin and --backup. If it needs one of those too, give \
                      it that afterwards with user grant"
                 }
-                Some(Command::User(UserCommand::Change(Change::Remove { .. }))) => {
+                Command::User(UserCommand::Change(Change::Remove { .. })) => {
                     "for one database, use user revoke with the rights that user list shows"
                 }
                 _ => "--db applies only to read and write",
@@ -77,14 +80,14 @@ pub fn check_option(invocation: &Invocation, number: u8) -> Result<Option<String
             return Err(UsageError(format!("{why}: {advice}")));
         }
         Some(why) => Some(format!("despite --db {number}, {why}")),
-        None => why_ignored(&invocation.action, number)
+        None => why_ignored(&invocation.command, number)
             .map(|why| format!("--db {number} has no effect: {why}")),
     })
 }
 
 /// Why a change of a user's access cannot be limited to a database, if it is such a change.
 fn unlimited_user_change(invocation: &Invocation) -> Option<&'static str> {
-    match invocation.command()? {
+    match &invocation.command {
         Command::User(UserCommand::Change(Change::Remove { .. })) => {
             Some("user remove ends the user's access to all databases")
         }
@@ -95,26 +98,21 @@ fn unlimited_user_change(invocation: &Invocation) -> Option<&'static str> {
     }
 }
 
-fn why_ignored(action: &Action, number: u8) -> Option<&'static str> {
-    match action {
-        Action::History(_) if number != 0 => Some("only database 0 has a history"),
-        Action::Command(Command::Backup(BackupCommand::Make { .. })) => {
-            Some("a backup holds all databases")
-        }
-        Action::Command(Command::User(command)) if !user::grants(command).is_empty() => None,
-        Action::Verify
-        | Action::Tls(_)
-        | Action::Command(
-            Command::User(_)
-            | Command::Status { .. }
-            | Command::Top
-            | Command::Doctor
-            | Command::Transfer { .. }
-            | Command::Snapshot { .. }
-            | Command::Members
-            | Command::ChangeMembers { .. }
-            | Command::Tls(_),
-        ) => Some("this command concerns the whole cluster"),
+fn why_ignored(command: &Command, number: u8) -> Option<&'static str> {
+    match command {
+        Command::History(_) if number != 0 => Some("only database 0 has a history"),
+        Command::Backup { .. } => Some("a backup holds all databases"),
+        Command::User(command) if !user::grants(command).is_empty() => None,
+        Command::Verify
+        | Command::User(_)
+        | Command::Status { .. }
+        | Command::Top
+        | Command::Doctor
+        | Command::Transfer { .. }
+        | Command::Snapshot { .. }
+        | Command::Members
+        | Command::ChangeMembers { .. }
+        | Command::Tls(_) => Some("this command concerns the whole cluster"),
         _ => None,
     }
 }
@@ -127,12 +125,10 @@ pub fn check_line(
     is_from_select: bool,
 ) -> Result<Option<String>, Failure> {
     let check = |number| check_option(invocation, number).map_err(|error| Failure::Input(error.0));
-    let widens = match &invocation.action {
-        Action::Quota(args) => args.changes_settings(),
-        Action::Command(Command::User(UserCommand::Add { grants, .. })) => {
-            grants.iter().any(user::can_be_limited)
-        }
-        Action::Command(Command::User(UserCommand::Change(Change::Grant { grant, .. }))) => {
+    let widens = match &invocation.command {
+        Command::Quota(args) => args.changes_settings(),
+        Command::User(UserCommand::Add { grants, .. }) => grants.iter().any(user::can_be_limited),
+        Command::User(UserCommand::Change(Change::Grant { grant, .. })) => {
             user::can_be_limited(grant)
         }
         _ => false,
@@ -171,25 +167,23 @@ pub fn resolve(invocation: &Invocation, selected: Option<u8>) -> Result<u8, Fail
         (Target::Selected | Target::All(_), None) => 0,
     };
 
-    let feature = match &invocation.action {
-        Action::Show(_)
-        | Action::Count
-        | Action::Command(
-            Command::Get { .. }
-            | Command::Put { .. }
-            | Command::Add { .. }
-            | Command::Append { .. }
-            | Command::Delete { .. }
-            | Command::DeleteRange { .. }
-            | Command::Cas { .. }
-            | Command::Scan(_)
-            | Command::Transact(_)
-            | Command::Expire { .. }
-            | Command::Ttl { .. },
-        ) => return Ok(number),
-        Action::Command(Command::Lease(_)) => "leases",
-        Action::Command(Command::Watch(_)) => "watches",
-        Action::Command(Command::Hold(_) | Command::Holder { .. }) => "locks",
+    let feature = match &invocation.command {
+        Command::Show(_)
+        | Command::Count
+        | Command::Get { .. }
+        | Command::Put { .. }
+        | Command::Add { .. }
+        | Command::Append { .. }
+        | Command::Delete { .. }
+        | Command::DeleteRange { .. }
+        | Command::Cas { .. }
+        | Command::Scan(_)
+        | Command::Transact(_)
+        | Command::Expire { .. }
+        | Command::Ttl { .. } => return Ok(number),
+        Command::Lease(_) => "leases",
+        Command::Watch(_) => "watches",
+        Command::Hold(_) | Command::Holder { .. } => "locks",
         // The others concern the whole cluster.
         _ => return Ok(0),
     };

@@ -7,6 +7,7 @@ use crate::cli::error::{Failure, exit};
 use crate::cli::output::Forms;
 use crate::cli::output::format::size;
 use crate::cli::parse::lexer;
+use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Spec};
 use crate::client::Clerk;
 use crate::kv::Transaction;
@@ -23,10 +24,12 @@ pub const SPEC: Spec = Spec {
               once. default returns to kvnode's --history-bytes. Changes need an administrator.",
     examples: &["history", "history 256MiB", "history default"],
     operands: &[Operand::OneOf(&["default"])],
+    build: |arguments| Args::parse(arguments).map(Command::History),
     ..Spec::BASE
 };
 
 #[derive(Clone, Copy)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub enum Args {
     Show,
     /// `None`: the default.
@@ -59,12 +62,9 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// The usage at the node with the highest applied index. Nodes before 0.4.0 report no size.
+    /// The usage at the node with the highest applied index.
     fn of(report: &Report) -> Option<Self> {
-        let statuses = report.statuses();
-        let status = statuses
-            .filter(|status| status.gauge(gauge::HISTORY_LIMIT_BYTES).is_some())
-            .max_by_key(|status| status.applied)?;
+        let status = report.most_applied()?;
         Some(Self {
             size: status.gauge(gauge::HISTORY_LIMIT_BYTES)?,
             used: status.gauge(gauge::CHANGE_BYTES)?,
@@ -82,9 +82,7 @@ pub fn run(clerk: &Clerk, args: Args) -> Result<Usage, Failure> {
     // The leader publishes its gauges before it answers a later request.
     clerk.transact(Transaction::default())?;
     Usage::of(&Report::ask(clerk)?).ok_or_else(|| Failure::Unfinished {
-        sentence: "no node reports the history's size: see kvcli status, and upgrade nodes that \
-                   run 0.3.0 or older"
-            .into(),
+        sentence: "no node reports the history's size: see kvcli status".into(),
         code: exit::UNAVAILABLE,
     })
 }

@@ -8,10 +8,10 @@ use crate::cli::error::{Failure, exit};
 use crate::cli::output::Forms;
 use crate::cli::output::format::{new_table, size};
 use crate::cli::parse::lexer;
+use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::keyspace::eviction::{Policy, Scope};
-use crate::kv::policy::cluster_version;
 use crate::kv::{DatabaseOp, MIN_QUOTA, Quota, Transaction};
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
@@ -40,11 +40,13 @@ pub const SPEC: Spec = Spec {
     ],
     options: &[Opt::taking("--policy", "P", "which keys to evict at the quota"), DB_ONLY],
     operands: &[Operand::OneOf(&["auto", "off"])],
+    build: |arguments| Args::parse(arguments).map(Command::Quota),
     ..Spec::BASE
 };
 
 /// The settings to change.
 #[derive(Clone, Copy)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub struct Args {
     quota: Option<Quota>,
     policy: Option<Policy>,
@@ -100,7 +102,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// The usage at the node with the highest applied index; `None` if that node runs 0.2.0.
+    /// The usage at the node with the highest applied index; `None` without a store.
     pub fn of(report: &Report) -> Option<Self> {
         Self::of_status(report.most_applied()?)
     }
@@ -122,10 +124,6 @@ impl Usage {
 
     fn of_database(report: &Report, number: u8) -> Option<Self> {
         let status = report.most_applied()?;
-        if status.level < cluster_version::V7_DATABASES {
-            return Self::of_status(status);
-        }
-
         let own = status.database(number);
         let limits = status.for_database(number);
         let limits = Self::of_status(&limits)?;
@@ -165,8 +163,7 @@ pub fn run(clerk: &Clerk, args: Args, database: Option<u8>) -> Result<Usage, Fai
     let usage =
         database.map_or_else(|| Usage::of(&report), |number| Usage::of_database(&report, number));
     usage.ok_or_else(|| Failure::Unfinished {
-        sentence: "no node reports a quota: see kvcli status, and upgrade nodes that run 0.2.0"
-            .into(),
+        sentence: "no node reports a quota: see kvcli status".into(),
         code: exit::UNAVAILABLE,
     })
 }

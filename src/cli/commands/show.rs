@@ -8,6 +8,7 @@ use crate::cli::error::Failure;
 use crate::cli::output::Forms;
 use crate::cli::output::format::{duration, new_table, shortened};
 use crate::cli::parse::lexer;
+use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::number;
 use crate::client::{Clerk, Error, Preview, Start};
@@ -24,9 +25,11 @@ pub const SPEC: Spec = Spec {
     options: &[DB, Opt::taking("--limit", "N", "show up to N elements; default: 20")],
     operands: &[Operand::Key],
     required: 1,
+    build: |arguments| Args::parse(arguments).map(Command::Show),
     ..Spec::BASE
 };
 
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub struct Args {
     pub key: Bytes,
     limit: u32,
@@ -66,11 +69,7 @@ pub fn collection_types(
 ) -> Result<Vec<Option<String>>, Error> {
     let empty = items.iter().filter(|item| item.value.is_empty());
     let keys: Vec<Bytes> = empty.map(|item| item.key.clone()).collect();
-    let mut previews = match clerk.previews(database, &keys, 0) {
-        // Below cluster version 5, there are only strings.
-        Err(Error::No { .. }) => return Ok(Vec::new()),
-        previews => previews?.into_iter(),
-    };
+    let mut previews = clerk.previews(database, &keys, 0)?.into_iter();
 
     let types = items.iter().map(|item| {
         let preview = item.value.is_empty().then(|| previews.next())???;

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::output::Forms;
-use crate::cli::parse::request::{Command, TlsArgs};
+use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::text;
 use crate::tls::{Authority, Pair, renewal};
@@ -45,16 +45,19 @@ pub const SPEC: Spec = Spec {
     ],
     operands: &[Operand::OneOf(&["init", "renew"]), Operand::Value],
     required: 2,
-    build: |arguments| match Args::parse(arguments)? {
-        Args::Init { nodes, users } if users.is_empty() => Ok(Command::Tls(nodes)),
-        _ => Err("a Request cannot represent --users or renew: use cli::batch::run".into()),
-    },
+    build: |arguments| Args::parse(arguments).map(Command::Tls),
     ..Spec::BASE
 };
 
-/// The arguments of `tls`. [`TlsArgs`] is released and cannot hold them all.
+/// The arguments of `tls`.
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub enum Args {
-    Init { nodes: TlsArgs, users: Vec<String> },
+    Init {
+        folder: PathBuf,
+        /// Each node's host names and IP addresses.
+        hosts: Vec<Vec<String>>,
+        users: Vec<String>,
+    },
     Renew(PathBuf),
 }
 
@@ -85,13 +88,13 @@ impl Args {
             return Err(format!("--users: {why}"));
         }
 
-        let nodes = TlsArgs { folder, hosts: hosts.iter().map(|host| split(host, '+')).collect() };
-        Ok(Self::Init { nodes, users })
+        let hosts = hosts.iter().map(|host| split(host, '+')).collect();
+        Ok(Self::Init { folder, hosts, users })
     }
 
     pub fn run(&self) -> Result<Certificates, Failure> {
         let done = match self {
-            Self::Init { nodes, users } => make(nodes, users),
+            Self::Init { folder, hosts, users } => make(folder, hosts, users),
             Self::Renew(folder) => renew(folder),
         };
         done.map_err(Failure::Input)
@@ -118,16 +121,11 @@ struct File {
 }
 
 /// Creates the missing files.
-pub fn init(args: &TlsArgs) -> Result<Certificates, Failure> {
-    make(args, &[]).map_err(Failure::Input)
-}
-
-fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
-    let folder = &args.folder;
+fn make(folder: &Path, nodes: &[Vec<String>], users: &[String]) -> Result<Certificates, String> {
     let created = DirBuilder::new().recursive(true).mode(0o755).create(folder);
     created.map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let mut certificates =
-        Certificates { folder: folder.clone(), files: Vec::new(), is_renewal: false };
+        Certificates { folder: folder.into(), files: Vec::new(), is_renewal: false };
 
     let key = folder.join("ca-key.pem");
     let authority = match fs::read_to_string(&key) {
@@ -137,7 +135,7 @@ fn make(args: &TlsArgs, users: &[String]) -> Result<Certificates, String> {
     };
     certificates.ensure("ca", "the authority: for all nodes and clients", || authority.pair())?;
 
-    for hosts in &args.hosts {
+    for hosts in nodes {
         let name = hosts.first().map_or("", |host| host);
         // This validates the host name before it is used in a path.
         let pair = authority.node(hosts)?;
@@ -352,25 +350,24 @@ mod tests {
     use super::*;
     use crate::tls::{Credentials, Settings};
 
-    fn args(folder: &Path, hosts: &[&str]) -> TlsArgs {
+    fn init(parent: &Path, hosts: &[&str]) -> Result<Certificates, String> {
         let hosts = hosts.iter().map(|host| vec![host.to_string()]);
-        TlsArgs { folder: folder.join("certs"), hosts: hosts.collect() }
+        make(&parent.join("certs"), &Vec::from_iter(hosts), &[])
     }
 
     #[test]
     fn each_user_gets_its_own_file_in_the_directory() {
         let folder = tempfile::tempdir().unwrap();
-        let args = args(folder.path(), &[]);
-        make(&args, &["/../a", "a:b", "a%3ab", "Zoë B"].map(String::from)).unwrap();
+        make(folder.path(), &[], &["/../a", "a:b", "a%3ab", "Zoë B"].map(String::from)).unwrap();
         for file in ["%2f..%2fa", "a%3ab", "a%253ab", "Zoë%20B"] {
-            assert!(args.folder.join(format!("user-{file}.pem")).exists(), "{file}");
+            assert!(folder.path().join(format!("user-{file}.pem")).exists(), "{file}");
         }
     }
 
     #[test]
     fn private_keys_are_owner_only_and_existing_files_are_kept() {
         let folder = tempfile::tempdir().unwrap();
-        let first = make(&args(folder.path(), &["db1", "::1"]), &[]).unwrap();
+        let first = init(folder.path(), &["db1", "::1"]).unwrap();
         assert_eq!(first.raw().len(), 4);
         let folder = folder.path().join("certs");
         let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap();
@@ -379,7 +376,7 @@ mod tests {
             assert_eq!(mode(name) & 0o777, 0o600, "{name}");
         }
         let before = (read("ca.pem"), read("db1.pem"), read("db1-key.pem"));
-        let again = make(&args(folder.parent().unwrap(), &["db1", "db4"]), &[]).unwrap();
+        let again = init(folder.parent().unwrap(), &["db1", "db4"]).unwrap();
         assert_eq!(again.raw(), [folder.join("db4.pem").display().to_string()]);
         assert_eq!(before, (read("ca.pem"), read("db1.pem"), read("db1-key.pem")));
         // The later certificate is of the same authority.
@@ -392,9 +389,8 @@ mod tests {
     fn a_certificate_names_exactly_the_hosts_that_it_was_issued_for() {
         let folder = tempfile::tempdir().unwrap();
         let hosts = ["db1", "db1.example", "10.0.0.1", "::1"].map(String::from);
-        let args = TlsArgs { folder: folder.path().into(), hosts: vec![hosts.to_vec()] };
-        make(&args, &[]).unwrap();
-        let names = |file: &str, host: &str| renewal::names_host(&args.folder.join(file), host);
+        make(folder.path(), &[hosts.to_vec()], &[]).unwrap();
+        let names = |file: &str, host: &str| renewal::names_host(&folder.path().join(file), host);
 
         for host in &hosts {
             assert_eq!(names("db1.pem", host), Some(true), "{host}");
@@ -411,7 +407,7 @@ mod tests {
     fn an_invalid_host_name_is_refused_and_writes_nothing_outside() {
         let folder = tempfile::tempdir().unwrap();
         for host in ["", "../up", "a b"] {
-            let why = make(&args(folder.path(), &[host]), &[]).unwrap_err();
+            let why = init(folder.path(), &[host]).unwrap_err();
             assert!(why.contains("names no host"), "{why}");
         }
         assert!(!folder.path().join("up.pem").exists());

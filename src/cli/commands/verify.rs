@@ -10,6 +10,7 @@ use super::status::Report;
 use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
+use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::Spec;
 use crate::client::{Clerk, Error};
 use crate::kv::Revision;
@@ -27,6 +28,7 @@ pub const SPEC: Spec = Spec {
               if they cannot be compared or a member gives none within --timeout; a large store \
               needs a longer one. Needs an administrator.",
     examples: &["verify", "verify -o json"],
+    build: |_| Ok(Command::Verify),
     ..Spec::BASE
 };
 

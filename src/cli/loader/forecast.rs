@@ -10,7 +10,6 @@ use crate::cli::output::format::size;
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::collection::Collection;
 use crate::kv::keyspace::eviction::{Policy, Scope};
-use crate::kv::policy::cluster_version::{V7_DATABASES, V8_ISOLATION};
 use crate::kv::{
     DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, Limits, OVER_QUOTA, SHORT_KEY_OVERHEAD, SHORT_VALUE,
     Transaction, name_overhead, string_overhead,
@@ -192,8 +191,8 @@ impl Share {
 }
 
 /// Predicts how an import or a restore changes memory usage, so that [`Capacity::check`] can refuse
-/// the load before its first write. Below cluster version 5, or without read permission, the client
-/// cannot look up existing keys. The prediction is then zero, and the check refuses nothing.
+/// the load before its first write. Without read permission, the client cannot look up existing
+/// keys. The prediction is then zero, and the check refuses nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Effect {
     /// The keys that exist already.
@@ -226,39 +225,34 @@ impl Change {
 /// What a key counts against the quota, as [`Forecast::add`] takes it.
 #[derive(Clone, Copy)]
 pub struct Footprint {
-    /// An upper bound on the charge at any cluster version.
     pub bytes: u64,
-    /// The part of `bytes` that counts only from cluster version 8.
-    overhead: u64,
     has_ttl: bool,
     /// Whether the value may be built under a staging key, beside the old one.
     is_staged: bool,
-    is_short_string: bool,
 }
 
 impl Footprint {
     pub fn of_string(key: &Key, value_bytes: usize, life: Life) -> Self {
-        let of_name = name_overhead(key.name.len(), value_bytes <= SHORT_VALUE);
-        Self::new(key, value_bytes, of_name + string_overhead(value_bytes), life)
+        let is_short = value_bytes <= SHORT_VALUE;
+        let of_key = if is_short { SHORT_KEY_OVERHEAD } else { KEY_OVERHEAD };
+        let of_name = name_overhead(key.name.len(), is_short);
+        Self::new(key, value_bytes, of_key + of_name + string_overhead(value_bytes), life)
     }
 
     fn new(key: &Key, value_bytes: usize, overhead: u64, life: Life) -> Self {
         let size = (key.name.len() + value_bytes) as u64;
         let has_ttl = matches!(life, Life::For(_));
         Self {
-            bytes: size + KEY_OVERHEAD + overhead + ttl_bytes(key, has_ttl),
-            overhead,
+            bytes: size + overhead + ttl_bytes(key, has_ttl),
             has_ttl,
             is_staged: value_bytes > Limits::default().max_value_bytes,
-            is_short_string: value_bytes <= SHORT_VALUE,
         }
     }
 
     pub fn of_collection(key: &Key, collection: &Collection, life: Life) -> Self {
         Self {
             is_staged: collection.size() > BATCH_BYTES,
-            is_short_string: false,
-            ..Self::new(key, collection.size(), collection.overhead(), life)
+            ..Self::new(key, collection.size(), KEY_OVERHEAD + collection.overhead(), life)
         }
     }
 }
@@ -271,7 +265,6 @@ fn ttl_bytes(key: &Key, has_ttl: bool) -> u64 {
 /// Compares the keys of a load with those in the cluster, in batches. Writes nothing.
 pub struct Forecast<'a> {
     clerk: &'a Clerk,
-    cluster_version: Option<u32>,
     /// The hashes of the keys so far.
     seen: HashSet<u64>,
     batch: Vec<(Key, Footprint)>,
@@ -287,10 +280,9 @@ pub struct Forecast<'a> {
 }
 
 impl<'a> Forecast<'a> {
-    pub fn new(clerk: &'a Clerk, cluster_version: Option<u32>) -> Self {
+    pub fn new(clerk: &'a Clerk) -> Self {
         Self {
             clerk,
-            cluster_version,
             seen: HashSet::new(),
             batch: Vec::new(),
             batch_bytes: 0,
@@ -303,14 +295,7 @@ impl<'a> Forecast<'a> {
         }
     }
 
-    pub fn add(&mut self, key: Key, mut footprint: Footprint) -> Result<(), Failure> {
-        if footprint.is_short_string && self.cluster_version >= Some(V7_DATABASES) {
-            footprint.bytes -= KEY_OVERHEAD - SHORT_KEY_OVERHEAD;
-        }
-        if self.cluster_version.is_some_and(|version| version < V8_ISOLATION) {
-            footprint.bytes -= footprint.overhead;
-        }
-
+    pub fn add(&mut self, key: Key, footprint: Footprint) -> Result<(), Failure> {
         let hash = self.seen.hasher().hash_one((key.database, &key.name));
         if !(self.is_known || self.checks_rights) || self.seen.contains(&hash) {
             return Ok(());
@@ -351,10 +336,7 @@ impl<'a> Forecast<'a> {
             transaction(key.database, [words])
         });
 
-        let results = match self.clerk.redis(jobs.collect()) {
-            Err(Error::No { .. }) => return Ok(()),
-            results => results?,
-        };
+        let results = self.clerk.redis(jobs.collect())?;
         let mut errors = results.into_iter().filter_map(Result::err);
         errors.find(|error| matches!(error, Error::Denied { .. })).map_or(Ok(()), Err)
     }
@@ -371,7 +353,7 @@ impl<'a> Forecast<'a> {
             transaction(key.database, [usage, vec!["pttl".into(), key.name.clone()]])
         });
         let results = match self.clerk.redis(jobs.collect()) {
-            Err(Error::No { .. } | Error::Denied { .. }) => {
+            Err(Error::Denied { .. }) => {
                 self.is_known = false;
                 return Ok(());
             }
@@ -479,7 +461,7 @@ mod tests {
             run(&clerk, &format!("SET k {} PX 9", "v".repeat(len)));
             let new = Footprint::of_string(&key("k"), len, Life::For(9));
             for keeps_existing in [false, true] {
-                let mut forecast = Forecast::new(&clerk, Some(V8_ISOLATION));
+                let mut forecast = Forecast::new(&clerk);
                 forecast.keeps_existing = keeps_existing;
                 for database in [0, 0, 1] {
                     forecast.add(Key { database, ..key("k") }, new).unwrap();

@@ -1,7 +1,6 @@
 //! Writes many keys in batched transactions, for `restore` and `import`.
 //!
-//! Strings of database 0 are native puts, which also work below cluster version 5. All other keys
-//! are written with Redis commands.
+//! Strings of database 0 are native puts. All other keys are written with Redis commands.
 
 mod collections;
 pub mod forecast;
@@ -15,8 +14,6 @@ use super::error::Failure;
 use super::interrupt::Interrupt;
 use super::parse::lexer;
 use crate::client::{Clerk, Error, Kind, Replies, transaction};
-use crate::kv::collection::rows::RowType;
-use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::Job;
 use crate::kv::{Life, Limits, MAX_STEPS, Step, Transaction};
 use crate::resp::Value;
@@ -28,23 +25,7 @@ const BATCH_BYTES: usize = 256 << 10;
 /// The maximum number of Redis transactions in a batch.
 const BATCH_JOBS: usize = 1000;
 
-/// The first cluster version with TTLs of hash fields.
-pub const FIELD_TTL_VERSION: u32 = cluster_version::V6_BUDGET;
-
 const CANCELLED: Error = Error::Cancelled { maybe_executed: false };
-
-/// Why a cluster of this version cannot load a row of so many words, if its nodes would only call
-/// the row malformed.
-pub fn unsupported_row(
-    version: Option<u32>,
-    row_type: RowType,
-    words: usize,
-) -> Option<&'static str> {
-    let is_old = version.is_some_and(|version| version < FIELD_TTL_VERSION);
-    (is_old && row_type == RowType::Hash && words > 2).then_some(
-        "TTLs of hash fields need cluster version 6: upgrade all nodes to 0.4.0 or later",
-    )
-}
 
 /// A key with its database.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

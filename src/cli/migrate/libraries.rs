@@ -15,16 +15,12 @@ use super::redis::unexpected;
 use super::retry::{self, Transient};
 use super::sink::Sink;
 use crate::cli::error::Failure;
-use crate::cli::loader::forecast::leader_status;
 use crate::cli::output::format::text;
 use crate::cli::resp::{Client, Reply};
-use crate::client::{Clerk, Error, Kind, transaction};
-use crate::kv::policy::cluster_version;
+use crate::client::{Clerk, Error, transaction};
 use crate::kv::redis::state::libraries::{Libraries, Library};
 use crate::resp;
 
-/// The first cluster version with function libraries.
-const CLUSTER_VERSION: u32 = cluster_version::V6_BUDGET;
 /// A library that is too complex also times out, and each attempt delays all scripts for a second.
 const MAX_RETRIES: u32 = 10;
 
@@ -39,16 +35,6 @@ pub struct Line {
 fn execute(clerk: &Clerk, words: Vec<Bytes>) -> Result<Result<Vec<resp::Value>, Error>, Error> {
     let mut results = clerk.redis(vec![transaction(0, [words])])?;
     Ok(results.pop().unwrap_or(Ok(Vec::new())))
-}
-
-/// Why a cluster of this version cannot load libraries, if it cannot.
-pub fn unsupported_at(version: u32) -> Option<String> {
-    (version < CLUSTER_VERSION).then(|| {
-        format!(
-            "function libraries need cluster version {CLUSTER_VERSION}, and this cluster is at \
-             version {version}: upgrade all nodes to 0.4.0 or later, and repeat the command"
-        )
-    })
 }
 
 struct LoadError(Error);
@@ -68,17 +54,9 @@ pub(super) fn retried<T>(mut attempt: impl FnMut() -> Result<T, Error>) -> Resul
     retry::run(&is_wanted, || attempt().map_err(LoadError)).map_err(|error| error.0)
 }
 
-/// Runs a command that loads libraries. An older leader would only call it unknown.
+/// Runs a command that loads libraries.
 pub(super) fn load(clerk: &Clerk, words: Vec<Bytes>) -> Result<(), Error> {
-    let error = match retried(|| execute(clerk, words.clone()).flatten()) {
-        Err(error) if matches!(error.kind(), Kind::No | Kind::Usage) => error,
-        other => return other.map(drop),
-    };
-
-    let status = leader_status(clerk).ok().flatten();
-    let reason = status.and_then(|status| unsupported_at(status.level));
-    let server = clerk.leader().unwrap_or_default();
-    Err(reason.map_or(error, |reason| Error::No { server, reason }))
+    retried(|| execute(clerk, words.clone()).flatten()).map(drop)
 }
 
 /// The names of a store's libraries.
@@ -89,11 +67,7 @@ pub fn names(clerk: &Clerk) -> Result<Vec<Vec<u8>>, Error> {
 }
 
 pub(super) fn read(clerk: &Clerk) -> Result<Libraries, Error> {
-    let replies = match execute(clerk, vec!["dumplibraries".into()]) {
-        // A leader that does not know the command has no libraries.
-        Err(Error::No { .. }) => return Ok(Libraries::default()),
-        replies => replies??,
-    };
+    let replies = execute(clerk, vec!["dumplibraries".into()])??;
     let libraries = match &replies[..] {
         [resp::Value::Bulk(payload)] => Libraries::from_dump(payload),
         _ => None,
@@ -106,7 +80,7 @@ pub(super) fn read(clerk: &Clerk) -> Result<Libraries, Error> {
 /// fail on a function that has moved from one library to another.
 pub fn copy(from: &Clerk, to: &Clerk) -> Result<usize, Error> {
     let libraries = read(from)?;
-    // Even an empty dump would need an administrator and cluster version 6.
+    // Even an empty dump would need an administrator.
     if !libraries.is_empty() {
         let dump = libraries.dump().into();
         load(to, vec!["putlibraries".into(), dump, "replace".into()])?;
@@ -138,10 +112,10 @@ pub fn import(code: Bytes, sink: &Sink) -> Result<(), Failure> {
         // Like loading a library, this query needs an administrator.
         let is_denied = sink.forecast.is_some()
             && matches!(sink.clerk.first_revision(), Err(Error::Denied { .. }));
-        match sink.version.and_then(unsupported_at) {
-            Some(why) => sink.report.skip(&what, &why),
-            None if is_denied => sink.report.skip(&what, "loading it needs an administrator"),
-            None => sink.report.note(&format!("{what} would be imported")),
+        if is_denied {
+            sink.report.skip(&what, "loading it needs an administrator");
+        } else {
+            sink.report.note(&format!("{what} would be imported"));
         }
         return Ok(());
     }

@@ -12,7 +12,7 @@ use indicatif::ProgressBar;
 use crate::cli::error::{Failure, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::forecast::{Footprint, Forecast};
-use crate::cli::loader::{Key, Loader, unsupported_row};
+use crate::cli::loader::{Key, Loader};
 use crate::cli::output::format::progress_bar;
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::collection::Collection;
@@ -89,8 +89,6 @@ pub struct Sink<'a> {
     /// With `database`, the original database of each name so far, by the name's hash. `None` if
     /// the source has only one database.
     pub origins: Option<HashMap<u64, u8>>,
-    /// The target's cluster version, if it is known.
-    pub version: Option<u32>,
     /// `None` in a dry run.
     pub loader: Option<Loader<'a>>,
     /// Only in a dry run, and only if the cluster answers.
@@ -149,8 +147,7 @@ impl Sink<'_> {
     /// Checks a string as a cluster with the default limits and enough memory would.
     fn check_string(&self, key: &Key, len: usize) -> Result<(), String> {
         let limits = Limits::default();
-        let version = self.version.unwrap_or(u32::MAX);
-        let fits = len <= limits.max_string_bytes(version, u64::MAX);
+        let fits = len <= limits.max_string_bytes(u32::MAX, u64::MAX);
         limits.check_put(&key.name, if fits { 0 } else { len })
     }
 
@@ -176,11 +173,7 @@ impl Sink<'_> {
             let jobs = batch
                 .iter()
                 .map(|key| transaction(key.database, [vec!["strlen".into(), key.name.clone()]]));
-            let results = match self.clerk.redis(jobs.collect()) {
-                Err(Error::No { .. }) => return Ok(batch.first().cloned()),
-                results => results?,
-            };
-
+            let results = self.clerk.redis(jobs.collect())?;
             for (key, replies) in batch.iter().zip(results) {
                 match replies {
                     Ok(replies) if matches!(replies.as_slice(), [Value::Int(0)]) => {}
@@ -210,11 +203,6 @@ impl Sink<'_> {
         };
         open.has_rows = true;
 
-        if let Some(why) = unsupported_row(self.version, row_type, row.len()) {
-            self.report.skip_key(&open.key, why);
-            self.abandon();
-            return Ok(());
-        }
         if let Some(len) = row.iter().map(Bytes::len).find(|len| *len > MAX_MESSAGE / 2) {
             let why = format!("an element has {len} bytes, more than any cluster takes");
             self.report.skip_key(&open.key, &why);

@@ -211,13 +211,8 @@ impl<'a> Printer<'a> {
         }
     }
 
-    /// Writes some items of a scan.
-    pub fn scan_items(&mut self, items: &[Item], keys_only: bool) -> io::Result<()> {
-        self.scan_typed_items(items, &[], keys_only)
-    }
-
-    /// As [`scan_items`](Self::scan_items). `types` names the type of each collection among them.
-    pub(crate) fn scan_typed_items(
+    /// Writes some items of a scan. `types` names the type of each collection among them.
+    pub(crate) fn scan_items(
         &mut self,
         items: &[Item],
         types: &[Option<String>],

@@ -35,7 +35,7 @@ fn scanned(style: Style, format: Format, pages: &[&[Item]], next: Option<&'stati
     let bytes = written(style, format, |printer| {
         printer.scan_begins()?;
         for page in pages {
-            printer.scan_items(page, false)?;
+            printer.scan_items(page, &[], false)?;
         }
         printer.scan_ends(next.as_ref())
     });
@@ -156,7 +156,7 @@ fn a_partly_failed_scan_is_still_one_line_in_a_pipe_and_one_json_object() {
     let failing = |style, format| {
         let out = written(style, format, |printer| {
             printer.scan_begins()?;
-            printer.scan_items(&[item(b"a", b"1")], false)?;
+            printer.scan_items(&[item(b"a", b"1")], &[], false)?;
             printer.failed("unavailable", "nobody answers")
         });
         String::from_utf8(out).unwrap()

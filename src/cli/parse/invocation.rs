@@ -1,35 +1,11 @@
 //! A parsed command line.
 
-use super::request::{BackupCommand, Command, Format, Request};
-use crate::cli::commands::backup::args::RestoreArgs;
-use crate::cli::commands::{history, quota, show, tls};
-use crate::cli::migrate::{export, import};
+use super::request::{Command, Format};
 use crate::kv::LeaseId;
-
-/// Any command of kvcli. [`Command`] is a released exhaustive enum and cannot grow, so later
-/// commands are variants here.
-pub enum Action {
-    Command(Command),
-    Count,
-    Select(u8),
-    Verify,
-    Quota(quota::Args),
-    History(history::Args),
-    Show(show::Args),
-    Export(export::Args),
-    Import(import::Args),
-    Restore(RestoreArgs),
-    Tls(tls::Args),
-}
-
-impl From<Command> for Action {
-    fn from(command: Command) -> Self {
-        Self::Command(command)
-    }
-}
 
 /// Which database a command line asks for.
 #[derive(Clone, Copy)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub enum Target {
     /// The session's, if the command works on keys.
     Selected,
@@ -40,8 +16,9 @@ pub enum Target {
 }
 
 /// A command with the options that are not specific to it.
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub struct Invocation {
-    pub action: Action,
+    pub command: Command,
     pub target: Target,
     /// `None`: the session's format.
     pub format: Option<Format>,
@@ -52,53 +29,29 @@ pub struct Invocation {
     pub long_words: Vec<Vec<u8>>,
 }
 
-impl From<Request> for Invocation {
-    fn from(request: Request) -> Self {
-        let target = match request.command {
-            Command::Backup(BackupCommand::Restore { .. }) => Target::All("restore"),
-            _ => Target::Selected,
-        };
-        Self {
-            action: Action::Command(request.command),
-            target,
-            format: request.format,
-            padded_leases: Vec::new(),
-            long_words: Vec::new(),
-        }
-    }
-}
-
 impl Invocation {
-    pub fn command(&self) -> Option<&Command> {
-        match &self.action {
-            Action::Command(command) => Some(command),
-            _ => None,
-        }
-    }
-
     /// Whether it runs without a cluster.
     pub fn is_local(&self) -> bool {
-        matches!(self.action, Action::Tls(_) | Action::Command(Command::Help(_) | Command::Tls(_)))
+        matches!(self.command, Command::Help(_) | Command::Tls(_))
     }
 
     /// Whether it may use a connection that a node reserves for administrators.
     pub fn is_administrative(&self) -> bool {
         matches!(
-            self.action,
-            Action::Verify | Action::Quota(_) | Action::History(_) | Action::Restore(_)
-        ) || matches!(
-            self.command(),
-            Some(
-                Command::Status { .. }
-                    | Command::Top
-                    | Command::Doctor
-                    | Command::Transfer { .. }
-                    | Command::Snapshot { .. }
-                    | Command::Backup(_)
-                    | Command::Members
-                    | Command::ChangeMembers { .. }
-                    | Command::User(_)
-            )
+            self.command,
+            Command::Verify
+                | Command::Quota(_)
+                | Command::History(_)
+                | Command::Restore(_)
+                | Command::Status { .. }
+                | Command::Top
+                | Command::Doctor
+                | Command::Transfer { .. }
+                | Command::Snapshot { .. }
+                | Command::Backup { .. }
+                | Command::Members
+                | Command::ChangeMembers { .. }
+                | Command::User(_)
         )
     }
 }

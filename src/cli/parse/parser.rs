@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::invocation::{Invocation, Target};
 use super::lexer::{self, Word};
-use super::request::{Command, Format, Request};
+use super::request::{Command, Format};
 use super::spec::{Arguments, Operand, Spec, nearest};
 use super::{transaction, values};
 use crate::cli::commands::catalog;
@@ -15,40 +15,16 @@ use crate::input::quote;
 use crate::kv::LeaseId;
 use crate::redis::names;
 
-/// Like [`parse`], for a line. `None` if the line is blank or a comment.
-pub fn parse_line(line: &[u8]) -> Result<Option<Request>, UsageError> {
-    let words = split(line)?;
-    (!words.is_empty()).then(|| parse(&words)).transpose()
-}
-
-/// Turns words into a [`Request`]. The first word is the command's name.
-///
-/// What a [`Request`] cannot represent, such as `import` or `--db`, is a usage error.
-/// [`batch::run`](crate::cli::batch::run) executes all commands.
-pub fn parse(words: &[Word]) -> Result<Request, UsageError> {
-    let (command, format) = parse_with(words, |spec, arguments| {
-        if arguments.has("--db") {
-            return Err("a Request cannot represent --db: use cli::batch::run".into());
-        }
-        (spec.build)(arguments)
-    })?;
-    Ok(Request { command, format })
-}
-
 impl Invocation {
-    /// Parses the words of any command; `None` if there are none.
+    /// Parses the words of a command, whose name is the first; `None` if there are none.
     pub fn parse(words: &[Word]) -> Result<Option<Self>, UsageError> {
         if words.is_empty() {
             return Ok(None);
         }
 
-        let mut target = Target::Selected;
-        let (action, format) = parse_with(words, |spec, arguments| {
-            target = take_target(spec, arguments)?;
-            catalog::build(spec, arguments)
-        })?;
+        let (command, target, format) = parse_command(words)?;
         Ok(Some(Self {
-            action,
+            command,
             target,
             format,
             padded_leases: padded_leases(words),
@@ -206,14 +182,9 @@ pub(crate) fn intended_command(line: &[u8]) -> Option<&'static str> {
     catalog::find(name).or_else(resembled).map(|spec| spec.name)
 }
 
-/// Checks the words against the command's `Spec`, and passes its arguments to `build`. Also
-/// returns the value of `--output`.
-fn parse_with<T: From<Command>>(
-    words: &[Word],
-    build: impl FnOnce(&Spec, &mut Arguments) -> Result<T, String>,
-) -> Result<(T, Option<Format>), UsageError> {
-    let (name, rest) =
-        words.split_first().ok_or_else(|| UsageError("a command is missing: try help".into()))?;
+/// Checks the words against the command's `Spec`. Also returns the values of `--db` and `--output`.
+fn parse_command(words: &[Word]) -> Result<(Command, Target, Option<Format>), UsageError> {
+    let (name, rest) = (&words[0], &words[1..]);
     if let Some(hint) = equivalent(name, rest) {
         return Err(UsageError(hint.into()));
     }
@@ -226,7 +197,7 @@ fn parse_with<T: From<Command>>(
     };
     let mut arguments = Arguments::collect(spec, rest).map_err(usage)?;
     if arguments.flag("--help") {
-        return Ok((Command::Help(Some(spec.name)).into(), None));
+        return Ok((Command::Help(Some(spec.name)), Target::Selected, None));
     }
 
     let format = arguments.take("--output");
@@ -256,7 +227,8 @@ fn parse_with<T: From<Command>>(
         )));
     }
 
-    Ok((build(spec, &mut arguments).map_err(usage)?, format))
+    let target = take_target(spec, &mut arguments).map_err(usage)?;
+    Ok(((spec.build)(&mut arguments).map_err(usage)?, target, format))
 }
 
 /// The hint for a command in the syntax of etcdctl or redis-cli.

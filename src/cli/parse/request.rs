@@ -6,13 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::lexer;
+use crate::cli::commands::backup::args::RestoreArgs;
+use crate::cli::commands::{history, quota, show, tls};
+use crate::cli::migrate::{export, import};
 use crate::kv::{LeaseId, Life, Transaction, Watch};
 use crate::raft::NodeId;
 use crate::users::{Change, Grant};
 use crate::wire::members::ChangeRequest;
 
 /// A command of kvcli, checked as far as that is possible without a cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub enum Command {
     /// Read the value of a key.
     Get {
@@ -69,6 +72,12 @@ pub enum Command {
     },
     /// Read a range of keys in order.
     Scan(Range),
+    /// Show a key of any type.
+    Show(show::Args),
+    /// Count the keys.
+    Count,
+    /// Choose the database of later commands.
+    Select(u8),
     /// Run a transaction.
     Transact(Transaction),
     /// Set or remove a key's TTL.
@@ -113,8 +122,25 @@ pub enum Command {
         /// The node that is to take a snapshot; `None`: all nodes.
         id: Option<NodeId>,
     },
-    /// Take or restore a backup.
-    Backup(BackupCommand),
+    /// Copy the state of the cluster to a file.
+    Backup {
+        /// The file to create.
+        file: PathBuf,
+        /// The source node; `None`: any up-to-date node.
+        node: Option<NodeId>,
+    },
+    /// Put keys of a backup into the cluster.
+    Restore(RestoreArgs),
+    /// Write keys to a file.
+    Export(export::Args),
+    /// Load keys from a file or a server.
+    Import(import::Args),
+    /// Compare the replicas.
+    Verify,
+    /// Show or set the memory quota.
+    Quota(quota::Args),
+    /// Show or set the size of the watch history.
+    History(history::Args),
     /// List the members.
     Members,
     /// Change the members, and wait until that is done.
@@ -126,8 +152,8 @@ pub enum Command {
     },
     /// Show or change the users.
     User(UserCommand),
-    /// Generate certificates.
-    Tls(TlsArgs),
+    /// Generate or renew certificates.
+    Tls(tls::Args),
     /// Turn latency output on or off.
     Timing(bool),
     /// Set the format of all later answers.
@@ -199,15 +225,6 @@ impl Format {
     }
 }
 
-/// A command, with the format in which its answer is to be written.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request {
-    /// The command to execute.
-    pub command: Command,
-    /// The format of this one answer; `None`: the format that the session has set.
-    pub format: Option<Format>,
-}
-
 /// A subcommand of `lease`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseCommand {
@@ -256,27 +273,6 @@ pub struct LockArgs {
     pub program: Vec<Bytes>,
 }
 
-/// The arguments of `backup` or `restore`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BackupCommand {
-    /// Copy the state of the cluster to a file.
-    Make {
-        /// The file to create.
-        file: PathBuf,
-        /// The source node; `None`: any up-to-date node.
-        node: Option<NodeId>,
-    },
-    /// Put keys of a backup into the cluster.
-    Restore {
-        /// The backup.
-        file: PathBuf,
-        /// The first key to restore, inclusive.
-        start: Bytes,
-        /// The end of the range, exclusive; `None`: unbounded.
-        end: Option<Bytes>,
-    },
-}
-
 /// A subcommand of `user`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserCommand {
@@ -309,13 +305,4 @@ pub enum Credential {
     Certificate,
     /// With a password: the first line of this file if there is one.
     Password(Option<PathBuf>),
-}
-
-/// The arguments of `tls init`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsArgs {
-    /// The output directory.
-    pub folder: PathBuf,
-    /// Each node's host names and IP addresses.
-    pub hosts: Vec<Vec<String>>,
 }

@@ -29,13 +29,12 @@ pub struct Spec {
     pub required: usize,
     /// Whether the last operand may be repeated.
     pub repeats: bool,
-    /// Builds the command. The parser has already checked the number of operands. Fails if
-    /// [`Command`] has no variant for it.
+    /// Builds the command. The parser has already checked the number of operands.
     pub build: fn(&mut Arguments) -> Result<Command, String>,
 }
 
 impl Spec {
-    /// Defaults for `..Spec::BASE`: no aliases, options or operands, and no [`Command`].
+    /// Defaults for `..Spec::BASE`: no aliases, options or operands. Each command sets `build`.
     pub(crate) const BASE: Self = Self {
         name: "",
         aliases: &[],
@@ -47,7 +46,7 @@ impl Spec {
         operands: &[],
         required: 0,
         repeats: false,
-        build: |_| Err("a Request cannot represent this command: use cli::batch::run".into()),
+        build: |_| unreachable!("each command has its own"),
     };
 
     /// All names of the command: the name and the aliases.

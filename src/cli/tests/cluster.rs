@@ -258,7 +258,7 @@ impl Default for StoreCluster {
     fn default() -> Self {
         let limits = Limits { max_scan_items: PAGE, ..Limits::default() };
         let mut store = Store { kv: Kv::new(limits), index: 0, time_ms: 0 };
-        store.apply(&Command::Raise { level: 2 });
+        store.apply(&Command::Raise { level: store.kv.newest_level() });
         Self {
             store: Mutex::new(store),
             timeout: Mutex::new(Duration::from_secs(30)),

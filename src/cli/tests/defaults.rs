@@ -41,7 +41,7 @@ fn run_over(transport: Arc<dyn Transport>, servers: &str, line: &str) -> (u8, St
     let clerk = Clerk::over(transport, servers.split(','), options).unwrap();
     let mut session = Session::new(clerk, Interrupt::that_ends().into(), Format::Table, false);
     let (mut out, mut errors) = (Vec::new(), Vec::new());
-    let code = batch::one(&mut session, &request(line), &mut out, &mut errors);
+    let code = batch::invoke(&mut session, &request(line), &mut out, &mut errors);
     (code, String::from_utf8([out, errors].concat()).unwrap())
 }
 

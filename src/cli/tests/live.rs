@@ -6,7 +6,7 @@ use crate::cli::dispatch::Session;
 use crate::cli::error::exit;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::{Printer, Style};
-use crate::cli::parse::parser;
+use crate::cli::parse::invocation::Invocation;
 use crate::cli::parse::request::Format;
 use crate::raft::MemberRole;
 use crate::testkit::Cluster;
@@ -18,8 +18,8 @@ fn run(cluster: &Cluster, line: &str) -> String {
     let mut session = Session::new(clerk, interrupt, Format::Table, false);
     let mut out = Vec::new();
     let mut printer = Printer::new(&mut out, Style::Single { terminal: false }, Format::Table);
-    let request = parser::parse_line(line.as_bytes()).unwrap().unwrap();
-    let outcome = session.run(&request, &mut printer);
+    let request = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
+    let outcome = session.invoke(&request, &mut printer);
     match outcome {
         Ok(outcome) => assert_eq!(outcome.code, exit::DONE, "{line}"),
         Err(failure) => panic!("{line}: {failure}"),

@@ -12,7 +12,7 @@ use crate::cli::dispatch::Session;
 use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::{Printer, Style};
-use crate::cli::parse::parser;
+use crate::cli::parse::invocation::Invocation;
 use crate::cli::parse::request::Format;
 use crate::client::{Answered, CallError, Canceller, Clerk, Options, Stop, Transport};
 use crate::raft::{
@@ -112,8 +112,8 @@ impl Model {
         let mut session = Session::new(clerk, Arc::clone(&self.interrupt), format, false);
         let mut out = Vec::new();
         let mut printer = Printer::new(&mut out, Style::Single { terminal: false }, format);
-        let request = parser::parse_line(line.as_bytes()).unwrap().unwrap();
-        let result = session.run(&request, &mut printer);
+        let request = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
+        let result = session.invoke(&request, &mut printer);
         (String::from_utf8(out).unwrap(), result.map(|outcome| outcome.code))
     }
 

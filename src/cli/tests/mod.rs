@@ -13,8 +13,9 @@ use super::dispatch::Session;
 use super::error::{Failure, Outcome, exit};
 use super::interrupt::Interrupt;
 use super::output::{Printer, Style};
-use super::parse::request::{Format, Request};
-use super::parse::{lexer, parser};
+use super::parse::invocation::Invocation;
+use super::parse::lexer;
+use super::parse::request::Format;
 use crate::client::{AttemptError, Clerk, EndpointError, Error, Options, Transport};
 use cluster::{SHORT_TIMEOUT, StoreCluster, Trouble};
 
@@ -58,8 +59,8 @@ fn pipe(
     (text(out), text(errors), code)
 }
 
-fn request(line: &str) -> Request {
-    parser::parse_line(line.as_bytes()).unwrap().unwrap()
+fn request(line: &str) -> Invocation {
+    Invocation::parse_line(line.as_bytes()).unwrap().unwrap()
 }
 
 /// Runs a single command whose output is raw and not a terminal. Returns the output and the result.
@@ -67,7 +68,7 @@ fn single(cluster: &Arc<StoreCluster>, line: &str) -> (Vec<u8>, Result<Outcome, 
     let mut out = Vec::new();
     let style = Style::Single { terminal: false };
     let mut printer = Printer::new(&mut out, style, Format::Raw);
-    let result = session(cluster, Format::Raw).run(&request(line), &mut printer);
+    let result = session(cluster, Format::Raw).invoke(&request(line), &mut printer);
     (out, result)
 }
 
@@ -336,7 +337,7 @@ fn a_signal_does_not_end_a_single_command_before_its_error_is_written() {
     let mut session = session(&Arc::default(), Format::Table);
     let mut errors = Errors(Arc::clone(&session.interrupt), Vec::new());
     let put = request("put k --file no-such-file");
-    let code = batch::one(&mut session, &put, &mut Vec::new(), &mut errors);
+    let code = batch::invoke(&mut session, &put, &mut Vec::new(), &mut errors);
     assert_ne!(code, 0);
     assert!(String::from_utf8_lossy(&errors.1).contains("no-such-file"));
 }

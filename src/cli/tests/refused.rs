@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::cluster::StoreCluster;
 use super::{code, single};
 use crate::cli::error::exit;
-use crate::cli::parse::parser::parse_line;
+use crate::cli::parse::invocation::Invocation;
 
 #[test]
 fn invalid_key_arguments_are_refused_before_anything_is_sent() {
@@ -93,7 +93,7 @@ fn a_transaction_syntax_error_lists_the_expected_words() {
 
 fn refuses(table: &[(&str, &str)]) {
     for (line, sentence) in table {
-        let error = parse_line(line.as_bytes()).unwrap_err().to_string();
+        let error = Invocation::parse_line(line.as_bytes()).unwrap_err().to_string();
         assert!(error.contains(sentence), "{line}: {error}");
     }
 }

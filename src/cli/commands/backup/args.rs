@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use crate::cli::parse::request::{BackupCommand, Command};
+use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::{database, number};
 use crate::users::prefix_end;
@@ -29,7 +29,7 @@ pub const BACKUP: Spec = Spec {
         let node = arguments.take("--node");
         let node = node.map(|id| number(&id, "--node")).transpose()?;
         let file = file(arguments)?;
-        Ok(Command::Backup(BackupCommand::Make { file, node }))
+        Ok(Command::Backup { file, node })
     },
     ..Spec::BASE
 };
@@ -63,27 +63,14 @@ pub const RESTORE: Spec = Spec {
     ],
     operands: &[Operand::Value, Operand::Key],
     required: 1,
-    build: |arguments| {
-        let args = RestoreArgs::parse(arguments)?;
-        if args.database.is_some()
-            || args.is_dry_run
-            || args.is_missing_only
-            || args.includes_leased
-        {
-            return Err("a Request cannot represent --db, --missing, --leased or --dry-run: use \
-                 cli::batch::run"
-                .into());
-        }
-
-        let RestoreArgs { file, start, end, .. } = args;
-        Ok(Command::Backup(BackupCommand::Restore { file, start, end }))
-    },
+    build: |arguments| RestoreArgs::parse(arguments).map(Command::Restore),
     ..Spec::BASE
 };
 
 /// The arguments of `restore`.
 #[derive(Default)]
-pub(crate) struct RestoreArgs {
+#[cfg_attr(test, derive(Debug, PartialEq))]
+pub struct RestoreArgs {
     pub file: PathBuf,
     /// The keys in `[start, end)` are restored.
     pub start: Bytes,

@@ -8,7 +8,6 @@ pub(crate) mod restore;
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::rc::Rc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,38 +16,16 @@ use serde_json::{Value, json};
 use super::{snapshot, status};
 use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
+use crate::cli::output::Forms;
 use crate::cli::output::format::{progress_bar, size};
-use crate::cli::output::{Answer, Forms};
-use crate::cli::parse::request::BackupCommand;
 use crate::client::{Clerk, Piece};
 use crate::kv::{Revision, Transaction};
 use crate::raft::{NodeId, RoleName};
 use crate::storage::{check_target, gather, names_stream};
 use crate::wire::client::Status;
-use args::RestoreArgs;
 
 /// The retry interval for a node that is unreachable or lagging.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Runs `backup` or `restore`.
-pub fn execute(
-    clerk: &Clerk,
-    command: &BackupCommand,
-    interrupt: &Interrupt,
-) -> Result<Answer, Failure> {
-    Ok(Answer::Of(match command {
-        BackupCommand::Make { file, node } => Rc::new(download(clerk, file, *node, interrupt)?),
-        BackupCommand::Restore { file, start, end } => {
-            let args = RestoreArgs {
-                file: file.clone(),
-                start: start.clone(),
-                end: end.clone(),
-                ..RestoreArgs::default()
-            };
-            Rc::new(restore::run(clerk, &args, false, interrupt)?)
-        }
-    }))
-}
 
 /// Whether FILE is this standard stream. Fails if it is, unless the command is the only one: in the
 /// shell and in a script, commands and answers use the stream.

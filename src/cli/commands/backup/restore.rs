@@ -12,13 +12,12 @@ use crate::cli::confirm;
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::forecast::{Capacity, Effect, Footprint, Forecast, leader_status};
-use crate::cli::loader::{FIELD_TTL_VERSION, Key, Loader, is_about_keys, unsupported_row};
+use crate::cli::loader::{Key, Loader, is_about_keys};
 use crate::cli::migrate::libraries;
 use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
 use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Options, transaction};
-use crate::kv::policy::cluster_version::V7_DATABASES;
 use crate::kv::redis::rdb::Fingerprint;
 use crate::kv::{Condition, Content, Expiry, LeaseId, Life};
 use crate::resp;
@@ -214,13 +213,8 @@ impl Restore<'_> {
     fn check(&self, library_names: &[Vec<u8>], asks: bool) -> Result<Restored, Failure> {
         let args = self.args;
         let mut bytes = 0;
-        let mut unsupported = None;
         let mut plan = self.select(args.database, |key, content, life| {
             bytes += footprint(&key, &content, life).bytes;
-            if args.is_dry_run && unsupported.is_none() {
-                let why = self.unsupported(&content);
-                unsupported = why.map(|why| format!("key {key} would be refused: {why}"));
-            }
             Ok(())
         })?;
         if plan.keys + plan.leased + plan.expired == 0 && !args.is_whole() {
@@ -239,11 +233,6 @@ impl Restore<'_> {
         }
 
         if args.is_dry_run {
-            let of_libraries = self.version().and_then(libraries::unsupported_at);
-            if let Some(sentence) = unsupported.or(of_libraries.filter(|_| plan.libraries > 0)) {
-                let code = exit::NO;
-                return Err(Failure::Unfinished { sentence, code });
-            }
             if args.is_missing_only {
                 plan.existing = effect.overwritten.replace(0);
                 plan.keys -= plan.existing.unwrap_or(0);
@@ -258,29 +247,12 @@ impl Restore<'_> {
 
     /// Leaves an audit record, whose index is the point from which to undo the restore.
     fn announce(&self, plan: &Restored) -> Result<(), Failure> {
-        if self.version().is_some_and(|version| version < V7_DATABASES) {
-            return Ok(());
-        }
         let database = plan.databases.first().copied().unwrap_or(0);
         match self.clerk.announce_restore(database, plan.keys, self.backup.revision()) {
-            // The cluster is older, or will deny the first key with a better message.
+            // The cluster will refuse or deny the first key with a better message.
             Ok(_) | Err(Error::No { .. } | Error::Denied { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
-    }
-
-    fn version(&self) -> Option<u32> {
-        self.status.as_ref().map(|status| status.level)
-    }
-
-    /// Why the cluster is too old for this value, if it is.
-    fn unsupported(&self, content: &Content) -> Option<&'static str> {
-        let Content::Collection(collection) = content else {
-            return None;
-        };
-        let version = self.version().filter(|version| *version < FIELD_TTL_VERSION)?;
-        let mut rows = collection.rows();
-        rows.find_map(|(row_type, row)| unsupported_row(Some(version), row_type, row.len()))
     }
 
     fn no_match(&self) -> Result<Failure, Failure> {
@@ -308,7 +280,7 @@ impl Restore<'_> {
 
     fn forecast(&self) -> Result<Effect, Failure> {
         let bar = progress_bar("checking {spinner} {pos} keys, {elapsed}");
-        let mut forecast = Forecast::new(self.clerk, self.version());
+        let mut forecast = Forecast::new(self.clerk);
         forecast.keeps_existing = self.args.is_missing_only;
         let selected = self.select(self.args.database, |key, content, life| {
             bar.inc(1);
@@ -403,12 +375,11 @@ impl Restore<'_> {
 
         let mut restored = self.select(self.args.database, |key, content, life| {
             bar.set_position(loader.written);
-            match (self.unsupported(&content), content) {
-                (Some(why), _) => loader.refuse(key, why),
-                (None, Content::String(value)) if matches!(life, Life::Lease(_)) => {
+            match content {
+                Content::String(value) if matches!(life, Life::Lease(_)) => {
                     self.put_leased(&mut loader, key, value, life)
                 }
-                (None, content) => write(&mut loader, key, content, life),
+                content => write(&mut loader, key, content, life),
             }
         })?;
         loader.flush()?;

@@ -279,7 +279,7 @@ mod tests {
         let client = cluster.client();
         client.apply(&()).unwrap();
         cluster.wait_for("a finding about the fields", |_| {
-            let findings = super::super::examine(client.clerk()).unwrap().0;
+            let findings = super::super::run(client.clerk(), false).unwrap().0;
             findings.into_iter().find(|it| it.what.contains("the same fields"))
         });
     }

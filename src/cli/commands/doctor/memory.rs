@@ -9,7 +9,6 @@ use crate::cli::output::format::{percent, size};
 use crate::client::Clerk;
 use crate::health;
 use crate::kv::keyspace::eviction::Policy;
-use crate::kv::policy::cluster_version;
 use crate::users::{Grant, Right};
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
@@ -150,8 +149,7 @@ pub(super) fn shared_database(report: &Report, clerk: &Clerk) -> Option<Finding>
     exposed.extend(evicting.map(|database| (database.number, usage.policy_of(database))));
 
     // Without a leader, the queries would only wait for their timeout.
-    if exposed.is_empty() || status.leader.is_none() || status.level < cluster_version::V7_DATABASES
-    {
+    if exposed.is_empty() || status.leader.is_none() {
         return None;
     }
 

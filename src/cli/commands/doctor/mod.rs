@@ -80,12 +80,8 @@ pub struct Findings(
     Option<(NodeId, u64)>,
 );
 
-/// Queries all nodes and runs the checks. Fails only with [`Error::Denied`].
-pub fn examine(clerk: &Clerk) -> Result<Findings, Error> {
-    run(clerk, false)
-}
-
-/// As [`examine`]. If the nodes are reached over TCP, it also reads through each of them.
+/// Queries all nodes and runs the checks. If the nodes are reached over TCP, it also reads through
+/// each of them. Fails only with [`Error::Denied`].
 pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
     let members = match clerk.members() {
         Err(error @ Error::Denied { .. }) => return Err(error),

@@ -120,10 +120,10 @@ fn id_and_perhaps_address(node: Option<Bytes>) -> Result<(NodeId, Option<String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::parse::parser::parse_line;
+    use crate::cli::parse::invocation::Invocation;
 
     fn parsed(line: &str) -> Result<Command, String> {
-        match parse_line(line.as_bytes()) {
+        match Invocation::parse_line(line.as_bytes()) {
             Ok(request) => Ok(request.unwrap().command),
             Err(error) => Err(error.to_string()),
         }

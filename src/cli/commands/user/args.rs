@@ -164,10 +164,10 @@ fn grant(right: Option<Bytes>, prefix: Option<Bytes>) -> Result<Grant, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::parse::parser::parse_line;
+    use crate::cli::parse::invocation::Invocation;
 
     fn parsed(line: &str) -> Result<Command, String> {
-        match parse_line(line.as_bytes()) {
+        match Invocation::parse_line(line.as_bytes()) {
             Ok(request) => Ok(request.unwrap().command),
             Err(error) => Err(error.to_string()),
         }

@@ -10,10 +10,6 @@ use crate::cli::parse::lexer;
 use crate::users::name::is_plain_name;
 use crate::users::{DatabaseGrant, Grant, Right, User, UserId};
 
-/// A list of users, with the grants that hold in all databases.
-#[derive(Debug)]
-pub struct Listing(pub Vec<User>);
-
 /// The answer to `user list`.
 #[derive(Debug)]
 pub(super) struct Rights {
@@ -21,26 +17,6 @@ pub(super) struct Rights {
     pub database_grants: BTreeMap<UserId, Vec<DatabaseGrant>>,
     /// Whether the nodes have a CA, whose certificates log in any user.
     pub has_tls: bool,
-}
-
-impl Listing {
-    fn rights(&self) -> Rights {
-        Rights { users: self.0.clone(), database_grants: BTreeMap::new(), has_tls: false }
-    }
-}
-
-impl Forms for Listing {
-    fn raw(&self) -> Vec<String> {
-        self.rights().raw()
-    }
-
-    fn json(&self) -> Value {
-        self.rights().json()
-    }
-
-    fn table(&self) -> String {
-        self.rights().table()
-    }
 }
 
 /// The name as one word of a command.
@@ -143,11 +119,15 @@ mod tests {
         User { id: 7, name: name.into(), password: password.into(), grants: grants.collect() }
     }
 
+    fn list(users: Vec<User>) -> Rights {
+        Rights { users, database_grants: BTreeMap::new(), has_tls: false }
+    }
+
     #[test]
     fn users_are_listed_with_their_login_method_and_rights() {
         let rights = [(Right::Read, ""), (Right::Write, "a b/")];
         let listing =
-            Listing(vec![user("root", "set", &[(Right::Admin, "")]), user("web", "", &rights)]);
+            list(vec![user("root", "set", &[(Right::Admin, "")]), user("web", "", &rights)]);
         assert_eq!(
             listing.raw(),
             [
@@ -162,12 +142,12 @@ mod tests {
                 + r#"{"login":"certificate","name":"web","rights":[{"prefix":"","right":"read"},"#
                 + r#"{"prefix":"a b/","right":"write"}]}]}"#
         );
-        let with_tls = Rights { has_tls: true, ..listing.rights() };
+        let with_tls = Rights { has_tls: true, ..list(listing.users.clone()) };
         assert!(with_tls.raw()[0].contains("login=password,certificate "));
         let table = listing.table();
         for part in ["administrator", "read all keys", "write \"a b/\""] {
             assert!(table.contains(part), "{table}");
         }
-        assert_eq!(Listing(Vec::new()).raw(), ["(empty)"]);
+        assert_eq!(list(Vec::new()).raw(), ["(empty)"]);
     }
 }

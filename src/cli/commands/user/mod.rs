@@ -15,11 +15,6 @@ use crate::kv::DatabaseOp;
 use crate::users::{Change, Grant, Right, User, hash};
 use list::Rights;
 
-/// Runs a subcommand. If `is_piped`, standard input carries commands and cannot supply a password.
-pub fn execute(clerk: &Clerk, command: &UserCommand, is_piped: bool) -> Result<Answer, Failure> {
-    execute_in(clerk, command, None, is_piped)
-}
-
 /// The grants that a command gives or revokes.
 pub(crate) fn grants(command: &UserCommand) -> &[Grant] {
     match command {
@@ -36,8 +31,8 @@ pub(crate) fn can_be_limited(grant: &Grant) -> bool {
 
 /// As [`execute_in`], for a database that the global `--db` or `select` has chosen.
 ///
-/// 0.4.0 ignored that choice, so the grants that its scripts made hold in all databases. Those
-/// scripts must still be able to revoke them: a failure would leave the user's access.
+/// A revocation also finds a grant that holds in all databases. A script that passes `--db` to all
+/// its commands must be able to revoke that: a failure would leave the user's access.
 pub(crate) fn execute_in_selected(
     clerk: &Clerk,
     command: &UserCommand,
@@ -67,7 +62,8 @@ pub(crate) fn execute_in_selected(
     execute_in(clerk, command, selected, is_piped)
 }
 
-/// As [`execute`]. With a `database`, each grant that can be limited holds only there.
+/// Runs a subcommand. With a `database`, each grant that can be limited holds only there. If
+/// `is_piped`, standard input carries commands and cannot supply a password.
 pub(crate) fn execute_in(
     clerk: &Clerk,
     command: &UserCommand,

@@ -41,6 +41,7 @@ const PROBE: Method = Method("KV/Probe", "");
 
 /// `etcd://[USER:PASSWORD@]HOST[:PORT]`, or `etcds://` for TLS.
 #[derive(Clone)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub struct Url {
     pub address: String,
     /// The user and the password.

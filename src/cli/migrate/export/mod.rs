@@ -22,6 +22,7 @@ use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
+use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::redis::rdb::Dialect;
@@ -57,12 +58,14 @@ pub const SPEC: Spec = Spec {
         Opt::flag("--no-libraries", "leave out the function libraries"),
     ],
     operands: &[Operand::Value],
+    build: |arguments| Args::parse(arguments).map(Command::Export),
     ..Spec::BASE
 };
 
 const FROM_SNAPSHOT: &str = "collections, databases other than 0, and more than 10,000 keys or \
                              8 MiB are exported from a snapshot";
 
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub struct Args {
     /// `None`: standard output.
     pub file: Option<PathBuf>,
@@ -284,7 +287,7 @@ impl Export<'_> {
     /// The keys, if they are one page of strings in database 0.
     fn one_page(&self) -> Result<Option<(Vec<Record>, Revision)>, Error> {
         // Asked before and after the scan, because a key may move between databases.
-        if self.is_in_other_databases()? == Some(true) {
+        if self.is_in_other_databases()? {
             return Ok(None);
         }
 
@@ -294,23 +297,20 @@ impl Export<'_> {
             return Err(Error::BadAnswer("a range was answered without records".into()));
         };
 
-        let elsewhere = self.is_in_other_databases()?;
-        if next.is_some() || elsewhere == Some(true) {
+        if next.is_some() || self.is_in_other_databases()? {
             return Ok(None);
         }
 
-        if elsewhere.is_some() {
-            // A scan returns a collection or a long string as an empty string.
-            let empty = records.iter().filter(|(_, record)| record.value.is_empty());
-            let empty: Vec<Bytes> = empty.map(|(key, _)| key.clone()).collect();
-            let mut previews = self.clerk.previews(0, &empty, 0)?.into_iter();
-            if !previews.all(|preview| {
-                preview.is_some_and(|preview| {
-                    preview.is_string() && preview.length == 0 && preview.modified <= read.revision
-                })
-            }) {
-                return Ok(None);
-            }
+        // A scan returns a collection or a long string as an empty string.
+        let empty = records.iter().filter(|(_, record)| record.value.is_empty());
+        let empty: Vec<Bytes> = empty.map(|(key, _)| key.clone()).collect();
+        let mut previews = self.clerk.previews(0, &empty, 0)?.into_iter();
+        if !previews.all(|preview| {
+            preview.is_some_and(|preview| {
+                preview.is_string() && preview.length == 0 && preview.modified <= read.revision
+            })
+        }) {
+            return Ok(None);
         }
 
         let records = records.into_iter().map(|(key, record)| Record {
@@ -322,16 +322,13 @@ impl Export<'_> {
         Ok(Some((records.collect(), read.revision)))
     }
 
-    /// Whether another database may have a key with the prefix. `None` below cluster version 5.
-    fn is_in_other_databases(&self) -> Result<Option<bool>, Error> {
+    /// Whether another database may have a key with the prefix.
+    fn is_in_other_databases(&self) -> Result<bool, Error> {
         let pattern = Bytes::from(pattern(&self.args.prefix));
         let mut scan = Vec::from(["scan", "0", "count", "1", "match"].map(Bytes::from));
         scan.push(pattern);
         let jobs = (1..DATABASES).map(|database| transaction(database, [scan.clone()]));
-        let results = match self.clerk.redis(jobs.collect()) {
-            Err(Error::No { .. }) => return Ok(None),
-            results => results?,
-        };
+        let results = self.clerk.redis(jobs.collect())?;
 
         let empty_last_page = vec![resp::Value::text("0"), resp::Value::Array(Vec::new())];
         let nothing = [resp::Value::Array(empty_last_page)];
@@ -339,10 +336,10 @@ impl Export<'_> {
             match replies {
                 Ok(replies) if replies == nothing => {}
                 Err(error @ Error::Denied { .. }) => return Err(error),
-                _ => return Ok(Some(true)),
+                _ => return Ok(true),
             }
         }
-        Ok(Some(false))
+        Ok(false)
     }
 
     fn snapshot(&self) -> Result<Source<'_>, Failure> {

@@ -17,7 +17,7 @@ use crate::kv::redis::rdb::writer::{Writer, disputed_len};
 use crate::kv::redis::state::libraries::Libraries;
 use crate::kv::{Content, Expiry, Record};
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Options {
     /// `None`: the oldest that holds the data.
     dialect: Option<Dialect>,

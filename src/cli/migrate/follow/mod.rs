@@ -28,7 +28,7 @@ const MAX_LOSSES: u32 = 5;
 const MAX_NAMED: u64 = 100;
 
 /// When following ends, besides on a signal.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Until {
     /// After this time without a change.
     pub idle: Option<Duration>,

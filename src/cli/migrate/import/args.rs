@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::cli::migrate::etcd;
 use crate::cli::migrate::follow::Until;
 use crate::cli::migrate::{path, redis};
+use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::database;
 use crate::input;
@@ -47,9 +48,11 @@ pub const SPEC: Spec = Spec {
     ],
     operands: &[Operand::Value],
     required: 1,
+    build: |arguments| Args::parse(arguments).map(Command::Import),
     ..Spec::BASE
 };
 
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub struct Args {
     pub(super) source: Source,
     pub prefix: Bytes,
@@ -60,6 +63,7 @@ pub struct Args {
     pub(super) follow: Option<Until>,
 }
 
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub(super) enum Source {
     /// `None`: standard input.
     File(Option<PathBuf>),

@@ -28,7 +28,6 @@ use crate::cli::loader::{Key, Loader};
 use crate::cli::output::format::size;
 use crate::client::{Canceller, Clerk, Error};
 use crate::input;
-use crate::kv::policy::cluster_version;
 use crate::kv::redis::rdb::file::is_rdb;
 use crate::storage::foreign_snapshot;
 use args::Source;
@@ -44,8 +43,6 @@ const FILE_EXPANSION: u64 = 8;
 const RDB_EXPANSION: u64 = 64;
 const REDIS_EXPANSION: u64 = 4;
 const ETCD_EXPANSION: u64 = 4;
-
-const NEEDS_V7: &str = "needs cluster version 7: upgrade all nodes";
 
 /// The largest collection that a dry run builds in memory if there is no quota.
 const MAX_COLLECTION_BYTES: u64 = 256 << 20;
@@ -89,15 +86,8 @@ fn run_with(
     stdin_is_free: bool,
     interrupt: &Interrupt,
 ) -> Result<Imported, Failure> {
-    let mut import = Import {
-        first_contact,
-        clerk,
-        args,
-        interrupt,
-        capacity: None,
-        version: None,
-        is_online: false,
-    };
+    let mut import =
+        Import { first_contact, clerk, args, interrupt, capacity: None, is_online: false };
 
     match &args.source {
         Source::Redis(url) => import.redis(url),
@@ -129,7 +119,6 @@ struct Import<'a> {
     args: &'a Args,
     interrupt: &'a Interrupt,
     capacity: Option<Capacity>,
-    version: Option<u32>,
     /// False in a dry run without a cluster.
     is_online: bool,
 }
@@ -148,9 +137,6 @@ impl Import<'_> {
         redis::checks::note_surroundings(&server, follows, &report);
         redis::role::check_peers(&mut server, &report);
 
-        if follows && self.version.is_some_and(|version| version < cluster_version::V7_DATABASES) {
-            return Err(Failure::Input(format!("--follow {NEEDS_V7}")));
-        }
         if follows || args.is_dry_run && !server.info.is_raftkv() {
             match redis::checks::obstacle_to_following(&mut server, &report).map_err(failed)? {
                 Some(why) if follows => return Err(failed(io::Error::other(why))),
@@ -262,23 +248,18 @@ impl Import<'_> {
         if !self.is_online || self.args.database.is_some_and(|database| database != 0) {
             return Ok(None);
         }
-        let why = match self.clerk.first_revision() {
-            _ if self.version.is_some_and(|version| version < cluster_version::V7_DATABASES) => {
-                NEEDS_V7
-            }
-            Ok(revision) => return Ok(Some(revision)),
-            Err(Error::Denied { .. }) => "needs an administrator",
-            Err(Error::No { .. }) => NEEDS_V7,
-            Err(error) => return Err(error.into()),
-        };
+        match self.clerk.first_revision() {
+            Err(Error::Denied { .. }) => {}
+            revision => return Ok(Some(revision?)),
+        }
 
         if self.args.follow.is_some() {
-            return Err(Failure::Input(format!("--follow {why}")));
+            return Err(Failure::Input("--follow needs an administrator".into()));
         }
-        warn(&format!(
+        warn(
             "warning: revisions start anew, and leases become TTLs. Restart every client that \
-             watches. Keeping them {why}"
-        ));
+             watches. Keeping them needs an administrator",
+        );
         Ok(None)
     }
 
@@ -380,7 +361,6 @@ impl Import<'_> {
             Ok(status) => {
                 self.is_online = true;
                 self.capacity = status.as_ref().and_then(Capacity::of);
-                self.version = status.map(|status| status.level);
             }
             Err(error) if self.args.is_dry_run => {
                 warn(&format!("the quota is not checked: {error}"));
@@ -401,7 +381,6 @@ impl Import<'_> {
             prefix: &args.prefix,
             leased_ttl: args.leased_ttl,
             database: args.database,
-            version: self.version,
             origins: may_merge.then(HashMap::new),
             forecast: (loader.is_none() && self.is_online).then(|| self.forecast()),
             loader,
@@ -415,7 +394,7 @@ impl Import<'_> {
     }
 
     fn forecast(&self) -> Forecast<'_> {
-        let mut forecast = Forecast::new(self.clerk, self.version);
+        let mut forecast = Forecast::new(self.clerk);
         // Only an administrator may ask for the first revision, and may write all keys.
         forecast.checks_rights = self.args.is_dry_run && self.clerk.first_revision().is_err();
         forecast

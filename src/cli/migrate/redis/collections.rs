@@ -153,11 +153,8 @@ impl Reader<'_, '_> {
         let mut command = vec![self.ttl_command, self.key, b"FIELDS", count.as_bytes()];
         command.extend(rows.iter().map(|row| &row[0][..]));
         let ttls = match self.call(&command) {
-            // Redis before 7.4, or a cluster that is not upgraded.
-            Err(Stop::Key(why))
-                if why.starts_with("ERR unknown command")
-                    || why.starts_with("ERR this command needs cluster version") =>
-            {
+            // Redis before 7.4.
+            Err(Stop::Key(why)) if why.starts_with("ERR unknown command") => {
                 self.server.has_field_ttls = false;
                 return Ok(rows);
             }

@@ -44,6 +44,7 @@ const TTL_TOLERANCE_MS: i64 = 1000;
 
 /// `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS.
 #[derive(Clone)]
+#[cfg_attr(test, derive(Debug, PartialEq))]
 pub struct Url {
     address: String,
     /// The arguments of `AUTH`: none, a password, or a user and a password.
@@ -346,8 +347,7 @@ fn check_unchanged(
 /// What a server reports about its writes so far.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Writes {
-    /// Redis's count of changes, which starts anew with each save. Before 0.6.0, raftkv counts
-    /// every log entry, which errs on the safe side.
+    /// Redis's count of changes, which starts anew with each save.
     Counted { saved_at: u64, since: u64 },
     /// The revision of raftkv's last write.
     Last(u64),

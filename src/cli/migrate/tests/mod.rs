@@ -57,7 +57,6 @@ fn load(clerk: &Clerk, read: impl FnOnce(&mut Sink)) -> Report {
         leased_ttl: None,
         database: None,
         origins: None,
-        version: None,
         loader: Some(Loader::new(clerk, &interrupt, "imported", &mut on_refusal)),
         forecast: None,
         max_collection_bytes: 0,

@@ -8,14 +8,14 @@ use crate::kv::Life;
 use crate::users::prefix_end;
 
 fn parsed(line: &str) -> Command {
-    match parse_line(line.as_bytes()) {
+    match Invocation::parse_line(line.as_bytes()) {
         Ok(Some(request)) => request.command,
         other => panic!("{line}: {other:?}"),
     }
 }
 
 fn refused(line: &str) -> String {
-    match parse_line(line.as_bytes()) {
+    match Invocation::parse_line(line.as_bytes()) {
         Err(UsageError(message)) => message,
         other => panic!("{line}: {other:?}"),
     }
@@ -53,15 +53,7 @@ fn every_help_example_parses_to_its_own_command() {
 }
 
 #[test]
-fn the_public_parser_rejects_commands_that_a_request_cannot_represent() {
-    for line in ["show k", "quota", "history", "verify", "export", "import f", "select 1", "count"]
-    {
-        assert!(refused(line).contains("cannot represent"), "{line}");
-        let invocation = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
-        assert_eq!(invocation.command(), None, "{line}");
-    }
-    assert!(refused("put k v --db 3").contains("cannot represent --db"));
-    assert_eq!(parsed("doctor"), Command::Doctor);
+fn help_needs_no_operands() {
     assert_eq!(parsed("import --help"), Command::Help(Some("import")));
 }
 
@@ -143,15 +135,15 @@ fn scan_cluster_and_session_commands_are_parsed() {
 
 #[test]
 fn a_command_can_override_the_output_format() {
-    let request = parse_line(b"get k -o json").unwrap().unwrap();
+    let request = Invocation::parse_line(b"get k -o json").unwrap().unwrap();
     assert_eq!(request.format, Some(Format::Json));
-    assert_eq!(parse_line(b"get k").unwrap().unwrap().format, None);
+    assert_eq!(Invocation::parse_line(b"get k").unwrap().unwrap().format, None);
 }
 
 #[test]
 fn blank_lines_and_comments_are_ignored() {
     for line in ["", "  ", "# get k"] {
-        assert_eq!(parse_line(line.as_bytes()), Ok(None));
+        assert_eq!(Invocation::parse_line(line.as_bytes()), Ok(None));
     }
 }
 
@@ -214,7 +206,7 @@ proptest! {
     #[test]
     fn no_line_makes_the_parser_panic(name in any_name(), rest in any_bytes()) {
         let _ = Invocation::parse_line(&[name.as_bytes(), b" ", &rest].concat());
-        let _ = parse_line(&rest);
+        let _ = Invocation::parse_line(&rest);
     }
 
     #[test]
@@ -226,9 +218,9 @@ proptest! {
             life: Life::UntilDeleted,
         };
         let line = format!("put {} {}", lexer::word(&key), lexer::word(&value));
-        prop_assert_eq!(parsed(&line), expected.clone());
+        prop_assert_eq!(&parsed(&line), &expected);
         let words = [b"put".to_vec(), b"--".to_vec(), key, value].map(Word::bare);
-        prop_assert_eq!(parse(&words).unwrap().command, expected);
+        prop_assert_eq!(Invocation::parse(&words).unwrap().unwrap().command, expected);
     }
 }
 
@@ -270,6 +262,9 @@ fn a_word_from_another_tool_gets_the_command_to_use() {
     }
 
     for (line, same) in [("leader jobs", "holder jobs"), ("leader --help", "help holder")] {
-        assert_eq!(parse_line(line.as_bytes()).unwrap(), parse_line(same.as_bytes()).unwrap());
+        assert_eq!(
+            Invocation::parse_line(line.as_bytes()).unwrap(),
+            Invocation::parse_line(same.as_bytes()).unwrap()
+        );
     }
 }

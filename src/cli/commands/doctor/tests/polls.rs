@@ -88,7 +88,7 @@ impl Transport for Nodes {
 fn a_missing_connection_or_a_move_that_ends_at_once_is_not_reported() {
     for gauge in [gauges::unconnected(3), gauges::MOVING.into()] {
         let clerk = Nodes::clerk(Some(gauge), |_, _| Some(0));
-        check(&examine(&clerk).unwrap(), &[]);
+        check(&run(&clerk, false).unwrap(), &[]);
     }
 }
 
@@ -96,7 +96,7 @@ fn a_missing_connection_or_a_move_that_ends_at_once_is_not_reported() {
 fn a_voter_that_is_stuck_is_reported_but_not_one_that_trails_a_growing_log() {
     let clerk = Nodes::clerk(None, |id, _| Some([u64::MAX, 0, 5][id as usize - 1]));
 
-    let findings = examine(&clerk).unwrap();
+    let findings = run(&clerk, false).unwrap();
     let [finding] = &findings.0[..] else { panic!("{}", findings.table()) };
     assert!(finding.what.starts_with("node 1 still lacks entries that leader 2"), "{finding:?}");
 }

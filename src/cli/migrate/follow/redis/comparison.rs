@@ -56,8 +56,6 @@ pub struct State {
     named: BTreeMap<Bytes, String>,
     /// Where raftkv's list of changed keys continues.
     position: Option<Position>,
-    /// Whether a leader was too old to list them.
-    is_target_old: bool,
     clock_offset_ms: Option<i64>,
     /// What outages of raftkv have added to TTLs since the import began, and before the last pass.
     drift_ms: u64,
@@ -72,9 +70,6 @@ impl State {
 
     /// The longest TTL that the copy of a key can have when the key expires at the source.
     pub fn expiry_margin_ms(&self) -> i64 {
-        if self.is_target_old {
-            return i64::MAX;
-        }
         (EXPIRY_MARGIN_MS + self.drift_ms) as i64
     }
 
@@ -101,23 +96,9 @@ impl Following<'_> {
 
     /// Enqueues the keys that anyone has changed in raftkv.
     pub(super) fn notice_target_changes(&mut self) -> Result<(), Error> {
-        if self.comparison.is_target_old {
-            return Ok(());
-        }
-
         for _ in 0..MAX_PAGES {
             let state = &mut self.comparison;
-            let page = match self.target.clerk.changed_keys(self.target.database, state.position) {
-                Err(Error::No { .. }) => {
-                    state.is_target_old = true;
-                    self.report.note(
-                        "warning: the switch will compare all keys. For a short one, upgrade all \
-                         nodes to 0.6.0 or later",
-                    );
-                    return Ok(());
-                }
-                page => page?,
-            };
+            let page = self.target.clerk.changed_keys(self.target.database, state.position)?;
 
             state.position = Some(page.next);
             let before = state.clock_offset_ms.replace(page.clock_offset_ms);
@@ -189,7 +170,7 @@ impl Following<'_> {
         self.plan()?;
         let due = self.keys.take_due(Instant::now(), BATCH);
         self.compare(&due)?;
-        Ok(if !self.comparison.is_target_old && self.continue_pass()? {
+        Ok(if self.continue_pass()? {
             Compared::Partly
         } else if due.is_empty() {
             Compared::Fully
@@ -199,9 +180,6 @@ impl Following<'_> {
     }
 
     pub(super) fn compare_at_switch(&mut self, comparison: &mut Comparison) -> Result<(), Stop> {
-        self.notice_target_changes()?;
-        self.keys.has_unknown_changes |= self.comparison.is_target_old;
-
         for _ in 0..ROUNDS {
             self.plan()?;
             // Nothing else reports that a key which only raftkv had has expired.

@@ -49,7 +49,6 @@ impl Following<'_> {
             leased_ttl: None,
             database: None,
             origins: None,
-            version: None,
             loader: Some(Loader::new(clerk, &never, "copied again", &mut on_refusal)),
             forecast: None,
             max_collection_bytes: 0,
