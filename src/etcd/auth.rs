@@ -60,7 +60,7 @@ pub(super) fn identify(
     credentials: &Credentials,
     needs_login: bool,
 ) -> Result<Identity, Status> {
-    let users = (server.context.users)();
+    let users = server.context.api.users();
     if users.is_empty() && !server.context.requires_login {
         return Ok(Identity::Known(Principal::Nobody));
     }
@@ -116,7 +116,7 @@ impl Token {
         let user = claim.user;
         let checked = move |mut caller: Caller, user: Result<Option<UserId>, Status>| {
             drop(permits);
-            let users = (caller.server.context.users)();
+            let users = caller.server.context.api.users();
             let is_current = claim.has_password_of(&users)
                 && key.is_none_or(|key| users.token_keys().contains(&key));
             match user {
@@ -200,7 +200,7 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
     let client = client_of(&caller, address);
     let then = resume(caller, false, move |caller, user| {
         drop(permits);
-        let users = (caller.server.context.users)();
+        let users = caller.server.context.api.users();
         match user.and_then(|id| id.and_then(|id| users.get(id)).ok_or(status::AUTH_FAILED)) {
             Ok(user) => issue(caller, user, &users),
             Err(status) => caller.sink.finish(status),

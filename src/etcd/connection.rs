@@ -99,7 +99,7 @@ impl Calls {
         if !self.has_certificate {
             return None;
         }
-        let users = (self.server.context.users)();
+        let users = self.server.context.api.users();
         if !users.is_same(&self.certified.1) {
             self.certified = (self.conn.certified_user(&users), users);
         }

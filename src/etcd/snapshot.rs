@@ -28,7 +28,7 @@ const MAX_UNREAD: usize = 2 << 20;
 
 pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
     // A refused user must not occupy a thread. The node decides again, with confirmed users.
-    let allowed = (caller.server.context.users)().allow_backup(caller.principal);
+    let allowed = caller.server.context.api.users().allow_backup(caller.principal);
     allowed.or(Err(status::PERMISSION_DENIED))?;
     if caller.server.frontend.is_removed() {
         // etcdctl would retry `Unavailable` for ever.
@@ -64,7 +64,7 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
 
 /// Sends a snapshot that includes `revision`.
 fn send(caller: &Caller, revision: Revision) -> Result<(), Status> {
-    let node = || (caller.server.context.look)().status;
+    let node = || caller.server.context.api.overview().status;
     wait(caller, || (node().applied >= revision).then_some(()), || false)?;
 
     let Answer::Snapshot { up_to, .. } = ask(caller, Ask::Snapshot)? else {

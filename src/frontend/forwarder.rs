@@ -198,7 +198,10 @@ impl Forwarder {
     fn leader(&self) -> Option<String> {
         let had_leader = self.has_leader();
         let leads = || had_leader && self.has_leader();
-        (self.context.leader_elsewhere)().or_else(|| leads().then(|| self.context.address.clone()))
+        self.context
+            .api
+            .leader_elsewhere()
+            .or_else(|| leads().then(|| self.context.address.clone()))
     }
 
     /// Submits queued work, on the event loop. Returns whether this node received a request.
@@ -265,7 +268,7 @@ impl Forwarder {
     /// [`Self::drain`] for callers outside the event loop.
     fn drain_and_wake(&self, replies: &mut Replies) {
         if self.drain(replies) {
-            (self.context.wake)();
+            self.context.api.wake();
         }
     }
 
@@ -345,7 +348,7 @@ impl Forwarder {
 
             let attempts = std::mem::take(&mut *self.outbox.lock());
             if !attempts.is_empty() && !fence.has_lineage() {
-                fence.learn(&(self.context.look)().members);
+                fence.learn(&self.context.api.overview().members);
             }
             for attempt in attempts {
                 let other =

@@ -109,7 +109,7 @@ impl Frontend {
     /// Makes the event loop call [`flush`](Self::flush).
     pub fn wake(&self) {
         if !IS_READING.get() {
-            (self.context.wake)();
+            self.context.api.wake();
         }
     }
 

@@ -216,13 +216,13 @@ impl Worker {
                     Job::Fetched(fetched) => members.finish(multiplexer.now(), *fetched),
                     Job::FromMember(request, reply) => {
                         let context = self.context();
-                        reply.send(members::answer(context, &(context.look)(), &request));
+                        reply.send(members::answer(context, &context.api.overview(), &request));
                     }
                 }
             }
 
             if !requests.is_empty() {
-                let overview = (self.context().look)();
+                let overview = self.context().api.overview();
                 let mut batch = Batch {
                     worker: self,
                     overview: &overview,
@@ -284,7 +284,7 @@ impl Worker {
 
         let query = Query::Get { key: Bytes::from_static(b"readyz") };
         let principal =
-            if (self.context().users)().is_empty() { Principal::Nobody } else { Principal::Node };
+            if self.context().api.users().is_empty() { Principal::Nobody } else { Principal::Node };
         let ask = Ask::Query(principal.with_header(&codec::to_bytes(&query)));
 
         multiplexer.ask(0, (0, address), tag, (ask, 0), timeout);
@@ -339,7 +339,7 @@ impl Batch<'_> {
         }
 
         if let Some(login) = &mut exchange.request.login {
-            split_at_user(login, &(context.users)());
+            split_at_user(login, &context.api.users());
         }
         let principal = match exchange.auth_result.clone() {
             Some(Ok(ConnectionIdentity::User(id))) => Principal::NodeFor(id),
@@ -393,7 +393,9 @@ impl Batch<'_> {
                     .get_or_insert_with(|| status::json(context, overview).to_string().into()),
             ),
             Route::User => json(
-                &status::user(&(context.users)(), principal, &exchange.request).to_string().into(),
+                &status::user(&context.api.users(), principal, &exchange.request)
+                    .to_string()
+                    .into(),
             ),
             Route::Preflight => Response::text(Status::NoContent, "")
                 .with("access-control-allow-methods", "GET, PUT, PATCH, DELETE")

@@ -49,7 +49,6 @@ pub use client::handler::{
     ReadPause, ServerFactory,
 };
 pub use client::local::LocalNode;
-#[cfg(test)]
 pub(crate) use client::local::fake::FakeNodeApi;
 pub(crate) use client::local::{Identity, NodeApi, OnConfirmed, OnEvents};
 pub use client::login::LoginClient;
@@ -69,15 +68,15 @@ pub use peer::advertised::Advertised;
 pub use peer::sender::Peers;
 pub use service::{ConfirmTimeout, LoginCallback, LoginError, Service};
 pub(crate) use stats::ClientCount;
-pub use stats::{Buckets, Overview, OverviewFn, Sizes, Spans, Times, Totals};
+pub use stats::{Buckets, Overview, Sizes, Spans, Times, Totals};
 
 // Names from earlier releases.
 #[doc(hidden)]
 pub use {
     Advertised as Announced, ConnectionHandle as Line, ConnectionHandler as Guest,
-    LoginCallback as TellWho, LoginError as Denial, NodeContext as Home, OverviewFn as Look,
-    ProtocolServer as Host, ReadBuffer as Input, ReadOutcome as Heard, ReadPause as Hold,
-    RequestInfo as Asked, ServerFactory as MakeHost, TestConnection as Visit,
+    LoginCallback as TellWho, LoginError as Denial, NodeContext as Home, ProtocolServer as Host,
+    ReadBuffer as Input, ReadOutcome as Heard, ReadPause as Hold, RequestInfo as Asked,
+    ServerFactory as MakeHost, TestConnection as Visit,
 };
 
 /// An event loop whose port is bound, ready to [`run`](Net::run).

@@ -10,9 +10,6 @@ use crate::wire::client::Status;
 use crate::wire::members::MembersReport;
 use crate::wire::replica::gauge;
 
-/// Collects an [`Overview`] from any thread, holding the node's locks for microseconds.
-pub type OverviewFn = Arc<dyn Fn() -> Overview + Send + Sync>;
-
 /// A node's status and metrics.
 pub struct Overview {
     /// The status available to all clients.

@@ -12,9 +12,8 @@ use super::denials::{Denial, Denials, Reason};
 use super::slow_log::SlowLog;
 use super::spikes::Spikes;
 use super::stats::{Label, Stats, Timing};
-use crate::net::NodeContext;
+use crate::net::{NodeApi, NodeContext};
 use crate::resp::{Value, shown};
-use crate::users::Users;
 use crate::users::name::name_as_field;
 
 /// What a node records about the requests of its Redis clients.
@@ -23,7 +22,7 @@ pub struct Records {
     pub slow_log: SlowLog,
     pub spikes: Spikes,
     pub denials: Denials,
-    users: Arc<dyn Fn() -> Users + Send + Sync>,
+    api: Arc<dyn NodeApi>,
 }
 
 impl Records {
@@ -33,7 +32,7 @@ impl Records {
             slow_log,
             spikes: Spikes::default(),
             denials: Denials::default(),
-            users: context.users.clone(),
+            api: context.api.clone(),
         }
     }
 
@@ -209,7 +208,7 @@ impl Account<'_> {
         };
         counter.add(1);
 
-        let users = (self.records.users)();
+        let users = self.records.api.users();
         let user = self.client.user_name(&users);
         let id = self.client.id;
         let address = self.client.conn.address();

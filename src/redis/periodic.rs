@@ -15,7 +15,7 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The body of the thread.
 pub fn run(server: &Server) {
-    let status = || (server.context.look)().status;
+    let status = || server.context.api.overview().status;
     let mut sampled_at = Instant::now();
     let mut totals = Traffic::default();
     let mut busy = HashMap::new();

@@ -286,7 +286,7 @@ impl Router {
 
     /// The principal of the node's own requests. Without users, they need no header.
     pub fn own_principal(&self) -> Principal {
-        if (self.context.users)().is_empty() { Principal::Nobody } else { Principal::Node }
+        if self.context.api.users().is_empty() { Principal::Nobody } else { Principal::Node }
     }
 
     /// Queues a task for the next [`flush`](Self::flush). Call it on the event loop.
@@ -340,7 +340,7 @@ impl Router {
     /// As [`run`](Self::run), on any thread.
     pub fn run_and_wake(&self, task: Task) {
         self.run(task);
-        (self.context.wake)();
+        self.context.api.wake();
     }
 
     /// Hands the queued tasks to the forwarder. Returns whether there were any.

@@ -12,10 +12,11 @@ use bytes::Bytes;
 
 use crate::kv::{Command, Kv, Limits, Query, Reply};
 use crate::machine::{At, Gate, StateMachine};
-use crate::net::{NodeContext, Overview, ProtocolServer, ReplyTo, Service, TestConnection, Totals};
+use crate::net::{
+    FakeNodeApi, NodeContext, Overview, ProtocolServer, ReplyTo, Service, TestConnection, Totals,
+};
 use crate::raft::{Envelope, LoggedConfiguration, NodeId, RoleName};
 use crate::redis::host_alone;
-use crate::users::Users;
 use crate::wire::client::{AccessStatus, Answer, Ask, DiskStatus, Request, Status};
 use crate::wire::handshake::{Hello, PeerWelcome, Welcome};
 use crate::wire::members::MembersReport;
@@ -70,7 +71,7 @@ impl RedisNode {
     /// If the system refuses a file descriptor.
     pub fn new(limits: Limits) -> io::Result<Self> {
         let leader = Leader::new(limits);
-        let host = host_alone(leader.context())?;
+        let host = host_alone(Leader::context(leader.api()))?;
         Ok(Self { host, clients: Vec::new(), leader })
     }
 
@@ -176,9 +177,13 @@ impl Leader {
         leader
     }
 
-    fn context(&self) -> NodeContext {
-        let address = SocketAddr::from(ADDRESS);
+    fn api(&self) -> FakeNodeApi {
         let status = self.status();
+        FakeNodeApi { overview: Box::new(move || overview(status.clone())), ..Default::default() }
+    }
+
+    fn context(api: FakeNodeApi) -> NodeContext {
+        let address = SocketAddr::from(ADDRESS);
         NodeContext {
             cluster: "alone".into(),
             address: address.to_string(),
@@ -186,11 +191,8 @@ impl Leader {
             admin: None,
             names: Vec::new(),
             tls: None,
-            users: Arc::new(Users::default),
             requires_login: false,
-            leader_elsewhere: Arc::new(|| None),
-            look: Arc::new(move || overview(status.clone())),
-            wake: Arc::new(|| {}),
+            api: Arc::new(api),
         }
     }
 

@@ -1,7 +1,6 @@
 //! A write that was given up must leave the kernel's send buffer. A server that does not read stands
 //! for a partition: what its receive buffer does not take stays at the client.
 
-use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -13,7 +12,6 @@ use crate::client::{Clerk, Error, Kind, Multiplexer, Options, RequestKind, Route
 use crate::frontend::forwarder::tests::without_timeouts;
 use crate::frontend::forwarder::{Delay, Outgoing};
 use crate::kv::Reply;
-use crate::net::NodeContext;
 use crate::testkit::FakeNode;
 use crate::users::Principal;
 use crate::wire::client::{Answer, Ask, Request};
@@ -89,10 +87,7 @@ fn a_forwarder_resets_its_connection_to_a_former_leader_when_it_gives_up_a_write
     let leaders = [server.address, dead_address()];
     let stuck = peers.clone();
     let mut node = FakeNode::new();
-    let context = NodeContext {
-        leader_elsewhere: Arc::new(move || Some(leaders[stuck.len()].clone())),
-        ..node.context()
-    };
+    let context = node.context_with_leader(move || Some(leaders[stuck.len()].clone()));
     let frontend = without_timeouts(routes, context);
     scopeguard::defer!(frontend.stop());
     let (tell, told) = bounded(1);

@@ -54,7 +54,7 @@ pub(crate) fn failover(node: &FakeNode) -> (Routes, NodeContext) {
     });
     let routes = Routes::new([&addresses[0]], 1).unwrap();
     let leader = move || Some(addresses[usize::from(has_failed.load(SeqCst))].clone());
-    let context = NodeContext { leader_elsewhere: Arc::new(leader), ..node.context() };
+    let context = node.context_with_leader(leader);
     (routes, context)
 }
 

@@ -102,7 +102,7 @@ fn a_verification_is_remembered_only_until_the_token_expires() {
 #[test]
 fn a_token_is_refused_unless_the_cluster_knows_its_key() {
     let (mut front, _) = with_token();
-    let users = (front.server.context.users)();
+    let users = front.server.context.api.users();
     assert_eq!(front.status(), Ok(()));
     let forged = Signer::generate().unwrap().sign(users.named("ann").unwrap(), u64::MAX);
     front.credentials.token = Some(forged);
@@ -184,7 +184,7 @@ fn a_watch_whose_token_cannot_be_confirmed_gets_an_error_that_clients_retry() {
 impl FrontEnd {
     /// A token of ann.
     fn token_until(&self, expires_s: u64) -> String {
-        let users = (self.server.context.users)();
+        let users = self.server.context.api.users();
         let ann = users.named("ann").unwrap();
         let signer = self.server.tokens.signer.get().unwrap().as_ref().unwrap();
         signer.sign(ann, expires_s)
@@ -209,7 +209,7 @@ fn a_token_is_cached_with_its_own_expiry() {
 fn a_token_is_refused_from_the_second_of_its_expiry_even_if_it_is_cached() {
     let (mut front, _) = with_token();
     let expires_s = now_s();
-    let user = (front.server.context.users)().named("ann").unwrap().id;
+    let user = front.server.context.api.users().named("ann").unwrap().id;
     let token = front.token_until(expires_s);
     front.credentials.token = Some(token.clone());
     assert_eq!(front.status(), Err(status::INVALID_TOKEN));
@@ -222,7 +222,7 @@ fn a_token_is_refused_from_the_second_of_its_expiry_even_if_it_is_cached() {
 fn a_login_gets_a_token_for_one_day() {
     let before_s = now_s();
     let (front, _) = with_token();
-    let users = (front.server.context.users)();
+    let users = front.server.context.api.users();
     let token = front.credentials.token.as_deref().unwrap();
     let signed = token::verify(token, |id| users.get(id), 0).unwrap();
     assert!((before_s..=now_s()).contains(&(signed.expires_s - 86_400)));
@@ -275,7 +275,7 @@ fn a_role_gets_exactly_the_requested_permission_or_none() {
             let result = front.call::<()>("/etcdserverpb.Auth/RoleGrantPermission", &grant);
             let expected = prefix.map(Bytes::from).zip(right);
             assert_eq!(result.is_ok(), expected.is_some(), "{name}");
-            let role = (front.server.context.users)().roles().roles[&name].clone();
+            let role = front.server.context.api.users().roles().roles[&name].clone();
             assert_eq!(Vec::from_iter(role), Vec::from_iter(expected), "{name}");
         }
     }

@@ -16,13 +16,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::local::NodeApi;
 use super::login::LoginClient;
 use super::reply::{Client, Replies, ReplyTo, Waiting};
 use crate::net::conn::protocol::Port;
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::conn::shared_output::SharedBytes;
 use crate::net::service::{LoginCallback, Service};
-use crate::net::stats::OverviewFn;
 use crate::tls::Credentials;
 use crate::users::Users;
 use crate::wire::handshake::Login;
@@ -106,22 +106,15 @@ pub struct NodeContext {
     pub names: Vec<String>,
     /// The credentials for connecting to other nodes, if TLS is enabled.
     pub tls: Option<Arc<Credentials>>,
-    /// Returns this node's current view of the users.
-    pub users: Arc<dyn Fn() -> Users + Send + Sync>,
     /// Whether clients must authenticate even while no users exist.
     pub requires_login: bool,
-    /// Returns the leader's address, if this node is following a live leader.
-    pub leader_elsewhere: Arc<dyn Fn() -> Option<String> + Send + Sync>,
-    /// Returns the node's status and metrics.
-    pub look: OverviewFn,
-    /// Wakes the event loop from any thread, which then calls [`ProtocolServer::flush`].
-    pub wake: Arc<dyn Fn() + Send + Sync>,
+    pub(crate) api: Arc<dyn NodeApi>,
 }
 
 impl NodeContext {
     /// Whether clients that have not logged in are refused.
     pub fn turns_strangers_away(&self) -> bool {
-        self.requires_login || !(self.users)().is_empty()
+        self.requires_login || !self.api.users().is_empty()
     }
 
     /// Whether the node itself is at this address.

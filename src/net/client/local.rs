@@ -1,6 +1,5 @@
 //! Direct access from a plug-in protocol to its own node, without a connection.
 
-#[cfg(test)]
 pub(crate) mod fake;
 
 use std::any::Any;
@@ -9,10 +8,10 @@ use std::time::Duration;
 
 use crate::memory::Memory;
 use crate::net::requests::Requests;
-use crate::net::stats::Times;
+use crate::net::stats::{Overview, Times};
 use crate::net::{ConfirmTimeout, LoginCallback};
 use crate::raft::{Index, NodeId, Term};
-use crate::users::ConnectionIdentity;
+use crate::users::{ConnectionIdentity, Users};
 
 /// Receives a copy of the machine's events, and the applied index. Must not block.
 pub(crate) type OnEvents = Box<dyn FnOnce(Index, Box<dyn Any + Send>) + Send>;
@@ -30,19 +29,29 @@ pub struct LocalNode {
     pub(crate) memory: Arc<Memory>,
 }
 
-/// What a front end can ask of its node. Once the node is gone, callbacks are dropped uncalled.
+/// What a front end can ask of its node. A node that stops drops callbacks uncalled.
+///
+/// This keeps the node alive, and the node holds the callbacks. So a callback that may wait
+/// indefinitely must hold its front end only weakly.
 #[cfg_attr(not(feature = "cli"), allow(dead_code))]
 pub(crate) trait NodeApi: Send + Sync {
+    /// Wakes the event loop from any thread, which then flushes each front end.
+    fn wake(&self);
+    /// The node's status and metrics.
+    fn overview(&self) -> Overview;
+
     // The state machine.
 
+    /// This node's current view of the users.
+    fn users(&self) -> Users;
     /// Calls back once the applied index is at least `index`.
     fn events(&self, index: Index, then: OnEvents);
     /// Returns a copy of the state machine. Blocks while a command is applied.
     fn copy(&self) -> Option<Box<dyn Any + Send>>;
     /// The cluster time for a read, in milliseconds.
     fn time_ms(&self) -> u64;
-    /// The log index of a revision; `None` once the node has stopped.
-    fn log_index(&self, revision: u64) -> Option<Index>;
+    /// The log index of a revision.
+    fn log_index(&self, revision: u64) -> Index;
 
     // Whether that state is current.
 
@@ -60,10 +69,12 @@ pub(crate) trait NodeApi: Send + Sync {
 
     // The node's place in its cluster.
 
-    /// The node's id, its term and its cluster's lineage; `None` once the node has stopped.
+    /// The node's id, its term and its cluster's lineage; `None` without consensus.
     fn identity(&self) -> Option<Identity>;
     /// Whether the node leads, or hears a leader.
     fn has_leader(&self) -> bool;
+    /// The leader's address, if this node is following a live leader.
+    fn leader_elsewhere(&self) -> Option<String>;
     /// For how long the node has neither led nor heard a leader.
     fn leaderless_time(&self) -> Duration;
     /// Whether the node has had no leader since its start.

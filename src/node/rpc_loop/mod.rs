@@ -34,7 +34,8 @@ use super::{StartError, watch};
 use crate::machine::StateMachine;
 use crate::memory::{Claim, Pool, Purpose};
 use crate::net::{
-    ClientCount, ConfirmTimeout, Kind, LoginCallback, LoginClient, Replies, ReplyTo, Service,
+    ClientCount, ConfirmTimeout, Kind, LocalNode, LoginCallback, LoginClient, Net, Replies,
+    ReplyTo, Service,
 };
 use crate::raft::{Envelope, NodeId, Raft};
 use crate::users::ConnectionIdentity;
@@ -52,6 +53,7 @@ pub(super) struct NodeService<S: StateMachine> {
     logins: Logins,
     tcp: Arc<Tcp>,
     clients: ClientCount,
+    local: LocalNode,
     intake: Intake<S>,
     /// The peers whose last welcome was below the minimum cluster version. A hello has no version,
     /// so their own connections stay open, and their messages are ignored.
@@ -72,7 +74,7 @@ impl<S: StateMachine> NodeService<S> {
         threads: &mut Threads<S>,
         handshake: HandshakeHandler,
         tcp: Arc<Tcp>,
-        clients: ClientCount,
+        net: &Net,
     ) -> Result<Self, StartError> {
         let (logins, authenticator) = Logins::new();
         threads.start("login", move |shared| authenticator.run(shared))?;
@@ -84,7 +86,8 @@ impl<S: StateMachine> NodeService<S> {
             handshake,
             logins,
             tcp,
-            clients,
+            clients: net.client_count(),
+            local: super::local::local_node(shared, net),
             intake: Intake::new(shared.clone()),
             shared: shared.clone(),
             too_old: BTreeSet::new(),
@@ -124,8 +127,8 @@ impl<S: StateMachine> Service for NodeService<S> {
         self.handshake.answer(judged)
     }
 
-    fn local_node(&self) -> Option<crate::net::LocalNode> {
-        Some(super::local::local_node(&self.shared))
+    fn local_node(&self) -> Option<LocalNode> {
+        Some(self.local.clone())
     }
 
     fn queue_login(&mut self, login: Login, client: LoginClient, respond: LoginCallback) {

@@ -8,11 +8,12 @@ use super::addresses::Addresses;
 use super::data_dir::Opened;
 use crate::machine::StateMachine;
 use crate::net::{self, Net, NodeContext};
+use crate::node::local::local_node;
 use crate::node::membership::allowlist::Allowlist;
 use crate::node::membership::join;
 use crate::node::membership::own_address::AddressSetting;
 use crate::node::membership::relocation::Relocation;
-use crate::node::metrics::{status, survey};
+use crate::node::metrics::survey;
 use crate::node::peers::handshake::HandshakeHandler;
 use crate::node::peers::handshake_rules::{HandshakeConfig, founding_digest};
 use crate::node::peers::registry::{self, PeerRegistry, RegistryWriter};
@@ -157,10 +158,6 @@ pub(super) fn add_protocols<S: StateMachine>(
     net: &mut Net,
 ) -> Result<(), StartError> {
     let listens = net.local_addr();
-    let for_overview = shared.clone();
-    let clients = net.client_count();
-    let for_users = shared.clone();
-    let for_leader = shared.clone();
     let context = NodeContext {
         cluster: handshake.cluster.clone(),
         address: if handshake.address.is_empty() {
@@ -172,15 +169,8 @@ pub(super) fn add_protocols<S: StateMachine>(
         admin: net.admin_addr(),
         names: shared.config.http_hosts.clone(),
         tls: shared.config.tls.clone(),
-        users: Arc::new(move || for_users.known_users.all()),
         requires_login: shared.config.requires_login,
-        leader_elsewhere: Arc::new(move || status::leader_elsewhere(&for_leader)),
-        look: Arc::new(move || {
-            let mut overview = status::overview(&for_overview, clients.get());
-            clients.add_gauges(&mut overview.status);
-            overview
-        }),
-        wake: Arc::new(net.waker()),
+        api: local_node(shared, net).api,
     };
 
     let hosts = shared.config.hosts.iter().map(|host| host(context.clone()));
@@ -212,8 +202,7 @@ pub(super) fn start_service<S: StateMachine>(
 ) -> Result<NodeService<S>, StartError> {
     let on_excluded = join::on_excluded(&handle.shared);
     let handler = HandshakeHandler::new(handshake, registry, net.announced(), on_excluded);
-    let clients = net.client_count();
-    NodeService::start(&handle.shared, &mut handle.threads, handler, transport.clone(), clients)
+    NodeService::start(&handle.shared, &mut handle.threads, handler, transport.clone(), net)
 }
 
 /// Starts the `health` thread, which also completes a move to another address.

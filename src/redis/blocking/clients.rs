@@ -299,7 +299,7 @@ impl BlockedClients {
 
         // One wake-up, so that the attempts share a request and keep their order.
         if has_sent {
-            (self.router.context.wake)();
+            self.router.context.api.wake();
         }
     }
 
@@ -332,7 +332,7 @@ impl BlockedClients {
         }
 
         if has_sent {
-            (self.router.context.wake)();
+            self.router.context.api.wake();
         }
     }
 

@@ -3,6 +3,8 @@
 //! The feed gives the length of a list, but not the number of entries that a group has left.
 //! Without this check, every node would log an attempt for an entry that is already delivered.
 
+use std::sync::Arc;
+
 use super::waiters::{Demand, Id, Wait};
 use crate::kv::{Kv, Revision};
 use crate::net::LocalNode;
@@ -29,13 +31,14 @@ pub(super) fn check(
     mut consumers: Vec<Consumer>,
     then: impl FnOnce(Vec<Consumer>) + Send + 'static,
 ) {
-    let api = node.api.clone();
+    let api = Arc::downgrade(&node.api);
     // Copying the store takes the state machine's lock, so a slow command would stall the `feed`
     // thread. The copy is made in this callback, whose thread needs that lock anyway.
     node.api.events(
         0,
         Box::new(move |_, _| {
-            if let Some(state) = api.copy().and_then(|state| state.downcast::<Kv>().ok()) {
+            let copy = api.upgrade().and_then(|api| api.copy());
+            if let Some(state) = copy.and_then(|state| state.downcast::<Kv>().ok()) {
                 for consumer in &mut consumers {
                     consumer.drained_at = drained_at(&state, &consumer.wait);
                 }

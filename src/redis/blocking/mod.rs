@@ -108,7 +108,7 @@ fn is_behind_others(state: &ClientState, call: &Call<Bytes>, command: &Blocking)
     }
 
     // A probe only reads, so it would not notice that the user may not pop.
-    let users = (server.context.users)();
+    let users = server.context.api.users();
     let principal = state.info.principal();
     let may_write = |key: &Bytes| {
         let allowed = users.allow_in(Some(wait.database), principal, Right::Write, Range::one(key));

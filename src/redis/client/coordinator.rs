@@ -196,7 +196,7 @@ impl Worker {
 
     fn begin(&mut self, operation: &Operation, then: Then) {
         let sum = Arc::new(Sum(Mutex::new((Outcome::default(), Some(then)))));
-        let overview = (self.server.context.look)();
+        let overview = self.server.context.api.overview();
         let request = encode(operation);
         self.fence.learn(&overview.members);
 

@@ -62,7 +62,7 @@ impl Monitors {
 
     /// Sends [lines](write_line) to all monitors. One that does not read them is disconnected.
     pub fn show(&self, context: &NodeContext, lines: &[u8]) {
-        let users = (context.users)();
+        let users = context.api.users();
         let mut replies = Replies::new();
         self.retain(|client| {
             if users.allow_all(client.principal()).is_ok() {

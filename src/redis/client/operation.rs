@@ -84,7 +84,7 @@ impl Operation {
 
         match self {
             Self::List(filters) => {
-                let users = (server.context.users)();
+                let users = server.context.api.users();
                 for client in chosen(filters) {
                     describe(&client, &users, false, &mut outcome.lines);
                     if outcome.lines.len() > MAX_LIST {

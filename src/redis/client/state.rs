@@ -125,7 +125,7 @@ impl ClientState {
     /// Requires administrator rights. Each command that calls this must be listed in
     /// `guards::needs_confirmation`.
     pub fn check_admin(&self) -> Result<(), Value> {
-        let users = (self.server.context.users)();
+        let users = self.server.context.api.users();
         let allowed = users.allow_all(self.info.principal());
         allowed.map_err(|why| Value::error(format!("NOPERM {why}")))
     }

@@ -161,7 +161,7 @@ fn redirect(client: &ClientState, spec: &Spec, args: &[Bytes]) -> Option<Value> 
     }
 
     let key = spec.keys(args).next()?;
-    let leader = (client.server.context.leader_elsewhere)()?;
+    let leader = client.server.context.api.leader_elsewhere()?;
     let (host, port) = host_and_port(&leader);
     Some(Value::error(if client.is_cluster_aware {
         format!("MOVED {} {host}:{port}", slot(key))

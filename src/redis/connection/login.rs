@@ -120,7 +120,7 @@ impl Authenticator {
         // A denial needs a new confirmation, because the node may not have applied a new grant yet.
         let is_covered = || {
             self.may_subscribe && command.changes_subscriptions() && {
-                let users = (client.server.context.users)();
+                let users = client.server.context.api.users();
                 access::allow_command(&users, client.info.subscriber(), args).is_ok()
             }
         };

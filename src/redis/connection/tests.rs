@@ -13,7 +13,6 @@ use crate::redis::acceptor::new_server;
 use crate::redis::pubsub::notifier::Notifier;
 use crate::redis::test_acceptor::host_for;
 use crate::testkit::{FakeNode, RedisNode};
-use crate::users::Users;
 use crate::wire::client::Request;
 use crate::wire::handshake::{Hello, PeerWelcome, Welcome};
 
@@ -85,11 +84,8 @@ fn bare_connection() -> Connection {
         admin: None,
         names: Vec::new(),
         tls: None,
-        users: Arc::new(Users::default),
         requires_login: false,
-        leader_elsewhere: Arc::new(|| None),
-        look: Arc::new(|| unreachable!("no command asks for the status")),
-        wake: Arc::new(|| {}),
+        api: Arc::new(crate::net::FakeNodeApi::default()),
     };
     let waker = || Waker::new(Poll::new().unwrap().registry(), Token(0)).unwrap();
     let frontend = Frontend::without_thread(context, Box::new(Default::default)).unwrap();

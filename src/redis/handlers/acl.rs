@@ -20,7 +20,7 @@ use crate::users::{DATABASES, DatabaseGrant, Grant, Principal, Range, Right, Use
 
 /// `ACL subcommand ...`
 pub fn acl(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    let users = (client.server.context.users)();
+    let users = client.server.context.api.users();
     let subcommand = args[1].to_ascii_uppercase();
     let value = match (&subcommand[..], &args[2..]) {
         (b"WHOAMI", []) => Value::text(client.info.user_name(&users)),

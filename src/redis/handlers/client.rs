@@ -28,7 +28,7 @@ pub fn client(client: &mut ClientState, args: &[Bytes]) -> Plan {
         (b"SETINFO", [what, text]) => set_info(&client.info, what, text),
         (b"INFO", []) => {
             client.publish();
-            let users = (client.server.context.users)();
+            let users = client.server.context.api.users();
             let mut line = String::new();
             describe(&client.info, &users, true, &mut line);
             Value::Text(line)

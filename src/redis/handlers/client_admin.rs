@@ -153,7 +153,7 @@ fn kind(name: &Bytes) -> Result<Kind, Value> {
 }
 
 fn user(client: &ClientState, name: &Bytes) -> Result<Filter, Value> {
-    let users = (client.server.context.users)();
+    let users = client.server.context.api.users();
     let known = users.iter().map(|user| (&user.name[..], user.id));
     let known = known.chain([(DEFAULT_USER, 0)]);
     let ids = known.filter(|(known, _)| known.as_bytes() == &name[..]);

@@ -24,7 +24,7 @@ fn with_health(
     client: &ClientState,
     to_reply: impl FnOnce(&Status, &[NodeId]) -> Value + Send + 'static,
 ) -> Plan {
-    let overview = (client.server.context.look)();
+    let overview = client.server.context.api.overview();
     let members = overview.members.members.iter();
     let down = members.filter(|member| member.silent_ms >= DOWN_AFTER_MS);
     let mut down: Vec<NodeId> = down.map(|member| member.id).collect();

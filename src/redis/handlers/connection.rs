@@ -116,7 +116,7 @@ fn authenticate(client: &ClientState, user: &Bytes, password: &Bytes) -> Control
 }
 
 fn record_empty_password(client: &ClientState, name: &[u8]) {
-    let users = (client.server.context.users)();
+    let users = client.server.context.api.users();
     let reason = "the password is empty";
     let record = match users.iter().find(|user| user.name.as_bytes() == name) {
         Some(user) => Record::failed_login(&user.name, reason),
@@ -192,7 +192,7 @@ fn greet(client: &mut ClientState, version: Version, name: Option<&Bytes>) -> Va
     }
 
     let server = &client.server;
-    let role = if !server.is_always_primary && (server.context.leader_elsewhere)().is_some() {
+    let role = if !server.is_always_primary && server.context.api.leader_elsewhere().is_some() {
         "replica"
     } else {
         "master"

@@ -35,7 +35,7 @@ pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
 
     let server = &client.server;
     let mut text = String::new();
-    let mut overview = (server.context.look)();
+    let mut overview = server.context.api.overview();
     // Job queues check `maxmemory_policy`, which must be the one that applies to their keys.
     overview.status = overview.status.for_database(client.info.database());
 
@@ -59,7 +59,7 @@ const STORE_COUNTERS: [&str; 2] = ["expired_keys", "evicted_keys"];
 
 /// `CONFIG RESETSTAT`
 pub fn reset(server: &Server) {
-    let status = (server.context.look)().status;
+    let status = server.context.api.overview().status;
     let baselines = STORE_COUNTERS.map(|name| (name, status.gauge(name).unwrap_or(0)));
     server.records.stats.reset(baselines.into());
     server.upkeep.reset_peak_memory();

@@ -181,7 +181,7 @@ pub fn flush(client: &mut ClientState, args: &[Bytes]) -> Plan {
 
 fn flush_record(client: &ClientState, command: &[u8]) -> Record {
     let info = &client.info;
-    let users = (client.server.context.users)();
+    let users = client.server.context.api.users();
     let record = Record::new(Event::Flush, info.principal(), &users);
     let record = record.client(info.conn.address(), REDIS);
     if command.eq_ignore_ascii_case(b"FLUSHALL") {

@@ -49,7 +49,7 @@ pub fn check_policy(value: &[u8]) -> Result<Pair, String> {
 
 /// The policy as this node last applied it.
 pub fn policy(server: &Server) -> String {
-    let gauge = (server.context.look)().status.gauge(Policy::GAUGE);
+    let gauge = server.context.api.overview().status.gauge(Policy::GAUGE);
     Policy::from_gauge(gauge).name().into()
 }
 
@@ -63,7 +63,7 @@ pub fn record_denial(client: &ClientState, args: &[Bytes], error: &Value) {
         && (names(MAXMEMORY) || names(POLICY))
     {
         let info = &client.info;
-        let users = (client.server.context.users)();
+        let users = client.server.context.api.users();
         let record = Record::new(Event::Quota, info.principal(), &users).with("action", "set");
         let record = record.client(info.conn.address(), REDIS);
         record.refused_by_redis(error).write();
@@ -97,7 +97,7 @@ pub fn get(client: &ClientState, reply: Value) -> Plan {
     if let Value::Map(found) = &reply
         && let Some(pairs) = found.iter().map(shared).collect::<Option<Vec<_>>>()
         && !pairs.is_empty()
-        && (client.server.context.look)().status.leader.is_some()
+        && client.server.context.api.overview().status.leader.is_some()
     {
         return call(client, "getmemory", pairs);
     }

@@ -27,7 +27,7 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
         return too_many_names().into();
     }
 
-    let users = (client.server.context.users)();
+    let users = client.server.context.api.users();
     let subscriber = client.info.subscriber();
     if let Err(why) = access::allow_command(&users, subscriber, args) {
         return denied(&why).into();
@@ -47,7 +47,7 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
 
         // A grant may have been revoked while this job waited. The node then checked only the
         // existing subscriptions, so the new ones need their own check.
-        let current = (server.context.users)();
+        let current = server.context.api.users();
         let allow = |name: &Name| access::allow(&current, subscriber, name.0, &name.1);
         if !current.is_same(&users)
             && let Err(why) = names.iter().try_for_each(allow)
@@ -62,11 +62,11 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
 /// Transfers the client's subscriptions to the user that it has just logged in as.
 pub fn logged_in(client: &ClientState) {
     if client.info.has_subscribed() {
-        let users = client.server.context.users.clone();
+        let api = client.server.context.api.clone();
         let id = client.info.id;
         let principal = client.info.principal();
         client.server.notifier.submit(move |listeners, _| {
-            listeners.subscriptions.change_user(id, principal, &users());
+            listeners.subscriptions.change_user(id, principal, &api.users());
         });
     }
 }

@@ -118,7 +118,7 @@ impl Notifier {
 
     /// The log index of a revision.
     pub fn log_index(&self, revision: Revision) -> Option<u64> {
-        self.node.get()?.api.log_index(revision)
+        Some(self.node.get()?.api.log_index(revision))
     }
 
     /// The cluster's lineage; 0 if it is unknown.
@@ -247,7 +247,7 @@ fn announce(
         return;
     }
 
-    for text in leader.update(&(context.look)().status) {
+    for text in leader.update(&context.api.overview().status) {
         let mut message = Message::new(vec![
             Value::text("message"),
             Value::Bulk(name.1.clone()),
@@ -347,9 +347,10 @@ impl Listeners {
         };
 
         if self.liveness.begin_confirmation(self.now) {
-            let notifier = self.notifier.clone();
+            let notifier = Arc::downgrade(&self.notifier);
             let began = self.now;
             node.api.confirm(Box::new(move |is_current| {
+                let Some(notifier) = notifier.upgrade() else { return };
                 notifier
                     .submit(move |listeners, _| listeners.liveness.confirmed(began, is_current));
             }));
@@ -374,7 +375,7 @@ impl Listeners {
     /// Delivers the next page of the feed.
     fn deliver(&mut self, context: &NodeContext, replies: &mut Replies) {
         // The node publishes the users before it hands out the changes that follow them.
-        let users = &(context.users)();
+        let users = &context.api.users();
         self.subscriptions.review(users);
         self.reader.deliver(|notice| {
             self.blocked.notice(notice);

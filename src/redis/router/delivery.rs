@@ -225,7 +225,7 @@ impl Router {
                     responder.release_words();
                     self.paused.lock().push(task);
                     // The client may have caught up just after the event loop looked.
-                    return (self.context.wake)();
+                    return self.context.api.wake();
                 }
             }
         }

@@ -185,7 +185,7 @@ impl Router {
     pub(super) fn retry_as_stream(&self, mut task: Task, earlier: &[Value]) {
         task.send_partial(earlier);
         self.run_large(task);
-        (self.context.wake)();
+        self.context.api.wake();
     }
 
     /// Sends a request for the task, and waits for its result. `None` if the node stops.
@@ -195,7 +195,7 @@ impl Router {
         self.forwarder.request_for(task.principal, request, has_left, move |result, _| {
             drop(sender.send(result))
         });
-        (self.context.wake)();
+        self.context.api.wake();
         receiver.recv().ok()
     }
 
@@ -343,7 +343,7 @@ impl Router {
                 if !std::mem::replace(&mut is_slow, true) {
                     conn.release_permit();
                     // The client may be blocked in sending until the event loop reads ahead.
-                    (self.context.wake)();
+                    self.context.api.wake();
                 }
                 let now = resident_bytes().unwrap_or(0);
                 let pressure = |limit| Pressure::of_optional_copy(limit, resident, now);

@@ -12,7 +12,8 @@ use crate::kv::redis::request;
 use crate::kv::redis::table::GROW;
 use crate::machine::StateMachine;
 use crate::net::{
-    ConfirmTimeout, LoginCallback, LoginClient, LoginError, NodeContext, ReplyTo, Service,
+    ConfirmTimeout, FakeNodeApi, LoginCallback, LoginClient, LoginError, NodeContext, ReplyTo,
+    Service,
 };
 use crate::raft::{Envelope, NodeId};
 use crate::users::ConnectionIdentity;
@@ -49,11 +50,20 @@ impl FakeNode {
     }
 
     pub fn context(&self) -> NodeContext {
+        self.context_with_leader(|| None)
+    }
+
+    /// The context of a follower of the node at the address that `leader_elsewhere` returns.
+    pub fn context_with_leader(
+        &self,
+        leader_elsewhere: impl Fn() -> Option<String> + Send + Sync + 'static,
+    ) -> NodeContext {
         let leader = self.leader.clone();
-        NodeContext {
-            users: Arc::new(move || leader.lock().kv.users()),
-            ..self.leader.lock().context()
-        }
+        Leader::context(FakeNodeApi {
+            users: Box::new(move || leader.lock().kv.users()),
+            leader_elsewhere: Box::new(leader_elsewhere),
+            ..self.leader.lock().api()
+        })
     }
 
     pub fn execute(&self, command: Bytes) -> Answer {

@@ -6,6 +6,9 @@ type State = Box<dyn Any + Send>;
 
 /// By default a member that has a leader and has caught up, but has no state to serve.
 pub(crate) struct FakeNodeApi {
+    pub overview: Box<dyn Fn() -> Overview + Send + Sync>,
+    pub users: Box<dyn Fn() -> Users + Send + Sync>,
+    pub leader_elsewhere: Box<dyn Fn() -> Option<String> + Send + Sync>,
     pub events: Box<dyn Fn(Index, OnEvents) + Send + Sync>,
     pub copy: Box<dyn Fn() -> Option<State> + Send + Sync>,
     /// The answer to a confirmation. With `None`, there is none.
@@ -21,6 +24,9 @@ pub(crate) struct FakeNodeApi {
 impl Default for FakeNodeApi {
     fn default() -> Self {
         Self {
+            overview: Box::new(|| unreachable!("nothing asks for the status")),
+            users: Box::new(Users::default),
+            leader_elsewhere: Box::new(|| None),
             events: Box::new(|_, _| {}),
             copy: Box::new(|| None),
             confirmation: None,
@@ -41,6 +47,20 @@ impl From<FakeNodeApi> for LocalNode {
 }
 
 impl NodeApi for FakeNodeApi {
+    fn wake(&self) {}
+
+    fn overview(&self) -> Overview {
+        (self.overview)()
+    }
+
+    fn users(&self) -> Users {
+        (self.users)()
+    }
+
+    fn leader_elsewhere(&self) -> Option<String> {
+        (self.leader_elsewhere)()
+    }
+
     fn events(&self, index: Index, then: OnEvents) {
         (self.events)(index, then);
     }
@@ -53,8 +73,8 @@ impl NodeApi for FakeNodeApi {
         0
     }
 
-    fn log_index(&self, revision: u64) -> Option<Index> {
-        Some(revision)
+    fn log_index(&self, revision: u64) -> Index {
+        revision
     }
 
     fn confirm(&self, then: OnConfirmed) {
