@@ -126,7 +126,7 @@ impl Failure {
     }
 }
 
-/// Adds how to log in. The server's text cannot say it: released clients compare that text.
+/// Adds how to log in. The server's text cannot say it: clients compare that text.
 pub(super) fn explained(error: &Error) -> String {
     if matches!(error.refusal(), Some(Cause::LoginRequired)) {
         format!("{error} (hint: start kvcli with --user NAME, or set RAFTKV_USER)")

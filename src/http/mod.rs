@@ -75,17 +75,6 @@ struct Acceptor {
 
 /// Starts the HTTP front end for a node that runs the [key/value store](crate::kv::Kv).
 ///
-/// ```no_run
-/// use raftkv::kv::{Kv, Limits};
-/// use raftkv::node::{Config, Node};
-///
-/// let mut config = Config::new(1, [(1, "127.0.0.1:7001".to_string())], "data/1");
-/// config.hosts = vec![raftkv::http::host];
-/// let node = Node::start(config, Kv::new(Limits::default()))?;
-/// // http://127.0.0.1:7001/ shows the cluster.
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
-///
 /// # Errors
 /// If a thread or a file descriptor cannot be created.
 #[cfg(feature = "unstable")]
@@ -93,7 +82,7 @@ pub fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
     Frontend::start(context, |frontend| serve(frontend, None))
 }
 
-/// As [`host`], on a layer that other front ends share, and optionally with etcd's routes.
+/// Starts the HTTP front end on a layer that other front ends share, optionally with etcd's routes.
 pub(crate) fn serve(
     frontend: &Arc<Frontend>,
     gateway: Option<Box<dyn Gateway>>,

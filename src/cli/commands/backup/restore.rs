@@ -417,7 +417,7 @@ impl Restore<'_> {
             });
             let results = match self.clerk.redis(jobs.collect()) {
                 Ok(results) => results,
-                // The keys are restored, also below the cluster version that has this command.
+                // The keys are restored, so a failed comparison is only a warning.
                 Err(error) => {
                     let warning =
                         format!("kvcli: warning: cannot compare the skipped keys: {error}");
