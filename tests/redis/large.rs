@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use raftkv::client::Clerk;
 use raftkv::kv::{Kv, Limits, Op, Quota};
-use raftkv::machine::StateMachine;
-use raftkv::testkit::RedisNode;
+use raftkv::machine::{At, StateMachine};
+use raftkv::testkit::{RedisNode, RedisRequest};
 use raftkv::users::{Change, hash};
 
 use super::store::Store;
@@ -328,7 +328,6 @@ fn a_script_logs_its_writes_in_parts_and_a_snapshot_between_them_loses_none() {
     let mut restored = replica.restore(&mut &snapshot[..]).unwrap();
     assert_eq!(restored.digest(), replica.digest());
     for (at, command) in after {
-        assert_eq!(Kv::level_of(command), 6);
         restored.apply(*at, command);
     }
     assert_eq!(restored.digest(), node.0.store().digest());
@@ -342,6 +341,25 @@ fn a_script_logs_its_writes_in_parts_and_a_snapshot_between_them_loses_none() {
         }
         assert!(replica.gauges().contains(&("keys", 0)), "an incomplete upload is not executed");
     }
+}
+
+#[test]
+fn the_parts_of_a_script_need_cluster_version_6() {
+    let store = Store::at_cluster_version(Limits::default(), 6);
+    let mut kv = store.kv.with_script_time_limit(Some(Kv::MAX_SCRIPT_TIME_LIMIT));
+    let script = "for i = 1, 6 do redis.call('SET', i, ARGV[1 + i % 3]) end return 7";
+    let mut words = ["EVAL", script, "0"].map(String::from).to_vec();
+    words.extend((0..3).map(|number| text(number, 3 * MIB)));
+    let command = RedisRequest::new(0, &words).unwrap().command(store.session, 1);
+
+    let first = kv.revision() + 1;
+    let parts = kv.evaluate_in_parts(At { index: first, time_ms: 0 }, &command);
+    assert!(parts.len() >= 3, "{} parts", parts.len());
+    for (index, part) in (first..).zip(parts) {
+        assert_eq!(Kv::level_of(&part), 6);
+        kv.apply(At { index, time_ms: 0 }, &part);
+    }
+    assert!(kv.gauges().contains(&("keys", 6)));
 }
 
 #[test]

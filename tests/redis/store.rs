@@ -12,7 +12,7 @@ pub const TOO_NEW: &str = "-ERR this command needs a higher cluster version\r\n"
 pub struct Store {
     pub kv: Kv,
     pub database: u8,
-    session: SessionId,
+    pub session: SessionId,
 }
 
 impl Store {
