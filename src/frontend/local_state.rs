@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use crate::kv::{Kv, Revision};
 use crate::net::LocalNode;
-#[cfg(feature = "cli")]
-use crate::{kv::policy::cluster_version::V9_CORRECTIONS, machine::StateMachine};
 
 /// How often a read that waits for the node checks whether it is still wanted.
 const POLL: Duration = Duration::from_millis(50);
@@ -57,7 +55,7 @@ pub fn copy_at(
             #[cfg(feature = "cli")]
             Position::Index(index) | Position::Unconfirmed(index) if index > applied => index,
             #[cfg(feature = "cli")]
-            Position::Unconfirmed(_) if state.level() < V9_CORRECTIONS => applied + 1,
+            Position::Unconfirmed(_) if !state.has_served_version() => applied + 1,
             // A fork makes revisions jump, so the revision's index is unknown until it is applied.
             Position::Revision(revision) if revision > state.revision() => applied + 1,
             _ => return Ok(state),

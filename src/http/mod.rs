@@ -64,7 +64,7 @@ pub(crate) use streams::{Http2, Requests};
 
 use crate::frontend::Frontend;
 use crate::net::{
-    ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, ReplyTo, Service,
+    ConnectionHandle, ConnectionHandler, DialAddress, ProtocolServer, ReplyTo, Service,
 };
 
 /// Accepts HTTP connections and owns the worker thread.
@@ -78,7 +78,7 @@ struct Acceptor {
 /// # Errors
 /// If a thread or a file descriptor cannot be created.
 #[cfg(feature = "unstable")]
-pub fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
+pub fn host(context: crate::net::NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
     Frontend::start(context, |frontend| serve(frontend, None))
 }
 

@@ -30,6 +30,7 @@ pub(crate) mod trace;
 pub(crate) mod upload;
 mod v5;
 
+#[cfg(feature = "cli")]
 pub(crate) use commands::expiry::Unit;
 
 pub(crate) use commands::database;

@@ -233,6 +233,12 @@ impl Kv {
         At { index: self.last.index - self.index_offset(), ..self.last }
     }
 
+    /// Whether the state has reached the cluster version from which clients are served.
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_served_version(&self) -> bool {
+        self.version >= cluster_version::OLDEST_SERVED
+    }
+
     /// The revision of the last command that was applied; 0 if there was none.
     pub fn revision(&self) -> Revision {
         self.last.index

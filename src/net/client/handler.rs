@@ -24,6 +24,7 @@ use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::conn::shared_output::SharedBytes;
 use crate::net::service::{LoginCallback, Service};
 use crate::tls::Credentials;
+#[cfg(feature = "cli")]
 use crate::users::Users;
 use crate::wire::handshake::Login;
 
