@@ -48,6 +48,19 @@
 #![cfg_attr(not(test), warn(clippy::unwrap_used))]
 // Only the two programs own a terminal and choose an exit code.
 #![cfg_attr(not(test), warn(clippy::exit, clippy::print_stderr, clippy::print_stdout))]
+// Much of the library serves only the programs.
+#![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports))]
+
+/// Re-exports items that are public only with the feature `unstable`, and otherwise internal.
+macro_rules! unstable {
+    (use $items:tt;) => {
+        #[cfg(feature = "unstable")]
+        pub use $items;
+        #[cfg(not(feature = "unstable"))]
+        #[allow(unused_imports)]
+        pub(crate) use $items;
+    };
+}
 
 /// The crate of [`Bytes`](bytes::Bytes), in which keys and values are returned.
 pub use bytes;
@@ -64,16 +77,16 @@ mod resp;
 pub mod users;
 
 // Messages, files and sockets.
-#[doc(hidden)]
+#[cfg(feature = "unstable")]
 pub mod net;
+#[cfg(not(feature = "unstable"))]
+mod net;
 pub mod storage;
 pub mod tls;
 pub mod wire;
 
 // The threads of a node, and what a node reports.
-#[doc(hidden)]
 pub mod audit;
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
 mod health;
 pub mod node;
 
@@ -87,9 +100,10 @@ mod etcd;
 mod frontend;
 #[cfg(feature = "cli")]
 pub(crate) mod grpc;
-#[cfg(feature = "cli")]
-#[doc(hidden)]
+#[cfg(all(feature = "cli", feature = "unstable"))]
 pub mod http;
+#[cfg(all(feature = "cli", not(feature = "unstable")))]
+mod http;
 pub mod redis;
 
 // The two programs.

@@ -409,7 +409,6 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// The audit records of the command that was just applied. A wrapper should forward this.
-    #[doc(hidden)]
     fn take_audit_records(&mut self) -> Vec<Record> {
         Vec::new()
     }

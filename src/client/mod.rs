@@ -152,19 +152,12 @@ pub use crate::wire::handshake::Login;
 pub type Client = Clerk;
 
 // For the front ends, the benchmark and the simulator.
-#[doc(hidden)]
-pub use {
-    retry::call::{AttemptOutcome, Call, Idempotency, Next},
-    retry::dispatcher::{Attempt, Dispatcher, RequestKind, Step},
-    retry::routes::{ClusterIdMismatch, MAX_SERVERS, Routes},
-    retry::session::{Issue, Session, Ticket, WINDOW},
-    transport::{Completion, multiplexer::Multiplexer},
-};
-
-// The names in 0.2.0.
-#[doc(hidden)]
-pub use {
-    AttemptError as Word, AttemptOutcome as Heard, ClusterIdMismatch as MadeAnew,
-    Completion as Told, Dispatcher as Errands, EndpointError as LastWord, Idempotency as Nature,
-    Multiplexer as Carrier, NodeRequestError as Unserved, RequestKind as Wish,
-};
+unstable! {
+    use {
+        retry::call::Call,
+        retry::dispatcher::{Attempt, Dispatcher, RequestKind, Step},
+        retry::routes::Routes,
+        retry::session::{Session, Ticket, WINDOW},
+        transport::{Completion, multiplexer::Multiplexer},
+    };
+}

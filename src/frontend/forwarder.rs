@@ -324,6 +324,7 @@ impl Forwarder {
     }
 
     /// Ends the next backoff early, for tests. Returns whether there was one.
+    #[cfg(feature = "unstable")]
     pub fn skip_backoff(&self) -> bool {
         let mut dispatcher = self.dispatcher.lock();
         let due = dispatcher.due();

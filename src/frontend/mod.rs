@@ -24,7 +24,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use mio::{Poll, Token, Waker};
+use mio::Waker;
 use parking_lot::Mutex;
 
 use crate::net::{NodeContext, Service};
@@ -72,9 +72,10 @@ impl Frontend {
     }
 
     /// A layer without the `forward` thread, which reaches only its own node. For tests.
+    #[cfg(feature = "unstable")]
     pub fn without_thread(context: NodeContext, clock: Clock) -> io::Result<Arc<Self>> {
         // Nothing waits on this waker: the caller polls.
-        Self::new(context, clock, Waker::new(Poll::new()?.registry(), Token(0))?)
+        Self::new(context, clock, Waker::new(mio::Poll::new()?.registry(), mio::Token(0))?)
     }
 
     fn new(context: NodeContext, clock: Clock, waker: Waker) -> io::Result<Arc<Self>> {

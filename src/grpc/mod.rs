@@ -22,6 +22,7 @@ mod message;
 mod response;
 mod session;
 mod status;
+#[cfg(feature = "unstable")]
 pub(crate) mod stepped;
 #[cfg(test)]
 mod tests;

@@ -58,8 +58,7 @@ mod api;
 pub(crate) mod collection;
 pub(crate) mod data;
 pub(crate) mod describe;
-#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "parts serve only the front end"))]
-#[doc(hidden)]
+#[allow(missing_docs, reason = "the fields are those of etcd's API; only tests see them")]
 pub(crate) mod etcd;
 pub(crate) mod history;
 pub(crate) mod keyspace;

@@ -253,6 +253,7 @@ impl Pool {
         self.0.lock().maximum
     }
 
+    #[cfg(test)]
     pub fn set_maximum(&self, maximum: usize) {
         self.0.lock().maximum = maximum;
     }

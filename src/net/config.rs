@@ -112,13 +112,8 @@ impl Limits {
         self.max_clients.saturating_add(self.beside_clients + RESERVED_FILES.max(own))
     }
 
-    /// Limits that fit a file descriptor limit. A node that cannot open a log segment must stop, so
-    /// connections may not take them all.
-    pub fn within(open_files: usize) -> Self {
-        Self::default().fitted(open_files, 0)
-    }
-
-    /// Lowers the connection limits to fit a file descriptor limit, and to leave at least `own`.
+    /// Lowers the connection limits to fit a file descriptor limit, and to leave at least `own`. A
+    /// node that cannot open a log segment must stop, so connections may not take them all.
     pub(crate) fn fitted(self, open_files: usize, own: usize) -> Self {
         let accepted = open_files.saturating_sub(RESERVED_FILES.min(open_files / 2).max(own));
 

@@ -44,43 +44,38 @@ mod tests;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-pub use client::handler::{
+pub use client::handler::ServerFactory;
+pub(crate) use client::handler::{
     ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, ReadOutcome,
-    ReadPause, ServerFactory,
+    ReadPause,
 };
-pub use client::local::LocalNode;
+pub(crate) use client::local::LocalNode;
+#[cfg(feature = "unstable")]
 pub(crate) use client::local::fake::FakeNodeApi;
 pub(crate) use client::local::{Identity, NodeApi, OnConfirmed, OnEvents};
-pub use client::login::LoginClient;
-pub use client::reply::{Kind, Replies, ReplyTo, RequestInfo};
-pub use client::test_connection::TestConnection;
+pub(crate) use client::login::LoginClient;
+pub(crate) use client::reply::{Kind, Replies, ReplyTo, RequestInfo};
+#[cfg(feature = "unstable")]
+pub(crate) use client::test_connection::TestConnection;
 pub use config::{Config, Limits};
 pub(crate) use conn::admission::LARGE as LARGE_REQUEST;
 #[cfg(feature = "cli")]
 pub(crate) use conn::handshake::NO_OPERATORS;
-pub use conn::read_buffer::ReadBuffer;
+pub(crate) use conn::read_buffer::ReadBuffer;
 pub(crate) use conn::shared_output::{Deduplicator, SharedBytes};
 pub(crate) use error::LEFT;
 pub use error::NetError;
 use event_loop::EventLoop;
-pub use event_loop::signals::Stopper;
+pub(crate) use event_loop::signals::Stopper;
 pub use peer::advertised::Advertised;
 pub use peer::sender::Peers;
-pub use service::{ConfirmTimeout, LoginCallback, LoginError, Service};
+pub use service::ConfirmTimeout;
+pub(crate) use service::{LoginCallback, LoginError, Service};
 pub(crate) use stats::ClientCount;
-pub use stats::{Buckets, Overview, Sizes, Spans, Times, Totals};
-
-// Names from earlier releases.
-#[doc(hidden)]
-pub use {
-    Advertised as Announced, ConnectionHandle as Line, ConnectionHandler as Guest,
-    LoginCallback as TellWho, LoginError as Denial, NodeContext as Home, ProtocolServer as Host,
-    ReadBuffer as Input, ReadOutcome as Heard, ReadPause as Hold, RequestInfo as Asked,
-    ServerFactory as MakeHost, TestConnection as Visit,
-};
+pub(crate) use stats::{Buckets, Overview, Sizes, Spans, Times, Totals};
 
 /// An event loop whose port is bound, ready to [`run`](Net::run).
-pub struct Net {
+pub(crate) struct Net {
     event_loop: EventLoop,
 }
 
@@ -130,6 +125,7 @@ impl Net {
     }
 
     /// Limits the memory of all clients' buffers together. Above it, clients are disconnected.
+    #[cfg(test)]
     pub fn limit_client_buffers(&mut self, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         self.event_loop.buffers.pool.set_maximum(bytes);
@@ -138,12 +134,6 @@ impl Net {
     /// Counts the clients' buffers in a node's memory plan, which then limits them.
     pub(crate) fn join(&self, memory: &Arc<crate::memory::Memory>) {
         memory.adopt(&self.event_loop.buffers.pool);
-    }
-
-    /// A function that tells, from any thread, how many clients are connected.
-    pub fn clients(&self) -> impl Fn() -> usize + Send + Sync + 'static {
-        let count = self.client_count();
-        move || count.get()
     }
 
     pub(crate) fn client_count(&self) -> ClientCount {

@@ -9,7 +9,6 @@ use super::stats::Times;
 use crate::audit::{ETCD, HTTP, NATIVE, REDIS};
 
 #[derive(Clone, Copy)]
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
 pub(crate) enum Protocol {
     Native,
     Redis,

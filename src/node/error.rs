@@ -7,6 +7,7 @@ use crate::storage::StorageError;
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
     /// The settings are invalid.
     #[error("invalid settings: {0}")]

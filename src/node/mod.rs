@@ -51,7 +51,6 @@
 mod apply_loop;
 mod auditor;
 mod auth;
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
 pub(crate) mod backup;
 mod config;
 mod disk;
@@ -73,7 +72,7 @@ mod runtime;
 mod shared;
 mod snapshot;
 mod startup;
-#[doc(hidden)]
+#[cfg(feature = "unstable")]
 pub mod steps;
 mod store;
 #[cfg(test)]
@@ -83,11 +82,14 @@ mod transport;
 mod watch;
 
 pub use crate::memory::process::memory_limit;
+pub use crate::net::{NetError, ServerFactory};
+pub use crate::wire::handshake::{PeerWelcome, Standing};
 pub use apply_loop::validation::{InadmissibleFromLeader, InadmissibleInLog};
 pub use config::{Config, Danger, Timing};
 pub use error::{NodeError, StartError};
 pub use handle::Handle;
-pub use membership::parse::{check_address, parse_members};
+pub(crate) use membership::parse::check_address;
+pub use membership::parse::parse_members;
 pub use outcome::{Outcome, Pending};
 pub use replica::output::End;
 #[cfg(feature = "cli")]
@@ -97,22 +99,10 @@ pub use startup::Node;
 pub(crate) use startup::self_repair::opening_once;
 pub use transport::{ProbeCallback, Transport};
 
-// For the programs and the simulator.
-#[doc(hidden)]
-pub use self::{
-    membership::rejoin_check::check_rejoin,
-    replica::Replica,
-    replica::apply_batch::{ApplyBatch, ApplyBudget, ApplyBudgets, ApplyScope, Read, ReadyReads},
-    replica::cluster_version::{ClusterVersion, VersionBlockers},
-    replica::disk_health::{DiskNotice, DiskProblem, DiskState},
-    replica::output::{Ready, ReadyFilter, Remaining, SnapshotJobs},
-};
-
-// The names of 0.2.0.
-#[doc(hidden)]
-pub use self::{
-    ApplyBatch as Work, ApplyBudget as Share, ApplyBudgets as Shares, ApplyScope as Takes,
-    ClusterVersion as Levels, DiskProblem as Trouble, ProbeCallback as ProbeEnd,
-    Ready as Consequences, ReadyFilter as Wanted, Remaining as Left, SnapshotJobs as Errands,
-    VersionBlockers as Lacking, check_rejoin as can_begin_anew,
+// For the simulator.
+#[cfg(feature = "unstable")]
+pub use replica::{
+    Replica,
+    apply_batch::{ApplyBudget, ApplyBudgets, ApplyScope, Read},
+    output::ReadyFilter,
 };

@@ -47,6 +47,7 @@ use crate::raft::{
 };
 use crate::storage::QuarantineCause;
 use crate::wire::client::Answer;
+use crate::wire::members::MembersReport;
 
 /// A node's injected dependencies.
 pub struct Environment {
@@ -426,6 +427,12 @@ impl<S: StateMachine> Shared<S> {
     pub(super) fn notify_changed(&self) {
         drop(self.replica.lock());
         self.changed.notify_all();
+    }
+
+    /// The membership as this node sees it.
+    pub fn members_report(&self) -> MembersReport {
+        let report = self.replica().members_report();
+        self.membership.for_clients(report)
     }
 
     /// Where this node sends its requests for a member.

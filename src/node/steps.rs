@@ -7,7 +7,7 @@
 //! next steps are due. Nothing happens between steps. The steps of one task must be taken one after
 //! the other; those of different tasks may be taken in any order, and from any thread.
 //!
-//! Access is decided in steps too. A login is [`Shared::confirm`] and then [`Shared::identify`];
+//! Access is decided in steps too. A login is [`Shared::confirm_login`] and then [`Shared::identify`];
 //! each request passes [`Shared::authorize`]. After these, and again after ticks, the caller sends
 //! the [`LeaderRead`] of [`Shared::begin_confirmation`], if there is one, and passes its answer to
 //! [`Shared::finish_confirmation`]. A machine that wraps another has to forward `users`,
@@ -22,7 +22,6 @@ use super::auth::{access, confirmer};
 use super::history::handshake::judge_hello;
 use super::membership::{change, join};
 use super::metrics::status;
-use super::replica::Replica;
 use super::rpc_loop::admin;
 use super::{NodeError, apply_loop, evaluator, watch};
 use crate::machine::StateMachine;
@@ -31,7 +30,7 @@ use crate::storage::{QuarantineCause, Snapshots};
 use crate::users::{ConnectionIdentity, User};
 use crate::wire::client::{Answer, Ask, Status};
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Standing};
-use crate::wire::members::{ChangeRequest, JoinRequest, MemberList, MembersReport};
+use crate::wire::members::{ChangeRequest, JoinRequest, MemberList};
 
 pub use super::apply_loop::applier::restore;
 pub use super::auth::access::Authorized;
@@ -43,15 +42,13 @@ pub use super::evaluator::Evaluated;
 pub use super::history::verifier::Verifier;
 pub use super::membership::rejoin_check::{RejoinCheck, Verdict};
 pub use super::nudge::{Task, Wake};
-pub use super::outcome::{AnswerCallback, Waiter};
+use super::outcome::AnswerCallback;
+pub use super::outcome::Waiter;
 pub use super::peers::handshake::HandshakeHandler;
 pub use super::peers::handshake_rules::{
-    Exclusion, HandshakeConfig, HelloVerdict, OwnMembership, View, WelcomeVerdict, founding_digest,
-    judge, learn, let_in,
+    Exclusion, HandshakeConfig, HelloVerdict, View, founding_digest, judge, learn,
 };
-pub use super::peers::registry::{
-    HelloFacts, PeerRegistry, RegistryWriter, WitnessStatus, Written,
-};
+pub use super::peers::registry::{PeerRegistry, RegistryWriter, Written};
 pub use super::rpc_loop::admin::{snapshot, transfer};
 pub use super::rpc_loop::intake::Intake;
 pub use super::runtime::clock::Clock;
@@ -62,18 +59,7 @@ pub use super::ticker::Ticker;
 pub use super::watch::Watcher;
 pub use crate::net::ConfirmTimeout;
 
-// The names of 0.2.0.
-#[doc(hidden)]
-pub use self::{
-    AnswerCallback as Tell, Environment as Surroundings, Exclusion as Estranged,
-    HandshakeConfig as Given, HandshakeHandler as Greeter, HelloFacts as Greeted,
-    HelloVerdict as Judged, IoWorker as Courier, LogWriter as Replicator, OwnMembership as Own,
-    PeerRegistry as Register, RegistryWriter as Registrar, RejoinCheck as Asking, Shared as Hub,
-    Snapshotter as Taker, WelcomeVerdict as Learned, WitnessStatus as Acquainted,
-};
-
 /// Leaves out the entries that a start with `bytes` of memory for its log would replay from disk.
-#[cfg(feature = "unstable")]
 pub fn abridge(machine: &impl StateMachine, entries: &mut Vec<crate::raft::Entry>, bytes: usize) {
     let mut abridger = super::startup::data_dir::abridger(machine, bytes);
     for entry in std::mem::take(entries) {
@@ -82,19 +68,16 @@ pub fn abridge(machine: &impl StateMachine, entries: &mut Vec<crate::raft::Entry
 }
 
 /// Whether a node has yet to replay entries from its log on disk.
-#[cfg(feature = "unstable")]
 pub fn is_replaying(raft: &crate::raft::Raft) -> bool {
     raft.replay_position().is_some()
 }
 
 /// Whether a node disconnects a peer that it has `told` one standing, and that `now` has another.
-#[cfg(feature = "unstable")]
 pub fn must_reconnect(told: &Standing, now: &Standing) -> bool {
     now.supersedes(told)
 }
 
 /// Whether a node gives this machine the store's snapshot threshold, user recovery and digest.
-#[cfg(feature = "unstable")]
 pub fn treats_as_store<S: StateMachine>(machine: &S) -> bool {
     use super::store;
     store::replays_from_disk(machine) && store::snapshot_of::<S>(&machine.snapshot()).is_some()
@@ -102,12 +85,6 @@ pub fn treats_as_store<S: StateMachine>(machine: &S) -> bool {
 
 /// The subsystems' entry points, for callers outside this crate.
 impl<S: StateMachine> Shared<S> {
-    /// The membership as this node sees it.
-    pub fn members_report(&self) -> MembersReport {
-        let report = self.replica().members_report();
-        self.membership.for_clients(report)
-    }
-
     /// Makes an operator's membership change, if this node leads. Never blocks: after a probe, the
     /// answer comes from another thread.
     pub fn change(self: &Arc<Self>, request: ChangeRequest, force: bool, respond: AnswerCallback) {
@@ -152,19 +129,8 @@ impl<S: StateMachine> Shared<S> {
         judge_hello(self, handshake, hello)
     }
 
-    /// Calls `then` once this node has applied everything that was acknowledged before this call,
-    /// or with the reason why it has not. `then` runs within any step and must not block.
-    pub fn confirm(
-        &self,
-        patience: ConfirmTimeout,
-        then: impl FnOnce(Result<(), Stale>) + Send + 'static,
-    ) {
-        confirmer::confirm(self, patience, then);
-    }
-
     /// As [`confirm`](Self::confirm), but only for the user of this login, so that a slow command
     /// does not delay it.
-    #[cfg(feature = "unstable")]
     pub fn confirm_login(
         &self,
         user: &str,
@@ -223,13 +189,11 @@ impl<S: StateMachine> Shared<S> {
 
     /// Treats the first entry of the taken batch as a slow command that is running, so that ticks
     /// send [early replies](StateMachine::early_replies). Returns false if there can be none.
-    #[cfg(feature = "unstable")]
     pub fn begin_slow_command(&self) -> bool {
         apply_loop::early::begin_for_batch(self)
     }
 
     /// Stops the early replies. Call before [`finish_apply`](Self::finish_apply).
-    #[cfg(feature = "unstable")]
     pub fn end_slow_command(&self) {
         apply_loop::early::end_for_batch(self);
     }
@@ -287,15 +251,5 @@ impl<S: StateMachine> Shared<S> {
     /// The index, inclusive, up to which the log writer is to compact; 0 for nothing.
     pub fn cut_to(&self) -> Index {
         self.files.cut_to()
-    }
-
-    #[doc(hidden)]
-    pub fn input<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
-        self.update(put)
-    }
-
-    #[doc(hidden)]
-    pub fn exchange<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
-        self.update_and_send(put)
     }
 }

@@ -38,9 +38,8 @@
 
 mod cluster_time;
 mod common;
-mod compat;
 mod config;
-pub mod configuration;
+pub(crate) mod configuration;
 mod entry;
 mod error;
 mod event;
@@ -73,13 +72,6 @@ pub use snapshot::sender::StoredSnapshot;
 pub use snapshot::{ChunkRequest, SnapshotChunk};
 pub use types::{
     EntryId, FolderId, HardState, Index, MemberId, NodeId, ReadId, RoleName, Term, WriteId,
-};
-
-// Names from earlier releases.
-#[doc(hidden)]
-pub use {
-    Capacity as Room, ChunkRequest as PartRequest, Configuration as Membership,
-    MembershipUpdate as News, PendingWork as Left, SnapshotChunk as Part, compat::membership,
 };
 
 pub(crate) use extension::Extension;

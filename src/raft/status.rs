@@ -209,7 +209,6 @@ impl Raft {
     }
 
     /// The last entry that is both committed and on this node's disk, if its term is still known.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     pub(crate) fn durable_commit(&self) -> Option<super::EntryId> {
         let log = &self.common.log;
         let index = log.committed().min(log.durable());

@@ -48,6 +48,7 @@ mod slow_log;
 mod spikes;
 mod stats;
 mod subcommands;
+#[cfg(feature = "unstable")]
 mod test_acceptor;
 mod time;
 mod unsupported;
@@ -60,4 +61,5 @@ pub use outage::OutageErrors;
 #[cfg(feature = "unstable")]
 pub use parser::{Found, Parser, ProtocolError, Words};
 pub use pubsub::keyspace_events::EventClasses;
+#[cfg(feature = "unstable")]
 pub(crate) use test_acceptor::host_alone;

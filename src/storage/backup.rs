@@ -370,6 +370,7 @@ fn check_empty(folder: &Folder) -> Result<(), StorageError> {
 ///
 /// # Errors
 /// As [`restore`].
+#[cfg(feature = "unstable")]
 pub fn restore_in(
     from: Arc<dyn Disk>,
     file: &str,

@@ -104,7 +104,6 @@ mod error;
 mod inspection;
 mod layout;
 mod log;
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
 mod log_reader;
 mod options;
 mod pipe;
@@ -143,37 +142,34 @@ pub use voter::QuarantineCause;
 pub(crate) use wall_clock::UnixMs;
 pub(crate) use wall_clock::WallClock;
 
-// For the node, the programs and the simulator.
-#[doc(hidden)]
-pub use self::{
-    backup::{Backup, back_up, check_absent, gather, open_backup, restore, restore_in},
-    disk::ReadOnlyDisk,
-    inspection::{
-        CommandValidator, InspectedCommand, InspectedSegment, InspectedSnapshot, Inspection,
-        identity_of, inspect, inspect_with, origin_of, quarantine_of,
-    },
+pub(crate) use {
+    backup::check_absent,
+    inspection::{CommandValidator, InspectedCommand},
+    inspection::{identity_of, inspect_with, origin_of, quarantine_of},
     log::{ObsoleteSegments, Shortage, Spares},
-    options::Options,
-    repair::{
-        DamagedFolder, Recovery, SetAside, Survivor, finish_interrupted, finish_recovery,
-        finish_recovery_in, interrupted_recovery,
-    },
-    scrub::{DamagedPart, Scrub, Scrubbed},
-    snapshot::{Incoming, Sealed, SnapshotInfo, SnapshotReader, SnapshotWriter, Snapshots},
-    store::{Recovered, Storage},
+    repair::{finish_interrupted, finish_recovery, interrupted_recovery},
+    scrub::{DamagedPart, Scrubbed},
+    snapshot::{Sealed, SnapshotReader, SnapshotWriter},
     stored_state::StoredState,
-    voter::{
-        AddressBook, Identity, Origin, PeerMatch, Peers, Quarantine, Quarantined, WitnessFacts,
-        may_witness, welcomes_needed,
-    },
+    voter::{Quarantine, Quarantined, WitnessFacts, may_witness},
 };
 
-// Names released in 0.2.0.
-#[doc(hidden)]
-pub use self::{
-    CommandValidator as Judge, ObsoleteSegments as Unneeded, PeerMatch as Acquaintance,
-    WitnessFacts as Grounds,
-};
+// For the node, the programs, the tests and the simulator.
+unstable! {
+    use {
+        backup::{back_up, gather, open_backup, restore},
+        disk::ReadOnlyDisk,
+        inspection::Inspection,
+        options::Options,
+        repair::{DamagedFolder, Recovery, Survivor},
+        scrub::Scrub,
+        snapshot::{Incoming, SnapshotInfo, Snapshots},
+        store::{Recovered, Storage},
+        voter::{AddressBook, Identity, Origin, Peers, welcomes_needed},
+    };
+}
+#[cfg(feature = "unstable")]
+pub use {backup::restore_in, inspection::inspect};
 
 /// As `buffer.resize(len, 0)`, which takes several function calls per byte in an unoptimised build.
 fn resize_zeroed(buffer: &mut Vec<u8>, len: usize) {

@@ -174,6 +174,7 @@ impl Storage {
     ///
     /// # Panics
     /// If no snapshot covers the entries up to `up_to`.
+    #[cfg(feature = "unstable")]
     pub fn cut(&mut self, up_to: Index) -> Result<u64, StorageError> {
         self.unless_stopped(|storage| storage.let_go(up_to).remove())
     }
@@ -183,6 +184,7 @@ impl Storage {
     ///
     /// # Panics
     /// If no snapshot covers the entries up to `up_to`.
+    #[cfg(feature = "unstable")]
     pub fn let_go(&mut self, up_to: Index) -> ObsoleteSegments {
         let newest = self.newest_snapshot();
         assert!(

@@ -49,6 +49,7 @@ impl StoredState {
     /// # Errors
     /// [`StorageError::Unusable`] if no entry can be read; [`StorageError::WrongFolder`] if it is
     /// quarantined as diverged; as [`inspect`](super::inspect).
+    #[cfg(test)]
     pub fn read(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
         Self::read_abridged(disk, usize::MAX)
     }
@@ -159,6 +160,7 @@ impl StoredState {
     }
 
     /// The log entries after the snapshot.
+    #[cfg(test)]
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }

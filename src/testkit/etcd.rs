@@ -34,7 +34,6 @@ pub fn number_of(command: &[u8]) -> Option<(SessionId, u64)> {
 }
 
 /// The request in a command; `None` unless it is an etcd request.
-#[cfg(feature = "unstable")]
 pub fn request_of(command: &[u8]) -> Option<Request> {
     Request::decode(Envelope::open(command)?.body)
 }

@@ -53,7 +53,6 @@ impl HookedDisk {
 
     /// A disk whose Unix time in milliseconds comes from `clock`. A node reads the time of day from
     /// its disk.
-    #[cfg(feature = "unstable")]
     pub fn with_clock(disk: SimDisk, clock: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self { clock: Some(Box::new(clock)), ..Self::new(disk, |_, _| {}) }
     }

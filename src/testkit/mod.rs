@@ -1,14 +1,6 @@
 //! Test clusters and fault injection, for this store or any other state machine.
 //!
-//! - [`Cluster`]: real nodes in one process, with simulated disks and a lossy network.
-//! - [`ProcessCluster`]: one `kvnode` process per node, to kill, freeze or stop.
-//! - [`Proxy`]: injects faults into TCP connections.
-//! - [`HookedDisk`]: counts or delays file accesses.
-//! - [`Model`]: a reference implementation of the store.
-//! - [`RedisNode`]: serves Redis clients on the test's thread.
-//! - [`RedisRequest`]: sends a Redis command to the store without a Redis connection.
-//! - [`waiters`]: the state machine of a node's blocked Redis clients.
-//! - [`budget`]: observes and lowers the work that the store allows a request.
+//! A [`Cluster`] runs real nodes in one process, with simulated disks and a lossy [`Network`].
 //!
 //! ```
 //! use raftkv::testkit::Cluster;
@@ -24,19 +16,32 @@
 //! # Ok::<(), raftkv::client::Error>(())
 //! ```
 
-pub mod budget;
 mod cluster;
-#[cfg(feature = "cli")]
-#[doc(hidden)]
-pub mod etcd;
-mod hooked_disk;
-mod model;
 mod network;
 mod peer_transport;
+mod transport;
+
+pub use cluster::Cluster;
+pub use network::{Link, Network};
+
+// The tools of this project's own tests.
+#[cfg(feature = "unstable")]
+pub mod budget;
+#[cfg(all(feature = "unstable", feature = "cli"))]
+pub mod etcd;
+#[cfg(feature = "unstable")]
+mod hooked_disk;
+#[cfg(feature = "unstable")]
+mod model;
+#[cfg(feature = "unstable")]
 mod processes;
+#[cfg(feature = "unstable")]
 mod proxy;
+#[cfg(feature = "unstable")]
 mod recorder;
+#[cfg(feature = "unstable")]
 mod redis;
+#[cfg(feature = "unstable")]
 mod redis_request;
 #[cfg(feature = "unstable")]
 pub mod resp;
@@ -44,25 +49,26 @@ pub mod resp;
 pub mod server;
 #[cfg(all(feature = "unstable", feature = "cli"))]
 pub mod store;
-mod transport;
+#[cfg(feature = "unstable")]
+mod unreliable;
+#[cfg(feature = "unstable")]
 pub mod waiters;
 
-#[cfg(feature = "unstable")]
-pub use crate::frontend::forwarder::policy::{Delay, Policy as ForwardingPolicy};
-pub use cluster::Cluster;
-pub use hooked_disk::{Access, HookedDisk};
-pub use model::Model;
-#[cfg(feature = "unstable")]
-pub use model::expire_keys;
-pub use network::{Filter, Link, Network};
-pub use processes::{End, Process, ProcessCluster, free_addresses, program, signal};
-pub use proxy::{Cable, Counts, Flow, Proxy, Quality, RETRANSMISSION, Way};
-pub use recorder::{Executed, Journal, Recorder};
-pub use redis::RedisNode;
 #[cfg(test)]
 pub(crate) use redis::fake_node::FakeNode;
-pub use redis_request::{RedisRequest, usage_outside_database_0};
-pub use transport::{ClientLink, Unreliable, address};
+#[cfg(feature = "unstable")]
+pub use {
+    crate::frontend::forwarder::policy::{Delay, Policy as ForwardingPolicy},
+    hooked_disk::{Access, HookedDisk},
+    model::{Model, expire_keys},
+    processes::{End, Process, ProcessCluster, free_addresses, program, signal},
+    proxy::{Cable, Counts, Flow, Proxy, Quality, RETRANSMISSION, Way},
+    recorder::{Executed, Journal, Recorder},
+    redis::RedisNode,
+    redis_request::{RedisRequest, usage_outside_database_0},
+    transport::address,
+    unreliable::{ClientLink, Unreliable},
+};
 
 /// A size or a number of repetitions: `short` in `scripts/test.sh` without arguments, else `full`.
 #[cfg(feature = "unstable")]

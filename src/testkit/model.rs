@@ -75,14 +75,12 @@ impl fmt::Debug for Model {
 
 impl Model {
     /// Follows the quota's rules of this cluster version.
-    #[cfg(feature = "unstable")]
     pub fn set_cluster_version(&mut self, version: u32) {
         self.is_v7 = version >= 7;
         self.is_v8_or_newer = version >= 8;
     }
 
     /// Sets what the other databases count against the quota.
-    #[cfg(feature = "unstable")]
     pub fn set_usage_elsewhere(&mut self, bytes: u64) {
         self.elsewhere = bytes;
     }
@@ -541,7 +539,6 @@ fn versioned(at: At, record: &Record, keys_only: bool) -> Versioned {
 }
 
 /// What a Redis request expires from cluster version 7: keys with a TTL, but no lease.
-#[cfg(feature = "unstable")]
 pub fn expire_keys(model: &mut Model, at: At) {
     model.expire_with(at, &[]);
 }

@@ -51,7 +51,7 @@ impl Link {
 type Deliver = Arc<dyn Fn(Envelope) + Send + Sync>;
 
 /// A function that sees every message that is sent, and returns whether the message gets through.
-pub type Filter = Box<dyn FnMut(&Envelope) -> bool + Send>;
+type Filter = Box<dyn FnMut(&Envelope) -> bool + Send>;
 
 /// How many messages may be in flight. Further ones are lost, as a real network loses them.
 const CAPACITY: usize = 100_000;

@@ -77,7 +77,6 @@ impl RedisNode {
 
     /// Raises the script time limit to its maximum. The limit is in real time, so the default can
     /// abort a test's heavy script in a debug build on a busy machine.
-    #[cfg(feature = "unstable")]
     pub fn allow_long_scripts(&mut self) {
         let store = self.leader.kv.clone();
         self.leader.kv = store.with_script_time_limit(Some(Kv::MAX_SCRIPT_TIME_LIMIT));

@@ -52,7 +52,6 @@ impl RedisRequest {
 
     /// Marks a request with scripts as a front end does. It then needs no log entry if it changes
     /// nothing.
-    #[cfg(feature = "unstable")]
     #[must_use]
     pub fn as_sole_copy(&self) -> Self {
         Self { is_sole: request::Traits(self.body[0]).are(table::SCRIPT), ..self.clone() }
@@ -60,7 +59,6 @@ impl RedisRequest {
 
     /// Whether a command was marked by [`as_sole_copy`](Self::as_sole_copy). The network may delay
     /// such a command, but not repeat it.
-    #[cfg(feature = "unstable")]
     pub fn is_sole_copy(command: &[u8]) -> bool {
         Envelope::open(command).is_some_and(|envelope| envelope.is_sole)
     }
@@ -101,7 +99,6 @@ impl RedisRequest {
     }
 
     /// The cluster time at which a command's scripts ran, if that need not be its entry's.
-    #[cfg(feature = "unstable")]
     pub fn evaluated_ms(command: &[u8]) -> Option<u64> {
         Envelope::open(command)?.evaluated_ms
     }

@@ -35,16 +35,14 @@ pub(crate) use databases::{DATABASES, DatabaseGrant};
 pub use name::MAX_NAME;
 pub(crate) use password::UNMATCHED;
 pub use password::{MAX_PASSWORD, hash, is_password};
-#[doc(hidden)]
-pub use principal::ConnectionIdentity;
 pub use principal::{Principal, UserId};
 pub use range::Range;
 pub(crate) use range::{at_prefixes, prefix_end};
 pub(crate) use token_keys::TokenKey;
 
-// The names in 0.2.0.
-#[doc(hidden)]
-pub use {ConnectionIdentity as Who, Principal as By};
+unstable! {
+    use {principal::ConnectionIdentity};
+}
 
 /// An access level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -324,7 +322,7 @@ impl Users {
 }
 
 /// The error for an unauthenticated client.
-pub const LOG_IN: &str = "log in first: only users are served here";
+pub(crate) const LOG_IN: &str = "log in first: only users are served here";
 
 impl User {
     /// Whether the user has full access.

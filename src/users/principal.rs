@@ -96,16 +96,6 @@ impl Principal {
         request.first() == Some(&MARKER)
     }
 
-    #[doc(hidden)]
-    pub fn sign(self, request: &Bytes) -> Bytes {
-        self.with_header(request)
-    }
-
-    #[doc(hidden)]
-    pub fn has_signed(request: &[u8]) -> bool {
-        Self::has_header(request)
-    }
-
     /// Splits a request into its principal and its body.
     ///
     /// # Errors

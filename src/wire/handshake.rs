@@ -173,6 +173,27 @@ pub struct PeerHello {
     pub admitted: bool,
 }
 
+/// The two halves of [`PeerHello::founding`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Founding {
+    /// The upper half; see [`ORIGIN`](super::replica::gauge::ORIGIN).
+    pub origin: u32,
+    /// The lower half: the digest of the founders' ids; 0 once the cluster is founded.
+    pub founders: u64,
+}
+
+impl Founding {
+    /// The number that a hello carries.
+    pub fn pack(origin: u32, founders: u64) -> u64 {
+        u64::from(origin) << 32 | founders
+    }
+
+    /// The inverse of [`pack`](Self::pack).
+    pub fn unpack(founding: u64) -> Self {
+        Self { origin: (founding >> 32) as u32, founders: founding & u64::from(u32::MAX) }
+    }
+}
+
 /// The server's answer to a [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Welcome {

@@ -7,13 +7,16 @@
 pub mod client;
 pub mod codec;
 pub(crate) mod embedded;
-#[doc(hidden)]
+#[cfg(feature = "unstable")]
 pub mod frame;
-#[doc(hidden)]
+#[cfg(not(feature = "unstable"))]
+pub(crate) mod frame;
+#[cfg(feature = "unstable")]
 pub mod handshake;
+#[cfg(not(feature = "unstable"))]
+pub(crate) mod handshake;
 #[cfg(feature = "cli")]
-#[doc(hidden)]
-pub mod json;
+pub(crate) mod json;
 pub mod members;
 pub mod replica;
 pub(crate) mod routing;

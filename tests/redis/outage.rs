@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 use std::thread;
 
-use raftkv::net::ServerFactory;
 use raftkv::node::Config;
+use raftkv::node::ServerFactory;
 use raftkv::redis::{Options, OutageErrors, host, host_with};
 
 use crate::common::resp::Client;

@@ -25,7 +25,6 @@ use tempfile::TempDir;
 mod contents;
 mod embedded;
 mod logs;
-mod names;
 mod recorded;
 
 use crate::common::{PATIENCE, wait_for};

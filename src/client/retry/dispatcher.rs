@@ -21,7 +21,7 @@ use crate::client::options::Stats;
 use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
 use crate::kv::redis::request::Request;
 use crate::kv::redis::response;
-use crate::kv::{Op, Query, Reply, SessionId, SessionSeq};
+use crate::kv::{Op, Query, Reply, SessionSeq};
 use crate::latency::{MAX_ROUND_TRIP, allowance};
 use crate::raft::Index;
 use crate::users::Principal;
@@ -263,16 +263,19 @@ impl<T> Dispatcher<T> {
     }
 
     /// Adds a server.
+    #[cfg(feature = "unstable")]
     pub fn learn(&mut self, address: &str) {
         self.routes.learn(address);
     }
 
     /// The open sessions.
-    pub fn sessions(&self) -> impl Iterator<Item = SessionId> {
+    #[cfg(feature = "unstable")]
+    pub fn sessions(&self) -> impl Iterator<Item = crate::kv::SessionId> {
         self.clients.iter().flat_map(|client| client.sessions.ids())
     }
 
     /// Whether nothing is in flight.
+    #[cfg(feature = "unstable")]
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
@@ -284,6 +287,7 @@ impl<T> Dispatcher<T> {
     }
 
     /// Begins a request.
+    #[cfg(feature = "unstable")]
     pub fn begin(&mut self, now: Duration, kind: RequestKind, context: T) {
         self.begin_for(Principal::Nobody, now, kind, context);
     }

@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 
 use super::cluster::Store;
 use super::server::{Server, echo_of};
+use crate::client::retry::routes::MAX_SERVERS;
 use crate::client::{
-    Answered, CallError, Clerk, Completion, Error, MAX_SERVERS, Multiplexer, Options, Stop, Tcp,
-    Transport,
+    Answered, CallError, Clerk, Completion, Error, Multiplexer, Options, Stop, Tcp, Transport,
 };
 use crate::raft::{Index, RoleName};
 use crate::wire::client::{Answer, Ask, NotLeader, Request, Response, Status};

@@ -11,6 +11,7 @@ mod page;
 mod request;
 mod serve;
 mod source;
+#[cfg(feature = "unstable")]
 pub(crate) mod stepped;
 #[cfg(test)]
 mod tests;

@@ -196,6 +196,7 @@ impl Kv {
         self
     }
 
+    #[cfg(feature = "unstable")]
     pub(crate) fn with_max_work(mut self, work: u64) -> Self {
         self.local.max_work = work;
         self
@@ -267,6 +268,7 @@ impl Kv {
         }
     }
 
+    #[cfg(feature = "unstable")]
     pub(crate) fn usage_outside_database_0(&self) -> u64 {
         self.keyspace.usage() - self.keyspace.db0.usage()
     }

@@ -189,7 +189,6 @@ pub struct ConnectionHandle {
     pub(super) protocol: &'static str,
     pub(super) is_encrypted: bool,
     pub(super) is_probe: bool,
-    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     pub(super) port: Port,
     /// Counts the bytes that are queued through this handle.
     pub(super) output_bytes: Option<Arc<AtomicU64>>,

@@ -1,5 +1,6 @@
 //! Direct access from a plug-in protocol to its own node, without a connection.
 
+#[cfg(feature = "unstable")]
 pub(crate) mod fake;
 
 use std::any::Any;
@@ -33,7 +34,6 @@ pub struct LocalNode {
 ///
 /// This keeps the node alive, and the node holds the callbacks. So a callback that may wait
 /// indefinitely must hold its front end only weakly.
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
 pub(crate) trait NodeApi: Send + Sync {
     /// Wakes the event loop from any thread, which then flushes each front end.
     fn wake(&self);

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::RwLock;
 
 use crate::raft::Index;
+use crate::wire::handshake::Founding;
 use crate::wire::members::MemberList;
-use crate::wire::replica::Founding;
 
 /// Advertised state, set from any thread and read by connections. Updates are monotonic: an older
 /// member list never replaces a newer one, and bootstrap never resumes.

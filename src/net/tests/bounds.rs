@@ -200,11 +200,11 @@ fn silent_connections_are_evicted_oldest_first() {
 #[test]
 fn the_connection_limit_leaves_file_descriptors_for_the_process() {
     for files in [0, 1, 2, 10, 100, 256, 1024, 4096, 5000, usize::MAX] {
-        let limits = Limits::within(files);
+        let limits = Limits::default().fitted(files, 0);
         let accepted = limits.max_clients + limits.beside_clients;
         assert!(accepted + (files / 2).min(256) <= files, "{files}");
     }
-    assert_eq!(Limits::within(65_536), Limits::default());
+    assert_eq!(Limits::default().fitted(65_536, 0), Limits::default());
 }
 
 #[test]

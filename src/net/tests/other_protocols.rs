@@ -56,15 +56,15 @@ fn a_client_that_gets_a_login_deadline_later_is_counted_once() {
     let mut net = Net::bind(config(1)).unwrap();
     let host = Letters { hurry: hurry.clone(), work: Duration::ZERO };
     net.receive_guests(Box::new(host));
-    let (clients, node) = (net.clients(), Node::run(1, net, 1 << 10, true));
+    let (clients, node) = (net.client_count(), Node::run(1, net, 1 << 10, true));
     let said = |socket: &mut TcpStream| {
         socket.write_all(b"x").unwrap();
         socket.read_exact(&mut [0]).unwrap();
     };
     let are = |count: usize| {
         let start = std::time::Instant::now();
-        while clients() != count {
-            assert!(start.elapsed() < PATIENCE, "{} and not {count}", clients());
+        while clients.get() != count {
+            assert!(start.elapsed() < PATIENCE, "{} and not {count}", clients.get());
             // The loop notes the number when it goes to sleep.
             node.stopper.signals.wake();
             thread::yield_now();

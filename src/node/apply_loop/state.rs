@@ -19,7 +19,7 @@ use crate::node::replica::apply_batch::{
 use crate::node::runtime::stall::Stall;
 use crate::node::runtime::sync::Mutex;
 use crate::node::shared::Shared;
-use crate::raft::{EntryId, Index, LoggedConfiguration, Payload, SnapshotMeta};
+use crate::raft::{Index, LoggedConfiguration, Payload, SnapshotMeta};
 use crate::users::Users;
 
 /// After this time, the rest of a batch goes to the `apply` thread. Short commands can do much
@@ -65,13 +65,15 @@ impl<S: StateMachine> ApplyState<S> {
         self.gauges.lock().clone()
     }
 
+    #[cfg(feature = "unstable")]
     pub fn installing(&self) -> Option<SnapshotMeta> {
         let machine = self.machine.lock();
         let (batch, _) = machine.taken.as_ref()?;
         batch.install.clone()
     }
 
-    pub fn executed(&self) -> EntryId {
+    #[cfg(feature = "unstable")]
+    pub fn executed(&self) -> crate::raft::EntryId {
         self.machine.lock().applier.last()
     }
 

@@ -82,7 +82,7 @@ fn ask<S: StateMachine>(
     link.ask(&address, &Ask::Query(query), timeout)
 }
 
-/// Implements [`Shared::confirm`].
+/// Calls `then` once this node has applied every write that was acknowledged before this call.
 pub fn confirm<S: StateMachine>(
     shared: &Shared<S>,
     patience: ConfirmTimeout,

@@ -12,9 +12,9 @@ use crate::node::shared::Shared;
 use crate::raft::{FolderId, NodeId, Raft};
 use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask};
-use crate::wire::handshake::{Caller, Hello, PeerHello, PeerWelcome, Welcome};
+use crate::wire::handshake::{Caller, Founding, Hello, PeerHello, PeerWelcome, Welcome};
 use crate::wire::members::MembersReport;
-use crate::wire::replica::{Founding, describe_origin};
+use crate::wire::replica::describe_origin;
 
 /// How long a peer may take to report its members.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -107,6 +107,7 @@ impl RejoinCheck {
     }
 
     /// The addresses to ask in the next round.
+    #[cfg(feature = "unstable")]
     pub fn addresses(&self) -> &BTreeSet<String> {
         &self.addresses
     }

@@ -13,8 +13,7 @@
 
 use super::registry::{HelloFacts, PeerRegistry, WitnessStatus};
 use crate::raft::{EntryId, FolderId, Index, LoggedConfiguration, MemberId, NodeId, Raft};
-use crate::wire::handshake::{Caller, Hello, PeerHello, PeerWelcome, Standing, Welcome};
-use crate::wire::replica::Founding;
+use crate::wire::handshake::{Caller, Founding, Hello, PeerHello, PeerWelcome, Standing, Welcome};
 
 /// The state of the node that receives a hello.
 #[derive(Clone, Copy, Debug)]

@@ -237,6 +237,7 @@ impl RegistryWriter {
     }
 
     /// Whether there is something to write.
+    #[cfg(feature = "unstable")]
     pub fn is_busy(&self) -> bool {
         self.registry.next().is_some()
     }

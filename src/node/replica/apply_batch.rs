@@ -33,6 +33,7 @@ pub struct ApplyBudget {
 
 impl ApplyBudget {
     /// No limits.
+    #[cfg(feature = "unstable")]
     pub const EVERYTHING: Self = Self {
         log_bytes: usize::MAX,
         reply_bytes: usize::MAX,

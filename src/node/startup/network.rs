@@ -24,7 +24,7 @@ use crate::node::shared::Shared;
 use crate::node::{Config, Handle, StartError};
 use crate::raft::Raft;
 use crate::storage::Peers;
-use crate::wire::replica::Founding;
+use crate::wire::handshake::Founding;
 
 /// The peers that this node has met, in memory and on disk.
 pub(super) struct KnownPeers {

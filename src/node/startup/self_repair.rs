@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::data_dir::{self, Opened};
 use crate::machine::StateMachine;
-use crate::node::{Config, check_rejoin};
+use crate::node::Config;
+use crate::node::membership::rejoin_check::check_rejoin;
 use crate::raft::Configuration;
 use crate::storage::{DamagedFolder, Disk, Identity, StorageError};
 

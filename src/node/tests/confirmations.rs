@@ -15,9 +15,13 @@ fn store() -> Handle<Kv> {
 
 fn confirm(node: &Handle<Kv>) -> Receiver<Result<(), Stale>> {
     let (tell, told) = sync_channel(1);
-    node.shared.confirm(ConfirmTimeout::WhileLed(PATIENCE), move |result| {
-        let _ = tell.send(result);
-    });
+    crate::node::auth::confirmer::confirm(
+        &node.shared,
+        ConfirmTimeout::WhileLed(PATIENCE),
+        move |result| {
+            let _ = tell.send(result);
+        },
+    );
     told
 }
 

@@ -2,7 +2,6 @@
 
 mod admission;
 mod changes;
-mod compat;
 mod describe;
 pub(crate) mod dice;
 mod durable_commit;

@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use crate::raft::{Configuration, FolderId, HardState, LoggedConfiguration, Write};
 use crate::storage::address_setting;
-use crate::storage::disk::{Disk, Folder, Parent};
+use crate::storage::disk::{Disk, Folder};
 use crate::storage::error::StorageError;
 use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner};
 use crate::storage::voter::identity;
@@ -75,8 +75,9 @@ impl DamagedFolder {
     ///
     /// # Errors
     /// As [`find`](Self::find).
+    #[cfg(feature = "unstable")]
     pub fn find_in(
-        parent: Arc<dyn Parent>,
+        parent: Arc<dyn crate::storage::Parent>,
         name: &str,
         identity: &Identity,
         options: Options,

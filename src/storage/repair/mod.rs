@@ -14,10 +14,10 @@ pub(super) mod in_place;
 mod replacing;
 mod survivor;
 
-pub use damaged::{DamagedFolder, SetAside};
-pub use replacing::{
-    finish_interrupted, finish_recovery, finish_recovery_in, interrupted_recovery,
-};
+pub use damaged::DamagedFolder;
+pub use replacing::{finish_interrupted, finish_recovery, interrupted_recovery};
 pub use survivor::{Recovery, Survivor};
+#[cfg(test)]
+pub(super) use {damaged::SetAside, replacing::finish_recovery_in};
 
 pub(super) use replacing::finish_interrupted_in;

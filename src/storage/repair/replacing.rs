@@ -337,6 +337,7 @@ pub fn finish_recovery(folder: &Path) -> Result<bool, StorageError> {
 ///
 /// # Errors
 /// As [`finish_recovery`].
+#[cfg(test)]
 pub fn finish_recovery_in(parent: Arc<dyn Parent>, name: &str) -> Result<bool, StorageError> {
     let name = name.to_string();
     Place { parent, name }.finish_recovery()

@@ -23,14 +23,14 @@ use crate::raft::{
     Configuration, Entry, EntryId, FolderId, HardState, LoggedConfiguration, Member, MemberRole,
     Payload, SnapshotMeta, Term, Write,
 };
-use crate::storage::disk::{Disk, Folder, Parent};
+use crate::storage::disk::{Disk, Folder};
 use crate::storage::error::{StorageError, at};
 use crate::storage::log::replay;
 use crate::storage::recovery::{self, Fit};
 use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner, SnapshotReader};
 use crate::storage::voter::identity;
 use crate::storage::voter::origin::{self, Origin, OriginWriter};
-use crate::storage::voter::owner::{FolderOwner, Identity};
+use crate::storage::voter::owner::Identity;
 use crate::storage::voter::quarantine::{self, Quarantined};
 use crate::storage::voter::vote;
 use crate::storage::{Abridger, Options, Storage, address_setting, stored_state};
@@ -47,7 +47,6 @@ pub struct Survivor {
     disk: Arc<dyn Disk>,
     identity: Identity,
     options: Options,
-    owner: FolderOwner,
     /// `None` if the vote file is damaged. Earlier votes do not bind the new cluster.
     term: Option<Term>,
     snapshot: Option<SnapshotInfo>,
@@ -66,8 +65,6 @@ pub struct Recovery {
     pub aside: PathBuf,
     /// The id of the new directory.
     pub folder: FolderId,
-    /// The snapshot that the new directory begins with.
-    pub snapshot: SnapshotInfo,
 }
 
 impl Survivor {
@@ -91,8 +88,9 @@ impl Survivor {
     ///
     /// # Errors
     /// As [`find`](Self::find).
+    #[cfg(feature = "unstable")]
     pub fn find_in(
-        parent: Arc<dyn Parent>,
+        parent: Arc<dyn crate::storage::Parent>,
         name: &str,
         options: Options,
     ) -> Result<Self, StorageError> {
@@ -139,7 +137,6 @@ impl Survivor {
             disk,
             identity,
             options,
-            owner,
             term,
             snapshot: snapshots.newest,
             entries,
@@ -174,17 +171,13 @@ impl Survivor {
         &self.identity
     }
 
-    /// The id of the directory.
-    pub fn folder(&self) -> FolderId {
-        self.owner.folder
-    }
-
     /// The newest snapshot, up to which all is known to be committed.
     pub fn snapshot(&self) -> Option<&SnapshotInfo> {
         self.snapshot.as_ref()
     }
 
     /// The entries of the log after the snapshot.
+    #[cfg(feature = "unstable")]
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }
@@ -295,8 +288,8 @@ impl Survivor {
     ) -> Result<Recovery, StorageError> {
         let made =
             self.place.replace(Purpose::Recovering, |new| self.fill(new, address, write_state));
-        let (aside, (folder, snapshot)) = made?;
-        Ok(Recovery { aside, folder, snapshot })
+        let (aside, folder) = made?;
+        Ok(Recovery { aside, folder })
     }
 
     /// Fills the new directory; all of it is durable when this returns.
@@ -305,7 +298,7 @@ impl Survivor {
         new: Arc<dyn Disk>,
         address: &str,
         write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
-    ) -> Result<(FolderId, SnapshotInfo), StorageError> {
+    ) -> Result<FolderId, StorageError> {
         let path = new.folder().to_path_buf();
         let (storage, configuration) = self.found(new, address, self.last.index)?;
         let folder = storage.own_folder();
@@ -324,7 +317,8 @@ impl Survivor {
         })?;
 
         let writer = writer.finish(&storage.folder, &storage.owner)?;
-        Ok((folder, writer.finish()?))
+        writer.finish()?;
+        Ok(folder)
     }
 
     /// The cluster time of the last entry.
@@ -386,7 +380,6 @@ impl Survivor {
     }
 }
 
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
 impl Survivor {
     /// As [`recover`](Self::recover), but leaves the execution of the log to the node. Returns
     /// where the old files are, and the id of the new directory.

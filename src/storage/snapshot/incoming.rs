@@ -4,10 +4,10 @@ use crate::raft::SnapshotMeta;
 use crate::storage::block::BLOCK;
 use crate::storage::error::StorageError;
 
+use super::Snapshots;
 use super::format::SnapshotHeader;
 use super::reader::SnapshotReader;
 use super::sealed::{Sealed, UnfinishedFile};
-use super::{SnapshotInfo, Snapshots};
 
 /// A snapshot that this node is receiving from another node. The chunks of the sender's file are
 /// written to an incomplete file, in order.
@@ -46,6 +46,7 @@ impl Incoming {
 
     /// The last entry and members of the snapshot that is being received, as its sender announced
     /// them.
+    #[cfg(feature = "unstable")]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
@@ -92,7 +93,8 @@ impl Incoming {
     /// [`StorageError::Superseded`] if there is a newer one by now; [`StorageError::Io`]. After an
     /// error this snapshot does not exist. Only if the sync of the directory failed, it may exist
     /// after a restart.
-    pub fn finish(self) -> Result<SnapshotInfo, StorageError> {
+    #[cfg(feature = "unstable")]
+    pub fn finish(self) -> Result<super::SnapshotInfo, StorageError> {
         self.seal()?.place()
     }
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use crate::storage::{DamagedFolder, Disk, Parent, StoredState, Survivor, finish_recovery_in};
+use crate::storage::repair::finish_recovery_in;
+use crate::storage::{DamagedFolder, Disk, Parent, StoredState, Survivor};
 
 use super::archives::{backup, is_whole, restore_from};
 use super::crashes::stop_everywhere;

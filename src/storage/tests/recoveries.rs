@@ -3,9 +3,8 @@
 use std::io;
 
 use crate::raft::{LoggedConfiguration, Member, MemberRole};
-use crate::storage::{
-    DamagedFolder, Parent, RealDisk, Recovery, Survivor, finish_recovery, finish_recovery_in,
-};
+use crate::storage::repair::finish_recovery_in;
+use crate::storage::{DamagedFolder, Parent, RealDisk, Recovery, Survivor, finish_recovery};
 
 use super::crashes::stop_everywhere;
 use super::repairs::{NAME, contents, lived, number, of};
@@ -60,7 +59,7 @@ fn a_survivor_reports_its_state_and_becomes_a_single_node_cluster() {
     let former = number(&of(&disk, NAME)).expect("it is sound");
     let before = contents(&of(&disk, NAME));
     let survivor = find(&disk).expect("it is sound");
-    assert_eq!((survivor.folder(), survivor.last()), (former, id(4, 8)));
+    assert_eq!(survivor.last(), id(4, 8));
     let certain = survivor.snapshot().map(|info| info.meta.last);
     assert_eq!(certain, Some(id(2, 5)));
     assert_eq!(survivor.entries().len(), 3);

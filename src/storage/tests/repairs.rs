@@ -6,10 +6,9 @@ use proptest::prelude::*;
 
 use crate::raft::{Configuration, LoggedConfiguration, SnapshotMeta};
 use crate::storage::disk::Folder;
+use crate::storage::repair::SetAside;
 use crate::storage::voter::identity;
-use crate::storage::{
-    DamagedFolder, Disk, Parent, RealDisk, SetAside, Unreadable, block, snapshot,
-};
+use crate::storage::{DamagedFolder, Disk, Parent, RealDisk, Unreadable, block, snapshot};
 
 use super::crashes::stop_everywhere;
 use super::story::*;

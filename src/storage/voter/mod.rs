@@ -31,5 +31,5 @@ pub(super) mod vote;
 pub use members::AddressBook;
 pub use origin::Origin;
 pub use owner::Identity;
-pub use peers::{PeerMatch, Peers, WitnessFacts, may_witness, welcomes_needed};
+pub use peers::{Peers, WitnessFacts, may_witness, welcomes_needed};
 pub use quarantine::{Quarantine, QuarantineCause, Quarantined};

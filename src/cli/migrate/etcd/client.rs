@@ -423,7 +423,7 @@ mod tests {
             "etcd://ann:secret@one,two",
             "etcds://ann:secret@host",
         ] {
-            let error = Url::parse(url, None).err().expect(url);
+            let error = Url::parse(url, None).expect_err(url);
             assert!(!error.contains("secret"), "{error}");
         }
     }

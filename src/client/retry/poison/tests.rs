@@ -1,7 +1,8 @@
 use std::io::ErrorKind;
 
 use super::*;
-use crate::client::{Attempt, Dispatcher, Error, Idempotency, Kind, RequestKind, Routes, Step};
+use crate::client::retry::call::Idempotency;
+use crate::client::{Attempt, Dispatcher, Error, Kind, RequestKind, Routes, Step};
 use crate::kv::redis::request::{Job, Request};
 use crate::kv::{Command, Kv, Limits};
 use crate::machine::{At, StateMachine};

@@ -1,7 +1,8 @@
 //! A leader whose followers say what the test wants.
 
 use super::*;
-use crate::node::{ApplyBudget, DiskState, ReadyFilter};
+use crate::node::replica::disk_health::DiskState;
+use crate::node::{ApplyBudget, ReadyFilter};
 use crate::raft::{
     Config, Configuration, Envelope, HardState, Index, Member, MemberId, MemberRole, Message,
     Payload, Raft, Term,

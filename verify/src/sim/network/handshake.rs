@@ -18,8 +18,9 @@ use raftkv::node::steps::{
 };
 use raftkv::raft::{FolderId, NodeId};
 use raftkv::storage::{AddressBook, Origin, Peers};
-use raftkv::wire::handshake::{Caller, Hello, PeerHello, PeerWelcome, Standing, VERSION, Welcome};
-use raftkv::wire::replica::Founding;
+use raftkv::wire::handshake::{
+    Caller, Founding, Hello, PeerHello, PeerWelcome, Standing, VERSION, Welcome,
+};
 
 use super::Kind;
 use crate::sim::check::member;
