@@ -462,7 +462,8 @@ pub struct Resources {
     /// Finds the commands that change users, so that a login need not wait for the others. `None`
     /// if logins must wait for all commands.
     pub(crate) user_commands: Option<Decoder>,
-    /// The cluster version below which no client is served; 0 unless the state machine is the store.
+    /// The cluster version below which no client is served; 0 unless the state machine is the
+    /// store.
     pub(crate) min_cluster_version: u32,
     /// `None` unless the state machine is the store.
     pub(crate) caches: Option<Caches>,

@@ -26,7 +26,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The least time between two polls that bring no news. Older nodes answer at once.
+/// The least time between two polls that bring no news.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The thread ends if no call has been overdue for this long.

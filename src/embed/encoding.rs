@@ -87,7 +87,7 @@ pub fn command<S: State>(ticket: Ticket, value: &[u8]) -> Bytes {
     [&bytes, value].concat().into()
 }
 
-/// Marks a command as needing `version`. Version 1 has no mark, so nodes of 0.5.0 can read it.
+/// Marks a command as needing `version`. Version 1 has no mark.
 pub fn versioned(version: u32, command: Bytes) -> Bytes {
     if version <= 1 {
         return command;
@@ -100,7 +100,7 @@ pub fn raise(version: u32) -> Bytes {
 }
 
 /// Splits a command into the cluster version that it needs and the remaining bytes. A command
-/// without a version prefix needs version 1, so logs of 0.5.0 still replay.
+/// without a version prefix needs version 1.
 pub fn split_version(command: &[u8]) -> (u32, &[u8]) {
     let marked = command.strip_prefix(&[VERSIONED]);
     match marked.and_then(|rest| rest.split_first_chunk::<4>()) {

@@ -1,7 +1,8 @@
 //! A [`Machine`] as a sequence of MessagePack values: a header, each session, and the state.
 //!
-//! Above version 1, the cluster version comes first. It is no field of the header, because 0.5.0
-//! would ignore that field, and open the snapshot without the new parts of the state.
+//! Above version 1, the cluster version comes first. It is no field of the header, because a
+//! program that predates that field would ignore it, and open the snapshot without the new parts of
+//! the state.
 
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::ops::RangeInclusive;

@@ -26,11 +26,12 @@
 //!
 //! # Cluster versions
 //! Replicas must agree even during a rolling upgrade, so the log decides which commands are
-//! allowed. The leader proposes [`Command::Raise`] when all members support a version.
+//! allowed. The leader proposes [`Command::Raise`] when all members support a version. A node
+//! serves clients only from version 9; the earlier ones remain so that old logs replay.
 //!
 //! | version | adds |
 //! | --- | --- |
-//! | 1 | the store of 0.1.0 |
+//! | 1 | keys and values |
 //! | 2 | transactions and all that builds on them |
 //! | 3 | [`Maintenance`] |
 //! | 4 | the [`Quota`], and expiry in the order of deadlines |

@@ -50,7 +50,8 @@ pub trait Service: Send {
         false
     }
 
-    /// Why the node that sent this welcome cannot be a peer, if it cannot. The connection then ends.
+    /// Why the node that sent this welcome cannot be a peer, if it cannot. The connection then
+    /// ends.
     fn check_peer(&mut self, welcome: &PeerWelcome) -> Result<(), String> {
         let _ = welcome;
         Ok(())

@@ -7,11 +7,11 @@
 //! next steps are due. Nothing happens between steps. The steps of one task must be taken one after
 //! the other; those of different tasks may be taken in any order, and from any thread.
 //!
-//! Access is decided in steps too. A login is [`Shared::confirm_login`] and then [`Shared::identify`];
-//! each request passes [`Shared::authorize`]. After these, and again after ticks, the caller sends
-//! the [`LeaderRead`] of [`Shared::begin_confirmation`], if there is one, and passes its answer to
-//! [`Shared::finish_confirmation`]. A machine that wraps another has to forward `users`,
-//! `users_after`, `revision_query`, `revision_in` and `index_offset`.
+//! Access is decided in steps too. A login is [`Shared::confirm_login`] and then
+//! [`Shared::identify`]; each request passes [`Shared::authorize`]. After these, and again after
+//! ticks, the caller sends the [`LeaderRead`] of [`Shared::begin_confirmation`], if there is one,
+//! and passes its answer to [`Shared::finish_confirmation`]. A machine that wraps another has to
+//! forward `users`, `users_after`, `revision_query`, `revision_in` and `index_offset`.
 
 use std::sync::Arc;
 use std::time::Duration;

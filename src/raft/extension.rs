@@ -10,9 +10,9 @@
 //! | [founders' poll](super::founders) | a node that verifies a peer | `PreVote`, answered by `PreVoteReply` | `next_term` is [`POLL_TERM`] | none; the envelope names the data directories |
 //! | resource report | follower | any `HeartbeatReply` | bit 8 of `level` | disk space and memory in the upper bits of `level` |
 //!
-//! An older leader ignores a marked round, and every release rejects a poll. Only this file knows
-//! the marks in `round`. The resource report belongs to `node/replica/resources.rs`, which adds it
-//! to outgoing messages and removes it before the core sees them.
+//! Only this file knows the marks in `round`. The resource report belongs to
+//! `node/replica/resources.rs`, which adds it to outgoing messages and removes it before the core
+//! sees them.
 
 use super::message::Message;
 use super::types::{Index, Term};

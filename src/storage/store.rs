@@ -56,9 +56,9 @@ impl Storage {
     ///
     /// Recovery reads and checks every file before it changes any of them. So after an error about
     /// what the directory holds, the directory is unchanged. Only then recovery upgrades an older
-    /// format, writes the last record and the vote again, cuts off a torn record, resets the log if it does not fit the
-    /// snapshot, and renames or removes files that nothing depends on. A crash during these changes
-    /// leaves a directory from which the next start recovers the same state.
+    /// format, writes the last record and the vote again, cuts off a torn record, resets the log if
+    /// it does not fit the snapshot, and renames or removes files that nothing depends on. A crash
+    /// during these changes leaves a directory from which the next start recovers the same state.
     ///
     /// # Errors
     /// [`StorageError::WrongFolder`] if the directory belongs to another node, cluster or state

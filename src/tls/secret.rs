@@ -67,8 +67,8 @@ impl ClusterSecret {
             )));
         }
 
-        // In 0.2.0 a byte-order mark is part of the secret. So a node presents the form that its
-        // file has, and trusts both.
+        // A byte-order mark counts as part of the secret, but editors add and remove it. So a node
+        // presents the form that its file has, and trusts both.
         let other_forms = secrets.iter().map(|secret| {
             if secret.starts_with(BOM) {
                 unmarked(secret).to_string()

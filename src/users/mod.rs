@@ -80,7 +80,7 @@ const BACKUP: &str = "backup";
 
 impl Grant {
     /// The permission to take backups, and nothing else. A backup holds every key and all password
-    /// hashes. Needs cluster version 6.
+    /// hashes.
     ///
     /// It is [`Right::Admin`] limited to a task, which earlier cluster versions refuse. So test for
     /// an administrator with [`is_admin`](Self::is_admin), not with the right alone.

@@ -13,7 +13,6 @@ pub const GAUGE: &str = "embedded";
 pub const REFUSAL: &str = "this cluster replicates";
 
 /// A command that closes this unused session id makes the replicas hash their state at its index.
-/// A new kind of command would stop nodes of 0.5.0, whereas they ignore an unknown session.
 pub const CHECKPOINT_SESSION: u64 = 0;
 
 /// The first write of a checkpoint that yields a [`Summary`] instead of bytes to hash. Empty writes

@@ -39,7 +39,7 @@ impl Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StateDigest {
-    /// See [`gauge::LINEAGE`]. Digests of different lineages cannot be compared.
+    /// The cluster's lineage, shortened. Digests of different lineages cannot be compared.
     pub lineage: u64,
     /// The revision of the checkpoint.
     pub index: Index,

@@ -1,8 +1,7 @@
 //! Lets a query say which node answers it.
 //!
 //! Released requests cannot get a field, so this is the top byte of
-//! [`Request::known`](super::client::Request::known), which no index reaches. An older node takes
-//! either kind for an ordinary query, and refuses it unless it leads.
+//! [`Request::known`](super::client::Request::known), which no index reaches.
 
 use crate::raft::{Index, Term};
 

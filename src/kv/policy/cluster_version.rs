@@ -1,6 +1,6 @@
 //! Cluster versions (*levels* in the API): which commands all replicas can execute.
 
-/// Keys and values, as in 0.1.0.
+/// Keys and values.
 pub(in crate::kv) const V1_PLAIN: u32 = 1;
 
 /// Also versions, transactions, expiry, leases and the latest changes.

@@ -1,7 +1,7 @@
 //! State versions 9 and 10: an [extension], followed by a complete state of version 8.
 //!
 //! `kvcli` reads snapshots itself, and may be older than the nodes. So whatever follows the
-//! extension must stay valid for 0.5.0, and later versions add their fields here too.
+//! extension must stay a valid state 8, and later versions add their fields here too.
 //!
 //! | bytes | what |
 //! | --- | --- |

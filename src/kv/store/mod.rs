@@ -56,7 +56,7 @@ pub(super) struct Store {
     map: Journaled<MapKey, Value>,
     totals: Totals,
     /// Versions, expiry and history of the keys. `None` at cluster version 1, at which the store
-    /// has only keys and values, as 0.1.0.
+    /// has only keys and values.
     details: Option<Details>,
     /// The cluster version, from 7 on. It selects the charges against the quota.
     pub version: u32,

@@ -89,7 +89,7 @@ pub trait ProtocolServer: Send {
 /// Maps a member's advertised address to the one that this node dials, if that differs.
 pub type DialAddress = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
-/// Creates a node's [`ProtocolServer`].
+/// Creates a node's server for another protocol, as [`redis::host`](crate::redis::host) does.
 pub type ServerFactory = fn(NodeContext) -> io::Result<Box<dyn ProtocolServer>>;
 
 /// What a [`ProtocolServer`] knows about its node.

@@ -258,7 +258,8 @@ impl<W> Replica<W> {
         match member.level {
             _ if self.raft().is_silent(member) => level == min,
             Some(supported) => supported >= level,
-            // Waiting for its report lets a new cluster rise once, if there is a choice of versions.
+            // Waiting for its report lets a new cluster rise once, if there is a choice of
+            // versions.
             None => min == newest,
         }
     }

@@ -23,9 +23,9 @@
 //!    CRC-32C of the checksums of all the pieces (4 bytes each).
 //!
 //! If the first piece would begin with a whole [extension], the extension is stored after the
-//! footer's body instead. Such a footer has the format [`EXTENDED`], so that a release that does not
-//! look there refuses the file. Backups that 0.6.0 to 0.9.0 served have format 3 and an extension,
-//! so the reader looks for one in any format.
+//! footer's body instead. Such a footer has the format [`EXTENDED`], so that a release that does
+//! not look there refuses the file. Backups that 0.6.0 to 0.9.0 served have format 3 and an
+//! extension, so the reader looks for one in any format.
 //!
 //! The checksum of a piece covers the salt and the piece's number. So a piece that was changed,
 //! moved, or taken from another snapshot is noticed before a byte of it is used. The footer is read

@@ -7,8 +7,8 @@
 //! 2. the identity of the state machine.
 //!
 //! Its format is that of the directory, whose other files keep an older format until they are
-//! replaced. Every release reads this file first, so a start [upgrades](upgrade) it before it writes
-//! any other.
+//! replaced. Every release reads this file first, so a start [upgrades](upgrade) it before it
+//! writes any other.
 //!
 //! # What a crash may leave on disk
 //!

@@ -98,7 +98,7 @@ fn keys(cx: &mut Context, words: Words) -> Outcome {
     matching(cx, &map, ranks, &scan).map(Value::Array)
 }
 
-/// The lower bits of a cursor that resumes at `key`. Cursors of 0.2.0 have the same ones.
+/// The lower bits of a cursor that resumes at `key`.
 fn hash_of(key: &[u8]) -> u64 {
     let mut digest = Digest::new();
     digest.bytes(key);
