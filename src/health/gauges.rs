@@ -49,6 +49,11 @@ pub(crate) fn fallback(id: NodeId) -> String {
     format!("{PREFIX}fallback_{id}")
 }
 
+/// The gauge of a node that member `id` has asked to dial it at a new address, which is unconfirmed.
+pub(crate) fn requested(id: NodeId) -> String {
+    format!("{PREFIX}requested_{id}")
+}
+
 /// The gauge of a node that has no connection to member `id`.
 pub(crate) fn unconnected(id: NodeId) -> String {
     format!("{PREFIX}unconnected_{id}")

@@ -35,6 +35,7 @@ mod systemd;
 mod throttle;
 mod tls;
 
+use std::cell::LazyCell;
 use std::io::Write;
 use std::net::ToSocketAddrs;
 use std::os::unix::process::CommandExt;
@@ -164,13 +165,23 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
 
     let store = Kv::new(limits).with_verify_interval(interval).with_script_time_limit(script_time);
     let store = store.with_memory_limit(memory);
+    let has_earlier_backup = LazyCell::new(|| {
+        schedule.as_ref().is_some_and(|schedule| schedule.shows_earlier_data(&config))
+    });
     let front_ends = FrontEnds {
         start: &|context| front_ends::start(context, &options),
         metrics_listen: options.metrics_listen.as_deref(),
         is_dev,
+        may_found: &|| !*has_earlier_backup,
     };
     let node = Node::start_serving(config.clone(), store, max_clients, Some(front_ends), open_disk);
     let node = Arc::new(node.map_err(explain)?);
+    if options.has_local_reads {
+        node.expect_local_reads();
+    }
+    if LazyCell::get(&has_earlier_backup) == Some(&true) {
+        node.update_backup_status(|status| status.earlier = 1);
+    }
 
     let backups = schedule.map(|schedule| schedule.start(node.clone())).transpose();
     let backups =
@@ -181,9 +192,6 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
         backups.stop();
     }
 
-    if options.has_local_reads && ended.is_ok() {
-        node.record_clean_stop();
-    }
     match (ended, node.quarantined()) {
         (Err(_), Some(QuarantineCause::Diverged)) if config.rejoins => Err(restart()),
         (Err((_, message)), Some(_)) => Err((Exit::Folder, message)),

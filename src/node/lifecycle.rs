@@ -6,15 +6,16 @@
 //! [confirmation](super::auth::confirmation), or from the commit index that a
 //! [clean stop](CleanStop) has recorded.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use super::auth::confirmation::Stale;
 use super::membership::join::is_member;
+use super::runtime::sync::Mutex;
 use super::shared::Shared;
 use crate::machine::StateMachine;
 use crate::raft::{Index, Raft};
-use crate::storage::{CleanStop, Disk, StorageError};
+use crate::storage::{CleanStop, StorageError};
 
 #[derive(Default)]
 pub(crate) struct LifecycleState {
@@ -24,8 +25,9 @@ pub(crate) struct LifecycleState {
     removed_at: AtomicU64,
     /// The commit index at the end of the last run, if that run has recorded it.
     stopped_at: OnceLock<Index>,
-    /// Where to record the end of this run.
-    disk: OnceLock<Arc<dyn Disk>>,
+    /// Whether the end of this run has yet to be recorded. Held while it is.
+    owes_record: Mutex<bool>,
+    serves_local_reads: AtomicBool,
 }
 
 impl LifecycleState {
@@ -67,31 +69,43 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// Takes the record of the last run's clean stop, and commits the log as far as it says.
-    pub(super) fn resume_after_stop(&self, disk: Arc<dyn Disk>) -> Result<(), StorageError> {
-        let disk = self.lifecycle.disk.get_or_init(|| disk);
-        if let Some(CleanStop { commit, last }) = CleanStop::take(disk.clone())?
+    pub(super) fn resume_after_stop(&self) -> Result<(), StorageError> {
+        if let Some(CleanStop { commit: Some(commit), last, .. }) =
+            CleanStop::take(&self.files.snapshots)?
             && last == self.with_raft(Raft::last)
         {
             self.update(|replica| replica.restore_commit(commit));
             self.lifecycle.stopped_at.get_or_init(|| commit);
         }
+        *self.lifecycle.owes_record.lock() = true;
         Ok(())
+    }
+
+    /// Records the end of this run once, unless the node has failed. Call after its threads have
+    /// ended.
+    pub(super) fn record_clean_stop(&self) {
+        let mut owes_record = self.lifecycle.owes_record.lock();
+        if !std::mem::take(&mut *owes_record) || self.failure().is_some() {
+            return;
+        }
+
+        let has_floor =
+            self.lifecycle.serves_local_reads.load(Ordering::SeqCst) && self.read_floor().is_some();
+        let stop = self.with_raft(|raft| CleanStop {
+            durable: raft.durable_index(),
+            last: raft.last(),
+            commit: has_floor.then(|| raft.commit()),
+        });
+        if let Err(error) = stop.write(&self.files.snapshots) {
+            log::warn!("cannot record the clean stop, so the next start sees a crash: {error}");
+        }
     }
 }
 
 #[cfg(feature = "cli")]
 impl<S: StateMachine> super::Handle<S> {
-    /// Lets the next run serve local reads without a quorum. Call after the threads have ended.
-    pub(crate) fn record_clean_stop(&self) {
-        let stop = self.with_raft(|raft| CleanStop { commit: raft.commit(), last: raft.last() });
-        if self.shared.read_floor().is_some()
-            && let Some(disk) = self.shared.lifecycle.disk.get()
-            && let Err(error) = stop.write(disk.clone())
-        {
-            log::warn!(
-                "cannot record the clean stop: {error}. After its next start, this node needs a \
-                 quorum before it serves local reads"
-            );
-        }
+    /// Lets the run after a clean stop serve local reads without a quorum.
+    pub(crate) fn expect_local_reads(&self) {
+        self.shared.lifecycle.serves_local_reads.store(true, Ordering::SeqCst);
     }
 }

@@ -40,6 +40,7 @@ pub use super::disk::log_writer::LogWriter;
 pub use super::disk::scrubber::Scrubber;
 pub use super::evaluator::Evaluated;
 pub use super::history::verifier::Verifier;
+pub use super::membership::locator::{Locate, locate_peers};
 pub use super::membership::rejoin_check::{RejoinCheck, Verdict};
 pub use super::nudge::{Task, Wake};
 use super::outcome::AnswerCallback;

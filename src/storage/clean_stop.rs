@@ -1,48 +1,81 @@
-//! The file `stopped`: how far the log was committed when the node stopped cleanly.
+//! The file `stopped`: where the log ended when the node stopped cleanly.
 //!
-//! It is one [block] with the magic `rkvstop\n`, whose body is a [`CleanStop`]. The next start
-//! removes the file durably before it serves anything, so a file never outlives a later run.
-
-use std::sync::Arc;
+//! It is one [block] with the magic `rkvstop\n`, whose body is a [`CleanStop`]. After a crash, a
+//! missing end of the log looks like a write that was never acknowledged. With this file it is
+//! known to be damage.
+//!
+//! A running node may shorten its log, so a start removes the file durably before it writes there.
+//! A file that cannot be decoded, such as one of 0.9.0, proves nothing and counts as missing.
 
 use serde::{Deserialize, Serialize};
 
 use super::block::{self, Body};
-use super::disk::{Disk, Folder};
+use super::disk::Folder;
 use super::error::StorageError;
+use super::snapshot::Snapshots;
 use crate::raft::{EntryId, Index};
 
 pub(super) const NAME: &str = "stopped";
 
 const MAGIC: &[u8; 8] = b"rkvstop\n";
 
+const ADVICE: &str = "The node does not start with it, because it would lack entries that it has \
+    acknowledged. Check the disk, and start the node again once the other nodes have a quorum: it \
+    is then rebuilt from them. If there is no other node, restore a backup, or save what is left \
+    with `kvnode backup DIR FILE` and give that file to `kvnode restore`";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CleanStop {
-    /// The node has served no state after this index.
-    pub commit: Index,
-    /// The end of the log. The record does not hold for a log that ends elsewhere: its last write
-    /// was lost, or an older release has run since.
+    /// The log or a snapshot was durable up to this index.
+    pub durable: Index,
+    /// The end of the log in memory. A node commits ahead of its own disk, so `commit` holds only
+    /// for a log that ends here.
     pub last: EntryId,
+    /// The node has served no state after this index; `None` if it serves no local reads.
+    pub commit: Option<Index>,
 }
 
 impl Body for CleanStop {}
 
 impl CleanStop {
-    #[cfg(feature = "cli")]
-    pub fn write(&self, disk: Arc<dyn Disk>) -> Result<(), StorageError> {
-        let folder = Folder::new(disk);
+    pub fn write(&self, directory: &Snapshots) -> Result<(), StorageError> {
         let block = block::seal(MAGIC, self);
-        folder.create(NAME, |file| file.write(&block, 0)).map(drop)
+        directory.folder().create(NAME, |file| file.write(&block, 0)).map(drop)
     }
 
-    /// Reads and removes the file. A damaged one counts as missing.
-    pub fn take(disk: Arc<dyn Disk>) -> Result<Option<Self>, StorageError> {
-        let folder = Folder::new(disk);
-        let Some(bytes) = folder.read_if_present(NAME)? else {
-            return Ok(None);
-        };
+    /// Reads and removes the file.
+    pub fn take(directory: &Snapshots) -> Result<Option<Self>, StorageError> {
+        let stop = read(directory.folder())?;
+        remove(directory.folder())?;
+        Ok(stop)
+    }
+}
+
+fn read(folder: &Folder) -> Result<Option<CleanStop>, StorageError> {
+    Ok(folder.read_if_present(NAME)?.and_then(|bytes| block::unseal(MAGIC, &bytes).ok()))
+}
+
+pub(super) fn remove(folder: &Folder) -> Result<(), StorageError> {
+    if folder.list()?.iter().any(|name| name == NAME) {
         folder.remove(NAME)?;
         folder.sync()?;
-        Ok(block::unseal(MAGIC, &bytes).ok())
+    }
+    Ok(())
+}
+
+/// Checks that the log or the snapshot, which end with these entries, reach as far as at the stop.
+pub(super) fn check(folder: &Folder, log: EntryId, snapshot: EntryId) -> Result<(), StorageError> {
+    let end = log.index.max(snapshot.index);
+    match read(folder)? {
+        Some(CleanStop { durable, .. }) if end < durable => Err(StorageError::Damaged {
+            path: folder.path().join(NAME),
+            offset: 0,
+            problem: format!(
+                "the node stopped cleanly with a log up to entry {durable}, but the log now ends \
+                 at entry {end}"
+            ),
+            advice: ADVICE,
+        }),
+        _ => Ok(()),
     }
 }

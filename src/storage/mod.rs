@@ -32,7 +32,7 @@
 // | `stored_state.rs` | reads snapshot and log for a backup, also of a running or damaged node | |
 // | `log_reader.rs` | lists the log, and finds the state before an entry | |
 // | `apply_marker.rs` | records the entry on which a node dies | `applying` |
-// | `clean_stop.rs` | records the commit index for the next start | `stopped` |
+// | `clean_stop.rs` | records the end of the log for the next start | `stopped` |
 // | `wall_clock.rs` | maps cluster time to the wall clock | `clock` |
 // | `address_setting.rs` | remembers the node's address setting | `address`, `listen`, `moving` |
 // | `layout.rs` | which names are the node's; refuses nested data directories | |

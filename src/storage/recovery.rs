@@ -20,6 +20,9 @@
 //!    damaged or cannot be read. The node does not start. If a snapshot could not be read, the
 //!    error is that of the disk, and not one that says that the node has to be replaced.
 //!
+//! Nor does the node start if both end below the entry that a [clean stop](super::clean_stop) has
+//! recorded.
+//!
 //! # When an older snapshot can replace a damaged one
 //!
 //! An older snapshot can replace a damaged one if the log has all entries after the older one. The
@@ -41,6 +44,7 @@
 use crate::raft::{EntryId, HardState};
 
 use super::Abridger;
+use super::clean_stop;
 use super::disk::Folder;
 use super::error::{NO_START_ADVICE, StorageError, VOTE_ADVICE};
 use super::log::replay::{self, LastSegment, Replay};
@@ -219,6 +223,10 @@ impl FoundSnapshots {
             let would_help = unreadable.any(|bad| bad.last.index >= base.index);
             let error = self.unreadable.take().filter(|_| would_help);
             return Err(error.unwrap_or_else(|| self.out_of_reach(folder, replay)));
+        }
+
+        if let Err(error) = clean_stop::check(folder, replay.outline.last(), last) {
+            return Err(self.unreadable.take().unwrap_or(error));
         }
 
         if replay.outline.agrees(last) {

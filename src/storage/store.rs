@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::raft::{Entry, EntryId, FolderId, HardState, Index, Write};
 
+use super::clean_stop;
 use super::disk::{Disk, Folder, Owner, RealDisk};
 use super::error::StorageError;
 use super::layout::LOCK;
@@ -117,6 +118,7 @@ impl Storage {
         let kept = snapshots.settle(&folder)?;
         folder.sync()?;
         if fit == Fit::Reset {
+            clean_stop::remove(&folder)?;
             log.append(Some(base), &[], || ()).map_err(StorageError::at_start)?;
         }
 

@@ -30,6 +30,7 @@ pub fn start_with(
         start: &|context| front_ends::start(context, &front_ends::Options::default()),
         metrics_listen: None,
         is_dev: true,
+        may_found: &|| true,
     };
     let max_clients = Limits::default().max_clients;
     let open_disk = crate::node::opening_once(open_disk);

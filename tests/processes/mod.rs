@@ -35,6 +35,7 @@ mod isolation;
 mod joining;
 mod load;
 mod local_cluster;
+mod lost_data;
 mod members;
 mod memory_check;
 mod migration;

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `series` | the names of a node's files |
 //! | `catalog` | which backups exist, and which are obsolete |
+//! | `earlier` | whether an empty node may found a cluster |
 //! | `inspected` | which files were read since they last changed |
 //! | `scheduler` | the `backup` thread |
 //! | `archiver` | the `archive` thread |
@@ -14,6 +15,7 @@
 
 mod archiver;
 mod catalog;
+mod earlier;
 mod inspected;
 mod scheduler;
 mod series;

@@ -24,8 +24,8 @@ const UNFINISHED: &str = ".new";
 /// How much of the cluster's name is in a file name.
 const MAX_CLUSTER_CHARS: usize = 64;
 
-const BACKUP: &str = ".backup";
-const ARCHIVE: &str = ".archive";
+pub(super) const BACKUP: &str = ".backup";
+pub(super) const ARCHIVE: &str = ".archive";
 
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Series {

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use super::allowlist;
+use super::copies;
 use super::parse::check_address;
 use crate::machine::StateMachine;
 use crate::node::outcome::AnswerCallback;
@@ -192,6 +193,9 @@ fn probe<S: StateMachine>(
 
         let vetted = answered.and_then(|welcome| {
             let folder = identity(&shared).vet(&target, &address, &welcome)?;
+            if matches!(target.kind, Kind::Move) {
+                copies::check_runs_once(&shared, id, &address)?;
+            }
             Ok((folder, welcome.level))
         });
         respond(match vetted {

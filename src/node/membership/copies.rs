@@ -8,15 +8,26 @@
 //! If one process answers at both addresses, the settings may only have another name for its host.
 //! The node then looks for its peers, but does not record its address: a cloned machine may resolve
 //! its original's name to itself.
+//!
+//! A clone may find nothing at that name, and conclude that it has moved. So the leader
+//! [checks](check_runs_once) too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
+use std::time::Duration;
 
+use super::locator::Locate;
 use super::own_address::AddressSetting;
+use crate::health::gauges;
 use crate::machine::StateMachine;
 use crate::node::peers::tcp::Tcp;
 use crate::node::shared::Shared;
-use crate::raft::{Member, NodeId, Raft};
+use crate::raft::{Member, NodeId, Raft, RoleName};
+use crate::wire::client::{Answer, Ask};
+use crate::wire::replica::gauge;
+
+/// How long the leader waits for a status. The old address of a real move may drop packets.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Where a member answers whose address in the settings is not the recorded one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,6 +144,43 @@ impl CopyCheck {
         self.original = original;
         self.original.is_some()
     }
+}
+
+/// Refuses to record `address` for a member while another process runs as that member. Blocks.
+pub(super) fn check_runs_once<S: StateMachine>(
+    shared: &Shared<S>,
+    id: NodeId,
+    address: &str,
+) -> Result<(), String> {
+    let status_at = |at: &str| match shared.transport().ask(at, &Ask::Status, STATUS_TIMEOUT) {
+        Ok(Answer::Status(status)) => Some(status).filter(|status| status.id == id),
+        _ => None,
+    };
+    // The allowlist applies, so a cluster of copies does not ask its originals.
+    let (Some(current), Some(new)) =
+        (shared.dial_address(id), status_at(&shared.config.dials(id, address)))
+    else {
+        return Ok(());
+    };
+
+    let runs_twice = if id == shared.config.id {
+        // This node may not reach itself by its recorded name, but a term has only one leader.
+        shared.with_raft(|raft| {
+            raft.role() == RoleName::Leader && (new.role, new.term) != (raft.role(), raft.term())
+        })
+    } else {
+        status_at(&current).is_some_and(|old| {
+            old.gauge(gauge::LINEAGE) == new.gauge(gauge::LINEAGE)
+                && old.gauge(gauges::PROCESS) != new.gauge(gauges::PROCESS)
+        })
+    };
+    if !runs_twice {
+        return Ok(());
+    }
+    Err(format!(
+        "node {id} still runs at {current}, so {address} has a copy of its data directory: stop \
+         the copy. To move the node, stop it, and start it on its own directory at the new address"
+    ))
 }
 
 fn presence(tcp: &Tcp, member: &Member, listed: &str, is_own: bool) -> Presence {

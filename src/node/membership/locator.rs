@@ -4,13 +4,17 @@
 //! without the log. The candidates come from `--cluster`, `--join`, requests to move a member, and
 //! the logs of peers. They only change where this node dials: votes count by data directory, so
 //! only a [copy](super::copies) of a member can be mistaken for it.
+//!
+//! A stale copy lacks entries that its original has acknowledged, so with a lagging member it could
+//! elect a leader that lacks them. A node that has not moved therefore follows a member's own
+//! request only if that member leads already. Any other move is logged by a leader, or confirmed by
+//! an operator in this node's settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::machine::StateMachine;
 use crate::node::Transport;
-use crate::node::peers::tcp::Tcp;
 use crate::node::shared::Shared;
 use crate::raft::{Contact, FolderId, NodeId, Raft};
 use crate::wire::client::{Answer, Ask};
@@ -18,28 +22,41 @@ use crate::wire::client::{Answer, Ask};
 /// How long a peer may take to report its status.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
+/// What the search needs of a transport.
+pub trait Locate: Transport {
+    /// This node's advertised address.
+    fn address(&self) -> &str;
+
+    /// Whether this node's connection to the peer is open.
+    fn is_connected(&self, peer: NodeId) -> bool;
+
+    /// The data directory with which node `id` answers at `address`, if it does. Blocks.
+    fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId>;
+}
+
 /// Probes the members that this node does not hear, and those that it dials at a fallback address.
 /// Blocks until the probes have ended.
-pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
+pub fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &impl Locate) {
     let config = &shared.config;
     let membership = &shared.membership;
     let contacts = shared.with_raft(Raft::contacts);
-    let leader = shared.with_raft(Raft::leader);
-    let mut requested = membership.take_requested_addresses();
+    let leader = shared.with_raft(|raft| raft.leader().filter(|_| raft.hears_leader()));
     let working = working_addresses(shared, tcp, &contacts);
 
     for peer in contacts.iter().filter(|peer| !config.reach.contains_key(&peer.id)) {
         let fallback = membership.fallback_of(peer.id);
         let mut candidates = BTreeSet::new();
         if !working.contains_key(&peer.id) {
-            candidates.extend(requested.remove(&peer.id));
+            if membership.has_moved() || leader == Some(peer.id) {
+                candidates.extend(membership.take_requested_address(peer.id));
+            }
             candidates.extend(config.members.get(&peer.id).cloned());
             candidates.extend(membership.address_of(peer.id));
             candidates.extend(config.join.iter().cloned());
             if leader == Some(peer.id) {
                 candidates.extend(recorded_by_peers(shared, tcp, &working, peer.id));
             }
-            candidates.retain(|address| *address != peer.address && *address != tcp.address);
+            candidates.retain(|address| *address != peer.address && *address != tcp.address());
             candidates.retain(|address| working.values().all(|taken| taken != address));
         }
         if candidates.is_empty() && fallback.is_none() {
@@ -75,7 +92,7 @@ pub(crate) fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) {
 /// another program may listen at a former address.
 fn working_addresses<S: StateMachine>(
     shared: &Shared<S>,
-    tcp: &Tcp,
+    tcp: &impl Locate,
     contacts: &[Contact],
 ) -> BTreeMap<NodeId, String> {
     let has_leader = shared.with_raft(Raft::hears_leader);
@@ -83,7 +100,7 @@ fn working_addresses<S: StateMachine>(
     let heard = shared.with_raft(Raft::heard);
     let is_heard = |id: &NodeId| has_leader && (heard.is_empty() || heard.contains(id));
     let ids = contacts.iter().map(|peer| peer.id);
-    ids.filter(|id| is_heard(id) && tcp.peers.is_connected(*id))
+    ids.filter(|id| is_heard(id) && tcp.is_connected(*id))
         .filter_map(|id| Some((id, shared.membership.address_of(id)?)))
         .collect()
 }
@@ -92,7 +109,7 @@ fn working_addresses<S: StateMachine>(
 /// leader's move cannot answer it, and so never receives the entry with the new address.
 fn recorded_by_peers<S: StateMachine>(
     shared: &Shared<S>,
-    tcp: &Tcp,
+    tcp: &impl Locate,
     peers: &BTreeMap<NodeId, String>,
     leader: NodeId,
 ) -> Vec<String> {

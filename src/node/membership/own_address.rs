@@ -189,8 +189,8 @@ impl AddressSetting {
         self.save();
     }
 
-    /// Asks every member that this node reaches. Those that do not lead learn from the request
-    /// where to dial this node, which an election may need.
+    /// Asks every member that this node reaches. Those that do not lead may
+    /// [learn](super::locator) from the request where to dial this node.
     fn request_move<S: StateMachine>(&self, shared: &Shared<S>, tcp: &Tcp) -> Result<(), String> {
         let change = ChangeRequest::Move { id: shared.config.id, address: self.address.clone() };
         // Members that have swapped addresses would otherwise wait for each other.

@@ -41,6 +41,10 @@ impl Published {
         to.members(contacts.collect(), self.list_of(&self.committed));
     }
 
+    fn has_moved(&self) -> bool {
+        self.allowlist.as_ref().is_some_and(|list| list.until == Until::Relocated)
+    }
+
     fn allows(&self, address: &str) -> bool {
         self.allowlist.as_ref().is_none_or(|allowlist| allowlist.allows(address))
     }
@@ -187,10 +191,16 @@ impl Membership {
         let known = self.known.lock();
         let ids = known.fallbacks.keys();
         let mut all = Vec::from_iter(ids.map(|id| (gauges::fallback(*id), 1)));
-        if known.allowlist.as_ref().is_some_and(|list| list.until == Until::Relocated) {
+        all.extend(known.requested.keys().map(|id| (gauges::requested(*id), 1)));
+        if known.has_moved() {
             all.push((gauges::MOVING.into(), 1));
         }
         all
+    }
+
+    /// Whether this node is at a new address, and its move is not complete.
+    pub fn has_moved(&self) -> bool {
+        self.known.lock().has_moved()
     }
 
     pub fn peer_ids(&self) -> Vec<NodeId> {
@@ -204,8 +214,8 @@ impl Membership {
         }
     }
 
-    pub fn take_requested_addresses(&self) -> BTreeMap<NodeId, String> {
-        std::mem::take(&mut self.known.lock().requested)
+    pub fn take_requested_address(&self, id: NodeId) -> Option<String> {
+        self.known.lock().requested.remove(&id)
     }
 
     /// The committed member list, if its index is above `known` and it locates a majority.

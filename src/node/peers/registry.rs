@@ -112,6 +112,13 @@ impl PeerRegistry {
         self.state.lock().founding
     }
 
+    /// Keeps this run from founding a cluster. Nothing is stored, so the next start decides again.
+    pub(crate) fn refuse_founding(&self) {
+        let mut state = self.state.lock();
+        state.founding = false;
+        state.admitted = false;
+    }
+
     /// The directory id on disk for a node.
     pub fn folder_of(&self, peer: NodeId) -> Option<u128> {
         self.state.lock().known.get(&peer).copied()

@@ -16,6 +16,7 @@ use crate::dial;
 use crate::health::gauges;
 use crate::latency::{FIRST_BYTES, RoundTrip};
 use crate::net::{Advertised, Peers};
+use crate::node::membership::locator::Locate;
 use crate::node::runtime::sync::{AtomicU64, thread};
 use crate::node::{ProbeCallback, Transport};
 use crate::raft::{Contact, Envelope, FolderId, NodeId};
@@ -102,13 +103,22 @@ impl Transport for Tcp {
     }
 }
 
-impl Tcp {
-    /// The data directory with which node `id` answers at `address`, if it does. Blocks.
-    pub fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId> {
+impl Locate for Tcp {
+    fn address(&self) -> &str {
+        &self.address
+    }
+
+    fn is_connected(&self, peer: NodeId) -> bool {
+        self.peers.is_connected(peer)
+    }
+
+    fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId> {
         let welcome = probe(&self.cluster, self.tls.as_ref(), id, address, PROBE);
         welcome.ok().map(|welcome| welcome.folder)
     }
+}
 
+impl Tcp {
     /// Identifies the process that answers at `address`. Blocks.
     pub fn process_at(&self, address: &str) -> Option<u64> {
         match self.ask(address, &Ask::Status, PROBE) {

@@ -50,7 +50,8 @@ impl<S: StateMachine> Threads<S> {
         Ok(())
     }
 
-    /// Joins all threads; safe to call concurrently. Returns at once on one of those threads.
+    /// Joins all threads, and records the stop; safe to call concurrently. Returns at once on one of
+    /// those threads.
     pub fn join(&self) {
         if self.ids.contains(&thread::current().id()) {
             return;
@@ -59,5 +60,6 @@ impl<S: StateMachine> Threads<S> {
             // A thread that panicked has reported the panic itself.
             let _ = thread.join();
         }
+        self.shared.record_clean_stop();
     }
 }

@@ -45,6 +45,8 @@ pub(crate) struct FrontEnds<'a> {
     pub metrics_listen: Option<&'a str>,
     /// Whether this is a node for development, which does not wait for former peers.
     pub is_dev: bool,
+    /// Whether an empty data directory may found a cluster. It may rejoin one in any case.
+    pub may_found: &'a dyn Fn() -> bool,
 }
 
 type StartFrontEnds<'a> = &'a dyn Fn(NodeContext) -> io::Result<Vec<Box<dyn ProtocolServer>>>;
@@ -205,9 +207,14 @@ impl Node {
         // The data directory decides how the node starts, and what it tells its peers.
         let peers = KnownPeers::load(&config, &opened)?;
         let registry = peers.registry.clone();
+        let would_found = opened.is_empty() && registry.is_founding();
+        if would_found && front_ends.is_some_and(|front_ends| !(front_ends.may_found)()) {
+            registry.refuse_founding();
+        }
         opened.admitted_by(&registry);
         opened.has_front_ends |= front_ends.is_some();
-        opened.awaits_former_peers = awaits_former_peers(&config, &opened, front_ends);
+        opened.awaits_former_peers =
+            registry.is_founding() && awaits_former_peers(&config, &opened, front_ends);
         let setting = opened.address_setting(&config);
         let identity = machine.identity();
         let handshake =
@@ -350,9 +357,7 @@ pub(super) fn launch<S: StateMachine>(
         parts.hub.update(|replica| replica.campaign_if_alone(ticks));
     }
 
-    if let Some(disk) = &real_disk {
-        parts.hub.resume_after_stop(disk.clone())?;
-    }
+    parts.hub.resume_after_stop()?;
     // The log that a recovery has copied is committed. Old founders are refused only once the
     // configuration in it is.
     if parts.hub.with_raft(|raft| raft.commit() < origin && origin <= raft.last().index) {

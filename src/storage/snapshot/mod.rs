@@ -164,6 +164,10 @@ impl Snapshots {
         self.shared.folder.free_bytes()
     }
 
+    pub(super) fn folder(&self) -> &Folder {
+        &self.shared.folder
+    }
+
     /// Fails if the node's files have left its data directory.
     pub(crate) fn check_data_dir(&self, held: &super::HeldIdentity) -> Result<(), StorageError> {
         super::layout::check_present(&self.shared.folder, held)

@@ -1,6 +1,7 @@
 //! Tests of the whole data directory, on a simulated disk and on a real one.
 
 mod archives;
+mod clean_stops;
 mod crashes;
 mod damage;
 mod data_dirs;

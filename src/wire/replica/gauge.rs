@@ -84,7 +84,8 @@ pub const BACKUP_INTERVAL_MS: &str = "backup_interval_ms";
 pub const BACKUP_AGE_MS: &str = "backup_age_ms";
 /// How many attempts at a scheduled backup have failed since the node's start.
 pub const BACKUP_FAILURES: &str = "backup_failures";
-/// How many backups in the directory are of an earlier cluster, if this one started empty.
+/// How many backups in the directory are of an earlier cluster, if this one started empty. On a
+/// node without a lineage, 1 if it refuses to found a cluster for that reason.
 pub(crate) const EARLIER_BACKUPS: &str = "earlier_backups";
 /// 1 if the directory has lost the backup or the log that the latest state needs; else absent.
 pub(crate) const BACKUP_NEEDED: &str = "backup_needed";

@@ -264,6 +264,56 @@ fn a_copy_from_before_a_move_does_not_displace_its_running_original() {
     }
 }
 
+/// The clone names no member, so only the leader can notice the original.
+#[test]
+fn the_leader_refuses_to_move_a_member_whose_original_still_runs() {
+    let mut cluster = Cluster::steady(3, &[]);
+    cluster.settle();
+    let leader = cluster.leader();
+    for id in [leader % 3 + 1, leader] {
+        let mut clone = Site::new(3);
+        cluster.freeze(id);
+        let mut copy = Command::new("cp");
+        let copied = copy.arg("-Rp").args([cluster.data(id), clone.data(id)]).status().unwrap();
+        cluster.node(id).signal("CONT").unwrap();
+        assert!(copied.success());
+        clone.launch(&[id]);
+        clone.running[&id].line("listens on");
+
+        let request = format!("{id}={}", clone.addresses[&id]);
+        let moved = cluster.run(&["member", "move", &request, "--force"]);
+        let said = text(&moved.stderr);
+        assert!(said.contains(&format!("node {id} still runs at")), "a clone has moved: {said}");
+    }
+
+    // Another name for the same process is no copy.
+    for id in [leader % 3 + 1, leader] {
+        let alias = cluster.proxy(id, &Cable::default()).unwrap();
+        for address in [alias.address(), cluster.address(id)] {
+            cluster.change(&["move", &format!("{id}={address}")]);
+        }
+    }
+    cluster.kill(ALL).unwrap();
+}
+
+#[test]
+fn without_a_leader_a_moved_node_counts_only_once_the_operator_confirms_it() {
+    let mut site = original(3);
+    site.launch(&[2]);
+    site.addresses.insert(3, new_address(false));
+    site.launch(&[3]);
+    wait_for(|| {
+        let said = site.cli(2, &["doctor"]);
+        let dialled = site.running[&2].lines().iter().any(|it| it.contains("dialling it at"));
+        assert!(!dialled, "a node that may be a stale copy is dialled");
+        said.contains("--cluster or --join of node 2, and restart").then_some(()).ok_or(said)
+    });
+
+    site.kill(&[2]);
+    site.launch(&[2]);
+    assert_eq!(site.clerk(2).get("owner").unwrap().unwrap(), "original");
+}
+
 #[test]
 fn an_original_names_the_clone_that_has_taken_its_place() {
     let mut original = original(3);

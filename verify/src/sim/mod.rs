@@ -29,7 +29,7 @@ pub use check::script_coverage::ScriptCoverage;
 pub use check::seen;
 pub use client::history::{Action, End, Record};
 pub use redis::{LOCK_TTL_MS, Op as RedisOp, Variant};
-pub use scenarios::{lab, moments};
+pub use scenarios::{lab, moments, moves};
 pub use world::Stats;
 pub use world::trace::Trace;
 

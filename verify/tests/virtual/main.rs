@@ -18,6 +18,7 @@
 //! `s` alone and prints its trace.
 
 mod availability;
+mod moves;
 mod repeatable;
 mod scripts;
 mod seeds;

@@ -57,15 +57,27 @@ fn reported_loss(report: &Report) -> Option<Finding> {
 
 fn earlier_backups(status: &Status) -> Option<Finding> {
     status.gauge(gauge::EARLIER_BACKUPS)?;
+    let id = status.id;
+    let (what, effect) = if status.gauge(gauge::LINEAGE) > Some(0) {
+        (
+            format!(
+                "the cluster started empty, but node {id} has backups of an earlier one with its \
+                 name"
+            ),
+            "clients read and write a store that lacks the earlier data",
+        )
+    } else {
+        (
+            format!("node {id} has an empty data directory, and backups of its cluster"),
+            "it waits to rejoin that cluster, and founds no new one",
+        )
+    };
     Some(finding(
         Severity::Danger,
-        format!(
-            "the cluster started empty, but node {} has backups of an earlier one with its name",
-            status.id
-        ),
-        "clients read and write a store that lacks the earlier data",
+        what,
+        effect,
         "stop the nodes. Put their data directories back if they still exist, as on volumes that \
-         are not mounted, or else see kvnode restore. If the empty cluster is intended, move the \
+         are not mounted, or else see kvnode restore. If an empty cluster is intended, move the \
          earlier backups out of --backup-dir",
     ))
 }

@@ -48,6 +48,30 @@ pub(super) fn outdated_addresses(report: &Report, members: Option<&MembersReport
     report.nodes.iter().filter_map(check).collect()
 }
 
+/// Moves that need the operator, because no leader can log them.
+pub(super) fn unconfirmed_moves(report: &Report) -> Vec<Finding> {
+    let leaderless = report.statuses().filter(|_| report.leader.is_none());
+    let requests = leaderless.flat_map(|status| {
+        let ids = status.members.iter().map(|(id, _)| *id);
+        ids.filter(|id| status.gauge(&gauges::requested(*id)).is_some()).map(|id| (status.id, id))
+    });
+
+    let findings = requests.map(|(asked, id)| {
+        finding(
+            Severity::Warning,
+            format!(
+                "node {id} has a new address, which node {asked} does not use without a leader"
+            ),
+            "it may run on a stale copy of its data directory, and lack acknowledged writes",
+            format!(
+                "start the members that are down. Or, if node {id} has its original directory, put \
+                 its new address in the --cluster or --join of node {asked}, and restart that node"
+            ),
+        )
+    });
+    findings.collect()
+}
+
 /// Nodes that still use only the addresses that they have confirmed. No move ends without a leader.
 pub(super) fn unfinished_moves(report: &Report) -> Vec<Finding> {
     if report.leader.is_none() {

@@ -5,9 +5,11 @@
 //! | `forks` | restores, recoveries and user changes, with operator mistakes |
 //! | `lab` | a cluster whose faults a test controls |
 //! | `moments` | a membership change with a crash at every possible point |
+//! | `moves` | a member returns at a new address, perhaps on a stale copy |
 //! | `overload` | more load than links, disks and memory can handle |
 
 pub(super) mod forks;
 pub mod lab;
 pub mod moments;
+pub mod moves;
 pub(super) mod overload;

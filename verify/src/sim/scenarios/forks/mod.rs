@@ -20,7 +20,7 @@ mod machine;
 mod operator;
 mod peers;
 mod redis;
-mod server;
+pub(super) mod server;
 mod users;
 
 use std::collections::BTreeMap;

@@ -30,7 +30,7 @@ use crate::sim::world::trace::trace;
 /// How long a client waits for one answer.
 pub(super) const ATTEMPT: Duration = Duration::from_millis(300);
 
-pub(super) const STORAGE: storage::Options = storage::Options {
+pub(in crate::sim) const STORAGE: storage::Options = storage::Options {
     segment_bytes: 32 << 10,
     allocate_bytes: 4 << 10,
     snapshot_piece_bytes: 64 << 10,

@@ -1,0 +1,65 @@
+//! Keeps a node on an empty data directory from founding a cluster beside its own backups.
+//!
+//! Nodes whose volumes are not mounted would otherwise form an empty cluster that looks healthy.
+//! Clusters may share a backup directory and the default name, so a backup counts only if it has
+//! this node's id and address among its members.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use super::Schedule;
+use super::series::{ARCHIVE, BACKUP};
+use crate::node::Config;
+use crate::storage::archive::Base;
+use crate::storage::cluster_of_backup;
+
+/// A hung mount must not keep the node from starting.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Schedule {
+    /// Whether the backup directory shows that this node has had data. Logs what to do then.
+    pub fn shows_earlier_data(&self, config: &Config) -> bool {
+        let (sender, found) = crossbeam::channel::bounded(1);
+        let (directory, config) = (self.directory.clone(), config.clone());
+        let search = move || sender.send(own_backup(&directory, &config));
+        // Detached, because it may never return. Without the thread, the channel is closed.
+        let _ = thread::Builder::new().name("backup".into()).spawn(search);
+        let Ok(Some(file)) = found.recv_timeout(TIMEOUT) else {
+            return false;
+        };
+
+        log::warn!(
+            "the data directory is empty, but {} is a backup of this node's cluster. The node \
+             rejoins that cluster if it runs, and founds no new one. If all nodes are empty, stop \
+             them, and mount their volumes, or empty the data directories and run `kvnode \
+             restore`. To start without the data, move the contents of {} away, and restart",
+            file.display(),
+            self.directory.display()
+        );
+        true
+    }
+}
+
+/// A backup in the directory or in one of its log archives that has this node as a member.
+fn own_backup(directory: &Path, config: &Config) -> Option<PathBuf> {
+    let addresses = [config.members.get(&config.id), config.address.as_ref()];
+    let is_own = |file: &PathBuf| {
+        let Ok(base) = Base::open(file) else {
+            return false;
+        };
+        let member = base.info.meta.configuration.configuration.contact(config.id);
+        member.is_some_and(|member| addresses.contains(&Some(&member.address)))
+            && cluster_of_backup(file).is_ok_and(|cluster| cluster == config.cluster)
+    };
+
+    let archived = entries(directory, ARCHIVE).flat_map(|archive| entries(&archive, BACKUP));
+    entries(directory, BACKUP).chain(archived).find(is_own)
+}
+
+/// The readable entries of a directory whose names have this suffix.
+fn entries(directory: &Path, suffix: &'static str) -> impl Iterator<Item = PathBuf> + use<> {
+    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(move |path| path.as_os_str().as_encoded_bytes().ends_with(suffix.as_bytes()))
+}

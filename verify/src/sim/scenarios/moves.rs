@@ -1,0 +1,290 @@
+//! A member returns at a new address, on its own data directory or on a stale copy of it.
+//!
+//! The other scenarios route messages by node. Here a message reaches whatever listens at the
+//! address that its sender dials, so the production search for moved members decides who can form a
+//! quorum. Founders are admitted without a handshake, and no message is lost.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftkv::kv::{Command, Kv, Limits, Reply};
+use raftkv::machine::StateMachine;
+use raftkv::node::steps::{self, Intake, Locate, Parts, Task};
+use raftkv::node::{ApplyBudgets, Config, Outcome, Transport};
+use raftkv::raft::{Contact, Envelope, FolderId, Index, NodeId, Raft, RoleName};
+use raftkv::storage::{Identity, SimDisk, Storage};
+use raftkv::testkit::address;
+use raftkv::wire::members::{ChangeRequest, MemberList};
+
+use super::forks::server::STORAGE;
+use crate::sim::node::clock::{self, NodeClock};
+use crate::sim::node::disk::CLUSTER;
+use crate::sim::node::environment::Outbox;
+use crate::sim::world::TICK;
+use crate::sim::world::random::Random;
+
+/// Many election timeouts, in ticks.
+const PATIENCE: u64 = 1000;
+/// A node searches for its peers, and a moved one repeats its request, once in this many ticks.
+const SURVEY: u64 = 100;
+/// Where the member returns.
+const NEW_ADDRESS: &str = "elsewhere:1";
+
+struct Process {
+    parts: Parts<Kv>,
+    outbox: Arc<Outbox>,
+}
+
+impl Process {
+    fn with_raft<T>(&self, look: impl FnOnce(&Raft) -> T) -> T {
+        self.parts.hub.with_raft(look)
+    }
+
+    fn dials(&self, id: NodeId) -> Option<String> {
+        let mut found = None;
+        self.outbox.with_contacts(|contacts| {
+            found = contacts.iter().find(|peer| peer.id == id).map(|peer| peer.address.clone());
+        });
+        found
+    }
+
+    /// Runs the tasks that are woken.
+    fn work(&mut self) {
+        let Parts { hub, replicator, courier, .. } = &mut self.parts;
+        for task in self.outbox.take_woken() {
+            match task {
+                Task::Replicate => while replicator.step(hub).expect("the disk works") {},
+                Task::Carry => while courier.step(hub).expect("the disk works") {},
+                Task::Apply => {
+                    while hub.begin_apply() {
+                        hub.finish_apply().expect("the store works");
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// The network as one node sees it.
+struct View {
+    outbox: Arc<Outbox>,
+    own: String,
+    listeners: BTreeMap<String, (NodeId, FolderId)>,
+    connected: Vec<NodeId>,
+}
+
+impl Transport for View {
+    fn send(&self, messages: Vec<Envelope>) {
+        self.outbox.send(messages);
+    }
+
+    fn members(&self, contacts: Vec<Contact>, list: MemberList) {
+        self.outbox.members(contacts, list);
+    }
+}
+
+impl Locate for View {
+    fn address(&self) -> &str {
+        &self.own
+    }
+
+    fn is_connected(&self, peer: NodeId) -> bool {
+        self.connected.contains(&peer)
+    }
+
+    fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId> {
+        self.listeners.get(address).filter(|(there, _)| *there == id).map(|(_, folder)| *folder)
+    }
+}
+
+struct Site {
+    size: NodeId,
+    disks: BTreeMap<NodeId, SimDisk>,
+    /// By the address at which they listen.
+    processes: BTreeMap<String, Process>,
+    /// The member that is at the new address.
+    moved: Option<NodeId>,
+    random: Random,
+    ticks: u64,
+}
+
+impl Site {
+    /// Starts a node. If it `knows` of the move, its settings have the new address.
+    fn start(&mut self, id: NodeId, knows: bool) {
+        let at =
+            |of| if knows && self.moved == Some(of) { NEW_ADDRESS.into() } else { address(of) };
+        let members = (1..=self.size).map(|of| (of, at(of)));
+        let config = Config { cluster: CLUSTER.into(), ..Config::new(id, members, "simulated") };
+
+        let store = Kv::new(Limits::default());
+        let identity = Identity { cluster: CLUSTER.into(), node: id, machine: store.identity() };
+        let disk = Arc::new(self.disks[&id].clone());
+        let stored = Storage::open(disk, &identity, STORAGE).expect("the directory is intact");
+        let core = config.raft(self.random.number()).expect("the settings are valid");
+
+        let outbox = Arc::new(Outbox::default());
+        let environment = outbox.environment(ApplyBudgets::default());
+        let now = NodeClock::new(0, TICK).at(self.ticks * TICK);
+        let parts = steps::assemble(config, core, store, stored, environment, now);
+        self.processes.insert(at(id), Process { parts: parts.expect("it starts"), outbox });
+    }
+
+    fn crash(&mut self, id: NodeId) {
+        self.processes.retain(|_, process| process.with_raft(Raft::id) != id);
+        self.disks.insert(id, self.disks[&id].crash());
+    }
+
+    fn tick(&mut self) {
+        self.ticks += 1;
+        clock::begin_step(self.ticks * TICK, self.random.number());
+        let now = NodeClock::new(0, TICK).at(self.ticks * TICK);
+        let mut addresses = Vec::from_iter(self.processes.keys().cloned());
+        self.random.shuffle(&mut addresses);
+
+        for at in &addresses {
+            let process = self.processes.get_mut(at).expect("it is listed");
+            process.parts.ticker.step(&process.parts.hub, now);
+            process.work();
+            self.deliver(&self.processes[at]);
+            if self.random.below(SURVEY) == 0 {
+                self.survey(at);
+            }
+        }
+    }
+
+    fn reached(&self, from: &Process, id: NodeId) -> Option<&Process> {
+        self.processes.get(&from.dials(id)?)
+    }
+
+    fn deliver(&self, from: &Process) {
+        for envelope in from.outbox.take_messages() {
+            if let Some(to) = self.reached(from, envelope.to) {
+                let mut intake = Intake::new(to.parts.hub.clone());
+                intake.message(envelope);
+                intake.flush();
+            }
+        }
+        for answer in from.outbox.take_probes() {
+            let probed = self.processes.get(NEW_ADDRESS).ok_or("no node listens".to_string());
+            answer(
+                probed.map(|probed| probed.parts.hub.introduction(raftkv::node::Standing::Member)),
+            );
+        }
+    }
+
+    fn survey(&self, at: &str) {
+        let process = &self.processes[at];
+        let member = |process: &Process| process.with_raft(Raft::member);
+        let listeners = self.processes.iter().map(|(at, there)| (at.clone(), member(there)));
+        let view = View {
+            outbox: process.outbox.clone(),
+            own: at.into(),
+            listeners: listeners.map(|(at, member)| (at, (member.id, member.folder))).collect(),
+            connected: (1..=self.size).filter(|id| self.reached(process, *id).is_some()).collect(),
+        };
+        steps::locate_peers(&process.parts.hub, &view);
+
+        if at == NEW_ADDRESS {
+            let request = ChangeRequest::Move { id: member(process).id, address: at.into() };
+            for asked in self.processes.values() {
+                asked.parts.hub.change(request.clone(), true, Box::new(drop));
+            }
+        }
+    }
+
+    fn leader(&self) -> Option<&Process> {
+        self.processes.values().find(|process| process.with_raft(Raft::role) == RoleName::Leader)
+    }
+
+    /// The index of an acknowledged write; `None` if none succeeds.
+    fn write(&mut self) -> Option<Index> {
+        let (sender, replies) = crossbeam::channel::bounded(PATIENCE as usize);
+        let command: Bytes = Command::OpenSession.to_bytes();
+        for _ in 0..PATIENCE {
+            if let Some(leader) = self.leader() {
+                let sender = sender.clone();
+                let waiter =
+                    steps::Waiter::Local(Box::new(move |outcome| drop(sender.send(outcome))));
+                let mut intake = Intake::new(leader.parts.hub.clone());
+                intake.submit(command.clone(), Duration::from_secs(1), waiter);
+                intake.flush();
+            }
+            self.tick();
+            for outcome in replies.try_iter() {
+                if let Outcome::Reply(Reply::Opened(index)) = outcome {
+                    return Some(index);
+                }
+            }
+        }
+        None
+    }
+
+    /// Whether every running node has the member at its new address in a committed configuration.
+    fn records_move(&mut self, id: NodeId) -> bool {
+        let is_recorded = |raft: &Raft| {
+            let member = raft.committed_configuration().configuration.contact(id);
+            member.is_some_and(|member| member.address == NEW_ADDRESS)
+        };
+        (0..2 * PATIENCE).any(|_| {
+            self.tick();
+            self.processes.values().all(|process| process.with_raft(is_recorded))
+        })
+    }
+}
+
+/// Runs one seed.
+///
+/// # Errors
+/// The rule that was broken.
+pub fn run(seed: u64) -> Result<(), String> {
+    let mut random = Random::new(seed);
+    let size = *random.pick(&[3, 4, 5]);
+    let mut ids = Vec::from_iter(1..=size);
+    random.shuffle(&mut ids);
+    let disks = ids.iter().map(|id| (*id, SimDisk::new(random.number()))).collect();
+    let mut site = Site { size, disks, processes: BTreeMap::new(), moved: None, random, ticks: 0 };
+    clock::begin_step(0, seed);
+    ids.iter().for_each(|id| site.start(*id, false));
+    site.write().ok_or("a new cluster serves")?;
+    (0..SURVEY).for_each(|_| site.tick());
+
+    // The last write is on a bare majority, which includes the member that returns.
+    let (id, quorum) = (ids[0], size as usize / 2 + 1);
+    let (others, lagging) = ids[1..].split_at(quorum - 1);
+    let copy = site.disks[&id].crash();
+    lagging.iter().for_each(|id| site.crash(*id));
+    let acknowledged = (0..10).filter_map(|_| site.write()).last().ok_or("a majority serves")?;
+    ids[..quorum].iter().for_each(|id| site.crash(*id));
+
+    let is_stale = site.random.chance(0.6);
+    if is_stale {
+        site.disks.insert(id, copy);
+    }
+    site.moved = Some(id);
+    site.start(id, true);
+    lagging.iter().for_each(|id| site.start(*id, false));
+    if let Some(index) = site.write().filter(|index| *index <= acknowledged) {
+        return Err(format!(
+            "a stale copy has formed a quorum: entry {index} was acknowledged twice"
+        ));
+    }
+
+    if is_stale || site.random.chance(0.5) || lagging.len() + 1 < quorum {
+        // The members with the write return, and their leader logs the move.
+        others.iter().for_each(|id| site.start(*id, false));
+    } else {
+        // The operator confirms the move.
+        lagging.iter().for_each(|id| site.crash(*id));
+        lagging.iter().for_each(|id| site.start(*id, true));
+    }
+    if !site.records_move(id) {
+        return Err("a move beside a leader, or a confirmed one, is not recorded".into());
+    }
+    match site.write() {
+        Some(index) if index > acknowledged => Ok(()),
+        written => Err(format!("after the move, a write gives {written:?}")),
+    }
+}

@@ -1,0 +1,10 @@
+//! Members that return at a new address.
+
+use raftkv_verify::sim::moves;
+
+#[test]
+fn a_stale_copy_at_a_new_address_forms_no_quorum_and_a_real_move_succeeds() {
+    for seed in 1..=if cfg!(debug_assertions) { 12 } else { 500 } {
+        moves::run(seed).unwrap_or_else(|rule| panic!("seed {seed}: {rule}"));
+    }
+}
