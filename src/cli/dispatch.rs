@@ -335,7 +335,10 @@ impl Session {
             }
             Command::Add { key, amount } => Answer::Number(clerk.add(key, *amount)?),
             Command::Delete { keys } => self.delete(keys)?,
-            Command::DeleteRange { start, end } => self.delete_range(start, end.as_ref())?,
+            Command::DeleteRange { start, end } => {
+                let removed = clerk.delete_range(start.clone(), end.clone())?;
+                Answer::Deleted { removed, named: None }
+            }
             Command::Cas { key, expected, value } => {
                 Answer::Swapped(self.cas(key, expected.as_deref(), value)?)
             }
@@ -424,46 +427,19 @@ impl Session {
         let mut removed = 0;
         let named = keys.len();
         for (done, key) in keys.iter().enumerate() {
-            let partly = |done, error| Failure::Partly {
-                done: format!("{done} of {named} keys were done before the error"),
-                error,
+            let deleted = if done > 0 && self.interrupt.is_set() {
+                Err(Error::Cancelled { maybe_executed: false })
+            } else {
+                self.clerk.delete(key)
             };
-            let deleted = match self.clerk.delete(key) {
-                Err(error) if named > 1 => return Err(partly(done, error)),
-                deleted => deleted?,
-            };
+            let deleted = deleted.map_err(|error| match done {
+                0 => error,
+                _ => error.after(format!("{done} of {named} keys were done before the error")),
+            })?;
             removed += u64::from(deleted);
-            if self.interrupt.is_set() && done + 1 < named {
-                let maybe_executed = false;
-                return Err(partly(done + 1, Error::Cancelled { maybe_executed }));
-            }
         }
 
         let named = Some(named as u64);
-        Ok(Answer::Deleted { removed, named })
-    }
-
-    /// Removes the keys of a range, in as many steps as that takes.
-    fn delete_range(&self, start: &Bytes, end: Option<&Bytes>) -> Result<Answer, Failure> {
-        let mut removed = 0;
-        let mut has_more = true;
-        while has_more {
-            let deleted = if self.interrupt.is_set() {
-                Err(Error::Cancelled { maybe_executed: false })
-            } else {
-                self.clerk.delete_some(start.clone(), end.cloned())
-            };
-            let (deleted, more) = deleted.map_err(|error| match removed {
-                0 => Failure::Client(error),
-                _ => Failure::Partly {
-                    done: format!("{removed} keys were deleted before the error"),
-                    error,
-                },
-            })?;
-            removed += deleted;
-            has_more = more;
-        }
-        let named = None;
         Ok(Answer::Deleted { removed, named })
     }
 

@@ -17,7 +17,7 @@ pub mod exit {
     pub const USAGE: u8 = 2;
     /// Not executed: no connection, leader, quorum or capacity.
     pub const UNAVAILABLE: u8 = 3;
-    /// A write may or may not have been executed, or its answer could not be written.
+    /// A write may or may not have been executed, or only in part, or its answer is incomplete.
     pub const UNKNOWN: u8 = 4;
     /// Cancelled by Ctrl-C before execution. Shells report SIGINT with the same code.
     pub const INTERRUPTED: u8 = 130;
@@ -54,7 +54,8 @@ pub enum Failure {
     /// The cluster did not execute the command, or it is not known whether it did.
     #[error("{}", explained(.0))]
     Client(#[from] Error),
-    /// A command of several steps failed at one of them.
+    /// A command of several steps failed at one of them, and exits with the code of that step. If
+    /// an earlier step has changed something, use [`Error::after`] instead.
     #[error("{done}: {}", explained(.error))]
     Partly {
         /// What was done before.
@@ -112,8 +113,19 @@ impl Failure {
         }
     }
 
+    /// The failure of a command that had `done` something before, so that "not executed" is false.
+    pub fn after(self, done: &str) -> Self {
+        match self {
+            Failure::Client(error) => error.after(done).into(),
+            _ => Failure::Unfinished { sentence: format!("{done}: {self}"), code: exit::UNKNOWN },
+        }
+    }
+
     /// Whether the commands after the failed one must not, or cannot, be executed.
     pub fn is_final(&self) -> bool {
+        if let Failure::Client(Error::Incomplete { cause, .. }) = self {
+            return matches!(**cause, Error::Cancelled { .. });
+        }
         matches!(
             self,
             Failure::Output(_)

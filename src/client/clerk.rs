@@ -383,11 +383,11 @@ impl Clerk {
         self.shared.checkpoint()
     }
 
-    /// Sets the cluster's memory quota, and returns the revision from which it applies. Nothing is
-    /// deleted if the store is above it. Needs an administrator.
+    /// Sets the cluster's memory quota, and returns the revision from which it applies. If the
+    /// store is above it, only an eviction policy deletes keys. Needs an administrator.
     ///
     /// # Errors
-    /// Any [`Error`]. The quota may have been set even so.
+    /// Any [`Error`]; [`Error::kind`] tells whether the quota may have been set.
     pub fn set_quota(&self, quota: Quota) -> Result<Revision, Error> {
         self.shared.maintain(Maintenance::Quota(quota))
     }
@@ -398,7 +398,7 @@ impl Clerk {
     ///
     /// # Errors
     /// [`Error::No`] for less than 1 MiB, and for more than 4 GiB or an eighth of the smallest
-    /// member's memory. After another [`Error`], the size may have been set even so.
+    /// member's memory. [`Error::kind`] tells whether the size may have been set.
     pub fn set_history_size(&self, bytes: Option<u64>) -> Result<Revision, Error> {
         self.shared.maintain(Maintenance::HistorySize { bytes })
     }

@@ -98,6 +98,14 @@ pub enum Error {
         /// The servers that were asked, each with the result of the last attempt.
         asked: Vec<EndpointError>,
     },
+    /// A call of several requests failed after an earlier one had changed something.
+    #[error("{done}: {}", without_verdict(cause))]
+    Incomplete {
+        /// What was done before the failure.
+        done: String,
+        /// Why the next request failed.
+        cause: Box<Error>,
+    },
     /// The call was cancelled, by a [`Canceller`](super::Canceller).
     #[error("cancelled; {}", if *maybe_executed {
         "the write may or may not be executed: repeat it only with a condition"
@@ -155,7 +163,7 @@ pub enum Kind {
     No,
     /// Not executed; the same request may succeed later.
     Refused,
-    /// The outcome is unknown: the write may or may not have been executed.
+    /// The outcome is unknown: the write may or may not have been executed, or only in part.
     Unknown,
     /// No leader answered; not executed.
     Unavailable,
@@ -166,6 +174,11 @@ pub enum Kind {
 impl Error {
     pub(crate) fn bad_answer(answer: &dyn fmt::Debug, to: &str) -> Self {
         Error::BadAnswer(format!("{} to {to}", shortened(answer)))
+    }
+
+    /// The error of a call that had `done` something before this failure.
+    pub(crate) fn after(self, done: impl Into<String>) -> Self {
+        Error::Incomplete { done: done.into(), cause: Box::new(self) }
     }
 
     /// Whether a write was refused because the store has reached its memory quota or filled its
@@ -183,6 +196,7 @@ impl Error {
             Error::Unavailable { .. } => Kind::Unavailable,
             Error::Unknown { .. }
             | Error::SessionExpired { .. }
+            | Error::Incomplete { .. }
             | Error::BadAnswer(_)
             | Error::Cancelled { maybe_executed: true } => Kind::Unknown,
             Error::MadeAnew { maybe_executed, .. } => {
@@ -310,6 +324,11 @@ pub(super) fn shortened(value: &dyn fmt::Debug) -> String {
         shown.push('…');
     }
     shown
+}
+
+/// The message of one request's error, without the claim that would be false for the whole call.
+fn without_verdict(error: &Error) -> String {
+    error.to_string().replace("not executed: ", "").replace("; not executed", "")
 }
 
 /// Writes a duration as seconds with one decimal.

@@ -128,13 +128,22 @@ impl ClerkInner {
         }
     }
 
-    /// Repeating such a command does no harm, so it needs no session.
+    /// Repeating such a command does no harm, so it needs no session. A setting can evict keys or
+    /// drop history, so its caller must learn if a copy may have been executed.
     pub(super) fn maintain(&self, command: Maintenance) -> Result<Revision, Error> {
-        let mut call = self.begin(Idempotency::Harmless);
+        let is_setting = matches!(command, Maintenance::Quota(_) | Maintenance::HistorySize { .. });
+        let idempotency = if is_setting { Idempotency::Once } else { Idempotency::Harmless };
+        let mut call = self.begin(idempotency);
+
         let ask = Ask::Submit(command.to_bytes());
-        match self.run(&mut call, &ask, &self.cancel_token())? {
-            AttemptOutcome::Reply(Reply::Transacted(done)) => Ok(done.revision),
-            other => Err(Error::bad_answer(&other, "a maintenance command")),
+        match self.run(&mut call, &ask, &self.cancel_token()) {
+            Ok(AttemptOutcome::Reply(Reply::Transacted(done))) => Ok(done.revision),
+            Ok(other) => Err(Error::bad_answer(&other, "a maintenance command")),
+            // Without a session, the refusal of one copy says nothing about an earlier one.
+            Err(Error::No { .. } | Error::Denied { .. }) if call.in_doubt() => {
+                Err(call.give_up(self.now(), &self.state.lock().routes))
+            }
+            Err(error) => Err(error),
         }
     }
 

@@ -75,10 +75,14 @@ impl Usage {
 
 /// Changes the size if one is given, and reads the usage.
 pub fn run(clerk: &Clerk, args: Args) -> Result<Usage, Failure> {
-    if let Args::Set(bytes) = args {
-        clerk.set_history_size(bytes)?;
-    }
+    let Args::Set(bytes) = args else {
+        return read(clerk);
+    };
+    clerk.set_history_size(bytes)?;
+    read(clerk).map_err(|failure| failure.after("the size was set, but the usage is unknown"))
+}
 
+fn read(clerk: &Clerk) -> Result<Usage, Failure> {
     // The leader publishes its gauges before it answers a later request.
     clerk.transact(Transaction::default())?;
     Usage::of(&Report::ask(clerk)?).ok_or_else(|| Failure::Unfinished {

@@ -101,7 +101,7 @@ pub(crate) fn transfer(
                 .iter()
                 .any(|member| is_target(member.id) && member.silent_ms < RETRY_MS / 2);
             if is_live && asked.elapsed().as_millis() > RETRY_MS.into() {
-                clerk.transfer(to)?;
+                clerk.transfer(to).map_err(|error| error.after("the transfer has begun"))?;
                 asked = Instant::now();
             }
         }

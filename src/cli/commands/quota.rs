@@ -157,6 +157,15 @@ pub fn run(clerk: &Clerk, args: Args, database: Option<u8>) -> Result<Usage, Fai
         }
     }
 
+    let usage = read(clerk, database);
+    if args.changes_settings() {
+        usage.map_err(|failure| failure.after("the change was made, but the usage is unknown"))
+    } else {
+        usage
+    }
+}
+
+fn read(clerk: &Clerk, database: Option<u8>) -> Result<Usage, Failure> {
     // The leader publishes its gauges before it answers a later request.
     clerk.transact(Transaction::default())?;
     let report = Report::ask(clerk)?;
@@ -203,16 +212,20 @@ fn set_for_cluster(clerk: &Clerk, args: Args) -> Result<(), Failure> {
     let former = reserving.map(|usage| usage.policy);
     if former == Some(Policy::default()) {
         set_quota(quota)?;
-        return Ok(set_policy(policy)?);
+        return Ok(set_policy(policy).map_err(|error| error.after("the quota was set"))?);
     }
 
     // Set the policy first: a lowered quota would otherwise make the old policy evict keys.
     set_policy(policy)?;
-    let result = set_quota(quota);
-    if let (Err(Error::No { .. }), Some(former)) = (&result, former) {
-        set_policy(former)?;
+    let Err(error) = set_quota(quota) else {
+        return Ok(());
+    };
+    if let (Error::No { .. }, Some(former)) = (&error, former)
+        && set_policy(former).is_ok()
+    {
+        return Err(error.into());
     }
-    Ok(result?)
+    Err(error.after("the policy was set").into())
 }
 
 impl Forms for Usage {

@@ -152,11 +152,22 @@ impl Clerk {
     /// [`MAX_DELETED`](crate::kv::MAX_DELETED); more are removed in several transactions.
     ///
     /// # Errors
-    /// Any [`Error`]. Some of the keys may have been removed.
+    /// Any [`Error`]; [`Error::kind`] tells whether keys may have been removed. It is
+    /// [`Error::Incomplete`] if some certainly were.
     pub fn delete_range(&self, start: Bytes, end: Option<Bytes>) -> Result<u64, Error> {
+        let stop = self.shared.cancel_token();
         let mut all = 0;
         loop {
-            let (deleted, more) = self.delete_some(start.clone(), end.clone())?;
+            let batch = if stop.is_set() {
+                Err(Error::Cancelled { maybe_executed: false })
+            } else {
+                self.delete_some(start.clone(), end.clone())
+            };
+            let (deleted, more) = batch.map_err(|error| match all {
+                0 => error,
+                _ => error.after(format!("{all} keys were deleted before the error")),
+            })?;
+
             all += deleted;
             if !more {
                 return Ok(all);

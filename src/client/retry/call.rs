@@ -61,8 +61,8 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 pub enum Idempotency {
     /// A second execution does no harm, as for a read. The call is never in doubt.
     Harmless,
-    /// The server detects duplicates (a write in a session, or a membership change), so the call
-    /// may resend the same bytes.
+    /// A duplicate changes nothing more (a write in a session, a membership change or a setting),
+    /// so the call may resend the same bytes.
     Once,
     /// A second execution would act again, as for a leadership transfer. So the call ends as soon
     /// as it is in doubt.
