@@ -120,8 +120,8 @@ unmatched quote, or after a mistake in select or in a txn that may continue. Bla
 comment lines are skipped.
 
 Exit codes: 0 success; 1 negative result (missing key, failed comparison, limit exceeded, permission
-denied); 2 usage error; 3 not executed (no connection, quorum or capacity); 4 outcome unknown; 130
-Ctrl-C. A pipe exits with the code of its first failed command.",
+denied); 2 usage error; 3 not executed (no connection, quorum or capacity); 4 outcome unknown or
+incomplete; 130 Ctrl-C. A pipe exits with the code of its first failed command.",
         help::list()
     )
 }

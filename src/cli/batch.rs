@@ -76,10 +76,19 @@ pub fn run(
         }
         match result {
             Ok(Outcome { leave: true, .. }) => break,
-            Ok(_) => said_no |= code != exit::DONE,
-            Err(failure) => {
+            Ok(_) if code <= exit::NO => said_no |= code == exit::NO,
+            // The reader of the output has left. That is no error, unless commands remain.
+            Err(Failure::Output(_)) if code == exit::DONE => {
+                if has_command(&mut reader) {
+                    let reason = "the output was closed, so later lines were not executed";
+                    write_line(errors, &format!("{location}{reason}"));
+                    failed = failed.or(Some(exit::UNKNOWN));
+                }
+                break;
+            }
+            result => {
                 failed = failed.or(Some(code));
-                if stop_on_error || failure.is_final() {
+                if stop_on_error || result.is_err_and(|failure| failure.is_final()) {
                     break;
                 }
             }
@@ -93,6 +102,12 @@ pub fn run(
     }
 
     failed.unwrap_or(if said_no { exit::NO } else { exit::DONE })
+}
+
+/// Whether the rest of the input has more than blank lines and comments.
+fn has_command(reader: &mut Reader) -> bool {
+    let mut rest = std::iter::from_fn(|| reader.read().transpose());
+    rest.any(|next| !next.is_ok_and(|statement| matches!(statement.parse(), Ok(None))))
 }
 
 /// Writes a command's note or error to `errors`. Returns the exit code.

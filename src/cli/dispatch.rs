@@ -259,7 +259,8 @@ impl Session {
                 let transacted = self.clerk.transact(transaction.clone())?;
                 let hint = globs::for_transaction(transaction, &transacted);
                 let reply = txn::TxnReply::new(transaction.clone(), transacted);
-                return print_with_note(reply, hint, printer);
+                let note = reply.unfinished().map(String::from).or(hint);
+                return print_with_note(reply, note, printer);
             }
             Command::Watch(args) => {
                 refuse_program_in_pipe(&args.program, printer)?;
@@ -444,6 +445,10 @@ impl Session {
     }
 
     fn scan(&self, range: &Range, database: u8, printer: &mut Printer) -> Result<Outcome, Failure> {
+        // Only a person sees the note that there are more keys.
+        let is_read_by_person =
+            self.is_terminal && printer.format == Format::Table && !printer.is_piped();
+        let is_one_page = range.extent == Extent::Page && is_read_by_person;
         let mut left = match range.extent {
             Extent::Limit(limit) => limit,
             Extent::Page | Extent::All => u64::MAX,
@@ -469,7 +474,7 @@ impl Session {
             is_empty &= page.items.is_empty();
             left = left.saturating_sub(page.items.len() as u64);
             match page.next {
-                Some(next) if range.extent != Extent::Page && left > 0 => start = next,
+                Some(next) if !is_one_page && left > 0 => start = next,
                 next => break next,
             }
             if self.interrupt.is_set() {
@@ -478,7 +483,7 @@ impl Session {
         };
 
         printer.scan_ends(next.as_ref())?;
-        let note = next.filter(|_| range.extent == Extent::Page).map(|next| {
+        let note = next.filter(|_| is_one_page).map(|next| {
             let next = lexer::word(&next);
             format!("there are more keys: continue with --from {next}, or read all with --all")
         });

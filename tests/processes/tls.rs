@@ -353,13 +353,14 @@ fn changed_files_are_loaded_without_a_signal_unless_peers_would_reject_them() {
 }
 
 #[test]
-fn init_warns_of_each_name_that_a_kept_certificate_lacks() {
+fn init_fails_for_each_name_that_a_kept_certificate_lacks() {
     let folder = tempfile::tempdir().unwrap();
     let warnings = |hosts| {
         let mut init = crate::common::processes::kvcli();
         let output =
             init.args(["tls", "init", "--hosts", hosts]).arg(folder.path()).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        let code = i32::from(!output.stderr.is_empty());
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
     assert_eq!(warnings("db1+10.0.0.1,::1"), "");

@@ -171,9 +171,10 @@ pub const SCAN: Spec = Spec {
     usage: "scan [PREFIX] | scan [--from A] [--to B]",
     summary: "read keys and values in order",
     details: "Reads keys with PREFIX, or from A (inclusive) to B (exclusive), in byte order. \
-              Without --limit or --all, reads one page and shows where the next starts. Each page \
-              is linearizable, but writes may occur between pages. With -o raw, each line is KEY \
-              VALUE, quoted if needed; prefix it with put to restore the key.",
+              A table at a terminal has one page, unless --limit or --all is given; any other \
+              output has all keys. Each page is linearizable, but writes may occur between pages. \
+              With -o raw, each line is KEY VALUE, quoted if needed; prefix it with put to restore \
+              the key.",
     examples: &[
         "scan",
         "scan user/ --limit 10",
@@ -185,7 +186,7 @@ pub const SCAN: Spec = Spec {
         Opt::taking("--from", "KEY", "the first key, inclusive"),
         Opt::taking("--to", "KEY", "the end of the range, exclusive"),
         Opt::taking("--limit", "N", "maximum number of keys"),
-        Opt::flag("--all", "read all pages"),
+        Opt::flag("--all", "read all pages, at a terminal too"),
         Opt::flag("--keys", "print keys only"),
         DB,
     ],

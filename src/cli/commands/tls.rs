@@ -29,10 +29,10 @@ pub const SPEC: Spec = Spec {
               user (user-NAME.pem) and an administrator's certificate (admin.pem). Private keys \
               (...-key.pem) are readable only by their owner. Name hosts as in the nodes' \
               --cluster; join alternative names with +. Existing files are kept, so rerun the \
-              command to add a node or a user. Certificates expire after two years. renew \
-              extends every certificate in DIR, of nodes and clients, and keeps their keys; it \
-              exits with 1 if it had to skip one. ca-key.pem is needed only here: keep it off \
-              the nodes.",
+              command to add a node or a user; it exits with 1 if a kept certificate lacks a \
+              name. Certificates expire after two years. renew extends every certificate in DIR, \
+              of nodes and clients, and keeps their keys; it exits with 1 if it had to skip one. \
+              ca-key.pem is needed only here: keep it off the nodes.",
     examples: &[
         "tls init certs --hosts db1,db2,db3",
         "tls init certs --hosts 10.0.0.1+db1.example.org,10.0.0.2+db2.example.org",
@@ -111,6 +111,8 @@ pub struct Certificates {
     folder: PathBuf,
     files: Vec<File>,
     is_renewal: bool,
+    /// Whether every certificate is as the command asked.
+    is_complete: bool,
 }
 
 #[derive(Debug)]
@@ -125,7 +127,7 @@ fn make(folder: &Path, nodes: &[Vec<String>], users: &[String]) -> Result<Certif
     let created = DirBuilder::new().recursive(true).mode(0o755).create(folder);
     created.map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let mut certificates =
-        Certificates { folder: folder.into(), files: Vec::new(), is_renewal: false };
+        Certificates { folder: folder.into(), files: Vec::new(), is_renewal: false, is_complete: true };
 
     let key = folder.join("ca-key.pem");
     let authority = match fs::read_to_string(&key) {
@@ -150,6 +152,7 @@ fn make(folder: &Path, nodes: &[Vec<String>], users: &[String]) -> Result<Certif
                  and repeat this command with all of that node's names"
             );
             warn(&path, &what);
+            certificates.is_complete = false;
         }
     }
 
@@ -208,7 +211,8 @@ fn renew(folder: &Path) -> Result<Certificates, String> {
             folder.display()
         ));
     }
-    Ok(Certificates { folder: folder.to_path_buf(), files, is_renewal: true })
+    let is_complete = files.iter().all(|file| file.is_new);
+    Ok(Certificates { folder: folder.to_path_buf(), files, is_renewal: true, is_complete })
 }
 
 /// The certificate files in a directory, and the seconds until each expires. A file that
@@ -272,6 +276,16 @@ impl Certificates {
         let path = self.folder.join(format!("{name}.pem"));
         let is_new = !path.exists();
         if is_new {
+            // Nobody would trust a certificate that a new key has signed.
+            let authority = self.folder.join("ca-key.pem");
+            if name != "ca" && !authority.exists() {
+                return Err(format!(
+                    "{} is missing: put it back to issue certificates, or use a new directory for \
+                     a new CA",
+                    authority.display()
+                ));
+            }
+
             let pair = make()?;
             let key = self.folder.join(format!("{name}-key.pem"));
             write(&key, &pair.key, 0o600)?;
@@ -301,11 +315,7 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), String> {
 
 impl Forms for Certificates {
     fn code(&self) -> u8 {
-        if self.is_renewal && self.files.iter().any(|file| !file.is_new) {
-            exit::NO
-        } else {
-            exit::DONE
-        }
+        if self.is_complete { exit::DONE } else { exit::NO }
     }
 
     fn raw(&self) -> Vec<String> {
@@ -383,6 +393,18 @@ mod tests {
         let own = Some((folder.join("db4.pem"), folder.join("db4-key.pem")));
         let settings = Settings { authority: folder.join("ca.pem"), own, ..Settings::default() };
         assert!(Credentials::read(settings).is_ok());
+    }
+
+    #[test]
+    fn without_the_key_of_its_ca_init_keeps_certificates_but_issues_none() {
+        let folder = tempfile::tempdir().unwrap();
+        init(folder.path(), &["db1"]).unwrap();
+        fs::remove_file(folder.path().join("certs/ca-key.pem")).unwrap();
+
+        assert_eq!(init(folder.path(), &["db1"]).unwrap().code(), exit::DONE);
+        let why = init(folder.path(), &["db1", "db2"]).unwrap_err();
+        assert!(why.contains("ca-key.pem is missing: put it back"), "{why}");
+        assert!(!folder.path().join("certs/db2.pem").exists());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::database::DB;
+use crate::cli::error::exit;
 use crate::cli::output::format::text;
 use crate::cli::output::{Forms, metadata};
 use crate::cli::parse::request::Command;
@@ -18,10 +19,11 @@ pub const SPEC: Spec = Spec {
     details: "Conditions: missing KEY, exists KEY, or value, version, modified or created KEY \
               followed by = != < or > and an operand (quote < and > in your shell). Steps: get \
               KEY, put KEY VALUE [ttl TIME|lease ID], append KEY VALUE, incr KEY [BY], decr KEY \
-              [BY], delete KEY, expire KEY TIME, persist KEY, scan PREFIX, clear PREFIX (deletes \
-              up to 10,000 keys). Conditions are checked first. If a step fails, nothing changes. \
-              Prints ok, or (differs) with exit code 1 if a condition is false, then one result \
-              per step. No word is reserved, and commas do not separate steps. A line ending in \
+              [BY], delete KEY, expire KEY TIME, persist KEY, scan PREFIX, clear PREFIX. \
+              Conditions are checked first. If a step fails, nothing changes. Prints ok, or \
+              (differs) with exit code 1 if a condition is false, then one result per step. scan \
+              and clear cover up to 10,000 keys; if more remain, they print (more), and the exit \
+              code is 4. No word is reserved, and commas do not separate steps. A line ending in \
               if, then, and, else or txn continues on the next. Options go directly after txn.",
     examples: &[
         "txn put a 1 and put b 2",
@@ -50,11 +52,31 @@ impl TxnReply {
         let steps = if transacted.held { transaction.then } else { transaction.otherwise };
         Self { steps, transacted }
     }
+
+    /// What to do if a step has covered only a part of its range.
+    pub fn unfinished(&self) -> Option<&'static str> {
+        self.transacted.outcomes.iter().find_map(|outcome| match outcome {
+            Outcome::Records { next: Some(_), .. } => Some(
+                "the txn was executed, but a scan step read only a part of its keys: use the \
+                 command scan PREFIX",
+            ),
+            Outcome::DeletedRange { more: true, .. } => Some(
+                "the txn was executed, but a clear step left keys: delete them with delete \
+                 --prefix PREFIX",
+            ),
+            _ => None,
+        })
+    }
 }
 
 impl Forms for TxnReply {
-    fn is_no(&self) -> bool {
-        !self.transacted.held
+    fn code(&self) -> u8 {
+        match self.unfinished() {
+            // Exit code 1 would mean that a condition is false.
+            Some(_) => exit::UNKNOWN,
+            None if self.transacted.held => exit::DONE,
+            None => exit::NO,
+        }
     }
 
     fn raw(&self) -> Vec<String> {

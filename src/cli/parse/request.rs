@@ -189,7 +189,7 @@ pub struct Range {
 /// How many keys a scan reads at most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// One page: as many keys as the server returns for one request.
+    /// One page for a person at a terminal, otherwise all keys.
     Page,
     /// Up to this many keys, from as many pages as that takes.
     Limit(u64),
