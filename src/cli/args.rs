@@ -39,6 +39,7 @@ pub struct Args {
         long,
         alias = "endpoints",
         env = "RAFTKV_CLUSTER",
+        hide_env_values = true,
         value_name = "HOST:PORT,...",
         value_delimiter = ',',
         default_value = defaults::SERVERS
@@ -77,7 +78,13 @@ pub struct Args {
     tls_cert: Option<PathBuf>,
 
     /// Private key of the client certificate (PEM)
-    #[arg(long, env = "RAFTKV_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
+    #[arg(
+        long,
+        env = "RAFTKV_TLS_KEY",
+        hide_env_values = true,
+        value_name = "FILE",
+        requires = "tls_cert"
+    )]
     tls_key: Option<PathBuf>,
 
     #[command(flatten)]
@@ -248,11 +255,12 @@ impl Args {
         if self.db.is_some_and(|number| number != 0) {
             return Err(UsageError("bench uses only database 0: omit --db".into()));
         }
-        let is_ignored = self.backup.is_some() || self.timing || self.stats || self.stop_on_error;
-        Ok(is_ignored.then_some(
-            "--backup, --timing, --stats and --stop-on-error have no effect on bench, which runs \
-             against the cluster",
-        ))
+        if self.backup.is_some() {
+            let why = "bench cannot use a backup, and would write to the cluster: omit --backup";
+            return Err(UsageError(why.into()));
+        }
+        let is_ignored = self.timing || self.stats || self.stop_on_error;
+        Ok(is_ignored.then_some("--timing, --stats and --stop-on-error have no effect on bench"))
     }
 
     /// The client's options, with credentials if it `connects` to a cluster.
@@ -273,6 +281,11 @@ impl Args {
 
     /// Loads the TLS credentials, if TLS is enabled.
     fn tls(&self) -> Result<Option<Arc<Credentials>>, UsageError> {
+        // The path may be the key itself.
+        if let Some(Err(error)) = self.tls_key.as_ref().map(std::fs::metadata) {
+            return Err(UsageError(format!("cannot use the file of --tls-key: {error}")));
+        }
+
         let credentials = self.tls_ca.clone().map(|authority| {
             Credentials::read(Settings {
                 authority,

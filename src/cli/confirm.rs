@@ -10,24 +10,15 @@ use mio::{Events, Interest, Poll, Token};
 use super::error::{Failure, exit};
 use super::interrupt::Interrupt;
 use super::parse::request::Command;
-use crate::kv::Step;
 
 /// How often the prompt checks for Ctrl-C.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Whether the command, or either branch of its transaction, deletes the whole key space.
+/// Whether the command deletes the whole key space. No step of a `txn` can.
 pub fn deletes_everything(command: &Command) -> bool {
     // No key is empty, so "\0" is the first one. No UTF-8 key reaches "\xff".
-    let is_all = |start: &[u8], end: Option<&[u8]>| {
-        matches!(start, [] | [0]) && matches!(end, None | Some([0xff, ..]))
-    };
-    match command {
-        Command::DeleteRange { start, end } => is_all(start, end.as_deref()),
-        Command::Transact(txn) => txn.then.iter().chain(&txn.otherwise).any(|step| {
-            matches!(step, Step::DeleteRange { start, end } if is_all(start, end.as_deref()))
-        }),
-        _ => false,
-    }
+    matches!(command, Command::DeleteRange { start, end }
+        if matches!(**start, [] | [0]) && matches!(end.as_deref(), None | Some([0xff, ..])))
 }
 
 /// Asks whether to delete every key. See [`ask_to`].

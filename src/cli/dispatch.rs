@@ -148,11 +148,10 @@ impl Session {
 
         match &invocation.command {
             Command::User(command) => {
-                let execute = match invocation.target {
-                    Target::Named(_) => user::execute_in,
-                    Target::Selected | Target::All(_) => user::execute_in_selected,
-                };
-                let answer = execute(&self.clerk, command, chosen, printer.is_piped())?;
+                // After `select 0`, a revocation also finds the grants in database 0.
+                let chosen = chosen.or(self.has_selected.then_some(0));
+                let is_named = matches!(invocation.target, Target::Named(_));
+                let answer = user::run(&self.clerk, command, chosen, is_named, printer.is_piped())?;
                 printer.answer(&answer)?;
                 let note = user::note(&self.clerk, command).filter(|_| !printer.is_single());
                 Ok(Outcome {
@@ -553,10 +552,11 @@ fn load(input: &Input, stdin_is_free: bool) -> Result<Bytes, Failure> {
             read("standard input", &mut io::stdin().lock())
         }
         Input::File(path) => {
-            let name = path.display().to_string();
+            // The path may be the value itself.
+            let name = "the file of --file";
             let mut file = File::open(path)
                 .map_err(|error| Failure::Input(format!("cannot open {name}: {error}")))?;
-            read(&name, &mut file)
+            read(name, &mut file)
         }
     }
 }

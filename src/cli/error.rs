@@ -54,8 +54,7 @@ pub enum Failure {
     /// The cluster did not execute the command, or it is not known whether it did.
     #[error("{}", explained(.0))]
     Client(#[from] Error),
-    /// A command of several steps failed at one of them, and exits with the code of that step. If
-    /// an earlier step has changed something, use [`Error::after`] instead.
+    /// A command of several steps failed at one of them, and exits with the code of that step.
     #[error("{done}: {}", explained(.error))]
     Partly {
         /// What was done before.
@@ -110,6 +109,15 @@ impl Failure {
             exit::UNAVAILABLE => "unavailable",
             exit::INTERRUPTED => "interrupted",
             _ => "unknown",
+        }
+    }
+
+    /// The failure of a bulk write that has `written` this many keys. A refusal keeps exit code 1.
+    pub fn after_keys(written: u64, done: String, error: Error) -> Self {
+        if written == 0 || error.kind() == Kind::No {
+            Failure::Partly { done, error }
+        } else {
+            error.after(done).into()
         }
     }
 

@@ -18,11 +18,11 @@ use crate::users::MAX_PASSWORD;
 pub struct Identity {
     /// Log in as this user, with the password from --password-file, RAFTKV_PASSWORD or a prompt;
     /// --tls-cert needs no password
-    #[arg(long, env = "RAFTKV_USER", value_name = "NAME")]
+    #[arg(long, env = "RAFTKV_USER", hide_env_values = true, value_name = "NAME")]
     user: Option<String>,
 
     /// Read the password from the first line of this file; - is standard input
-    #[arg(long, env = "RAFTKV_PASSWORD_FILE", value_name = "FILE")]
+    #[arg(long, env = "RAFTKV_PASSWORD_FILE", hide_env_values = true, value_name = "FILE")]
     password_file: Option<PathBuf>,
 }
 
@@ -35,13 +35,14 @@ impl Identity {
 
         let file = self.password_file.as_deref();
         let file = file.filter(|path| !path.as_os_str().is_empty());
-        let password = match given(file, "RAFTKV_PASSWORD")? {
+        let name = shown_name(&user);
+        let password = match given(file, "--password-file", "RAFTKV_PASSWORD")? {
             Some(password) => password,
             None if has_certificate && file.is_none() => String::new(),
-            None => ask(&format!("Password of {user}: "))?.ok_or_else(|| {
+            None => ask(&format!("Password of {name}: "))?.ok_or_else(|| {
                 Failure::Input(format!(
-                    "the password of {user} is missing: give --password-file, or set \
-                     RAFTKV_PASSWORD"
+                    "the password of {name} is missing: give --password-file, or set \
+                     RAFTKV_PASSWORD. --user takes only a name"
                 ))
             })?,
         };
@@ -55,8 +56,13 @@ impl Identity {
     }
 }
 
-/// Reads a password from `file` or, without one, from the environment variable.
-pub fn given(file: Option<&Path>, variable: &str) -> Result<Option<String>, Failure> {
+/// A user's name for a message. What follows a colon may be a password, as etcdctl takes it.
+pub fn shown_name(name: &str) -> String {
+    name.split_once(':').map_or_else(|| name.into(), |(start, _)| format!("{start}:..."))
+}
+
+/// Reads a password from the `file` of `option` or, without one, from the environment variable.
+pub fn given(file: Option<&Path>, option: &str, variable: &str) -> Result<Option<String>, Failure> {
     match file {
         // The caller prompts instead.
         Some(path) if path == Path::new("-") && io::stdin().is_terminal() => Ok(None),
@@ -70,8 +76,8 @@ pub fn given(file: Option<&Path>, variable: &str) -> Result<Option<String>, Fail
                 }
             });
             read.map_err(|error| {
-                let path = path.display();
-                Failure::Input(format!("cannot read a password from {path}: {error}"))
+                // The path may be the password itself.
+                Failure::Input(format!("cannot read a password from the file of {option}: {error}"))
             })
         }
         None => match std::env::var(variable) {
@@ -123,7 +129,7 @@ mod tests {
         let file = folder.path().join("password");
         let read = |text: &[u8]| {
             std::fs::write(&file, text).unwrap();
-            given(Some(&file), "NOT_SET").map_err(|failure| failure.to_string())
+            given(Some(&file), "--file", "NOT_SET").map_err(|failure| failure.to_string())
         };
         for text in [&b"two words"[..], b"two words\n", b"two words\r\nmore\n"] {
             assert_eq!(read(text), Ok(Some("two words".into())));
@@ -137,6 +143,6 @@ mod tests {
             let error = read(text).unwrap_err();
             assert!(error.contains(why), "{error}");
         }
-        assert_eq!(given(None, "NOT_SET").unwrap(), None);
+        assert_eq!(given(None, "--file", "NOT_SET").unwrap(), None);
     }
 }

@@ -13,10 +13,9 @@ use super::parse::request::Command;
 use super::parse::{lexer, parser, transaction};
 
 const AMBIGUOUS: &str = "this line could be a command or a step of the txn before it, and was not \
-    executed. If it is a step, that txn lacks a word and has ended without this step. If and, \
-    then or else is a key or a value, put it in quotes";
-const UNCONDITIONAL: &str = "warning: this line ran as a separate command, without the condition \
-    of the txn before it; a txn continues only after if, then, and or else";
+    executed. If it is a step, that txn lacks a word such as and, and has ended without this step. \
+    If it is a command, indent it no more than the txn, and quote each key or value that is and, \
+    then or else";
 
 #[derive(Default)]
 pub struct Script {
@@ -48,17 +47,11 @@ impl Script {
                 {
                     self.previous = Some(Conditional::of(statement));
                 }
-                match previous.map_or(Successor::Command, |txn| txn.classify(statement)) {
-                    Successor::Command => session.invoke(&invocation, printer),
-                    Successor::Misleading => {
-                        self.previous =
-                            previous.map(|txn| Conditional { ends_with_connective: false, ..txn });
-                        session.invoke(&invocation, printer).map(warn)
-                    }
-                    Successor::Ambiguous => {
-                        self.is_aborted = true;
-                        refuse(UsageError(AMBIGUOUS.into()), session, printer)
-                    }
+                if previous.is_some_and(|txn| txn.may_include(statement)) {
+                    self.is_aborted = true;
+                    refuse(UsageError(AMBIGUOUS.into()), session, printer)
+                } else {
+                    session.invoke(&invocation, printer)
                 }
             }
             Err(error) => {
@@ -76,11 +69,6 @@ impl Script {
             result.is_err() && parser::intended_command(&statement.text) == Some("select");
         Some(result)
     }
-}
-
-fn warn(outcome: Outcome) -> Outcome {
-    let note = outcome.note.map(|note| format!("{note}; {UNCONDITIONAL}"));
-    Outcome { note: note.or_else(|| Some(UNCONDITIONAL.into())), ..outcome }
 }
 
 fn refuse(error: UsageError, session: &Session, printer: &mut Printer) -> Result<Outcome, Failure> {
@@ -118,16 +106,6 @@ struct Conditional {
     step_indentation: Option<usize>,
 }
 
-/// How a valid command relates to the [`Conditional`] before it.
-enum Successor {
-    Command,
-    /// Only its layout suggests a step. Correct scripts can look like this, so the command runs.
-    Misleading,
-    /// The line is a command only because a connective counts as data, as in `delete b and`, or
-    /// because the `txn` is malformed.
-    Ambiguous,
-}
-
 impl Conditional {
     fn of(statement: &Statement) -> Self {
         let text = statement.text.trim_ascii_end();
@@ -140,10 +118,11 @@ impl Conditional {
         }
     }
 
-    fn classify(&self, next: &Statement) -> Successor {
+    /// Whether a valid command looks like a further step of this `txn`.
+    fn may_include(&self, next: &Statement) -> bool {
         let command = parser::intended_command(&next.text);
         let Some(step) = command.filter(|name| transaction::STEPS.contains(name)) else {
-            return Successor::Command;
+            return false;
         };
 
         let words = lexer::split(&next.text).unwrap_or_default();
@@ -153,15 +132,13 @@ impl Conditional {
         let is_aligned = is_indented || self.step_indentation == Some(indentation(&next.text));
 
         // Only `delete` takes any number of keys. In other steps, surplus words are an error.
-        if (step == "delete" && has_connective)
+        let continues = has_connective && (step == "delete" || is_aligned);
+        // A generated `txn` may end with the value `and`, and a read after it does no harm.
+        let is_announced = self.ends_with_connective && !matches!(step, "get" | "scan");
+        is_indented
+            || continues
+            || is_announced
             || (is_aligned && (self.ends_with_connective || self.is_malformed))
-        {
-            Successor::Ambiguous
-        } else if is_indented || self.ends_with_connective || (is_aligned && has_connective) {
-            Successor::Misleading
-        } else {
-            Successor::Command
-        }
     }
 }
 

@@ -1,14 +1,16 @@
-//! An error quotes at most the start of an argument's first line, because a misplaced argument may
-//! be a secret, as in `kvcli put KEY "$(cat key.pem)"`.
+//! Keeps misplaced secrets out of errors, as in `kvcli put KEY "$(cat key.pem)"`.
 //!
-//! A parser that rejects a word quotes its [`start`]. Other errors come from layers that do not
-//! know what was an argument, such as clap, storage and TLS. They are [shortened](shorten) just
-//! before they are shown.
+//! A parser names a rejected word by its position or its option, and does not quote it. Errors
+//! about keys, paths and addresses quote at most the [`start`] of the first line. Some come from
+//! layers that do not know what was an argument, such as clap, storage and TLS. They are
+//! [shortened](shorten) just before they are shown.
 
 use std::env;
 use std::sync::LazyLock;
 
-/// How many bytes of a rejected word an error quotes.
+use clap::error::{ContextKind, ErrorKind};
+
+/// How many bytes of an option's invalid value an error of clap quotes.
 const WORD: usize = 40;
 
 /// The same for any other argument. It may be a path, whose end the user needs to see.
@@ -24,17 +26,12 @@ static OF_PROCESS: LazyLock<Vec<String>> = LazyLock::new(|| {
     all.map(|text| text.to_string_lossy().into_owned()).collect()
 });
 
-/// What an error may quote of a rejected word. It ends with `...` if the word was cut.
+/// What an error may quote of a key or a name. It ends with `...` if the word was cut.
 pub(crate) fn start(word: &[u8]) -> Vec<u8> {
-    match cut_at(word, WORD) {
+    match cut_at(word, NAME) {
         Some(end) => [&word[..end], ELLIPSIS.as_bytes()].concat(),
         None => word.to_vec(),
     }
-}
-
-/// As [`start`], for text.
-pub(crate) fn text(word: &str) -> String {
-    String::from_utf8_lossy(&start(word.as_bytes())).into_owned()
 }
 
 /// Whether [`shorten`] needs to know this argument.
@@ -54,12 +51,41 @@ pub(crate) fn for_process(message: &str) -> String {
 
 /// As [`for_process`], for an error of clap. The help, which clap treats as one, stays as it is.
 pub(crate) fn for_clap(error: clap::Error) -> clap::Error {
+    if let Some(message) = stray_argument(&error) {
+        return clap::Error::raw(error.kind(), format!("{message}\n\nFor more, try '--help'.\n"));
+    }
+
     let whole = error.to_string();
     let short = shorten_to(WORD, &whole, &OF_PROCESS);
     if !error.use_stderr() || short == whole {
         return error;
     }
     clap::Error::raw(error.kind(), short.strip_prefix("error: ").unwrap_or(&short))
+}
+
+/// Names the position of an argument that belongs to no option, and so may be anything.
+fn stray_argument(error: &clap::Error) -> Option<String> {
+    let argument = error.get(ContextKind::InvalidArg)?.to_string();
+    if error.kind() == ErrorKind::TooManyValues {
+        return Some(format!("unexpected value for {argument}"));
+    }
+
+    let is_in_name = |byte: u8| byte.is_ascii_lowercase() || byte == b'-';
+    let is_option = argument.starts_with("--") && argument.bytes().all(is_in_name)
+        || error.get(ContextKind::SuggestedArg).is_some() && argument.len() <= WORD;
+    if error.kind() != ErrorKind::UnknownArgument || is_option {
+        return None;
+    }
+
+    // clap names only the first letter of what it takes for short options.
+    let arguments = Vec::from_iter(env::args_os().map(|text| text.to_string_lossy().into_owned()));
+    let position = arguments.iter().rposition(|text| *text == argument);
+    let position =
+        position.or_else(|| arguments.iter().rposition(|text| text.starts_with(&argument)));
+    Some(match position {
+        Some(position) => format!("unexpected argument at position {position}"),
+        None => "unexpected argument".into(),
+    })
 }
 
 /// The length of the part that may be quoted. `None` if only white space follows that part: a stray
@@ -135,12 +161,13 @@ mod tests {
 
     #[test]
     fn a_word_is_cut_at_its_first_line_end_or_between_characters() {
-        for whole in ["", "short", "5\r", "line\n", &"x".repeat(WORD)] {
+        let text = |word: &str| String::from_utf8(start(word.as_bytes())).unwrap();
+        for whole in ["", "short", "5\r", "line\n", &"x".repeat(NAME)] {
             assert_eq!(text(whole), whole);
         }
         assert_eq!(text("one\ntwo"), "one...");
         assert_eq!(text("\r\ntwo"), "...");
-        assert_eq!(text(&"€".repeat(WORD)), "€".repeat(WORD / 3) + "...");
+        assert_eq!(text(&"€".repeat(NAME)), "€".repeat(NAME / 3) + "...");
     }
 
     #[test]

@@ -35,20 +35,30 @@ fn was_always_refused(command: &str, database: Option<u8>) -> bool {
     })
 }
 
+/// The examples that would change more than the selected database.
+fn reaches_beyond(line: &str, database: Option<u8>) -> bool {
+    let covers_all = line.contains("--admin") || line.contains("--backup");
+    database.is_some_and(|number| covers_all || number != 0 && line.starts_with("history "))
+}
+
 #[test]
-fn no_command_refuses_a_global_option_that_a_release_accepted() {
+fn a_command_refuses_a_global_option_only_if_it_would_act_against_it() {
     for args in each_global_option() {
         let is_refused = args.check_for_bench().is_err();
-        assert_eq!(is_refused, was_always_refused("bench", args.db), "{args:?}");
+        let would_write_elsewhere = was_always_refused("bench", args.db) || args.backup.is_some();
+        assert_eq!(is_refused, would_write_elsewhere, "{args:?}");
         for spec in COMMANDS.iter().filter(|it| !was_always_refused(it.name, args.db)) {
             for line in spec.examples {
                 let command = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
                 database::resolve(&command, args.db).expect(line);
+                let is_refused = reaches_beyond(line, args.db);
                 if let Some(number) = database::chosen(&command, args.db) {
-                    database::check_option(&command, number).expect(line);
+                    let checked = database::check_option(&command, number);
+                    assert_eq!(checked.is_err(), is_refused, "{line}");
                 }
-                for is_from_select in [false, true] {
-                    database::check_line(&command, args.db, is_from_select).expect(line);
+                for is_from_select in [false, args.db.is_some()] {
+                    let checked = database::check_line(&command, args.db, is_from_select);
+                    assert_eq!(checked.is_err(), is_refused, "{line}");
                 }
             }
         }
@@ -56,12 +66,11 @@ fn no_command_refuses_a_global_option_that_a_release_accepted() {
 }
 
 #[test]
-fn a_command_that_reaches_beyond_the_selected_database_warns() {
+fn a_backup_and_the_end_of_access_only_warn_of_the_selected_database() {
     for (line, reason) in [
         ("backup file", "holds all databases"),
-        ("history 8MiB", "only database 0"),
+        ("history", "only database 0"),
         ("user remove ann", "access to all databases"),
-        ("user add ann --backup --read a", "cover all databases"),
         ("user revoke ann admin", "cover all databases"),
     ] {
         let command = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
@@ -75,14 +84,38 @@ fn a_command_that_reaches_beyond_the_selected_database_warns() {
 #[test]
 fn a_user_change_that_its_own_db_option_cannot_limit_is_refused_with_advice_that_fits_it() {
     for (line, advice) in [
-        ("user add ann --admin --db 1", "add the user without --admin"),
+        ("user add ann --admin --db 1", "grant only read or write"),
         ("user add ann --backup --read a --db 1", "add the user without --admin"),
         ("user remove ann --db 1", "use user revoke"),
-        ("user grant ann backup --db 1", "only to read and write"),
+        ("user grant ann backup --db 1", "grant only read or write"),
         ("user revoke ann admin --db 1", "only to read and write"),
     ] {
         let command = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
         let error = database::check_option(&command, 1).unwrap_err().0;
         assert!(error.contains(advice), "{line}: {error}");
+    }
+}
+
+#[test]
+fn after_select_0_a_grant_or_quota_must_name_its_database() {
+    for (line, is_refused) in [
+        ("user add ann --write ''", true),
+        ("user add ann --admin", true),
+        ("user grant ann read a", true),
+        ("user grant ann backup", true),
+        ("quota 1GiB", true),
+        ("quota --policy allkeys-lru", true),
+        ("user add ann --write '' --db 0", false),
+        ("user add ann", false),
+        ("quota 1GiB --db 0", false),
+        ("quota", false),
+        ("history 8MiB", false),
+        ("user revoke ann admin", false),
+        ("user revoke ann read a", false),
+        ("user remove ann", false),
+        ("backup file", false),
+    ] {
+        let command = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
+        assert_eq!(database::check_line(&command, None, true).is_err(), is_refused, "{line}");
     }
 }

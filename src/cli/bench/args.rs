@@ -74,7 +74,7 @@ pub struct Args {
     pub distribution: Distribution,
 
     /// Skew of the zipfian distribution, from 0 (uniform) to below 1
-    #[arg(long, value_name = "THETA", default_value_t = 0.99)]
+    #[arg(long, value_name = "THETA", default_value_t = 0.99, requires = "distribution")]
     pub theta: f64,
 
     /// Key prefix

@@ -56,7 +56,8 @@ pub(crate) fn unknown(name: &[u8]) -> String {
     } else if let Some(near) = nearest(&String::from_utf8_lossy(name), command_names) {
         format!("did you mean {near}?")
     } else {
-        "run help for a list".to_string()
+        // The word resembles no command, so it may be a misplaced secret.
+        return "unknown command: run help for a list".into();
     };
     format!("unknown command {}: {hint}", lexer::excerpt(name))
 }
@@ -115,7 +116,7 @@ const TIMING: Spec = Spec {
     build: |arguments| match &*arguments.required("on or off")? {
         b"on" => Ok(Command::Timing(true)),
         b"off" => Ok(Command::Timing(false)),
-        other => Err(format!("{} is neither on nor off", lexer::excerpt(other))),
+        _ => Err("the argument is neither on nor off".into()),
     },
     ..Spec::BASE
 };

@@ -1,6 +1,6 @@
 //! The 16 databases: `--db`, `select`, `count`, and the database in which a command runs.
 
-use super::user;
+use super::{history, user};
 use crate::cli::error::{Failure, UsageError};
 use crate::cli::parse::invocation::{Invocation, Target};
 use crate::cli::parse::request::{Command, UserCommand};
@@ -24,8 +24,9 @@ pub const SELECT: Spec = Spec {
     summary: "select the database for later commands",
     details: "There are 16 databases, 0 to 15, the same that Redis clients see. Add --db N to a \
               command to override the selection once. Leases, locks and watches exist only in \
-              database 0. quota and the grants of user hold for the selected database, until \
-              select 0. In a pipe, an invalid select ends kvcli.",
+              database 0. quota and the grants of user hold for the selected database; after \
+              select 0 they need --db 0. admin and backup cover all databases, so they cannot be \
+              granted after select. In a pipe, an invalid select ends kvcli.",
     examples: &["select 3", "select 0"],
     operands: &[Operand::Value],
     required: 1,
@@ -60,29 +61,43 @@ pub fn chosen(invocation: &Invocation, selected: Option<u8>) -> Option<u8> {
     }
 }
 
-/// Checks a single command that has `--db`, and returns a warning if the option has no effect.
+/// Checks a command for which `--db` or `select` has chosen a database. Refuses it if it would
+/// grant or change something beyond that database, and returns a warning if the choice has no
+/// effect.
 ///
-/// Scripts pass the global option to all their commands, so it is never refused here. The `--db` of
-/// `user` itself is refused if the change would reach further.
+/// Scripts pass the global option to all their commands, so it never prevents a backup or the end
+/// of a user's access. The `--db` of `user` itself does, if the change would reach further.
 pub fn check_option(invocation: &Invocation, number: u8) -> Result<Option<String>, UsageError> {
-    Ok(match unlimited_user_change(invocation) {
-        Some(why) if matches!(invocation.target, Target::Named(_)) => {
-            let advice = match &invocation.command {
-                Command::User(UserCommand::Add { .. }) => {
-                    "add the user without --admin and --backup. If it needs one of those too, give \
-                     it that afterwards with user grant"
-                }
-                Command::User(UserCommand::Change(Change::Remove { .. })) => {
-                    "for one database, use user revoke with the rights that user list shows"
-                }
-                _ => "--db applies only to read and write",
-            };
-            return Err(UsageError(format!("{why}: {advice}")));
+    if matches!(invocation.command, Command::History(history::Args::Set(_))) && number != 0 {
+        return Err(UsageError(format!(
+            "only database 0 has a history, not {number}: run history without --db and select"
+        )));
+    }
+    let Some(why) = unlimited_user_change(invocation) else {
+        let why = why_ignored(&invocation.command, number);
+        return Ok(why.map(|why| format!("--db {number} has no effect: {why}")));
+    };
+
+    let advice = match &invocation.command {
+        Command::User(UserCommand::Add { grants, .. })
+            if grants.iter().any(user::can_be_limited) =>
+        {
+            "add the user without --admin and --backup. If it needs one of those too, give it that \
+             afterwards with user grant"
         }
-        Some(why) => Some(format!("despite --db {number}, {why}")),
-        None => why_ignored(&invocation.command, number)
-            .map(|why| format!("--db {number} has no effect: {why}")),
-    })
+        Command::User(UserCommand::Add { .. } | UserCommand::Change(Change::Grant { .. })) => {
+            "for one database, grant only read or write, as in user add NAME --db N --write \"\". \
+             For all databases, run kvcli without --db and select"
+        }
+        _ if !matches!(invocation.target, Target::Named(_)) => {
+            return Ok(Some(format!("although database {number} is selected, {why}")));
+        }
+        Command::User(UserCommand::Change(Change::Remove { .. })) => {
+            "for one database, use user revoke with the rights that user list shows"
+        }
+        _ => "--db applies only to read and write",
+    };
+    Err(UsageError(format!("{why}: {advice}")))
 }
 
 /// Why a change of a user's access cannot be limited to a database, if it is such a change.
@@ -124,28 +139,29 @@ pub fn check_line(
     selected: Option<u8>,
     is_from_select: bool,
 ) -> Result<Option<String>, Failure> {
-    let check = |number| check_option(invocation, number).map_err(|error| Failure::Input(error.0));
-    let widens = match &invocation.command {
+    let Some(number) = chosen(invocation, selected).or(is_from_select.then_some(0)) else {
+        return Ok(None);
+    };
+    let warning = check_option(invocation, number).map_err(|error| Failure::Input(error.0))?;
+    if !is_from_select || matches!(invocation.target, Target::Named(_)) {
+        return Ok(warning);
+    }
+
+    let has_scope = match &invocation.command {
         Command::Quota(args) => args.changes_settings(),
-        Command::User(UserCommand::Add { grants, .. }) => grants.iter().any(user::can_be_limited),
-        Command::User(UserCommand::Change(Change::Grant { grant, .. })) => {
-            user::can_be_limited(grant)
-        }
+        Command::User(UserCommand::Add { grants, .. }) => !grants.is_empty(),
+        Command::User(UserCommand::Change(Change::Grant { .. })) => true,
         _ => false,
     };
-
-    match (invocation.target, selected) {
-        (Target::Named(number), _) => check(number),
-        (_, Some(number)) if !is_from_select => check(number),
-        (_, Some(number)) => {
-            Ok(unlimited_user_change(invocation)
-                .map(|why| format!("despite select {number}, {why}")))
-        }
-        (_, None) if is_from_select && widens => Ok(Some(
-            "after select 0, this holds for all databases; --db 0 limits it to database 0".into(),
-        )),
-        _ => Ok(None),
+    // `select 0` may choose database 0, or only end an earlier choice.
+    if selected.is_none() && has_scope {
+        return Err(Failure::Input(
+            "after select 0, this could mean database 0 or all databases: add --db 0, or for all \
+             databases run it in a kvcli that has run no select"
+                .into(),
+        ));
     }
+    Ok(warning.filter(|_| unlimited_user_change(invocation).is_some()))
 }
 
 /// The database in which a command runs. Fails if the command would ignore the user's choice and

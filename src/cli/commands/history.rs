@@ -6,7 +6,6 @@ use super::status::Report;
 use crate::cli::error::{Failure, exit};
 use crate::cli::output::Forms;
 use crate::cli::output::format::size;
-use crate::cli::parse::lexer;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Spec};
 use crate::client::Clerk;
@@ -45,10 +44,8 @@ impl Args {
         if word.eq_ignore_ascii_case(b"default") {
             return Ok(Self::Set(None));
         }
-        let bytes = parse_size::parse_size(&word).map_err(|_| {
-            let shown = lexer::excerpt(&word);
-            format!("{shown} is neither a size such as 256MiB nor default")
-        })?;
+        let bytes = parse_size::parse_size(&word)
+            .map_err(|_| "the argument is neither a size such as 256MiB nor default")?;
         Ok(Self::Set(Some(bytes)))
     }
 }

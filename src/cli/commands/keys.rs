@@ -6,7 +6,7 @@ use super::database::DB;
 use super::ttl::life;
 use crate::cli::parse::request::{Command, Extent, Input, Range};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
-use crate::cli::parse::values::{negative, number, text};
+use crate::cli::parse::values::{deleted_range, negative, number, text};
 use crate::users::prefix_end;
 
 const FILE: Opt = Opt::taking("--file", "PATH", "read the value from a file; - is standard input");
@@ -128,12 +128,13 @@ pub const DECR: Spec = Spec {
 pub const DELETE: Spec = Spec {
     name: "delete",
     aliases: &["del"],
-    usage: "delete KEY... | delete --prefix PREFIX | delete [--from A] [--to B]",
+    usage: "delete KEY... | delete --prefix P | delete [--from A] [--to B] | delete --all",
     summary: "delete keys",
     details: "Prints the number of keys deleted. Listed keys are deleted one by one, so a failure \
               may leave some; use txn to delete them atomically. A prefix or range is deleted in \
-              atomic batches of up to 10,000 keys. At a terminal, deleting all keys asks for \
-              confirmation; add </dev/null to skip it.",
+              atomic batches of up to 10,000 keys. An empty prefix is refused: --all deletes \
+              every key of the database. At a terminal it asks for confirmation; add </dev/null to \
+              skip that.",
     examples: &[
         "delete colour",
         "delete colour shape 'two words'",
@@ -141,9 +142,10 @@ pub const DELETE: Spec = Spec {
         "delete --from a --to b",
     ],
     options: &[
-        Opt::taking("--prefix", "PREFIX", "all keys with this prefix"),
+        Opt::taking("--prefix", "P", "all keys with this prefix"),
         Opt::taking("--from", "KEY", "the first key of a range, inclusive"),
         Opt::taking("--to", "KEY", "the end of the range, exclusive"),
+        Opt::flag("--all", "every key of the database"),
         DB,
     ],
     operands: &[Operand::Key],
@@ -253,15 +255,15 @@ fn build_delete(arguments: &mut Arguments) -> Result<Command, String> {
     let (from, to) = (arguments.take("--from"), arguments.take("--to"));
     let is_range = from.is_some() || to.is_some();
     let keys = arguments.operands();
-    match (prefix, is_range, keys.is_empty()) {
-        (None, false, true) => Err("delete requires an argument".into()),
-        (None, false, false) => Ok(Command::Delete { keys }),
-        (Some(prefix), false, true) => {
-            Ok(Command::DeleteRange { end: prefix_end(&prefix), start: prefix })
-        }
-        (None, true, true) => Ok(Command::DeleteRange { start: from.unwrap_or_default(), end: to }),
-        _ => Err("use only one of KEY, --prefix and --from/--to".into()),
-    }
+    let (start, end) = match (prefix, is_range, arguments.flag("--all"), keys.is_empty()) {
+        (None, false, false, true) => return Err("delete requires an argument".into()),
+        (None, false, false, false) => return Ok(Command::Delete { keys }),
+        (None, false, true, true) => (Bytes::new(), None),
+        (Some(prefix), false, false, true) => deleted_range(prefix.clone(), prefix_end(&prefix))?,
+        (None, true, false, true) => deleted_range(from.unwrap_or_default(), to)?,
+        _ => return Err("use only one of KEY, --prefix, --from/--to and --all".into()),
+    };
+    Ok(Command::DeleteRange { start, end })
 }
 
 fn key_and_amount(arguments: &mut Arguments) -> Result<(Bytes, i64), String> {

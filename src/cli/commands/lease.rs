@@ -62,10 +62,9 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         b"show" => LeaseCommand::Show(id()?),
         b"list" if operand.is_some() => return Err("lease list takes no arguments".into()),
         b"list" => LeaseCommand::List,
-        other => {
-            let other = lexer::excerpt(other);
+        _ => {
             let words = SUBCOMMANDS.join(", ");
-            return Err(format!("lease has no subcommand {other}; expected one of {words}"));
+            return Err(format!("lease has no such subcommand; expected one of {words}"));
         }
     }))
 }

@@ -7,7 +7,6 @@ use super::status::Report;
 use crate::cli::error::{Failure, exit};
 use crate::cli::output::Forms;
 use crate::cli::output::format::{new_table, size};
-use crate::cli::parse::lexer;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::client::{Clerk, Error, transaction};
@@ -71,14 +70,13 @@ fn setting(arguments: &mut Arguments) -> Result<Option<Quota>, String> {
     let Some(word) = arguments.operand() else {
         return Ok(None);
     };
-    let shown = lexer::excerpt(&word);
     Ok(Some(match &word.to_ascii_lowercase()[..] {
         b"auto" => Quota::Automatic,
         b"off" => Quota::Unlimited,
         _ => match parse_size::parse_size(&word) {
             Ok(bytes @ MIN_QUOTA..) => Quota::Bytes(bytes),
-            Ok(_) => return Err(format!("{shown} is below 64KiB: add a unit, or say off")),
-            Err(_) => return Err(format!("{shown} is not a size such as 2GiB, auto or off")),
+            Ok(_) => return Err("SIZE is below 64KiB: add a unit, or say off".into()),
+            Err(_) => return Err("the argument is not a size such as 2GiB, auto or off".into()),
         },
     }))
 }

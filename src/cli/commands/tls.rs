@@ -126,8 +126,12 @@ struct File {
 fn make(folder: &Path, nodes: &[Vec<String>], users: &[String]) -> Result<Certificates, String> {
     let created = DirBuilder::new().recursive(true).mode(0o755).create(folder);
     created.map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
-    let mut certificates =
-        Certificates { folder: folder.into(), files: Vec::new(), is_renewal: false, is_complete: true };
+    let mut certificates = Certificates {
+        folder: folder.into(),
+        files: Vec::new(),
+        is_renewal: false,
+        is_complete: true,
+    };
 
     let key = folder.join("ca-key.pem");
     let authority = match fs::read_to_string(&key) {

@@ -211,7 +211,7 @@ impl<'a> Loader<'a> {
             self.open = None;
         }
         let done = format!("{} keys were {} before the error", self.written, self.verb);
-        Failure::Partly { done, error }
+        Failure::after_keys(self.written, done, error)
     }
 
     /// Executes the puts as one transaction. A refused one is split, to isolate the keys at fault.

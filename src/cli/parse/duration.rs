@@ -9,9 +9,8 @@ const LONGEST: f64 = 100.0 * 365.0 * 24.0 * 3600.0;
 
 /// Parses a duration; the default unit is seconds.
 pub fn parse(text: &str) -> Result<Duration, String> {
-    let shown = input::quote::text(text);
-    let wrong = || format!("{shown:?} is not a duration: use 500ms, 10s, 5m, 1h30m or 7d");
-    let time = input::duration(text, Duration::from_secs(1)).ok_or_else(wrong)?;
+    let wrong = "expected a duration such as 500ms, 10s, 5m, 1h30m or 7d";
+    let time = input::duration(text, Duration::from_secs(1)).ok_or(wrong)?;
     match time.as_secs_f64() {
         ..0.001 => Err("the minimum duration is 1ms".into()),
         seconds if seconds > LONGEST => Err("the maximum duration is 100 years (876000h)".into()),

@@ -246,7 +246,7 @@ pub fn word(bytes: &[u8]) -> Cow<'_, str> {
     }
 }
 
-/// As [`word`], for an argument in an error, which may [`quote`] only its start.
+/// As [`word`], for a key or a name in an error, which may [`quote`] only its start.
 pub(crate) fn excerpt(bytes: &[u8]) -> String {
     word(&quote::start(bytes)).into_owned()
 }

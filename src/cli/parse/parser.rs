@@ -75,11 +75,12 @@ fn take_target(spec: &Spec, arguments: &mut Arguments) -> Result<Target, String>
 fn split(line: &[u8]) -> Result<Vec<Word>, UsageError> {
     let words = lexer::split(line).map_err(|error| UsageError(error.to_string()))?;
     // Only `delete` takes any number of keys. To other commands, a comment is a surplus argument.
-    if words.contains(&Word::bare("#"))
+    if words.iter().any(|word| !word.quoted && word.bytes.starts_with(b"#"))
         && let Some(spec) = catalog::find(&words[0].bytes).filter(|spec| spec.name == "delete")
         && Arguments::collect(spec, &words[1..]).is_ok_and(|arguments| arguments.operands.len() > 1)
     {
-        let why = "nothing was deleted: put a comment on its own line, or the key # in quotes";
+        let why = "nothing was deleted: put a comment on its own line, or a key that begins with \
+                   # in quotes";
         return Err(UsageError(why.into()));
     }
     Ok(words)
@@ -214,15 +215,15 @@ fn parse_command(words: &[Word]) -> Result<(Command, Target, Option<Format>), Us
             _ => format!("{} requires at least {} arguments", spec.name, spec.required),
         }));
     }
-    if let Some(surplus) = spec.most().and_then(|most| arguments.operands.get(most)) {
-        let surplus = lexer::excerpt(surplus);
+    if let Some(most) = spec.most().filter(|most| given > *most) {
         let redis = if names::is_served(&name.bytes) {
             ", or use redis-cli for the Redis command of this name"
         } else {
             ""
         };
         return Err(usage(format!(
-            "{} got the unexpected argument {surplus}; quote arguments that contain spaces{redis}",
+            "argument {} of {} is unexpected; quote arguments that contain spaces{redis}",
+            most + 1,
             spec.name
         )));
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::lexer;
 use crate::cli::commands::backup::args::RestoreArgs;
 use crate::cli::commands::{history, quota, show, tls};
 use crate::cli::migrate::{export, import};
@@ -217,10 +216,7 @@ impl Format {
             b"raw" => Ok(Self::Raw),
             b"json" => Ok(Self::Json),
             b"table" => Ok(Self::Table),
-            other => Err(format!(
-                "{} is not an output format; use raw, json or table",
-                lexer::excerpt(other)
-            )),
+            _ => Err("the output format must be raw, json or table".into()),
         }
     }
 }

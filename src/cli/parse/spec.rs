@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use super::lexer::Word;
 use super::request::Command;
-use crate::input::quote;
 
 /// The syntax and help of a command.
 #[derive(Debug)]
@@ -144,6 +143,7 @@ pub struct Arguments {
 impl Arguments {
     pub(super) fn collect(spec: &'static Spec, words: &[Word]) -> Result<Self, String> {
         let mut arguments = Self::default();
+        let count = words.len();
         let mut words = words.iter();
         let mut options_end = false;
         let is_sentence = spec.operands == [Operand::Sentence];
@@ -169,7 +169,7 @@ impl Arguments {
                 Some(at) => (&word.bytes[..at], Some(&word.bytes[at + 1..])),
                 None => (&word.bytes[..], None),
             };
-            let option = find_option(spec, name)?;
+            let option = find_option(spec, name, count - words.len())?;
             let value = match (option.value, inline) {
                 (None, None) => Bytes::new(),
                 (None, Some(_)) => return Err(format!("{} takes no value", option.name)),
@@ -236,13 +236,14 @@ fn is_option(word: &[u8]) -> bool {
     matches!(word, [b'-', b'-', ..]) || matches!(word, [b'-', c, ..] if c.is_ascii_alphabetic())
 }
 
-fn find_option(spec: &'static Spec, name: &[u8]) -> Result<&'static Opt, String> {
+/// The error names the word's `position`, because the word may be a secret that begins with `-`.
+fn find_option(spec: &'static Spec, name: &[u8], position: usize) -> Result<&'static Opt, String> {
     let mut all = spec.options.iter().chain(COMMON);
     let found = all.find(|option| {
         option.name.as_bytes() == name || option.short.is_some_and(|short| short.as_bytes() == name)
     });
     found.ok_or_else(|| {
-        let name = quote::text(&String::from_utf8_lossy(name));
+        let name = String::from_utf8_lossy(name);
         let names = spec.options.iter().chain(COMMON).map(|option| option.name);
         let hint = match nearest(&name, names) {
             Some(near) => format!("did you mean {near}?"),
@@ -252,7 +253,7 @@ fn find_option(spec: &'static Spec, name: &[u8]) -> Result<&'static Opt, String>
                     .into()
             }
         };
-        format!("{} has no option {}: {hint}", spec.name, name.escape_debug())
+        format!("argument {position} is no option of {}: {hint}", spec.name)
     })
 }
 

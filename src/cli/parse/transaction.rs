@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 
-use super::{lexer, values};
+use super::values;
 use crate::kv::{Comparison, Condition, Life, Scan, Step, Test, Transaction};
 
 const CONDITIONS: &[&str] = &["missing", "exists", "value", "version", "modified", "created"];
@@ -46,7 +46,7 @@ impl Next {
     }
 }
 
-/// Parses a complete transaction. An error names the offending word and the expected tokens.
+/// Parses a complete transaction. An error names its position and the expected tokens.
 pub fn read(words: &[Bytes]) -> Result<Transaction, String> {
     Parser::new(words).transaction()
 }
@@ -69,6 +69,8 @@ struct Parser<'a> {
     words: &'a [Bytes],
     /// How many words have been read.
     at: usize,
+    /// The keyword or placeholder of the last word, which errors name instead of the word itself.
+    last: &'static str,
     /// The tokens expected at this position.
     next: Vec<Next>,
     /// Whether the last word was a connective: `if`, `then`, `and` or `else`.
@@ -77,7 +79,7 @@ struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     fn new(words: &'a [Bytes]) -> Self {
-        Self { words, at: 0, next: Vec::new(), is_joined: true }
+        Self { words, at: 0, last: "txn", next: Vec::new(), is_joined: true }
     }
 
     fn transaction(&mut self) -> Result<Transaction, String> {
@@ -159,6 +161,7 @@ impl<'a> Parser<'a> {
             }
             _ => {
                 let Scan { start, end, .. } = Scan::prefix(key);
+                let (start, end) = values::deleted_range(start, end)?;
                 Step::DeleteRange { start, end }
             }
         })
@@ -203,7 +206,7 @@ impl<'a> Parser<'a> {
     fn any(&mut self, next: Next) -> Result<Bytes, String> {
         match self.words.get(self.at) {
             Some(word) => {
-                self.advance();
+                self.advance(next.name());
                 Ok(word.clone())
             }
             None => {
@@ -231,14 +234,15 @@ impl<'a> Parser<'a> {
     fn accept(&mut self, word: &'static str) -> bool {
         let is_next = self.words.get(self.at).is_some_and(|next| is(next, word));
         if is_next {
-            self.advance()
+            self.advance(word)
         } else {
             self.next.push(Next::Word(word))
         }
         is_next
     }
 
-    fn advance(&mut self) {
+    fn advance(&mut self, name: &'static str) {
+        self.last = name;
         self.at += 1;
         self.next.clear();
         self.is_joined = false;
@@ -254,7 +258,7 @@ impl<'a> Parser<'a> {
         };
 
         let before = self.at.checked_sub(1).map(|before| &self.words[before]);
-        let place = before.map_or("txn".into(), |before| lexer::excerpt(before));
+        let place = self.last;
         let Some(word) = self.words.get(self.at) else {
             return format!("after {place}: expected {names}");
         };
@@ -264,8 +268,7 @@ impl<'a> Parser<'a> {
             Some(before) if before.ends_with(b",") => "; separate steps with and, not with a comma",
             _ => "",
         };
-        let word = lexer::excerpt(word);
-        format!("after {place}: expected {names}, not {word}{advice}")
+        format!("word {} of the transaction, after {place}: expected {names}{advice}", self.at + 1)
     }
 }
 

@@ -1,9 +1,11 @@
-//! Parsers for operand and option values.
+//! Parsers for operand and option values. No error quotes its word, which may be a secret.
 
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::{duration, lexer};
+use bytes::Bytes;
+
+use super::duration;
 use crate::kv::LeaseId;
 
 /// Parses UTF-8 text. Here and below, `what` names the argument in errors.
@@ -13,13 +15,12 @@ pub(crate) fn text<'a>(bytes: &'a [u8], what: &str) -> Result<&'a str, String> {
 
 /// Parses an integer.
 pub(crate) fn number<N: FromStr>(bytes: &[u8], what: &str) -> Result<N, String> {
-    let shown = lexer::excerpt(bytes);
     let number = text(bytes, what)?.parse();
     number.map_err(|_| {
         if bytes.iter().all(u8::is_ascii_digit) && !bytes.is_empty() {
-            format!("{what} is out of range: {shown}")
+            format!("{what} is out of range")
         } else {
-            format!("{what} must be an integer, not {shown}")
+            format!("{what} must be an integer")
         }
     })
 }
@@ -43,6 +44,21 @@ pub(crate) fn lease_id(bytes: &[u8]) -> Result<LeaseId, String> {
 pub(crate) fn negative(amount: i64) -> Result<i64, String> {
     let negative = amount.checked_neg();
     negative.ok_or_else(|| format!("{amount} is out of range for a decrement"))
+}
+
+/// Checks the range of a deletion, whose bounds may come from a script's unset variable.
+pub(crate) fn deleted_range(
+    start: Bytes,
+    end: Option<Bytes>,
+) -> Result<(Bytes, Option<Bytes>), String> {
+    match end.as_deref() {
+        None if start.is_empty() => {
+            Err("an empty prefix or start matches every key: to delete all, use delete --all"
+                .into())
+        }
+        Some([]) => Err("--to is empty: name the end, or omit --to for a range without one".into()),
+        _ => Ok((start, end)),
+    }
 }
 
 /// Parses a database number.

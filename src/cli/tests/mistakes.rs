@@ -44,8 +44,7 @@ fn mistakes(script: &str) -> Vec<String> {
 }
 
 #[test]
-fn no_single_mistake_runs_a_step_without_its_condition_unless_all_lines_are_valid() {
-    let mut valid = 0;
+fn no_single_mistake_runs_a_step_without_its_condition() {
     for script in [
         "txn \n if missing a then \n put c 1 and \n delete guarded and \n delete guarded",
         "txn if missing a then put c 1 and \n delete guarded and delete d",
@@ -55,15 +54,9 @@ fn no_single_mistake_runs_a_step_without_its_condition_unless_all_lines_are_vali
         assert_eq!(run(script), (true, String::new()), "{script:?}");
         for wrong in mistakes(script) {
             let (is_kept, errors) = run(&wrong);
-            if !is_kept {
-                // Without the last connective, the text is two valid commands.
-                let is_warning = errors.lines().count() == 1 && errors.contains(": warning: ");
-                assert!(is_warning, "{wrong:?}: {errors}");
-                valid += 1;
-            }
+            assert!(is_kept, "{wrong:?}: {errors}");
         }
     }
-    assert_eq!(valid, 2);
 }
 
 #[test]
@@ -92,27 +85,22 @@ fn no_mistake_hides_a_step_after_a_forgotten_connective() {
         for rest in ["and \n get a", "else set c 1", "d AND del c"] {
             for step in mistakes(&format!("{name} guarded {rest}")) {
                 let (is_kept, errors) = run(&format!("txn if missing a then put c 1\n  {step}"));
-                let has_connective = step
-                    .to_lowercase()
-                    .lines()
-                    .filter(|line| line.contains("guarded"))
-                    .any(|line| line.split(' ').any(|word| ["and", "else"].contains(&word)));
-                let is_warned = !has_connective && errors.contains(": warning: ");
-                assert!(is_kept || is_warned, "{step:?}: {errors}");
+                assert!(is_kept, "{step:?}: {errors}");
             }
         }
     }
 }
 
 #[test]
-fn a_valid_script_that_only_resembles_a_longer_transaction_runs_with_a_warning() {
+fn a_valid_command_that_looks_like_a_further_step_aborts_the_script() {
     for script in [
         "txn if exists a then\n  put c and\ndelete guarded",
         "txn if missing a then\nput c 1\nset d and\ndelete guarded",
         "txn if missing a then put c 1\n  del guarded d",
+        "txn if missing a then\n\tput c 1\n\tdelete guarded",
     ] {
         let (is_kept, errors) = run(script);
-        assert!(!is_kept && errors.contains(": warning: "), "{script:?}");
+        assert!(is_kept && errors.contains("indent it no more than the txn"), "{script:?}");
     }
 }
 
@@ -122,9 +110,11 @@ fn neither_line_ends_nor_comments_nor_a_margin_change_what_is_taken_for_a_step()
         ("put c 1\ndelete d and\n", true),
         ("put c 1\ndelete and\n", false),
         ("put c and\n  ", true),
-        ("put c and\nput d 1\n  ", false),
+        ("put c and\nget c\n  ", false),
+        ("put c and\nput d 1\n", true),
         ("\nput c and\n", true),
-        ("\n  put c and\n", false),
+        ("\n  put c and\n", true),
+        ("\n  put c 'and'\n", false),
     ] {
         for end in ["\n", "\r", "\r\n", "\n\n", "\n# note\n"] {
             for margin in ["", "  "] {
@@ -147,7 +137,7 @@ fn an_overlong_line_aborts_the_script_only_in_a_transaction() {
 }
 
 #[test]
-fn a_command_after_a_transaction_runs_without_a_warning() {
+fn a_command_after_a_transaction_runs() {
     for script in [
         "txn if missing a then\n  put c 1\ndelete guarded",
         "  txn if missing a then put c 1\n  delete guarded c d",

@@ -174,7 +174,10 @@ fn a_comment_after_a_command_deletes_nothing() {
         ("DELETE a --db 0\t# b", "(error)"),
         ("txn delete a # and delete b", "(error)"),
         ("delete --prefix a # b", "(error)"),
-        ("delete a \"#\" #fff", "0"),
+        ("delete a #keep b", "(error)"),
+        ("del #a b", "(error)"),
+        ("delete a \"#\" '#fff' c#d", "0"),
+        ("delete #fff", "0"),
         ("delete #", "0"),
         ("put colour #fff", "ok"),
         ("put sign #", "ok"),
@@ -339,7 +342,7 @@ fn a_signal_does_not_end_a_single_command_before_its_error_is_written() {
     let put = request("put k --file no-such-file");
     let code = batch::invoke(&mut session, &put, &mut Vec::new(), &mut errors);
     assert_ne!(code, 0);
-    assert!(String::from_utf8_lossy(&errors.1).contains("no-such-file"));
+    assert!(String::from_utf8_lossy(&errors.1).contains("cannot open"));
 }
 
 #[test]
@@ -353,6 +356,8 @@ fn each_kind_of_failure_has_its_own_exit_code() {
     let refused = Error::Refused { asked: asked(), waited };
     let unknown = Error::Unknown { asked: asked(), waited };
     let table = [
+        (Failure::after_keys(0, "none".into(), refused.clone()), exit::UNAVAILABLE),
+        (Failure::after_keys(1, "one".into(), refused.clone()), exit::UNKNOWN),
         (Failure::Client(refused), exit::UNAVAILABLE),
         (Failure::Client(unknown.clone()), exit::UNKNOWN),
         (Failure::Client(Error::Servers("no".into())), exit::USAGE),
@@ -389,7 +394,7 @@ fn a_single_get_prints_the_exact_bytes_and_distinguishes_missing_from_empty() {
 }
 
 #[test]
-fn a_scan_reads_one_page_or_up_to_a_limit_or_all_keys() {
+fn a_scan_reads_all_keys_unless_it_has_a_limit_or_a_person_reads_it() {
     let cluster = Arc::new(StoreCluster::default());
     cluster.put(&[("a", ""), ("b1", ""), ("b2", ""), ("b3", ""), ("b4", ""), ("c", "")]);
     let keys = |line: &str| {
@@ -408,9 +413,35 @@ fn a_scan_reads_one_page_or_up_to_a_limit_or_all_keys() {
     for (line, expected) in table {
         assert_eq!(keys(line), (expected.into(), None), "{line}");
     }
-    let (found, note) = keys("scan --keys");
-    assert_eq!(found, "a b1 b2");
-    assert!(note.unwrap().contains("--from b3"));
+
+    for style in [Style::Single { terminal: true }, Style::Shell, Style::Piped] {
+        for format in [Format::Table, Format::Raw, Format::Json] {
+            for is_terminal in [false, true] {
+                let mut session = session(&cluster, format);
+                session.is_terminal = is_terminal;
+                let mut out = Vec::new();
+                let mut printer = session.printer(&mut out, style);
+                let note = session.invoke(&request("scan --keys"), &mut printer).unwrap().note;
+
+                let is_page = is_terminal && format == Format::Table && style != Style::Piped;
+                let has_last_page = String::from_utf8(out).unwrap().contains("b4");
+                assert_eq!(has_last_page, !is_page, "{style:?} {format:?} {is_terminal}");
+                assert_eq!(note.is_some_and(|note| note.contains("--from b3")), is_page);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_key_at_which_a_scan_continues_is_not_cut() {
+    let cluster = Arc::new(StoreCluster::default());
+    (0..5).for_each(|key| cluster.put(&[(&format!("first\nsecond/{key}"), "")]));
+    let mut session = session(&cluster, Format::Table);
+    session.is_terminal = true;
+
+    let mut errors = Vec::new();
+    batch::invoke(&mut session, &request(r#"scan "first\nsecond/""#), &mut Vec::new(), &mut errors);
+    assert!(String::from_utf8(errors).unwrap().contains("second/3"));
 }
 
 #[test]
@@ -441,6 +472,22 @@ fn a_multi_key_failure_reports_how_many_keys_succeeded() {
 }
 
 #[test]
+fn a_deletion_is_called_not_executed_only_if_it_deleted_nothing() {
+    for line in ["delete a b", "delete --all"] {
+        for (successes, expected) in [(0, exit::UNAVAILABLE), (1, exit::UNKNOWN)] {
+            let cluster = Arc::new(StoreCluster::default());
+            cluster.put(&[("a", "1"), ("b", "2")]);
+            (0..crate::kv::MAX_DELETED).for_each(|key| cluster.put(&[(&key.to_string(), "")]));
+            cluster.trouble_after(successes, Trouble::Down);
+
+            let failure = single(&cluster, line).1.unwrap_err();
+            assert_eq!(failure.code(), expected, "{line}: {failure}");
+            assert_eq!(failure.to_string().contains("not executed"), successes == 0, "{failure}");
+        }
+    }
+}
+
+#[test]
 fn a_value_can_be_read_from_a_file_but_not_from_the_command_pipe() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("value");
@@ -458,7 +505,7 @@ fn a_value_can_be_read_from_a_file_but_not_from_the_command_pipe() {
 }
 
 #[test]
-fn a_closed_output_ends_a_pipe_without_a_panic() {
+fn a_closed_output_ends_a_pipe_and_is_an_error_only_if_commands_remain() {
     struct Closed;
     impl std::io::Write for Closed {
         fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {
@@ -468,13 +515,15 @@ fn a_closed_output_ends_a_pipe_without_a_panic() {
             Ok(())
         }
     }
-    let cluster = Arc::new(StoreCluster::default());
-    let mut errors = Vec::new();
-    let mut session = session(&cluster, Format::Raw);
-    let input = b"put a 1\nput b 2\n";
-    let code = batch::run(&mut session, &mut &input[..], &mut Closed, &mut errors, false);
-    assert_eq!((code, errors.len()), (exit::DONE, 0));
-    assert_eq!(cluster.all().len(), 1);
+    for (rest, expected) in [("\n# the end\n", exit::DONE), ("\nput b 2\n", exit::UNKNOWN)] {
+        let cluster = Arc::new(StoreCluster::default());
+        let mut errors = Vec::new();
+        let mut session = session(&cluster, Format::Raw);
+        let input = format!("put a 1\n{rest}");
+        let code = batch::run(&mut session, &mut input.as_bytes(), &mut Closed, &mut errors, false);
+        assert_eq!((code, errors.is_empty()), (expected, expected == exit::DONE));
+        assert_eq!(cluster.all().len(), 1);
+    }
 }
 
 proptest! {

@@ -15,7 +15,8 @@ fn secrets() -> Vec<String> {
     let firsts = ["-----BEGIN KEY-----", "-x", "key", "\nkey", "1=key", "redis://key"];
     let lines = firsts.map(|first| format!("{first}\n{body}\r\n{body}==\n{body}"));
     let line = ["--", ""].map(|dashes| format!("{dashes}{}{body}", "x".repeat(200)));
-    lines.into_iter().chain(line).collect()
+    let short = ["", "-", "--", "ann:", "1="].map(|start| format!("{start}{HIDDEN}-Zx81"));
+    lines.into_iter().chain(line).chain(short).collect()
 }
 
 /// Each example with `secret` before or instead of each word, and as the value of each option.
@@ -51,7 +52,7 @@ fn typed(words: &[Word]) -> String {
 }
 
 #[test]
-fn no_usage_error_quotes_more_than_the_start_of_an_argument() {
+fn no_usage_error_quotes_a_secret() {
     let mut errors = 0;
     for words in secrets().iter().flat_map(|secret| commands_with(secret)) {
         let in_shell = statements(&typed(&words))[0].parse();
@@ -66,7 +67,7 @@ fn no_usage_error_quotes_more_than_the_start_of_an_argument() {
 #[test]
 fn no_failed_command_quotes_more_than_the_start_of_an_argument() {
     let cluster = Arc::default();
-    for secret in secrets() {
+    for secret in secrets().into_iter().filter(|secret| secret.len() > 40) {
         for command in ["put k --file", "append k --file", "restore --", "export --"] {
             let path = format!("/nonexistent/{secret}");
             let line = format!("{command} {}", lexer::word(path.as_bytes()));

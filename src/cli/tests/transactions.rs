@@ -97,10 +97,52 @@ fn a_range_is_deleted_atomically() {
         ("delete --from c --to d", "1"),
         ("scan --keys", "a d"),
         ("delete --to d -o table", "1 keys removed"),
-        ("delete --prefix ''", "1"),
+        ("delete --all", "1"),
         ("scan", "(empty)"),
     ];
     answers(&cluster, Format::Raw, &table);
+}
+
+#[test]
+fn an_empty_variable_deletes_nothing() {
+    let cluster = Arc::<StoreCluster>::default();
+    cluster.put(&[("a", ""), ("b", ""), ("c", "")]);
+    for (line, advice) in [
+        ("delete --prefix ''", "use delete --all"),
+        ("del --prefix=", "use delete --all"),
+        ("delete --from ''", "use delete --all"),
+        ("delete --from '' --to ''", "omit --to"),
+        ("delete --from a --to ''", "omit --to"),
+        ("delete --all a", "use only one"),
+        ("delete --all --prefix a", "use only one"),
+        ("txn clear ''", "use delete --all"),
+        ("txn if missing a then get a else delete a and clear ''", "use delete --all"),
+    ] {
+        let (_, errors, code) = pipe(&cluster, line.as_bytes(), Format::Raw, false);
+        assert_eq!(cluster.all().len(), 3, "{line} has deleted keys");
+        assert!(code == exit::USAGE && errors.contains(advice), "{line}: {errors}");
+    }
+
+    let table = [("delete --from '' --to b", "1"), ("delete --from c", "1"), ("delete --all", "1")];
+    answers(&cluster, Format::Raw, &table);
+}
+
+#[test]
+fn a_step_that_covers_only_a_part_of_its_range_exits_with_4() {
+    let cluster = Arc::<StoreCluster>::default();
+    (0..=crate::kv::MAX_DELETED).for_each(|key| cluster.put(&[(&format!("k{key}"), "")]));
+
+    let (out, _, code) = pipe(&cluster, b"txn scan k\nget none", Format::Raw, true);
+    assert!(code == exit::UNKNOWN && out.ends_with("(more)\n"), "{code}: {out:.99}");
+    for (line, expected) in [
+        ("txn if exists none then get a else scan k", exit::UNKNOWN),
+        ("txn scan k10000", exit::DONE),
+        ("txn clear k", exit::UNKNOWN),
+        ("txn clear k", exit::DONE),
+    ] {
+        let outcome = single(&cluster, line).1.unwrap();
+        assert_eq!((outcome.code, outcome.note.is_some()), (expected, expected != 0), "{line}");
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::client::{
     Step, Stop, Transport,
 };
 use crate::kv::redis::request::Envelope;
-use crate::kv::{Command, Kv, Limits, Op, Query, Reply, Transacted, Transaction};
+use crate::kv::{Command, Kv, Limits, Op, Outcome, Query, Quota, Reply, Transacted, Transaction};
 use crate::machine::{At, StateMachine};
 use crate::raft::Index;
 use crate::users::{Change, Principal};
@@ -244,6 +244,42 @@ fn a_maintenance_command_whose_answer_is_lost_is_sent_again() {
     let refusal = Answer::Invalid(embedded::REFUSAL.into());
     script(&cluster, [Ok(refusal), lost(), Ok(answer(&done))]);
     assert_eq!(clerk.checkpoint(), Ok(5));
+}
+
+#[test]
+fn a_setting_whose_answer_is_lost_is_sent_again_or_unknown() {
+    let settings: [fn(&Clerk) -> Result<u64, Error>; 2] =
+        [|clerk| clerk.set_quota(Quota::Bytes(1 << 20)), |clerk| clerk.set_history_size(None)];
+    let done = Reply::Transacted(Transacted { revision: 5, held: true, outcomes: Vec::new() });
+    let refused = || Ok(answer(&Reply::Refused("too small".into())));
+
+    for set in settings {
+        let cluster = ScriptedCluster::reliable();
+        let set = || set(&cluster.clerk(LONG)).map_err(|error| error.kind());
+        script(&cluster, [lost(), Ok(answer(&done))]);
+        assert_eq!(set(), Ok(5));
+        script(&cluster, [lost(), refused()]);
+        assert_eq!(set(), Err(Kind::Unknown), "the first copy may have been executed");
+        script(&cluster, [refused()]);
+        assert_eq!(set(), Err(Kind::No));
+    }
+}
+
+#[test]
+fn a_range_deletion_that_fails_after_a_batch_is_incomplete() {
+    let cluster = ScriptedCluster::reliable();
+    let clerk = cluster.clerk(LONG);
+    clerk.put("k", "opens the session").unwrap();
+    let outcomes = vec![Outcome::DeletedRange { deleted: 7, more: true }];
+    let batch = Reply::Transacted(Transacted { revision: 5, held: true, outcomes });
+
+    script(&cluster, [invalid()]);
+    assert_eq!(clerk.delete_prefix("k").unwrap_err().kind(), Kind::No);
+
+    script(&cluster, [Ok(answer(&batch)), invalid()]);
+    let error = clerk.delete_prefix("k").unwrap_err();
+    assert_eq!(error.kind(), Kind::Unknown, "keys were deleted");
+    assert!(error.to_string().starts_with("7 keys were deleted"), "{error}");
 }
 
 #[test]

@@ -44,7 +44,7 @@ const MISTAKES: &[(Mistake, &str)] = &[
     (Redis("SWAPDB 0 1"), CHANGED),
     (Http("POST /v3/kv/deleterange", r#"{"key":"YS8=","range_end":"YTA="}"#), DELETED),
     (Http("DELETE /keys/a/0", ""), NAMED),
-    (Shell("kvcli delete --prefix ''"), DELETED),
+    (Shell("kvcli delete --all"), DELETED),
     (Shell("kvcli --db 1 delete --prefix a/"), DELETED),
     (Shell("kvcli txn clear b/ and clear a/"), DELETED),
     (Shell("kvcli delete a/0 a/1 a/2"), NAMED),
@@ -66,7 +66,7 @@ const MISTAKES: &[(Mistake, &str)] = &[
 /// Mistakes that take several log entries, and the database that has enough keys for that.
 const LARGE_MISTAKES: [(Mistake, u8); 3] = [
     (Shell("kvcli delete --prefix a/"), 0),
-    (Shell("kvcli --db 1 delete --prefix ''"), 1),
+    (Shell("kvcli --db 1 delete --all"), 1),
     (Redis("FLUSHALL"), 1),
 ];
 

@@ -138,6 +138,10 @@ fn no_command_silently_ignores_the_database() {
     let cluster = cluster();
     for (line, reason) in [
         ("user add root --admin --db 1", "cover all databases"),
+        ("--db 1 user add root --admin", "cover all databases"),
+        ("--db 1 user add ann --read r --backup", "cover all databases"),
+        ("--db 1 user grant ann admin", "cover all databases"),
+        ("--db 1 history 8MiB", "only database 0"),
         ("user grant ann backup --db 0", "cover all databases"),
         ("user remove ann --db 1", "access to all databases"),
     ] {
@@ -152,15 +156,17 @@ fn no_command_silently_ignores_the_database() {
 #[test]
 fn a_script_that_passes_its_database_to_every_command_can_end_access() {
     let cluster = cluster();
-    let mut command = cluster.cli();
-    command.env("RAFTKV_NEW_PASSWORD", "secret");
-    let added = command.args("--db 1 user add root --admin".split(' '));
-    assert!(added.output().unwrap().status.success());
+    for line in [
+        "user add root --admin",
+        "user add bob --certificate --backup",
+        "user add ann --certificate --write both/ --write all/ --write kept/",
+    ] {
+        assert_eq!(run(&cluster, line).0, DONE, "{line}");
+    }
     let script = "\
-        user add bob --certificate --backup\n user remove bob\n\
-        user add ann --certificate --write both/\n select 0\n\
-        user grant ann write both/\n user grant ann write all/\n user grant ann write kept/\n\
-        select 1\n user revoke ann write both/\n user revoke ann write all/\n\
+        user revoke bob backup\n user remove bob\n user grant ann write both/\n\
+        user grant ann write zero/ --db 0\n select 0\n user revoke ann write zero/\n\
+        select 1\n user revoke ann write all/\n user revoke ann write both/\n\
         user revoke ann write kept/ --db 1\n user list\n";
     let (input, mut writer) = std::io::pipe().unwrap();
     writer.write_all(script.as_bytes()).unwrap();
@@ -168,12 +174,12 @@ fn a_script_that_passes_its_database_to_every_command_can_end_access() {
     let mut command = cluster.cli();
     command.envs([("RAFTKV_USER", "root"), ("RAFTKV_PASSWORD", "secret")]);
     let output = command.args(["--db", "1"]).stdin(input).output().unwrap();
-    let expected = "ok\n".repeat(10)
-        + "(error)\nname=root login=password admin \
+    let expected = "ok\n".repeat(8)
+        + "(error)\n(error)\nname=root login=password admin \
            name=ann login=certificate write both/ write kept/\n";
     let errors = text(&output.stderr);
     assert_eq!(text(&output.stdout), expected, "{errors}");
-    for warning in ["despite --db 1", "still has this right", "lost it in all"] {
+    for warning in ["database 1 is selected", "keeps this access", "lost it in all"] {
         assert!(errors.contains(warning), "{errors}");
     }
 }
@@ -188,10 +194,10 @@ fn a_pipe_does_not_ignore_the_database_either() {
         let output = cluster.cli().args(options).stdin(input).output().unwrap();
         [text(&output.stdout), text(&output.stderr)].concat()
     };
-    assert!(piped(&["--db", "1"], "history 8MiB\n").contains("has no effect"));
+    assert!(piped(&["--db", "1"], "history\n").contains("has no effect"));
     assert!(piped(&[], "user remove ann --db 1\n").contains("user revoke"));
     assert!(!piped(&[], "select 1\nhistory\n").contains("has no effect"));
-    assert!(piped(&[], "select 1\nselect 0\nquota 1GiB\n").contains("holds for all databases"));
+    assert!(piped(&[], "select 1\nselect 0\nquota 1GiB\n").contains("add --db 0"));
 }
 
 #[test]
@@ -261,17 +267,32 @@ fn a_restore_counts_on_the_room_that_all_caches_can_make() {
 }
 
 #[test]
-fn admin_and_backup_do_not_widen_the_other_rights_of_a_command() {
+fn a_revocation_exits_with_1_and_names_the_grant_if_another_one_gives_the_same_access() {
     let cluster = cluster();
     run(&cluster, "user add root --admin");
-    for right in ["admin", "backup"] {
-        let line = format!("--db 1 user add {right} --read r --{right} --write w");
-        assert_eq!(run(&cluster, &line).0, DONE);
-        let listed = run(&cluster, "user list").1;
-        assert!(
-            listed.contains(&format!("login=password {right} read r db=1 write w db=1\n")),
-            "{listed}"
-        );
+    for (revoked, other, keeps_access) in [
+        ("read a/b --db 1", "read a/b", true),
+        ("read a/b", "read a/b --db 2", true),
+        ("read a/b --db 1", "write a/ --db 1", true),
+        ("write a/b", "admin", true),
+        ("backup", "admin", true),
+        ("read a/b --db 1", "read a/b --db 2", false),
+        ("write a/", "read a/", false),
+        ("read a/", "read a/b", false),
+        ("admin", "backup", false),
+    ] {
+        run(&cluster, "user add ann --certificate");
+        for grant in [revoked, other] {
+            assert_eq!(run(&cluster, &format!("user grant ann {grant}")).0, DONE);
+        }
+
+        let (code, said) = run(&cluster, &format!("user revoke ann {revoked}"));
+        let advice = format!("user revoke ann {other}");
+        let expected = if keeps_access { NO } else { DONE };
+        assert_eq!(code, expected, "{revoked} beside {other}: {said}");
+        assert_eq!(said.trim_end().ends_with(&advice), keeps_access, "{said}");
+        assert_eq!(run(&cluster, &advice).0, DONE);
+        assert_eq!(run(&cluster, "user remove ann").0, DONE);
     }
 }
 

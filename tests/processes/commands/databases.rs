@@ -24,7 +24,7 @@ fn key_commands_answer_in_every_database_as_in_database_0() {
     assert_eq!(output.status.code(), expected.status.code());
 
     let commands = b"select 3\nput k three\nput j 3\ncount\nget k --db 0\nget k\nget k --db 4\n\
-        show k\ndelete --prefix ''\nselect 0\nscan\n";
+        show k\ndelete --all\nselect 0\nscan\n";
     let output = fed(&cluster, &[], commands);
     let expected = "ok\nok\nok\n2\nzero\nthree\n(missing)\n\
         type=string length=5 shown=1 three\n2\nok\nk zero\n";
@@ -79,7 +79,7 @@ fn the_prompt_and_the_confirmation_show_the_selected_database() {
     let cluster = cluster();
     let mut terminal = Terminal::run(&cluster, "exec \"$KVCLI\" --db 2");
     terminal.answer("raftkv[2]> ", "select 3\r");
-    terminal.answer("raftkv[3]> ", "delete --prefix ''\r");
+    terminal.answer("raftkv[3]> ", "delete --all\r");
     terminal.answer("database 3", "");
     terminal.answer("[y/N] ", "y\n");
     terminal.answer("raftkv[3]> ", "select 0\r");

@@ -12,15 +12,13 @@ fn deleting_every_key_asks_first_at_a_terminal() {
     let cluster = Cluster::start(1);
     let clerk = cluster.clerk();
     for (words, typed, code) in [
-        ("delete --prefix ''", "\n", NO),
-        ("delete --prefix ''", "\x04", NO),
-        ("delete --prefix ''", "\x03", Some(130)),
-        ("delete --prefix '' >/dev/null 2>&1", "no\n", NO),
-        ("del --from ''", "n\n", NO),
-        ("txn clear ''", "yesterday\n", NO),
-        ("txn if missing k then get k else clear ''", "n\n", NO),
-        ("delete --prefix ''", "y\n", DONE),
-        ("txn clear ''", "YES\n", DONE),
+        ("delete --all", "\n", NO),
+        ("delete --all", "\x04", NO),
+        ("delete --all", "\x03", Some(130)),
+        ("delete --all >/dev/null 2>&1", "no\n", NO),
+        ("del --all", "yesterday\n", NO),
+        ("delete --all", "y\n", DONE),
+        ("delete --all", "YES\n", DONE),
     ] {
         clerk.put("k", "v").unwrap();
         let mut terminal = Terminal::run(&cluster, &format!("exec \"$KVCLI\" {words}"));
@@ -40,7 +38,7 @@ fn the_shell_asks_before_it_deletes_every_key() {
     terminal.answer("raftkv> ", "delete --from \"\\x00\" --to \"\\xff\"\r");
     for refusal in ["n\n", "\x03"] {
         terminal.answer(QUESTION, refusal);
-        terminal.answer("raftkv> ", "delete --prefix ''\r");
+        terminal.answer("raftkv> ", "delete --all\r");
         assert!(clerk.get("k").unwrap().is_some());
     }
     terminal.answer(QUESTION, "y\n");
@@ -55,8 +53,8 @@ fn scripts_and_narrower_deletes_need_no_confirmation() {
     let cluster = Cluster::start(1);
     let clerk = cluster.clerk();
     for line in [
-        r#""$KVCLI" delete --prefix '' </dev/null"#,
-        r#"echo "delete --prefix ''" | "$KVCLI""#,
+        r#""$KVCLI" delete --all </dev/null"#,
+        r#"echo "delete --all" | "$KVCLI""#,
         r#""$KVCLI" delete --prefix k"#,
         r#""$KVCLI" delete --to l"#,
     ] {

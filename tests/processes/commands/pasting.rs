@@ -114,7 +114,7 @@ fn a_mistake_drops_the_waiting_input_and_nothing_later() {
     terminal.answer("raftkv> ", "\x1b[A'\r");
     terminal.answer("7 bytes", "");
     // Ctrl-C cancels the whole paste, not only the running command.
-    terminal.answer("raftkv> ", &pasted("delete --prefix ''\rappend k D"));
+    terminal.answer("raftkv> ", &pasted("delete --all\rappend k D"));
     terminal.answer("[y/N] ", "\x03");
     terminal.answer("raftkv> ", "exit\r");
     assert_eq!(terminal.exit_code(), DONE);

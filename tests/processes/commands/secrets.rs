@@ -3,18 +3,38 @@
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 #[test]
-fn the_key_at_which_a_scan_continues_is_not_cut() {
+fn no_error_quotes_a_secret_of_one_line() {
     let cluster = Cluster::start(1);
-    let clerk = cluster.clerk();
-    let prefix = "first\nsecond/";
-    // Only one of these fits into a page.
-    for name in ["a", "b"] {
-        clerk.put(format!("{prefix}{name}"), "v".repeat(5 << 20)).unwrap();
+    let password = [("RAFTKV_PASSWORD", "right"), ("RAFTKV_NEW_PASSWORD", "right")];
+    let added = cluster.cli().envs(password).args(["user", "add", "ann", "--admin"]).output();
+    assert!(added.unwrap().status.success());
+
+    for line in [
+        "--user ann:hidden count",
+        "--user ann hidden count",
+        "--user ann --password-file hidden count",
+        "--user ann --password=hidden count",
+        "--user ann -Zhidden count",
+        "--user ann --hidden-7 count",
+        "--stats=hidden count",
+        "--tls-ca a --tls-cert b --tls-key hidden count",
+        "bench hidden",
+        "--user ann put k --file hidden",
+        "--user ann user add bob --new-password-file hidden",
+        "--user ann user passwd hidden",
+        "--user ann user remove bob:hidden",
+    ] {
+        for variables in [&password[..], &[]] {
+            let mut command = cluster.cli();
+            let output = command.envs(variables.to_vec()).args(line.split(' ')).output().unwrap();
+            assert!(!output.status.success(), "{line}: {output:?}");
+            assert!(!text(&output.stderr).contains("hidden"), "{line}: {output:?}");
+        }
     }
 
-    let address = cluster.address(1).to_string();
-    let output = kvcli().args(["--cluster", &address, "scan", prefix]).output().unwrap();
-    assert!(text(&output.stderr).contains("second/"), "{}", text(&output.stderr));
+    let variables = ["RAFTKV_USER", "RAFTKV_PASSWORD_FILE", "RAFTKV_TLS_KEY", "RAFTKV_CLUSTER"];
+    let help = kvcli().envs(variables.map(|name| (name, "hidden"))).arg("--help").output().unwrap();
+    assert!(!text(&help.stdout).contains("hidden"));
 }
 
 #[test]

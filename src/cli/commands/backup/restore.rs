@@ -188,7 +188,7 @@ pub(crate) fn run(
                 let failed = "restoring the function libraries failed";
                 restored.check(&format!("{failed} ({error})"))?;
                 let done = format!("{} keys were restored, but {failed}", restored.keys);
-                return Err(Failure::Partly { done, error });
+                return Err(Failure::after_keys(restored.keys, done, error));
             }
         }
     }
@@ -476,7 +476,7 @@ impl Restore<'_> {
             Err(error) if is_about_keys(&error) => loader.refuse(key, &error.to_string())?,
             Err(error) => {
                 let done = format!("{} keys were restored before the error", loader.written);
-                return Err(Failure::Partly { done, error });
+                return Err(Failure::after_keys(loader.written, done, error));
             }
         }
         Ok(())

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::cli::parse::lexer;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::client::Routes;
@@ -74,10 +73,9 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
             let (id, address) = id_and_address(node)?;
             ChangeRequest::Move { id, address }
         }
-        other => {
+        _ => {
             let words = SUBCOMMANDS.join(", ");
-            let other = lexer::excerpt(other);
-            return Err(format!("member has no subcommand {other}; expected one of {words}"));
+            return Err(format!("member has no such subcommand; expected one of {words}"));
         }
     };
     Ok(Command::ChangeMembers { change, force })
@@ -86,7 +84,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
 fn id(node: Option<Bytes>) -> Result<NodeId, String> {
     match id_and_perhaps_address(node)? {
         (id, None) => Ok(id),
-        (_, Some(address)) => Err(format!("only the ID is needed here, without ={address}")),
+        (_, Some(_)) => Err("only the ID is needed here, without =HOST:PORT".into()),
     }
 }
 
@@ -105,14 +103,13 @@ fn id_and_perhaps_address(node: Option<Bytes>) -> Result<(NodeId, Option<String>
         None => (text, None),
     };
 
-    let wrong = || {
-        format!("{} is not a node ID: expected a positive integer", lexer::excerpt(id.as_bytes()))
-    };
-    let id = id.parse().ok().filter(|id| *id != 0).ok_or_else(wrong)?;
+    let wrong = "the node ID must be a positive integer";
+    let id = id.parse().ok().filter(|id| *id != 0).ok_or(wrong)?;
 
     // `Routes` validates the address format.
     if let Some(address) = address {
-        Routes::new([address], 0).map_err(|error| error.to_string())?;
+        Routes::new([address], 0)
+            .map_err(|_| "write the address as host:port, such as 10.0.0.4:7000")?;
     }
     Ok((id, address.map(String::from)))
 }
@@ -158,18 +155,18 @@ mod tests {
     fn errors_name_the_invalid_argument() {
         let table = [
             ("", "requires an argument"),
-            ("frob 3", "no subcommand frob; expected one of list, add"),
+            ("frob 3", "no such subcommand; expected one of list, add"),
             ("list 3", "takes no arguments"),
             ("list --force", "takes no arguments"),
             ("add", "the node ID is missing"),
             ("add 4", "write 4=HOST:PORT"),
             ("add 4=h", "host:port"),
-            ("add 0=h:1", "0 is not a node ID"),
-            ("add x=h:1", "x is not a node ID"),
-            ("promote 4=h:1", "without =h:1"),
+            ("add 0=h:1", "must be a positive integer"),
+            ("add x=h:1", "must be a positive integer"),
+            ("promote 4=h:1", "without =HOST:PORT"),
             ("remove 3 --learner", "--learner is for add only"),
             ("move 3", "write 3=HOST:PORT"),
-            ("remove 1 2", "got the unexpected argument 2"),
+            ("remove 1 2", "argument 3 of member is unexpected"),
         ];
         for (words, part) in table {
             let error = parsed(&format!("member {words}")).unwrap_err();

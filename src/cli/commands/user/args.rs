@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStrExt;
 use bytes::Bytes;
 
 use crate::cli::commands::database::DB_ONLY;
-use crate::cli::parse::lexer;
 use crate::cli::parse::request::{Command, Credential, UserCommand};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::text;
@@ -24,10 +23,11 @@ pub const SPEC: Spec = Spec {
               writing, and \"\" matches all keys. Grants cover keys and channels in all \
               databases, or with --db N only in that one. admin allows everything, including \
               users, membership and backups. backup allows only taking backups, which hold every \
-              key and all password hashes. Changes apply immediately, even to open connections. \
-              list and passwd cover only your own user unless you are an administrator. A new \
-              password comes from --new-password-file, RAFTKV_NEW_PASSWORD or a prompt; only its \
-              hash is sent.",
+              key and all password hashes; neither can be granted with --db. revoke exits with 1 \
+              if another grant still gives that access. Changes apply immediately, even to open \
+              connections. list and passwd cover only your own user unless you are an \
+              administrator. A new password comes from --new-password-file, RAFTKV_NEW_PASSWORD or \
+              a prompt; only its hash is sent.",
     examples: &[
         "user add root --admin",
         "user add ann --read config/ --write jobs/",
@@ -99,10 +99,9 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
             })
         }
         b"remove" => UserCommand::Change(Change::Remove { name: required_name()? }),
-        other => {
-            let other = lexer::excerpt(other);
+        _ => {
             let words = SUBCOMMANDS.join(", ");
-            return Err(format!("user has no subcommand {other}; expected one of {words}"));
+            return Err(format!("user has no such subcommand; expected one of {words}"));
         }
     }))
 }
@@ -151,10 +150,9 @@ fn grant(right: Option<Bytes>, prefix: Option<Bytes>) -> Result<Grant, String> {
         }
         (b"read", _) => Right::Read,
         (b"write", _) => Right::Write,
-        (other, _) => {
-            let other = lexer::excerpt(other);
+        _ => {
             let rights = RIGHTS.join(", ");
-            return Err(format!("unknown permission {other}; expected one of {rights}"));
+            return Err(format!("unknown permission; expected one of {rights}"));
         }
     };
     let prefix = prefix.unwrap_or_default();
@@ -231,7 +229,7 @@ mod tests {
     fn errors_name_the_invalid_argument() {
         let table = [
             ("", "requires an argument"),
-            ("frob", "no subcommand frob; expected one of list, add"),
+            ("frob", "no such subcommand; expected one of list, add"),
             ("list ann", "takes no arguments"),
             ("add", "NAME is missing"),
             ("add ann secret", "unexpected argument after NAME"),
@@ -239,7 +237,7 @@ mod tests {
             ("grant ann read", "PREFIX is missing"),
             ("grant ann admin a/", "admin takes no PREFIX"),
             ("grant ann backup a/", "backup takes no PREFIX"),
-            ("grant ann fly a/", "unknown permission fly"),
+            ("grant ann fly a/", "unknown permission; expected"),
             ("grant ann read a/ --admin", "are for add only"),
             ("remove ann --certificate", "for add and passwd only"),
             ("passwd --certificate --new-password-file f", "cannot be used together"),

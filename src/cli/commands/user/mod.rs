@@ -9,8 +9,9 @@ use std::path::Path;
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::login;
 use crate::cli::output::Answer;
+use crate::cli::parse::lexer;
 use crate::cli::parse::request::{Credential, UserCommand};
-use crate::client::Clerk;
+use crate::client::{Clerk, Error};
 use crate::kv::DatabaseOp;
 use crate::users::{Change, Grant, Right, User, hash};
 use list::Rights;
@@ -29,48 +30,89 @@ pub(crate) fn can_be_limited(grant: &Grant) -> bool {
     grant.right != Right::Admin
 }
 
-/// As [`execute_in`], for a database that the global `--db` or `select` has chosen.
-///
-/// A revocation also finds a grant that holds in all databases. A script that passes `--db` to all
-/// its commands must be able to revoke that: a failure would leave the user's access.
-pub(crate) fn execute_in_selected(
+/// Runs a subcommand for a `database`, or for all. `is_named`: the command's own `--db` chose it.
+/// If `is_piped`, standard input carries commands and cannot supply a password.
+pub(crate) fn run(
     clerk: &Clerk,
     command: &UserCommand,
-    selected: Option<u8>,
+    database: Option<u8>,
+    is_named: bool,
     is_piped: bool,
 ) -> Result<Answer, Failure> {
-    if let Some(number) = selected
-        && let UserCommand::Change(Change::Revoke { name, grant }) = command
-        && can_be_limited(grant)
-        && let Some(user) = clerk.users()?.iter().find(|user| user.name == *name)
-        && user.grants.contains(grant)
-    {
-        let limited = clerk.database_grants()?.remove(&user.id).unwrap_or_default();
-        let is_limited =
-            limited.iter().any(|scoped| scoped.database == number && scoped.grant == *grant);
-        let answer = execute_in(clerk, command, is_limited.then_some(number), is_piped)?;
+    let UserCommand::Change(Change::Revoke { name, grant }) = command else {
+        return execute(clerk, command, database, is_piped);
+    };
 
-        let warning = if is_limited {
-            "still has this right in all databases: repeat the command to revoke that too"
-        } else {
-            "had this right in all databases, and has lost it in all of them"
-        };
+    // Read first: administrators who revoke their own right cannot list users afterwards.
+    let mut held = held_by(clerk, name)?;
+    let database = database.filter(|_| can_be_limited(grant));
+    let holds_in = |database| held.contains(&(database, grant.clone()));
+    // A script that passes `--db` to all its commands must be able to revoke a grant that holds in
+    // all databases: a failure would leave the user's access.
+    let is_widened = !is_named && !holds_in(database) && holds_in(None);
+    let scope = database.filter(|_| !is_widened);
+
+    let answer = execute(clerk, command, scope, is_piped)?;
+    if is_widened {
+        let warning = "had this right in all databases, and has lost it in all of them";
         write_line(&mut io::stderr(), &format!("kvcli: warning: \"{name}\" {warning}"));
-        return Ok(answer);
     }
 
-    execute_in(clerk, command, selected, is_piped)
+    held.retain(|(place, other)| {
+        let is_revoked = *place == scope && other == grant;
+        let is_elsewhere = place.is_some() && database.is_some() && *place != database;
+        !is_revoked && !is_elsewhere && includes(other, grant)
+    });
+    if held.is_empty() {
+        return Ok(answer);
+    }
+    let commands = Vec::from_iter(held.iter().map(|held| revocation(name, held))).join("; ");
+    Err(refusal(format!(
+        "the grant is revoked, but \"{name}\" keeps this access through others. To end it, run in \
+         a kvcli without --db and select: {commands}"
+    )))
 }
 
-/// Runs a subcommand. With a `database`, each grant that can be limited holds only there. If
-/// `is_piped`, standard input carries commands and cannot supply a password.
-pub(crate) fn execute_in(
+/// A grant, and the database to which it is limited.
+type Held = (Option<u8>, Grant);
+
+fn held_by(clerk: &Clerk, name: &str) -> Result<Vec<Held>, Failure> {
+    let Some(user) = clerk.users()?.into_iter().find(|user| user.name == name) else {
+        return Ok(Vec::new());
+    };
+    let limited = clerk.database_grants()?.remove(&user.id).unwrap_or_default();
+    let limited = limited.into_iter().map(|scoped| (Some(scoped.database), scoped.grant));
+    Ok(user.grants.into_iter().map(|grant| (None, grant)).chain(limited).collect())
+}
+
+/// Whether `wide` allows all that `narrow` does.
+fn includes(wide: &Grant, narrow: &Grant) -> bool {
+    match (wide.key_prefix(), narrow.key_prefix()) {
+        (Some(start), Some(prefix)) => wide.right >= narrow.right && prefix.starts_with(start),
+        _ => wide.is_admin(),
+    }
+}
+
+/// The command that revokes a grant.
+fn revocation(name: &str, (database, grant): &Held) -> String {
+    let mut command =
+        format!("user revoke {} {}", lexer::word(name.as_bytes()), grant.right_name());
+    if let Some(prefix) = grant.key_prefix() {
+        command += &format!(" {}", lexer::word(prefix));
+    }
+    if let Some(number) = database {
+        command += &format!(" --db {number}");
+    }
+    command
+}
+
+/// With a `database`, each grant that can be limited holds only there.
+fn execute(
     clerk: &Clerk,
     command: &UserCommand,
     database: Option<u8>,
     is_piped: bool,
 ) -> Result<Answer, Failure> {
-    let mut unlimited = Vec::new();
     let change = match command {
         UserCommand::List => {
             let rights = Rights {
@@ -94,13 +136,7 @@ pub(crate) fn execute_in(
                 check_first_user(clerk, name, grants, proof)?;
             }
 
-            let mut grants = grants.clone();
-            if database.is_some() && users.is_empty() {
-                // No second request would be allowed, and `admin` includes the other rights.
-                grants.retain(|grant| !can_be_limited(grant));
-            } else if database.is_some() && grants.iter().any(can_be_limited) {
-                unlimited.extend(grants.extract_if(.., |grant| !can_be_limited(grant)));
-            }
+            let grants = grants.clone();
             Change::Add { name: name.clone(), password: hashed(name, proof, is_piped)?, grants }
         }
         UserCommand::Password { name, proof } => {
@@ -110,7 +146,8 @@ pub(crate) fn execute_in(
 
             let has_name = |user: &User| user.name == name;
             if !clerk.users()?.iter().any(has_name) {
-                return Err(refusal(format!("there is no user \"{name}\" that you may change")));
+                // The operand may be the new password.
+                return Err(refusal("NAME is no user whose password you may change".into()));
             }
 
             let password = hashed(&name, proof, is_piped)?;
@@ -120,18 +157,16 @@ pub(crate) fn execute_in(
     };
 
     let name = change.name().to_string();
-    match database.filter(|_| change.grants().iter().any(can_be_limited)) {
-        Some(number) => clerk.administer(number, &DatabaseOp::ChangeUsers(change))?,
-        None => clerk.change_user(change)?,
-    }
-
-    for grant in unlimited {
-        let done = format!("user \"{name}\" was added, but may lack admin or backup");
-        let name = name.clone();
-        let granted = clerk.change_user(Change::Grant { name, grant });
-        granted.map_err(|error| Failure::Partly { done, error })?;
-    }
-    Ok(Answer::Done)
+    let changed = match database.filter(|_| change.grants().iter().any(can_be_limited)) {
+        Some(number) => clerk.administer(number, &DatabaseOp::ChangeUsers(change)),
+        None => clerk.change_user(change),
+    };
+    changed.map(|()| Answer::Done).map_err(|mut error| {
+        if let Error::No { reason, .. } = &mut error {
+            *reason = reason.replace(&name, &login::shown_name(&name));
+        }
+        error.into()
+    })
 }
 
 /// A reminder to log in again, for users who changed their own password.
@@ -175,6 +210,7 @@ fn check_first_user(
         ));
     }
 
+    let name = login::shown_name(name);
     let text = format!("\"{name}\" is the first user: all clients must now log in");
     write_line(&mut io::stderr(), &text);
     Ok(())
@@ -198,10 +234,11 @@ fn hashed(name: &str, proof: &Credential, is_piped: bool) -> Result<String, Fail
         ));
     }
 
-    let password = match login::given(file.as_deref(), "RAFTKV_NEW_PASSWORD")? {
-        Some(password) => password,
-        None => ask_twice(name)?,
-    };
+    let password =
+        match login::given(file.as_deref(), "--new-password-file", "RAFTKV_NEW_PASSWORD")? {
+            Some(password) => password,
+            None => ask_twice(name)?,
+        };
 
     if name.ends_with(&format!(":{password}")) {
         let why = "the name contains the password, and names are logged: omit :PASSWORD";
@@ -218,6 +255,7 @@ fn ask_twice(name: &str) -> Result<String, Failure> {
         )
     };
 
+    let name = login::shown_name(name);
     let password = login::ask(&format!("New password of {name}: "))?.ok_or_else(missing)?;
     let again = login::ask("Enter it again: ")?.ok_or_else(missing)?;
     if password == again {

@@ -343,7 +343,7 @@ impl<'a> Copy<'a> {
             }
             _ => {
                 let done = format!("{} keys were imported before the error", self.written);
-                return Err(Failure::Partly { done, error });
+                return Err(Failure::after_keys(self.written, done, error));
             }
         }
         Ok(())

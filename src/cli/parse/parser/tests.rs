@@ -154,11 +154,11 @@ fn a_parse_error_suggests_the_correct_syntax() {
         ("satus", "did you mean status?"),
         ("frobnicate", "run help for a list"),
         ("get", "usage: get KEY"),
-        ("get a b", "unexpected argument b; quote arguments that contain spaces"),
+        ("get a b", "argument 2 of get is unexpected; quote arguments that contain spaces"),
         ("put k", "VALUE is missing"),
         ("put k v --file f", "cannot be used together"),
         ("put k --fiel f", "did you mean --file?"),
-        ("put k --x", "put -- before it"),
+        ("put k --x", "argument 2 is no option of put: put -- before it"),
         ("get k --cluster a:1", "--cluster, go before the command"),
         ("put k --file", "--file requires a value: PATH"),
         ("scan --limit x", "must be an integer"),
@@ -175,7 +175,7 @@ fn a_parse_error_suggests_the_correct_syntax() {
         ("transfer two", "must be an integer"),
         ("transfer 0", "no node has the id 0"),
         ("snapshot all", "must be an integer"),
-        ("help frob", "unknown command frob"),
+        ("help frob", "unknown command: run help"),
         ("get 'k", "never closed"),
     ];
     for (line, expected) in table {
