@@ -85,6 +85,7 @@ main() {
         ;;
     *) die 2 "there is no command '$command'; see --help" ;;
     esac
+    [[ -z $TLS || $command == start ]] || die 2 "--tls needs start: run stop, then --tls start"
     [[ -v DATA ]] || choose_data
     case $command in
     start | stop | kill | restart | pause | resume | add | remove | replace | wipe) lock_folder ;;

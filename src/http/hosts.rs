@@ -33,7 +33,7 @@ pub fn is_known(requested: &str, context: &NodeContext, overview: &Overview) -> 
 
     let members = overview.status.members.iter();
     let members = members.map(|(_, address)| host(address));
-    let settings = context.names.iter().map(String::as_str);
+    let settings = context.names.iter().map(|name| host(name));
     let mut names = members.chain(settings).chain([host(&context.address)]);
     names.any(|name| name.eq_ignore_ascii_case(&requested))
         || uname().nodename().to_bytes().eq_ignore_ascii_case(requested.as_bytes())

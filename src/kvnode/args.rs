@@ -208,6 +208,13 @@ pub(super) struct Args {
     pub auth: auth::AuthArgs,
 }
 
+impl Args {
+    /// Whether the data directory is new. A restart is never refused for a leftover option.
+    pub fn is_first_start(&self) -> bool {
+        matches!(self.data.join("identity").try_exists(), Ok(false))
+    }
+}
+
 fn id(text: &str) -> Result<NodeId, String> {
     match text {
         "ordinal" => ordinal_id(&rustix::system::uname().nodename().to_string_lossy()),
@@ -282,6 +289,9 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
     if args.cluster.is_some() && !args.join.is_empty() {
         return Err("--cluster and --join cannot be used together".into());
     }
+    if args.learner && args.cluster.is_some() && args.is_first_start() {
+        return Err("--cluster makes this node a voter: use --learner with --join instead".into());
+    }
     let list = args.cluster.as_deref();
     let members = list.map(|list| members(list, args.id)).transpose();
     let members = members?.unwrap_or_default();
@@ -340,6 +350,8 @@ fn clean_addresses(args: &mut Args) -> Result<(), String> {
         *address = input::address(address).to_string();
     }
 
+    check_hosts(args)?;
+
     let options = [
         ("--join", &args.join[..]),
         ("--address", args.address.as_slice()),
@@ -351,6 +363,32 @@ fn clean_addresses(args: &mut Args) -> Result<(), String> {
         checked.map_err(|message| format!("{option}: {message}"))?;
     }
     Ok(())
+}
+
+/// Refuses an address that can never resolve, for which the node would wait forever. The error does
+/// not quote it, because a URL may hold a password.
+fn check_hosts(args: &Args) -> Result<(), String> {
+    let mut options = vec![
+        ("--listen", args.listen.as_slice()),
+        ("--address", args.address.as_slice()),
+        ("--admin-listen", args.admin_listen.as_slice()),
+        ("--metrics-listen", args.metrics_listen.as_slice()),
+    ];
+    if let Some((option, _)) = options.iter().find(|(_, value)| value.concat().contains(',')) {
+        return Err(format!("{option} takes one HOST:PORT, not a list"));
+    }
+
+    if args.is_first_start() {
+        options.push(("--join", &args.join));
+        options.push(("--cluster", args.cluster.as_slice()));
+        options.push(("--reach", args.reach.as_slice()));
+    }
+    match options.iter().find(|(_, value)| value.concat().contains(['@', '$', '{'])) {
+        Some((option, _)) => Err(format!(
+            "{option}: write HOST:PORT, without a login or a variable, which kvnode does not expand"
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Reads the nodes of a `--cluster` list, one of which must be `id`.

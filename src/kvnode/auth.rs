@@ -54,6 +54,17 @@ impl AuthArgs {
         self.require_login || self.admin_password_file.is_some() || self.admin_password.is_some()
     }
 
+    /// Refuses a password variable that would count as unset, and so leave a new cluster open.
+    pub fn check_variable(&self, is_first_start: bool) -> Result<(), String> {
+        if is_first_start && !self.requires_login() && std::env::var_os(PASSWORD).is_some() {
+            return Err(format!(
+                "{PASSWORD} is empty, or not UTF-8: give it a password. To start without users, \
+                 unset it"
+            ));
+        }
+        Ok(())
+    }
+
     /// The command that creates the first administrator, if a password is configured.
     pub fn first_administrator(&self) -> Result<Option<Command>, String> {
         let password = match &self.admin_password_file {

@@ -1,8 +1,8 @@
 //! The `kvnode` server and its offline commands.
 //!
 //! `args` declares the options, with `auth` and `tls`; `settings` merges flags, environment and
-//! config file; `dev` adds the defaults of `--dev`. This file starts the node with its
-//! `front_ends`, and handles signals. `backups` writes the scheduled backups.
+//! config file, and checks their `paths`; `dev` adds the defaults of `--dev`. This file starts the
+//! node with its `front_ends`, and handles signals. `backups` writes the scheduled backups.
 //!
 //! `resource_limits`, `purge` and `systemd` adapt the process to its limits, its allocator and its
 //! supervisor. `logging` writes through `throttle` and `stderr`. `exit` has the exit codes, and
@@ -25,6 +25,7 @@ mod lineages;
 mod logging;
 mod offline;
 mod output;
+mod paths;
 mod purge;
 mod recover;
 mod resource_limits;

@@ -16,16 +16,16 @@ use super::entries::{self, Log, Selection};
 use super::exit::{Done, Exit, failed};
 use super::lineages::Lineages;
 use super::output::{note_root_owner, say, warn_of_quarantine};
-use super::recover;
 use super::stop_point::{StopPoint, describe_cut};
+use super::{paths, recover};
 use crate::input::quote;
 use crate::kv::{Kv, Records};
 use crate::machine::StateMachine;
 use crate::node::offline;
-use crate::raft::{Configuration, LoggedConfiguration, NodeId};
+use crate::raft::{Configuration, Index, LoggedConfiguration, NodeId};
 use crate::storage::{ApplyMark, Pipe, StoredState, names_stream, open_verified};
 use crate::storage::{CommandValidator, InspectedCommand, Inspection, ReadOnlyDisk, SnapshotInfo};
-use crate::storage::{Identity, UnixMs, check_restorable, restore_state};
+use crate::storage::{Identity, QuarantineCause, UnixMs, check_restorable, restore_state};
 use crate::storage::{back_up, check_target, inspect_with, origin_of, quarantine_of, restore};
 
 /// Work on data directories without running a node.
@@ -51,8 +51,8 @@ pub enum Command {
     },
     /// Write the state of a data directory to a file: its newest snapshot and all log entries after
     /// it. Reports up to which entry the state is known to be committed. A node may run on the
-    /// directory. From a damaged directory, what can be read is saved, with a warning. A point
-    /// before the start of the log is taken from the node's log archive.
+    /// directory. From a damaged directory, what can be read is saved, and the exit code is 1. A
+    /// point before the start of the log is taken from the node's log archive.
     Backup {
         /// A data directory, or a backup directory with its log archive.
         #[arg(value_name = "DIR")]
@@ -304,13 +304,23 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     for damage in stored.damage() {
         eprintln!("kvnode: warning: {damage}");
     }
-    if !stored.damage().is_empty() {
-        eprintln!(
-            "kvnode: warning: the data directory is damaged. The backup ends at entry {last}, and \
-             may lack acknowledged writes"
-        );
+    let has_lost_writes = stored.quarantined().is_some_and(|found| {
+        !matches!(found.cause, QuarantineCause::SecondCluster | QuarantineCause::Conflict)
+    });
+    // The state before a stop point does not depend on what follows it.
+    if stop.is_none() && (has_lost_writes || !stored.damage().is_empty()) {
+        return Err(incomplete(last));
     }
     Ok(Exit::Stopped)
+}
+
+/// The end of a backup that holds only what a damaged directory has left.
+fn incomplete(last: Index) -> (Exit, String) {
+    let text = format!(
+        "the backup is written, but ends at entry {last} and may lack acknowledged writes. Restore \
+         it only if no other node and no log archive has more"
+    );
+    (Exit::Failed, text)
 }
 
 fn back_up_archived(archived: &Archived, file: &Path, stop: &StopPoint) -> Done {
@@ -324,11 +334,14 @@ fn back_up_archived(archived: &Archived, file: &Path, stop: &StopPoint) -> Done 
 /// Backs up a directory whose log this version cannot execute.
 fn copy_snapshot(folder: &Path, file: &Path) -> Done {
     let backup = back_up(folder, file).map_err(failed)?;
-    for error in backup.passed_over {
+    for error in &backup.passed_over {
         eprintln!("kvnode: a newer snapshot was skipped: {error}");
     }
     let info = Described(&backup.info);
     report(file, &format!("{}: {info}\n", file.display()));
+    if !backup.passed_over.is_empty() {
+        return Err(incomplete(backup.info.meta.last.index));
+    }
     Ok(Exit::Stopped)
 }
 
@@ -340,6 +353,7 @@ fn run_restore(
     list: &str,
     name: &str,
 ) -> Done {
+    paths::check_expanded("data", data).map_err(|message| (Exit::Usage, message))?;
     let members = members(list, id).map_err(|message| (Exit::Usage, message))?;
     let founding = Configuration::founding(members);
 

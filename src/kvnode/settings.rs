@@ -3,6 +3,7 @@
 //! The file's keys are the option names, and its values replace the options' defaults. So it needs
 //! no schema of its own.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 use toml::de::DeTable;
 
 use super::args::Args;
-use super::dev;
+use super::{dev, paths};
 use crate::input::quote;
 
 /// Options that are not allowed in the config file.
@@ -30,7 +31,9 @@ pub(super) enum Action {
 /// Reads this process's settings. Exits on a usage error or after printing help.
 pub(super) fn read() -> Result<Action, String> {
     let words: Vec<OsString> = env::args_os().collect();
-    let mut command = Args::command().mut_args(with_lenient_variable);
+    // The help would otherwise print the variables' values, one of which may be a misplaced secret.
+    let mut command =
+        Args::command().mut_args(|option| with_lenient_variable(option).hide_env_values(true));
 
     let is_dev = words.iter().any(|word| word == "--dev");
     if is_dev {
@@ -52,7 +55,7 @@ pub(super) fn read() -> Result<Action, String> {
         return Ok(Action::Print(printed(&command, &matches)));
     }
 
-    let matches = command.try_get_matches_from(words).unwrap_or_else(|error| {
+    let matches = command.clone().try_get_matches_from(words).unwrap_or_else(|error| {
         let error = quote::for_clap(error);
         let is_mistake = error.use_stderr();
         let _ = error.print();
@@ -64,9 +67,12 @@ pub(super) fn read() -> Result<Action, String> {
         std::process::exit(error.exit_code());
     });
 
+    paths::check_all(&command, &matches)?;
     let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if is_dev {
         args.auth.admin_password = None;
+    } else {
+        args.auth.check_variable(args.is_first_start())?;
     }
     Ok(if args.check_config { Action::Check(args) } else { Action::Run(args) })
 }
@@ -101,6 +107,7 @@ fn leniently(command: &Command, words: &[OsString]) -> Option<ArgMatches> {
 
 /// The command with the settings of a file as defaults.
 fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
+    paths::check_expanded("config", path)?;
     let shown = path.display();
     let text = fs::read(path).and_then(crate::input::text);
     let text = text.map_err(|error| format!("cannot read {shown}: {error}"))?;
@@ -109,11 +116,17 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
         format!("{shown}, line {line}")
     };
 
+    // The error's own text quotes the line, which may hold a secret.
+    let mistake = |error: &toml::de::Error, why: &str| {
+        let place = error.span().map_or_else(|| shown.to_string(), at);
+        format!("{place} is not valid TOML: {why}")
+    };
     // Parsed twice: once for the keys' positions, once for the values.
-    let mistake = |error: toml::de::Error| format!("{shown} is not valid TOML: {error}");
-    let positions = DeTable::parse(&text).map_err(mistake)?;
-    let mut values: toml::Table = text.parse().map_err(mistake)?;
+    let positions = DeTable::parse(&text).map_err(|error| mistake(&error, error.message()))?;
+    let values = text.parse::<toml::Table>();
+    let mut values = values.map_err(|error| mistake(&error, "the number is out of range"))?;
 
+    let mut given = BTreeSet::new();
     for (name, _) in positions.get_ref() {
         let place = at(name.span());
         let id = name.get_ref().replace('-', "_");
@@ -129,13 +142,19 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
             ));
         };
 
+        if !given.insert(id.clone()) {
+            return Err(format!("{place}: \"{}\" is set twice: keep one line", name.get_ref()));
+        }
+
         let value = values.remove(&**name.get_ref());
         let words = value.and_then(|value| words_of(&value, option));
         let words = words.ok_or_else(|| {
             let kind = if takes_no_value(option) {
                 "true or false"
+            } else if takes_list(option) {
+                "a string or a list of strings"
             } else {
-                "an integer, a string, or a list of strings"
+                "an integer or a string"
             };
             format!("{place}: \"{}\" takes {kind}", name.get_ref())
         })?;
@@ -156,6 +175,10 @@ fn takes_no_value(option: &Arg) -> bool {
     matches!(option.get_action(), ArgAction::SetTrue)
 }
 
+fn takes_list(option: &Arg) -> bool {
+    placeholder(option).ends_with(",...")
+}
+
 /// Converts a TOML value to command-line values; `None` if its type does not fit the option.
 fn words_of(value: &toml::Value, option: &Arg) -> Option<Vec<String>> {
     let word = |value: &toml::Value| match value {
@@ -172,6 +195,7 @@ fn words_of(value: &toml::Value, option: &Arg) -> Option<Vec<String>> {
         return value.as_bool().map(|flag| vec![flag.to_string()]);
     }
     let words = match value {
+        toml::Value::Array(elements) if elements.len() != 1 && !takes_list(option) => return None,
         toml::Value::Array(elements) => elements.iter().map(word).collect::<Option<Vec<_>>>()?,
         one => vec![word(one)?],
     };

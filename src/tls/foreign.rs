@@ -76,6 +76,9 @@ fn certified_key(
     key: &Path,
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, String> {
+    // The path may be the key itself, so this error does not quote it.
+    std::fs::metadata(key)
+        .map_err(|error| format!("cannot use the private key's file: {error}"))?;
     let signer = provider.key_provider.load_private_key(private_key(key)?);
     let signer = signer.map_err(|error| unusable(key, &error))?;
     let own = CertifiedKey::new(certificates(chain)?, signer);

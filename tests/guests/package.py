@@ -153,6 +153,7 @@ def the_watchdog_restarts_a_silent_node(*guests: Guest) -> None:
 
 
 def reboot_and_reconfigure_without_a_quorum(guest: Guest, *others: Guest) -> None:
+    call(*KVCLI, "put", "shop/open", "no")
     for other in others:
         other.run("systemctl stop raftkv")
         expect(unit(other, "Result"), "success")

@@ -488,6 +488,27 @@ class Nodes(Pods):
             self.assertCountEqual(rights[name], user["grants"])
         self.assertEqual(run_job().stdout, "the users are up to date\n")
 
+        def change(verb, *grant):
+            run("kvcli", "user", verb, *grant, env=env | admin)
+
+        # The values cover these, so they give no further access.
+        change("grant", "--", "shop", "read", "config/old/")
+        change("grant", "--db=3", "--", "shop", "read", "users")
+        self.assertEqual(run_job().returncode, 0)
+
+        surplus = [["write", "config/"], ["read", '"a\\\n$b]} é'], ["read", ""]]
+        surplus += [["backup"], ["admin"]]
+        for grant in surplus:
+            change("grant", "--", "shop", *grant)
+        change("grant", "--db=1", "--", "shop", "write", "")
+        done = run_job()
+        self.assertEqual((done.returncode, done.stdout), (1, ""))
+        advice = done.stderr.splitlines()[1:]
+        self.assertEqual(len(advice), len(surplus) + 1, advice)
+        # A revocation that leaves access exits with 1.
+        attempt("bash", "-c", "\n".join(advice), env=env | admin)
+        self.assertEqual(run_job().returncode, 0)
+
         def logs_in(password, env=env):
             login = env | {"RAFTKV_USER": "shop", "RAFTKV_PASSWORD": password}
             return attempt(*listing, env=login).returncode == 0

@@ -123,7 +123,7 @@ fn sentinel_clients_are_notified_of_a_new_leader_and_a_dead_node() {
 
 #[test]
 fn lists_in_options_may_have_spaces_after_their_commas() {
-    let hosts = ["--http-host", "one.invalid, two.invalid"];
+    let hosts = ["--http-host", "one.invalid, two.invalid:443"];
     let cluster = Cluster::start_with(
         2,
         &[&hosts[..], &["--reach", "8=127.0.0.1:8, 9=127.0.0.1:9"]].concat(),

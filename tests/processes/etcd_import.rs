@@ -150,6 +150,19 @@ fn keys_are_read_in_pages_at_one_revision_and_keep_the_time_of_their_leases() {
 }
 
 #[test]
+fn following_etcd_is_refused_before_the_copy_if_the_target_has_another_key() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let url = format!("etcd://{}", mock(serve));
+    let follow = |more: &[&str]| cluster.run(&[&["import", &url, "--follow"], more].concat());
+    cluster.clerk().put("own", "v").unwrap();
+    for more in [&["--dry-run"][..], &[]] {
+        check(&follow(more), 2, "", &["key own exists only in raftkv"]);
+    }
+    assert_eq!(cluster.clerk().get("k000").unwrap(), None);
+    assert!(follow(&["--dry-run", "--prefix", "k"]).status.success());
+}
+
+#[test]
 fn a_value_that_is_too_large_to_read_is_skipped() {
     let cluster = Cluster::start_newest(1, &[]);
     let address = mock(|request| {

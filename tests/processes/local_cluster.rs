@@ -86,6 +86,12 @@ fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own
 }
 
 #[test]
+fn the_cluster_script_refuses_tls_where_it_would_have_no_effect() {
+    let said = expect_exit(&mut script(&checkout(), "cluster.sh --tls restart 1"), 2);
+    assert!(said.contains("--tls start"), "{said}");
+}
+
+#[test]
 fn the_run_script_prints_the_address_of_the_web_ui_on_every_node() {
     let root = checkout();
     let mut terminal = program("script");

@@ -186,21 +186,35 @@ fn etcd_output_without_values_empties_no_key() {
 }
 
 #[test]
-fn etcd_output_without_values_is_imported_with_a_warning_if_it_empties_nothing() {
+fn etcd_output_without_values_creates_no_empty_keys() {
     let cluster = Cluster::start(1);
     let input = br#"{"header":{},"kvs":[{"key":"YQ=="},{"key":"Yg=="}],"count":2}"#;
-    let (both, warning) = ("imported=2 skipped=0", ["warning: no key has a value"]);
-    for _ in 0..2 {
-        check(&import(&cluster, &[], input), 0, both, &warning);
-    }
-    assert_eq!(cluster.clerk().get("a").unwrap().unwrap(), "");
+    check(&import(&cluster, &[], input), 2, "", &["--empty-values"]);
+    assert_eq!(cluster.clerk().get("a").unwrap(), None);
+}
 
-    cluster.clerk().put("b", "kept").unwrap();
-    check(&import(&cluster, &[], input), 2, "", &["empty key b"]);
-    let only_a = import(&cluster, &["--prefix", "a"], input);
-    check(&only_a, 0, "imported=1 skipped=0", &warning);
-    check(&import(&cluster, &["--db", "3"], input), 0, both, &warning);
-    assert_eq!(cluster.clerk().get("b").unwrap().unwrap(), "kept");
+#[test]
+fn a_mistyped_source_is_not_quoted_if_it_may_hold_a_secret() {
+    let cluster = Cluster::start(1);
+    let url = format!("rediss://{}", cluster.address(1));
+    let certificates = cluster.folder().join("certs");
+    let mut init = kvcli();
+    init.args(["tls", "init"]).arg(&certificates).args(["--hosts", "127.0.0.1"]);
+    assert!(init.output().unwrap().status.success());
+    let [ca, own] = ["ca.pem", "admin.pem"].map(|it| format!("{}/{it}", certificates.display()));
+
+    for words in [
+        &["ann:hidden@127.0.0.1:1"][..],
+        &["redis:/:hidden@127.0.0.1:1"],
+        &["redis://127.0.0.1?password=hidden"],
+        &["etcd://127.0.0.1;password=hidden"],
+        &[&url, "--redis-ca", &ca, "--redis-cert", &own, "--redis-key", "hidden"],
+    ] {
+        let output = cluster.run(&[&["import"], words].concat());
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        assert!(!text(&output.stderr).contains("hidden"), "{output:?}");
+    }
+    check(&cluster.run(&["import", "missing.jsonl"]), 2, "", &["missing.jsonl"]);
 }
 
 #[test]

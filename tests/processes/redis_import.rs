@@ -161,6 +161,56 @@ fn an_import_says_that_its_source_has_changed() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn a_quiet_tenant_of_a_busy_redis_is_imported_and_a_busy_one_is_not() {
+    let (cluster, server) = (Cluster::start_newest(1, &[]), Redis::start());
+    let mut tenant = Client::connect(server.address);
+    tenant.ask("SET quiet:a 1 EX 900");
+    tenant.ask("SELECT 1");
+    fill(&mut tenant);
+    tenant.eval("for i = 1, 300 do redis.call('set', 'brief' .. i, i, 'px', 10 * i) end", "0");
+
+    let url = format!("redis://{}", server.address);
+    with_worker(&server, || {
+        let quiet = cluster.run(&["import", &format!("{url}/1")]);
+        assert!(quiet.status.success(), "{quiet:?}");
+        let other = "database 1 has keys too";
+        let prefixed = cluster.run(&["import", &url, "--prefix", "quiet:"]);
+        check(&prefixed, 0, "imported=1 skipped=0", &[other]);
+        let busy = cluster.run(&["import", &url, "--prefix", "done"]);
+        check(&busy, 1, "imported=1 skipped=0", &[other, "use --follow, or import an RDB file"]);
+    });
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn following_redis_is_never_ready_for_a_switch_that_must_fail() {
+    let cluster = Cluster::start_newest(1, &["--max-key-bytes", "100"]);
+    let server = Redis::start();
+    let mut source = Client::connect(server.address);
+    source.ask("CONFIG SET repl-diskless-sync-delay 0");
+    source.ask("SET shared new");
+    let url = format!("redis://{}", server.address);
+    let follow = |more: &[&str]| {
+        cluster.run(&[&["import", &url, "--follow", "--until-idle", "1s"], more].concat())
+    };
+
+    cluster.redis(1).ask("MSET shared old own 1");
+    for more in [&["--dry-run"][..], &[]] {
+        check(&follow(more), 2, "", &["key own exists only in raftkv"]);
+    }
+    assert_eq!(cluster.clerk().get("shared").unwrap().unwrap(), "old");
+    assert!(follow(&["--db", "1", "--dry-run"]).status.success());
+    cluster.redis(1).ask("DEL own");
+    assert!(follow(&[]).status.success());
+
+    source.ask(&format!("SET {} 1", "k".repeat(101)));
+    let output = follow(&[]);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(!text(&output.stderr).contains("ready to switch"), "{output:?}");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn following_redis_names_the_keys_that_differ() {
     let (cluster, server) = (Cluster::start_newest(1, &[]), Redis::start());
     let mut source = Client::connect(server.address);

@@ -89,6 +89,7 @@ fn conflicting_settings_are_refused_with_the_option_names() {
         (["--heartbeat-ms", "0"], "choose at least 10ms"),
         (["--max-value-bytes", "99999999"], "lower max_value_bytes"),
         (["--listen", "no port"], "cannot listen on \"no port\""),
+        (["--listen", "127.0.0.1:1,127.0.0.1:2"], "--listen takes one HOST:PORT"),
         (["--reach", "2=far"], "--reach: \"far\" has no port"),
         (["--reach", "1=h:1"], "a node does not dial itself"),
     ];

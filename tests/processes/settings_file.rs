@@ -7,7 +7,7 @@ use std::process::Command;
 use raftkv::testkit::End;
 
 use super::settings::{refusal, sentence};
-use crate::common::processes::{Cluster, kvnode};
+use crate::common::processes::{Cluster, kvnode, text};
 
 /// What `kvnode` prints with the settings of this file, and these options and variables.
 fn printed(file: &Path, options: &[&str], variables: &[(&str, &str)]) -> String {
@@ -60,7 +60,9 @@ fn an_invalid_setting_is_refused_with_its_line() {
         ),
         ("id = 1\nconfig = \"x\"\n", "line 2: \"config\" is not a setting"),
         ("id = 1\nlearner = 3\n", "line 2: \"learner\" takes true or false"),
-        ("id = 1.5\n", "line 1: \"id\" takes an integer, a string, or a list of strings"),
+        ("id = 1.5\n", "line 1: \"id\" takes an integer or a string"),
+        ("data = [\"a\", \"b\"]\n", "line 1: \"data\" takes an integer or a string"),
+        ("tls-ca = \"a\"\ntls_ca = \"b\"\n", "is set twice"),
     ] {
         let end = end(text);
         assert_eq!(end.status.code(), Some(2), "{end:#?}");
@@ -138,7 +140,7 @@ fn the_config_check_refuses_what_startup_would_refuse() {
     let utf_16 = folder.path().join("password");
     fs::write(&utf_16, b"\xff\xfea\0b\0").unwrap();
     for (options, expected) in [
-        (["--admin-password-file", "missing"], "cannot read missing"),
+        (["--admin-password-file", "missing"], "cannot read the file of --admin-password-file"),
         (["--admin-password-file", utf_16.to_str().unwrap()], "UTF-16"),
         (["--listen", "7001"], "cannot listen on"),
         (["--admin-listen", "http://127.0.0.1:7001/"], "choose another port"),
@@ -150,4 +152,86 @@ fn the_config_check_refuses_what_startup_would_refuse() {
         assert_eq!(end.status.code(), Some(2), "{end:#?}");
         assert!(sentence(&end).contains(expected), "{end:#?}");
     }
+}
+
+/// Runs `--check-config` in a directory, with these settings besides an id.
+fn check_in(folder: &Path, settings: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
+    let file = written(&format!("id = 1\n{settings}\n"));
+    let mut command = kvnode();
+    command.current_dir(folder).envs(variables.iter().copied());
+    let output = command.args(["--check-config", "--config"]).arg(file.path()).output().unwrap();
+    (output.status.code(), text(&output.stderr).into())
+}
+
+const FOUNDER: &str = "cluster = '1=127.0.0.1:7001'";
+
+#[test]
+fn a_path_that_a_shell_should_have_expanded_is_refused_unless_it_exists() {
+    let folder = tempfile::tempdir().unwrap();
+    let check = |settings: &str, variables: &[(&str, &str)]| {
+        check_in(folder.path(), &format!("{FOUNDER}\n{settings}"), variables)
+    };
+    for path in ["~/store", "~ann/store", "$HOME/store", "${HOME}/store"] {
+        let mut checks = vec![check("", &[("RAFTKV_DATA", path)])];
+        checks.push(check(&format!("data = '{path}'"), &[]));
+        for option in ["backup-dir", "tls-ca", "cluster-secret-file"] {
+            checks.push(check(&format!("data = 'data'\n{option} = '{path}'"), &[]));
+        }
+        for (code, said) in checks {
+            assert!(code == Some(2) && said.contains("absolute path"), "{path} is taken: {said}");
+        }
+
+        let mut restore = kvnode();
+        restore.args(["restore", "file", "--id=1", "--cluster=1=127.0.0.1:7001", "--data", path]);
+        assert!(sentence(&refusal(restore.current_dir(folder.path()))).contains("absolute path"));
+
+        fs::create_dir_all(folder.path().join(path)).unwrap();
+        assert_eq!(check(&format!("data = '{path}'"), &[]).0, Some(0), "{path}");
+    }
+    assert_eq!(check("data = 'a~/$b'\nbackup-dir = '/missing/mount'", &[]).0, Some(0));
+}
+
+#[test]
+fn a_bootstrap_setting_that_cannot_work_is_refused_only_at_the_first_start() {
+    let mut cluster = Cluster::start(1);
+    cluster.kill([1]).unwrap();
+    let listen = "listen = '127.0.0.1:7001'";
+    for (settings, variables, advice) in [
+        (format!("{FOUNDER}\nlearner = true"), &[][..], "use --learner with --join"),
+        (format!("{listen}\njoin = '$SEED:7000'"), &[], "--join: write HOST:PORT"),
+        (FOUNDER.into(), &[("RAFTKV_ADMIN_PASSWORD", "")], "give it a password"),
+    ] {
+        let check = |data: &Path| {
+            check_in(cluster.folder(), &format!("data = {data:?}\n{settings}"), variables)
+        };
+        let (code, said) = check(Path::new("new"));
+        assert!(code == Some(2) && said.contains(advice), "{settings}: {said}");
+        let (code, said) = check(&cluster.data(1));
+        assert_eq!(code, Some(0), "{settings}: {said}");
+    }
+}
+
+#[test]
+fn no_error_and_no_help_quotes_a_misplaced_secret() {
+    let folder = tempfile::tempdir().unwrap();
+    for line in [
+        "admin-password = hidden",
+        "admin-password = 'hidden'",
+        "admin-password = 'hidden",
+        "admin-password = 99999999999999999999",
+        "hidden",
+        "admin-password-file = 'hidden'",
+        "admin-password-file = '$hidden'",
+        "cluster-secret-file = 'hidden'",
+        "tls-key = 'hidden'",
+        "address = 'redis://ann:hidden@127.0.0.1:7001'",
+        "reach = '2=redis://ann:hidden@127.0.0.1'",
+    ] {
+        let (code, said) = check_in(folder.path(), &format!("data = 'a'\n{FOUNDER}\n{line}"), &[]);
+        assert_eq!(code, Some(2), "{line}: {said}");
+        assert!(!said.contains("hidden") && !said.contains("999"), "a secret is quoted: {said}");
+    }
+
+    let help = kvnode().arg("--help").env("RAFTKV_ADMIN_PASSWORD_FILE", "hidden").output().unwrap();
+    assert!(!text(&help.stdout).contains("hidden"));
 }

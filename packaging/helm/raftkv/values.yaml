@@ -49,7 +49,7 @@ users:
     # then update the Secret.
     passwordSecret: {name: raftkv, key: admin-password}
   # After each install and upgrade, a Job adds these users and grants, and sets the passwords.
-  # It never removes a user or a grant.
+  # It removes nothing, and fails if one of these users has more access than is listed here.
   #
   #   shop:
   #     passwordSecret: {name: shop, key: password}

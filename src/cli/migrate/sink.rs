@@ -14,14 +14,10 @@ use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::forecast::{Footprint, Forecast};
 use crate::cli::loader::{Key, Loader};
 use crate::cli::output::format::progress_bar;
-use crate::client::{Clerk, Error, transaction};
+use crate::client::Clerk;
 use crate::kv::collection::Collection;
 use crate::kv::collection::rows::RowType;
 use crate::kv::{Expiry, Life, Limits, MAX_MESSAGE};
-use crate::resp::Value;
-
-/// How many keys one request looks up.
-const LOOKUP_KEYS: usize = 250;
 
 /// The progress bar, and the messages on standard error.
 pub struct Report {
@@ -149,40 +145,6 @@ impl Sink<'_> {
         let limits = Limits::default();
         let fits = len <= limits.max_string_bytes(u32::MAX, u64::MAX);
         limits.check_put(&key.name, if fits { 0 } else { len })
-    }
-
-    /// The first existing value, other than an empty string, that these keys would overwrite. A
-    /// key that cannot be looked up counts too, except in a dry run without a cluster.
-    pub fn first_with_value(&self, keys: &[(Key, Expiry)]) -> Result<Option<Key>, Failure> {
-        if self.loader.is_none() && self.forecast.is_none() {
-            return Ok(None);
-        }
-
-        let targets: Vec<Key> = keys
-            .iter()
-            .filter(|(key, _)| key.name.starts_with(self.prefix))
-            .filter(|(_, expiry)| self.leased_ttl.is_some() || !matches!(expiry, Expiry::Lease(_)))
-            .map(|(key, _)| Key {
-                database: self.database.unwrap_or(key.database),
-                name: key.name.clone(),
-            })
-            .collect();
-
-        for batch in targets.chunks(LOOKUP_KEYS) {
-            self.check_interrupt()?;
-            let jobs = batch
-                .iter()
-                .map(|key| transaction(key.database, [vec!["strlen".into(), key.name.clone()]]));
-            let results = self.clerk.redis(jobs.collect())?;
-            for (key, replies) in batch.iter().zip(results) {
-                match replies {
-                    Ok(replies) if matches!(replies.as_slice(), [Value::Int(0)]) => {}
-                    Err(error @ Error::Denied { .. }) => return Err(error.into()),
-                    _ => return Ok(Some(key.clone())),
-                }
-            }
-        }
-        Ok(None)
     }
 
     /// Begins a collection, which [`finish`](Self::finish) or [`abandon`](Self::abandon) ends.

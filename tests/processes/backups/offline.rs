@@ -54,6 +54,8 @@ fn a_backup_needs_no_snapshot_and_reports_quarantine_and_damage() {
     fs::write(data.join("quarantine"), "rolled-back\nwhy\n").unwrap();
     let inspected = kvnode().arg("inspect").arg(&data).output().unwrap();
     assert!(text(&inspected.stdout).contains("quarantine rolled-back: why\nlast entry term "));
+    refused(&backup(&cluster, &file).output().unwrap(), 1, "may lack acknowledged writes");
+    fs::remove_file(&file).unwrap();
 
     let log = data.join("log-00000000000000000001");
     let mut bytes = fs::read(&log).unwrap();
@@ -61,12 +63,16 @@ fn a_backup_needs_no_snapshot_and_reports_quarantine_and_damage() {
     bytes[at] ^= 1;
     fs::write(log, bytes).unwrap();
     let output = backup(&cluster, &file).output().unwrap();
-    for warning in ["is quarantined (rolled-back", "may lack acknowledged writes"] {
-        assert!(text(&output.stderr).contains(warning), "{output:?}");
-    }
+    refused(&output, 1, "is quarantined (rolled-back");
+    fs::remove_file(&file).unwrap();
+    fs::remove_file(data.join("quarantine")).unwrap();
+    refused(&backup(&cluster, &file).output().unwrap(), 1, "may lack acknowledged writes");
     assert_eq!(get(&file, "key-4"), "value");
     let keys = said(kvcli().arg("--backup").arg(&file).arg("scan"));
     assert_eq!(keys.lines().count(), 5, "{keys}");
+
+    fs::remove_file(&file).unwrap();
+    said(backup(&cluster, &file).args(["--before-index", "3"]));
 }
 
 #[test]

@@ -266,7 +266,9 @@ repeat_day_one() {
     [[ $(cat ./*-password certs/* | cksum) == "$before" ]]
 
     kvcli user list
-    kvcli --user shop --password-file shop-password get shop/open
+    # A key that is left would keep `kvcli import --follow` from succeeding.
+    [[ $(kvcli -o raw count) == 0 ]]
+    kvcli --user shop --password-file shop-password put shop/open yes
 }
 
 # shellcheck disable=SC2034,SC2317 # The blocks use $host and these functions.

@@ -5,8 +5,7 @@ both sides have. The oracle compares plain reads of raftkv and of the applicatio
 and shares no code with the import. A move fails the check if:
 
 - the source evicts a key, or its FAILOVER chooses the import;
-- the import exits with 0, and a value, a TTL or a function library differs. Without --follow, the
-  warning that the source may have changed counts as a failed import;
+- the import exits with 0, and a value, a TTL or a function library differs;
 - the import fails after a fault that it should outlast, such as a restart or a failover;
 - keys expire late after the import has failed or was killed.
 

@@ -195,7 +195,7 @@ def crash_during_library_load(move: Move) -> None:
 def without_follow(move: Move) -> None:
     """A copy with SCAN outlasts a lost connection, and does not overlook a write.
 
-    Redis counts the changes of all databases together, so the import can only warn of this one.
+    Redis counts the changes of all databases together, so the import must read the keys again.
     """
     move.set_up("--appendonly", "yes")
     move.application.write(50)
@@ -210,11 +210,7 @@ def without_follow(move: Move) -> None:
                     move.source.stop()
                     move.source.start()
             move.address.disconnect()
-        code = move.running.exit_code()
-        if not has_write:
-            move.judge(code)
-        elif b"may have changed" not in move.running.log.read_bytes():
-            move.judge(code, Outcome.EITHER)
+        move.judge(move.running.exit_code(), Outcome.EITHER if has_write else Outcome.SUCCESS)
 
 
 def start_shards(move: Move) -> list[Redis]:

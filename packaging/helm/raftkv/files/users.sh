@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Adds users and grants, and sets passwords. It removes nothing, and is safe to run again.
+# Adds users and grants, and sets passwords. It is safe to run again. It fails if one of these users
+# has more access than its grants give. It revokes nothing: that access may have been given by hand.
 # The RAFTKV_* variables name the cluster and its administrator.
 #
 # usage: users.sh [user NAME PASSWORD_FILE | grant RIGHT DATABASE PREFIX]...
@@ -20,12 +21,15 @@ await_users() {
     return "$code"
 }
 
-# A name has no control characters, so JSON escapes only its backslashes and quotes. kvcli
-# sorts the keys, so the login precedes the name.
-is_listed() { # NAME [LOGIN]
+# A name has no control characters, so JSON escapes only its backslashes and quotes.
+name_field() { # NAME
     local name=${1//"\\"/"\\\\"}
-    name=${name//'"'/'\"'}
-    [[ $USERS == *"${2:+\"$2}\",\"name\":\"$name\""* ]]
+    printf '"name":"%s"' "${name//'"'/'\"'}"
+}
+
+# kvcli sorts the keys, so the login precedes the name, and the rights follow it.
+is_listed() { # NAME [LOGIN]
+    [[ $USERS == *"${2:+\"$2}\",$(name_field "$1")"* ]]
 }
 
 # Setting a password ends the user's etcd tokens, so one that works is left alone.
@@ -56,15 +60,59 @@ grant() { # NAME RIGHT DATABASE PREFIX
     esac
 }
 
+# Whether one of GRANTS gives all that this grant gives.
+is_covered() { # RIGHT DATABASE PREFIX
+    local i
+    for ((i = 0; i < ${#GRANTS[@]}; i += 3)); do
+        case ${GRANTS[i]}:$1 in
+        admin:* | backup:backup) return 0 ;;
+        write:write | write:read | read:read)
+            [[ ${GRANTS[i + 1]:-$2} == "$2" && $3 == "${GRANTS[i + 2]}"* ]] && return 0
+            ;;
+        esac
+    done
+    return 1
+}
+
+# Adds to SURPLUS the command that revokes each grant of this user that GRANTS does not cover.
+find_surplus() { # NAME
+    local string='"(([^"\]|\\.)*)"' rest database prefix right words
+    local object='^[[,]\{("db":([0-9]+),)?("prefix":('$string'|\{[^}]*\}),)?"right":"([a-z]+)"\}'
+    is_listed "$1" || return 0
+    rest=${USERS#*"$(name_field "$1"),\"rights\":"}
+    while [[ $rest =~ $object ]]; do
+        rest=${rest:${#BASH_REMATCH[0]}}
+        database=${BASH_REMATCH[2]} right=${BASH_REMATCH[7]}
+        printf -v prefix %b "${BASH_REMATCH[5]//'\"'/'"'}"
+        # A prefix that is not UTF-8 comes in base64, which is named as it is.
+        if [[ ${BASH_REMATCH[4]} == '{'* ]]; then prefix=${BASH_REMATCH[4]}; fi
+        if is_covered "$right" "$database" "$prefix"; then continue; fi
+
+        words=(${database:+"--db=$database"} -- "$1" "$right")
+        if [[ $right == read || $right == write ]]; then words+=("$prefix"); fi
+        SURPLUS+=("kvcli user revoke$(printf ' %q' "${words[@]}")")
+    done
+    [[ $rest == ']'* || $rest == '[]'* ]] || { echo "cannot read the grants of $1" >&2 && exit 1; }
+}
+
 USERS=$(await_users)
+SURPLUS=()
 while (($#)); do
-    if [[ $1 == user ]]; then
-        name=$2
-        ensure_user "$name" "$3"
-        shift 3
-    else
+    name=$2
+    ensure_user "$name" "$3"
+    shift 3
+    GRANTS=()
+    while [[ ${1:-} == grant ]]; do
         grant "$name" "$2" "$3" "$4" >/dev/null
+        GRANTS+=("$2" "$3" "$4")
         shift 4
-    fi
+    done
+    find_surplus "$name"
 done
+
+if ((${#SURPLUS[@]})); then
+    echo "users have grants that the chart's values lack. Add them there, or revoke them:" >&2
+    printf '    %s\n' "${SURPLUS[@]}" >&2
+    exit 1
+fi
 echo "the users are up to date"

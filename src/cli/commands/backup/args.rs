@@ -86,11 +86,16 @@ pub struct RestoreArgs {
 impl RestoreArgs {
     pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let file = file(arguments)?;
+        let is_missing_only = arguments.flag("--missing");
         let (start, end) = match (arguments.operand(), arguments.take("--prefix")) {
             (Some(_), Some(_)) => return Err("KEY and --prefix cannot be used together".into()),
             (Some(key), None) => {
                 let after = [&key[..], b"\0"].concat();
                 (key, Some(after.into()))
+            }
+            // An unset variable must not roll back every key.
+            (None, Some(prefix)) if prefix.is_empty() && !is_missing_only => {
+                return Err("the prefix is empty. To restore all keys, leave out --prefix".into());
             }
             (None, Some(prefix)) => {
                 let end = prefix_end(&prefix);
@@ -104,7 +109,7 @@ impl RestoreArgs {
             start,
             end,
             database: arguments.take("--db").map(|text| database(&text)).transpose()?,
-            is_missing_only: arguments.flag("--missing"),
+            is_missing_only,
             includes_leased: arguments.flag("--leased"),
             is_dry_run: arguments.flag("--dry-run"),
             is_confirmed: arguments.flag("--yes"),

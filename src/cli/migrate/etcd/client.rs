@@ -15,7 +15,6 @@ use super::gateway::Gateway;
 use crate::cli::migrate::PERCENT_HINT;
 use crate::cli::migrate::retry::{self, Transient};
 use crate::cli::socket::Socket;
-use crate::dial;
 use crate::etcd::pb::{self, Json};
 use crate::grpc::Code;
 use crate::grpc::client::{self, Connection};
@@ -64,8 +63,6 @@ impl Url {
         if host.contains(['/', '?', ',']) {
             return Err("the URL must end in one HOST or HOST:PORT; see also --prefix".into());
         }
-        let addresses = [host.to_string(), format!("{host}:2379")];
-        let address = addresses.into_iter().find(|address| dial::is_valid(address));
 
         let decoded = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let has_percent = login.contains('%');
@@ -78,12 +75,7 @@ impl Url {
             }
         };
 
-        Ok(Self {
-            address: address.ok_or("the URL has no valid HOST or HOST:PORT")?,
-            login,
-            has_percent,
-            tls,
-        })
+        Ok(Self { address: crate::cli::migrate::address(host, 2379)?, login, has_percent, tls })
     }
 
     pub fn connect(&self, protocols: &[&str], timeout: Duration) -> io::Result<BufReader<Socket>> {

@@ -18,7 +18,7 @@ use super::files::lines;
 use super::{libraries, path, pattern, unix_ms};
 use crate::cli::commands::backup::contents::Contents;
 use crate::cli::commands::backup::download;
-use crate::cli::error::{Failure, exit, write_line};
+use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
@@ -82,7 +82,12 @@ impl Args {
 
     pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let options = rdb::Options::parse(arguments)?;
+        let file = arguments.operand().and_then(|word| path(&word));
+        let is_named_rdb = file.as_ref().and_then(|file| file.extension()) == Some("rdb".as_ref());
         let rdb = match arguments.take("--format").as_deref() {
+            None if is_named_rdb => {
+                return Err("FILE ends in .rdb: add --format rdb, or --format jsonl".into());
+            }
             Some(b"rdb") => Some(options),
             None | Some(b"jsonl") if options == rdb::Options::default() => None,
             None | Some(b"jsonl") => return Err("--for and --leased-ttl need --format rdb".into()),
@@ -91,7 +96,7 @@ impl Args {
 
         let prefix = arguments.take("--prefix").unwrap_or_default();
         Ok(Self {
-            file: arguments.operand().and_then(|word| path(&word)),
+            file,
             has_libraries: !arguments.flag("--no-libraries") && prefix.is_empty(),
             prefix,
             rdb,
@@ -216,10 +221,6 @@ impl Export<'_> {
     /// Writes a temporary file and renames it, so that a failed export never looks complete.
     pub fn to_file(&self, path: &Path) -> Result<Exported, Failure> {
         check_absent(path)?;
-        if self.args.rdb.is_none() && path.extension().is_some_and(|extension| extension == "rdb") {
-            let warning = "warning: writing JSON Lines. For an RDB file, add --format rdb";
-            write_line(&mut io::stderr(), warning);
-        }
 
         let unfinished = path.with_added_extension(random_name());
         let write = || {

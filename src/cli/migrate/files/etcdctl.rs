@@ -14,7 +14,7 @@ use crate::cli::loader::Key;
 use crate::cli::migrate::sink::Sink;
 use crate::kv::Expiry;
 
-/// How many keys without a value are held back, at most, before they are checked and written.
+/// How many keys without a value an input may begin with.
 const MAX_HELD: usize = 100_000;
 
 /// etcdctl leaves out empty and zero fields.
@@ -38,7 +38,7 @@ struct Response<'a, 'b> {
     count: u64,
 }
 
-/// An input in which no key has a value empties existing values only with `allows_empty`.
+/// An input in which no key has a value needs `allows_empty`.
 pub fn read(
     name: &str,
     input: &mut dyn BufRead,
@@ -67,13 +67,15 @@ pub fn read(
     }
 
     if response.has_keys && response.held.is_some() {
-        response.put_held_if_harmless()?;
-        response.sink.report.note(
-            "warning: no key has a value. If etcdctl was run with --keys-only, import again \
-             without it",
-        );
+        return Err(without_values());
     }
     Ok(())
+}
+
+fn without_values() -> Failure {
+    let advice = "the keys have no values: run etcdctl without --keys-only. If the values are \
+                  really empty, add --empty-values";
+    Failure::Input(advice.into())
 }
 
 impl Response<'_, '_> {
@@ -81,32 +83,13 @@ impl Response<'_, '_> {
         self.has_keys = true;
         if let Some(held) = self.held.as_mut().filter(|_| value.is_empty()) {
             held.push((key, expiry));
-            if held.len() == MAX_HELD {
-                self.put_held_if_harmless()?;
-            }
-            return Ok(());
+            return if held.len() < MAX_HELD { Ok(()) } else { Err(without_values()) };
         }
 
         for (key, expiry) in self.held.take().unwrap_or_default() {
             self.sink.put(key, Bytes::new(), expiry)?;
         }
         self.sink.put(key, value, expiry)
-    }
-
-    /// Writes the held keys, unless that would empty an existing value.
-    fn put_held_if_harmless(&mut self) -> Result<(), Failure> {
-        let held = self.held.replace(Vec::new()).unwrap_or_default();
-        if let Some(key) = self.sink.first_with_value(&held)? {
-            return Err(Failure::Input(format!(
-                "no key has a value, and the import could empty key {key}: run etcdctl without \
-                 --keys-only. If the values are really empty, add --empty-values"
-            )));
-        }
-
-        for (key, expiry) in held {
-            self.sink.put(key, Bytes::new(), expiry)?;
-        }
-        Ok(())
     }
 }
 

@@ -148,6 +148,8 @@ trait Source {
 }
 
 const READY: &str = "ready to switch. Stop the source's writers, then press Ctrl-C to finish";
+const INCOMPLETE: &str = "the copy lacks what was skipped, so the import will exit with 1. To \
+                          finish without that, stop the source's writers, then press Ctrl-C";
 const STALLED: &str = "the source does not send its latest changes";
 
 /// Fails if a source that has returned with another history lacks most of the `imported` keys. An
@@ -157,6 +159,14 @@ pub(super) fn check_loss(gone: usize, imported: usize) -> Result<(), Failure> {
         return Ok(());
     }
     Err(loss_at_source(&format!("has come back without {gone} of its {imported} keys")))
+}
+
+/// The refusal of a target with a key that the source lacks, over which the switch would fail.
+fn extra_key(key: &Key) -> Failure {
+    Failure::Input(format!(
+        "key {key} {EXTRA}, so the switch would fail. Nothing was imported. Delete the keys that \
+         the source lacks, or import into an empty database"
+    ))
 }
 
 fn loss_at_source(what: &str) -> Failure {
@@ -285,16 +295,19 @@ impl<S: Source> Driver<'_, S> {
     /// Applies one batch, and compares one.
     fn advance(&mut self, before: Compared) -> Result<Compared, Stop> {
         let has_time = before == Compared::Fully;
+        let was_whole = self.report.skipped.get() == 0;
         self.source.step(if has_time { POLL } else { Duration::ZERO })?;
         let compared = self.source.compare_some()?;
+        let is_whole = self.report.skipped.get() == 0;
 
         match (before, compared) {
             (Compared::Partly, Compared::Partly) => {}
             (Compared::Partly, _) => {
                 self.losses = 0;
-                self.report.note(READY);
+                self.report.note(if is_whole { READY } else { INCOMPLETE });
             }
             (_, Compared::Partly) => self.report.note("comparing all keys again"),
+            _ if was_whole && !is_whole => self.report.note(INCOMPLETE),
             _ => {}
         }
         Ok(compared)

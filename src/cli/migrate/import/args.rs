@@ -38,7 +38,7 @@ pub const SPEC: Spec = Spec {
         Opt::flag("--follow", "keep up with a URL until Ctrl-C"),
         Opt::taking("--until-idle", "TIME", "stop following after this long without a change"),
         Opt::taking("--leased-ttl", "TIME", "import leased keys, with this TTL"),
-        Opt::flag("--empty-values", "let etcd output without values empty keys"),
+        Opt::flag("--empty-values", "accept etcd output without any value"),
         Opt::taking("--redis-ca", "FILE", "the CA certificate for rediss://"),
         Opt::taking("--redis-cert", "FILE", "a client certificate for rediss://"),
         Opt::taking("--redis-key", "FILE", "its private key"),
@@ -124,9 +124,14 @@ impl Args {
         let leased_ttl = time("--leased-ttl")?;
         let idle = time("--until-idle")?;
 
+        let prefix = arguments.take("--prefix");
+        if prefix.as_ref().is_some_and(Bytes::is_empty) {
+            return Err("the prefix is empty. To import all keys, leave out --prefix".into());
+        }
+
         let args = Self {
             source,
-            prefix: arguments.take("--prefix").unwrap_or_default(),
+            prefix: prefix.unwrap_or_default(),
             database: arguments.take("--db").map(|word| database(&word)).transpose()?,
             is_dry_run: arguments.flag("--dry-run"),
             leased_ttl,
@@ -136,6 +141,12 @@ impl Args {
 
         match (&args.source, args.follow) {
             (_, None) if idle.is_some() => Err("--until-idle needs --follow".into()),
+            (Source::Redis(_), _) if leased_ttl.is_some() => {
+                Err("Redis has no leases: leave out --leased-ttl".into())
+            }
+            (Source::Redis(_) | Source::Etcd(_), _) if args.allows_empty_values => {
+                Err("--empty-values is for the output of etcdctl: leave it out".into())
+            }
             (_, None) => Ok(args),
             (Source::File(_), _) => Err("--follow needs the URL of a running server".into()),
             (Source::Redis(_), _) if !args.prefix.is_empty() => Err(

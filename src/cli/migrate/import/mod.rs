@@ -99,7 +99,7 @@ fn run_with(
         )),
         Source::File(Some(path)) => {
             let name = path.display().to_string();
-            let mut file = File::open(path).map_err(|error| unreadable(&name, &error))?;
+            let mut file = File::open(path).map_err(|error| unopened(&name, &error))?;
             match file.metadata() {
                 Ok(metadata) if metadata.is_dir() => Err(formats::refuse_directory(path)),
                 Ok(metadata) if metadata.is_file() && !formats::is_gzip(&file) => {
@@ -127,7 +127,7 @@ impl Import<'_> {
     fn redis(&mut self, url: &redis::Url) -> Result<Imported, Failure> {
         let args = self.args;
         let failed = |error: io::Error| redis::unreadable(url, &error);
-        redis::target(url, args.database)?;
+        let database = redis::target(url, args.database)?;
         let capacity = self.connect()?;
         let mut server = Server::open(url, self.timeout()).map_err(failed)?;
         server.interrupt = Some(self.interrupt);
@@ -146,8 +146,12 @@ impl Import<'_> {
         }
         report.bar.finish_and_clear();
 
-        if let Some(until) = args.follow.filter(|_| !args.is_dry_run) {
-            return self.follow_redis(server, until);
+        if let Some(until) = args.follow {
+            let target = follow::redis::Target { clerk: self.clerk, database };
+            follow::redis::check_target(&mut server, target)?;
+            if !args.is_dry_run {
+                return self.follow_redis(server, target, until);
+            }
         }
 
         let bytes = server.info.number("used_memory").unwrap_or(u64::MAX);
@@ -159,13 +163,13 @@ impl Import<'_> {
         self.load(|sink| redis::read(&mut server, sink))
     }
 
-    fn follow_redis(&self, server: Server, until: Until) -> Result<Imported, Failure> {
+    fn follow_redis(
+        &self,
+        server: Server,
+        target: follow::redis::Target,
+        until: Until,
+    ) -> Result<Imported, Failure> {
         const NAME: &str = "the RDB file of the source";
-        let target = follow::redis::Target {
-            clerk: self.clerk,
-            database: redis::target(server.url, self.args.database)?,
-        };
-
         let keys = Cell::new(0);
         let report = Report::new();
         let load = |file: &File, selection: Selection, interrupt: &Interrupt| {
@@ -230,6 +234,9 @@ impl Import<'_> {
         }
 
         let first_revision = self.first_revision()?;
+        if self.args.follow.is_some() {
+            follow::etcd::check_target(&mut etcd, self.clerk, &self.args.prefix)?;
+        }
         if let Some(capacity) = capacity {
             let bytes = etcd.database_bytes().map_err(failed)?.unwrap_or(u64::MAX);
             if !capacity.has_room_for(bytes.saturating_mul(ETCD_EXPANSION)) {
@@ -362,7 +369,8 @@ impl Import<'_> {
                 self.is_online = true;
                 self.capacity = status.as_ref().and_then(Capacity::of);
             }
-            Err(error) if self.args.is_dry_run => {
+            // Whether a switch can succeed depends on the keys of the target.
+            Err(error) if self.args.is_dry_run && self.args.follow.is_none() => {
                 warn(&format!("the quota is not checked: {error}"));
             }
             Err(error) => return Err(error.into()),
@@ -480,6 +488,16 @@ fn warn(text: &str) {
 
 fn unreadable(name: &str, error: &io::Error) -> Failure {
     Failure::Input(format!("cannot read {name}: {error}"))
+}
+
+/// A name that may be a mistyped URL is not quoted, because it may hold a password.
+fn unopened(name: &str, error: &io::Error) -> Failure {
+    if !name.contains(['@', ':', '=']) {
+        return unreadable(name, error);
+    }
+    Failure::Input(format!(
+        "cannot read the file to import: {error}. A URL begins with redis:// or etcd://"
+    ))
 }
 
 /// The first bytes, which tell the formats apart.

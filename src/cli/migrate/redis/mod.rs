@@ -1,6 +1,7 @@
-//! Copies a database of a running Redis with `SCAN`. That is no snapshot, so the import reports if
-//! the source has changed meanwhile.
+//! Copies a database of a running Redis with `SCAN`. That is no snapshot, so the import fails if
+//! the keys have changed meanwhile.
 
+mod census;
 pub(super) mod checks;
 pub(super) mod clocks;
 mod collections;
@@ -10,7 +11,6 @@ pub(super) mod role;
 pub(super) mod server;
 pub(super) mod values;
 
-use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStringExt;
@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::files::rdb;
 use super::sink::Sink;
@@ -26,11 +25,12 @@ use super::{libraries, unix_ms};
 use crate::cli::error::Failure;
 use crate::cli::loader::Key;
 use crate::cli::resp::{Client, Reply};
-use crate::dial;
 use crate::kv::Expiry;
-use crate::kv::redis::rdb::Fingerprint;
+use crate::kv::collection::rows::RowType;
+use crate::kv::redis::rdb::{Fingerprint, Payload};
 use crate::kv::redis::request::DATABASES;
 use crate::tls::Settings;
+use census::{Census, Digest, Item};
 use clocks::ahead_ms;
 use collections::{Collection, Reader};
 use replies::{Info, is_temporary, temporary};
@@ -39,8 +39,6 @@ use values::{Fetched, Value};
 
 /// How often a copy starts over.
 const MAX_RESTARTS: u32 = 10;
-/// How much earlier a key may expire than its TTL said on arrival.
-const TTL_TOLERANCE_MS: i64 = 1000;
 
 /// `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS.
 #[derive(Clone)]
@@ -68,8 +66,6 @@ impl Url {
 
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
-        let addresses = [host.to_string(), format!("{host}:6379")];
-        let address = addresses.into_iter().find(|address| dial::is_valid(address));
 
         let decoded = |text| percent_decode_str(text).collect::<Vec<u8>>();
         let from_env = std::env::var_os("REDISCLI_AUTH").map(OsStringExt::into_vec);
@@ -83,7 +79,7 @@ impl Url {
         let login = [user, password].into_iter().filter(|word| !word.is_empty());
 
         Ok(Self {
-            address: address.ok_or("the URL has no valid HOST or HOST:PORT")?,
+            address: super::address(host, 6379)?,
             login: login.collect(),
             has_percent,
             database: match database {
@@ -159,10 +155,10 @@ fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> 
     let mut before = Writes::of(server)?;
 
     let mut restarts = 0;
-    let mut copied: Vec<Copied> = Vec::new();
-    let mut earlier: HashMap<u64, i64> = HashMap::new();
+    let mut copied = Census::default();
+    let mut earlier = Census::default();
     while !copy_until_restart(server, database, sink, &mut copied)? {
-        earlier.extend(copied.drain(..).map(|key| (key.name_hash, key.end_ms)));
+        earlier.add_keys(std::mem::take(&mut copied));
         restarts += 1;
         if restarts > MAX_RESTARTS {
             return Err(io::Error::other("it keeps restarting").into());
@@ -181,19 +177,19 @@ fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> 
     } else {
         role::confirm(server, sink.report)?;
     }
-    report_writes(before.zip(Writes::of(server)?), is_whole, sink);
+    let counts = before.zip(Writes::of(server)?);
+    if counts.is_none_or(|(before, after)| before != after) {
+        let is_certain =
+            is_whole && counts.is_some_and(|(before, after)| before.proves_write(after));
+        check_writes(server, &copied, is_certain, sink)?;
+    }
 
     // A key that only an earlier pass found is lost at the source, unless it has expired.
-    for key in &copied {
-        earlier.remove(&key.name_hash);
-    }
-    earlier.retain(|_, end_ms| *end_ms > unix_ms() + TTL_TOLERANCE_MS);
-    if !earlier.is_empty() {
+    if let lost @ 1.. = earlier.missing_in(&copied) {
         sink.report.is_inconsistent.set(true);
         sink.report.note(&format!(
-            "{} keys that were copied before the restart are gone from the source. Check the \
-             source, delete the imported keys, and import again",
-            earlier.len()
+            "{lost} keys that were copied before the restart are gone from the source. Check the \
+             source, delete the imported keys, and import again"
         ));
     }
     Ok(())
@@ -204,10 +200,11 @@ fn copy_until_restart(
     server: &mut Server,
     database: u8,
     sink: &mut Sink,
-    copied: &mut Vec<Copied>,
+    copied: &mut Census,
 ) -> Result<bool, Stop> {
     let run_id = server.run_id();
     for code in server.ask(|redis| libraries::of_redis(redis, sink))? {
+        copied.extend([Item::of_library(&code)]);
         libraries::import(code, sink).map_err(Stop::Sink)?;
     }
 
@@ -224,39 +221,30 @@ fn copy_until_restart(
     Ok(server.run_id() == run_id)
 }
 
-pub(super) struct Copied {
-    name_hash: u64,
-    /// The local Unix time at which the key expires; `i64::MAX` without a TTL.
-    end_ms: i64,
-}
-
 /// Leaves out the keys that are gone.
 pub(super) fn copy_keys(
     server: &mut Server,
     database: u8,
     keys: &[Bytes],
     sink: &mut Sink,
-) -> Result<Vec<Copied>, Failure> {
+) -> Result<Vec<Item>, Failure> {
     let mut copied = Vec::new();
     let clock_ahead_ms = server.ask(|redis| ahead_ms(0, || clocks::of_source(redis)));
     let clock_ahead_ms = clock_ahead_ms.map_err(|error| unreadable(server.url, &error))?;
 
     let result = values::read(server, keys, |server, fetched| {
-        let name = keys[fetched.index].clone();
-        copied.push(Copied {
-            name_hash: xxh3_64(&name),
-            end_ms: unix_ms().saturating_add_unsigned(fetched.ttl.left_ms().unwrap_or(u64::MAX)),
-        });
-
-        let key = Key { database, name };
-        match copy_key(server, &key, fetched, clock_ahead_ms, sink) {
+        let key = Key { database, name: keys[fetched.index].clone() };
+        let ttl = fetched.ttl;
+        let mut digest = Digest::default();
+        match copy_key(server, &key, fetched, clock_ahead_ms, &mut digest, sink) {
             Err(Stop::Key(why)) => {
                 sink.abandon();
                 sink.report.skip_key(&key, &why);
-                Ok(())
             }
-            other => other,
+            other => other?,
         }
+        copied.extend(digest.items(&key.name, ttl, clock_ahead_ms));
+        Ok(())
     });
 
     result.map_err(|stop| stop.into_failure(server.url))?;
@@ -268,15 +256,20 @@ fn copy_key(
     key: &Key,
     fetched: Fetched,
     clock_ahead_ms: i64,
+    digest: &mut Digest,
     sink: &mut Sink,
 ) -> Result<(), Stop> {
+    if let Value::String(value) | Value::Parts(value) = &fetched.value {
+        *digest = Digest::of_string(value);
+    }
+
     let left_ms = fetched.ttl.left_ms();
     let expiry = left_ms.map_or(Expiry::Never, Expiry::In);
     let read = match fetched.value {
         Value::String(value) => return sink.put(key.clone(), value, expiry).map_err(Stop::Sink),
         Value::Dump(payload) => {
-            return rdb::read_dump(key, &payload, left_ms, clock_ahead_ms, sink)
-                .map_err(Stop::Sink);
+            rdb::read_dump(key, &payload, left_ms, clock_ahead_ms, sink).map_err(Stop::Sink)?;
+            return Payload::visit(&payload, digest).map_err(|error| Stop::Key(error.to_string()));
         }
         Value::Unreadable(why) => return Err(Stop::Key(why)),
         Value::Parts(value) => check_unchanged(server, sink, |server| {
@@ -286,7 +279,9 @@ fn copy_key(
         .and_then(|()| sink.put(key.clone(), value, expiry).map_err(Stop::Sink)),
         Value::Collection(collection) => {
             sink.begin(key.clone(), expiry).map_err(Stop::Sink)?;
-            copy_rows(server, &key.name, collection, sink)
+            copy_rows(server, &key.name, collection, sink, |row_type, row| {
+                digest.add_row(row_type, row, unix_ms() + clock_ahead_ms);
+            })
         }
     };
 
@@ -298,17 +293,23 @@ fn copy_key(
     sink.finish().map_err(Stop::Sink)
 }
 
+/// `observe` sees each row that is copied.
 fn copy_rows(
     server: &mut Server,
     key: &[u8],
     collection: Collection,
     sink: &mut Sink,
+    mut observe: impl FnMut(RowType, &[Bytes]),
 ) -> Result<(), Stop> {
-    let read = |server: &mut Server, mut sink: Option<&mut Sink>| {
+    let mut read = |server: &mut Server, mut sink: Option<&mut Sink>| {
         let mut fingerprint = Fingerprint::default();
         let on_row = &mut |row_type, row: Vec<Bytes>| {
             fingerprint.add_row(row_type, &row);
-            sink.as_mut().map_or(Ok(()), |sink| sink.row(row_type, row).map_err(Stop::Sink))
+            let Some(sink) = &mut sink else {
+                return Ok(());
+            };
+            observe(row_type, &row);
+            sink.row(row_type, row).map_err(Stop::Sink)
         };
         let has_parts = Reader { server, key, ttl_command: b"HPTTL", on_row }.read(collection)?;
         Ok::<_, Stop>((has_parts, fingerprint))
@@ -384,27 +385,34 @@ impl Writes {
     }
 }
 
-/// `is_whole`: whether every change at the server concerns the import.
-fn report_writes(counts: Option<(Writes, Writes)>, is_whole: bool, sink: &Sink) {
-    const ADVICE: &str = "Stop its writers and import again, or use --follow";
+/// Fails the import if the source's writes have changed the copied keys. `is_certain`: they must
+/// have, because the source has no others.
+fn check_writes(
+    server: &mut Server,
+    copied: &Census,
+    is_certain: bool,
+    sink: &mut Sink,
+) -> Result<(), Stop> {
+    const ADVICE: &str = "Stop its writers and import again, use --follow, or import an RDB file";
     let report = sink.report;
-    match counts {
-        Some((before, after)) if before == after => {}
-        _ if sink.loader.is_none() => {
-            report.note("the source may be in use: without --follow, stop its writers first");
-        }
-        Some((before, after)) if is_whole && before.proves_write(after) => {
-            report.is_inconsistent.set(true);
-            report.note(&format!(
-                "the source changed while it was read, so the copy is inconsistent, and can lack \
-                 elements that nobody touched. {ADVICE}"
-            ));
-        }
-        _ => report.note(&format!(
-            "warning: the source may have changed while it was read. If the imported keys did, the \
-             copy is inconsistent. {ADVICE}"
-        )),
+    let Some(loader) = &mut sink.loader else {
+        report.note("the source may be in use: without --follow, stop its writers first");
+        return Ok(());
+    };
+    // A TTL counts from its write, which must not wait for the second read.
+    loader.flush().map_err(Stop::Sink)?;
+
+    if !is_certain && report.skipped.get() > 0 {
+        // The import fails anyway, and what it cannot read cannot be compared.
+        report.note(&format!("the source may have changed while it was read. {ADVICE}"));
+    } else if is_certain || !copied.is_current(server, sink)? {
+        report.is_inconsistent.set(true);
+        report.note(&format!(
+            "the source changed while it was read, so the copy is inconsistent, and can lack keys \
+             and elements that the source had throughout. {ADVICE}"
+        ));
     }
+    Ok(())
 }
 
 pub(super) fn unreadable(url: &Url, error: &io::Error) -> Failure {
@@ -448,11 +456,12 @@ fn log_in(redis: &mut Client, url: &Url) -> io::Result<()> {
         let words: Vec<_> = [&b"AUTH"[..]].into_iter().chain(login).collect();
         let mut reply = redis.call(&words)?;
 
-        if let Reply::Error(why) = &mut reply
-            && url.has_percent
-            && !is_temporary(why)
-        {
-            *why += &format!(" ({})", super::PERCENT_HINT);
+        if let Reply::Error(why) = &mut reply {
+            // A server without `AUTH` quotes the arguments.
+            why.truncate(why.find(", with args").unwrap_or(why.len()));
+            if url.has_percent && !is_temporary(why) {
+                *why += &format!(" ({})", super::PERCENT_HINT);
+            }
         }
         text(reply)?;
     }

@@ -192,6 +192,13 @@ impl Info {
         self.numbered("db").map(|(number, line)| (number, part(line, "keys")))
     }
 
+    /// `None` if the server does not tell, or is a node of raftkv, which can lag behind its reads.
+    pub fn keys_without_ttl(&self, database: u32) -> Option<u64> {
+        let line = Some(self.field(&format!("db{database}"))).filter(|_| !self.is_raftkv())?;
+        let count = |name| part(line, name).parse::<u64>().ok();
+        count("keys")?.checked_sub(count("expires")?)
+    }
+
     fn numbered(&self, prefix: &'static str) -> impl Iterator<Item = (u32, &str)> {
         self.fields().filter_map(move |(name, value)| {
             Some((name.strip_prefix(prefix)?.parse().ok()?, value))

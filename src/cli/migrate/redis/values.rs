@@ -3,6 +3,7 @@
 //! Each key is measured first. Small values are then fetched together, and large ones in parts.
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -43,6 +44,7 @@ pub enum Value {
 #[derive(Clone, Copy)]
 pub struct Ttl {
     ms: Option<u64>,
+    asked_at: Instant,
     read_at: Instant,
 }
 
@@ -50,6 +52,20 @@ impl Ttl {
     /// The TTL that is left now. `None` for a key without a TTL.
     pub fn left_ms(self) -> Option<u64> {
         Some(self.ms?.saturating_sub(self.read_at.elapsed().as_millis() as u64))
+    }
+
+    /// The time since the request was sent.
+    pub fn age_ms(self) -> i64 {
+        self.asked_at.elapsed().as_millis() as i64
+    }
+
+    /// The local Unix times between which the key expires; `i64::MAX` without a TTL.
+    pub fn end_ms(self) -> RangeInclusive<i64> {
+        let after = |at: Instant| {
+            let at_ms = unix_ms() - at.elapsed().as_millis() as i64;
+            at_ms.saturating_add_unsigned(self.ms.unwrap_or(u64::MAX))
+        };
+        after(self.asked_at)..=after(self.read_at)
     }
 }
 
@@ -126,6 +142,7 @@ pub fn read(
                 commands.push([b"PTTL", measured.key]);
             }
 
+            let asked_at = Instant::now();
             let mut answers = server.pipeline(&commands)?.into_iter();
             let read_at = Instant::now();
             for measured in batch {
@@ -136,7 +153,7 @@ pub fn read(
                     _ => continue,
                 };
                 if let Some(value) = value {
-                    let ttl = Ttl { ms: u64::try_from(ms).ok(), read_at };
+                    let ttl = Ttl { ms: u64::try_from(ms).ok(), asked_at, read_at };
                     each(server, Fetched { index: measured.index, ttl, value })?;
                 }
             }
@@ -278,7 +295,7 @@ pub fn visit<V: Visitor + Default>(
     Ok(found)
 }
 
-fn visit_one(
+pub fn visit_one(
     server: &mut Server,
     key: &[u8],
     value: Value,

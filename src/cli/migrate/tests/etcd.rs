@@ -310,3 +310,20 @@ fn with_a_ttl_for_leased_keys_no_lease_is_copied() {
     assert_eq!(run(&target, "PTTL lease1; PTTL plain"), ":7000 :-1");
     assert!(target.leases().unwrap().is_empty());
 }
+
+#[test]
+fn following_needs_an_etcd_that_has_every_selected_key_of_the_target() {
+    let names = ["a", "b", "c", "d", "e"];
+    for chosen in 0..1 << names.len() {
+        let keys = Vec::from_iter((0..).zip(names).filter(|(bit, _)| chosen >> bit & 1 == 1));
+        let target = store(&String::from_iter(keys.iter().map(|(_, it)| format!("SET {it} 0; "))));
+        for prefix in ["", "b", "c"] {
+            let mut etcd = Etcd::with(&[(20, "b"), (30, "d")]).start();
+            let checked = follow::etcd::check_target(&mut etcd, &target, prefix.as_bytes());
+            let mut selected = keys.iter().map(|(_, it)| it).filter(|it| it.starts_with(prefix));
+            let extra = selected.find(|it| !["b", "d"].contains(it));
+            let named = checked.err().map(|error| error.to_string()[..5].to_owned());
+            assert_eq!(named, extra.map(|it| format!("key {it}")), "{keys:?} {prefix}");
+        }
+    }
+}

@@ -102,3 +102,27 @@ fn following_is_refused_with_an_option_that_it_would_not_obey() {
         assert_eq!(Invocation::parse_line(line.as_bytes()).is_ok(), is_valid, "{line}");
     }
 }
+
+#[test]
+fn arguments_that_are_in_doubt_or_without_effect_are_refused() {
+    for (line, is_valid) in [
+        ("import file --prefix ''", false),
+        ("import file --prefix a", true),
+        ("import redis://127.0.0.1 --leased-ttl 1h", false),
+        ("import etcd://127.0.0.1 --leased-ttl 1h", true),
+        ("import etcd://127.0.0.1 --empty-values", false),
+        ("import - --empty-values", true),
+        ("import redis://127.0.0.1?password=secret", false),
+        ("import redis://localhost,password=secret", false),
+        ("import redis://:a=b?c@127.0.0.1", true),
+        ("export dump.rdb", false),
+        ("export dump.rdb --format rdb", true),
+        ("export dump.rdb --format jsonl", true),
+        ("restore file --prefix ''", false),
+        ("restore file --prefix '' --db 1 --yes", false),
+        ("restore file --prefix '' --missing", true),
+        ("restore file --db 1", true),
+    ] {
+        assert_eq!(Invocation::parse_line(line.as_bytes()).is_ok(), is_valid, "misjudged: {line}");
+    }
+}

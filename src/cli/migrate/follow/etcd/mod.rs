@@ -13,13 +13,16 @@ use crossbeam::channel::{Receiver, never};
 use super::{Compared, Comparison, Followed, Progress, Source, Stop, Until};
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
-use crate::cli::migrate::etcd::client::{COMPACTED, Error, REPLACED};
+use crate::cli::loader::Key;
+use crate::cli::migrate::etcd::client::{COMPACTED, Client, Error, REPLACED};
 use crate::cli::migrate::etcd::copy::{Copy, Leases};
 use crate::cli::migrate::etcd::inventory::{Summary, between};
 use crate::cli::migrate::etcd::pages::Pages;
+use crate::cli::migrate::etcd::server::unreadable;
 use crate::cli::migrate::sink::Report;
-use crate::kv::Revision;
+use crate::client::Clerk;
 use crate::kv::etcd::import::MAX_STEPS;
+use crate::kv::{Revision, Scan};
 use target::Target;
 use watch::{Change, Changes};
 
@@ -39,6 +42,30 @@ struct Following<'a, 'b> {
     target: Target<'b>,
     /// Empty until the switch.
     leases: Leases,
+}
+
+/// Refuses a target that has a key which etcd lacks. The copy replaces all others.
+pub fn check_target(etcd: &mut Client, clerk: &Clerk, prefix: &[u8]) -> Result<(), Failure> {
+    let mut pages = Pages::new(prefix);
+    let mut source = Vec::new();
+    let mut rest = Some(Scan::prefix(prefix.to_vec()));
+    while let Some(scan) = rest {
+        let page = clerk.scan(scan.clone())?;
+        rest = scan.next(&page);
+
+        for item in page.items {
+            while pages.start.as_ref().is_some_and(|start| *start <= item.key) {
+                // The latest revision cannot have been compacted.
+                pages.revision = 0;
+                let read = pages.read(etcd).map_err(|error| unreadable(&etcd.url, &error))?;
+                source = read.unwrap_or_default();
+            }
+            if source.binary_search_by(|found| found.key.cmp(&item.key)).is_err() {
+                return Err(super::extra_key(&Key { database: 0, name: item.key }));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Follows the changes after the revision that was copied, and finishes the copy.

@@ -16,7 +16,6 @@ use bytes::Bytes;
 use super::Following;
 use super::keys::{Meanwhile, hash};
 use super::verdict::{self, Summary, Verdict};
-use crate::cli::loader::is_staging_key;
 use crate::cli::migrate::follow::{Compared, Comparison, Source, Stop};
 use crate::cli::migrate::redis::server::Cursor;
 use crate::cli::migrate::redis::values;
@@ -87,11 +86,9 @@ impl State {
 }
 
 impl Following<'_> {
-    /// Whether a key of raftkv must be as at the source, and is not left to another shard's import.
+    /// Whether a key of raftkv must be as at the source.
     fn is_compared(&self, key: &[u8]) -> bool {
-        !self.server.is_shard()
-            || self.keys.owns(key)
-            || self.server.slots.is_some() && self.server.owns(key) && !is_staging_key(key)
+        super::must_have(&self.server, key) || self.keys.owns(key)
     }
 
     /// Enqueues the keys that anyone has changed in raftkv.

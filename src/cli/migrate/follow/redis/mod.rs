@@ -28,9 +28,10 @@ use bytes::Bytes;
 use super::{Compared, Comparison, Followed, POLL, Progress, STALLED, Source, Stop, Until};
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
-use crate::cli::loader::Key;
+use crate::cli::loader::{Key, is_staging_key};
 use crate::cli::migrate::files::rdb::Selection;
 use crate::cli::migrate::redis::clocks::{self, Clocks, ahead_ms};
+use crate::cli::migrate::redis::replies::Tree;
 use crate::cli::migrate::redis::role;
 use crate::cli::migrate::redis::server::Server;
 use crate::cli::migrate::redis::{Url, unreadable};
@@ -40,7 +41,6 @@ use crate::cli::migrate::unix_ms;
 use crate::kv::collection::rows::RowType;
 use crate::kv::redis::rdb::{self, file::Record};
 use crate::kv::redis::state::libraries::Library;
-use crate::resp::Value;
 use crate::resp::number::integer;
 use commands::Translator;
 use keys::{Keys, hash};
@@ -74,6 +74,29 @@ struct Following<'a> {
     pub evictions: u64,
 }
 
+/// Refuses a target that has a key which the source lacks. The copy replaces all others.
+pub fn check_target(server: &mut Server, target: Target) -> Result<(), Failure> {
+    let mut next = Some(Bytes::new());
+    while let Some(from) = next {
+        let mut page = target.scan(&from)?;
+        page.keys.retain(|key| must_have(server, key));
+
+        let commands = Vec::from_iter(page.keys.iter().map(|key| [&b"PTTL"[..], &key[..]]));
+        let ttls = server.pipeline(&commands).map_err(|error| unreadable(server.url, &error))?;
+        let mut pairs = page.keys.into_iter().zip(ttls);
+        if let Some((name, _)) = pairs.find(|(_, ttl)| matches!(ttl, Ok(Tree::Number(-2)))) {
+            return Err(super::extra_key(&Key { database: target.database, name }));
+        }
+        next = page.next;
+    }
+    Ok(())
+}
+
+/// Whether the source must have a key of raftkv, which is not left to another shard's import.
+fn must_have(server: &Server, key: &[u8]) -> bool {
+    !server.is_shard() || server.slots.is_some() && server.owns(key) && !is_staging_key(key)
+}
+
 /// Copies the source, and follows it until the switch.
 pub fn follow<'a>(
     mut server: Server<'a>,
@@ -86,14 +109,6 @@ pub fn follow<'a>(
     let url = server.url;
     // From here on, Ctrl-C asks for the switch, which needs the source.
     server.interrupt = None;
-
-    if !server.is_shard() && target.run_one(vec!["dbsize".into()])? != Value::Int(0) {
-        report.note(&format!(
-            "warning: database {} is not empty. Keys that the source lacks stay, and count as \
-             differences",
-            target.database
-        ));
-    }
 
     let (file, stream) = download(url, interrupt, report)?;
     let mut following = Following {

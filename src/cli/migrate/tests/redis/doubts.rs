@@ -365,3 +365,124 @@ fn a_large_string_comes_whole_if_the_source_has_memory_to_spare() {
         .copy_observed(&target, |_, it| it.starts_with("GETRANGE").then_some("+"));
     assert_eq!(reply(&target, "STRLEN k"), b":600001\r\n");
 }
+
+/// Copies a source whose other database is written all the time. `before` sees each command.
+fn copy_of_tenant(
+    source: Redis,
+    target: &Clerk,
+    keyspace: &'static str,
+    mut before: impl FnMut(&mut Redis, &str) + Send + 'static,
+) -> Report {
+    let mut changes = 0;
+    source.copy_observed(target, move |redis, command| {
+        changes += 1;
+        redis.info = format!(
+            "rdb_last_save_time:1\nrdb_changes_since_last_save:{changes}\n{keyspace}\ndb1:keys=1"
+        );
+        before(redis, command);
+        None::<&str>
+    })
+}
+
+#[test]
+fn a_tenant_of_a_busy_source_fails_exactly_if_its_copy_differs() {
+    const KEYS: &str = "SET b 1; HSET d f 1; RPUSH f 1 2; SET h 1; ZADD j 1 m";
+    let contents = |clerk: &Clerk| {
+        let keys = run(clerk, "KEYS *");
+        let read = |key| run(clerk, &format!("FINGERPRINT {key}; PTTL {key}"));
+        (Vec::from_iter(keys.split(' ').map(read)), keys)
+    };
+
+    for write in [
+        "",
+        "SET b 1",
+        "SET b 2",
+        "SET a 1",
+        "DEL d",
+        "RENAME h a",
+        "RENAME b z",
+        "EXPIRE b 900",
+        "HSET d g 1",
+        "LSET f 0 2",
+        "ZADD j 2 m",
+    ] {
+        let mut failures = 0;
+        for position in 0..5 {
+            let source = Redis::with(KEYS);
+            let (original, target) = (source.keys.sibling(), store(""));
+            let mut scans = 0;
+            let report = copy_of_tenant(source, &target, "", move |redis, command| {
+                if command.starts_with("SCAN") {
+                    if scans == position {
+                        redis.write(write);
+                    }
+                    scans += 1;
+                }
+            });
+
+            // A TTL that both reads have seen shrinks on the way.
+            if write.starts_with("EXPIRE") && position == 0 {
+                continue;
+            }
+            let differs = contents(&original) != contents(&target);
+            assert_eq!(report.is_inconsistent.get(), differs, "misjudged: {write} at {position}");
+            failures += u32::from(differs);
+        }
+        assert_eq!(failures == 0, ["", "SET b 1"].contains(&write), "{write}");
+    }
+}
+
+#[test]
+fn between_the_two_reads_of_a_tenant_only_expiry_is_no_change() {
+    for (keys, change, is_inconsistent) in [
+        ("SET a 1 PX 900", "DEL a", false),
+        ("SET a 1 EX 900", "DEL a", true),
+        ("SET a 1 PX 900", "EXPIRE a 900", true),
+        ("SET a 1 PX 900", "PERSIST a", true),
+        ("HSET a f 1 g 2; HPEXPIRE a 900 FIELDS 1 f", "HDEL a f", false),
+        ("HSET a f 1; HPEXPIRE a 900 FIELDS 1 f", "HDEL a f", false),
+        ("HSET a f 1 g 2; HPEXPIRE a 900 FIELDS 1 f", "HDEL a g", true),
+        ("HSET a f 1 g 2; HPEXPIREAT a 70000000000000 FIELDS 1 f", "HDEL a f", true),
+    ] {
+        let mut passes = 0;
+        let report = copy_of_tenant(Redis::with(keys), &store(""), "", move |redis, command| {
+            passes += u32::from(command.starts_with("FUNCTION"));
+            if passes == 2 && command.starts_with("FUNCTION") {
+                redis.write(change);
+            }
+        });
+        assert_eq!(report.is_inconsistent.get(), is_inconsistent, "{keys}; {change}");
+    }
+}
+
+#[test]
+fn a_key_that_both_reads_of_a_tenant_miss_is_found_by_the_count() {
+    for (keyspace, is_inconsistent) in [
+        ("db0:keys=1,expires=0", false),
+        ("db0:keys=2,expires=1", false),
+        ("db0:keys=2,expires=0", true),
+    ] {
+        let report = copy_of_tenant(Redis::with("SET a 1"), &store(""), keyspace, |_, _| {});
+        assert_eq!(report.is_inconsistent.get(), is_inconsistent, "{keyspace}");
+    }
+}
+
+#[test]
+fn following_needs_a_source_that_has_every_key_of_the_target() {
+    for (keys, extra) in [("", None), ("MSET b old d old", None), ("MSET b 1 c 1", Some("key c"))] {
+        let (url, clerk) = (Redis::with("MSET b 1 d 1").start(), store(keys));
+        let target = follow::redis::Target { clerk: &clerk, database: 0 };
+        let checked = follow::redis::check_target(&mut Server::open(&url, LONG).unwrap(), target);
+        let error = checked.err().map(|error| error.to_string());
+        assert_eq!(error.as_ref().map(|it| &it[..5]), extra, "the target is misjudged: {keys}");
+    }
+}
+
+#[test]
+fn a_server_without_auth_does_not_get_the_password_printed() {
+    let refusal = "-ERR unknown command 'AUTH', with args beginning with: 'hidden'";
+    let source = serve_commands(move |_, mut socket| write!(socket, "{refusal}\r\n").ok());
+    let url = Url::parse(&format!("redis://:hidden@{source}"), None).unwrap();
+    let error = connect(&url, LONG).map(drop).unwrap_err();
+    assert_eq!(error.to_string(), "ERR unknown command 'AUTH'");
+}
