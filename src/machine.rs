@@ -48,6 +48,8 @@ pub type EarlyReplies<R> = Box<dyn FnMut(At, &Bytes) -> Option<R> + Send>;
 /// | --- | --- |
 /// | timers, such as expiry | [`due`](Self::due) |
 /// | rolling upgrades | [`newest_level`](Self::newest_level), [`level`](Self::level), [`level_of`](Self::level_of), [`raise`](Self::raise) |
+/// | refusing stored data that would be misread | [`restore_stored`](Self::restore_stored), [`check_command`](Self::check_command) |
+/// | checking new snapshots | [`snapshot_trial`](Self::snapshot_trial) |
 /// | comparing replicas | [`take_checkpoint`](Self::take_checkpoint) |
 /// | commands that the leader computes | [`needs_evaluation`](Self::needs_evaluation), [`evaluate`](Self::evaluate), [`copy`](Self::copy) |
 /// | applying without a thread switch | [`QUICK`](Self::QUICK), [`is_slow`](Self::is_slow), [`query_within`](Self::query_within), [`weight`](Self::weight) |
@@ -170,6 +172,43 @@ pub trait StateMachine: Send + 'static {
     /// refuse [unsupported](Self::newest_level) versions. `None` for an unversioned machine.
     fn raise(level: u32) -> Option<Bytes> {
         let _ = level;
+        None
+    }
+
+    // Optional: refusing stored data that would be misread.
+
+    /// As [`restore`](Self::restore), for the data directory's snapshot at a start, a recovery or a
+    /// backup. `level` is the highest cluster version in that directory's log. `input` can only
+    /// [rewind](io::Seek::rewind).
+    ///
+    /// # Errors
+    /// As [`restore`](Self::restore), and also if a part of the snapshot would be lost.
+    fn restore_stored(&self, input: &mut (impl io::Read + io::Seek), level: u32) -> io::Result<Self>
+    where
+        Self: Sized,
+    {
+        let _ = level;
+        self.restore(input)
+    }
+
+    /// Checks a command that has passed the [`gate`](Self::gate), from a client or from the log in
+    /// the data directory. `level` is that directory's cluster version, or [`u32::MAX`] for a
+    /// client's command. The leader's entries are not checked, because a refusal would stop the node.
+    ///
+    /// # Errors
+    /// A message, if a part of the command would be lost.
+    fn check_command(command: &[u8], level: u32) -> Result<(), String> {
+        let _ = (command, level);
+        Ok(())
+    }
+
+    // Optional: checking new snapshots.
+
+    /// A function that decodes a snapshot as [`restore`](Self::restore) does, and drops the result.
+    /// If it fails on a new snapshot, the node discards that and keeps its log. The node skips the
+    /// trial if a second state may not fit in memory.
+    #[expect(clippy::type_complexity, reason = "an alias would be one more export")]
+    fn snapshot_trial() -> Option<fn(&mut (dyn io::Read + Send)) -> io::Result<()>> {
         None
     }
 

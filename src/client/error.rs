@@ -131,16 +131,23 @@ pub enum Error {
         /// Whether a write may have been executed, in one of the two clusters.
         maybe_executed: bool,
     },
-    /// The history that a [`Watcher`](super::Watcher) needs has been compacted.
-    #[error(
-        "the changes from revision {wanted} on were compacted, or the cluster was restored; \
-         history remains from {first} on: read the keys, and watch from the revision after the one \
-         that you have read"
-    )]
+    /// The history that a [`Watcher`](super::Watcher) needs has been compacted, or a watch from
+    /// revision 0 has [started late](super::Clerk::watch).
+    #[error("{}", match wanted {
+        0 => format!(
+            "the watch reached the cluster only at revision {first}, and may have missed earlier \
+             changes: read the keys again"
+        ),
+        _ => format!(
+            "the changes from revision {wanted} on were compacted, or the cluster was restored; \
+             history remains from {first} on: read the keys, and watch from the revision after the \
+             one that you have read"
+        ),
+    })]
     Forgotten {
-        /// The requested start revision.
+        /// The requested start revision; 0 after a late start.
         wanted: Revision,
-        /// The oldest revision that is still available.
+        /// The oldest revision that is still available, or at which the late watch continues.
         first: Revision,
     },
     /// The answer does not fit the request: the server has another version or is faulty. The

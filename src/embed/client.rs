@@ -51,7 +51,7 @@ impl<S: State> Client<S> {
     /// Any [`Error`]. Check [`Error::kind`] before you call again: if the outcome is unknown, the
     /// cluster may have executed the command, and a new call would execute it a second time.
     pub fn apply(&self, command: &S::Command) -> Result<S::Reply, Error> {
-        let value = encoding::encode("command", command).map_err(unsent)?;
+        let value = encoding::encode_request("command", command).map_err(unsent)?;
         let version = S::version_of(command);
         let encode = |ticket| encoding::versioned(version, encoding::command::<S>(ticket, &value));
         decoded(self.clerk.execute_encoded(&encode)?)
@@ -62,7 +62,7 @@ impl<S: State> Client<S> {
     /// # Errors
     /// Any [`Error`].
     pub fn query(&self, query: &S::Query) -> Result<S::Answer, Error> {
-        let value = encoding::encode("query", query).map_err(unsent)?;
+        let value = encoding::encode_request("query", query).map_err(unsent)?;
         decoded(self.clerk.query_encoded(encoding::query::<S>(&value))?)
     }
 

@@ -23,20 +23,15 @@ const MAX_DEPTH: usize = 256;
 /// How many values are hashed between two calls of `pace`.
 const PACE_EVERY: u64 = 256;
 
+/// MessagePack's encoding of `None` and `()`.
+pub const NIL: u8 = 0xc0;
+
 type Pace<'a> = &'a mut dyn FnMut() -> io::Result<()>;
 type Outcome<T = Hashed> = Result<T, Error>;
 
 /// Fails with an error of `pace`, or with [`ErrorKind::InvalidData`] if the program's code fails.
 pub fn summarize<S: State>(machine: &Machine<S>, pace: Pace) -> io::Result<Summary> {
-    let mut walk = Walk {
-        pace,
-        values: 0,
-        depth: 0,
-        position: 0,
-        keeps_order: false,
-        structs: BTreeSet::new(),
-    };
-
+    let mut walk = Walk::new(pace);
     let state = contain("state", || walk.state(machine.state()));
     let state = state.unwrap_or_else(|panic| Err(ser::Error::custom(panic)));
     let digest = mix(state.map_err(|error| error.0)?, sessions(machine));
@@ -47,6 +42,21 @@ pub fn summarize<S: State>(machine: &Machine<S>, pace: Pace) -> io::Result<Summa
         *all = all.wrapping_add(fields as u32);
     }
     Ok(Summary { digest, layout })
+}
+
+/// How many `Some`s in `value` are encoded as nil, like `None`.
+pub fn count_nil_somes(value: &impl Serialize) -> usize {
+    let mut pace = || Ok(());
+    let mut walk = Walk { nil_somes: Some(0), ..Walk::new(&mut pace) };
+    // The encoder reports a value that cannot be serialized.
+    let _ = walk.value(0, value);
+    walk.nil_somes.unwrap_or(0)
+}
+
+fn is_nil<T: Serialize + ?Sized>(value: &T) -> bool {
+    // Any longer encoding fails at its second byte.
+    let mut first = [0];
+    rmp_serde::encode::write_named(&mut &mut first[..], value).is_ok() && first == [NIL]
 }
 
 fn sessions<S: State>(machine: &Machine<S>) -> u64 {
@@ -121,9 +131,23 @@ struct Walk<'a> {
     keeps_order: bool,
     /// The position and the hashed field names of each struct and tuple so far.
     structs: BTreeSet<(u32, u64)>,
+    /// Set only for [`count_nil_somes`].
+    nil_somes: Option<usize>,
 }
 
 impl<'a> Walk<'a> {
+    fn new(pace: Pace<'a>) -> Self {
+        Self {
+            pace,
+            values: 0,
+            depth: 0,
+            position: 0,
+            keeps_order: false,
+            structs: BTreeSet::new(),
+            nil_somes: None,
+        }
+    }
+
     fn state<S: State>(&mut self, state: &S) -> Outcome<u64> {
         let unordered = self.value(0, state)?;
 
@@ -234,6 +258,9 @@ impl<'w, 'a> Serializer for &'w mut Walk<'a> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Outcome {
+        if let Some(count) = &mut self.nil_somes {
+            *count += usize::from(is_nil(value));
+        }
         Ok(self.value(self.position, value)?.tagged(Kind::Some as u64))
     }
 

@@ -15,12 +15,15 @@
 //! The client states a command's version, because an older leader would decode the command without
 //! noticing a new field.
 
+use std::io::{self, Cursor, ErrorKind};
+
 use bytes::{Buf, BufMut, Bytes};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
-use super::State;
+use super::lost_fields::Codec;
 use super::panics::contain;
+use super::{State, digest};
 use crate::client::Ticket;
 use crate::kv::{CommandOf, SessionId};
 use crate::wire::embedded::{CHECKPOINT_SESSION, REFUSAL};
@@ -28,6 +31,9 @@ use crate::wire::embedded::{CHECKPOINT_SESSION, REFUSAL};
 const TYPED: u8 = 242;
 const FORK: u8 = 241;
 const VERSIONED: u8 = 239;
+
+/// A command's session, number and lowest unanswered number.
+const TICKET_BYTES: usize = 24;
 
 /// The longest encoded command, query or reply.
 pub const MAX_BYTES: usize = 8 << 20;
@@ -49,6 +55,51 @@ pub fn encode(what: &str, value: &impl Serialize) -> Result<Bytes, String> {
     let bytes = bytes.map_err(|error| format!("the {what} cannot be encoded: {error}"))?;
     check_len(what, &bytes)?;
     Ok(bytes.into_boxed_slice().into())
+}
+
+/// As [`encode`], but refuses a value in which a `Some` would arrive as `None`.
+pub fn encode_request<T>(what: &str, value: &T) -> Result<Bytes, String>
+where
+    T: Serialize + DeserializeOwned,
+{
+    let bytes = encode(what, value)?;
+    let count = |value: &T| contain(what, || digest::count_nil_somes(value));
+    let sent = if bytes.contains(&digest::NIL) { count(value)? } else { 0 };
+
+    // A field's own `deserialize_with` may read nil as `Some(None)`.
+    if sent > 0 && count(&decode(what, &bytes)?)? < sent {
+        return Err(format!(
+            "the {what} has a Some that would arrive as None, such as Some(None) or Some(()): use \
+             an enum or a bool for it"
+        ));
+    }
+    Ok(bytes)
+}
+
+/// Refuses a valid command that has a value in a field which this program lacks, unless a newer
+/// program may have sent it at cluster version `level`.
+pub fn check_fields<S: State>(command: &[u8], level: u32) -> Result<(), String> {
+    let typed = split_version(command).1.strip_prefix(&header::<S>()[..]);
+    let Some(value) = typed.and_then(|rest| rest.get(TICKET_BYTES..)) else {
+        return Ok(());
+    };
+    let again = decode::<S::Command>("command", value).and_then(|read| encode("command", &read));
+    if again.is_ok_and(|again| again == value) {
+        return Ok(());
+    }
+
+    let codec = Codec::<S::Command> {
+        decode: |input| rmp_serde::from_read(input).map_err(invalid),
+        encode: |command, mut out| {
+            rmp_serde::encode::write_named(&mut out, command).map_err(invalid)
+        },
+    };
+    let decode = || codec.decode_all(&mut Cursor::new(value), |_| S::VERSION > level);
+    contain("command", decode)?.map(drop).map_err(|error| error.to_string())
+}
+
+fn invalid(error: impl ToString) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, error.to_string())
 }
 
 pub fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String> {

@@ -143,6 +143,22 @@ impl<S: State> StateMachine for Machine<S> {
         Some(encoding::raise(level))
     }
 
+    fn restore_stored(
+        &self,
+        input: &mut (impl io::Read + io::Seek),
+        level: u32,
+    ) -> io::Result<Self> {
+        Ok(snapshot::read_all(input, level)?.with_verify_interval(self.verify_interval))
+    }
+
+    fn check_command(command: &[u8], level: u32) -> Result<(), String> {
+        encoding::check_fields::<S>(command, level)
+    }
+
+    fn snapshot_trial() -> Option<fn(&mut (dyn io::Read + Send)) -> io::Result<()>> {
+        Some(snapshot::trial::<S>)
+    }
+
     fn identity(&self) -> String {
         format!("embedded {} v1", S::NAME)
     }

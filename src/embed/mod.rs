@@ -38,8 +38,10 @@
 mod client;
 mod digest;
 mod encoding;
+mod lost_fields;
 mod machine;
 mod panics;
+mod scanner;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -55,12 +57,13 @@ pub use machine::Machine;
 ///
 /// All types are stored or sent as MessagePack, with the names of their fields and variants. So a
 /// later version of your program may add a variant, or a named field with `#[serde(default)]`.
-/// Raise [`VERSION`](Self::VERSION) with it. A command, a query and a reply may each take 8 MiB,
-/// and nest 128 levels deep.
+/// Raise [`VERSION`](Self::VERSION) with it. A node does not start if a renamed or removed field
+/// would lose a stored value. A command, a query and a reply may each take 8 MiB, and nest 128
+/// levels deep.
 ///
 /// Each value must be equal after it is encoded and decoded, or a restarted node would differ from
 /// the others. `#[serde(skip)]` breaks that, and so do `Some(None)` and `Some(())`, which become
-/// `None`.
+/// `None`. The client refuses a command or a query with those two.
 ///
 /// The first command during a snapshot or a comparison of the replicas clones the state. A large
 /// state should therefore use persistent collections, such as those of `imbl`.
@@ -68,7 +71,7 @@ pub trait State: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 
     /// Identifies the state. A node refuses peers, clients and data directories of another name.
     const NAME: &'static str;
 
-    /// The version of this program, from 1 to 255. Raise it when you add or change a command.
+    /// The version of this program, from 1 to 255. Raise it when a command or a field changes.
     ///
     /// A cluster starts at version 1, and rises to the highest version that all its members have.
     /// From then on, an older program cannot be a member.

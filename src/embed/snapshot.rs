@@ -4,14 +4,17 @@
 //! program that predates that field would ignore it, and open the snapshot without the new parts of
 //! the state.
 
-use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Seek, Write};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::thread;
 
 use rmp_serde::{decode, encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::lost_fields::Codec;
+use super::panics::contain;
 use super::{Machine, State, encoding};
 use crate::kv::sessions::Sessions;
 use crate::kv::sessions::session::SessionState;
@@ -20,6 +23,9 @@ use crate::machine::At;
 
 /// The first byte of a map with up to 15 entries, such as the header.
 const SHORT_MAP: RangeInclusive<u8> = 0x80..=0x8f;
+
+/// Decoding a deep state takes more stack than encoding it, and an overflow would end every node.
+const TRIAL_STACK_BYTES: usize = 32 << 20;
 
 #[derive(Serialize, Deserialize)]
 struct Header {
@@ -99,6 +105,21 @@ pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
         [] => Ok(machine),
         _ => Err(invalid("bytes follow the state")),
     }
+}
+
+/// As [`read`], but fails if a stored value would be lost. The log reaches cluster version `level`.
+pub fn read_all<S: State>(input: &mut (impl Read + Seek), level: u32) -> io::Result<Machine<S>> {
+    let codec = Codec { decode: read::<S>, encode: write::<S> };
+    codec.decode_all(input, |machine| S::VERSION > level.max(machine.version))
+}
+
+/// Checks that [`read`] accepts `input`.
+pub fn trial<S: State>(input: &mut (dyn Read + Send)) -> io::Result<()> {
+    let decode = || contain("snapshot", || read::<S>(input).map(drop)).map_err(invalid)?;
+    thread::scope(|scope| {
+        let builder = thread::Builder::new().name("trial".into()).stack_size(TRIAL_STACK_BYTES);
+        builder.spawn_scoped(scope, decode)?.join().expect("the panic was contained")
+    })
 }
 
 fn add_session<S: State>(machine: &mut Machine<S>, stored: Session) -> Result<(), String> {

@@ -32,6 +32,10 @@ pub(crate) const MOVING: &str = "health_moving";
 /// A random number that the node draws at each start. It tells a node with two addresses from a
 /// node and its copy, which share the directory's id.
 pub(crate) const PROCESS: &str = "health_process";
+/// Present while the node discards its snapshots, because its state machine cannot decode them.
+pub(crate) const SNAPSHOT_UNREADABLE: &str = "health_snapshot_unreadable";
+/// Present if the node had too little memory to decode its last snapshot.
+pub(crate) const SNAPSHOT_UNCHECKED: &str = "health_snapshot_unchecked";
 
 const STATE: &str = "health_state";
 const LEADER: &str = "health_leader";

@@ -29,7 +29,7 @@ fn load(base: &Base) -> Result<Kv, Failure> {
         );
         (Exit::Folder, message)
     })?;
-    offline::load(empty, Some(base.read().map_err(failed)?)).map_err(of_offline)
+    offline::load(empty, Some(base.read().map_err(failed)?), u32::MAX).map_err(of_offline)
 }
 
 /// What one cluster has written to a backup directory.
@@ -164,7 +164,7 @@ impl Archived {
     ) -> Result<Replayed<'a>, Failure> {
         let mut meta = base.info.meta.clone();
         let mut result = Ok(());
-        let mut execute = offline::executor(&mut state);
+        let mut execute = offline::executor(&mut state, u32::MAX);
         let mut execute_next = |entry: &Entry| {
             // The same index in another term belongs to another history.
             if entry.id == meta.last {

@@ -323,9 +323,9 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
 
     config.tls = args.tls.credentials(&config.cluster)?;
     config.requires_login = args.auth.requires_login();
-    config.danger = args.auth.danger(&config);
+    config.danger = auth::danger(&config);
     config.allows_danger = args.auth.is_insecure();
-    auth::check(&config)?;
+    config.check_danger()?;
     tls::check(&config)?;
 
     config.scrub = (args.scrub > 0).then(|| Duration::from_secs(args.scrub));

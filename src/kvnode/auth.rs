@@ -1,6 +1,5 @@
 //! Authentication options: the first administrator, and the refusal to expose an unprotected port.
 
-use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -90,42 +89,20 @@ impl AuthArgs {
         password.map(begin).transpose()
     }
 
-    /// What an attacker who reaches the port could do, and the remedy.
-    pub fn danger(&self, config: &Config) -> Option<Danger> {
-        let tls = config.tls.as_ref();
-        let certificates = tls.and_then(|tls| tls.settings());
-        let are_clients_known = certificates.is_some_and(|tls| tls.asks_clients);
-        let are_nodes_known = tls.is_some_and(|tls| !tls.takes_plain(false));
-
-        let what = if !self.requires_login() && !are_clients_known {
-            "anyone who reaches this port has full access: enable authentication with \
-             --admin-password-file (--require-login if users exist) or --tls-client-auth"
-        } else if !are_nodes_known {
-            "passwords would be readable on the network, and anyone who reaches this port could \
-             impersonate a node: give the nodes certificates (`kvcli tls init`), or at least a \
-             --cluster-secret-file"
-        } else {
-            return None;
-        };
-        Some(Danger { what: what.into(), ends_with_users: are_nodes_known })
-    }
-
     pub fn is_insecure(&self) -> bool {
         self.insecure
     }
 }
 
-/// Refuses an unprotected public address before the data directory is touched. An address from the
-/// log is checked later, when the node binds it.
-pub(super) fn check(config: &Config) -> Result<(), String> {
-    let listens = config.listens_at(None).into_iter();
-    // An address that does not resolve fails when the node binds it.
-    for listen in listens.chain(config.admin_listen.clone()) {
-        for address in listen.to_socket_addrs().into_iter().flatten() {
-            config.danger_at(address)?;
-        }
-    }
-    Ok(())
+/// What an attacker who reaches the port could do, and the remedy.
+pub(super) fn danger(config: &Config) -> Option<Danger> {
+    config.find_danger(
+        "anyone who reaches this port has full access: enable authentication with \
+         --admin-password-file (--require-login if users exist) or --tls-client-auth",
+        "passwords would be readable on the network, and anyone who reaches this port could \
+         impersonate a node: give the nodes certificates (`kvcli tls init`), or at least a \
+         --cluster-secret-file",
+    )
 }
 
 /// Adds the first administrator as soon as this node leads, unless there are users by then.

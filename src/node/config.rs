@@ -1,13 +1,14 @@
 //! The settings of a node.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::StartError;
 use crate::latency::finite;
+use crate::machine::StateMachine;
 use crate::net::ServerFactory;
 use crate::raft::{self, Configuration, MemberRole, NodeId};
 use crate::tls::Credentials;
@@ -25,7 +26,8 @@ pub struct Config {
     pub members: BTreeMap<NodeId, String>,
     /// The listen address. Defaults to this node's address in `members`, `address` or the log.
     pub listen: Option<String>,
-    /// A separate listen address for HTTP. By default HTTP shares the main port.
+    /// A separate listen address for HTTP. By default HTTP shares the main port. An embedded node
+    /// refuses it without `hosts`.
     pub admin_listen: Option<String>,
     /// Host names accepted in HTTP requests, besides those in the members' addresses.
     pub http_hosts: Vec<String>,
@@ -63,6 +65,8 @@ pub struct Config {
     /// Whether anonymous clients are refused even while the cluster has no users.
     pub requires_login: bool,
     /// What unauthenticated remote clients could do. If set, the node listens on loopback only.
+    /// With `None`, [`Node::start`](super::Node::start) sets it unless `tls` authenticates the
+    /// nodes, and `tls` or `requires_login` the clients.
     pub danger: Option<Danger>,
     /// Allows other addresses despite `danger`. The status reports that.
     pub allows_danger: bool,
@@ -159,6 +163,58 @@ impl Config {
             danger: None,
             allows_danger: false,
         }
+    }
+
+    /// What anyone who reaches the port could do: `open_to_clients` if clients need no credentials,
+    /// or else `open_to_nodes` if nodes need none.
+    pub(crate) fn find_danger(&self, open_to_clients: &str, open_to_nodes: &str) -> Option<Danger> {
+        let tls = self.tls.as_ref();
+        let certificates = tls.and_then(|tls| tls.settings());
+        let are_clients_known = certificates.is_some_and(|tls| tls.asks_clients);
+        let are_nodes_known = tls.is_some_and(|tls| !tls.takes_plain(false));
+
+        let what = if !self.requires_login && !are_clients_known {
+            open_to_clients
+        } else if !are_nodes_known {
+            open_to_nodes
+        } else {
+            return None;
+        };
+        Some(Danger { what: what.into(), ends_with_users: are_nodes_known })
+    }
+
+    /// Checks the settings of an embedding program, and sets `danger` unless the program has.
+    pub(super) fn for_embedded<S: StateMachine>(self) -> Result<Self, StartError> {
+        if self.admin_listen.is_some() && self.hosts.is_empty() {
+            let why = "this node serves no HTTP: leave Config::admin_listen unset";
+            return Err(StartError::Config(why.into()));
+        }
+
+        let can_have_users = S::revision_query().is_some();
+        let open_to_clients = format!(
+            "anyone who reaches this port has full access: set Config::tls to certificates with \
+             Settings::asks_clients{}",
+            if can_have_users { ", or set Config::requires_login" } else { "" }
+        );
+        let open_to_nodes = "anyone who reaches this port could impersonate a node: set \
+                             Config::tls to credentials without is_optional";
+        let found = self.find_danger(&open_to_clients, open_to_nodes);
+        let config = Self { danger: self.danger.or(found), ..self };
+        config.check_danger().map_err(StartError::Config)?;
+        Ok(config)
+    }
+
+    /// Refuses an unprotected public address before the data directory is touched. An address from
+    /// the log is checked later, when the node binds it.
+    pub(crate) fn check_danger(&self) -> Result<(), String> {
+        let listens = self.listens_at(None).into_iter();
+        // An address that does not resolve fails when the node binds it.
+        for listen in listens.chain(self.admin_listen.clone()) {
+            for address in listen.to_socket_addrs().into_iter().flatten() {
+                self.danger_at(address)?;
+            }
+        }
+        Ok(())
     }
 
     /// The accepted risk of listening at this address, if there is one.

@@ -99,7 +99,8 @@ impl<S: StateMachine> Handle<S> {
         timeout: Duration,
     ) -> Result<Pending<S::Reply>, Outcome<S::Reply>> {
         let command = command.into();
-        validation::in_request(self.shared.execution.gate(), &command).map_err(Outcome::Invalid)?;
+        validation::in_request::<S>(self.shared.execution.gate(), &command)
+            .map_err(Outcome::Invalid)?;
         let timeout = self.await_min_version(timeout, |raft| raft.role() == RoleName::Leader);
         let (waiter, outcome) = channel();
         let ticks = self.shared.timeout_ticks(timeout);

@@ -11,10 +11,12 @@
 //! # Ok::<(), offline::Error>(())
 //! ```
 
+use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Config, parse_members};
+use super::apply_loop::validation;
+use super::{Config, parse_members, store};
 use crate::machine::{At, StateMachine};
 use crate::raft::{Configuration, Entry, Index, Payload};
 use crate::storage::{self, Identity, Quarantined, ReadOnlyDisk, SnapshotInfo, SnapshotReader};
@@ -46,7 +48,13 @@ pub enum Error {
     Config(String),
     /// The state machine cannot restore the snapshot.
     #[error("cannot load the snapshot: {0}. Use the version of the program that wrote it")]
-    Snapshot(std::io::Error),
+    Snapshot(io::Error),
+    /// The state machine cannot restore the state that it would write.
+    #[error(
+        "no node could start from this state, because {0}. Correct that type in the program, and \
+         repeat the call"
+    )]
+    Unreadable(io::Error),
     /// The state machine cannot execute a logged command.
     #[error(
         "entry {index} cannot be executed: {reason}. Use the version of the program that wrote it, \
@@ -93,8 +101,8 @@ pub fn recover<S: StateMachine>(
         if let Some(index) = options.before_index {
             survivor.stop_before(index)?;
         }
-        let state = state_of(&survivor, machine)?;
-        survivor.recover(&address, |out| S::write_snapshot(&state, out))?;
+        let state = Checked::<S>::of(state_of(&survivor, machine)?)?;
+        survivor.recover(&address, |out| state.write(out))?;
     }
 
     Ok(survivor.last().index)
@@ -180,9 +188,37 @@ pub(crate) fn write_backup<S: StateMachine>(
     file: &Path,
     empty: S,
 ) -> Result<SnapshotInfo, Error> {
-    let mut state = load(empty, stored.take_snapshot())?;
-    stored.visit_entries(executor(&mut state))??;
-    Ok(stored.back_up(file, |out| S::write_snapshot(&state.snapshot(), out))?)
+    let snapshot = stored.take_snapshot();
+    let state = replay(empty, snapshot, |visit| stored.visit_entries(visit)?)?;
+    let state = Checked::<S>::of(state)?;
+    Ok(stored.back_up(file, |out| state.write(out))?)
+}
+
+/// A state that has passed its machine's [trial](StateMachine::snapshot_trial), if there is one.
+enum Checked<S: StateMachine> {
+    State(S::Snapshot),
+    /// The bytes replace the state, so that only one state is in memory during the trial.
+    Encoded(Vec<u8>),
+}
+
+impl<S: StateMachine> Checked<S> {
+    fn of(state: S::Snapshot) -> Result<Self, Error> {
+        let Some(decode) = S::snapshot_trial() else {
+            return Ok(Self::State(state));
+        };
+        let mut bytes = Vec::new();
+        S::write_snapshot(&state, &mut bytes).map_err(Error::Unreadable)?;
+        drop(state);
+        decode(&mut &bytes[..]).map_err(Error::Unreadable)?;
+        Ok(Self::Encoded(bytes))
+    }
+
+    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        match self {
+            Self::State(state) => S::write_snapshot(state, out),
+            Self::Encoded(bytes) => out.write_all(bytes),
+        }
+    }
 }
 
 /// The state after a survivor's last entry.
@@ -190,8 +226,30 @@ pub(crate) fn state_of<S: StateMachine>(
     survivor: &Survivor,
     empty: S,
 ) -> Result<S::Snapshot, Error> {
-    let mut state = load(empty, survivor.open_snapshot()?)?;
-    survivor.visit_entries(executor(&mut state))??;
+    replay(empty, survivor.open_snapshot()?, |visit| survivor.visit_entries(visit)?)
+}
+
+type Visit<'a> = &'a mut dyn FnMut(&Entry) -> Result<(), Error>;
+
+/// The state after a snapshot and the entries that follow it, with the checks of a start.
+fn replay<S: StateMachine>(
+    empty: S,
+    snapshot: Option<SnapshotReader>,
+    visit_entries: impl Fn(Visit<'_>) -> Result<(), Error>,
+) -> Result<S::Snapshot, Error> {
+    let mut level = 1;
+    // The store skips no part of its data, so its long log is read only once.
+    if store::of(&empty).is_none() {
+        let gate = empty.gate();
+        visit_entries(&mut |entry| {
+            level = level.max(validation::level_of::<S>(&gate, entry));
+            Ok(())
+        })?;
+    }
+
+    let mut state = load(empty, snapshot, level)?;
+    let level = level.max(state.level());
+    visit_entries(&mut executor(&mut state, level))?;
     Ok(state.snapshot())
 }
 
@@ -212,27 +270,32 @@ pub(crate) fn address_of(survivor: &Survivor, given: Option<&str>) -> Result<Str
     })
 }
 
-/// The state that a snapshot holds, or the empty one.
+/// The state that a snapshot holds, or the empty one. The log reaches cluster version `level`.
 pub(crate) fn load<S: StateMachine>(
     empty: S,
     snapshot: Option<SnapshotReader>,
+    level: u32,
 ) -> Result<S, Error> {
     match snapshot {
         Some(mut reader) => empty
-            .restore(&mut reader)
+            .restore_stored(&mut reader, level)
             .map_err(|error| error.downcast().map_or_else(Error::Snapshot, Error::Storage)),
         None => Ok(empty),
     }
 }
 
-/// A function that applies the next entry to `state`.
-pub(crate) fn executor<S: StateMachine>(state: &mut S) -> impl FnMut(&Entry) -> Result<(), Error> {
+/// A function that applies the next entry to `state`. The log reaches cluster version `level`.
+pub(crate) fn executor<S: StateMachine>(
+    state: &mut S,
+    level: u32,
+) -> impl FnMut(&Entry) -> Result<(), Error> {
     let gate = state.gate();
     move |entry| {
         if let Payload::Command(command) = &entry.payload {
             let index = entry.id.index;
             let time_ms = entry.time_ms;
-            gate(command).map_err(|reason| Error::Entry { index, reason })?;
+            let checked = gate(command).and_then(|()| S::check_command(command, level));
+            checked.map_err(|reason| Error::Entry { index, reason })?;
             state.apply(At { index, time_ms }, command);
         }
         Ok(())

@@ -80,6 +80,7 @@ fn a_watch_ends_with_the_reason() {
     nodes.nodes.drain(1..).for_each(|node| node.shutdown());
     assert_eq!(event(&mut stream)["error"], "unavailable");
     assert!(stream.has_ended());
+    assert_eq!(get(at, "/watch/quiet").status, 503, "a watch starts without a revision");
 }
 
 #[test]

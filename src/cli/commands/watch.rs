@@ -2,14 +2,15 @@
 
 mod read_ahead;
 
+use std::io;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::database::DB_0;
-use crate::cli::error::{Failure, Outcome};
+use crate::cli::error::{Failure, Outcome, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::format::{shortened, text};
 use crate::cli::output::{Answer, Forms, Printer};
@@ -24,6 +25,9 @@ use read_ahead::ReadAhead;
 
 /// Bounds each wait, because a Ctrl-C between two polls cancels neither.
 const MAX_WAIT: Duration = Duration::from_secs(1);
+
+/// A start that takes longer has met an outage. Redirects, a login and an election are faster.
+const LATE_START: Duration = Duration::from_secs(1);
 
 /// The `watch` command.
 pub const SPEC: Spec = Spec {
@@ -104,7 +108,13 @@ pub fn run(
     interrupt: &Interrupt,
     printer: &mut Printer,
 ) -> Result<Outcome, Failure> {
-    let watcher = ReadAhead::start(clerk.watch(args.watch.clone()))
+    let began = Instant::now();
+    let watcher = clerk.watch(args.watch.clone());
+    if let Some(notice) = late_start(args, watcher.position(), began.elapsed()) {
+        write_line(&mut io::stderr(), &format!("kvcli: {notice}"));
+    }
+
+    let watcher = ReadAhead::start(watcher)
         .map_err(|error| Failure::Input(format!("cannot start a thread: {error}")))?;
     let mut emitter = Emitter { clerk, args, printer, left: args.limit };
     let scanned = if args.present { emitter.emit_current(interrupt)? } else { Vec::new() };
@@ -136,6 +146,23 @@ pub fn run(
         }
     }
     Ok(Outcome::default())
+}
+
+/// The notice for a watch from now on that has got its `position` only after an outage. If it has
+/// none, the watch fails.
+pub(in crate::cli) fn late_start(
+    args: &WatchArgs,
+    position: Revision,
+    waited: Duration,
+) -> Option<String> {
+    let is_from_now = args.watch.from.revision == 0 && !args.present;
+    (is_from_now && position > 0 && waited >= LATE_START).then(|| {
+        format!(
+            "the watch starts only now, at revision {position}, and may have missed changes in the \
+             last {:.1} s. With --present it prints the current values first",
+            waited.as_secs_f64()
+        )
+    })
 }
 
 /// A page of the initial scan: its exclusive end and the revision at which it was read.

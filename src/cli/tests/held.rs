@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use super::cluster::{StoreCluster, Trouble};
-use super::{clerk, code, pipe, single};
+use super::{clerk, code, pipe, request, single};
+use crate::cli::commands::watch::late_start;
 use crate::cli::error::exit;
-use crate::cli::parse::request::Format;
+use crate::cli::parse::request::{Command, Format};
 
 fn text(cluster: &Arc<StoreCluster>, line: &str) -> String {
     let (out, result) = single(cluster, line);
@@ -95,6 +96,17 @@ fn a_watch_prints_each_change_once_with_its_revision() {
     let expected =
         format!(r#"{{"change":"expire","key":"a/1","previous":"x","revision":{revision}}}"#);
     assert_eq!(out.trim_end(), expected);
+}
+
+#[test]
+fn a_watch_from_now_on_gets_a_notice_only_if_it_starts_late() {
+    let has_notice = |line, position, waited_ms| {
+        let Command::Watch(args) = request(line).command else { panic!("{line}") };
+        late_start(&args, position, Duration::from_millis(waited_ms)).is_some()
+    };
+    assert!(has_notice("watch a", 8, 3000));
+    assert!(!has_notice("watch a", 8, 500) && !has_notice("watch a", 0, 3000));
+    assert!(!has_notice("watch a --present", 8, 3000) && !has_notice("watch a --from 8", 8, 3000));
 }
 
 #[test]

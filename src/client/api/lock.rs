@@ -196,6 +196,9 @@ impl Clerk {
 
             let left = deadline
                 .map_or(LEASE_CHECK, |deadline| deadline.saturating_duration_since(Instant::now()));
+            if left.is_zero() {
+                return Ok(false);
+            }
             match watcher.next_within(left.min(LEASE_CHECK)) {
                 Ok(revision) => {
                     let last = revision.changes.last();
@@ -203,7 +206,6 @@ impl Clerk {
                         return Ok(true);
                     }
                 }
-                Err(Ended::Quiet) if left.is_zero() => return Ok(false),
                 Err(Ended::Quiet) => {}
                 // Keep waiting for as long as the lease lasts.
                 Err(Ended::Failed(Error::Unavailable { .. })) => {}

@@ -128,8 +128,8 @@ pub enum Ended {
     /// The deadline is six times as long while most servers time out.
     ///
     /// The watcher then resumes at its [position](Watcher::position), and misses nothing. But a
-    /// watch from revision 0 has no position until it has reached the cluster, and **misses the
-    /// changes before that**; see [`Clerk::watch`].
+    /// watch from revision 0 has no position until it has reached the cluster. If that happens
+    /// late, it returns [`Error::Forgotten`] once and remains usable; see [`Clerk::watch`].
     #[error(transparent)]
     Failed(Error),
 }
@@ -158,8 +158,11 @@ impl Clerk {
     /// Watches keys from a revision. Revision 0 starts with the first change after this call.
     ///
     /// For that, the call reads the current revision. If the read fails, the watcher first returns
-    /// the error. Its later calls repeat the read, and it misses all changes until one succeeds.
-    /// So to keep a copy of keys current, read them first, and watch from the next revision:
+    /// the error, and its later calls repeat the read. When one succeeds, the watcher returns
+    /// [`Error::Forgotten`] once, because it may have missed changes. Read the keys again then, and
+    /// keep the watcher.
+    ///
+    /// A watch from the revision after a read needs no such start:
     ///
     /// ```
     /// use raftkv::kv::{Changed, Watch};
@@ -237,9 +240,9 @@ impl Watcher {
     /// of looking for a leader. Each read that times out doubles the time for the next read, so the
     /// call can take 2 seconds although `timeout` is shorter.
     ///
-    /// [`Duration::ZERO`] fetches nothing: it returns only changes that an earlier call has
-    /// received. To poll, pass a millisecond or more; a quiet poll then takes about 50 ms. A thread
-    /// that must never block can receive the changes from another one, which iterates.
+    /// Even with [`Duration::ZERO`] the call asks a server, unless it already has a change. A quiet
+    /// poll takes about 50 ms. A thread that must never block can receive the changes from another
+    /// one, which iterates.
     ///
     /// # Errors
     /// [`Ended`].
@@ -263,6 +266,7 @@ impl Watcher {
 
         let cancelled = self.shared.cancel_token();
         let stop = self.stop.or(&cancelled);
+        let mut has_asked = false;
         loop {
             if let Some(next) = self.ready.pop_front() {
                 return Ok(next);
@@ -278,9 +282,10 @@ impl Watcher {
                 return Err(Ended::Failed(Error::Cancelled { maybe_executed }));
             }
 
-            if left.is_zero() {
+            if left.is_zero() && has_asked {
                 return Err(Ended::Quiet);
             }
+            has_asked = true;
             if self.from_now {
                 self.begin_late(left.max(self.begin_timeout), &stop).map_err(Ended::Failed)?;
                 continue;
@@ -392,7 +397,7 @@ impl Watcher {
     }
 
     /// Tries to begin after `begin_now` has failed. As with polls, an outage is an error only once
-    /// the failures add up to the deadline.
+    /// the failures add up to the deadline. Success is one too, because changes may be missed.
     fn begin_late(&mut self, timeout: Duration, stop: &Stop) -> Result<(), Error> {
         // A short timeout must still suffice for a distant cluster.
         let deadline = self.shared.options.deadline;
@@ -413,7 +418,8 @@ impl Watcher {
             Err(Error::Cancelled { .. }) => return Ok(()),
             result => {
                 self.failures = Failures::default();
-                return result;
+                result?;
+                return Err(Error::Forgotten { wanted: 0, first: self.watch.from.revision });
             }
         }
 

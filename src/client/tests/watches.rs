@@ -70,6 +70,17 @@ fn read_at(revision: Revision) -> Answer {
     Answer::Reply(codec::to_bytes(&Reply::Transacted(read)))
 }
 
+/// Whether a short call begins the watch, which the call must then report.
+fn begins_at(revision: Revision, watcher: &mut Watcher) -> bool {
+    let ended = watcher.next_within(Duration::from_millis(5));
+    let has_begun = Watcher::position(watcher) == revision;
+    match ended {
+        Err(Ended::Quiet) if !has_begun => false,
+        Err(Ended::Failed(Error::Forgotten { first, .. })) if has_begun => first == revision,
+        other => panic!("{other:?} from {watcher:?}"),
+    }
+}
+
 #[test]
 fn the_timeout_ends_the_wait_of_a_watcher_that_has_not_begun() {
     let (_clerk, mut watcher, transport) = unbegun(HOUR);
@@ -126,10 +137,7 @@ fn short_calls_begin_a_watch_whichever_server_alone_answers() {
             None => time_out(timeout),
         });
 
-        let has_begun = (0..100).any(|_| {
-            assert!(matches!(watcher.next_within(Duration::from_millis(5)), Err(Ended::Quiet)));
-            watcher.position() == 8
-        });
+        let has_begun = (0..100).any(|_| begins_at(8, &mut watcher));
         assert!(has_begun, "{alive}");
     }
 }
@@ -155,10 +163,7 @@ fn short_calls_begin_a_watch_however_a_slow_server_times_out() {
             }
         });
 
-        let has_begun = (0..20).any(|_| {
-            assert!(matches!(watcher.next_within(Duration::from_millis(5)), Err(Ended::Quiet)));
-            watcher.position() == 8
-        });
+        let has_begun = (0..20).any(|_| begins_at(8, &mut watcher));
         assert!(has_begun, "{name}");
     }
 }
@@ -194,13 +199,45 @@ fn short_calls_stay_short_while_no_server_listens() {
 }
 
 #[test]
-fn a_timeout_of_zero_sends_no_request() {
-    let (clerk, unbegun, transport) = unbegun(HOUR);
-    transport.set(|server, _, _| panic!("{server} was asked"));
+fn a_timeout_of_zero_fetches_changes_and_a_timely_start_reports_no_loss() {
+    let cluster = Cluster::of_stores(3);
+    let clerk = cluster.clerk();
+    let mut watcher = clerk.watch(Watch::key("k", 0));
+    clerk.put("k", "v").unwrap();
 
-    for mut watcher in [unbegun, clerk.watch(Watch::key("k", 1))] {
-        assert!(matches!(watcher.next_within(Duration::ZERO), Err(Ended::Quiet)));
-    }
+    let changeset = cluster.wait_for("the change", |_| match watcher.next_within(Duration::ZERO) {
+        Err(Ended::Quiet) => None,
+        result => Some(result.unwrap()),
+    });
+    assert_eq!(changeset.changes[0].key, "k");
+}
+
+#[test]
+fn a_watch_that_starts_late_reports_possible_losses_once_and_goes_on() {
+    let cluster = Cluster::of_stores(1);
+    let options = Options { deadline: Duration::from_millis(200), ..Options::default() };
+    let clerk = cluster.clerk_with(options);
+    cluster.crash(1);
+    let mut watcher = clerk.watch(Watch::key("k", 0));
+    cluster.restart(1);
+    let writer = cluster.clerk();
+    writer.put("k", "missed").unwrap();
+
+    let mut next = || {
+        cluster.wait_for("the watcher", |_| match watcher.next_within(Duration::ZERO) {
+            Err(Ended::Failed(Error::Unavailable { .. })) => None,
+            Err(Ended::Quiet) => (watcher.position() > 0).then_some(Err(Ended::Quiet)),
+            result => Some(result),
+        })
+    };
+    let Err(Ended::Failed(error @ Error::Forgotten { .. })) = next() else {
+        panic!("the watcher hides a missed change");
+    };
+    assert!(error.to_string().contains("may have missed"), "{error}");
+
+    let revision = writer.txn().put("k", "seen").commit().unwrap().revision;
+    let told = std::iter::repeat_with(next).find(|next| !matches!(next, Err(Ended::Quiet)));
+    assert_eq!(told.unwrap().unwrap().revision, revision);
 }
 
 #[test]

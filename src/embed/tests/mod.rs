@@ -1,4 +1,6 @@
 mod digests;
+mod fields;
+mod starts;
 mod versions;
 
 use std::collections::BTreeMap;

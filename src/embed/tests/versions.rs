@@ -127,7 +127,7 @@ fn an_old_program_refuses_what_it_would_misread() {
 }
 
 /// A node of either program.
-trait Member: Any {
+pub(super) trait Member: Any {
     fn wait_for(&self, index: u64);
     fn stop(&self, with_snapshot: bool);
 }

@@ -11,7 +11,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::kv;
-use crate::machine::Gate;
+use crate::machine::{Gate, StateMachine};
 use crate::raft::{Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Term};
 use crate::wire::frame;
 
@@ -57,7 +57,7 @@ pub(crate) fn in_message(gate: &Gate, envelope: &Envelope) -> Option<Inadmissibl
     let Message::Append { entries, .. } = &envelope.message else {
         return None;
     };
-    let (id, reason) = first_refused(gate, entries)?;
+    let (id, reason) = first_refused(&**gate, entries)?;
     Some(InadmissibleFromLeader {
         leader: envelope.from,
         term: envelope.term,
@@ -66,21 +66,32 @@ pub(crate) fn in_message(gate: &Gate, envelope: &Envelope) -> Option<Inadmissibl
     })
 }
 
-/// Checks that the gate admits every command of the log that was found in a data directory.
+/// Checks every command of the log that was found in a data directory.
 pub(crate) fn in_log(
-    gate: &Gate,
+    check: impl Fn(&[u8]) -> Result<(), String>,
     folder: &Path,
     entries: &[Entry],
 ) -> Result<(), InadmissibleInLog> {
-    match first_refused(gate, entries) {
+    match first_refused(check, entries) {
         None => Ok(()),
         Some((id, reason)) => Err(InadmissibleInLog { folder: folder.to_path_buf(), id, reason }),
     }
 }
 
-fn first_refused(gate: &Gate, entries: &[Entry]) -> Option<(EntryId, String)> {
+/// The cluster version that an entry proves, if its command passes the gate.
+pub(crate) fn level_of<S: StateMachine>(gate: &Gate, entry: &Entry) -> u32 {
+    match &entry.payload {
+        Payload::Command(command) if gate(command).is_ok() => S::level_of(command),
+        _ => 1,
+    }
+}
+
+fn first_refused(
+    check: impl Fn(&[u8]) -> Result<(), String>,
+    entries: &[Entry],
+) -> Option<(EntryId, String)> {
     entries.iter().find_map(|entry| match &entry.payload {
-        Payload::Command(command) => Some((entry.id, gate(command).err()?)),
+        Payload::Command(command) => Some((entry.id, check(command).err()?)),
         Payload::Empty | Payload::Configuration(_) => None,
     })
 }
@@ -92,12 +103,13 @@ const MAX_COMMAND: usize = frame::MAX_PAYLOAD - (64 << 10);
 const _: () =
     assert!(kv::MAX_MESSAGE <= MAX_COMMAND, "the store's commands and replies fit a frame");
 
-/// Checks a client's command: it must decode, and fit into a message to the followers.
-pub(crate) fn in_request(gate: &Gate, command: &[u8]) -> Result<(), String> {
+/// Checks a client's command: it must decode without loss, and fit into a message to the followers.
+pub(crate) fn in_request<S: StateMachine>(gate: &Gate, command: &[u8]) -> Result<(), String> {
     if command.len() > MAX_COMMAND {
         return Err(format!("the command has {} bytes; the limit is {MAX_COMMAND}", command.len()));
     }
-    gate(command)
+    gate(command)?;
+    S::check_command(command, u32::MAX)
 }
 
 #[cfg(test)]
@@ -138,14 +150,14 @@ mod tests {
         };
         let found = in_message(&gate(), &append(entries())).expect("one is bad");
         assert_eq!((found.leader, found.term, found.index), (2, 7, 6));
-        let found = in_log(&gate(), Path::new("data"), &entries()).expect_err("one is bad");
+        let found = in_log(&*gate(), Path::new("data"), &entries()).expect_err("one is bad");
         assert_eq!(found.id, EntryId { term: 3, index: 6 });
         let reason = found.to_string();
         assert!(reason.contains("at index 6 of term 3: it is not good. Nothing was changed"));
         assert!(reason.contains("`kvnode inspect data`"), "{reason}");
 
         let good = entries()[..2].to_vec();
-        assert_eq!(in_log(&gate(), Path::new("data"), &good), Ok(()));
+        assert_eq!(in_log(&*gate(), Path::new("data"), &good), Ok(()));
         assert_eq!(in_message(&gate(), &append(good)), None);
     }
 }

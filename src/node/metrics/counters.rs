@@ -12,12 +12,14 @@ use crate::net::requests::{Outcome, Protocol, Requests};
 use crate::net::{RequestInfo, Spans, Totals};
 use crate::node::outcome::Waiter;
 use crate::node::replica::output::End;
+use crate::node::snapshot::trial::LastTrial;
 use crate::raft::{Event, NodeId, RoleName};
 use crate::users::ConnectionIdentity;
 
 #[derive(Default)]
 pub(crate) struct Counters {
     pub requests: Arc<Requests>,
+    pub last_trial: LastTrial,
     seen: Mutex<Elections>,
     snapshots_taken: AtomicU64,
     /// From the copy of the state to the final rename.

@@ -70,6 +70,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
             .chain([("watches", shared.watches.count())])
             .chain(history.gauges(raft, shared.uptime()))
             .chain(replica.clock_gauges())
+            .chain(shared.counters.last_trial.gauge())
             .chain([
                 (gauge::DISK_RESERVE_BYTES, shared.files.reserve_bytes()),
                 (gauge::DISK_LOW, (replica.own_space() == Space::Low).into()),

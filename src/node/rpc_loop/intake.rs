@@ -80,7 +80,7 @@ impl<S: StateMachine> Intake<S> {
 
     /// Queues a command, or refuses it if the state machine could not execute it.
     pub fn submit(&mut self, command: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
-        match validation::in_request(self.shared.execution.gate(), &command) {
+        match validation::in_request::<S>(self.shared.execution.gate(), &command) {
             Ok(()) => {
                 let ticks = self.shared.timeout_ticks(timeout);
                 self.inputs.push(Input::Submit(command, ticks, waiter));

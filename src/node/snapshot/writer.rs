@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use super::reader::keep_sent_files;
 use super::throttle::{Pace, Throttled};
+use super::trial;
 use crate::machine::StateMachine;
 use crate::memory::pressure::Pressure;
 use crate::node::NodeError;
@@ -143,7 +144,11 @@ impl<S: StateMachine> Stage<S> {
                 S::write_snapshot(&copied.state, &mut file)?;
                 Self::Written(last, file.into_inner())
             }
-            Self::Written(last, file) => Self::Sealed(last, file.seal()?),
+            Self::Written(last, file) => {
+                let sealed = file.seal()?;
+                trial::check(shared, &sealed)?;
+                Self::Sealed(last, sealed)
+            }
             Self::Sealed(_, sealed) => {
                 keep_sent_files(shared);
                 return Ok(ControlFlow::Break(sealed.place()?));

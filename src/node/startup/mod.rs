@@ -67,6 +67,7 @@ pub struct Node;
 
 impl Node {
     /// Starts a node that stores its data in `config.data` and serves peers and clients over TCP.
+    /// Beyond loopback it needs [`Config::tls`], or else [`Config::allows_danger`].
     ///
     /// A damaged or diverged data directory is set aside, and the node is rebuilt from the others.
     /// The call then waits about ten seconds at most for them to have a quorum.
@@ -120,7 +121,9 @@ impl Node {
             "messages may name options of kvnode, such as --join for Config::join: see \
              docs/operate/embedded.md"
         );
-        let mut started = Self::start_serving(config, machine, max_clients, None, open_disk);
+        let mut started = config
+            .for_embedded::<S>()
+            .and_then(|config| Self::start_serving(config, machine, max_clients, None, open_disk));
         if let Err(StartError::Config(message)) = &mut started {
             crate::health::settings::explain(message);
         }

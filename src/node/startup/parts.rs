@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::logged_users;
 use crate::machine::StateMachine;
-use crate::node::apply_loop::applier::{Applier, restore};
+use crate::node::apply_loop::applier::Applier;
 use crate::node::apply_loop::state::Machine;
 use crate::node::apply_loop::validation;
 use crate::node::config::Config;
@@ -20,7 +20,7 @@ use crate::node::shared::{Environment, Shared};
 use crate::node::snapshot::writer::Snapshotter;
 use crate::node::ticker::Ticker;
 use crate::node::watch::Watcher;
-use crate::node::{NodeError, StartError};
+use crate::node::{NodeError, StartError, store};
 use crate::raft::{self, MemberId, Raft, SnapshotMeta};
 use crate::storage::{Recovered, SnapshotInfo, Snapshots, Storage};
 
@@ -56,12 +56,21 @@ pub fn assemble<S: StateMachine>(
     now: Instant,
 ) -> Result<Parts<S>, StartError> {
     let config = config.finite();
-    validation::in_log(&machine.gate(), &config.data, &recovered.entries)?;
+    let gate = machine.gate();
+    validation::in_log(&*gate, &config.data, &recovered.entries)?;
     let history = History::of(&storage)?;
     let files = Files::of(&storage)?;
     let identity = machine.identity();
 
-    let (machine, meta) = restore_newest(machine, &files.snapshots, recovered.snapshot.as_ref())?;
+    // The store skips no part of its data, so its long log is spared these passes.
+    let to_check = if store::of(&machine).is_some() { &[] } else { &recovered.entries[..] };
+    let levels = to_check.iter().map(|entry| validation::level_of::<S>(&gate, entry));
+    let level = levels.max().unwrap_or(1);
+    let snapshot = recovered.snapshot.as_ref();
+    let (machine, meta) = restore_newest(machine, &files.snapshots, snapshot, level)?;
+    let level = level.max(machine.level());
+    validation::in_log(|command| S::check_command(command, level), &config.data, to_check)?;
+
     let applier = Applier::after(meta);
     let log = &recovered.entries;
     let unapplied = &log[log.partition_point(|entry| entry.id.index <= applier.last().index)..];
@@ -111,18 +120,19 @@ pub fn assemble<S: StateMachine>(
     })
 }
 
-/// Restores the machine from `snapshot`, if there is one.
+/// Restores the machine from `snapshot`, if there is one. The log reaches cluster version `level`.
 fn restore_newest<'a, S: StateMachine>(
     machine: S,
     files: &Snapshots,
     snapshot: Option<&'a SnapshotInfo>,
+    level: u32,
 ) -> Result<(S, Option<&'a SnapshotMeta>), StartError> {
     let Some(SnapshotInfo { meta, .. }) = snapshot else {
         return Ok((machine, None));
     };
-    match restore(&machine, files, meta) {
-        Ok(restored) => Ok((restored, Some(meta))),
-        Err(NodeError::Storage(error)) => Err(error.into()),
-        Err(error) => Err(StartError::Restore(error)),
-    }
+    let restored = machine.restore_stored(&mut files.open(meta.last)?, level).map_err(|error| {
+        let reason = error.to_string();
+        StartError::Restore(NodeError::Restore { index: meta.last.index, reason })
+    })?;
+    Ok((restored, Some(meta)))
 }

@@ -168,7 +168,7 @@ pub(super) struct Footer {
     /// How many pieces the snapshot has.
     pieces: u64,
     /// The length of the state in bytes, before compression.
-    state_bytes: u64,
+    pub(super) state_bytes: u64,
     /// A checksum of the checksums of all pieces, in order.
     checksum: u32,
 }

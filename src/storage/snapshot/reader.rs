@@ -65,6 +65,11 @@ impl SnapshotReader {
         &self.info
     }
 
+    /// The length of the state in bytes, before compression.
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.footer.state_bytes
+    }
+
     /// Reads and verifies the next piece, from the disk and not from the page cache. Returns how
     /// many bytes the piece takes; `None` at the end of a whole snapshot.
     pub(in crate::storage) fn verify_next(&mut self) -> Result<Option<u64>, StorageError> {
@@ -131,6 +136,22 @@ impl SnapshotReader {
         self.so_far = so_far;
         self.at = end;
         Ok(true)
+    }
+}
+
+/// Only rewinds.
+impl io::Seek for SnapshotReader {
+    fn seek(&mut self, to: io::SeekFrom) -> io::Result<u64> {
+        if to != io::SeekFrom::Start(0) {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        let header = SnapshotHeader::read(&self.file).map_err(io::Error::other)?;
+        let (_, extension) = Footer::read(&self.file, self.info.bytes).map_err(io::Error::other)?;
+        self.so_far = Footer::of(&header);
+        self.at = BLOCK as u64;
+        self.piece = extension;
+        self.taken = 0;
+        Ok(0)
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use crate::storage::disk::NamedFile;
 use crate::storage::error::StorageError;
 
-use super::{KEPT, SnapshotInfo, Snapshots, name};
+use super::{KEPT, SnapshotInfo, SnapshotReader, Snapshots, name};
 
 /// A snapshot whose file is complete and durable, but has a name that ends in `.new`. If this value
 /// is dropped, or the node crashes, the snapshot does not take effect.
@@ -17,6 +17,12 @@ pub struct Sealed {
 }
 
 impl Sealed {
+    /// Reads the snapshot before it takes effect.
+    pub(crate) fn open(&self) -> Result<SnapshotReader, StorageError> {
+        let shared = &self.snapshots.shared;
+        SnapshotReader::new(shared.folder.open(self.temp.name())?, &shared.owner)
+    }
+
     /// Renames the file to its final name and syncs the directory. Then removes all snapshots but
     /// the newest two. Only one thread at a time does this.
     ///

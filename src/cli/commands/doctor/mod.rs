@@ -11,6 +11,7 @@
 //! | `memory` | the quotas, and eviction |
 //! | `node` | each node's disk, lag, version, clients, clock and security |
 //! | `service` | reads and large packets at each node |
+//! | `snapshots` | snapshots of an embedded state that are unreadable or unchecked |
 
 mod archive;
 mod certificates;
@@ -22,6 +23,7 @@ mod node;
 mod output;
 mod quorum;
 mod service;
+mod snapshots;
 
 use super::status::{Node, Report};
 use crate::cli::defaults;
@@ -159,6 +161,7 @@ impl Findings {
         findings.extend(links::unconnected_voters(report));
         findings.extend(node::findings(report));
         findings.extend(report.statuses().filter_map(certificates::of_node));
+        findings.extend(report.statuses().filter_map(snapshots::of_node));
         findings.extend(archive::findings(report));
         findings.extend(membership::stale_lists(report));
         findings.sort_by_key(|finding| finding.severity);

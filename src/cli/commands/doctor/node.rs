@@ -1,5 +1,6 @@
 //! Findings about single nodes that answer.
 
+use super::history::is_embedded;
 use super::{Finding, Severity, finding};
 use crate::cli::commands::status::Report;
 use crate::cli::output::format::{duration, size};
@@ -179,12 +180,17 @@ fn clock_skew(status: &Status) -> Option<Finding> {
 }
 
 fn insecure(status: &Status) -> Option<Finding> {
+    let advice = if is_embedded(status) {
+        "require a certificate from each client: see \"TLS\" in docs/clients/rust.md"
+    } else {
+        "enable TLS and add an administrator: see kvcli help tls and kvcli help user"
+    };
     status.access.is_open.then(|| {
         finding(
             Severity::Warning,
             format!("node {} allows unauthenticated access (--insecure)", status.id),
             "anyone who can connect can read and write all data, or impersonate a node",
-            "enable TLS and add an administrator: see kvcli help tls and kvcli help user",
+            advice,
         )
     })
 }

@@ -41,6 +41,24 @@ fn check(findings: &Findings, expected: &[(Severity, &str)]) {
 }
 
 #[test]
+fn snapshots_that_are_unreadable_or_unchecked_are_reported() {
+    let reporting = |name: &str| with(|status| status.gauges.push((name.into(), 1)));
+    let what = "node 1 cannot decode the snapshots that it writes";
+    check(&reporting(gauges::SNAPSHOT_UNREADABLE), &[(Severity::Danger, what)]);
+    let what = "node 1 has too little memory to check its snapshots";
+    check(&reporting(gauges::SNAPSHOT_UNCHECKED), &[(Severity::Warning, what)]);
+}
+
+#[test]
+fn an_open_embedded_node_is_not_advised_to_add_users() {
+    let findings = with(|status| {
+        status.access.is_open = true;
+        status.gauges.push((crate::wire::embedded::GAUGE.into(), 1));
+    });
+    assert!(findings.0[0].advice.starts_with("require a certificate"), "{}", findings.table());
+}
+
+#[test]
 fn a_clock_that_is_a_second_off_is_reported() {
     let skewed = |ms| {
         let gauges = [(gauge::CLOCK_SKEW_MS, ms), (gauge::CLOCK_SKEW_NODE, 3)];
