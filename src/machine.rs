@@ -207,7 +207,6 @@ pub trait StateMachine: Send + 'static {
     /// A function that decodes a snapshot as [`restore`](Self::restore) does, and drops the result.
     /// If it fails on a new snapshot, the node discards that and keeps its log. The node skips the
     /// trial if a second state may not fit in memory.
-    #[expect(clippy::type_complexity, reason = "an alias would be one more export")]
     fn snapshot_trial() -> Option<fn(&mut (dyn io::Read + Send)) -> io::Result<()>> {
         None
     }

@@ -79,7 +79,7 @@ impl<T> Codec<T> {
             return Ok(value);
         }
 
-        let suspects = self.suspects(input, &value, |name| names.contains_key(&bucket(name)))?;
+        let suspects = self.suspects(input, &value, &names)?;
         drop(value);
         for suspect in suspects {
             if self.skips(input, &suspect, len)? {
@@ -103,34 +103,36 @@ impl<T> Codec<T> {
         &self,
         input: &mut (impl Read + Seek),
         value: &T,
-        is_lost: impl Fn(&[u8]) -> bool,
+        names: &HashMap<u16, Surplus>,
     ) -> io::Result<Vec<Suspect>> {
-        let counts = |field: &Field<'_>| !field.is_empty && is_lost(field.name);
-        let mut paths = HashMap::<u64, (i64, Suspect)>::new();
+        let mut paths = HashMap::<u64, (i64, Option<Suspect>)>::new();
         scan(input, |field| {
-            if counts(&field) {
-                let first = || (0, Suspect { name: field.name.into(), map: field.map });
-                paths.entry(field.path).or_insert_with(first).0 += 1;
+            if names.contains_key(&bucket(field.name)) {
+                let (surplus, first) = paths.entry(field.path).or_default();
+                *surplus += 1;
+                if !field.is_empty {
+                    first
+                        .get_or_insert_with(|| Suspect { name: field.name.into(), map: field.map });
+                }
             }
         })?;
         self.scan_encoding(value, |field| {
-            if counts(&field) {
-                paths.entry(field.path).and_modify(|(surplus, _)| *surplus -= 1);
-            }
+            paths.entry(field.path).and_modify(|(surplus, _)| *surplus -= 1);
         });
 
         let lost = paths.into_values().filter(|(surplus, _)| *surplus > 0);
-        let mut suspects: Vec<_> = lost.map(|(_, suspect)| suspect).collect();
-        // Outer fields come first, and each name gets a probe before any gets another.
+        let mut suspects: Vec<_> = lost.filter_map(|(_, suspect)| suspect).collect();
+        // Names that have become rarer come first, then outer fields. Each name gets a probe before
+        // any gets another.
         suspects.sort_by(|left, right| (left.map, &left.name).cmp(&(right.map, &right.name)));
         let mut turns = HashMap::<u16, usize>::new();
         let mut ranked = Vec::new();
         for suspect in suspects {
             let turn = turns.entry(bucket(&suspect.name)).or_default();
             *turn += 1;
-            ranked.push((*turn, suspect));
+            ranked.push(((names[&bucket(&suspect.name)].all <= 0, *turn), suspect));
         }
-        ranked.sort_by_key(|(turn, _)| *turn);
+        ranked.sort_by_key(|(rank, _)| *rank);
         Ok(ranked.into_iter().take(MAX_PROBES).map(|(_, suspect)| suspect).collect())
     }
 

@@ -85,7 +85,7 @@ impl<S: StateMachine> Shared<S> {
     /// ended.
     pub(super) fn record_clean_stop(&self) {
         let mut owes_record = self.lifecycle.owes_record.lock();
-        if !std::mem::take(&mut *owes_record) || self.failure().is_some() {
+        if !std::mem::take(&mut *owes_record) || self.has_failure() {
             return;
         }
 

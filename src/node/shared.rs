@@ -413,6 +413,11 @@ impl<S: StateMachine> Shared<S> {
         self.stop_error.lock().take()
     }
 
+    /// Whether the node has stopped with an error that nobody has taken yet.
+    pub(super) fn has_failure(&self) -> bool {
+        self.stop_error.lock().is_some()
+    }
+
     /// Gives a stopped node a more exact reason.
     pub(super) fn correct_failure(&self, error: NodeError) {
         log::error!("{error}");

@@ -63,6 +63,7 @@ fn an_address_in_use_is_reported_before_anything_is_written() {
         let mut config = Config::new(1, [(1, own.to_string())], folder.path());
         config.hosts = vec![raftkv::http::host];
         config.admin_listen = Some(admin.to_string());
+        config.allows_danger = true;
         let error = match Node::start(config, Kv::new(Limits::default())) {
             Err(error @ (StartError::Net(_) | StartError::Config(_))) => error.to_string(),
             Err(error) => panic!("{error:?}"),

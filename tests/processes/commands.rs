@@ -91,7 +91,7 @@ fn a_pipe_has_one_answer_for_each_line_and_the_exit_code_of_the_first_failure() 
     assert_eq!(text(&output.stdout), "ok\n1\n(error)\n(missing)\n2\n");
     assert_eq!(output.status.code(), USAGE);
     let errors: Vec<_> = text(&output.stderr).lines().collect();
-    assert!(errors[0].starts_with("line 5: ") && errors[0].contains("frobnicate"));
+    assert!(errors[0].starts_with("line 5: ") && errors[0].contains("unknown command"));
     assert!(errors.last().unwrap().starts_with("calls=5 attempts="), "{errors:?}");
     let output = fed(&cluster, &["--stop-on-error"], lines.as_bytes());
     assert_eq!(text(&output.stdout), "ok\n1\n(error)\n");

@@ -191,7 +191,7 @@ fn a_secret_replaces_certificates() {
     for more in ["--tls-ca=ca.pem", "--tls-client-auth"] {
         let mut command = kvnode();
         command.args(["--id", "1", "--data", "data", "--listen", &at, more]);
-        let end = refusal(command.args(["--cluster-secret-file", "secret"]));
+        let end = refusal(command.args(["--cluster-secret-file", "/dev/null"]));
         let last = end.lines.last().unwrap();
         assert!(last.contains("cannot be used with --tls-cert"), "{last}");
     }

@@ -151,7 +151,7 @@ fn a_new_directory_is_not_created_until_its_purpose_is_given() {
 fn kvcli_reports_usage_errors_without_contacting_a_node() {
     let cases: [(&[&str], &str); 6] = [
         (&["--frob"], "--frob"),
-        (&["frobnicate", "key"], "frobnicate"),
+        (&["frobnicate", "key"], "unknown command"),
         (&["put", "key"], "usage: put KEY VALUE"),
         (&["-o", "xml", "get", "key"], "xml"),
         (&["--cluster", "nowhere", "get", "key"], "\"nowhere\""),

@@ -116,7 +116,7 @@ enum Tagged<T> {
 struct Flattened<T> {
     id: u64,
     #[serde(flatten)]
-    rest: Option<T>,
+    rest: T,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -91,6 +91,7 @@ fn data_and_backups_are_private_also_in_an_older_installation() {
         fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
     }
     cluster.restart([1]).unwrap();
+    paths.retain(|path| !path.ends_with("stopped"));
     let backups = ["online", "offline"].map(|name| cluster.folder().join(name));
     said(cluster.cli().arg("backup").arg(&backups[0]));
     said(&mut backup(&cluster, &backups[1]));

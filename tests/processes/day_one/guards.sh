@@ -267,7 +267,7 @@ repeat_day_one() {
 
     kvcli user list
     # A key that is left would keep `kvcli import --follow` from succeeding.
-    [[ $(kvcli -o raw count) == 0 ]]
+    [[ $(command kvcli -o raw count) == 0 ]]
     kvcli --user shop --password-file shop-password put shop/open yes
 }
 

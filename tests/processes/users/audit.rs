@@ -78,7 +78,7 @@ fn await_newest_version(cluster: &Cluster) {
 fn the_audit_log_has_each_change_once_with_its_user_address_and_outcome() {
     let cluster = start(3);
     await_newest_version(&cluster);
-    for words in ["user grant ann read b/", "quota 64MiB", "member demote 3", "del --prefix "] {
+    for words in ["user grant ann read b/", "quota 64MiB", "member demote 3", "del --all"] {
         // The leader refuses to demote until it has heard from all voters.
         cluster.await_that(words, || run(&cluster, "root", words).status.success());
     }

@@ -119,6 +119,18 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         Ok(Self { kv, hooks })
     }
 
+    fn restore_stored(&self, input: &mut (impl io::Read + io::Seek), _: u32) -> io::Result<Self> {
+        self.restore(input)
+    }
+
+    fn check_command(command: &[u8], level: u32) -> Result<(), String> {
+        Kv::check_command(command, level)
+    }
+
+    fn snapshot_trial() -> Option<fn(&mut (dyn io::Read + Send)) -> io::Result<()>> {
+        Kv::snapshot_trial()
+    }
+
     fn level(&self) -> u32 {
         self.kv.level()
     }

@@ -353,7 +353,13 @@ fn a_paged_collection_is_read_again_unless_the_source_has_certainly_not_changed(
             reply_in_pages(redis, command)
         });
 
-        assert_eq!(*reads.lock(), if sign == "none" { 1 } else { 2 }, "{sign}");
+        // If the counters leave open whether any key has changed, all are read once more.
+        let expected = match sign {
+            "none" => 1,
+            "a save" | "no counters" => 3,
+            _ => 2,
+        };
+        assert_eq!(*reads.lock(), expected, "{sign}");
         assert_eq!(run(&target, "SORT k ALPHA"), "a b", "{sign}");
     }
 }
@@ -407,7 +413,7 @@ fn a_tenant_of_a_busy_source_fails_exactly_if_its_copy_differs() {
         "ZADD j 2 m",
     ] {
         let mut failures = 0;
-        for position in 0..5 {
+        for position in 0..6 {
             let source = Redis::with(KEYS);
             let (original, target) = (source.keys.sibling(), store(""));
             let mut scans = 0;
