@@ -68,8 +68,8 @@ pub(crate) fn run(
     }
     let commands = Vec::from_iter(held.iter().map(|held| revocation(name, held))).join("; ");
     Err(refusal(format!(
-        "the grant is revoked, but \"{name}\" keeps this access through others. To end it, run in \
-         a kvcli without --db and select: {commands}"
+        "the grant is revoked, but \"{name}\" keeps this access through others. To revoke all \
+         that those give, run in a kvcli without --db and select: {commands}"
     )))
 }
 

@@ -492,7 +492,7 @@ fn unreadable(name: &str, error: &io::Error) -> Failure {
 
 /// A name that may be a mistyped URL is not quoted, because it may hold a password.
 fn unopened(name: &str, error: &io::Error) -> Failure {
-    if !name.contains(['@', ':', '=']) {
+    if !name.contains(['@', '=']) {
         return unreadable(name, error);
     }
     Failure::Input(format!(
