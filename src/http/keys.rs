@@ -11,7 +11,7 @@ use super::listing::Listing;
 use super::preview;
 use super::request::{Method, Request};
 use super::response::{Response, Status};
-use super::target::{Target, parameter, text_parameter};
+use super::target::{Target, parameter, parameters, text_parameter};
 use crate::client::{Cause, Database, Error, Kind};
 use crate::input;
 use crate::kv::{
@@ -92,9 +92,11 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
         return Ok((KeyOp::List(listing), read));
     };
 
+    if writes {
+        check_parameters(request)?;
+    }
     let is_preview = parameter(request, "preview").is_some();
     let step = match request.method {
-        _ if writes && is_preview => return Err("preview is for GET only".into()),
         Method::Put => {
             Step::Put { key: key.clone(), value: request.body.clone(), life: life(request)? }
         }
@@ -128,6 +130,31 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
     };
     let write = StoreRequest::Write(Database::other_than_0(database), Op::Transact(change));
     Ok((KeyOp::Change, write))
+}
+
+/// Refuses a write of which a part would be ignored. Reads tolerate such parts, as cache busters.
+fn check_parameters(request: &Request) -> Result<(), String> {
+    let known: &[&str] = match request.method {
+        Method::Delete => &["db", "key", "if_ttl_ms"],
+        _ => &["db", "key", "if_ttl_ms", "ttl", "lease"],
+    };
+    let mut seen = Vec::new();
+    let names = parameters(request).map(|(name, _)| name).filter(|name| !name.is_empty());
+    for (position, name) in (1..).zip(names) {
+        if !known.contains(&name) {
+            // A value that lacks its encoding may be a secret, so the name is not quoted.
+            let known = known.join(", ");
+            return Err(format!(
+                "parameter {position} is unknown, so nothing was changed: this method takes only \
+                 {known}. Percent-encode a ? or & in a key"
+            ));
+        }
+        if seen.contains(&name) {
+            return Err(format!("{name} is given twice, so nothing was changed"));
+        }
+        seen.push(name);
+    }
+    Ok(())
 }
 
 pub fn reading(database: u8, step: Step) -> StoreRequest {

@@ -138,6 +138,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
     let method = method(head.method.unwrap_or_default(), path)?;
     let body = body(head.headers, method, path)?;
     check_whole_value(head.headers, method, body)?;
+    check_encoding(head.headers, method)?;
 
     let text = |name| text(head.headers, name);
     let connection = text("connection").unwrap_or_default().to_ascii_lowercase();
@@ -195,7 +196,7 @@ fn method(name: &str, path: &str) -> Result<Method, Response> {
         "DELETE" if is_for_keys => Ok(Method::Delete),
         "POST" if call_name(path).is_some() => Ok(Method::Post),
         _ if call_name(path).is_some() => {
-            let why = format!("method {name} not allowed: use POST\n");
+            let why = format!("method {name} not allowed: use POST. There is no WebSocket\n");
             Err(Response::text(Status::MethodNotAllowed, why).with("allow", "POST"))
         }
         _ => {
@@ -212,6 +213,19 @@ fn text(headers: &[Header<'_>], name: &str) -> Option<String> {
     let mut headers = headers.iter();
     let found = headers.find(|header| header.name.eq_ignore_ascii_case(name));
     found.map(|header| String::from_utf8_lossy(header.value).trim().to_string())
+}
+
+/// Refuses a compressed value, which would be stored and served as if it were plain.
+fn check_encoding(headers: &[Header<'_>], method: Method) -> Result<(), Response> {
+    let mut encodings = headers.chunks(1).filter_map(|header| text(header, "Content-Encoding"));
+    let is_plain =
+        |encoding: String| encoding.is_empty() || encoding.eq_ignore_ascii_case("identity");
+    if method != Method::Put || encodings.all(is_plain) {
+        return Ok(());
+    }
+    let why = "Content-Encoding is not supported: send the value as it is to be stored, without \
+               that header. Nothing was changed\n";
+    Err(Response::text(Status::UnsupportedMediaType, why).with("accept-encoding", "identity"))
 }
 
 /// Refuses a write of a part, which would be taken for the whole value (RFC 9110, 14.5).

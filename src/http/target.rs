@@ -41,11 +41,14 @@ pub fn escaped(key: &[u8]) -> String {
     percent_encode(key, ESCAPED).to_string()
 }
 
+/// The names and the encoded values in the query.
+pub fn parameters(request: &Request) -> impl Iterator<Item = (&str, &str)> {
+    request.query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+}
+
 /// The first value of a query parameter, in which `+` is a space.
 pub fn parameter(request: &Request, name: &str) -> Option<Bytes> {
-    let pairs = request.query.split('&');
-    let mut pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let (_, value) = pairs.find(|(entry, _)| *entry == name)?;
+    let (_, value) = parameters(request).find(|(entry, _)| *entry == name)?;
     Some(decoded(&value.replace('+', " ")))
 }
 

@@ -234,15 +234,32 @@ fn a_partial_write_does_not_replace_the_value() {
 }
 
 #[test]
-fn unknown_or_repeated_parameters_and_headers_for_the_whole_value_are_accepted() {
+fn a_write_with_a_parameter_or_an_encoding_that_would_be_ignored_is_refused() {
     let nodes = Nodes::start(1);
     let at = nodes.address(0);
-    let cases: [(&str, &[&str]); 8] = [
-        ("?_=1&_=2", &[]),
-        ("?db=0&db=3", &[]),
-        ("?ttl=1h&ttl=nonsense", &[]),
+    assert_eq!(put(&nodes, "k?", "", "old").status, 204);
+    for query in
+        ["database=3", "DB=3", "_=1", "db=0&db=3", "ttl=1h&if_match=1", "preview", "prefix=k"]
+    {
+        for method in ["PUT", "PATCH", "DELETE"] {
+            let body = if method == "PUT" { "new" } else { "" };
+            let refused = ask(at, &format!("{method} /keys/k?{query}"), &[], body);
+            assert_eq!(refused.status, 400, "{method} {query}");
+        }
+    }
+    assert_eq!(ask(at, "DELETE /keys/k?ttl=1h", &[], "").status, 400);
+    assert_eq!(put(&nodes, "k", "content-encoding: gzip", "new").status, 415);
+    assert_eq!(get(at, "/keys/k?_=1&_=2").text(), "old", "a read takes a cache buster");
+}
+
+#[test]
+fn known_parameters_and_headers_for_the_whole_value_are_accepted() {
+    let nodes = Nodes::start(1);
+    let at = nodes.address(0);
+    let cases: [(&str, &[&str]); 6] = [
+        ("?db=3&", &[]),
         ("?key=other", &[]),
-        ("", &["content-encoding: gzip"]),
+        ("", &["content-encoding: identity"]),
         ("", &["content-range: bytes 0-3/4"]),
         ("", &["range: bytes=0-"]),
         ("", &["if-none-match: *", "if-none-match: *"]),
@@ -251,10 +268,11 @@ fn unknown_or_repeated_parameters_and_headers_for_the_whole_value_are_accepted()
         let stored = ask(at, &format!("PUT /keys/k{query}"), headers, "6789");
         assert_eq!(stored.status, 204, "{query} {headers:?}");
         assert_eq!(get(at, &format!("/keys/k{query}")).text(), "6789");
-        assert!(get(at, "/keys?prefix=k&key=x").text().contains("/keys/k"));
         let deleted = ask(at, &format!("DELETE /keys/k{query}"), &[], "");
         assert_eq!(deleted.status, 204, "{query}");
     }
+    put(&nodes, "k", "", "v");
+    assert!(get(at, "/keys?prefix=k&key=x").text().contains("/keys/k"));
 }
 
 #[test]
