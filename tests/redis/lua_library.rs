@@ -11,7 +11,7 @@ use super::differences::comparable;
 use super::oracle::Redis;
 use crate::common::Nodes;
 use crate::common::installed::{self, Server};
-use crate::common::resp::Client;
+use crate::common::resp::{Client, bulk};
 
 /// The calls of each form. `LUA_CALLS` in the environment sets another number.
 const CALLS: usize = 40;
@@ -267,4 +267,17 @@ fn every_library_function_of_redis_is_compared() {
         missing.retain(|name| *name != "cjson.decode_array_with_array_mt");
     }
     assert_eq!(missing, [""; 0]);
+}
+
+#[test]
+fn escapes_in_string_literals_are_those_of_lua_5_1() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    for (literal, text) in [
+        (r#""\x41\u{41}a\z b""#, "x41u{41}az b"),
+        (r"'\\x41\65\'\x'", r"\x41A'x"),
+        (r"[[\x41]] -- '\x", r"\x41"),
+    ] {
+        assert_eq!(eval(&mut client, &format!("return {literal}")), bulk(text), "{literal}");
+    }
 }

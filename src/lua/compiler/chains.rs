@@ -15,7 +15,7 @@ const OPERATORS: usize = 16;
 pub const LENGTHS: [usize; 2] = [12 * OPERATORS, OPERATORS];
 
 #[derive(Clone, Copy, PartialEq)]
-enum Token {
+pub(super) enum Token {
     Name,
     /// A number, `nil`, `true`, `false` or `...`.
     Literal,
@@ -45,7 +45,7 @@ fn long_brackets(text: &[u8]) -> Option<usize> {
 }
 
 /// The length of the first token of `text`, and the token unless it is a space or a comment.
-fn next_token(text: &[u8]) -> (usize, Option<Token>) {
+pub(super) fn next_token(text: &[u8]) -> (usize, Option<Token>) {
     let is_word = |byte: &&u8| byte.is_ascii_alphanumeric() || **byte == b'_';
     if let Some(len) = long_brackets(text) {
         return (len, Some(Token::String));
