@@ -71,6 +71,11 @@ const REFUSALS: &[(&str, Cause)] = &[
     ("this is not a Redis request of the store", Cause::UnknownRequest),
 ];
 
+/// Whether the reason for an unsent request is that nothing listens at the server's address.
+pub(crate) fn is_refused(reason: &str) -> bool {
+    reason.to_ascii_lowercase().contains("connection refused")
+}
+
 /// Whether the store has refused a Redis read only because its cluster version is too low. A leader
 /// that does not hold such reads does that in the first moments of a new cluster.
 pub(super) fn is_before_raise(reason: &str) -> bool {

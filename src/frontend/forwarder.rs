@@ -75,6 +75,8 @@ pub enum Outgoing {
     /// The same with scripts. If they change nothing, the result may have
     /// the revision of another write, as that of a query does.
     Scripts(Bytes),
+    /// The same with pops, which are not given up in doubt while their clients wait.
+    Pops(Bytes),
     /// The body of an etcd request that writes.
     #[cfg(feature = "cli")]
     Etcd(Bytes),
@@ -151,6 +153,7 @@ impl Forwarder {
             Outgoing::Query(query) => dispatcher.begin_query(principal, now, query, pending),
             Outgoing::Write(body) => dispatcher.begin_redis(principal, now, body, pending),
             Outgoing::Scripts(body) => dispatcher.begin_scripts(principal, now, body, pending),
+            Outgoing::Pops(body) => dispatcher.begin_pops(principal, now, body, pending),
             #[cfg(feature = "cli")]
             Outgoing::Etcd(body) => dispatcher.begin_etcd(principal, now, body, pending),
             #[cfg(feature = "cli")]

@@ -17,6 +17,7 @@ pub(crate) mod forwarder;
 pub(crate) mod local_read;
 pub(crate) mod local_state;
 pub(crate) mod metrics;
+pub(crate) mod slow_reader;
 pub(crate) mod workers;
 
 use std::cell::Cell;

@@ -15,7 +15,7 @@ use crate::net::{
     ClientCount, ConfirmTimeout, Identity, LocalNode, LoginCallback, Net, NodeApi, OnConfirmed,
     OnEvents, Overview, Times,
 };
-use crate::raft::{Index, NodeId, Raft};
+use crate::raft::{Index, NodeId, Raft, RoleName};
 use crate::users::{ConnectionIdentity, Users};
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -98,6 +98,15 @@ impl<S: StateMachine> NodeApi for Api<S> {
 
     fn has_leader(&self) -> bool {
         self.shared.followed_leader().is_ok()
+    }
+
+    fn follower_indexes(&self) -> Option<Vec<Index>> {
+        self.shared.with_raft(|raft| {
+            let heard = raft.heard();
+            let members = raft.member_progress().into_iter();
+            let active = members.filter(|member| heard.contains(&member.id));
+            (raft.role() == RoleName::Leader).then(|| active.map(|member| member.matched).collect())
+        })
     }
 
     fn leader_elsewhere(&self) -> Option<String> {

@@ -133,10 +133,10 @@ impl ProtocolServer for Acceptor {
         crate::audit::REDIS
     }
 
-    /// Accepts RESP arrays and inline commands.
+    /// Accepts RESP arrays and inline commands, also from a file with a byte-order mark.
     fn knows(&self, first: &[u8]) -> Option<bool> {
-        let first = first.first();
-        Some(first.is_some_and(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace()))
+        let is_text = |byte: &u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
+        Some(matches!(first, [0xef, ..] | [0xff, 0xfe, ..]) || first.first().is_some_and(is_text))
     }
 
     fn receive(&self, conn: ConnectionHandle) -> Box<dyn ConnectionHandler> {
@@ -189,5 +189,6 @@ impl Drop for Acceptor {
         // The threads may have queued more.
         self.server.stop();
         self.server.saves.stop();
+        self.server.waits.stop();
     }
 }

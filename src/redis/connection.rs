@@ -278,12 +278,8 @@ impl Connection {
         responder.set_order(gathered.order);
 
         // The replies up to `EXEC` wait for its result, which saves a write to the socket.
-        let invalidations = gathered.early_invalidations;
-        if !is_transaction(&first.job) || !invalidations.is_empty() {
+        if !is_transaction(&first.job) {
             responder.send_partial(&[]);
-        }
-        if !invalidations.is_empty() {
-            self.client.info.conn.say(|out| out.extend(invalidations));
         }
 
         let task = Task::for_batch(self.client.info.principal(), gathered.batch, responder);

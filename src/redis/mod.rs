@@ -53,6 +53,7 @@ mod test_acceptor;
 mod time;
 mod unsupported;
 mod upkeep;
+mod waits;
 
 #[cfg(feature = "cli")]
 pub(crate) use acceptor::serve;

@@ -50,6 +50,9 @@ pub enum ProtocolError {
     /// A quote in an inline command is unclosed, or not followed by a space.
     #[error("unbalanced quotes in request")]
     Quotes,
+    /// The input begins with the byte-order mark of UTF-16.
+    #[error("the input is in UTF-16: save the file as UTF-8")]
+    Utf16,
 }
 
 /// A complete command.
@@ -126,10 +129,15 @@ impl Parser {
     /// [`ProtocolError`] if the input is malformed.
     pub fn next(&mut self, bytes: &[u8]) -> Result<Option<Found>, ProtocolError> {
         if self.array.is_none() {
-            match bytes.first() {
-                None => return Ok(None),
-                Some(b'*') => {}
-                Some(_) => return line(bytes),
+            match bytes {
+                [] => return Ok(None),
+                [b'*', ..] => {}
+                // `redis-cli --pipe` sends a file as it is.
+                [0xef, 0xbb, 0xbf, ..] => {
+                    return Ok(Some(Found { len: 3, words: Words::Line(Vec::new()) }));
+                }
+                [0xff, 0xfe, ..] => return Err(ProtocolError::Utf16),
+                _ => return line(bytes),
             }
             let Some((count, at)) = number(bytes, 1).map_err(|error| match error {
                 HeaderError::TooLong => ProtocolError::WordsLine,

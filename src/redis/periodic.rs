@@ -1,4 +1,5 @@
-//! The `upkeep` thread: samples rates and memory, disconnects idle clients, and completes `SAVE`.
+//! The `upkeep` thread: samples rates and memory, disconnects idle clients, and completes `SAVE`
+//! and `WAIT`.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,6 +13,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a requested snapshot is checked.
 const SAVE_INTERVAL: Duration = Duration::from_millis(10);
+/// How often the followers are checked for a `WAIT`.
+const WAIT_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The body of the thread.
 pub fn run(server: &Server) {
@@ -21,10 +24,11 @@ pub fn run(server: &Server) {
     let mut busy = HashMap::new();
     loop {
         let left = SAMPLE_INTERVAL.saturating_sub(sampled_at.elapsed());
-        let is_saving = server.saves.is_pending();
-        if !server.upkeep.wait(if is_saving { SAVE_INTERVAL } else { left }) {
+        let pause = if server.saves.is_pending() { SAVE_INTERVAL } else { left };
+        if !server.upkeep.wait(if server.waits.is_empty() { pause } else { WAIT_INTERVAL }) {
             return;
         }
+        server.waits.poll(|| server.context.api.follower_indexes());
         server.saves.poll(status);
 
         let elapsed = sampled_at.elapsed();

@@ -33,7 +33,7 @@ use crate::frontend::metrics::outcome_of;
 use crate::frontend::workers::Workers;
 use crate::kv::redis::request::{self, Job, Mode, Request, Tail};
 use crate::kv::redis::response::{self, JobResult};
-use crate::kv::redis::table::{Flags, READ, SCRIPT, SLOW, WRITE};
+use crate::kv::redis::table::{Flags, POP, READ, SCRIPT, SLOW, WRITE};
 use crate::kv::{Reply, Revision, SessionId, SessionSeq};
 use crate::memory::{Pool, Purpose};
 use crate::net::requests::{Outcome, Protocol};
@@ -205,6 +205,7 @@ impl Task {
     /// as a whole. In a mixed batch, a read would wait for the log, a write for a script, and a
     /// small request for a [`SLOW`] one. A full disk would refuse a delete along with a growing
     /// write. Read-only scripts get [`READ`], because beside a write their replies would be logged.
+    /// A [`POP`] waits out an outage, in which other writes should fail.
     fn needs(&self) -> Flags {
         let calls = || self.jobs().flat_map(Job::calls);
         let flags = calls().fold(0, |all, call| all | call.flags().unwrap_or(0));
@@ -220,7 +221,7 @@ impl Task {
 
         let has_reading_scripts = flags & SCRIPT == SCRIPT && calls().all(|call| call.only_reads());
         let reading = if has_reading_scripts { READ } else { 0 };
-        flags & (SCRIPT | WRITE | SLOW) | logged | long | reading
+        flags & (SCRIPT | WRITE | SLOW | POP) | logged | long | reading
     }
 
     /// Whether the task needs a revision of its own, or a reply that its session keeps.
@@ -378,6 +379,8 @@ impl Router {
             Outgoing::Query(request::brief_query(&body))
         } else if needs & WRITE == 0 {
             Outgoing::Query(request::query(&body))
+        } else if needs & POP != 0 && tasks[0].once.is_none() {
+            Outgoing::Pops(body.into())
         } else if needs & SCRIPT == SCRIPT && !tasks.iter().any(Task::needs_entry) {
             Outgoing::Scripts(body.into())
         } else {

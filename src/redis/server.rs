@@ -20,6 +20,7 @@ use super::pubsub::tracked_keys::TrackedKeys;
 use super::router::Router;
 use super::saves::Saves;
 use super::upkeep::Upkeep;
+use super::waits::Waits;
 use crate::frontend::Frontend;
 use crate::memory::Purpose;
 use crate::net::{ConnectionHandle, NodeContext};
@@ -41,6 +42,7 @@ pub struct Server {
     pub tracked_keys: Arc<TrackedKeys>,
     id_base: OnceLock<u64>,
     pub saves: Saves,
+    pub waits: Waits,
     pub upkeep: Upkeep,
     /// Whether clients may look up addresses with `SENTINEL` before they log in.
     pub has_open_sentinel: bool,
@@ -66,6 +68,7 @@ impl Server {
             cursors: Cursors::default(),
             thresholds: Mutex::default(),
             saves: Saves::default(),
+            waits: Waits::default(),
             upkeep: Upkeep::default(),
             has_open_sentinel: false,
             is_always_primary: false,

@@ -68,27 +68,6 @@ pub enum Value {
     Push(Vec<Value>),
 }
 
-/// Bulk strings that are encoded as they are added, so that sending millions is a single copy.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Strings {
-    count: usize,
-    encoded: Vec<u8>,
-}
-
-impl Strings {
-    pub fn push(&mut self, bytes: &[u8]) {
-        self.count += 1;
-        bulk(&mut self.encoded, bytes);
-    }
-
-    pub fn finish(self) -> Value {
-        let mut out = Vec::with_capacity(self.encoded.len() + 24);
-        head(&mut out, b'*', self.count as i64);
-        out.extend_from_slice(&self.encoded);
-        Value::Encoded(out.into())
-    }
-}
-
 impl Value {
     pub const OK: Self = Self::Simple(Cow::Borrowed("OK"));
 

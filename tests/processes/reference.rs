@@ -182,7 +182,6 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
         redis/client/queue MAX_QUEUED transaction | # commands
         redis/client/queue MAX_QUEUE such as `COMMAND` | @
         redis/handlers/transactions MAX_NODE_WIDE `CONFIG` and `INFO` | #
-        redis/handlers/keyspace MAX_ANSWER `KEYS` reply | @
         resp/glob/mod MAX_PATTERN glob pattern | @
         resp/glob/mod MAX_WILD match at most # bytes
         redis/handlers/client MAX_NAME library version | @

@@ -6,6 +6,7 @@ use raftkv::client::Clerk;
 
 use crate::common;
 use crate::common::Nodes;
+use crate::common::processes::Cluster;
 use crate::common::resp::Client;
 
 const OK: &str = "+OK\r\n";
@@ -206,4 +207,58 @@ fn a_client_that_asks_only_for_cluster_nodes_is_not_redirected() {
     let mut client = nodes.client((nodes.leader() + 1) % 3);
     assert!(client.ask("CLUSTER NODES").contains("master"));
     assert_eq!(client.ask("SET a 1"), OK);
+}
+
+#[test]
+fn kill_and_pause_name_a_node_that_does_not_answer_but_not_one_that_is_down() {
+    let mut cluster = Cluster::steady(3, &[]);
+    let leader = cluster.leader();
+    let (frozen, healthy) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let (mut admin, mut victim) = (cluster.redis(leader), cluster.redis(healthy));
+    victim.ask("PING");
+
+    cluster.freeze(frozen);
+    for line in ["CLIENT KILL TYPE normal", "CLIENT PAUSE 1", "CLIENT KILL 127.0.0.1:1"] {
+        let reply = admin.ask(line);
+        assert!(reply.starts_with(&format!("-ERR node {frozen} did not")), "{line}: {reply}");
+    }
+    assert!(victim.try_answer().is_err(), "the other nodes have not acted");
+    let mut victim = cluster.redis(healthy);
+    victim.ask("PING");
+    let address = victim.socket().local_addr().unwrap();
+    assert_eq!(admin.ask(&format!("CLIENT KILL {address}")), "+OK\r\n");
+
+    cluster.kill([frozen]).unwrap();
+    admin.wait_for("CLIENT PAUSE 1", "+OK");
+}
+
+#[test]
+fn kill_in_a_transaction_reaches_the_other_nodes() {
+    let nodes = Nodes::start(2);
+    let (mut admin, mut victim) = (nodes.client(0), nodes.client(1));
+    let id = id_of(&mut victim);
+    for line in ["MULTI", &format!("CLIENT KILL ID {id}"), "EXEC"] {
+        assert!(!admin.ask(line).starts_with('-'));
+    }
+    assert_eq!(victim.rest(), "");
+}
+
+#[test]
+fn wait_counts_every_active_replica_and_does_not_wait_for_a_dead_one() {
+    let nodes = Nodes::steady(3);
+    let leader = nodes.leader();
+    let mut client = nodes.client(leader);
+    client.wait_for("INFO replication", "connected_slaves:2\r");
+    for _ in 0..20 {
+        client.ask("INCR a");
+        assert_eq!(client.ask("WAIT 2 0"), ":2\r\n");
+    }
+    assert_eq!(client.ask("WAITAOF 1 2 0"), "*2\r\n:1\r\n:2\r\n");
+
+    nodes.nodes[(leader + 1) % 3].shutdown();
+    nodes.nodes[(leader + 1) % 3].wait().unwrap();
+    client.ask("INCR a");
+    assert_eq!(client.ask("WAIT 2 10"), ":1\r\n");
+    client.wait_for("INFO replication", "connected_slaves:1\r");
+    assert_eq!(client.ask("WAIT 2 0"), ":1\r\n");
 }

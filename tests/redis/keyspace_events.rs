@@ -54,17 +54,19 @@ fn event_names_and_classes_match_redis_once_notifications_are_configured() {
 }
 
 #[test]
-fn events_name_the_effect_until_the_setting_is_set() {
+fn only_those_who_ask_get_key_names_until_the_setting_is_set() {
     let nodes = Nodes::start(1);
-    let names = || {
-        let commands = "INCR a; EXPIRE a 100; RENAME a b; FLUSHALL";
-        let all = events(|| nodes.client(0), commands);
-        let names = all.iter().filter_map(|it| it.strip_prefix("__keyevent@0__:"));
-        names.collect::<Vec<_>>().join(", ")
-    };
-    assert_eq!(names(), "set a, del a, set b, del b");
+    let commands = "INCR a; EXPIRE a 100; RENAME a b; FLUSHALL";
+    let mut asking = nodes.client(0);
+    asking.ask("PSUBSCRIBE __keyevent@*");
+    assert!(events(|| nodes.client(0), commands).is_empty(), "a pattern for all hears of keys");
+    for name in ["incrby", "expire", "rename_from", "rename_to"] {
+        assert!(asking.answer().contains(&format!("@0__:{name}\r")), "{name}");
+    }
+
     nodes.client(0).ask("CONFIG SET notify-keyspace-events EA");
-    assert_eq!(names(), "incrby a, expire a, rename_from a, rename_to b");
+    let all = events(|| nodes.client(0), commands).join(", ").replace("__keyevent@0__:", "");
+    assert_eq!(all, "incrby a, expire a, rename_from a, rename_to b");
 }
 
 #[test]

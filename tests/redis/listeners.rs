@@ -221,7 +221,7 @@ fn kvcli_keeps_its_place_while_its_program_runs() {
 fn a_watcher_gets_its_changes_although_a_flush_has_replaced_the_history() {
     let nodes = node_with_history(1 << 20);
     let (clerk, mut client) = (clerk(&nodes), nodes.client(0));
-    let pairs: String = (0..10_000).map(|it| format!(" cache:{it} 1")).collect();
+    let pairs: String = (0..9_999).map(|it| format!(" cache:{it} 1")).collect();
     assert_eq!(client.ask(&format!("MSET{pairs}")), "+OK\r\n");
     let [mut flag, mut quiet] = ["flag", "quiet"].map(|key| clerk.watch(Watch::key(key, 0)));
     for line in ["SET flag on", "FLUSHALL", "SET other 1", "SET quiet 1"] {

@@ -57,7 +57,7 @@ fn is_closed(client: &mut Client) -> bool {
 }
 
 #[test]
-fn blocked_clients_wait_through_an_outage_and_keep_their_timeouts() {
+fn blocked_clients_wait_through_an_outage_and_hear_of_no_empty_key() {
     let mut cluster = start(host);
     let mut other = send(&cluster, &["XGROUP CREATE stream group $ MKSTREAM"]);
     other.answer();
@@ -70,8 +70,9 @@ fn blocked_clients_wait_through_an_outage_and_keep_their_timeouts() {
     let mut second = send(&cluster, &["BLMOVE jobs taken LEFT LEFT 0"]);
     let mut consumer = send(&cluster, &["XREADGROUP GROUP group c BLOCK 0 STREAMS stream >"]);
     let mut plain = send(&cluster, &["GET a"]);
-    for line in ["BZPOPMIN set 0.05", "XREAD BLOCK 50 STREAMS stream $"] {
-        assert_eq!(other.ask(line), "*-1\r\n", "{line}");
+    let brief = ["BZPOPMIN set 0.05", "XREAD BLOCK 50 STREAMS stream 0"];
+    for mut client in brief.map(|line| send(&cluster, &[line])) {
+        assert!(is_closed(&mut client), "a key that nobody has read is called empty");
     }
     assert_eq!(codes(&mut plain, 1), ["-CLUSTERDOWN"]);
     // The node has given up on its subscribers by now.
@@ -186,37 +187,46 @@ fn a_login_that_a_node_without_a_leader_cannot_verify_gets_loading() {
     }
 }
 
-/// Sends each command to a leader whose follower is frozen, so that the command is logged but not
-/// committed. `None` stands for a closed connection.
-fn replies_in_doubt(host: ServerFactory, lines: [&str; 2]) -> [Option<String>; 2] {
+/// Sends a write and two pops to a leader whose follower is frozen, so that they are logged but not
+/// committed. Returns the write's reply, unless its connection is closed.
+fn reply_in_doubt(host: ServerFactory) -> Option<String> {
     // The leader must not step down before it has read the commands.
     let cluster = start_with(host, steady);
     cluster.make_leader(0);
     // This opens the node's session. Without one, no command is sent, and none is in doubt.
-    cluster.client(0).wait_for("RPUSH warm x", ":1\r\n");
-    let mut clients = lines.map(|_| send(&cluster, &["PING"]));
-    for client in &mut clients {
+    cluster.client(0).wait_for("RPUSH jobs one two", ":2\r\n");
+    let [mut writer, mut blocking, mut polling] = [(); 3].map(|()| {
+        let mut client = send(&cluster, &["PING"]);
         client.answer();
-    }
-    cluster.nodes[1].with_raft(|_| {
-        for (client, line) in clients.iter_mut().zip(lines) {
-            client.send(line);
-        }
-        clients.map(|mut client| match client.try_answer() {
+        client
+    });
+
+    let reply = cluster.nodes[1].with_raft(|_| {
+        blocking.send("BLPOP jobs 1");
+        polling.send("LPOP jobs");
+        // The pops are older, so they have passed their 4 seconds when this write has.
+        cluster.client(0).wait_for("INFO clients", "blocked_clients:");
+        writer.send("INCR a");
+        match writer.try_answer() {
             Err(error) if error.kind() == ErrorKind::WouldBlock => panic!("no reply"),
             reply => reply.ok(),
-        })
-    })
+        }
+    });
+
+    let heard = [&mut blocking, &mut polling].map(|it| it.try_answer().expect("a pop is closed"));
+    let all = heard.concat() + &cluster.client(0).ask("LRANGE jobs 0 -1");
+    for job in ["one", "two"] {
+        assert_eq!(all.matches(&format!("\n{job}\r")).count(), 1, "a job is lost: {all}");
+    }
+    reply
 }
 
 #[test]
-fn an_unknown_outcome_closes_a_standalone_client_and_every_blocking_one() {
-    let lines = ["INCR a", "BLPOP jobs 1"];
+fn an_unknown_outcome_closes_a_standalone_client_but_a_pop_waits_for_its_element() {
     thread::scope(|scope| {
-        scope.spawn(|| assert_eq!(replies_in_doubt(STANDALONE, lines), [None, None]));
-        let [write, pop] = replies_in_doubt(host, lines);
+        scope.spawn(|| assert_eq!(reply_in_doubt(STANDALONE), None));
+        let write = reply_in_doubt(host);
         assert!(write.as_ref().is_some_and(|it| it.starts_with("-UNKNOWN")), "{write:?}");
-        assert_eq!(pop, None);
     });
 }
 

@@ -184,3 +184,15 @@ fn the_pipeline_of_a_killed_client_is_not_executed_further() {
     // One transaction may have been in flight.
     assert!(at_end <= at_kill + 1, "it went on from {at_kill} to {at_end}");
 }
+
+#[test]
+fn a_piped_file_may_begin_with_a_byte_order_mark() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    client.write(b"\xef\xbb\xbfSET a 1\r\n");
+    assert_eq!(client.answer(), "+OK\r\n");
+
+    let mut client = nodes.client(0);
+    client.write(b"\xff\xfeS\0E\0T\0 \0a\0 \x001\0\r\0\n\0");
+    assert!(client.answer().contains("save the file as UTF-8"));
+}

@@ -70,3 +70,16 @@ fn a_removed_node_sends_no_client_to_a_leader_that_it_does_not_hear() {
     clerk.change_members(remove, false).unwrap();
     wait_until("the client is still sent away", || client.ask("GET hello") == "$1\r\n1\r\n");
 }
+
+#[test]
+fn a_transaction_does_not_overtake_a_redirected_write() {
+    let nodes = Nodes::steady(3);
+    let mut client = nodes.client((nodes.leader() + 1) % 3);
+    assert_eq!(client.ask("SET hello 1"), "+OK\r\n");
+    assert!(client.ask("CLUSTER SLOTS").starts_with('*'));
+    client.write(b"SET hello 0\r\nMULTI\r\nINCR hello\r\nEXEC\r\n");
+    for start in ["-MOVED", "+OK", "-MOVED", "-EXECABORT"] {
+        let reply = client.answer();
+        assert!(reply.starts_with(start), "{reply}");
+    }
+}

@@ -1,6 +1,9 @@
-//! `SCAN` behind a load balancer, which gives each request to another node.
+//! `SCAN` and `KEYS` under writes, and behind a load balancer, which gives each request to another
+//! node.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 
 use crate::common::Nodes;
 use crate::common::resp::{Client, strings};
@@ -61,4 +64,45 @@ fn randomkey_can_return_any_key_at_every_node() {
         let all = ["a", "b", "c"].map(|key| format!("$1\r\n{key}\r\n"));
         assert_eq!(drawn, all.into());
     }
+}
+
+#[test]
+fn a_scan_ends_although_new_keys_keep_arriving_behind_it() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    let name = |number: usize| format!("key-{number:06}");
+    let mut cursor = "0".to_string();
+    for turn in 0.. {
+        assert!(turn < 30, "the scan does not come to its end");
+        let pairs = (turn * 20..turn * 20 + 40).map(|it| name(it) + " x");
+        client.ask(&format!("MSET {}", Vec::from_iter(pairs).join(" ")));
+        cursor = page(&mut client, &cursor).0;
+        if cursor == "0" {
+            break;
+        }
+    }
+}
+
+#[test]
+fn keys_sees_a_key_that_is_being_renamed_exactly_once() {
+    let nodes = Nodes::start(1);
+    let (mut reader, mut writer) = (nodes.client(0), nodes.client(0));
+    for thousand in 0..30 {
+        let pairs: String = (0..1000).map(|it| format!(" m{thousand}-{it} x")).collect();
+        writer.ask(&format!("MSET{pairs}"));
+    }
+    writer.ask("SET a-moving x");
+
+    let is_done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                writer.ask("RENAME a-moving z-moving");
+                writer.ask("RENAME z-moving a-moving");
+            }
+        });
+        let counts = Vec::from_iter((0..10).map(|_| strings(&reader.ask("KEYS *moving")).len()));
+        is_done.store(true, Ordering::Relaxed);
+        assert_eq!(counts, [1; 10]);
+    });
 }

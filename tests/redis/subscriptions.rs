@@ -167,9 +167,8 @@ fn client_tracking_invalidations_match_redis() {
 fn only_the_subscriber_that_does_not_read_is_disconnected() {
     let nodes = Nodes::start(1);
     let (mut deaf, mut listener, mut writer) = (nodes.client(0), nodes.client(0), nodes.client(0));
-    deaf.ask("PSUBSCRIBE *");
-    for stars in 2..20 {
-        deaf.ask(&format!("PSUBSCRIBE {}", "*".repeat(stars)));
+    for stars in 1..20 {
+        deaf.ask(&format!("PSUBSCRIBE __key{}", "*".repeat(stars)));
     }
     listener.ask("SUBSCRIBE __keyevent@0__:set");
     // The deaf one would get 2 MB for each of them.
@@ -252,4 +251,39 @@ fn tracking_that_a_transaction_refuses_stays_off() {
     }
     assert!(client.ask("EXEC").contains("not allowed"));
     assert!(client.ask("CLIENT TRACKINGINFO").contains("off"));
+}
+
+#[test]
+fn a_message_that_publish_has_counted_precedes_the_confirmation_of_unsubscribe() {
+    let nodes = Nodes::steady(3);
+    let leader = nodes.leader();
+    let (mut publisher, mut listener) = (nodes.client(leader), nodes.client((leader + 1) % 3));
+    for round in 0..30 {
+        listener.ask("SUBSCRIBE news");
+        publisher.write(&encoded(&words("PUBLISH news text")).repeat(5));
+        if round % 2 == 0 {
+            assert_eq!(publisher.answer(), ":1\r\n");
+        }
+        listener.send("UNSUBSCRIBE news");
+
+        let rest = (usize::from(round % 2 == 0)..5).filter(|_| publisher.answer() == ":1\r\n");
+        let counted = rest.count() + usize::from(round % 2 == 0);
+        let messages = std::iter::repeat_with(|| listener.answer());
+        let heard = messages.take_while(|it| !it.contains("unsubscribe")).count();
+        assert!(heard >= counted, "{counted} messages were counted, and {heard} delivered");
+        assert_eq!(listener.ask("PING"), "+PONG\r\n", "a message follows the confirmation");
+    }
+}
+
+#[test]
+fn the_limit_on_a_clients_channels_counts_the_bytes_of_their_names() {
+    let nodes = Nodes::start(1);
+    let mut listener = nodes.client(0);
+    for thousand in 0..10 {
+        let names: String = (0..1000).map(|it| format!(" room:{thousand}:{it}")).collect();
+        listener.send(&format!("SUBSCRIBE{names}"));
+        assert!((0..1000).all(|_| listener.answer().contains("subscribe\r")));
+    }
+    let long = Vec::from_iter((0..20).map(|it| it.to_string() + &"x".repeat(50_000)));
+    assert!(listener.ask(&format!("SUBSCRIBE {}", long.join(" "))).starts_with('-'));
 }

@@ -74,9 +74,8 @@ fn an_invalidation_follows_the_reply_with_the_old_value() {
     let lines = ["GET a", "SET a new", "GET large", "GET large", "GET large"];
     let lines = lines.map(|line| encoded(&words(line)));
     cache.write(&lines.concat());
-    for _ in lines {
-        assert!(!cache.answer().starts_with('>'), "it overtook a reply");
-    }
+    assert_eq!(cache.answer(), "$3\r\nold\r\n", "it overtook a reply");
+    assert_eq!(cache.answer(), OK);
     assert_eq!(cache.answer(), invalidation(&["a"]));
 }
 
@@ -348,7 +347,7 @@ fn replies_before_invalidations(node: &mut RedisNode, client: usize, steps: &[St
 
 /// Tasks that share a connection read their cache as soon as their own write has its reply.
 #[test]
-fn the_invalidation_for_an_own_write_waits_for_later_replies_only_behind_a_read_of_its_key() {
+fn the_invalidation_for_an_own_write_directly_follows_its_reply() {
     let mut node = RedisNode::new(Default::default()).unwrap();
     let client = node.connect().unwrap();
     node.send(client, b"HELLO 3\nCLIENT TRACKING ON\n");
@@ -361,37 +360,49 @@ fn the_invalidation_for_an_own_write_waits_for_later_replies_only_behind_a_read_
     }
     for steps in pipelines {
         let positions = replies_before_invalidations(&mut node, client, &steps);
-        let replies: usize = steps.iter().map(|step| step.lines.lines().count()).sum();
-        let Some(write) = steps.iter().position(|step| step.writes) else {
-            assert!(positions.is_empty(), "{steps:?}");
-            continue;
-        };
-
-        let has_read = steps[..=write].iter().any(|step| step.reads);
-        let is_last = write == steps.len() - 1;
-        if has_read || is_last {
-            assert_eq!(positions.first(), Some(&replies), "it overtook a reply: {steps:?}");
-        } else {
-            // Only the node's own first replies, which have no value, may go ahead of it.
-            let lines = steps.iter().flat_map(|step| step.lines.lines());
-            let mut is_queued = false;
-            let local = lines.take_while(|line| {
-                is_queued |= *line == "MULTI";
-                *line == "PING" || is_queued && *line != "EXEC"
-            });
-            assert_eq!(positions.first(), Some(&local.count()), "it is late: {steps:?}");
-        }
-
-        // Each write that ends a cached value causes one, and the last follows the old value.
-        let mut is_cached = true;
-        let mut outdated = 0;
+        let (mut is_cached, mut replies, mut expected) = (true, 0, Vec::new());
         for step in &steps {
+            replies += step.lines.lines().count();
             is_cached |= step.reads;
-            outdated += usize::from(step.writes && is_cached);
+            expected.extend((step.writes && is_cached).then_some(replies));
             is_cached &= !step.writes;
         }
-        assert_eq!(positions.len(), outdated, "{steps:?}");
-        assert!(positions[1..].iter().all(|position| *position == replies), "{steps:?}");
+        assert_eq!(positions, expected, "an invalidation is out of place: {steps:?}");
+    }
+}
+
+/// The connections of a pool share one cache, and a library reads that once its write has a reply.
+#[test]
+fn a_write_is_answered_after_the_invalidations_for_all_connections_of_its_node() {
+    let nodes = Nodes::steady(3);
+    let follower = (nodes.leader() + 1) % 3;
+    for options in ["", "BCAST"] {
+        let [mut reader, mut writer] = [(); 2].map(|()| tracking(&nodes, follower, options));
+        for line in ["SET a new", "FLUSHDB", "EVAL redis.call('SET','a',1) 0"].repeat(5) {
+            nodes.client(follower).ask("SET a old");
+            for client in [&mut reader, &mut writer] {
+                // The reply to a write follows all earlier invalidations.
+                for line in ["DEL nothing", "GET a"] {
+                    client.send(line);
+                    while client.answer().starts_with('>') {}
+                }
+            }
+
+            writer.send(line);
+            let mut has_invalidation = false;
+            while writer.answer().starts_with('>') {
+                has_invalidation = true;
+            }
+            for (client, has_invalidation) in
+                [(&mut reader, false), (&mut writer, has_invalidation)]
+            {
+                client.send("PING");
+                let has_invalidation = has_invalidation | client.answer().starts_with('>');
+                assert!(has_invalidation, "{options} {line}: a cache keeps the old value");
+                client.send("ECHO end");
+                while !client.answer().contains("end") {}
+            }
+        }
     }
 }
 

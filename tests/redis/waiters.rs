@@ -12,6 +12,8 @@ use raftkv::testkit::waiters::{Change, Demand, Id, Outcome, Output, Wait, Waiter
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
+/// How long after its timeout a client may wait for a request that reads its keys.
+const GRACE: Duration = Duration::from_secs(4);
 const LISTS: [&str; 3] = ["a", "b", "c"];
 /// A stream with one group. Its readers are at the end of it when they arrive.
 const STREAM: &str = "s";
@@ -31,6 +33,8 @@ struct Client {
     has_left: bool,
     taken: Option<u64>,
     is_in_doubt: bool,
+    /// Whether a request of its own has read its keys.
+    has_looked: bool,
 }
 
 #[derive(Default)]
@@ -145,6 +149,7 @@ impl World {
             has_left: false,
             taken: None,
             is_in_doubt: false,
+            has_looked: false,
         };
         let is_direct = client.ahead.is_empty() && !self.store.can_serve(&client);
         self.clients.insert(self.last_id, client);
@@ -152,6 +157,7 @@ impl World {
         if is_direct && self.nodes[node].has_leader {
             self.store.revision += 1;
             unseen = Some(self.store.revision);
+            self.clients.get_mut(&self.last_id).unwrap().has_looked = true;
             // The feed may pass the client before it is queued.
             for _ in 0..self.below(2) {
                 self.write();
@@ -240,6 +246,7 @@ impl World {
                 _ if is_probe => self.probe(id),
                 _ => self.attempt(id),
             };
+            self.clients.get_mut(&id).unwrap().has_looked |= !matches!(fault, 1 | 2);
             if fault == 2 {
                 self.clients.get_mut(&id).unwrap().is_in_doubt = !is_probe;
                 outcome = Outcome::Unknown;
@@ -282,10 +289,15 @@ impl World {
                     let client = self.end(id);
                     assert!(client.deadline.is_some_and(|at| at <= self.now));
                     assert_eq!(client.taken, None, "client {id} has lost its element");
+                    assert!(client.has_looked, "client {id} is told that unread keys are empty");
                 }
                 Output::Close(id) => {
                     let client = self.end(id);
-                    assert!(client.is_in_doubt || client.has_left && client.taken.is_none());
+                    let has_given_up = client.deadline.is_some_and(|at| at + GRACE <= self.now);
+                    assert!(
+                        client.is_in_doubt
+                            || (client.has_left || has_given_up) && client.taken.is_none()
+                    );
                 }
                 other => panic!("unexpected output: {other:?}"),
             }
@@ -302,7 +314,12 @@ impl World {
             self.nodes[node].requests.push(batch);
         }
         for (id, client) in self.clients.iter().filter(|(_, it)| it.node == node) {
-            let is_overdue = client.deadline.is_some_and(|at| at <= self.now);
+            let grace = if client.is_blocked && client.has_looked && self.nodes[node].has_leader {
+                Duration::ZERO
+            } else {
+                GRACE
+            };
+            let is_overdue = client.deadline.is_some_and(|at| at + grace <= self.now);
             assert!(client.is_in_flight || !is_overdue, "client {id} is overdue");
         }
     }

@@ -270,6 +270,19 @@ impl Call {
         })
     }
 
+    /// The error of a write whose session has confirmed that no copy was executed.
+    pub(crate) fn not_executed(&self, now: Duration, routes: &Routes) -> Error {
+        self.withdrawal(routes).unwrap_or_else(|| Error::Unavailable {
+            asked: self.last_words(routes),
+            waited: now.saturating_sub(self.started),
+        })
+    }
+
+    /// Lets the call take this long in all, even beyond [`LONGEST_CALL`].
+    pub(crate) fn last_for(&mut self, total: Duration) {
+        self.deadline = self.deadline.max(self.started + total);
+    }
+
     /// Gives attempts time for a request of `bytes`, which waits behind `queued` bytes of others.
     /// Sending it again would only slow down the copy in progress. Its own size takes at most half
     /// of the call's time, which leaves the rest for finding a new leader.

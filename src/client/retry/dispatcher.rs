@@ -5,7 +5,8 @@
 //!
 //! A script that is [withdrawn](super::poison) may be in the log already. So an empty request is
 //! sent under its number. The session answers with the script's reply if it has one. Otherwise the
-//! empty request takes the number, and no copy of the script can be executed any more.
+//! empty request takes the number, and no copy of the script can be executed any more. A pop
+//! that is in doubt at its deadline gets such an inquiry too, because its reply has the element.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -33,6 +34,9 @@ const MAX_SESSIONS: usize = 64;
 
 /// The bytes of other nodes' large writes that may be ahead of one at the leader.
 const FROM_OTHER_NODES: usize = 16 << 20;
+
+/// How long the outcome of a pop is sought. Blocked clients stay as long at a node without a leader.
+const LONGEST_POP: Duration = Duration::from_secs(120);
 
 /// What a request does.
 #[derive(Clone, Debug)]
@@ -149,12 +153,14 @@ enum Write {
     Redis(Bytes),
     /// The same, sent as the [sole copy](crate::kv::redis::request::SOLE) until it is in doubt.
     Scripts(Bytes),
+    /// The same, with commands that take elements.
+    Pops(Bytes),
     /// The body of an etcd request.
     #[cfg(feature = "cli")]
     Etcd(Bytes),
     #[cfg(feature = "cli")]
     Roles(Box<crate::users::roles::RoleChange>),
-    /// An empty Redis request in the place of a withdrawn one.
+    /// An empty Redis request in the place of a withdrawn one, or of overdue pops.
     Inquiry,
 }
 
@@ -164,7 +170,7 @@ impl Write {
         let numbers = SessionSeq { session, seq, lowest_unanswered };
         match self {
             Self::Op(op) => ticket.command(op.clone()),
-            Self::Redis(body) => numbers.command(body),
+            Self::Redis(body) | Self::Pops(body) => numbers.command(body),
             Self::Scripts(body) => numbers.sole_copy(body),
             #[cfg(feature = "cli")]
             Self::Etcd(body) => crate::kv::etcd::request::command(numbers, body),
@@ -185,7 +191,9 @@ impl Work {
     fn large_bytes(&self) -> usize {
         let bytes = match self {
             Self::Write(_, Write::Op(op), _) => codec::encoded_len(op),
-            Self::Write(_, Write::Redis(body) | Write::Scripts(body), _) => body.len(),
+            Self::Write(_, Write::Redis(body) | Write::Scripts(body) | Write::Pops(body), _) => {
+                body.len()
+            }
             #[cfg(feature = "cli")]
             Self::Write(_, Write::Etcd(body), _) => body.len(),
             #[cfg(feature = "cli")]
@@ -319,6 +327,13 @@ impl<T> Dispatcher<T> {
         context: T,
     ) {
         let work = Work::Write(user, Write::Scripts(body), None);
+        self.begin_work(0, now, Idempotency::Once, work, context);
+    }
+
+    /// As [`begin_redis`](Self::begin_redis), for a request whose elements would be lost with its
+    /// reply. If it is in doubt at its deadline, it goes on until its outcome is known.
+    pub(crate) fn begin_pops(&mut self, user: Principal, now: Duration, body: Bytes, context: T) {
+        let work = Work::Write(user, Write::Pops(body), None);
         self.begin_work(0, now, Idempotency::Once, work, context);
     }
 
@@ -486,7 +501,7 @@ impl<T> Dispatcher<T> {
             && request.call.withdrawal(&self.routes).is_some()
             && let Work::Write(
                 principal,
-                write @ (Write::Redis(_) | Write::Scripts(_)),
+                write @ (Write::Redis(_) | Write::Scripts(_) | Write::Pops(_)),
                 Some((issued, ask)),
             ) = &mut request.work
         {
@@ -595,6 +610,17 @@ impl<T> Dispatcher<T> {
             *ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
         }
 
+        // A client may give up unnoticed, so nothing is popped after the deadline.
+        if request.call.in_doubt()
+            && now >= request.call.deadline()
+            && let Work::Write(principal, write @ Write::Pops(_), Some((issued, ask))) =
+                &mut request.work
+        {
+            *write = Write::Inquiry;
+            *ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
+            request.call.last_for(LONGEST_POP);
+        }
+
         let ask = match &mut request.work {
             Work::Open(ask) | Work::Other(ask) | Work::Write(.., Some((_, ask))) => ask.clone(),
             Work::Write(principal, write, numbered) => {
@@ -663,12 +689,11 @@ impl<T> Dispatcher<T> {
             return;
         };
 
-        // An empty reply means that the inquiry took the number, so the script was not executed.
+        // An empty reply means that the inquiry took the number, so the write was not executed.
         if let (Work::Write(_, Write::Inquiry, _), Ok(reply)) = (&request.work, &result)
             && response::decode(reply).is_some_and(|jobs| jobs.is_empty())
-            && let Some(error) = request.call.withdrawal(&self.routes)
         {
-            result = Err(error);
+            result = Err(request.call.not_executed(now, &self.routes));
         }
 
         self.large_bytes -= request.large_bytes;

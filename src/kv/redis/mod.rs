@@ -35,3 +35,6 @@ pub(crate) use commands::expiry::Unit;
 
 pub(crate) use commands::database;
 pub(crate) use commands::native;
+
+/// A page of a scan has at most this many elements, whatever `COUNT` says.
+pub(crate) const MAX_SCAN_COUNT: i64 = 10_000;

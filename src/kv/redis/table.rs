@@ -35,6 +35,8 @@ pub const ADMIN: Flags = 1 << 10;
 pub const BLOCK: Flags = 1 << 11;
 /// Is [`SINCE_V6`] if it has an optional argument, because its arity was fixed before.
 pub const OPTION_SINCE_V6: Flags = 1 << 12;
+/// Takes an element, which is lost if the client does not get the reply.
+pub const POP: Flags = 1 << 14;
 
 /// Where a command's keys are among its words.
 #[derive(Clone, Copy, Debug)]

@@ -81,6 +81,8 @@ pub(crate) trait NodeApi: Send + Sync {
     fn is_starting(&self) -> bool;
     /// Whether the node knows that it is no longer a member.
     fn is_removed(&self) -> bool;
+    /// On the leader, up to which index each follower that it hears has the log on its disk.
+    fn follower_indexes(&self) -> Option<Vec<Index>>;
     /// The round trips of heartbeats to each follower.
     fn round_trips(&self) -> Vec<(NodeId, Times)>;
 }

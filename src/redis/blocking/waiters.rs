@@ -12,6 +12,8 @@
 //!   new client that has others ahead of it sends a *probe*, which takes nothing.
 //! - **No duplicates.** A waiter has one request in flight, and its wait does not end meanwhile. An
 //!   attempt with an unknown outcome is not repeated.
+//! - **Timeouts.** A wait times out only if a request has found its keys empty. If none can, the
+//!   connection is closed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,6 +27,9 @@ type Revision = u64;
 
 /// The length of `Waiters::recent`.
 const SLOTS: usize = 4096;
+
+/// How long after its deadline a client may still wait to learn whether its keys are empty.
+const GRACE: Duration = Duration::from_secs(4);
 
 /// What a client waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,6 +144,8 @@ struct Waiter<R> {
     first_seen: Option<Revision>,
     /// Whether a request has found all its keys empty. Only then is a timeout the right reply.
     has_found_nothing: bool,
+    /// Whether its deadline and the [`GRACE`] have passed.
+    is_overdue: bool,
     is_announced: bool,
     /// How the wait ends, unless a request in flight succeeds. Requests cannot be cancelled.
     ending: Option<Output<R>>,
@@ -299,6 +306,7 @@ impl<R> Waiters<R> {
             unseen: None,
             first_seen: None,
             has_found_nothing: false,
+            is_overdue: false,
             is_announced: false,
             ending: None,
         };
@@ -385,8 +393,6 @@ impl<R> Waiters<R> {
             Outcome::Failed(reply) => waiter.ending = Some(Output::Reply(id, reply)),
             Outcome::Unknown if !was_probing => waiter.ending = Some(Output::Close(id)),
             Outcome::Unknown | Outcome::NotExecuted => {
-                // A timeout does not wait for another request that may fail.
-                waiter.has_found_nothing |= waiter.ending.is_some();
                 if waiter.unseen.is_none() {
                     waiter.state = State::New;
                 }
@@ -400,9 +406,16 @@ impl<R> Waiters<R> {
     /// Ends the waits whose deadlines have passed.
     pub fn time_out(&mut self, now: Duration) {
         while self.first_deadline().is_some_and(|at| at <= now)
-            && let Some((_, id)) = self.deadlines.pop_first()
+            && let Some((at, id)) = self.deadlines.pop_first()
+            && let Some(waiter) = self.all.get_mut(&id)
         {
-            self.interrupt(id, Output::TimedOut(id));
+            waiter.is_overdue = waiter.ending.is_some();
+            if !waiter.is_overdue {
+                waiter.ending = Some(Output::TimedOut(id));
+                waiter.deadline = Some(at + GRACE);
+                self.deadlines.insert((at + GRACE, id));
+            }
+            self.unsettled.insert(id);
         }
     }
 
@@ -413,14 +426,12 @@ impl<R> Waiters<R> {
 
     /// Ends the wait of a client that has left or must leave. It makes no further attempt.
     pub fn disconnect(&mut self, id: Id) {
-        if let Some(waiter) = self.all.get_mut(&id) {
-            waiter.ending.take_if(|ending| matches!(ending, Output::TimedOut(_)));
-        }
         self.interrupt(id, Output::Close(id));
     }
 
     fn interrupt(&mut self, id: Id, ending: Output<R>) {
         if let Some(waiter) = self.all.get_mut(&id) {
+            waiter.ending.take_if(|ending| matches!(ending, Output::TimedOut(_)));
             waiter.ending.get_or_insert(ending);
             self.unsettled.insert(id);
         }
@@ -489,14 +500,13 @@ impl<R> Waiters<R> {
         let Some(waiter) = self.all.get_mut(&id) else {
             return true;
         };
-        let needs_attempt = self.has_leader
-            && !waiter.has_found_nothing
-            && matches!(waiter.ending, Some(Output::TimedOut(_)));
-        if waiter.ending.is_none() || waiter.is_in_flight() || needs_attempt {
+        let is_unchecked =
+            !waiter.has_found_nothing && matches!(waiter.ending, Some(Output::TimedOut(_)));
+        if waiter.ending.is_none() || waiter.is_in_flight() || is_unchecked && !waiter.is_overdue {
             return false;
         }
 
-        outputs.extend(waiter.ending.take());
+        outputs.extend(if is_unchecked { Some(Output::Close(id)) } else { waiter.ending.take() });
         self.remove(id);
         true
     }
@@ -587,7 +597,8 @@ impl<R> Waiters<R> {
         let is_imminent = self.has_leader && self.queues_of(&waiter.wait).any(has_enough);
 
         let is_due = !waiter.is_announced && !is_imminent;
-        if waiter.state != State::Waiting || !waiter.is_announced && is_imminent {
+        let is_settled = waiter.state == State::Waiting && waiter.ending.is_none();
+        if !is_settled || !waiter.is_announced && is_imminent {
             self.unsettled.insert(id);
         }
         if is_due && let Some(waiter) = self.all.get_mut(&id) {

@@ -2,8 +2,8 @@
 //! It also ends pauses and checks on monitors.
 //!
 //! Clients are not replicated state, so operations bypass the log. A request is a native query
-//! that only a node may send. A node without the Redis front end refuses it as malformed, and is
-//! left out like one that does not answer.
+//! that only a node may send. A node that refuses the connection has no clients, and neither has one
+//! without the Redis front end, which refuses the request as malformed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -17,8 +17,10 @@ use mio::Waker;
 use parking_lot::Mutex;
 
 use super::operation::{Operation, Outcome};
-use crate::client::{Fence, Multiplexer};
+use crate::client::cause::is_refused;
+use crate::client::{CallError, Fence, Multiplexer};
 use crate::net::ReplyTo;
+use crate::raft::NodeId;
 use crate::redis::server::Server;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
@@ -119,8 +121,8 @@ struct Worker {
     server: Arc<Server>,
     multiplexer: Multiplexer,
     fence: Fence,
-    /// By the tag of their request.
-    in_flight: BTreeMap<usize, Arc<Sum>>,
+    /// The node of each request, by its tag.
+    in_flight: BTreeMap<usize, (NodeId, Arc<Sum>)>,
     last_tag: usize,
 }
 
@@ -173,14 +175,17 @@ impl Worker {
             self.multiplexer.wait(until, &mut completions)?;
 
             for completion in completions.drain(..) {
-                let sum = self.in_flight.remove(&completion.tag);
+                let Some((id, sum)) = self.in_flight.remove(&completion.tag) else {
+                    continue;
+                };
                 let answered = self.fence.check(completion.server, completion.result);
-                if let (Some(sum), Ok(Answer::Reply(reply))) =
-                    (sum, answered.map(|response| response.answer))
-                    && let Some(outcome) = decode(&reply)
-                {
-                    sum.add(&outcome);
-                }
+                let outcome = match answered.map(|response| response.answer) {
+                    Ok(Answer::Reply(reply)) => decode(&reply),
+                    Ok(Answer::Invalid(_)) => Some(Outcome::default()),
+                    Err(CallError::NotSent(why)) if is_refused(&why) => Some(Outcome::default()),
+                    _ => None,
+                };
+                sum.add(&outcome.unwrap_or(Outcome { missing: vec![id], ..Outcome::default() }));
             }
         }
     }
@@ -206,7 +211,7 @@ impl Worker {
                 continue;
             }
             self.last_tag += 1;
-            self.in_flight.insert(self.last_tag, sum.clone());
+            self.in_flight.insert(self.last_tag, (*id, sum.clone()));
             let dialled = dial_address.and_then(|dial| dial(address));
             let target = (place, dialled.as_deref().unwrap_or(address));
             let ask = (Ask::Query(request.clone()), Fence::KNOWN);

@@ -32,6 +32,9 @@ pub struct Outcome {
     pub lines: String,
     /// Whether a node's lines exceeded [`MAX_LIST`].
     pub is_too_long: bool,
+    /// The nodes that may run, and have not answered.
+    #[serde(skip)]
+    pub missing: Vec<NodeId>,
 }
 
 impl Outcome {
@@ -39,6 +42,20 @@ impl Outcome {
         self.count = self.count.saturating_add(other.count);
         self.lines.push_str(&other.lines);
         self.is_too_long |= other.is_too_long;
+        self.missing.extend(&other.missing);
+    }
+
+    /// The reply, or an error if the operation may have missed clients.
+    pub fn unless_incomplete(&self, reply: Value) -> Value {
+        if self.missing.is_empty() {
+            return reply;
+        }
+        let nodes =
+            Vec::from_iter(self.missing.iter().map(|id| format!("node {id}"))).join(" and ");
+        Value::error(format!(
+            "ERR {nodes} did not answer, so the command is known to have run only at the other \
+             nodes: repeat it"
+        ))
     }
 }
 

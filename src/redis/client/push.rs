@@ -42,9 +42,26 @@ pub struct Unconfirmed {
 
 #[derive(Default)]
 struct HeldOutput {
-    /// For each command, its replies and the messages that follow them.
-    parts: VecDeque<Vec<u8>>,
+    parts: VecDeque<Part>,
     bytes: usize,
+    /// The number of the first part's command.
+    first: u64,
+}
+
+/// A command's replies, and the messages that follow them.
+struct Part {
+    bytes: Vec<u8>,
+    /// Messages go before the confirmation of an unsubscription, because it waits for them.
+    ends_subscriptions: bool,
+}
+
+impl HeldOutput {
+    /// The part to which a message belongs, if it has to precede the command `before`.
+    fn part_for(&mut self, before: Option<u64>) -> Option<&mut Vec<u8>> {
+        let count = before.map_or(usize::MAX, |command| (command - self.first) as usize);
+        let mut earlier = self.parts.iter_mut().take(count);
+        earlier.rfind(|part| !part.ends_subscriptions).map(|part| &mut part.bytes)
+    }
 }
 
 impl Unconfirmed {
@@ -58,11 +75,17 @@ impl Unconfirmed {
         self.weight.fetch_add(weight, Ordering::SeqCst);
     }
 
+    /// The number of the command whose replies are [held](Self::hold) next.
+    pub fn next_command(&self) -> u64 {
+        let output = self.output.lock();
+        output.first + output.parts.len() as u64
+    }
+
     /// Holds back a command's replies. Returns whether no earlier ones are held.
-    pub fn hold(&self, replies: Vec<u8>) -> bool {
+    pub fn hold(&self, replies: Vec<u8>, ends_subscriptions: bool) -> bool {
         let mut output = self.output.lock();
         output.bytes += replies.len();
-        output.parts.push_back(replies);
+        output.parts.push_back(Part { bytes: replies, ends_subscriptions });
         output.parts.len() == 1
     }
 }
@@ -71,7 +94,8 @@ impl ClientInfo {
     /// Sends the oldest part of the held output.
     pub fn confirm(&self, weight: usize, replies: &mut Replies) {
         let mut output = self.unconfirmed.output.lock();
-        let part = output.parts.pop_front().unwrap_or_default();
+        let part = output.parts.pop_front().map(|part| part.bytes).unwrap_or_default();
+        output.first += 1;
         output.bytes -= part.len();
         drop(output);
 
@@ -83,8 +107,9 @@ impl ClientInfo {
         self.conn.queue(write, replies);
     }
 
-    /// As [`push`](Self::push), but a long message is not copied.
-    pub fn push_message(&self, message: &mut Message, replies: &mut Replies) {
+    /// As [`push`](Self::push), but a long message is not copied. It precedes the confirmation of
+    /// the command `before`.
+    pub fn push_message(&self, message: &mut Message, before: Option<u64>, replies: &mut Replies) {
         // Encoding copies the message for each of the client's matching patterns.
         if self.conn.is_closed() {
             return;
@@ -98,11 +123,20 @@ impl ClientInfo {
         {
             return self.conn.queue_shared(encoded, &[], replies);
         }
-        self.push(|_, out| out.extend_from_slice(&encoded.bytes), replies);
+        self.push_before(before, |_, out| out.extend_from_slice(&encoded.bytes), replies);
     }
 
     /// Sends a push message, or disconnects a client whose output buffer is full.
     pub fn push(&self, message: impl FnOnce(Version, &mut Vec<u8>), replies: &mut Replies) {
+        self.push_before(None, message, replies);
+    }
+
+    fn push_before(
+        &self,
+        command: Option<u64>,
+        message: impl FnOnce(Version, &mut Vec<u8>),
+        replies: &mut Replies,
+    ) {
         let version = self.attrs.lock().version;
         let output = &mut *self.unconfirmed.output.lock();
         let unread = self.conn.queued() + output.bytes;
@@ -111,7 +145,7 @@ impl ClientInfo {
             return self.conn.cut(&why);
         }
 
-        match output.parts.back_mut() {
+        match output.part_for(command) {
             Some(part) => {
                 let before = part.len();
                 message(version, part);

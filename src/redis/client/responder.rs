@@ -152,8 +152,21 @@ impl Responder {
         self.pending.since = Instant::now();
     }
 
+    /// The client's tracking, if the replies have to [wait for the feed](Tracking::after_changes).
+    pub fn tracked_write(&self) -> Option<Arc<Tracking>> {
+        self.tracking.as_ref().filter(|tracking| tracking.has_write()).cloned()
+    }
+
     /// Sends all remaining replies.
-    pub fn send(mut self, values: &[Value], replies: &mut Replies) {
+    pub fn send(self, values: &[Value], replies: &mut Replies) {
+        let Some(tracking) = self.tracked_write() else {
+            return self.send_now(values, replies);
+        };
+        let values = values.to_vec();
+        tracking.after_changes(Box::new(move |_, replies| self.send_now(&values, replies)));
+    }
+
+    fn send_now(mut self, values: &[Value], replies: &mut Replies) {
         let Some(values) = &self.outage_errors.translate(values) else {
             return self.close(UNKNOWN_OUTCOME);
         };

@@ -71,13 +71,14 @@ pub fn admit(
         return reject(client, Value::error("ERR DB index is out of range"));
     }
 
+    // A transaction that ran here would overtake the earlier writes that were redirected.
+    if let Some(redirect) = redirect(client, command.spec, args) {
+        return reject(client, redirect);
+    }
     if client.queue.is_some() && !controls_transaction(name) {
         return Verdict::Queue(command);
     }
 
-    if let Some(redirect) = redirect(client, command.spec, args) {
-        return Verdict::Refuse(redirect);
-    }
     if is_paused(client, command, args) {
         return Verdict::Pause;
     }

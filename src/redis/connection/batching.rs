@@ -5,7 +5,7 @@
 //!
 //! - It shows or changes what lies outside the store and the batch: `INFO`, `CONFIG`, `WAIT`,
 //!   `SUBSCRIBE`, and the connection's user and protocol.
-//! - The node acts on its result: `WATCH`, `SCAN`, `KEYS`, `FLUSHDB`, a traced script, a command
+//! - The node acts on its result: `WATCH`, `SCAN`, `FLUSHDB`, a traced script, a command
 //!   that may block, and a transaction whose `SELECT` an abort would undo.
 //! - It is `ONCE`, whose number applies to a whole request.
 

@@ -51,8 +51,6 @@ pub struct Gathered {
     pub since: Instant,
     pub batch: Batch,
     pub order: ReplyOrder,
-    /// The encoded invalidations that precede the batch's replies.
-    pub early_invalidations: Vec<u8>,
     /// The batch's first command, for the slow log.
     pub first_args: Vec<Bytes>,
     /// The memory of the local replies within the batch's transactions.
@@ -65,7 +63,6 @@ impl Gathered {
             since,
             batch: Batch::default(),
             order: ReplyOrder::default(),
-            early_invalidations: Vec::new(),
             first_args: Vec::new(),
             known_bytes: 0,
         }
@@ -147,12 +144,6 @@ impl Connection {
             return Break(Next::Batch);
         }
 
-        // Tasks that share the connection read their cache as soon as their own write has its
-        // reply. Only the invalidations of the last command can follow the replies, as in Redis.
-        if let Some(tracking) = client.tracking.as_ref().filter(|_| !gathered.batch.is_empty()) {
-            tracking.write_early_invalidations(client.version, &mut gathered.early_invalidations);
-        }
-
         self.may_block = !is_independent && command.spec.is(BLOCK);
         // A blocked command would keep the buffer that it shares. A large one has its own.
         if self.may_block && args.iter().map(Bytes::len).sum::<usize>() <= LARGE_REQUEST {
@@ -229,6 +220,9 @@ impl Connection {
 
         self.started.add(executed);
         gathered.order.reserve(self.client.reply_mode != ReplyMode::All);
+        if let Some(tracking) = &self.client.tracking {
+            tracking.write_own_invalidations(self.client.version, &mut gathered.order.local);
+        }
         self.advance_reply_mode();
         args
     }

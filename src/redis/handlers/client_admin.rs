@@ -47,6 +47,26 @@ fn everywhere(
     })
 }
 
+/// As [`everywhere`]. A transaction cannot wait, so there the other nodes follow a moment later.
+fn everywhere_or_soon(
+    client: &ClientState,
+    operation: Operation,
+    to_reply: impl FnOnce(Outcome) -> Value + Send + 'static,
+) -> Result<Plan, Value> {
+    if !client.is_in_exec() {
+        return Ok(everywhere(client, operation, to_reply));
+    }
+
+    let server = &client.server;
+    if server.coordinator.is_busy() {
+        return Err(Value::error("TRYAGAIN too many CLIENT commands wait for other nodes"));
+    }
+    client.publish();
+    let reply = to_reply(operation.run(server));
+    server.coordinator.run(server, operation, drop);
+    Ok(reply.into())
+}
+
 /// As [`everywhere`], but only at this node inside a transaction, which cannot wait for others.
 fn where_possible(
     client: &ClientState,
@@ -111,11 +131,11 @@ fn kill(client: &mut ClientState, args: &[Bytes]) -> Result<Plan, Value> {
     filters.push(Filter::Except(client.info.id));
 
     let to_reply = move |outcome: Outcome| match outcome.count + u64::from(kills_itself) {
-        0 if is_by_address => Value::error("ERR No such client"),
+        0 if is_by_address => outcome.unless_incomplete(Value::error("ERR No such client")),
         _ if is_by_address => Value::OK,
-        count => Value::Int(count as i64),
+        count => outcome.unless_incomplete(Value::Int(count as i64)),
     };
-    Ok(where_possible(client, Operation::Kill(filters), to_reply))
+    everywhere_or_soon(client, Operation::Kill(filters), to_reply)
 }
 
 /// Reads one condition of `CLIENT KILL`, whose name is in uppercase.
@@ -179,7 +199,9 @@ fn unblock(client: &ClientState, id: &Bytes, how: Option<&Bytes>) -> Result<Plan
 
     let id = integer_arg(id)? as u64;
     let operation = Operation::Unblock { id, is_error };
-    Ok(everywhere(client, operation, |outcome| Value::Int(outcome.count as i64)))
+    Ok(everywhere(client, operation, |outcome| {
+        outcome.unless_incomplete(Value::Int(outcome.count as i64))
+    }))
 }
 
 /// Reads `CLIENT PAUSE milliseconds [WRITE | ALL]`.
@@ -196,20 +218,7 @@ fn pause(ms: &Bytes, scope: Option<&Bytes>) -> Result<Operation, Value> {
 }
 
 fn change_pause(client: &ClientState, operation: Operation) -> Result<Plan, Value> {
-    if !client.is_in_exec() {
-        return Ok(everywhere(client, operation, |_| Value::OK));
-    }
-
-    // A transaction cannot wait, so the other nodes follow a moment later.
-    let server = &client.server;
-    if server.coordinator.is_busy() {
-        let error = "TRYAGAIN too many CLIENT commands wait for other nodes";
-        return Err(Value::error(error));
-    }
-
-    operation.run(server);
-    server.coordinator.run(server, operation, drop);
-    Ok(Value::OK.into())
+    everywhere_or_soon(client, operation, |outcome| outcome.unless_incomplete(Value::OK))
 }
 
 /// `MONITOR`

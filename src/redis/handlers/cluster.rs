@@ -1,11 +1,14 @@
 //! Leader discovery (`CLUSTER`, `ROLE`, `SENTINEL`), `WAIT` and `RAFT`.
 
+use std::time::{Duration, Instant};
+
 use bytes::Bytes;
 
 use crate::raft::{NodeId, RoleName};
 use crate::redis::client::state::ClientState;
 use crate::redis::failover::host_and_port;
 use crate::redis::plan::Plan;
+use crate::redis::waits::Wait;
 use crate::resp::Value;
 use crate::resp::hash_slot::{SLOTS, slot};
 use crate::resp::number::integer_arg;
@@ -278,40 +281,60 @@ fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Va
     Value::Array(nodes.collect())
 }
 
-/// `WAIT replicas timeout`: never blocks, as acknowledged writes are durable on a majority.
-pub fn wait(_: &mut ClientState, args: &[Bytes]) -> Plan {
-    for arg in &args[1..] {
-        match integer_arg(arg) {
-            Err(error) => return error.into(),
-            Ok(..0) => return Value::error("ERR timeout is negative").into(),
-            Ok(_) => {}
-        }
+/// `WAIT replicas timeout`
+pub fn wait(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    match [&args[1], &args[2]].map(|arg| integer_arg(arg)) {
+        [Err(error), _] | [_, Err(error)] => error.into(),
+        [_, Ok(..0)] => Value::error("ERR timeout is negative").into(),
+        [Ok(wanted), Ok(timeout_ms)] => wait_for_copies(client, wanted, timeout_ms, Value::count),
     }
-    Plan::status(other_copies)
 }
 
-/// The size of a majority of the voters, minus one.
-fn other_copies(status: &Status) -> Value {
-    let voters = status.members.len() - status.learners.len().min(status.members.len());
-    Value::count(voters / 2)
-}
-
-/// `WAITAOF local replicas timeout`. An acknowledged write is already on the disks of a majority.
-pub fn wait_for_disks(_: &mut ClientState, args: &[Bytes]) -> Plan {
+/// `WAITAOF local replicas timeout`. A copy counts only once it is on disk, so this is `WAIT`.
+pub fn wait_for_disks(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let checks = [
         (1, "ERR value is out of range, value must between 0 and 1"),
         (i64::MAX, "ERR value is out of range, must be positive"),
         (i64::MAX, "ERR timeout is negative"),
     ];
+    let mut numbers = Vec::new();
     for (arg, (most, error)) in args[1..].iter().zip(checks) {
         match integer_arg(arg) {
             Err(error) => return error.into(),
             Ok(number) if !(0..=most).contains(&number) => return Value::error(error).into(),
-            Ok(_) => {}
+            Ok(number) => numbers.push(number),
         }
     }
 
-    Plan::status(|status| Value::Array(vec![Value::Int(1), other_copies(status)]))
+    let to_reply = |copies| Value::Array(vec![Value::Int(1), Value::count(copies)]);
+    wait_for_copies(client, numbers[1], numbers[2], to_reply)
+}
+
+fn wait_for_copies(
+    client: &ClientState,
+    wanted: i64,
+    timeout_ms: i64,
+    to_reply: fn(usize) -> Value,
+) -> Plan {
+    let server = client.server.clone();
+    let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms.cast_unsigned()));
+    Plan::handoff(move |responder| {
+        let status = server.context.api.overview().status;
+        let voters = status.members.len().saturating_sub(status.learners.len());
+        server.waits.add(Wait {
+            responder,
+            index: status.commit,
+            wanted: usize::try_from(wanted).unwrap_or(0),
+            at_least: voters / 2,
+            deadline: timeout.and_then(|timeout| Instant::now().checked_add(timeout)),
+            to_reply,
+        });
+
+        server.waits.poll(|| server.context.api.follower_indexes());
+        if !server.waits.is_empty() {
+            server.upkeep.wake();
+        }
+    })
 }
 
 /// `RAFT STATUS | MEMBERS | SNAPSHOT | TRANSFER [id]`

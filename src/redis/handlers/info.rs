@@ -294,7 +294,8 @@ fn about_raft(status: &Status) -> String {
 fn replication(server: &Server, node: &Overview) -> String {
     let status = &node.status;
     let mut lines = String::new();
-    let others = status.members.iter().filter(|(id, _)| *id != status.id);
+    let others = status.members.iter();
+    let others = others.filter(|(id, _)| *id != status.id && status.active.contains(id));
     let split = crate::redis::failover::host_and_port;
     // Writing into memory does not fail, here and below.
     if server.is_always_primary {
@@ -303,13 +304,12 @@ fn replication(server: &Server, node: &Overview) -> String {
         let _ = write!(lines, "role:master\r\nconnected_slaves:{}\r\n", others.clone().count());
         for (number, (id, address)) in others.enumerate() {
             let (host, port) = split(address);
-            let state = if status.active.contains(id) { "online" } else { "wait_bgsave" };
             let progress = node.members.members.iter().find(|member| member.id == *id);
             let (offset, lag) =
                 progress.map_or((0, 0), |member| (member.matched, member.silent_ms / 1000));
             let _ = write!(
                 lines,
-                "slave{number}:ip={host},port={port},state={state},offset={},lag={lag}\r\n",
+                "slave{number}:ip={host},port={port},state=online,offset={},lag={lag}\r\n",
                 offset.min(status.commit)
             );
         }

@@ -1,5 +1,4 @@
-//! `SCAN`, `KEYS` and `FLUSHDB`. The last two take a request for each page of keys, so that other
-//! clients are served in between.
+//! `SCAN` and `FLUSHDB`.
 
 use std::sync::Arc;
 
@@ -12,17 +11,18 @@ use crate::kv::redis::response::JobResult;
 use crate::net::Replies;
 use crate::redis::client::responder::Responder;
 use crate::redis::client::state::ClientState;
+use crate::redis::cursors::Progress;
 use crate::redis::errors::unexpected_reply;
 use crate::redis::plan::Plan;
 use crate::redis::router::{Task, only_reply};
 use crate::redis::server::Server;
-use crate::resp::value::Strings;
+use crate::resp::number::integer;
 use crate::resp::{SYNTAX, Value};
 use crate::users::Principal;
 use crate::wire::replica::gauge;
 
-/// Byte limit on a `KEYS` reply.
-const MAX_ANSWER: usize = 64 << 20;
+/// The keys of a page without `COUNT`.
+const DEFAULT_COUNT: u64 = 10;
 
 /// A reply, and the revision of its request if that was executed.
 type Step = (Value, Option<Revision>);
@@ -85,55 +85,41 @@ pub fn scan(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let server = client.server.clone();
     let principal = client.info.principal();
     let database = client.info.database();
-    let from = server.cursors.key(&(principal, database, args[1].clone()));
-    let words = ["scanfrom".into(), from].into_iter().chain(args[1..].iter().cloned());
+    let (from, progress) = server.cursors.find(&(principal, database, args[1].clone())).unzip();
 
-    repeated(client, words.collect(), move |_, (reply, _)| {
-        let reply = page(reply).map(|(cursor, keys, next)| {
-            if let Some(key) = next {
-                server
-                    .cursors
-                    .remember((principal, database, Bytes::copy_from_slice(&cursor)), &key);
-            }
-            Value::Array(vec![Value::Bulk(cursor), Value::Array(keys)])
-        });
-        Some(reply.unwrap_or_else(|error| error))
-    })
-}
+    let mut options = args[2..].chunks_exact(2);
+    let asked = options.rfind(|option| option[0].eq_ignore_ascii_case(b"COUNT"));
+    let asked = asked.and_then(|option| u64::try_from(integer(&option[1])?).ok());
+    let asked = asked.unwrap_or(DEFAULT_COUNT);
+    let count = progress.map_or(asked, |progress| progress.next_count(asked));
 
-/// `KEYS pattern`
-pub fn keys(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    let words = ["scanfrom", "", "0", "count", "10000", "match"].map(Bytes::from);
-    let mut found = Strings::default();
-    let mut bytes = 0;
-    repeated(
-        client,
-        words.into_iter().chain([args[1].clone()]).collect(),
-        move |call, (reply, _)| {
-            let (_, keys, next) = match page(reply) {
-                Ok(page) => page,
-                Err(error) => return Some(error),
+    let mut words = vec!["scanfrom".into(), from.unwrap_or_default()];
+    words.extend_from_slice(&args[1..]);
+    if count > asked {
+        words.extend(["count".into(), count.to_string().into()]);
+    }
+    let size = progress.is_none().then(|| client.call(vec!["dbsize".into()]));
+    let job = Job::of(Mode::Pipeline, size.into_iter().chain([client.call(words)]));
+
+    Plan::handoff(move |responder| {
+        let router = server.router.clone();
+        router.run(Task::new(principal, job, move |result, replies| {
+            let size = match result.as_ref().map(|result| &result.replies[..]) {
+                Ok([Value::Int(size), _]) => size.cast_unsigned(),
+                _ => 0,
             };
+            let progress = progress.unwrap_or(Progress::of_new_scan(size)).after_page(count);
 
-            for key in keys {
-                if let Value::Bulk(key) = key {
-                    bytes += key.len() + 8;
-                    found.push(&key);
+            let reply = page(only_reply(result)).map(|(cursor, keys, next)| {
+                if let Some(key) = next {
+                    let issued = (principal, database, Bytes::copy_from_slice(&cursor));
+                    server.cursors.remember(issued, &key, progress);
                 }
-            }
-
-            match next {
-                _ if bytes > MAX_ANSWER => {
-                    Some(Value::error("ERR too many keys for one reply: use SCAN"))
-                }
-                Some(key) => {
-                    call.words[1] = key;
-                    None
-                }
-                None => Some(std::mem::take(&mut found).finish()),
-            }
-        },
-    )
+                Value::Array(vec![Value::Bulk(cursor), Value::Array(keys)])
+            });
+            responder.send(&[reply.unwrap_or_else(|error| error)], replies);
+        }));
+    })
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL`

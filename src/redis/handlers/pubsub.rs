@@ -23,7 +23,7 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
     // A slice would keep the whole input buffer alive.
     let names: Vec<Name> =
         args[1..].iter().map(|text| Name(topic, Bytes::copy_from_slice(text))).collect();
-    if names.iter().map(Name::weight).sum::<usize>() > MAX_NAMES {
+    if names.iter().map(|name| name.1.len()).sum::<usize>() > MAX_NAMES {
         return too_many_names().into();
     }
 
@@ -112,7 +112,7 @@ pub fn on_notifier(
             if before == after && info.unconfirmed.weight() == 0 {
                 return responder.send(&answers, replies);
             }
-            listeners.counts.report(move |replies| responder.send(&answers, replies));
+            listeners.counts.report(move |_, replies| responder.send(&answers, replies));
         });
     })
 }

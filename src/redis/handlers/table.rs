@@ -72,7 +72,6 @@ const SERVER: &[Row<Handler>] = &[
 const GENERIC: &[Row<Handler>] = &[
     row("flushall [ASYNC|SYNC]", WRITE, keyspace::flush, "Deletes the keys of all databases"),
     row("flushdb [ASYNC|SYNC]", WRITE, keyspace::flush, "Deletes the keys of the database"),
-    row("keys pattern", READ, keyspace::keys, "Returns all keys that match a pattern"),
     row("scan cursor [MATCH pattern] [COUNT count] [TYPE type]", READ, keyspace::scan,
         "Returns some keys, and a cursor for the next ones"),
     row("wait replicas timeout", NO_MULTI, cluster::wait,

@@ -1,5 +1,6 @@
 //! Holds back the confirmations of subscription commands, and the messages behind them, until the
-//! cluster has counted the change.
+//! cluster has counted the change. That of an unsubscription follows the messages that `PUBLISH`
+//! has counted for it.
 
 use super::notifier::Change;
 use crate::redis::client::state::{ClientState, ReplyMode};
@@ -28,11 +29,14 @@ pub fn submit(client: &ClientState, bytes: usize, change: Change) {
         let after = listeners.subscriptions.edits();
         info.set_subscribed(listeners.subscriptions.count(info.id));
 
-        let is_ready = info.unconfirmed.hold(part) && before == after;
-        if is_ready {
-            info.confirm(weight, replies)
-        } else {
-            listeners.counts.report(move |replies| info.confirm(weight, replies))
+        let command = info.unconfirmed.next_command();
+        let ends_subscriptions = listeners.subscriptions.is_departing(info.id, command);
+        if info.unconfirmed.hold(part, ends_subscriptions) && before == after {
+            return info.confirm(weight, replies);
         }
+        listeners.counts.report(move |listeners, replies| {
+            listeners.subscriptions.depart(info.id, command);
+            info.confirm(weight, replies);
+        });
     });
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::notifier::Listeners;
+use super::notifier::{Job as Callback, Listeners};
 use super::subscriptions::Counter;
+use crate::kv::Revision;
 use crate::kv::redis::request::Job;
 use crate::kv::redis::response::JobResult;
 use crate::kv::redis::state::subscribers::LEASE_MS;
@@ -22,8 +23,6 @@ const RENEWAL: Duration = Duration::from_millis(LEASE_MS / 3);
 /// The limit on the [weight](super::subscriptions::Name::weight) of the names in one report.
 const MAX_REPORT: usize = 512 << 10;
 
-type Callback = Box<dyn FnOnce(&mut Replies) + Send>;
-
 pub struct Counts {
     node: u64,
     reports: u64,
@@ -33,6 +32,8 @@ pub struct Counts {
     /// Whether the cluster has this node's earlier reports.
     is_known: bool,
     renew_at: Duration,
+    /// The last report during an unsubscription. A `PUBLISH` before it has counted the subscriber.
+    counted_until: Revision,
 }
 
 impl Default for Counts {
@@ -45,14 +46,15 @@ impl Default for Counts {
             is_reporting: false,
             is_known: false,
             renew_at: Duration::ZERO,
+            counted_until: 0,
         }
     }
 }
 
 impl Counts {
-    /// Calls `then` once all changes so far are reported, or that has failed. Calls keep their
-    /// order.
-    pub fn report(&mut self, then: impl FnOnce(&mut Replies) + Send + 'static) {
+    /// Calls `then` once all changes so far are reported, or that has failed, and the messages
+    /// that were counted for ended subscriptions are delivered. Calls keep their order.
+    pub fn report(&mut self, then: impl FnOnce(&mut Listeners, &mut Replies) + Send + 'static) {
         self.callbacks.push(Box::new(then));
     }
 }
@@ -120,6 +122,12 @@ impl Listeners {
         mut covered: usize,
         replies: &mut Replies,
     ) {
+        if let Ok(result) = &result
+            && self.subscriptions.has_departing()
+        {
+            self.counts.counted_until = result.revision;
+        }
+
         let result = result.and_then(|mut result| match result.replies.pop() {
             Some(error @ (Value::Error(_) | Value::Failed(..))) => Err(error),
             reply => Ok(reply == Some(Value::Int(1))),
@@ -143,6 +151,8 @@ impl Listeners {
             }
         }
 
-        counts.callbacks.drain(..covered).for_each(|then| then(replies));
+        for then in Vec::from_iter(counts.callbacks.drain(..covered)) {
+            self.defer(self.counts.counted_until, Duration::MAX, then, replies);
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Decides which keyspace events a change causes, by the setting `notify-keyspace-events`.
 //!
-//! Until that is set, every change has one event, which names its effect. Afterwards, events have
-//! the names and classes of Redis.
+//! Events have the names and classes of Redis. Until that is set, they are those of `AKE`: libraries
+//! could otherwise turn them on only as administrators.
 
 use std::fmt;
 use std::str::FromStr;
@@ -23,6 +23,8 @@ pub struct EventClasses(u16);
 
 impl EventClasses {
     const ALL: u16 = (1 << IN_ALL) - 1;
+    /// `AKE`
+    const DEFAULT: Self = Self(Self::ALL | 0b110 << IN_ALL);
 
     fn bit(letter: u8) -> Option<u16> {
         let place = LETTERS.iter().position(|known| *known == letter);
@@ -77,15 +79,23 @@ impl KeyspaceEvents {
         self.0.store(Some(classes));
     }
 
+    pub fn is_set(&self) -> bool {
+        self.0.load().is_some()
+    }
+
+    fn classes(&self) -> EventClasses {
+        self.0.load().unwrap_or(EventClasses::DEFAULT)
+    }
+
     /// The value for `CONFIG GET`.
     pub fn text(&self) -> String {
-        self.0.load().map_or("AKE".into(), |classes| classes.to_string())
+        self.classes().to_string()
     }
 
     /// Calls `publish` with each event of a change, once for each channel that is turned on.
     pub fn each(&self, notice: &Notice, mut publish: impl FnMut(Channel, &[u8])) {
-        let classes = self.0.load();
-        let is_on = |letter| classes.is_none_or(|classes| classes.has(letter));
+        let classes = self.classes();
+        let is_on = |letter| classes.has(letter);
         let mut emit = |event: &[u8]| {
             for (letter, channel) in [(b'K', Channel::Keyspace), (b'E', Channel::Keyevent)] {
                 if is_on(letter) {
@@ -93,13 +103,6 @@ impl KeyspaceEvents {
                 }
             }
         };
-
-        if classes.is_none() {
-            if let Some(event) = effect_name(notice.effect) {
-                emit(event);
-            }
-            return;
-        }
 
         let cause = notice.cause;
         if cause.is_new && is_on(b'n') {
@@ -120,7 +123,7 @@ impl KeyspaceEvents {
     }
 }
 
-/// The event of a change while the setting is not set.
+/// The event of a change whose command names none.
 fn effect_name(effect: Effect<'_>) -> Option<&[u8]> {
     match effect {
         Effect::Set => Some(b"set"),

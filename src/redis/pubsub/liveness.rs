@@ -12,7 +12,7 @@ use std::time::Duration;
 /// How often the node confirms its state while it has listeners.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a client's cache may be stale.
-const MAX_STALE: Duration = Duration::from_secs(2);
+pub const MAX_STALE: Duration = Duration::from_secs(2);
 /// How long the node may be without a leader. Longer than several elections.
 const MAX_LEADERLESS: Duration = Duration::from_secs(5);
 /// How long the node may fail to confirm its state although it has a leader.

@@ -21,10 +21,10 @@ use parking_lot::Mutex;
 
 use super::counts::Counts;
 use super::keyspace_events::KeyspaceEvents;
-use super::liveness::{Action, Liveness};
+use super::liveness::{Action, Liveness, MAX_STALE};
 use super::reader::{FeedReader, Gap};
 use super::subscriptions::{Name, Subscriptions};
-use super::trackers::{FeedThread, TrackersJob};
+use super::trackers::{FeedThread, RouterJob, TrackersJob};
 use crate::client::Multiplexer;
 use crate::kv::history::feed::{Effect, Notice};
 use crate::kv::redis::state::subscribers::Topic;
@@ -61,12 +61,21 @@ pub struct Listeners {
     liveness: Liveness,
     /// When there last was a listener.
     needed_at: Duration,
+    deferred: Vec<Deferred>,
+}
+
+/// A job that waits until the notices up to a revision are delivered.
+struct Deferred {
+    revision: Revision,
+    /// When the job runs anyway, after all caches are invalidated.
+    deadline: Duration,
+    job: Job,
 }
 
 /// Changes a client's subscriptions on the notifier thread, and returns the replies.
 pub type Change = Box<dyn FnOnce(&mut Listeners) -> Vec<Value> + Send>;
 
-type Job = Box<dyn FnOnce(&mut Listeners, &mut Replies) + Send>;
+pub(super) type Job = Box<dyn FnOnce(&mut Listeners, &mut Replies) + Send>;
 
 /// A handle to the `feed` thread.
 pub struct Notifier {
@@ -203,6 +212,7 @@ impl Notifier {
             self.run_jobs(&mut listeners, &mut replies, || multiplexer.now());
             let now = listeners.now;
             listeners.deliver(&router.context, &mut replies);
+            listeners.run_deferred(&mut replies);
 
             if now >= check_at {
                 check_at = now + CHECK;
@@ -232,6 +242,14 @@ impl FeedThread for Notifier {
     fn with_trackers(&self, job: TrackersJob) {
         self.submit(|listeners, replies| job(&listeners.subscriptions.trackers, replies));
     }
+
+    fn after_changes(&self, job: RouterJob) {
+        self.submit(|listeners, replies| {
+            let revision = listeners.router.last_revision();
+            let job: Job = Box::new(|listeners, replies| job(&listeners.router, replies));
+            listeners.defer(revision, listeners.now + MAX_STALE, job, replies);
+        });
+    }
 }
 
 /// Publishes a leader change to Sentinel clients.
@@ -253,8 +271,8 @@ fn announce(
             Value::Bulk(name.1.clone()),
             Value::text(text),
         ]);
-        for (client, _) in subscriptions.listeners(&name, Revision::MAX) {
-            client.push_message(&mut message, replies);
+        for listener in subscriptions.listeners(&name, Revision::MAX) {
+            listener.client.push_message(&mut message, listener.leaves_at, replies);
         }
     }
 }
@@ -274,6 +292,7 @@ impl Listeners {
             reader: FeedReader::default(),
             liveness: Liveness::default(),
             needed_at: Duration::ZERO,
+            deferred: Vec::new(),
         }
     }
 
@@ -372,6 +391,38 @@ impl Listeners {
         }
     }
 
+    /// Runs `job` once the notices up to `revision` are delivered, or at `deadline`. Jobs without a
+    /// deadline keep their order if their revisions ascend.
+    pub(super) fn defer(
+        &mut self,
+        revision: Revision,
+        deadline: Duration,
+        job: Job,
+        replies: &mut Replies,
+    ) {
+        match self.notifier.node() {
+            Some(_) => self.deferred.push(Deferred { revision, deadline, job }),
+            None => job(self, replies),
+        }
+    }
+
+    fn run_deferred(&mut self, replies: &mut Replies) {
+        let next = self.reader.delivered().map_or(Revision::MAX, |delivered| delivered.end);
+        let now = self.now;
+        let is_due = |deferred: &mut Deferred| deferred.revision < next || deferred.deadline <= now;
+        let due: Vec<_> = self.deferred.extract_if(.., is_due).collect();
+        if due.is_empty() {
+            return;
+        }
+
+        if due.iter().any(|deferred| deferred.revision >= next) {
+            invalidate_caches(&self.subscriptions, replies);
+        }
+        // The invalidations for other connections go out before the reply to the write.
+        replies.flush();
+        due.into_iter().for_each(|deferred| (deferred.job)(self, replies));
+    }
+
     /// Delivers the next page of the feed.
     fn deliver(&mut self, context: &NodeContext, replies: &mut Replies) {
         // The node publishes the users before it hands out the changes that follow them.
@@ -415,9 +466,9 @@ fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replie
         *allowed.entry(subscriber).or_insert_with(allow)
     };
 
-    subscriptions.publish(notice, |client, subscriber, message| {
-        if may_read(client, subscriber) {
-            client.push_message(message, replies);
+    subscriptions.publish(notice, |listener, message| {
+        if may_read(listener.client, listener.subscriber) {
+            listener.client.push_message(message, listener.leaves_at, replies);
         }
     });
 

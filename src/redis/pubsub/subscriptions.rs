@@ -25,7 +25,7 @@ use crate::resp::glob::index::{Anchor, PatternIndex};
 use crate::users::channels::Subscriber;
 use crate::users::{Principal, Users};
 
-/// Limit on the [weight](Name::weight) of one client's channel names and patterns.
+/// Limit on the bytes of one client's channel names and patterns.
 pub const MAX_NAMES: usize = 1 << 20;
 
 /// The bytes of memory for each subscription, for each name besides its text, and for each pattern
@@ -75,8 +75,10 @@ pub struct Subscriptions {
     clients: BTreeMap<u64, Client>,
     names: BTreeMap<Name, Subscribed>,
     patterns: PatternIndex<Name>,
-    /// How many of the names are channels of keyspace notifications.
-    keyspace_channels: usize,
+    /// How many of the names [ask for keyspace notifications](Name::is_for_events).
+    event_names: usize,
+    /// The names of each unconfirmed unsubscription, by client id and command.
+    departing: BTreeMap<(u64, u64), Vec<Name>>,
     events: KeyspaceEvents,
     pub trackers: Trackers,
     /// The counters of single subscribers, each with its room in the replicated counts.
@@ -96,6 +98,8 @@ pub struct Subscriptions {
 struct Subscribed {
     /// By client id.
     subscribers: BTreeMap<u64, Subscription>,
+    /// Likewise the clients that have unsubscribed. They get messages until their confirmation.
+    departing: BTreeMap<u64, Departing>,
     pattern: Option<(Arc<Pattern>, Anchor)>,
     memory: Claim,
     /// `None` if the subscribers get messages, but the cluster does not count them.
@@ -113,6 +117,21 @@ struct Subscription {
     is_counted: bool,
 }
 
+struct Departing {
+    info: Arc<ClientInfo>,
+    subscription: Subscription,
+    /// The number of the command that has ended the subscription.
+    command: u64,
+}
+
+/// The receiver of a message.
+pub struct Listener<'a> {
+    pub client: &'a ClientInfo,
+    pub subscriber: Subscriber,
+    /// The command whose confirmation must follow the message.
+    pub leaves_at: Option<u64>,
+}
+
 struct Client {
     info: Arc<ClientInfo>,
     /// The principal for whom its subscriptions are counted.
@@ -120,7 +139,7 @@ struct Client {
     names: BTreeSet<Name>,
     /// How many of them are shard channels, which are counted apart.
     shards: usize,
-    weight: usize,
+    text_bytes: usize,
     /// The memory of its names, whoever has claimed it.
     name_bytes: usize,
     /// The memory of its subscriptions.
@@ -133,8 +152,8 @@ impl Name {
         self.1.len() + 128
     }
 
-    fn is_keyspace_channel(&self) -> bool {
-        self.0 == Topic::Channel && self.1.starts_with(KEYSPACE)
+    fn is_for_events(&self) -> bool {
+        self.0 != Topic::Shard && self.1.starts_with(KEYSPACE)
     }
 }
 
@@ -148,7 +167,8 @@ impl Subscriptions {
             clients: BTreeMap::new(),
             names: BTreeMap::new(),
             patterns: PatternIndex::default(),
-            keyspace_channels: 0,
+            event_names: 0,
+            departing: BTreeMap::new(),
             events,
             trackers: Trackers::default(),
             by_subscriber: BTreeMap::new(),
@@ -163,7 +183,10 @@ impl Subscriptions {
 
     /// The oldest revision after which a client needs changes; `None` without subscribers.
     pub fn after(&self) -> Option<Revision> {
-        let names = self.names.values().flat_map(|subscribed| subscribed.subscribers.values());
+        let names = self.names.values().flat_map(|subscribed| {
+            let departing = subscribed.departing.values().map(|departing| &departing.subscription);
+            subscribed.subscribers.values().chain(departing)
+        });
         names.map(|subscription| subscription.after).chain(self.trackers.after()).min()
     }
 
@@ -228,8 +251,8 @@ impl Subscriptions {
         names: Vec<Name>,
         after: Revision,
     ) -> Vec<Value> {
-        let present = self.clients.get(&info.id).map_or(0, |client| client.weight);
-        if present + names.iter().map(Name::weight).sum::<usize>() > MAX_NAMES {
+        let present = self.clients.get(&info.id).map_or(0, |client| client.text_bytes);
+        if present + names.iter().map(|name| name.1.len()).sum::<usize>() > MAX_NAMES {
             return vec![too_many_names()];
         }
 
@@ -385,9 +408,12 @@ impl Subscriptions {
         let result = client.ok_or_else(no_memory).map(|client| {
             client.names.insert(name.clone());
             *info.attrs.lock().subscriptions_of(name.0) += 1;
-            client.weight += name.weight();
+            client.text_bytes += name.1.len();
             client.name_bytes += name_bytes;
             client.shards += usize::from(name.0 == Topic::Shard);
+            // A client that returns still gets the messages that were counted before it left.
+            let earlier = subscribed.departing.remove(&info.id);
+            let after = earlier.map_or(after, |departing| departing.subscription.after);
             subscribed
                 .subscribers
                 .insert(info.id, Subscription { after, ..Subscription::default() });
@@ -418,7 +444,7 @@ impl Subscriptions {
                 principal: info.principal(),
                 names: BTreeSet::new(),
                 shards: 0,
-                weight: 0,
+                text_bytes: 0,
                 name_bytes: 0,
             })),
         }
@@ -433,6 +459,7 @@ impl Subscriptions {
         let memory = self.memory.claim_for(principal.user(), NAME_BYTES + name.1.len() + compiled);
         let mut subscribed = Subscribed {
             subscribers: BTreeMap::new(),
+            departing: BTreeMap::new(),
             pattern: None,
             memory: memory.ok_or_else(no_memory)?,
             counted: None,
@@ -454,13 +481,13 @@ impl Subscriptions {
             subscribed.pattern = Some((pattern, anchor));
         }
 
-        self.keyspace_channels += usize::from(name.is_keyspace_channel());
+        self.event_names += usize::from(name.is_for_events());
         Ok(subscribed)
     }
 
     /// Keeps a name if it has subscribers, and otherwise undoes [`create`](Self::create).
     fn put_back(&mut self, name: Name, subscribed: Subscribed) {
-        if !subscribed.subscribers.is_empty() {
+        if !subscribed.subscribers.is_empty() || !subscribed.departing.is_empty() {
             self.names.insert(name, subscribed);
             return;
         }
@@ -468,10 +495,11 @@ impl Subscriptions {
         if let Some((pattern, anchor)) = &subscribed.pattern {
             self.patterns.remove(pattern, *anchor);
         }
-        self.keyspace_channels -= usize::from(name.is_keyspace_channel());
+        self.event_names -= usize::from(name.is_for_events());
     }
 
     /// Unsubscribes from `texts`, or from everything of that topic if empty. Returns the replies.
+    /// The subscriptions are no longer counted, but get messages until they [depart](Self::depart).
     pub fn unsubscribe(&mut self, id: u64, topic: Topic, texts: &[Bytes]) -> Vec<Value> {
         let mut names: Vec<Name> = texts.iter().map(|text| Name(topic, text.clone())).collect();
         if names.is_empty() {
@@ -483,11 +511,48 @@ impl Subscriptions {
         }
 
         let unsubscribe_from = |name: Name| {
+            self.begin_departure(id, &name);
             let removed = self.remove(id, &name);
             self.changed.extend(removed.map(Counter::total));
             self.confirm(id, topic, "unsubscribe", Value::Bulk(name.1))
         };
         names.into_iter().map(unsubscribe_from).collect()
+    }
+
+    fn begin_departure(&mut self, id: u64, name: &Name) -> Option<()> {
+        let client = self.clients.get(&id)?;
+        let name = client.names.get(name)?;
+        let subscribed = self.names.get_mut(name)?;
+        let subscription = Subscription { is_counted: false, ..*subscribed.subscribers.get(&id)? };
+
+        let info = client.info.clone();
+        let command = info.unconfirmed.next_command();
+        subscribed.departing.insert(id, Departing { info, subscription, command });
+        self.departing.entry((id, command)).or_default().push(name.clone());
+        Some(())
+    }
+
+    /// Whether this command of a client has ended subscriptions that still get messages.
+    pub fn is_departing(&self, id: u64, command: u64) -> bool {
+        self.departing.contains_key(&(id, command))
+    }
+
+    pub fn has_departing(&self) -> bool {
+        !self.departing.is_empty()
+    }
+
+    /// Stops the messages for the subscriptions that this command of a client has ended.
+    pub fn depart(&mut self, id: u64, command: u64) {
+        for name in self.departing.remove(&(id, command)).into_iter().flatten() {
+            if let Some((name, mut subscribed)) = self.names.remove_entry(&name) {
+                if let Entry::Occupied(departing) = subscribed.departing.entry(id)
+                    && departing.get().command == command
+                {
+                    departing.remove();
+                }
+                self.put_back(name, subscribed);
+            }
+        }
     }
 
     /// Ends one subscription. Returns its name if it existed.
@@ -498,7 +563,7 @@ impl Subscriptions {
         let (name, mut subscribed) = self.names.remove_entry(name)?;
 
         *client.info.attrs.lock().subscriptions_of(name.0) -= 1;
-        client.weight -= name.weight();
+        client.text_bytes -= name.1.len();
         client.name_bytes -= subscribed.memory.amount();
         client.shards -= usize::from(name.0 == Topic::Shard);
         drop(client.memory.split_off(SUBSCRIPTION_BYTES));
@@ -529,6 +594,11 @@ impl Subscriptions {
             self.clients[&id].info.conn.cut(why);
             self.leave(id);
         }
+
+        let departing = self.names.values().flat_map(|subscribed| subscribed.departing.values());
+        for departing in departing.filter(|departing| departing.subscription.after < revision) {
+            departing.info.conn.cut(why);
+        }
     }
 
     /// Disconnects the tracking clients.
@@ -539,29 +609,35 @@ impl Subscriptions {
     }
 
     /// The clients that have subscribed to this very name before a revision.
-    pub fn listeners(
-        &self,
+    pub fn listeners<'a>(
+        &'a self,
         name: &Name,
         revision: Revision,
-    ) -> impl Iterator<Item = (&ClientInfo, Subscriber)> + use<'_> {
-        let all = self.names.get(name).into_iter().flat_map(|subscribed| &subscribed.subscribers);
-        let notified = all.filter(move |(_, subscription)| subscription.after < revision);
-        notified.filter_map(|(id, subscription)| {
-            let info = &*self.clients.get(id)?.info;
-            let subscriber =
-                Subscriber { principal: info.principal(), databases: subscription.databases };
-            Some((info, subscriber))
+    ) -> impl Iterator<Item = Listener<'a>> + use<'a> {
+        let subscribed = self.names.get(name);
+        let present = subscribed.into_iter().flat_map(|subscribed| &subscribed.subscribers);
+        let present = present.filter_map(|(id, subscription)| {
+            Some((&self.clients.get(id)?.info, subscription, None))
+        });
+        let departing = subscribed.into_iter().flat_map(|subscribed| subscribed.departing.values());
+        let departing = departing
+            .map(|departing| (&departing.info, &departing.subscription, Some(departing.command)));
+
+        let notified = present.chain(departing).filter(move |(_, own, _)| own.after < revision);
+        notified.map(|(client, subscription, leaves_at)| {
+            let databases = subscription.databases;
+            let subscriber = Subscriber { principal: client.principal(), databases };
+            Listener { client, subscriber, leaves_at }
         })
     }
 
     /// Calls `deliver` with each subscriber whom a notice concerns, and its message.
-    pub fn publish(
-        &self,
-        notice: &Notice,
-        mut deliver: impl FnMut(&ClientInfo, Subscriber, &mut Message),
-    ) {
+    pub fn publish(&self, notice: &Notice, mut deliver: impl FnMut(Listener, &mut Message)) {
+        // Unless the operator has turned events on, a pattern such as `*` learns no key's name.
+        let is_public = matches!(notice.effect, Effect::Message(_)) || self.events.is_set();
         let mut send = |topic, channel: Vec<u8>, text: &[u8]| {
-            self.send(Name(topic, channel.into()), text, notice.revision, &mut deliver)
+            let is_wanted = |name: &Name| is_public || name.is_for_events();
+            self.send(Name(topic, channel.into()), text, notice.revision, is_wanted, &mut deliver)
         };
         match notice.effect {
             _ if self.names.is_empty() => return,
@@ -571,7 +647,7 @@ impl Subscriptions {
             Effect::Message(message) => {
                 return send(Topic::Channel, notice.name.into(), message.text);
             }
-            _ if self.keyspace_channels == 0 && self.patterns.is_empty() => return,
+            _ if self.event_names == 0 && (!is_public || self.patterns.is_empty()) => return,
             _ => {}
         }
 
@@ -593,12 +669,14 @@ impl Subscriptions {
         channel: Name,
         text: &[u8],
         revision: Revision,
-        deliver: &mut impl FnMut(&ClientInfo, Subscriber, &mut Message),
+        is_wanted: impl Fn(&Name) -> bool,
+        deliver: &mut impl FnMut(Listener, &mut Message),
     ) {
         let mut names = Vec::from_iter(self.has(&channel).then_some(&channel));
         if channel.0 == Topic::Channel {
             names.extend(self.patterns.matching(&channel.1));
         }
+        names.retain(|name| is_wanted(name));
         if names.is_empty() {
             return;
         }
@@ -613,8 +691,7 @@ impl Subscriptions {
             };
             let end = vec![Value::Bulk(channel.1.clone()), text.clone()];
             let mut message = Message::new([start, end].concat());
-            self.listeners(name, revision)
-                .for_each(|(client, subscriber)| deliver(client, subscriber, &mut message));
+            self.listeners(name, revision).for_each(|listener| deliver(listener, &mut message));
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::kv::Revision;
 use crate::kv::history::feed::Notice;
 use crate::net::Replies;
 use crate::redis::client::info::ClientInfo;
+use crate::redis::router::Router;
 use crate::resp::{Value, Version};
 use crate::users::at_prefixes;
 
@@ -20,11 +21,15 @@ use crate::users::at_prefixes;
 const MAX_UNREAD: usize = 4 << 20;
 
 pub type TrackersJob = Box<dyn FnOnce(&Trackers, &mut Replies) + Send>;
+pub type RouterJob = Box<dyn FnOnce(&Router, &mut Replies) + Send>;
 
 /// The thread that owns the [`Trackers`].
 pub trait FeedThread: Send + Sync {
     /// Queues a job for it.
     fn with_trackers(&self, job: TrackersJob);
+
+    /// Queues a job for when it has delivered the changes of all results so far.
+    fn after_changes(&self, job: RouterJob);
 }
 
 /// The tracking clients of a node.

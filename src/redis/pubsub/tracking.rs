@@ -5,8 +5,11 @@
 //!
 //! An invalidation must not overtake the reply to an earlier read, or the client would cache the
 //! stale value permanently. So invalidations wait in an [`Outbox`] from the moment that a read is
-//! recorded until its reply is written. Only those for the client's own writes can
-//! [go earlier](Tracking::write_early_invalidations).
+//! recorded until its reply is written. Only those for the keys that a write names
+//! [follow its own reply](Tracking::write_own_invalidations).
+//!
+//! A client must read its own writes, also those that name no key and on the other connections of
+//! its pool. So the reply to a write [waits for the feed](Tracking::after_changes).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -18,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::invalidations::{self, Invalidation, Outbox};
 use super::tracked_keys::{BITMAP_BYTES, ReadKeys, Table, TrackedKeys};
-use super::trackers::FeedThread;
+use super::trackers::{FeedThread, RouterJob};
 use crate::kv::Revision;
 use crate::kv::history::feed::{Effect, Notice};
 use crate::memory::{Claim, Pool};
@@ -98,11 +101,9 @@ struct State {
 #[derive(Default)]
 struct Request {
     reads: usize,
-    /// The hashes of the keys that the commands read. Their invalidations must follow the replies.
-    read_keys: BTreeSet<u32>,
-    /// The cached keys that a command may change, and that no earlier command of this request
-    /// reads. These keys are no longer tracked, and their invalidations may precede the replies.
+    /// The cached keys that the last command may change. They are no longer tracked.
     overwritten: Vec<Bytes>,
+    has_write: bool,
     /// For `NOLOOP`: the hashes of the keys that the commands may change.
     writes: BTreeSet<u32>,
 }
@@ -238,11 +239,23 @@ impl Tracking {
     /// The client is about to write these keys.
     pub fn will_write<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
         let state = &mut *self.state.lock();
+        let request = state.request.get_or_insert_default();
+        request.has_write = true;
         if state.options.is_noloop {
-            let writes = &mut state.request.get_or_insert_default().writes;
-            let room = MAX_OWN_WRITES - writes.len();
-            writes.extend(keys.take(room).map(|key| crc32c::crc32c(key)));
+            let room = MAX_OWN_WRITES - request.writes.len();
+            request.writes.extend(keys.take(room).map(|key| crc32c::crc32c(key)));
         }
+    }
+
+    /// Whether the pending replies may be those of a write.
+    pub fn has_write(&self) -> bool {
+        self.state.lock().request.as_ref().is_some_and(|request| request.has_write)
+    }
+
+    /// Runs `job` once the feed has passed every write that this node has a result of. Idle clients
+    /// then have their invalidations, and this one has them in its outbox.
+    pub fn after_changes(&self, job: RouterJob) {
+        self.feed.after_changes(job);
     }
 
     /// Makes the pending reply carry the invalidations for keys that its commands may change. The
@@ -261,25 +274,21 @@ impl Tracking {
         for key in keys {
             if let Some(read) = state.keys.as_mut().filter(|read| read.contains(key)) {
                 read.remove(key);
-                let key = Bytes::copy_from_slice(key);
-                if request.read_keys.contains(&crc32c::crc32c(&key)) {
-                    state.outbox.add(Invalidation::untracked(key));
-                } else {
-                    request.overwritten.push(key);
-                }
+                request.overwritten.push(Bytes::copy_from_slice(key));
             }
         }
     }
 
-    /// Writes the invalidations that may precede the pending replies: those for written keys that
-    /// no earlier command reads. A later read tracks its key again.
-    pub fn write_early_invalidations(&self, version: Version, out: &mut Vec<u8>) {
-        let mut early = Outbox::default();
+    /// Writes the invalidations that directly follow the reply to the last command. Tasks that share
+    /// a connection read their cache as soon as their own write has its reply. A later read tracks
+    /// its key again.
+    pub fn write_own_invalidations(&self, version: Version, out: &mut Vec<u8>) {
+        let mut own = Outbox::default();
         if let Some(request) = &mut self.state.lock().request {
-            early.add_untracked(mem::take(&mut request.overwritten));
+            own.add_untracked(mem::take(&mut request.overwritten));
         }
         if version == Version::Three {
-            invalidations::write(early.into_messages(|_| true), version, out);
+            invalidations::write(own.into_messages(|_| true), version, out);
         }
     }
 
@@ -490,7 +499,6 @@ impl State {
             self.outbox.add_everything();
             return false;
         }
-        request.read_keys.insert(crc32c::crc32c(key));
 
         // Without memory for the key, another key is evicted to make room.
         let insert =

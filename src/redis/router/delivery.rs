@@ -16,6 +16,7 @@ use crate::kv::redis::table::{SLOW, WRITE};
 use crate::kv::{RESPONSE_LOST, Reply};
 use crate::net::Replies;
 use crate::net::requests::Outcome;
+use crate::redis::client::responder::Responder;
 use crate::redis::errors::{cluster_error, failed, unexpected_reply};
 use crate::redis::pipeline::is_transaction;
 use crate::resp::{Failure, Value};
@@ -212,7 +213,17 @@ impl Router {
         }
     }
 
-    fn resume(&self, mut task: Task, values: Vec<Value>) {
+    fn resume(&self, task: Task, values: Vec<Value>) {
+        let tracking = task.responder().and_then(Responder::tracked_write);
+        match tracking.filter(|_| !values.is_empty()) {
+            Some(tracking) => {
+                tracking.after_changes(Box::new(|router, _| router.resume_now(task, values)));
+            }
+            None => self.resume_now(task, values),
+        }
+    }
+
+    fn resume_now(&self, mut task: Task, values: Vec<Value>) {
         match &mut task.sink {
             Sink::Callback(_, earlier) => earlier.extend(values),
             Sink::Client(responder) => {

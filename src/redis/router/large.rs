@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::{Router, Sent, Sink, Task, empty_write, has_left, local, new_request, revision_of};
 use crate::client::{Cause, Error};
 use crate::frontend::forwarder::Outgoing;
+use crate::frontend::slow_reader::{GiveUp, Pace};
 use crate::frontend::workers::{Kind, Owner};
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
 use crate::kv::redis::request::{Job, Mode, Step};
@@ -21,8 +22,6 @@ use crate::kv::redis::state::uploads::NO_ROOM;
 use crate::kv::redis::table::WRITE;
 use crate::kv::redis::upload::Name;
 use crate::kv::{Reply, Revision};
-use crate::memory::pressure::Pressure;
-use crate::memory::process::resident_bytes;
 use crate::net::{ConnectionHandle, Replies};
 use crate::redis::client::responder::Responder;
 use crate::redis::errors::{cluster_error, failed};
@@ -37,17 +36,8 @@ const MAX_STEPS: usize = 50_000;
 
 /// How long a task waits for room for its upload.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A streamed reply pauses while its client has more unread bytes than this.
-const MAX_UNREAD: usize = 4 << 20;
-/// A copy of the state keeps overwritten data in memory, so a slow client is disconnected: after
-/// this long without progress, or this long in all.
-const LONGEST_PAUSE: Duration = Duration::from_secs(15);
-const LONGEST_STREAM: Duration = Duration::from_secs(300);
-/// After this long, the node reads other large requests although the reply has not ended.
-const SLOW_READER: Duration = Duration::from_secs(1);
-/// The intervals at which a thread checks what it waits for.
-const SHORT_POLL: Duration = Duration::from_millis(2);
-const LONG_POLL: Duration = Duration::from_millis(250);
+/// How often it asks for that room.
+const POLL: Duration = Duration::from_millis(250);
 
 impl Task {
     /// Whether the job is too large for one message. `steps` includes its watched keys.
@@ -229,7 +219,7 @@ impl Router {
                         if Instant::now() > deadline {
                             break Some(try_again(NO_ROOM));
                         }
-                        thread::sleep(LONG_POLL);
+                        thread::sleep(POLL);
                     }
                     Some(result) => break result.err().as_ref().map(not_executed),
                 }
@@ -284,12 +274,11 @@ impl Router {
         let responder = task.responder().expect("a streamed task has a client");
         let router = self.clone();
         let conn = responder.connection().clone();
-        let began = Instant::now();
-        let resident = resident_bytes().unwrap_or(0);
+        let pace = Pace::begin(&self.forwarder);
         let stream = Stream {
             version: responder.version(),
             known: &task.exec.known,
-            send: Box::new(move |piece| router.send_piece(&conn, piece, began, resident)),
+            send: Box::new(move |piece| router.send_piece(&conn, piece, &pace)),
         };
         let revision = state.revision();
         let streamed = state.stream_redis(task.principal, &body, stream);
@@ -313,51 +302,21 @@ impl Router {
     }
 
     /// Sends a piece of a reply once the client has read enough. Returns false if it never does.
-    /// `began` is when the reply began, and `resident` the process's resident bytes at that time.
-    fn send_piece(
-        &self,
-        conn: &ConnectionHandle,
-        piece: &[u8],
-        began: Instant,
-        resident: u64,
-    ) -> bool {
-        let memory = self.forwarder.memory_plan().memory();
-        let mut unread = conn.queued();
-        let mut progressed = Instant::now();
-        let mut is_slow = false;
+    fn send_piece(&self, conn: &ConnectionHandle, piece: &[u8], pace: &Pace) -> bool {
+        let unread = || (!conn.is_closed() && !self.workers.is_stopping()).then(|| conn.queued());
+        let admit_other_requests = || {
+            conn.release_permit();
+            // The client may be blocked in sending until the event loop reads ahead.
+            self.context.api.wake();
+        };
 
-        loop {
-            if conn.is_closed() || self.workers.is_stopping() {
-                return false;
-            }
-            if Instant::now() > (began + LONGEST_STREAM).min(progressed + LONGEST_PAUSE) {
-                conn.cut("it reads a large reply too slowly");
-                return false;
-            }
-            if unread <= MAX_UNREAD {
-                conn.say(|out| out.extend_from_slice(piece));
-                return true;
-            }
-
-            if began.elapsed() > SLOW_READER {
-                if !std::mem::replace(&mut is_slow, true) {
-                    conn.release_permit();
-                    // The client may be blocked in sending until the event loop reads ahead.
-                    self.context.api.wake();
-                }
-                let now = resident_bytes().unwrap_or(0);
-                let pressure = |limit| Pressure::of_optional_copy(limit, resident, now);
-                if memory.map(pressure) >= Some(Pressure::High) {
-                    conn.cut("it reads a large reply slowly while the node is short of memory");
-                    return false;
-                }
-            }
-
-            thread::sleep(SHORT_POLL);
-            if std::mem::replace(&mut unread, conn.queued()) != unread {
-                progressed = Instant::now();
-            }
+        let result = pace.await_room(unread, admit_other_requests);
+        match result {
+            Ok(()) => conn.say(|out| out.extend_from_slice(piece)),
+            Err(GiveUp::Slow(why)) => conn.cut(why),
+            Err(GiveUp::Closed) => {}
         }
+        result.is_ok()
     }
 }
 

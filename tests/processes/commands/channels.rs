@@ -89,7 +89,12 @@ fn administer(cluster: &Cluster, line: &str) {
         command.envs([("RAFTKV_USER", "root"), ("RAFTKV_PASSWORD", "secret")]);
     }
     let output = command.args(line.split(' ')).output().unwrap();
-    assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+    let error = text(&output.stderr);
+    // Random grants overlap, so a revoked one can leave its access in place.
+    assert!(
+        output.status.success() || error.contains("the grant is revoked, but"),
+        "{line}: {error}"
+    );
 }
 
 struct World {
@@ -256,7 +261,9 @@ impl World {
                 continue;
             }
             for (channel, text) in events(database, key) {
-                let matching = receiver.subscriptions.keys().filter(|it| matches(**it, &channel));
+                let for_events =
+                    receiver.subscriptions.keys().filter(|it| it.1.starts_with("__key"));
+                let matching = for_events.filter(|it| matches(**it, &channel));
                 self.due.extend(matching.map(|it| (place, message(*it, &channel, text))));
             }
         }

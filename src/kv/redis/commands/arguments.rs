@@ -237,9 +237,6 @@ pub(super) fn cursor(word: &[u8]) -> Outcome<u64> {
 }
 
 impl<'a> Scan<'a> {
-    /// A page has at most this many elements, whatever `COUNT` says.
-    const MAX_COUNT: i64 = 10_000;
-
     pub fn parse(words: Words<'a>, has_types: bool) -> Outcome<Self> {
         let mut options = Options(words);
         let mut pattern = &b"*"[..];
@@ -255,7 +252,7 @@ impl<'a> Scan<'a> {
             }
         }
 
-        let count = count.min(Self::MAX_COUNT) as usize;
+        let count = count.min(crate::kv::redis::MAX_SCAN_COUNT) as usize;
         Ok(Self { pattern: self::pattern(pattern)?, count, kind })
     }
 

@@ -17,7 +17,7 @@ pub const ROWS: Rows = &[
     row("xread [COUNT count] [BLOCK ms] STREAMS key [key ...] id [id ...]", READ | SLOW | BLOCK,
         Keys::Streams, xread, "Returns the entries after an id, or waits for one"),
     row("xreadgroup GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key [key ...] \
-        id [id ...]", WRITE | SLOW | BLOCK, Keys::Streams, xreadgroup,
+        id [id ...]", WRITE | POP | SLOW | BLOCK, Keys::Streams, xreadgroup,
         "Delivers entries to a consumer, or waits for one"),
 ];
 

@@ -25,7 +25,7 @@ pub const ROWS: Rows = &[
     row("smembers key", READ | SLOW, ONE, smembers, "Returns all members"),
     row("smismember key member [member ...]", READ, ONE, smismember, "As SISMEMBER, for several"),
     row("smove source destination member", GROW, TWO, smove, "Moves a member to another set"),
-    row("spop key [count]", WRITE | COUNTED, ONE, spop, "Removes and returns random members"),
+    row("spop key [count]", WRITE | POP | COUNTED, ONE, spop, "Removes and returns random members"),
     row("srandmember key [count]", READ | COUNTED, ONE, srandmember, "Returns random members"),
     row("srem key member [member ...]", WRITE, ONE, |cx, words| remove(cx, words, Kind::Set),
         "Removes members"),

@@ -14,7 +14,7 @@ pub const ROWS: Rows = &[
     row("decr key", GROW, ONE, |cx, words| add(cx, words[1], -1), "Subtracts one from a number"),
     row("decrby key amount", GROW, ONE, decrby, "Subtracts from a number"),
     row("get key", READ, ONE, |cx, words| get(cx, words[1]), "Returns a value"),
-    row("getdel key", WRITE, ONE, getdel, "Returns a value and deletes its key"),
+    row("getdel key", WRITE | POP, ONE, getdel, "Returns a value and deletes its key"),
     row("getex key [EX seconds|PX ms|EXAT unix-time|PXAT unix-time-ms|PERSIST]", WRITE, ONE, getex,
         "Returns a value and sets its time to live"),
     row("getrange key start end", READ, ONE, getrange, "Returns a part of a value"),

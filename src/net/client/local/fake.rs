@@ -103,6 +103,10 @@ impl NodeApi for FakeNodeApi {
         self.has_leader
     }
 
+    fn follower_indexes(&self) -> Option<Vec<Index>> {
+        None
+    }
+
     fn leaderless_time(&self) -> Duration {
         self.leaderless_time
     }

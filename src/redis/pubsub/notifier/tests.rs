@@ -278,12 +278,12 @@ fn short_and_long_messages_keep_their_places_among_several_held_confirmations() 
     for long in ["a", "b", "c"] {
         let parts = ["a", "b", "c"].map(|name| {
             info.unconfirmed.add(1);
-            info.unconfirmed.hold(format!("+{name}\r\n").into_bytes());
+            info.unconfirmed.hold(format!("+{name}\r\n").into_bytes(), false);
             let len = if name == long { SharedBytes::SHORT } else { 1 };
             let text = name.repeat(len);
             let part = format!("+{name}\r\n*1\r\n${len}\r\n{text}\r\n");
             let mut message = Message::new(vec![Value::Bulk(text.into())]);
-            info.push_message(&mut message, &mut Replies::new());
+            info.push_message(&mut message, None, &mut Replies::new());
             part
         });
         for part in parts {
