@@ -451,6 +451,13 @@ pub trait StateMachine: Send + 'static {
         Vec::new()
     }
 
+    /// Large data that the command which was just applied has removed from the state. The node
+    /// drops it on another thread, so that later commands need not wait. A wrapper should forward
+    /// this.
+    fn take_garbage(&mut self) -> Option<Box<dyn Send>> {
+        None
+    }
+
     // Optional: wrappers around another machine.
 
     /// The machine that this one wraps. If that is the store, a node treats both alike.
@@ -497,6 +504,8 @@ pub struct Resources {
     /// A command that frees state which is only kept while there is room. The leader proposes it
     /// when a quorum lacks disk space or memory.
     pub(crate) release: Option<&'static [u8]>,
+    /// `None` unless the state machine is the store, at a cluster version that counts outages.
+    pub(crate) outage_commands: Option<OutageCommands>,
     /// Finds the commands that change users, so that a login need not wait for the others. `None`
     /// if logins must wait for all commands.
     pub(crate) user_commands: Option<Decoder>,
@@ -508,6 +517,23 @@ pub struct Resources {
     /// `None` unless the state machine is the store.
     pub(crate) speculation: Option<speculation::Factory>,
 }
+
+/// The commands by which a leader tells the state machine how long the cluster had none.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OutageCommands {
+    /// Replaces [`StateMachine::set_unix_clock`] for the first offset of a term.
+    pub end: fn(i64) -> Bytes,
+    /// Precedes a client's command that does not wait for that offset.
+    pub ignore: fn() -> Bytes,
+}
+
+impl PartialEq for OutageCommands {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::fn_addr_eq(self.end, other.end) && std::ptr::fn_addr_eq(self.ignore, other.ignore)
+    }
+}
+
+impl Eq for OutageCommands {}
 
 /// The data that a state machine can evict when a member is short of memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

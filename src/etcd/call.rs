@@ -36,6 +36,11 @@ pub(crate) trait Sink: Send + Sync {
         self.respond(result);
     }
 
+    /// The call, if its transport can send a message in parts.
+    fn grpc_call(&self) -> Option<&grpc::Call> {
+        None
+    }
+
     /// The unread bytes of all calls on the connection.
     fn connection_queued_bytes(&self) -> usize {
         self.queued_bytes()

@@ -208,6 +208,10 @@ impl Sink for CallSink {
         self.call.queue_response(result, replies);
     }
 
+    fn grpc_call(&self) -> Option<&Call> {
+        Some(&self.call)
+    }
+
     fn connection_queued_bytes(&self) -> usize {
         self.call.connection_queued_bytes()
     }

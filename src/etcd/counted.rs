@@ -106,6 +106,10 @@ impl Sink for Counted {
         self.sink.respond_in(result, replies);
     }
 
+    fn grpc_call(&self) -> Option<&crate::grpc::Call> {
+        self.sink.grpc_call()
+    }
+
     fn connection_queued_bytes(&self) -> usize {
         self.sink.connection_queued_bytes()
     }

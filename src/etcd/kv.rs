@@ -7,10 +7,11 @@
 use bytes::Bytes;
 
 use super::caller::{Caller, Started, decode, encode};
-use super::{large_reads, pb, requests, status};
+use super::{large_reads, long_range, pb, requests, status};
 use crate::frontend::local_state::Position;
 use crate::grpc::Status;
-use crate::kv::etcd::request::Request;
+use crate::kv::Revision;
+use crate::kv::etcd::request::{Op, Request};
 use crate::kv::etcd::response::{KeyValue, Outcome, Response};
 use crate::net::Replies;
 use crate::users::Principal;
@@ -33,20 +34,13 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
         && caller.server.has_local_reads
         && caller.principal == Principal::Nobody;
     let op = requests::range(request)?;
-
-    let Some(node) = caller.server.headers.node.get().filter(|_| is_local) else {
-        return answer!(caller, op, Range);
+    let Op::Range(range) = op.clone() else {
+        return Err(status::unexpected());
     };
-    let Some(floor) = node.api.read_floor() else {
-        if node.api.is_removed() {
-            return Err(status::REMOVED);
-        }
-        // A confirmation lets later reads be local.
-        node.api.confirm(Box::new(drop));
-        return answer!(caller, op, Range);
-    };
-
     let then = |caller: Caller, result: Result<Response, Status>, replies: &mut Replies| {
+        if let Ok(Response { outcome: Outcome::LongRange, .. }) = result {
+            return long_range::start(caller, range);
+        }
         let message = result.and_then(|read| {
             match response(Some(caller.server.headers.at(read.revision)), read.outcome)? {
                 pb::Response::Range(response) => Ok(encode(&response)),
@@ -55,12 +49,25 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
         });
         caller.sink.respond_in(message, replies);
     };
-    large_reads::start(
-        caller,
-        Request::Op(op).encode(),
-        Position::Unconfirmed(floor),
-        Box::new(then),
-    );
+
+    let request = Request::Op(op);
+    if let Some(node) = caller.server.headers.node.get().filter(|_| is_local) {
+        if let Some(floor) = node.api.read_floor() {
+            large_reads::start(
+                caller,
+                request.encode(),
+                Position::Unconfirmed(floor),
+                Box::new(then),
+            );
+            return Ok(None);
+        }
+        if node.api.is_removed() {
+            return Err(status::REMOVED);
+        }
+        // A confirmation lets later reads be local.
+        node.api.confirm(Box::new(drop));
+    }
+    caller.execute(&request, then);
     Ok(None)
 }
 
@@ -83,8 +90,23 @@ pub(super) fn txn(caller: Caller, message: Bytes) -> Started {
 pub(super) fn compact(caller: Caller, message: Bytes) -> Started {
     let request: pb::CompactionRequest = decode(message)?;
     let revision = u64::try_from(request.revision).or(Err(status::COMPACTED))?;
-    caller.answer(&Request::Compact(revision), |header, _| Ok(pb::CompactionResponse { header }));
+    send_compaction(caller, Request::Compact(revision), request.physical.then_some(revision));
     Ok(None)
+}
+
+/// Replies once the values up to the `awaited` revision are erased. The leader would erase them
+/// anyway, but each further request takes a step, so none of them waits in vain.
+fn send_compaction(caller: Caller, request: Request, awaited: Option<Revision>) {
+    caller.execute(&request, move |caller, result, replies| match (result, awaited) {
+        (Ok(Response { outcome: Outcome::Erasing, .. }), Some(revision)) => {
+            send_compaction(caller, Request::Erase(revision), awaited);
+        }
+        (result, _) => {
+            let header = result.map(|done| Some(caller.server.headers.at(done.revision)));
+            let message = header.map(|header| encode(&pb::CompactionResponse { header }));
+            caller.sink.respond_in(message, replies);
+        }
+    });
 }
 
 pub(super) fn key_value(found: KeyValue) -> pb::KeyValue {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::caller::{Caller, Permits};
+use super::long_range;
 use super::status::{self, status_of};
 use crate::frontend::local_read::{Client, Driver, Read};
 use crate::frontend::local_state::{NoState, Position};
@@ -13,7 +14,7 @@ use crate::frontend::workers::{Kind, Owner};
 use crate::grpc::Status;
 use crate::kv::Kv;
 use crate::kv::etcd::request::Request;
-use crate::kv::etcd::response::{Refusal, Response};
+use crate::kv::etcd::response::{Outcome, Refusal, Response};
 use crate::memory::Claim;
 use crate::net::Replies;
 
@@ -36,23 +37,35 @@ pub(super) fn start(caller: Caller, body: Bytes, position: Position, then: Then)
         Err(status) => return then(caller, Err(status), &mut Replies::new()),
     };
 
-    let owner = Owner {
-        user: caller.principal.user(),
-        client: caller.sink.connection().map(|connection| connection.client.address()),
-        kind: Kind::Read,
-    };
+    let owner = owner(&caller, Kind::Read);
+    driver(&caller, position).start(owner, EtcdRead { caller, body, permits, then });
+}
+
+pub(super) fn owner(caller: &Caller, kind: Kind) -> Owner {
+    let client = caller.sink.connection().map(|connection| connection.client.address());
+    Owner { user: caller.principal.user(), client, kind }
+}
+
+pub(super) fn driver(caller: &Caller, position: Position) -> Driver {
     let frontend = &caller.server.frontend;
     let client = caller.clone();
-    let driver = Driver {
+    Driver {
         forwarder: frontend.forwarder.clone(),
         workers: frontend.workers.clone(),
         client: Arc::new(move || state_of(&client)),
         position,
         began: frontend.forwarder.now(),
-    };
+    }
+}
 
-    let read = EtcdRead { caller, body, permits, then };
-    driver.start(owner, read);
+pub(super) fn status_without_state(caller: &Caller, why: NoState) -> Status {
+    match why {
+        NoState::Stopped => status::STOPPED,
+        NoState::Stalled if caller.server.frontend.is_removed() => status::REMOVED,
+        NoState::Stalled => status::STALLED,
+        NoState::TimedOut if caller.is_behind() => status::TOO_MANY_REQUESTS,
+        NoState::TimedOut => status::TIMED_OUT,
+    }
 }
 
 fn state_of(caller: &Caller) -> Client {
@@ -73,6 +86,9 @@ impl Read for EtcdRead {
             return Some(Err(status::TOO_MANY_OPS));
         };
         match state.read_etcd(self.caller.principal, &request, parts) {
+            Err(Refusal::Exceeded(_)) if long_range::is_possible(&self.caller, &request) => {
+                Some(Ok(Response { revision: state.revision(), outcome: Outcome::LongRange }))
+            }
             Err(Refusal::Exceeded(_)) if parts > 1 => None,
             result => Some(result.map_err(status_of)),
         }
@@ -80,13 +96,7 @@ impl Read for EtcdRead {
 
     fn finish(self, result: Result<Self::Output, NoState>) {
         drop(self.permits);
-        let result = result.map_err(|why| match why {
-            NoState::Stopped => status::STOPPED,
-            NoState::Stalled if self.caller.server.frontend.is_removed() => status::REMOVED,
-            NoState::Stalled => status::STALLED,
-            NoState::TimedOut if self.caller.is_behind() => status::TOO_MANY_REQUESTS,
-            NoState::TimedOut => status::TIMED_OUT,
-        });
+        let result = result.map_err(|why| status_without_state(&self.caller, why));
         (self.then)(self.caller, result.flatten(), &mut Replies::new());
     }
 }

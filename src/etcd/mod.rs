@@ -26,6 +26,7 @@ mod large_reads;
 mod leases;
 mod load;
 mod locks;
+mod long_range;
 mod methods;
 mod open_call;
 pub(crate) mod pb;

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 
 use super::caller::{Caller, Started, encode};
-use super::{VERSION, pb, status};
-use crate::frontend::workers::{Kind, Owner};
+use super::{VERSION, large_reads, pb, status};
+use crate::frontend::workers::Kind;
 use crate::grpc::{Code, Status};
 use crate::kv::Revision;
 use crate::kv::etcd::request::Request;
@@ -37,11 +37,7 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
 
     let permits = caller.admit(|loads| &loads.reads, 0)?;
     let start = move |caller: Caller, revision| {
-        let owner = Owner {
-            user: caller.principal.user(),
-            client: caller.sink.connection().map(|connection| connection.client.address()),
-            kind: Kind::Stream,
-        };
+        let owner = large_reads::owner(&caller, Kind::Stream);
         let workers = caller.server.frontend.workers.clone();
         workers.submit(owner, move || {
             let sent = send(&caller, revision);

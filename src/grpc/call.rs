@@ -43,6 +43,13 @@ impl Call {
         link.update(Notice::Eventually, Some(replies), |session| session.send_joined(*id, message));
     }
 
+    /// Begins the only message, whose `len` bytes are then [sent](Self::send) in parts. The stream
+    /// is reset if the call ends before the last one.
+    pub fn announce(&self, len: u32) {
+        let Inner { link, id, .. } = &*self.0;
+        link.update(Notice::Eventually, None, |session| session.announce(*id, len));
+    }
+
     /// Sends the headers of a plain HTTP response, beginning with `:status`. Its body follows as
     /// messages, and [`Status::OK`] ends it.
     pub fn send_fields(&self, fields: &[(&str, String)], replies: &mut Replies) {

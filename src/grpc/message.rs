@@ -110,8 +110,10 @@ pub struct Outbox {
     sent: usize,
     /// The size of all messages, including their prefixes.
     total: usize,
-    /// Whether the messages are the parts of a plain HTTP body.
+    /// Whether the messages are the parts of a plain HTTP body, or of an announced message.
     is_plain: bool,
+    /// The bytes of the announced message that have not been pushed.
+    missing: Option<usize>,
 }
 
 impl Outbox {
@@ -123,8 +125,22 @@ impl Outbox {
         if self.is_plain { 0 } else { PREFIX }
     }
 
+    /// Makes all that is pushed the parts of one message of `len` bytes. Returns the first part.
+    pub fn announce(&mut self, len: u32) -> Bytes {
+        assert_eq!(self.total, 0, "an announced message is the only one");
+        self.is_plain = true;
+        self.missing = Some(PREFIX + len as usize);
+        [&[PLAIN][..], &len.to_be_bytes()].concat().into()
+    }
+
+    /// Whether an announced message lacks parts.
+    pub fn is_incomplete(&self) -> bool {
+        self.missing > Some(0)
+    }
+
     /// The message must be shorter than 4 GiB.
     pub fn push(&mut self, message: [Bytes; 2]) {
+        self.missing = self.missing.map(|missing| missing - message[0].len() - message[1].len());
         self.total += self.prefix_len() + message[0].len() + message[1].len();
         self.messages.push_back(message);
     }
@@ -138,7 +154,7 @@ impl Outbox {
     }
 
     pub fn is_within_message(&self) -> bool {
-        self.sent > 0
+        self.sent > 0 || self.missing.is_some()
     }
 
     /// Moves `count` bytes to `out`.

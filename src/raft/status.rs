@@ -208,6 +208,12 @@ impl Raft {
         member.silent_ms >= u64::from(config.election_ticks) * config.tick_ms
     }
 
+    /// Whether the member has not responded for a heartbeat interval.
+    pub(crate) fn has_missed_heartbeat(&self, member: &MemberProgress) -> bool {
+        let config = &self.common.config;
+        member.silent_ms >= u64::from(config.heartbeat_ticks) * config.tick_ms
+    }
+
     /// The last entry that is both committed and on this node's disk, if its term is still known.
     pub(crate) fn durable_commit(&self) -> Option<super::EntryId> {
         let log = &self.common.log;

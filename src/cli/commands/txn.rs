@@ -138,7 +138,8 @@ fn raw(outcome: &Outcome) -> String {
             };
             let pairs: Vec<_> = records.iter().map(pair).collect();
             match (records.is_empty(), next) {
-                (true, _) => "(empty)".into(),
+                (true, None) => "(empty)".into(),
+                (true, Some(_)) => "(more)".into(),
                 (false, None) => pairs.join(" "),
                 (false, Some(_)) => pairs.join(" ") + " (more)",
             }

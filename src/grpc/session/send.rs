@@ -12,6 +12,15 @@ impl Session {
         self.send_joined(id, [message, Bytes::new()]);
     }
 
+    /// Begins the call's only message, whose `len` bytes are then [sent](Self::send) in parts.
+    pub fn announce(&mut self, id: u32, len: u32) {
+        let stream = self.streams.get_mut(&id);
+        if let Some(stream) = stream.filter(|stream| matches!(stream.state, State::Open)) {
+            let prefix = stream.outbox.announce(len);
+            self.send(id, prefix);
+        }
+    }
+
     /// Sends the headers of a plain HTTP response. Its body follows as messages.
     pub fn send_fields(&mut self, id: u32, fields: &[(&str, String)]) {
         let stream = self.streams.get_mut(&id);
@@ -52,6 +61,10 @@ impl Session {
 
     /// The service is done with the call. The status follows its queued messages.
     pub fn finish(&mut self, id: u32, status: Status) {
+        if self.streams.get(&id).is_some_and(|stream| stream.outbox.is_incomplete()) {
+            self.fail(id, &status);
+        }
+
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };

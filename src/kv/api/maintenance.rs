@@ -98,6 +98,15 @@ pub enum Maintenance {
         /// Whether the threshold falls or rises.
         lower: bool,
     },
+    /// As [`Clock`](Self::Clock), for the first offset of a term. Its rise is the time without a
+    /// leader, which counts against the TTLs of keys. Needs cluster version 10.
+    EndOutage {
+        /// Unix time minus cluster time.
+        offset_ms: i64,
+    },
+    /// Keeps the next offset from shortening TTLs, because clients write before it. Only nodes may
+    /// submit it. Needs cluster version 10.
+    IgnoreOutage,
 }
 
 impl Maintenance {

@@ -26,7 +26,8 @@ pub struct Scan {
 /// One page of a scan: some of its items, and where the next page starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// The items, in ascending order of their keys.
+    /// The items, in ascending order of their keys. During a mass expiry, there can be none although
+    /// further pages have some.
     pub items: Vec<Item>,
     /// The first key after this page, where the next page starts; `None` if this is the last page
     /// of the range.

@@ -48,8 +48,12 @@ impl LogContext {
         let revision = index + self.offset;
         if let Some((Principal::Node, command)) = Maintenance::decode(command) {
             self.offset = command.revision(revision) - index;
-            if let Maintenance::Clock { offset_ms, may_go_back } = command {
-                self.clock.set(offset_ms, may_go_back);
+            match command {
+                Maintenance::Clock { offset_ms, may_go_back } => {
+                    self.clock.set(offset_ms, may_go_back)
+                }
+                Maintenance::EndOutage { offset_ms } => self.clock.set(offset_ms, false),
+                _ => {}
             }
         }
 

@@ -41,7 +41,9 @@ pub(crate) fn command(bytes: &[u8]) -> String {
                 "the start of a new history".into()
             }
             Maintenance::Checkpoint => "a comparison of the replicas".into(),
-            Maintenance::Clock { .. } => "an adjustment of the clock".into(),
+            Maintenance::Clock { .. }
+            | Maintenance::EndOutage { .. }
+            | Maintenance::IgnoreOutage => "an adjustment of the clock".into(),
             Maintenance::Restore { .. } => "the start of a restore of keys".into(),
             Maintenance::ReleaseHistory => "a reduction of the history".into(),
             Maintenance::HistorySize { .. } => "a change of the history's size".into(),
@@ -91,7 +93,9 @@ fn etcd_request(body: &[u8]) -> String {
     match Request::decode(body) {
         Some(Request::Op(op)) => format!("etcd {}", etcd_op(&op)),
         Some(Request::Revoke(id)) => format!("etcd revoke lease {id:#x}"),
-        Some(Request::Compact(revision)) => format!("the etcd compaction at {revision}"),
+        Some(Request::Compact(revision) | Request::Erase(revision)) => {
+            format!("the etcd compaction at {revision}")
+        }
         Some(Request::Revision) | None => "an etcd request".into(),
         Some(_) => "an etcd request about leases".into(),
     }

@@ -19,6 +19,8 @@ use crate::users::{Principal, Users};
 pub(crate) struct Change<'a> {
     event: Event<'a>,
     view: &'a View,
+    /// Whether the key was missing before. A compaction also leaves changes without previous values.
+    is_creation: bool,
 }
 
 impl<'a> Change<'a> {
@@ -41,7 +43,7 @@ impl<'a> Change<'a> {
 
     /// Whether the key exists neither before nor after, which [`merge`](Self::merge) can cause.
     pub fn is_void(&self) -> bool {
-        !self.is_put() && self.event.previous.is_none()
+        !self.is_put() && self.is_creation
     }
 
     /// The bytes of the keys and values in its event.
@@ -116,7 +118,13 @@ impl Events {
         let both = self.history.as_ref().zip(self.etcd.as_ref());
         both.into_iter().flat_map(move |(history, view)| {
             let events = history.for_watchers(revision, 0);
-            events.map(move |event| Change { event, view })
+            events.map(move |event| {
+                let is_first_version =
+                    || matches!(event.now, Now::Value(value) if view.stamp(value).version == 1);
+                let is_creation = event.previous.is_none()
+                    && (event.revision != history.erased || is_first_version());
+                Change { event, view, is_creation }
+            })
         })
     }
 

@@ -55,7 +55,7 @@ impl<'a> Executor<'a> {
         if !matches!(request, Request::Revision) && is_excluded() {
             return Err(Refusal::PermissionDenied);
         }
-        if matches!(request, Request::Compact(_)) && self.only_reads() {
+        if matches!(request, Request::Compact(_) | Request::Erase(_)) && self.only_reads() {
             return Err(Refusal::PermissionDenied);
         }
 
@@ -119,16 +119,30 @@ impl<'a> Executor<'a> {
         'a: 's,
     {
         let view = self.state.view(details(store));
-        Reader { store, view, past: None, is_logged: true, last, reply_room: self.reply_room }
+        let reply_room = self.reply_room;
+        Reader {
+            store,
+            view,
+            past: None,
+            is_logged: true,
+            last,
+            reply_room,
+            page_bytes: usize::MAX,
+        }
     }
 
-    /// Answers a request that does not [write](Request::writes).
-    pub fn read(self, store: &Store, request: &Request) -> Result<Outcome, Refusal> {
+    /// Answers a request that does not [write](Request::writes). A range ends after `page_bytes`.
+    pub fn read(
+        self,
+        store: &Store,
+        request: &Request,
+        page_bytes: usize,
+    ) -> Result<Outcome, Refusal> {
         match request {
             Request::Op(op) => {
                 let reader = self.reader(store, self.at.index);
                 let past = reader.past_of(op);
-                read(Reader { past: past.as_ref(), is_logged: false, ..reader }, op)
+                read(Reader { past: past.as_ref(), is_logged: false, page_bytes, ..reader }, op)
             }
             Request::TimeToLive { id, with_keys } => self.time_to_live(store, *id, *with_keys),
             Request::Leases => self.leases(store),
@@ -137,8 +151,7 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// A compaction frees nothing, since the history is bounded by size. So it also succeeds if
-    /// that bound has come first.
+    /// A compaction also succeeds if the bound on the history's size has come first.
     pub fn check_compaction(self, revision: Revision) -> Result<Outcome, Refusal> {
         if revision >= self.at.index {
             return Err(Refusal::FutureRevision);
@@ -223,7 +236,8 @@ impl<'a> Executor<'a> {
         let keeps = put.value.is_none() || put.lease.is_none();
         let found = (keeps || put.with_previous).then(|| store.value(&put.key));
         let found = found.flatten();
-        if keeps && found.is_none() {
+        // What an overdue key keeps would outlive its deadline, or end the new value with it.
+        if keeps && found.is_none_or(|value| store.hides(value, self.at.time_ms)) {
             return Err(Refusal::KeyNotFound);
         }
 

@@ -187,7 +187,7 @@ fn put(store: &mut Store, at: At, put: &Put, limits: &Limits) -> Result<(), Stri
     limits.check_put(&put.key, put.value.len())?;
     let until = match put.life {
         Life::UntilDeleted => Until::Deleted,
-        Life::For(ms) => Until::Time(at.time_ms.saturating_add(ms)),
+        Life::For(ms) => Until::Time(store.ttl_time(at.time_ms).saturating_add(ms)),
         Life::Lease(id) => {
             let own = lease_id(store, id)?;
             let details = details(store);

@@ -46,6 +46,8 @@ pub(super) struct Reader<'a> {
     pub last: Revision,
     /// See [`Executor::reply_room`](super::Executor::reply_room).
     pub reply_room: &'a Cell<usize>,
+    /// A range ends, as at its limit, once its keys and values have this many bytes.
+    pub page_bytes: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -288,11 +290,14 @@ impl<'a> Reader<'a> {
         entries: impl Iterator<Item = Entry<'k>>,
     ) -> Result<(Vec<KeyValue>, bool), Refusal> {
         let mut found = Vec::new();
+        let mut bytes = 0;
         for (key, value) in entries {
-            if range.limit != 0 && found.len() as u64 == range.limit {
+            if range.limit != 0 && found.len() as u64 == range.limit || bytes >= self.page_bytes {
                 return Ok((found, true));
             }
-            found.push(self.result(&key, value, range.keys_only)?);
+            let result = self.result(&key, value, range.keys_only)?;
+            bytes += ITEM + result.key.len() + result.value.len();
+            found.push(result);
         }
         Ok((found, false))
     }

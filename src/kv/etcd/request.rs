@@ -60,6 +60,9 @@ pub enum Request {
     Leases,
     /// Reads only the current revision. Needs a valid login.
     Revision,
+    /// Takes a further step of a compaction that has answered
+    /// [`Erasing`](super::response::Outcome::Erasing). Needs cluster version 10.
+    Erase(Revision),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,7 +215,11 @@ impl Request {
     pub fn writes(&self) -> bool {
         match self {
             Self::Op(op) => op.writes(),
-            Self::Compact(_) | Self::Grant { .. } | Self::Revoke(_) | Self::Renew(_) => true,
+            Self::Compact(_)
+            | Self::Erase(_)
+            | Self::Grant { .. }
+            | Self::Revoke(_)
+            | Self::Renew(_) => true,
             Self::TimeToLive { .. } | Self::Leases | Self::Revision => false,
         }
     }

@@ -48,6 +48,11 @@ pub enum Outcome {
         keys: Vec<Bytes>,
     },
     Leases(Vec<i64>),
+    /// A compaction is in force, but the history still has some of its values.
+    Erasing,
+    /// A range that its node must send in pages. No node stores or sends this.
+    #[cfg(feature = "cli")]
+    LongRange,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

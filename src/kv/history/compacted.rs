@@ -154,6 +154,25 @@ impl Compacted {
         }
     }
 
+    /// Drops the values from before `revision`, and the later ones in their blocks. The keys stay,
+    /// so that the watches of other keys go on.
+    pub(super) fn erase(&mut self, revision: Revision) {
+        while let Some((position, value)) = self.edited.front()
+            && position.revision < revision
+        {
+            self.edited_bytes -= EDITED_OVERHEAD + value.len();
+            self.edited.pop_front();
+        }
+        while self
+            .values
+            .blocks
+            .front()
+            .is_some_and(|block| block.at(0).position.revision < revision)
+        {
+            self.values.trim(self.values.bytes - 1);
+        }
+    }
+
     /// The put at a position, if its value is kept.
     fn put_at(&self, position: Position, values: Values) -> Option<Changed> {
         let has_value = values != Values::None;

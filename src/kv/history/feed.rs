@@ -42,7 +42,7 @@ pub(crate) enum Effect<'a> {
     Changed(Kind, u64, &'a [u8]),
     /// A further event of a stream, which concerns neither caches nor blocked clients.
     StreamEvent,
-    /// The database has been exchanged with another, so any key may have changed. Has no name.
+    /// The database has been swapped or replaced, so any key may have changed. Has no name.
     Swapped,
     Message(Published<'a>),
 }

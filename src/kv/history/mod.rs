@@ -33,6 +33,7 @@ mod coalesced;
 mod compacted;
 pub(super) mod deletions;
 pub(super) mod earned;
+mod erase;
 mod event;
 pub(crate) mod feed;
 mod index;
@@ -63,6 +64,8 @@ pub(super) struct History {
     bytes: usize,
     /// The history has all changes of later revisions, and none of this and earlier ones.
     forgotten: Revision,
+    /// No value that was replaced up to this revision is kept; see [`erase`](Self::erase).
+    pub erased: Revision,
     /// Not replicated.
     pub compacted: Arc<Compacted>,
     retained: Retained,
@@ -111,6 +114,7 @@ impl History {
             len: 0,
             bytes: 0,
             forgotten: revision,
+            erased: 0,
             version: 0,
             batch: Batch::None,
             undo: Undo::Off,
@@ -125,6 +129,16 @@ impl History {
             self.raise(at.time_ms, at.index);
         }
         self.earned = old.earned.map(|_| Earned::default());
+        self.erased = old.erased;
+    }
+
+    /// An empty history that takes this one's place within a command. It begins after that
+    /// command's revision, because watchers must not get only a part of one.
+    pub fn restarted(&self, at: At) -> Self {
+        let mut history = self.clone();
+        history.fork(at);
+        history.now_ms = self.now_ms;
+        history
     }
 
     /// The last compacted revision.
@@ -217,6 +231,11 @@ impl History {
     }
 
     fn push_light(&mut self, event: Event, unshared: Option<Unshared>) {
+        // The history was restarted at this revision.
+        if event.revision <= self.forgotten {
+            return;
+        }
+
         let is_first = !matches!(self.batch, Batch::Write { count: 1.., .. });
         let added = self.push_new(event, unshared, is_first);
 

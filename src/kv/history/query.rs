@@ -105,6 +105,20 @@ impl Events {
         };
         history.note_watcher();
 
+        let reply = self.answer_from(history, watch, looked)?;
+        // Without its previous value, a change would look like the creation of its key.
+        let lacks_previous = watch.values == Values::NewAndPrevious
+            && matches!(&reply, Reply::Changes(page) if page.changes[0].revision <= history.erased);
+        let first_whole = history.forgotten().max(history.erased) + 1;
+        Some(if lacks_previous { Reply::Forgotten(first_whole) } else { reply })
+    }
+
+    fn answer_from(
+        &self,
+        history: &History,
+        watch: &Watch,
+        looked: Option<Revision>,
+    ) -> Option<Reply> {
         let mut from = self.position(watch, looked);
         if let Some(after) = history.gap(watch, from.revision) {
             if from.revision > history.compacted.forgotten() {

@@ -106,6 +106,14 @@ impl Retained {
         true
     }
 
+    /// Drops the changes up to `revision`, and the later ones in their blocks.
+    pub fn erase(&mut self, revision: Revision) {
+        while self.blocks.front().is_some_and(|(_, block)| block.heads()[0].revision <= revision) {
+            self.pop();
+        }
+        self.after = self.after.max(revision);
+    }
+
     /// All changes of a watch's keys after this revision are whole.
     pub fn after_for(&self, watch: &Watch) -> Revision {
         let mut newest_first = self.emptied.iter().rev();

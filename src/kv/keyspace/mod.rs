@@ -7,6 +7,7 @@ pub(in crate::kv) mod division;
 pub(in crate::kv) mod evict;
 pub(crate) mod eviction;
 pub(in crate::kv) mod guard;
+pub(in crate::kv) mod outages;
 pub(crate) mod read_sample;
 pub(in crate::kv) mod removals;
 pub(in crate::kv) mod savepoint;
@@ -29,6 +30,7 @@ use crate::resp::binary::Reader;
 use clock::Clock;
 use division::Division;
 use eviction::Eviction;
+use outages::Outages;
 use removals::Removals;
 use unstamped::{Kind, Unstamped};
 
@@ -45,6 +47,8 @@ pub(in crate::kv) struct Keyspace {
     /// `None` below cluster version 7.
     pub unstamped: Option<Unstamped>,
     pub clock: Clock,
+    /// Only [`set_outages`](Self::set_outages) may change their total.
+    pub outages: Outages,
     /// Applies to the databases without [`settings`](Self::settings).
     pub eviction: Eviction,
     /// The databases that have their own quota or policy.
@@ -59,10 +63,18 @@ pub(in crate::kv) struct Keyspace {
     /// No client has changed a key or a library after this revision. An import compares it, because
     /// the log also grows while nobody writes. Not replicated.
     pub last_write: Revision,
-    /// The databases that were [swapped](Self::swap) since the last savepoint began.
-    pub swaps: Vec<[u8; 2]>,
+    /// What the current command has done to whole databases, for a rollback.
+    pub replacements: Vec<Replacement>,
     /// Its reference count tells a defragmentation whether a clone shares the keys.
     pub clones: Arc<()>,
+}
+
+/// A change that replaces all keys of a database without visiting them.
+#[derive(Clone)]
+pub(in crate::kv) enum Replacement {
+    Swap([u8; 2]),
+    /// Holds the database as it was.
+    Flush(Box<Store>),
 }
 
 impl Keyspace {
@@ -79,8 +91,22 @@ impl Keyspace {
             let since = self.db0.details().map_or(1, |details| details.since);
             let mut store = Store::default();
             store.version = self.db0.version;
-            store.with_details(Details::new(since)).numbered(number)
+            let mut details = Details::new(since);
+            details.deadlines.outages_ms = self.outages.total_ms;
+            store.with_details(details).numbered(number)
         })
+    }
+
+    pub fn set_outages(&mut self, outages: Outages) {
+        self.outages = outages;
+        for store in self.all_mut() {
+            store.details_mut().deadlines.outages_ms = outages.total_ms;
+        }
+    }
+
+    /// The [TTL time](outages) at a cluster time.
+    pub fn ttl_time(&self, cluster_ms: u64) -> u64 {
+        cluster_ms.saturating_add(self.outages.total_ms)
     }
 
     /// Enables cluster version 7 or a later one. Idempotent.
@@ -92,14 +118,23 @@ impl Keyspace {
     /// Exchanges two databases other than 0, without visiting their keys.
     pub fn swap(&mut self, at: At, pair: [u8; 2]) {
         self.renumber(pair);
-        self.swaps.push(pair);
-        // Uses are recorded by a hash that includes the database, so those of the moved keys could
+        self.replacements.push(Replacement::Swap(pair));
+        pair.into_iter().for_each(|number| self.note_replaced(at, number));
+    }
+
+    /// Empties a database without visiting its keys.
+    pub fn flush(&mut self, at: At, number: u8) {
+        let old = self.database_mut(number).take_keys(at);
+        self.replacements.push(Replacement::Flush(Box::new(old)));
+        self.note_replaced(at, number);
+    }
+
+    fn note_replaced(&mut self, at: At, number: u8) {
+        // Uses are recorded by a hash that includes the database, so those of its former keys could
         // never be found and removed again.
         self.eviction.forget_all();
-        for number in pair {
-            self.eviction_of_mut(number).forget_all();
-            self.database_mut(number).notify(at, b"", Effect::Swapped);
-        }
+        self.eviction_of_mut(number).forget_all();
+        self.database_mut(number).notify(at, b"", Effect::Swapped);
     }
 
     fn renumber(&mut self, pair: [u8; 2]) {
@@ -200,6 +235,12 @@ impl Keyspace {
         let unstamped = self.unstamped.iter().flat_map(Unstamped::numbers);
         let head = [self.settled_ms, self.settings.len() as u64];
         head.into_iter().chain(settings).chain(unstamped)
+    }
+
+    /// What cluster version 10 adds to snapshots and digests.
+    pub fn numbers_since_v10(&self) -> impl Iterator<Item = u64> {
+        let erased = self.db0.details().map_or(0, |details| details.history.erased);
+        self.outages.numbers().into_iter().chain([erased])
     }
 
     /// Takes one short step of a [defragmentation](super::store::defragment), in the cursor's

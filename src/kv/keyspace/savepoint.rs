@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::clock::Clock;
 use super::division::Division;
 use super::removals::Removals;
-use super::{Keyspace, eviction};
+use super::{Keyspace, Replacement, eviction};
 use crate::kv::redis::state::libraries::Libraries;
 use crate::kv::store::savepoint as store;
 
@@ -27,11 +27,12 @@ pub(in crate::kv) struct Savepoint {
     settled_ms: u64,
     expired_keys: u64,
     last_write: u64,
+    replacements: usize,
 }
 
 impl Keyspace {
     /// Savepoints do not nest: within one, use a clone. Until it ends, no database may gain or
-    /// lose its [`settings`](Self::settings).
+    /// lose its [`settings`](Self::settings), and no outage may be counted.
     pub fn save(&mut self) -> Savepoint {
         // Without `..`, so that a new field cannot be forgotten.
         let Self {
@@ -41,17 +42,17 @@ impl Keyspace {
             removals,
             unstamped,
             clock,
+            outages: _,
             eviction,
             settings,
             division,
             settled_ms,
             expired_keys,
             last_write,
-            swaps,
+            replacements,
             clones: _,
         } = self;
 
-        swaps.clear();
         if let Some(unstamped) = unstamped {
             unstamped.save();
         }
@@ -69,6 +70,7 @@ impl Keyspace {
             settled_ms: *settled_ms,
             expired_keys: *expired_keys,
             last_write: *last_write,
+            replacements: replacements.len(),
         }
     }
 
@@ -81,11 +83,17 @@ impl Keyspace {
     }
 
     pub fn roll_back(&mut self, mut saved: Savepoint) {
-        self.db0.roll_back(saved.db0);
         // Each database's journal has moved with its keys.
-        while let Some(pair) = self.swaps.pop() {
-            self.renumber(pair);
+        for replacement in self.replacements.split_off(saved.replacements).into_iter().rev() {
+            match replacement {
+                Replacement::Swap(pair) => self.renumber(pair),
+                Replacement::Flush(old) => {
+                    let number = old.database();
+                    *self.database_mut(number) = *old;
+                }
+            }
         }
+        self.db0.roll_back(saved.db0);
         // A database without a savepoint was created since.
         self.others.retain(|number, store| {
             let saved = saved.others.remove(number);

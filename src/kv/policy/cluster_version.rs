@@ -32,12 +32,16 @@ pub(crate) const V8_ISOLATION: u32 = 8;
 /// write get distinct times, and mass deletions need less memory.
 pub(crate) const V9_CORRECTIONS: u32 = 9;
 
+/// Also lets TTLs run on through outages, hides and expires overdue keys for native clients,
+/// flushes a database in one step, and erases the history that a compaction names.
+pub(crate) const V10_OUTAGES: u32 = 10;
+
 /// The lowest cluster version at which a node serves clients. Lower ones occur in old logs and
 /// snapshots, and at the start of every log.
 pub(in crate::kv) const OLDEST_SERVED: u32 = V9_CORRECTIONS;
 
 /// The highest cluster version that this release supports.
-pub(in crate::kv) const NEWEST: u32 = V9_CORRECTIONS;
+pub(in crate::kv) const NEWEST: u32 = V10_OUTAGES;
 
 /// The variant number of [`CommandOf::Execute`](crate::kv::CommandOf::Execute).
 pub(in crate::kv) const EXECUTE: u32 = 3;

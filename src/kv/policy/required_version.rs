@@ -2,7 +2,7 @@
 
 use super::cluster_version::{
     EXECUTE, NEWEST, V1_PLAIN, V2_DETAILED, V3_MAINTENANCE, V4_QUOTA, V5_REDIS, V6_BUDGET,
-    V7_DATABASES, V8_ISOLATION,
+    V7_DATABASES, V8_ISOLATION, V10_OUTAGES,
 };
 use crate::kv::api::administration::{self, Administration};
 use crate::kv::api::command::{CommandOf, OpOf};
@@ -66,6 +66,7 @@ fn of_anonymous(command: &[u8]) -> u32 {
                     | Maintenance::Restore { .. },
                 )) => V7_DATABASES,
                 Some((_, Maintenance::EvictionThreshold { .. })) => V8_ISOLATION,
+                Some((_, Maintenance::EndOutage { .. } | Maintenance::IgnoreOutage)) => V10_OUTAGES,
                 _ => V3_MAINTENANCE,
             }
         }

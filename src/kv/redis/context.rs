@@ -22,7 +22,7 @@ use crate::kv::policy::budget::{self, Exceeded};
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::ceiling;
-use crate::kv::store::Store;
+use crate::kv::store::{ReadTime, Store};
 use crate::machine::At;
 use crate::resp::binary::{Packer, Shape};
 use crate::resp::{TOO_LONG, Value, WRONG_TYPE};
@@ -274,6 +274,21 @@ impl Context<'_> {
         self.keyspace.clock.unix_us(self.at, self.version).unwrap_or(sent_us)
     }
 
+    /// The [TTL time](crate::kv::keyspace::outages), in which keys and fields have their deadlines.
+    pub fn ttl_time(&self) -> u64 {
+        self.keyspace.ttl_time(self.at.time_ms)
+    }
+
+    /// The times for a native read, which never [stops](Overdue::Stops).
+    pub fn read_time(&self) -> ReadTime {
+        match self.overdue {
+            Overdue::Stops => {
+                ReadTime { now_ms: self.at.time_ms, settled_ms: self.keyspace.settled_ms }
+            }
+            Overdue::Impossible | Overdue::IsMissing => ReadTime::logged(self.at),
+        }
+    }
+
     /// Requires a permission in the selected database.
     pub fn allow(&self, right: Right, range: Range<'_>) -> Outcome<()> {
         self.allow_in([Some(self.database)], right, range)
@@ -361,7 +376,7 @@ impl Context<'_> {
 
     /// Whether a value has not expired. See [`Overdue`].
     pub fn is_live(&self, value: &value::Value) -> Outcome<bool> {
-        let has_no_fields = |hash: &Collection| hash.has_expired(self.at.time_ms);
+        let has_no_fields = |hash: &Collection| hash.has_expired(self.ttl_time());
         let has_expired =
             || self.is_past(value) || value.expiring_hash().is_some_and(has_no_fields);
         match self.overdue {
@@ -374,7 +389,7 @@ impl Context<'_> {
     /// Whether the key's own TTL has run out.
     fn is_past(&self, value: &value::Value) -> bool {
         let until = value.stamp().map(|stamp| stamp.until);
-        matches!(until, Some(Until::Time(end)) if end < self.at.time_ms)
+        matches!(until, Some(Until::Time(end)) if end < self.ttl_time())
     }
 
     /// Deletes a key that has expired, so that a write does not build on its value or its TTL.

@@ -12,7 +12,7 @@ impl Context<'_> {
     }
 
     fn is_overdue(&self, end: Option<u64>) -> bool {
-        end.is_some_and(|end| end < self.at.time_ms)
+        end.is_some_and(|end| end < self.ttl_time())
     }
 
     /// Hides the expired fields of a hash. A query stops instead, if it would notice them: `names`
@@ -22,11 +22,11 @@ impl Context<'_> {
         if !self.is_overdue(hash.first_field_end()) {
             return Ok(hash);
         }
-        let is_expired = |name: &&[u8]| hash.is_field_expired(name, self.at.time_ms);
+        let is_expired = |name: &&[u8]| hash.is_field_expired(name, self.ttl_time());
         if self.overdue == Overdue::Stops && names.is_none_or(|all| all.iter().any(is_expired)) {
             return Err(Stop::Overdue);
         }
-        Ok(hash.at_time(self.at.time_ms))
+        Ok(hash.at_time(self.ttl_time()))
     }
 
     /// Removes those of the named fields that have expired, so that a write does not build on them.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::{Kv, audit, renewals};
 use crate::kv::api::command::Reply;
+use crate::kv::data::stamp::Revision;
 use crate::kv::etcd::Executor;
 use crate::kv::etcd::request::{Envelope, Keys, MAX_REQUEST, Op, Request};
 use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
@@ -50,6 +51,7 @@ impl Kv {
         let budget = self.budget();
         let is_v7_or_newer = self.version >= cluster_version::V7_DATABASES;
         let allows_large = self.version >= cluster_version::V8_ISOLATION;
+        let erases = self.version >= cluster_version::V10_OUTAGES;
         let is_renewal = is_v7_or_newer && envelope.renews();
         let Some(state) = &mut self.etcd else {
             return Reply::NotYet;
@@ -59,8 +61,10 @@ impl Kv {
         let users = &self.users;
         let principal = envelope.principal;
         let execute = || {
-            let is_valid =
-                |request: &Request| request.writes() && (allows_large || !request.is_large());
+            let is_valid = |request: &Request| match request {
+                Request::Erase(_) => erases,
+                _ => request.writes() && (allows_large || !request.is_large()),
+            };
             let Some(request) = Request::decode(envelope.body).filter(is_valid) else {
                 return response::encode(&Err(Refusal::TooManyOps));
             };
@@ -79,7 +83,7 @@ impl Kv {
                 request_bytes: envelope.body.len(),
                 may_expire: !is_renewal,
             };
-            let result = write.execute(executor, budget, &request);
+            let mut result = write.execute(executor, budget, &request);
 
             if let (Request::Compact(revision), Ok(_)) = (&request, &result) {
                 self.local.audited.push(audit::compaction(principal, users, *revision));
@@ -92,6 +96,17 @@ impl Kv {
                         }
                     }
                     _ => state.compacted = *revision,
+                }
+            }
+
+            if let (Request::Compact(revision) | Request::Erase(revision), Ok(outcome)) =
+                (&request, &mut result)
+                && erases
+            {
+                let history = &mut self.keyspace.db0.details_mut().history;
+                history.erase(state.compacted, limits.history_bytes);
+                if history.erased < state.compacted.min(*revision) {
+                    *outcome = Outcome::Erasing;
                 }
             }
 
@@ -117,6 +132,20 @@ impl Kv {
         reply
     }
 
+    /// The revision of a compaction whose values are not all erased yet.
+    pub(super) fn pending_compaction(&self) -> Option<Revision> {
+        let compacted = self.etcd?.compacted;
+        let erased = self.keyspace.db0.details()?.history.erased;
+        (self.version >= cluster_version::V10_OUTAGES && erased < compacted).then_some(compacted)
+    }
+
+    /// Takes the next step of a pending compaction.
+    pub(super) fn erase_history(&mut self) {
+        if let Some(revision) = self.pending_compaction() {
+            self.keyspace.db0.details_mut().history.erase(revision, self.limits.history_bytes);
+        }
+    }
+
     /// Answers an etcd query; `None` if the answer would be larger than `room`, but might be sent
     /// with more.
     pub(super) fn query_etcd(
@@ -138,7 +167,7 @@ impl Kv {
             return None;
         }
 
-        let result = match self.read_within(QUERY, now_ms, principal, &request) {
+        let result = match self.read_within(QUERY, usize::MAX, now_ms, principal, &request) {
             Err(Refusal::Exceeded(_)) => Err(Refusal::ReadLocally { index: self.last().index }),
             result => result,
         };
@@ -159,12 +188,24 @@ impl Kv {
     ) -> Result<Response, Refusal> {
         let Budget { work, memory } = self.budget();
         let budget = Budget { work: work / shares, memory: memory / shares };
-        self.read_within(budget, self.last.time_ms, principal, request)
+        self.read_within(budget, usize::MAX, self.last.time_ms, principal, request)
+    }
+
+    /// As [`read_etcd`](Self::read_etcd), but a range ends as at its limit once it has `bytes`.
+    #[cfg(feature = "cli")]
+    pub(crate) fn read_etcd_page(
+        &self,
+        principal: Principal,
+        request: &Request,
+        bytes: usize,
+    ) -> Result<Response, Refusal> {
+        self.read_within(self.budget(), bytes, self.last.time_ms, principal, request)
     }
 
     fn read_within(
         &self,
         budget: Budget,
+        page_bytes: usize,
         time_ms: u64,
         principal: Principal,
         request: &Request,
@@ -181,7 +222,7 @@ impl Kv {
 
         let _running = budget::start(budget);
         executor.check(request)?;
-        let outcome = executor.read(&self.keyspace.db0, request)?;
+        let outcome = executor.read(&self.keyspace.db0, request, page_bytes)?;
         if let Request::Op(Op::Range(range)) = request
             && range.keys.is_one()
         {
@@ -247,11 +288,12 @@ impl Write<'_> {
         match request {
             Request::Op(op) => executor.write(store, saved, op),
             Request::Compact(revision) => executor.check_compaction(*revision),
+            Request::Erase(_) => Ok(Outcome::Done),
             Request::Grant { id, ttl_s } => executor.grant(store, *id, *ttl_s),
             Request::Revoke(id) => executor.revoke(store, *id),
             Request::Renew(ids) => Ok(executor.renew(store, ids)),
             Request::TimeToLive { .. } | Request::Leases | Request::Revision => {
-                executor.read(store, request)
+                executor.read(store, request, usize::MAX)
             }
         }
     }

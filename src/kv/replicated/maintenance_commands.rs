@@ -16,6 +16,14 @@ use crate::users::Principal;
 
 impl Kv {
     pub(super) fn raise_to(&mut self, level: u32) -> Reply {
+        if self.version < cluster_version::V10_OUTAGES
+            && level >= cluster_version::V10_OUTAGES
+            && let Some(offset_ms) = self.keyspace.clock.offset_ms
+        {
+            // Earlier outages have extended the TTLs, and stay uncounted.
+            self.keyspace.outages.note_offset(offset_ms);
+        }
+
         self.version = self.version.max(level);
         if level >= cluster_version::V8_ISOLATION {
             self.users.raise_to_v8();
@@ -137,8 +145,28 @@ impl Kv {
                 quota.memory = bytes;
                 Reply::Done
             }
-            Maintenance::Clock { offset_ms, may_go_back } => {
-                self.set_clock(principal, offset_ms, may_go_back)
+            Maintenance::Clock { .. }
+            | Maintenance::EndOutage { .. }
+            | Maintenance::IgnoreOutage
+                if principal != Principal::Node =>
+            {
+                Reply::Denied("only a node can set the clock".into())
+            }
+            Maintenance::EndOutage { .. } | Maintenance::IgnoreOutage
+                if self.version < cluster_version::V10_OUTAGES =>
+            {
+                Reply::NotYet
+            }
+            Maintenance::Clock { offset_ms, may_go_back } => self.set_clock(offset_ms, may_go_back),
+            Maintenance::EndOutage { offset_ms } => {
+                let mut outages = self.keyspace.outages;
+                outages.count(offset_ms);
+                self.keyspace.set_outages(outages);
+                self.set_clock(offset_ms, false)
+            }
+            Maintenance::IgnoreOutage => {
+                self.keyspace.outages.ignores_next = true;
+                Reply::Done
             }
             Maintenance::Restore { database, keys, revision } => {
                 let reply = match self.users.allow_some_write(principal, database) {
@@ -195,14 +223,14 @@ impl Kv {
         self.empty_transaction()
     }
 
-    fn set_clock(&mut self, principal: Principal, offset_ms: i64, may_go_back: bool) -> Reply {
-        if principal != Principal::Node {
-            return Reply::Denied("only a node can set the clock".into());
-        }
+    fn set_clock(&mut self, offset_ms: i64, may_go_back: bool) -> Reply {
         if self.version < cluster_version::V6_BUDGET {
             return Reply::NotYet;
         }
         self.keyspace.clock.set(offset_ms, may_go_back);
+        if self.version >= cluster_version::V10_OUTAGES {
+            self.keyspace.outages.note_offset(offset_ms);
+        }
         Reply::Done
     }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::describe;
 use super::etcd;
-use super::keyspace::Keyspace;
+use super::keyspace::{Keyspace, Replacement};
 use super::redis::execute::reading::Read;
 use super::redis::request;
 use super::redis::state::RedisState;
@@ -40,7 +40,7 @@ use crate::audit::Record;
 use crate::kv::api::transaction::Transaction;
 use crate::kv::data::stamp::Revision;
 use crate::machine::speculation::Factory;
-use crate::machine::{At, EarlyReplies, Gate, Resources, StateMachine};
+use crate::machine::{At, EarlyReplies, Gate, OutageCommands, Resources, StateMachine};
 use crate::users::pending::Decoder;
 use crate::users::{Principal, Users};
 use crate::wire::codec;
@@ -75,6 +75,11 @@ const REPLY_OVERHEAD: usize = 64;
 /// While anything has a deadline, the leader logs a command at least this often, in milliseconds.
 /// Only the log keeps cluster time, so this bounds what a restart of all nodes adds to a TTL.
 const LOG_TIME_MS: u64 = 1000;
+
+const OUTAGE_COMMANDS: OutageCommands = OutageCommands {
+    end: |offset_ms| Principal::Node.with_header(&Maintenance::EndOutage { offset_ms }.to_bytes()),
+    ignore: || Principal::Node.with_header(&Maintenance::IgnoreOutage.to_bytes()),
+};
 
 /// The key/value store that the cluster replicates. A clone is made in O(1).
 ///
@@ -240,6 +245,12 @@ impl Kv {
         self.version >= cluster_version::OLDEST_SERVED
     }
 
+    /// The cluster's Unix time at the last command, if it has a Unix clock.
+    #[cfg(feature = "cli")]
+    pub(crate) fn unix_ms(&self) -> Option<u64> {
+        self.keyspace.clock.unix_ms(self.last)
+    }
+
     /// The revision of the last command that was applied; 0 if there was none.
     pub fn revision(&self) -> Revision {
         self.last.index
@@ -308,6 +319,7 @@ impl Kv {
 
         self.last = at;
         self.local.audited.clear();
+        self.keyspace.replacements.clear();
         self.sessions.purge_expired(at.time_ms, &self.limits);
         self.redis.uploads.expire(at.time_ms);
         at
@@ -442,13 +454,14 @@ impl StateMachine for Kv {
         Some(self.clone())
     }
 
-    /// The next expiry, checkpoint or command for eviction, whichever comes first.
+    /// The next expiry, checkpoint, or step of an eviction or compaction, whichever comes first.
     fn due(&self) -> Option<(u64, Bytes)> {
         // The node asks after every batch, so the command is encoded only once.
         static CHECKPOINT: LazyLock<Bytes> =
             LazyLock::new(|| Principal::Node.with_header(&Maintenance::Checkpoint.to_bytes()));
 
-        let expiry = self.keyspace.first_deadline();
+        let expiry = self.pending_compaction().map(|_| self.last.time_ms);
+        let expiry = expiry.or_else(|| self.keyspace.first_deadline());
         let expiry = expiry.map(|first| first.min(self.last.time_ms.saturating_add(LOG_TIME_MS)));
         let next = match self.checkpoint_due() {
             Some(due) if expiry.is_none_or(|first| due < first) => Some((due, CHECKPOINT.clone())),
@@ -482,6 +495,8 @@ impl StateMachine for Kv {
             speculation: Some(Factory(Speculative::of)),
             smallest_memory_limit: self.quota().and_then(|quota| quota.memory),
             unix_offset_ms: self.keyspace.clock.offset_ms,
+            outage_commands: (self.version >= cluster_version::V10_OUTAGES)
+                .then_some(OUTAGE_COMMANDS),
             user_commands: (self.version >= cluster_version::V6_BUDGET)
                 .then_some(Decoder(user_command)),
             // Eviction ranks keys by the reads that the leader sees.
@@ -554,6 +569,12 @@ impl StateMachine for Kv {
     fn take_audit_records(&mut self) -> Vec<Record> {
         let with_revision = |record: Record| record.with("revision", self.last.index);
         self.local.audited.drain(..).map(with_revision).collect()
+    }
+
+    fn take_garbage(&mut self) -> Option<Box<dyn Send>> {
+        let replacements = &mut self.keyspace.replacements;
+        let has_flush = replacements.iter().any(|change| matches!(change, Replacement::Flush(_)));
+        has_flush.then(|| Box::new(std::mem::take(replacements)) as _)
     }
 
     fn query(&self, now_ms: u64, query: &Bytes) -> Reply {
@@ -747,6 +768,9 @@ impl StateMachine for Kv {
         }
         if let Some(division) = &self.keyspace.division {
             division.numbers().for_each(|number| digest.number(number));
+        }
+        if self.version >= cluster_version::V10_OUTAGES {
+            self.keyspace.numbers_since_v10().for_each(|number| digest.number(number));
         }
 
         self.sessions.digest(self.last.time_ms, self.limits.session_ttl_ms, &mut digest);

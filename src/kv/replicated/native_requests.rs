@@ -7,7 +7,6 @@ use crate::kv::SessionSeq;
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Query, Reply};
 use crate::kv::api::maintenance::Maintenance;
-use crate::kv::api::transaction::Transaction;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::guard::Guard;
 use crate::kv::policy::authorize::Authorizer;
@@ -16,7 +15,7 @@ use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::QuotaState;
 use crate::kv::replicated::audit;
-use crate::kv::store::{FEW_STEPS, most_growth};
+use crate::kv::store::{FEW_STEPS, ReadTime, most_growth};
 use crate::machine::{At, StateMachine};
 use crate::users::{Principal, Users};
 
@@ -98,6 +97,7 @@ impl Kv {
         self.keyspace.restore_reservations();
         self.evict_excess(at);
         self.evict_to_threshold(at);
+        self.erase_history();
         Reply::Done
     }
 
@@ -128,19 +128,19 @@ impl Kv {
         }
 
         self.note_reads(&query);
+        let settled_ms = self.keyspace.settled_ms;
         match query {
             Query::Get { key } => match self.limits.check_key(&key) {
-                Ok(()) => self
-                    .keyspace
-                    .db0
-                    .refuse_key(&key)
-                    .or_else(|| self.keyspace.db0.get_within(&key, room).map(Reply::Value)),
+                Ok(()) => store.get_within(&key, settled_ms, room),
                 Err(reason) => Some(Reply::Refused(reason)),
             },
             Query::Scan(scan) => {
-                self.keyspace.db0.scan_within(&scan, &self.limits, room).map(Reply::Page)
+                store.scan_within(&scan, settled_ms, &self.limits, room).map(Reply::Page)
             }
-            Query::Transact(transaction) => self.read(now_ms, &transaction, room),
+            Query::Transact(transaction) => {
+                let time = ReadTime { now_ms, settled_ms };
+                store.read(self.last.index, time, &transaction, room, &self.limits)
+            }
             Query::Leases { from, limit } => {
                 Some(Reply::Leases(self.keyspace.db0.leases(now_ms, from, limit)))
             }
@@ -155,11 +155,6 @@ impl Kv {
                 Some(page.map_or_else(|error| Reply::Refused(error.to_string()), Reply::Page))
             }
         }
-    }
-
-    /// Answers a transaction that only reads, or `None` if the answer would weigh more than `room`.
-    fn read(&self, now_ms: u64, transaction: &Transaction, room: usize) -> Option<Reply> {
-        self.keyspace.db0.read(self.last.index, now_ms, transaction, room, &self.limits)
     }
 }
 

@@ -1,4 +1,4 @@
-//! State versions 9 and 10: an [extension], followed by a complete state of version 8.
+//! State versions 9 to 11: an [extension], followed by a complete state of version 8.
 //!
 //! `kvcli` reads snapshots itself, and may be older than the nodes. So whatever follows the
 //! extension must stay a valid state 8, and later versions add their fields here too.
@@ -11,13 +11,20 @@
 //! | 16 × 8 | the limit of each database whose reservation is lowered, or all ones |
 //! | 8, 8 | the bytes of the history's expired room; number of closed periods of earned room |
 //! | 8, 8, 8 | for the open period, then each closed one: the time of its last change, its changes and its bytes |
+//! | 8, 8, 8 | *from version 11 on:* the milliseconds of all outages, which the deadlines of keys and fields include; the highest offset of the Unix clock, or -2⁶³; 1 if the next outage is ignored |
+//! | 8 | *from version 11 on:* the revision up to which a compaction has erased values |
 
 use std::io;
 
-use super::{Reader, Snapshot, WITH_CORRECTIONS, WITH_ISOLATION, Writer, invalid, unknown_version};
+use super::{
+    Reader, Snapshot, WITH_CORRECTIONS, WITH_ISOLATION, WITH_OUTAGES, Writer, invalid,
+    unknown_version,
+};
+use crate::kv::data::stamp::Revision;
 use crate::kv::history::earned::{Earned, MAX_CLOSED, Period};
 use crate::kv::keyspace::division::Division;
-use crate::kv::policy::cluster_version::{V8_ISOLATION, V9_CORRECTIONS};
+use crate::kv::keyspace::outages::Outages;
+use crate::kv::policy::cluster_version::{V8_ISOLATION, V9_CORRECTIONS, V10_OUTAGES};
 use crate::machine::At;
 use crate::wire::codec::extension;
 
@@ -27,12 +34,14 @@ const BAD_ROOM: &str = "the earned room of the history is malformed";
 /// No count of earned room is larger, so their sums cannot overflow.
 const MAX_EARNED: u64 = 1 << 56;
 
-/// What cluster version 8 adds to the state.
+/// What cluster versions 8 to 10 add to the state.
 pub(super) struct Extension {
     pub cluster_version: u32,
     pub eviction_threshold: Option<u64>,
     pub division: Division,
     earned: Earned,
+    pub outages: Outages,
+    pub erased: Revision,
 }
 
 impl Extension {
@@ -55,12 +64,16 @@ impl Writer<'_> {
         let threshold = state.maintenance.and_then(|maintenance| maintenance.eviction_threshold);
         let earned =
             state.keyspace.db0.details().and_then(|details| details.history.earned.as_ref());
-        let version =
-            if state.version < V9_CORRECTIONS { WITH_ISOLATION } else { WITH_CORRECTIONS };
+        let version = match state.version {
+            ..V9_CORRECTIONS => WITH_ISOLATION,
+            V9_CORRECTIONS => WITH_CORRECTIONS,
+            V10_OUTAGES.. => WITH_OUTAGES,
+        };
         let numbers = [version as u64, threshold.unwrap_or(0)]
             .into_iter()
             .chain(state.keyspace.division.iter().flat_map(Division::numbers))
-            .chain(earned.into_iter().flat_map(Earned::numbers));
+            .chain(earned.into_iter().flat_map(Earned::numbers))
+            .chain(state.keyspace.numbers_since_v10().filter(|_| version >= WITH_OUTAGES));
         let body: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
         self.bytes(&extension::frame(&body))
     }
@@ -79,16 +92,24 @@ impl Reader<'_> {
         let mut next = || numbers.next().ok_or_else(|| invalid(BAD_LENGTH));
 
         let version = next()?;
-        let extension = Extension {
+        let mut extension = Extension {
             cluster_version: match usize::try_from(version) {
                 Ok(WITH_ISOLATION) => V8_ISOLATION,
                 Ok(WITH_CORRECTIONS) => V9_CORRECTIONS,
+                Ok(WITH_OUTAGES) => V10_OUTAGES,
                 _ => return Err(unknown_version(version)),
             },
             eviction_threshold: Some(next()?).filter(|bytes| *bytes != 0),
             division: Division::from_numbers(&mut next)?,
             earned: earned(&mut next)?,
+            outages: Outages::default(),
+            erased: 0,
         };
+        if extension.cluster_version >= V10_OUTAGES {
+            let outages = Outages::from_numbers([next()?, next()?, next()?]);
+            extension.outages = outages.ok_or_else(|| invalid("its outages are malformed"))?;
+            extension.erased = next()?;
+        }
 
         if numbers.next().is_some() || !rest.is_empty() {
             return Err(invalid(BAD_LENGTH));
@@ -120,7 +141,7 @@ pub(crate) fn without_newer_extension(mut state: impl io::Read) -> io::Result<im
     if start == extension::MAGIC {
         let body = extension::read_body(&mut state)?;
         start = match body.first_chunk().copied().map(u64::from_le_bytes) {
-            Some(version) if version > WITH_CORRECTIONS as u64 => Vec::new(),
+            Some(version) if version > WITH_OUTAGES as u64 => Vec::new(),
             _ => extension::frame(&body),
         };
     }

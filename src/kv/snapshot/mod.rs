@@ -5,7 +5,7 @@
 //!
 //! | bytes | what |
 //! | --- | --- |
-//! | | *in versions 9 and 10, at cluster versions 8 and 9:* the [extension]; a state of version 8 follows |
+//! | | *in versions 9 to 11, at cluster versions 8 to 10:* the [extension]; a state of version 8 follows |
 //! | 8 | `rkvstate` |
 //! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4, 6 at cluster version 5, 7 at cluster version 6, 8 from cluster version 7 |
 //! | 8, 8 | *from version 4 on:* revision minus log index; cluster time of the last checkpoint |
@@ -124,6 +124,8 @@ const WITH_DATABASES: usize = 8;
 const WITH_ISOLATION: usize = 9;
 /// As [`WITH_ISOLATION`], at cluster version 9.
 const WITH_CORRECTIONS: usize = 10;
+/// The version of the format at cluster version 10.
+const WITH_OUTAGES: usize = 11;
 
 /// Added to the length of a [paged](Value::is_paged) value.
 const PAGED: usize = 1 << 31;
@@ -238,6 +240,11 @@ impl Snapshot {
 
         state.sessions = input.sessions(last, !state.users.is_empty())?;
         if let Some(extension) = input.extension.take() {
+            if state.etcd.is_none_or(|etcd| etcd.compacted < extension.erased) {
+                return Err(invalid("it has erased more than was compacted"));
+            }
+            state.keyspace.db0.details_mut().history.erased = extension.erased;
+            state.keyspace.set_outages(extension.outages);
             state.keyspace.division = Some(extension.division);
             state.users.raise_to_v8();
         }
@@ -688,7 +695,7 @@ impl<'a> Reader<'a> {
 fn unknown_version(version: u64) -> io::Error {
     invalid(format!(
         "it has the format version {version}; this program reads versions {PLAIN} to \
-         {WITH_CORRECTIONS}"
+         {WITH_OUTAGES}"
     ))
 }
 

@@ -65,6 +65,7 @@ impl Snapshot {
 
     /// As [`Records`], for a state in memory. TTLs count from the cluster time `now_ms`.
     pub(crate) fn records(&self, now_ms: u64) -> impl Iterator<Item = Record> {
+        let now_ms = self.keyspace.ttl_time(now_ms);
         let records = self.keyspace.all().flat_map(move |store| {
             store.iter().map(move |(key, value)| Record {
                 database: store.database(),
@@ -120,6 +121,11 @@ impl<'a> Records<'a> {
         Some(offset_ms.saturating_add_unsigned(self.last.time_ms))
     }
 
+    fn ttl_time(&self) -> u64 {
+        let outages = self.reader.extension.as_ref().map(|extension| extension.outages);
+        self.last.time_ms.saturating_add(outages.unwrap_or_default().total_ms)
+    }
+
     fn begin_database(&mut self, have_owners: bool) -> io::Result<()> {
         self.details = Some(self.reader.details(self.last, have_owners)?);
         self.left = self.reader.u64()?;
@@ -131,7 +137,7 @@ impl<'a> Records<'a> {
             if self.left > 0 {
                 self.left -= 1;
                 self.database = Some(database);
-                return Ok(Some(self.record(database)?.at_time(self.last.time_ms)));
+                return Ok(Some(self.record(database)?.at_time(self.ttl_time())));
             }
 
             if let Some(details) = self.details.as_ref().filter(|_| self.reader.has_collections()) {
@@ -146,13 +152,14 @@ impl<'a> Records<'a> {
     }
 
     fn record(&mut self, database: u8) -> io::Result<Record> {
+        let now_ms = self.ttl_time();
         let reader = &mut self.reader;
         let key_len = reader.u32()?;
         let value_len = reader.stored_len()?.0;
         let limits = reader.limits;
         limits.check_key_len(key_len).map_err(invalid)?;
         let stamp = self.details.as_ref().map(|details| reader.stamp(details.since, self.last));
-        let expiry = expiry(stamp.transpose()?.flatten(), self.last.time_ms);
+        let expiry = expiry(stamp.transpose()?.flatten(), now_ms);
 
         let key = reader.bytes(key_len)?.into();
         let content = if value_len == COLLECTION && reader.has_collections() {

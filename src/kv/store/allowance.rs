@@ -1,5 +1,6 @@
 //! The limits that the steps of a native transaction share. Each has its own [`Failure`].
 
+use super::overdue::MAX_SKIPPED;
 use crate::kv::api::transaction::{Failure, MAX_DELETED};
 use crate::kv::policy::limits::Limits;
 
@@ -15,6 +16,8 @@ pub(super) struct Allowance {
     pub is_whole: bool,
     /// How many records ranges may return.
     pub records: usize,
+    /// How many overdue keys ranges may skip.
+    pub skipped: usize,
     /// How many keys ranges may remove, and how many bytes these may have.
     pub removed: (usize, usize),
     /// Bytes left for copies and overwrites. Without a limit, a short command could add gigabytes.
@@ -29,6 +32,7 @@ impl Allowance {
             answers: whole.min(max_weight),
             is_whole: max_weight >= whole,
             records: limits.max_scan_items,
+            skipped: MAX_SKIPPED,
             removed: (MAX_DELETED, limits.max_scan_bytes),
             copies: whole,
         }

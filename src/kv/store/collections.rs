@@ -75,12 +75,12 @@ impl Store {
     }
 
     /// The refusal of a native operation that needs a string and names a collection.
-    pub(super) fn refuse_collection(&self, op: &OpOf<&[u8]>) -> Option<Reply> {
+    pub(super) fn refuse_collection(&self, op: &OpOf<&[u8]>, now_ms: u64) -> Option<Reply> {
         match op {
             OpOf::Get { key } | OpOf::Append { key, .. } | OpOf::Cas { key, .. } => {
-                self.refuse_key(key)
+                self.refuse_key(key, now_ms)
             }
-            OpOf::Transact(transaction) => self.refuse_transaction(transaction),
+            OpOf::Transact(transaction) => self.refuse_transaction(transaction, now_ms),
             OpOf::Put { .. } | OpOf::Delete { .. } | OpOf::ChangeUsers(_) => None,
         }
     }
@@ -90,6 +90,7 @@ impl Store {
     pub fn refuse_transaction<B: Deref<Target = [u8]>>(
         &self,
         transaction: &TransactionOf<B>,
+        settled_ms: u64,
     ) -> Option<Reply> {
         if self.totals.redis_only == 0 {
             return None;
@@ -110,11 +111,14 @@ impl Store {
             | StepOf::Rename { from: key, .. } => Some(key),
             _ => None,
         });
-        compared.chain(read).find_map(|key| self.refuse_key(key))
+        compared.chain(read).find_map(|key| self.refuse_key(key, settled_ms))
     }
 
-    pub fn refuse_key(&self, key: &[u8]) -> Option<Reply> {
+    pub(super) fn refuse_key(&self, key: &[u8], settled_ms: u64) -> Option<Reply> {
         let value = (self.totals.redis_only > 0).then(|| self.value(key))??;
+        if self.hides(value, settled_ms) {
+            return None;
+        }
         let Some(kind) = value.kind() else {
             return value.is_redis_only().then(|| {
                 Reply::Refused(format!(

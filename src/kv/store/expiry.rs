@@ -1,9 +1,10 @@
 //! Key TTLs, leases and hashes with field TTLs, ordered by expiry.
 //!
-//! Times are cluster time, truncated to milliseconds. So a TTL of *n* ms expires only when more
-//! than *n* have passed.
+//! Times are truncated to milliseconds. So a TTL of *n* ms expires only when more than *n* have
+//! passed. Keys and fields end in [TTL time](crate::kv::keyspace::outages). Leases end in cluster
+//! time, and so is every `now_ms` and every result here.
 //!
-//! An expired key stays visible until a logged command deletes it, so that all replicas delete it
+//! An expired key stays stored until a logged command deletes it, so that all replicas delete it
 //! at the same revision. Finding expired entries costs time in proportion to their number.
 
 use std::sync::Arc;
@@ -60,6 +61,8 @@ pub(in crate::kv) struct Deadlines {
     index_bytes: u64,
     /// The sum of the times in `keys_by_end`.
     end_sum: u128,
+    /// TTL time minus cluster time.
+    pub outages_ms: u64,
 }
 
 /// What [`Deadlines::roll_back`] needs besides the journals.
@@ -82,6 +85,7 @@ impl Deadlines {
             leased_keys,
             index_bytes,
             end_sum,
+            outages_ms: _,
         } = self;
 
         keys_by_end.save();
@@ -164,19 +168,35 @@ impl Deadlines {
         (next < self.keys_by_end.len()).then_some(next)
     }
 
+    /// The same leases, without any key.
+    pub fn without_keys(&self) -> Self {
+        let mut leases = self.leases.clone();
+        if self.leased_keys > 0 {
+            let mut emptied = Builder::new();
+            for (id, lease) in self.leases_from(0) {
+                emptied.push(id, Arc::new(Lease { keys: Tree::default(), ..*lease }));
+            }
+            leases = emptied.finish();
+        }
+        let leases_by_end = self.leases_by_end.clone();
+        Self { leases, leases_by_end, outages_ms: self.outages_ms, ..Self::default() }
+    }
+
+    pub fn ttl_time(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_add(self.outages_ms)
+    }
+
     /// The earliest time at which something has expired.
     pub fn first(&self) -> Option<u64> {
-        let key = self.keys_by_end.nth(0).map(|(deadline, ())| deadline.end());
-        let lease = self.leases_by_end.nth(0).map(|((end, _), ())| *end);
-        let field = self.hashes_by_end.nth(0).map(|(deadline, ())| deadline.end());
-        let first_end_ms = key.into_iter().chain(lease).chain(field).min()?;
-        first_end_ms.checked_add(1)
+        let firsts = [self.keys_by_end.nth(0), self.hashes_by_end.nth(0)].into_iter().flatten();
+        let key = firsts.filter_map(|(deadline, ())| deadline.end().checked_add(1)).min();
+        let lease = self.leases_by_end.nth(0).and_then(|((end, _), ())| end.checked_add(1));
+        key.map(|due| due.saturating_sub(self.outages_ms)).into_iter().chain(lease).min()
     }
 
     /// The hash with the field that has expired first at `now_ms`.
     pub fn due_hash(&self, now_ms: u64) -> Option<MapKey> {
-        let (first, ()) = self.hashes_by_end.nth(0)?;
-        (first.end() < now_ms).then(|| first.key())
+        self.due_hashes(now_ms).next()
     }
 
     /// Updates the index for a key whose earliest field deadline changes.
@@ -197,7 +217,7 @@ impl Deadlines {
     pub fn due(&self, now_ms: u64) -> Option<Due> {
         let first_key = self.keys_by_end.nth(0).map(|(deadline, ())| deadline.end());
         match self.leases_by_end.nth(0) {
-            Some((&(end, id), ())) if first_key.is_none_or(|key| end <= key) => {
+            Some((&(end, id), ())) if first_key.is_none_or(|key| self.ttl_time(end) <= key) => {
                 (end < now_ms).then_some(Due::Lease(id))
             }
             _ => self.due_key_first(now_ms),
@@ -218,7 +238,7 @@ impl Deadlines {
     /// The key that has expired first at `now_ms`.
     pub fn due_key(&self, now_ms: u64) -> Option<Due> {
         let (first, ()) = self.keys_by_end.nth(0)?;
-        (first.end() < now_ms).then(|| Due::Key(first.key()))
+        (first.end() < self.ttl_time(now_ms)).then(|| Due::Key(first.key()))
     }
 
     /// Whether more than `count` keys, or more than `count` leases, have expired at `now_ms`.
@@ -229,11 +249,13 @@ impl Deadlines {
 
     /// Whether more than `count` keys have expired at `now_ms`.
     pub fn are_more_keys_due(&self, count: usize, now_ms: u64) -> bool {
+        let now_ms = self.ttl_time(now_ms);
         self.keys_by_end.nth(count).is_some_and(|(deadline, ())| deadline.end() < now_ms)
     }
 
     /// The hashes with fields that have expired at `now_ms`.
     pub fn due_hashes(&self, now_ms: u64) -> impl Iterator<Item = MapKey> {
+        let now_ms = self.ttl_time(now_ms);
         let all = (0..).map_while(|rank| self.hashes_by_end.nth(rank));
         all.map_while(move |(deadline, ())| (deadline.end() < now_ms).then(|| deadline.key()))
     }
@@ -370,7 +392,7 @@ impl Deadlines {
     /// The mean expiry time of the keys with a TTL.
     pub fn mean_end(&self) -> Option<u64> {
         let mean = self.end_sum.checked_div(self.keys_by_end.len() as u128)?;
-        u64::try_from(mean).ok()
+        Some(u64::try_from(mean).ok()?.saturating_sub(self.outages_ms))
     }
 
     /// How many keys have a TTL.

@@ -13,12 +13,13 @@ const NAME_BYTES: usize = 1024;
 impl Store {
     /// Removes about `left` expired fields, beginning with the hash whose deadline is the earliest.
     pub(super) fn expire_fields(&mut self, at: At, mut left: usize) {
+        let now_ms = self.ttl_time(at.time_ms);
         while left > 0
             && let Some(key) = self.due_hash(at)
         {
             left -= 1;
             self.remove_expired(at, &key, |hash| {
-                while let Some(name) = hash.first_expired(at.time_ms).map(<[u8]>::to_vec) {
+                while let Some(name) = hash.first_expired(now_ms).map(<[u8]>::to_vec) {
                     hash.remove_field(&name);
                     left = left.saturating_sub(1 + name.len() / NAME_BYTES);
                     if left == 0 {
@@ -36,9 +37,10 @@ impl Store {
 
     /// Removes those of the named fields that have expired, or the hash if all its fields have.
     pub fn expire_named<'a>(&mut self, at: At, key: &[u8], names: impl Iterator<Item = &'a [u8]>) {
+        let now_ms = self.ttl_time(at.time_ms);
         self.remove_expired(at, key, |hash| {
             for name in names {
-                if hash.is_field_expired(name, at.time_ms) {
+                if hash.is_field_expired(name, now_ms) {
                     hash.remove_field(name);
                 }
             }
@@ -46,8 +48,9 @@ impl Store {
     }
 
     fn remove_expired(&mut self, at: At, key: &[u8], remove: impl FnOnce(&mut Collection)) {
+        let now_ms = self.ttl_time(at.time_ms);
         self.update(at, key, Kind::Hash, EVENT, |hash| {
-            if hash.has_expired(at.time_ms) {
+            if hash.has_expired(now_ms) {
                 *hash = Collection::new(Kind::Hash);
                 hash.is_changed = true;
             } else {

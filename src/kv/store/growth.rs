@@ -6,8 +6,6 @@ use bytes::Bytes;
 use super::{EXPIRED_AT_ONCE, Store};
 use crate::kv::api::command::OpOf;
 use crate::kv::api::transaction::StepOf;
-use crate::kv::data::stamp::Until;
-use crate::kv::history::Now;
 use crate::kv::policy::cluster_version::V8_ISOLATION;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::LEASE_OVERHEAD;
@@ -41,7 +39,7 @@ impl Store {
         deadlines.are_more_keys_due(count, at.time_ms)
             || deadlines.due_hashes(at.time_ms).any(|key| {
                 let hash = self.map.get(&key).and_then(|value| value.expiring_hash());
-                fields += hash.map_or(1, |hash| hash.count_expired(at.time_ms));
+                fields += hash.map_or(1, |hash| hash.count_expired(deadlines.ttl_time(at.time_ms)));
                 fields > count
             })
     }
@@ -67,22 +65,6 @@ impl Store {
     fn has_backlog(&self, at: At) -> bool {
         let deadlines = self.details().map(|details| &details.deadlines);
         deadlines.is_some_and(|deadlines| deadlines.are_more_due(EXPIRED_AT_ONCE, at.time_ms))
-    }
-
-    /// Deletes the overdue keys that `op` compares. Such a key may be a lock whose holder has died.
-    fn expire_compared(&mut self, at: At, op: &OpOf<&[u8]>) {
-        let mut expire = |key: &[u8]| {
-            if matches!(self.until(key), Some(Until::Time(end)) if end < at.time_ms) {
-                self.remove(at, key, Now::Expired);
-            }
-        };
-        match op {
-            OpOf::Cas { key, .. } => expire(key),
-            OpOf::Transact(transaction) => {
-                transaction.conditions.iter().for_each(|condition| expire(condition.key))
-            }
-            _ => {}
-        }
     }
 }
 

@@ -28,6 +28,7 @@ mod derived;
 pub(super) mod expiry;
 mod field_expiry;
 mod growth;
+mod overdue;
 mod reading;
 pub(super) mod savepoint;
 mod steps;
@@ -35,6 +36,7 @@ mod totals;
 
 pub(crate) use collections::WRONG_TYPE;
 pub(super) use growth::{FEW_STEPS, STEP_GROWTH, most_growth};
+pub(super) use overdue::ReadTime;
 pub(super) use totals::Totals;
 
 /// How many keys one command expires, so that mass expiry cannot stall the node. The keys of a
@@ -169,6 +171,24 @@ impl Store {
         details.deadlines.renew_all(at.time_ms);
     }
 
+    /// Empties the store without visiting its keys, and returns it as it was. Its leases stay. Its
+    /// history ends, because that would otherwise lack the deletions.
+    pub fn take_keys(&mut self, at: At) -> Self {
+        let details = self.details().map(|details| Details {
+            deadlines: details.deadlines.without_keys(),
+            history: details.history.restarted(at),
+            ..*details
+        });
+        let empty = Self {
+            details,
+            version: self.version,
+            database: self.database,
+            notices: std::mem::take(&mut self.notices),
+            ..Self::default()
+        };
+        std::mem::replace(self, empty)
+    }
+
     /// Makes this user the owner of a lease, if the lease exists.
     pub fn set_lease_owner(&mut self, id: LeaseId, owner: UserId) {
         if let Some(details) = &mut self.details {
@@ -179,7 +199,8 @@ impl Store {
     /// Executes an operation. Its keys and values are slices of `source`, the command's bytes, so
     /// that a large value can be kept without a copy.
     pub fn execute(&mut self, at: At, source: &Bytes, op: OpOf<&[u8]>, limits: &Limits) -> Reply {
-        if let Some(refusal) = self.refuse_collection(&op) {
+        self.expire_hidden(at, &op);
+        if let Some(refusal) = self.refuse_collection(&op, at.time_ms) {
             return refusal;
         }
 
@@ -279,13 +300,12 @@ impl Store {
         Some(details.stamp(value).until)
     }
 
-    /// The value of a key. The outer `None`: the value is longer than `room` bytes and was not
-    /// read. The inner `None`: the key is missing.
-    pub fn get_within(&self, key: &[u8], room: usize) -> Option<Option<Bytes>> {
-        match self.map.get(key) {
+    /// The reply to a query for a key; `None` if its value is longer than `room` bytes.
+    pub fn get_within(&self, key: &[u8], settled_ms: u64, room: usize) -> Option<Reply> {
+        self.refuse_key(key, settled_ms).or_else(|| match self.live(key, settled_ms) {
             Some(value) if value.len() > room => None,
-            value => Some(value.map(Value::to_bytes)),
-        }
+            value => Some(Reply::Value(value.map(Value::to_bytes))),
+        })
     }
 
     /// Sets a key to what `make` builds from the old value and the new stamp. `until: None` keeps

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::Store;
+use super::overdue::MAX_SKIPPED;
 use crate::kv::api::command::Lease;
 use crate::kv::api::scan::{Item, Page, Scan};
 use crate::kv::policy::limits::Limits;
@@ -18,21 +19,38 @@ impl Store {
     /// Reads one page, or gives up and returns `None` as soon as the page would weigh more than
     /// `max_weight`.
     ///
-    /// A page holds at least one item if the range has any, even if that item alone is above the
-    /// limit on bytes. The client continues after the last item of a page, so after an empty page
-    /// it would ask for the same page again, forever.
-    pub fn scan_within(&self, scan: &Scan, limits: &Limits, max_weight: usize) -> Option<Page> {
+    /// Each page makes progress: it holds its first item even if that alone is above the limit on
+    /// bytes, or it has skipped many overdue keys.
+    pub fn scan_within(
+        &self,
+        scan: &Scan,
+        settled_ms: u64,
+        limits: &Limits,
+        max_weight: usize,
+    ) -> Option<Page> {
         let mut page = Page::default();
         let mut weight = 0;
         let mut items = PageBuilder::default();
         let max_items = at_most(scan.limit, limits.max_scan_items);
         let mut room = at_most(scan.limit_bytes, limits.max_scan_bytes);
+        let hides_any = self.hides_any(settled_ms);
+        let mut skipped = 0;
 
         for (key, value) in self.map.range(&scan.start[..], scan.end.as_deref()) {
+            let is_hidden = hides_any && self.hides(value, settled_ms);
+            if is_hidden && skipped < MAX_SKIPPED {
+                skipped += 1;
+                weight += Item::OVERHEAD;
+                if weight > max_weight {
+                    return None;
+                }
+                continue;
+            }
+
             let value = Some(value).filter(|value| !scan.keys_only && !value.is_redis_only());
             let value_len = value.map_or(0, Value::len);
             let fits = items.parts.len() < max_items && key.len() + value_len <= room;
-            if !fits && !items.parts.is_empty() {
+            if is_hidden || !fits && !items.parts.is_empty() {
                 page.next = Some(Bytes::copy_from_slice(&key));
                 break;
             }

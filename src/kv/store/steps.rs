@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::allowance::Allowance;
 use super::reading::at_most;
-use super::{Details, Store};
+use super::{Details, ReadTime, Store};
 use crate::kv::api::command::Reply;
 use crate::kv::api::transaction::{
     Comparison, ConditionOf, Expiry, Failure, Life, OUTCOME_OVERHEAD, OnFailure, Outcome, StepOf,
@@ -44,7 +44,8 @@ impl Store {
             return Reply::NotYet;
         }
 
-        let held = transaction.conditions.iter().all(|condition| self.holds(at.time_ms, condition));
+        let time = ReadTime::logged(at);
+        let held = transaction.conditions.iter().all(|condition| self.holds(time, condition));
         let steps = if held { transaction.then } else { transaction.otherwise };
         let goes_on = transaction.on_failure == OnFailure::GoOn;
         // Cloning is O(1), but makes each later write copy map nodes.
@@ -82,27 +83,26 @@ impl Store {
     }
 
     /// Executes a transaction whose steps only read, in the state after the command at `last`.
-    /// `now_ms` is the current cluster time. Returns `None` as soon as the answers would weigh more
-    /// than `max_weight`.
+    /// Returns `None` as soon as the answers would weigh more than `max_weight`.
     pub fn read<B: Deref<Target = [u8]>>(
         &self,
         last: Revision,
-        now_ms: u64,
+        time: ReadTime,
         transaction: &TransactionOf<B>,
         max_weight: usize,
         limits: &Limits,
     ) -> Option<Reply> {
-        if let Some(refusal) = self.refuse_transaction(transaction) {
+        if let Some(refusal) = self.refuse_transaction(transaction, time.settled_ms) {
             return Some(refusal);
         }
 
-        let held = transaction.conditions.iter().all(|condition| self.holds(now_ms, condition));
+        let held = transaction.conditions.iter().all(|condition| self.holds(time, condition));
         let steps = if held { &transaction.then } else { &transaction.otherwise };
         let mut allowance = Allowance::new(limits, max_weight);
         let mut outcomes = Vec::with_capacity(steps.len());
         for (number, step) in (1..).zip(steps) {
             self.prefetch(steps, number as usize - 1);
-            match self.reading_step(now_ms, step, &mut allowance, limits) {
+            match self.reading_step(time, step, &mut allowance, limits) {
                 Ok(outcome) => outcomes.push(outcome),
                 Err(_) if !allowance.is_whole => return None,
                 // Steps that only read fail for lack of room for all answers, and for nothing else.
@@ -142,9 +142,8 @@ impl Store {
         }
     }
 
-    /// Whether a condition holds at the cluster time `now_ms`.
-    fn holds<B: Deref<Target = [u8]>>(&self, now_ms: u64, condition: &ConditionOf<B>) -> bool {
-        let value = self.map.get(&*condition.key);
+    fn holds<B: Deref<Target = [u8]>>(&self, time: ReadTime, condition: &ConditionOf<B>) -> bool {
+        let value = self.live(&condition.key, time.settled_ms);
         let stamp = value.zip(self.details.as_ref());
         let stamp = stamp.map(|(value, details)| details.stamp(value));
 
@@ -165,7 +164,7 @@ impl Store {
                 condition.is.holds(&created, wanted)
             }
             TestOf::TimeLeft(wanted) => {
-                let left = stamp.map_or(0, |stamp| expiry(stamp.until, now_ms).left_ms());
+                let left = stamp.map_or(0, |stamp| self.expiry(stamp.until, time).left_ms());
                 condition.is.holds(&left, wanted)
             }
         }
@@ -181,7 +180,7 @@ impl Store {
         limits: &Limits,
     ) -> Result<Outcome, Failure> {
         if step.only_reads() {
-            return self.reading_step(at.time_ms, &step, allowance, limits);
+            return self.reading_step(ReadTime::logged(at), &step, allowance, limits);
         }
         Ok(match step {
             StepOf::Get { .. } | StepOf::Range { .. } => unreachable!("these only read"),
@@ -256,13 +255,14 @@ impl Store {
             }
             *keys_left -= 1;
             *bytes_left = bytes_left.saturating_sub(bytes);
-            keys.push(key);
+            keys.push((key, self.hides(value, at.time_ms)));
         }
 
-        for key in &keys {
-            self.remove(at, key, Now::Deleted);
+        for (key, is_hidden) in &keys {
+            self.remove(at, key, if *is_hidden { Now::Expired } else { Now::Deleted });
         }
-        Outcome::DeletedRange { deleted: keys.len() as u64, more }
+        let deleted = keys.iter().filter(|(_, is_hidden)| !is_hidden).count() as u64;
+        Outcome::DeletedRange { deleted, more }
     }
 
     /// Ends a lease and deletes its keys atomically. Returns the number of keys.
@@ -293,17 +293,19 @@ impl Store {
         match life {
             Life::AsBefore => Ok(None),
             Life::UntilDeleted => Ok(Some(Until::Deleted)),
-            Life::For(ttl_ms) => Ok(Some(Until::Time(at.time_ms.saturating_add(ttl_ms)))),
+            Life::For(ttl_ms) => {
+                Ok(Some(Until::Time(self.ttl_time(at.time_ms).saturating_add(ttl_ms))))
+            }
             Life::Lease(id) => of_lease(id),
             // A lease has the index of the command that made it.
             Life::Granted => of_lease(at.index),
         }
     }
 
-    /// Takes a step that only reads, at the cluster time `now_ms`.
+    /// Takes a step that only reads.
     fn reading_step<B: Deref<Target = [u8]>>(
         &self,
-        now_ms: u64,
+        time: ReadTime,
         step: &StepOf<B>,
         allowance: &mut Allowance,
         limits: &Limits,
@@ -311,37 +313,44 @@ impl Store {
         match step {
             StepOf::Range { start, end, limit, keys_only } => {
                 let range = (&**start, end.as_deref());
-                self.range(range, *limit, *keys_only, now_ms, allowance, limits)
+                self.range(range, *limit, *keys_only, time, allowance, limits)
             }
             StepOf::Get { key } => {
-                let value = self.map.get(&**key);
+                let value = self.live(key, time.settled_ms);
                 allowance.take(value.map_or(0, Value::len))?;
-                let found = value.map(|value| self.versioned(value, now_ms, false));
+                let found = value.map(|value| self.versioned(value, time, false));
                 Ok(Outcome::Found(found))
             }
             _ => unreachable!("this step does not only read"),
         }
     }
 
-    /// Reads as many keys of a range as there is room for, but at least one.
+    /// Reads as many keys of a range as there is room for: at least one, unless it skips too many.
     fn range(
         &self,
         (start, end): (&[u8], Option<&[u8]>),
         requested: u32,
         keys_only: bool,
-        now_ms: u64,
+        time: ReadTime,
         allowance: &mut Allowance,
         limits: &Limits,
     ) -> Result<Outcome, Failure> {
         let mut records = Vec::new();
         let mut next = None;
         let max_records = at_most(requested, allowance.records);
+        let hides_any = self.hides_any(time.settled_ms);
         for (key, value) in self.map.range(start, end) {
+            let is_hidden = hides_any && self.hides(value, time.settled_ms);
+            if is_hidden && allowance.skipped > 0 {
+                allowance.skipped -= 1;
+                continue;
+            }
+
             let value_len = if keys_only { 0 } else { value.by_ref().for_other_protocols().len() };
             let weight = OUTCOME_OVERHEAD + key.len() + value_len;
             // There is always room left for the key where the next page starts.
             let is_full = allowance.is_whole && weight + limits.max_key_bytes > allowance.answers;
-            if !records.is_empty() && (records.len() == max_records || is_full) {
+            if is_hidden || !records.is_empty() && (records.len() == max_records || is_full) {
                 allowance.take(key.len())?;
                 next = Some(Bytes::copy_from_slice(&key));
                 break;
@@ -350,13 +359,13 @@ impl Store {
             let too_many = Failure::TooManyKeys(limits.max_scan_items as u64);
             allowance.records = allowance.records.checked_sub(1).ok_or(too_many)?;
             allowance.take(weight)?;
-            let found = self.versioned(value, now_ms, keys_only);
+            let found = self.versioned(value, time, keys_only);
             records.push((Bytes::copy_from_slice(&key), found));
         }
         Ok(Outcome::Records { records, next })
     }
 
-    fn versioned(&self, value: &Value, now_ms: u64, without_value: bool) -> Versioned {
+    fn versioned(&self, value: &Value, time: ReadTime, without_value: bool) -> Versioned {
         let details = self.details.as_ref();
         let stamp = details.map(|details| details.stamp(value));
         // At cluster version 1 nothing is known of a key but its value; such a query is not
@@ -371,16 +380,15 @@ impl Store {
             version: stamp.version,
             created: stamp.created,
             modified: stamp.modified,
-            expiry: expiry(stamp.until, now_ms),
+            expiry: self.expiry(stamp.until, time),
         }
     }
-}
 
-/// A key's expiry relative to `now_ms`.
-fn expiry(until: Until, now_ms: u64) -> Expiry {
-    match until {
-        Until::Deleted => Expiry::Never,
-        Until::Time(end) => Expiry::In(end.saturating_sub(now_ms)),
-        Until::Lease(id) => Expiry::Lease(id),
+    fn expiry(&self, until: Until, time: ReadTime) -> Expiry {
+        match until {
+            Until::Deleted => Expiry::Never,
+            Until::Time(end) => Expiry::In(end.saturating_sub(self.ttl_time(time.now_ms))),
+            Until::Lease(id) => Expiry::Lease(id),
+        }
     }
 }

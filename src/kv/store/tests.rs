@@ -116,7 +116,7 @@ fn a_scan() -> impl Strategy<Value = Scan> {
 
 /// A page without a limit on its weight.
 fn page_of(store: &Store, scan: &Scan, limits: &Limits) -> Page {
-    let page = store.scan_within(scan, limits, usize::MAX);
+    let page = store.scan_within(scan, 0, limits, usize::MAX);
     page.expect("no page is too large for that")
 }
 

@@ -207,6 +207,10 @@ impl<S: StateMachine> Machine<S> {
                 if !records.is_empty() {
                     auditor::applied(shared, &entry, waiter.as_ref(), records);
                 }
+                if let Some(garbage) = self.state.take_garbage() {
+                    // Without a new thread, it is dropped here.
+                    let _ = std::thread::Builder::new().name("free".into()).spawn(|| drop(garbage));
+                }
                 if let (Some(waiter), Payload::Command(command)) = (waiter, entry.payload) {
                     self.answers.add::<S>(waiter, command, result);
                 }

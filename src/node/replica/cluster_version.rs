@@ -134,6 +134,15 @@ impl<W> Replica<W> {
         first.is_some_and(|first| self.raft().applied_index() >= first)
     }
 
+    /// Whether this leader's log may hold a raise that it has not applied yet.
+    pub(super) fn may_have_unapplied_raise(&self) -> bool {
+        self.level() < self.cluster_version.newest && !self.knows_level()
+    }
+
+    pub(super) fn has_raised_in_term(&self) -> bool {
+        self.cluster_version.raising.is_some_and(|(id, _)| id.term == self.raft().term())
+    }
+
     /// Whether a client's command may enter the log of this leader.
     pub(crate) fn check_version(&self, command: &[u8]) -> Result<(), End> {
         let newest = self.cluster_version.newest;
@@ -186,9 +195,11 @@ impl<W> Replica<W> {
         !is_full && !was_ignored && (version.raise)(level).is_some()
     }
 
-    /// Which confirmed queries may be answered. Logins need the revision at any cluster version.
+    /// Which confirmed queries may be answered. Logins need the revision at any time.
     pub(super) fn query_filter(&self) -> impl Fn(&Bytes) -> bool + use<W> {
-        let only = self.awaits_min_version().then(self.cluster_version.revision_query);
+        let is_early =
+            self.awaits_min_version() || self.reads_await_unix_offset(self.readable_index());
+        let only = is_early.then(self.cluster_version.revision_query);
         move |query| match &only {
             None => true,
             Some(only) => Principal::read(query).ok().map(|(_, body)| body) == only.as_deref(),
@@ -255,12 +266,10 @@ impl<W> Replica<W> {
     /// Whether a member lets the leader raise the cluster version to `level`.
     fn allows(&self, member: &MemberProgress, level: u32) -> bool {
         let ClusterVersion { min, newest, .. } = self.cluster_version;
-        match member.level {
-            _ if self.raft().is_silent(member) => level == min,
+        match member.level.filter(|_| !self.raft().is_silent(member)) {
             Some(supported) => supported >= level,
-            // Waiting for its report lets a new cluster rise once, if there is a choice of
-            // versions.
-            None => min == newest,
+            // A short wait for its report lets a new cluster rise once.
+            None => level == min && (min == newest || self.raft().has_missed_heartbeat(member)),
         }
     }
 

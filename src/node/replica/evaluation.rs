@@ -227,6 +227,10 @@ impl<W> Replica<W> {
         let is_ready = self.awaits_evaluation()
             && self.raft.role() == RoleName::Leader
             && !self.awaits_unix_offset();
+        if is_ready {
+            // No entry may come between an evaluation and its result.
+            self.ignore_outage();
+        }
         let last = self.raft.last();
         let unapplied = (applied + 1..=last.index).map(|index| self.raft.entry(index).cloned());
         let unapplied = is_ready.then(|| unapplied.collect::<Option<_>>())??;

@@ -54,7 +54,7 @@ impl<W> Replica<W> {
     /// Withholds read indexes until the leader has begun a restored cluster's new history and has
     /// committed its clock offset. A follower would otherwise serve older state than the leader.
     pub(super) fn gate_read_requests(&mut self) {
-        let is_early = self.is_forking() || self.raft.commit() < self.unix_offset_index();
+        let is_early = self.is_forking() || self.reads_await_unix_offset(self.raft.commit());
         self.raft.hold_read_requests(is_early || self.stopped);
     }
 }

@@ -727,7 +727,7 @@ impl<W> Replica<W> {
         }
 
         for (id, index) in reads.ready {
-            self.reads.confirm(id, index.max(self.unix_offset_index()));
+            self.reads.confirm(id, index);
         }
         for id in reads.failed {
             let lost = End::Unknown(Doubt::LeadershipLost);

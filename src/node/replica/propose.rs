@@ -92,6 +92,7 @@ impl<W> Replica<W> {
         timeout: u64,
         waiter: W,
     ) -> Option<EntryId> {
+        self.ignore_outage();
         let bytes = command.len() + parts.iter().map(Bytes::len).sum::<usize>();
         let mut propose = |command| self.raft.propose_at(command, time_ms);
         let proposed = parts.iter().try_for_each(|part| propose(part.clone()).map(drop));

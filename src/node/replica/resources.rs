@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::Replica;
 use super::headroom::Headroom;
-use crate::machine::{Caches, Resources, StateMachine};
+use crate::machine::{Caches, OutageCommands, Resources, StateMachine};
 use crate::raft::{EntryId, Envelope, Member, Message, NodeId, RoleName};
 
 /// How long writes wait for a snapshot or a defragmentation before the state releases memory.
@@ -162,6 +162,10 @@ impl MemberResources {
     /// See [`Resources::unix_offset_ms`].
     pub fn unix_offset_ms(&self) -> Option<i64> {
         self.own?.unix_offset_ms
+    }
+
+    pub fn outage_commands(&self) -> Option<OutageCommands> {
+        self.own?.outage_commands
     }
 
     pub fn allows_follower_reads(&self) -> bool {

@@ -4,6 +4,10 @@
 //! Cluster time stands still without a leader, so each leader logs a new offset, and requests wait
 //! for that entry. The clock advances only to a time that a quorum has reached, and goes back only
 //! if a quorum is far behind it. One wrong clock therefore has no effect, even the leader's.
+//!
+//! The rise of a term's first offset is the length of the outage before it, by which the store
+//! shortens TTLs. It must not shorten those that were set after the outage. So if a client's
+//! command does not wait for that offset, the outage is [ignored](Replica::ignore_outage).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,6 +45,8 @@ pub(super) struct UnixClock {
     command: Option<fn(i64, bool) -> Option<Bytes>>,
     /// The cluster version that the command needs.
     level: u32,
+    /// Whether this node starts the clock of a cluster that has none.
+    may_start: bool,
     uptime_us: i64,
     readings: BTreeMap<NodeId, Readings>,
     /// The term and the uptime of this node's last report.
@@ -50,6 +56,8 @@ pub(super) struct UnixClock {
     /// The first offset that this node has proposed in a term, and the last.
     first: EntryId,
     proposed: EntryId,
+    /// The last term in which a client's command preceded the first offset.
+    ignored: Term,
 }
 
 impl UnixClock {
@@ -85,15 +93,15 @@ impl<W> Replica<W> {
     /// [`clock_shows`](Self::clock_shows). A cluster has no Unix clock until nodes that
     /// `serve_front_ends` start it.
     pub(crate) fn note_wall_clock(&mut self, unix_ms: u64, serve_front_ends: bool) {
-        if serve_front_ends || self.resources.unix_offset_ms().is_some() {
-            self.unix_clock.note(self.raft.id(), unix_ms.saturating_mul(1000));
-        }
+        self.unix_clock.may_start = serve_front_ends;
+        self.unix_clock.note(self.raft.id(), unix_ms.saturating_mul(1000));
     }
 
     /// This node's Unix time in microseconds, if the cluster has or may have a Unix clock.
     fn own_unix_us(&self) -> Option<u64> {
         let clock = &self.unix_clock;
-        let is_allowed = clock.command.is_some() && self.level() >= clock.level;
+        let is_wanted = clock.may_start || self.resources.unix_offset_ms().is_some();
+        let is_allowed = is_wanted && clock.command.is_some() && self.level() >= clock.level;
         is_allowed.then(|| clock.time_of(self.raft.id()))?
     }
 
@@ -154,8 +162,36 @@ impl<W> Replica<W> {
             return None;
         }
         let since = self.unix_clock.able_since;
-        let since = since.filter(|(term, _)| *term == self.raft.term());
+        let since =
+            since.filter(|(term, _)| *term == self.raft.term() && !self.awaits_log_for_outage());
         Some(since.map_or(0, |(_, tick)| self.ticks - tick))
+    }
+
+    /// Whether this leader's unapplied entries may raise the cluster to a version that counts
+    /// outages.
+    fn awaits_log_for_outage(&self) -> bool {
+        self.resources.outage_commands().is_none() && self.may_have_unapplied_raise()
+    }
+
+    /// Call before a client's command enters the log.
+    pub(super) fn ignore_outage(&mut self) {
+        let term = self.raft.term();
+        let clock = &mut self.unix_clock;
+        if clock.first.term == term || std::mem::replace(&mut clock.ignored, term) == term {
+            return;
+        }
+        // This term may end without an offset, and the next would then count the outage.
+        let commands = self.resources.outage_commands();
+        if let Some(commands) = commands.filter(|_| self.resources.unix_offset_ms().is_some()) {
+            self.propose_internal((commands.ignore)());
+        }
+    }
+
+    /// Whether reads must wait for this term's first offset, which may expire keys, if the entries
+    /// up to `readable` precede them.
+    pub(super) fn reads_await_unix_offset(&self, readable: Index) -> bool {
+        let may_have_clock = self.resources.unix_offset_ms().is_some() || !self.knows_level();
+        readable < self.unix_offset_index() || may_have_clock && self.awaits_unix_offset()
     }
 
     /// Whether commands must wait for the first offset of this term. After an election timeout they
@@ -166,8 +202,8 @@ impl<W> Replica<W> {
             && self.ticks_with_clock().is_some_and(is_early)
     }
 
-    /// The index that a read must wait for to see the first offset of this term.
-    pub(super) fn unix_offset_index(&self) -> Index {
+    /// The index of the first offset of this term; 0 if there is none yet.
+    fn unix_offset_index(&self) -> Index {
         let first = self.unix_clock.first;
         if first.term == self.raft.term() { first.index } else { 0 }
     }
@@ -206,6 +242,18 @@ impl<W> Replica<W> {
         (is_ahead && ticks >= self.period_ticks()).then_some((not_passed, true))
     }
 
+    fn offset_command(&self, offset_ms: i64, may_go_back: bool) -> Option<Bytes> {
+        let clock = &self.unix_clock;
+        let term = self.raft.term();
+        // An outage before the raise happened under the rules of the lower version.
+        let ends_outage =
+            clock.first.term != term && clock.ignored != term && !self.has_raised_in_term();
+        match self.resources.outage_commands().filter(|_| ends_outage) {
+            Some(commands) => Some((commands.end)(offset_ms)),
+            None => clock.command?(offset_ms, may_go_back),
+        }
+    }
+
     /// Logs an offset if one is due.
     pub(super) fn propose_unix_offset(&mut self) {
         let Some(ticks) = self.ticks_with_clock() else {
@@ -213,11 +261,11 @@ impl<W> Replica<W> {
         };
         self.unix_clock.able_since = Some((self.raft.term(), self.ticks - ticks));
         if !self.awaits_lineage()
+            && !self.awaits_log_for_outage()
             && !self.evaluations.is_reserved()
             && let Some((offset_ms, may_go_back)) = self.wanted_offset(ticks)
-            && let Some(command) = self.unix_clock.command
-            && let Some(id) =
-                command(offset_ms, may_go_back).and_then(|command| self.propose_internal(command))
+            && let Some(command) = self.offset_command(offset_ms, may_go_back)
+            && let Some(id) = self.propose_internal(command)
         {
             self.unix_clock.proposed = id;
             if self.unix_clock.first.term != id.term {
@@ -229,8 +277,7 @@ impl<W> Replica<W> {
 
     /// At the leader, the largest distance of a clock from the majority's, and its member.
     pub(crate) fn clock_gauges(&self) -> [(&'static str, u64); 2] {
-        let leads = self.raft.role() == RoleName::Leader;
-        let quorum_us = if leads { self.quorum_unix_us() } else { None };
+        let quorum_us = self.ticks_with_clock().and_then(|_| self.quorum_unix_us());
         let members = self.raft.configuration().configuration.contacts();
         let skew_of = |id| Some((self.unix_clock.time_of(id)?.abs_diff(quorum_us?) / 1000, id));
         let (skew_ms, id) =

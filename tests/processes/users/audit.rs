@@ -70,8 +70,8 @@ fn metric(cluster: &Cluster, name: &str) -> u64 {
 }
 
 fn await_newest_version(cluster: &Cluster) {
-    let is_raised = || log(cluster, 1).contains("the cluster version is now 9");
-    cluster.await_that("cluster version 9", is_raised);
+    let is_raised = || log(cluster, 1).contains("the cluster version is now 10");
+    cluster.await_that("cluster version 10", is_raised);
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn a_flush_names_its_first_entry_and_range_deletions_and_transfers_are_recorded(
     assert!(run(&cluster, "root", "del --prefix a/").status.success());
     assert_recorded(&cluster, 1, "event=delete user=root start=a/ end=a0 keys=2 index=");
     assert_eq!(client.ask("FLUSHALL"), "+OK\r\n");
-    assert_recorded(&cluster, 2, "event=flush index=");
+    assert_recorded(&cluster, 1, "event=flush index=");
     let record = records(&cluster, "event=flush outcome=ok").remove(0);
     let file = cluster.folder().join("earlier.backup");
     let mut backup = crate::common::processes::kvnode();

@@ -223,6 +223,10 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         self.kv.take_audit_records()
     }
 
+    fn take_garbage(&mut self) -> Option<Box<dyn Send>> {
+        self.kv.take_garbage()
+    }
+
     fn query(&self, now_ms: u64, query: &Bytes) -> Reply {
         self.kv.query(now_ms, query)
     }

@@ -19,6 +19,7 @@
 
 mod availability;
 mod moves;
+mod outages;
 mod repeatable;
 mod scripts;
 mod seeds;

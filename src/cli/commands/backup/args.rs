@@ -43,7 +43,7 @@ pub const RESTORE: Spec = Spec {
               database or only in that of --db. At a terminal it asks before it overwrites keys. \
               If no key matches, or the keys do not fit the memory quota, nothing is written and \
               the exit code is 1. Keys not in the backup are unchanged. Restored keys get a new \
-              revision and the TTL they had left. Expired keys are skipped, and without \
+              revision, and their TTLs have run on. Expired keys are skipped, and without \
               --leased so are keys with a lease, because they may be released locks. Keys over \
               the cluster's size limits are listed at the end, with exit code 1. Without KEY, \
               --prefix, --db and --missing, the function libraries are restored too. An \

@@ -18,7 +18,7 @@ use crate::wire::codec;
 /// The state that a backup holds, in memory. It answers queries as the leader of a cluster does.
 pub struct Contents {
     store: Kv,
-    /// The cluster time of the last applied command. Time does not advance in a backup.
+    /// The cluster time from which TTLs count; at first that of the last applied command.
     now_ms: u64,
     /// The principal for reads: an administrator, since the file's owner has all its data anyway.
     by: Principal,
@@ -30,12 +30,19 @@ impl Contents {
     /// # Errors
     /// If the file is not a valid backup of the key/value store.
     pub fn open(file: &Path) -> Result<Arc<Self>, String> {
+        Self::open_at(file, None)
+    }
+
+    /// As [`open`](Self::open). If the backup has a clock, its TTLs run on until the Unix time
+    /// `unix_ms`.
+    pub(super) fn open_at(file: &Path, unix_ms: Option<u64>) -> Result<Arc<Self>, String> {
         let store = read(file).map_err(|error| match error.downcast::<StorageError>() {
             Ok(error) => describe_file_error(&error),
             Err(error) => format!("{} is not a valid backup: {error}", file.display()),
         })?;
 
-        let now_ms = store.last().time_ms;
+        let age_ms = unix_ms.zip(store.unix_ms()).map_or(0, |(now, then)| now.saturating_sub(then));
+        let now_ms = store.last().time_ms + age_ms;
         let users = store.users();
         let admin = users.iter().find(|user| user.is_admin());
         let by = admin.map_or(Principal::Nobody, |admin| Principal::User(admin.id));

@@ -36,7 +36,7 @@ pub struct Restored {
     keys: u64,
     /// Keys skipped because they were attached to a lease.
     leased: u64,
-    /// Keys skipped because they had expired when the backup was taken.
+    /// Keys skipped because their TTLs have ended.
     expired: u64,
     /// Keys skipped because the cluster has them; `None` without `--missing`.
     existing: Option<u64>,
@@ -153,7 +153,8 @@ pub(crate) fn run(
     may_ask: bool,
     interrupt: &Interrupt,
 ) -> Result<Restored, Failure> {
-    let backup = Contents::open(&args.file).map_err(Failure::Input)?;
+    let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).ok();
+    let backup = Contents::open_at(&args.file, now_ms).map_err(Failure::Input)?;
     let mut leases = BTreeSet::new();
     if args.includes_leased {
         leases.extend(clerk.leases()?.iter().map(|lease| lease.id));
@@ -314,7 +315,7 @@ impl Restore<'_> {
         confirm::ask_to(&action, "restored", &self.clerk.servers(), self.interrupt)
     }
 
-    /// Visits and counts the keys in the range, with the TTL they had left in the backup. Skips
+    /// Visits and counts the keys in the range, with the TTL that they have left. Skips
     /// expired keys, and those of other leases than [`leases`](Self::leases).
     fn select(
         &self,
@@ -331,7 +332,6 @@ impl Restore<'_> {
 
             let life = match record.expiry {
                 Expiry::Never => Life::UntilDeleted,
-                // The key was due, but the command that removes it came after the backup.
                 Expiry::In(0) => {
                     restored.expired += 1;
                     return Ok(());

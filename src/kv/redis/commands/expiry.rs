@@ -76,13 +76,13 @@ pub(super) fn invalid(command: &str) -> Value {
 
 /// Converts a TTL to a deadline; `None` if the TTL is not positive.
 pub(super) fn until_in(cx: &Context, left_ms: i64) -> Option<Until> {
-    (left_ms > 0).then(|| Until::Time(cx.at.time_ms.saturating_add(left_ms as u64)))
+    (left_ms > 0).then(|| Until::Time(cx.ttl_time().saturating_add(left_ms as u64)))
 }
 
 /// A key that is attached to a lease has no TTL of its own.
 fn left_ms(cx: &Context, until: Until) -> Option<i64> {
     match until {
-        Until::Time(end) => Some(end.saturating_sub(cx.at.time_ms).min(i64::MAX as u64) as i64),
+        Until::Time(end) => Some(end.saturating_sub(cx.ttl_time()).min(i64::MAX as u64) as i64),
         Until::Deleted | Until::Lease(_) => None,
     }
 }

@@ -66,7 +66,7 @@ impl<'a> Arguments<'a> {
                     let (time, after) = after.split_first().ok_or("ERR missing expire time")?;
                     ttl = Some(match left_ms(cx, words[0], time, unit)? {
                         ..1 => Ttl::Past,
-                        left => Ttl::Until(cx.at.time_ms.saturating_add_signed(left)),
+                        left => Ttl::Until(cx.ttl_time().saturating_add_signed(left)),
                     });
                     rest = after;
                 }

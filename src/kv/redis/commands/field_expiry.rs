@@ -73,7 +73,7 @@ fn expire(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
     let bad_count = "ERR Parameter `numFields` should be greater than 0";
     let names = names(options.0, bad_count)?;
 
-    let expires_ms = cx.at.time_ms.saturating_add_signed(left);
+    let expires_ms = cx.ttl_time().saturating_add_signed(left);
     let is_allowed = |old: Option<u64>| match condition {
         Some("nx") => old.is_none(),
         Some("xx") => old.is_some(),
@@ -136,7 +136,7 @@ fn ttl(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
             return NO_TTL;
         };
 
-        let left = end.saturating_sub(cx.at.time_ms).min(i64::MAX as u64) as i64;
+        let left = end.saturating_sub(cx.ttl_time()).min(i64::MAX as u64) as i64;
         let unix_ms = left.saturating_add(cx.unix_ms);
         match unit {
             Unit::Millis => left,

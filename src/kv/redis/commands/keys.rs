@@ -4,6 +4,7 @@ use super::prelude::*;
 use crate::kv::data::stamp::Until;
 use crate::kv::data::value;
 use crate::kv::policy::authorize::Authorizer;
+use crate::kv::policy::cluster_version::V10_OUTAGES;
 use crate::kv::redis::context::denied;
 use crate::kv::store::Totals;
 use crate::resp::number::integer;
@@ -180,7 +181,8 @@ fn object(cx: &mut Context, words: Words) -> Outcome {
     ) {
         ("encoding", 3) => |value| Ok(Value::text(encoding(value))),
         ("refcount", 3) => |_| Ok(Value::Int(1)),
-        ("idletime", 3) => |_| Ok(Value::Int(0)),
+        ("idletime", 3) if cx.version < V10_OUTAGES => |_| Ok(Value::Int(0)),
+        ("idletime", 3) => |_| Err("ERR idle time is not tracked".into()),
         ("freq", 3) => |_| {
             Err("ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \
                  note that when switching between policies at runtime LRU and LFU data will take \

@@ -1,5 +1,5 @@
-//! Commands for whole databases. Outside transactions and scripts, the front end turns `KEYS` and
-//! `FLUSHDB` into a series of `SCANFROM` or `FLUSHSOME`, so that other clients are served between.
+//! Commands for whole databases. Below cluster version 10, a flush deletes each key, and the front
+//! end repeats `FLUSHSOME` until none remains.
 //!
 //! A `SCAN` cursor is a number, but a position in the store is a key. So the cursor is a hash of
 //! the next key, with that key's approximate rank in its upper bits. If the key is not found near
@@ -55,7 +55,7 @@ const PERIOD: usize = BUCKET << (BITS - HASH_BITS);
 /// How far on either side of the cursor's bucket each pass looks for the key.
 const MARGINS: [usize; 2] = [512, 32 << 10];
 
-/// From cluster version 6, `FLUSHSOME` ends once the deleted names have this many bytes.
+/// From cluster version 6, a step of a flush deletes names of about this many bytes.
 const FLUSH_BYTES: isize = 1 << 20;
 
 /// The selected database's keys, and the ranks of those with the pattern's literal prefix.
@@ -232,6 +232,29 @@ fn check_atomic(cx: &Context, keys: usize, advice: &str) -> Outcome<()> {
     cx.charge_v5(10 * keys)
 }
 
+/// Empties databases at once. As many as fit into one step lose their keys one by one, which
+/// disturbs no watcher and no client of other keys. The others are replaced.
+fn flush_whole(cx: &mut Context, databases: Range<u8>) {
+    let mut room = (MAX_DELETED, FLUSH_BYTES);
+    for database in databases {
+        let keys = cx.keyspace.database(database).into_iter().flat_map(|keys| keys.iter());
+        let left = keys.map(|(key, _)| key.len() as isize).try_fold(room, |(keys, bytes), len| {
+            (keys > 0 && bytes > 0).then(|| (keys - 1, bytes - len))
+        });
+
+        if let Some(left) = left {
+            room = left;
+            drain(cx, database, |_| true);
+        } else {
+            // Every node then visits all its blocked and caching clients, and perhaps all leases.
+            let details = cx.keyspace.database(database).and_then(|keys| keys.details());
+            let leases = details.map_or(0, |details| details.deadlines.leases());
+            budget::work(1000 * MAX_MOVED + 100 * leases);
+            cx.keyspace.flush(cx.at, database);
+        }
+    }
+}
+
 fn flush(cx: &mut Context, words: Words) -> Outcome {
     if !matches!(&words[1..], [] | [_])
         || words.get(1).is_some_and(|mode| !is(mode, "async") && !is(mode, "sync"))
@@ -240,6 +263,11 @@ fn flush(cx: &mut Context, words: Words) -> Outcome {
     }
 
     let databases = flushed(cx, words[0])?;
+    if cx.version >= cluster_version::V10_OUTAGES {
+        flush_whole(cx, databases);
+        return Ok(Value::OK);
+    }
+
     let keys = databases.clone().map(|database| size(cx, database)).sum();
     check_atomic(cx, keys, "send it outside transactions and scripts")?;
     databases.for_each(|database| drain(cx, database, |_| true));
@@ -248,6 +276,11 @@ fn flush(cx: &mut Context, words: Words) -> Outcome {
 
 fn flush_some(cx: &mut Context, words: Words) -> Outcome {
     let databases = flushed(cx, words[1])?;
+    if cx.version >= cluster_version::V10_OUTAGES {
+        flush_whole(cx, databases);
+        return Ok(Value::Int(0));
+    }
+
     let mut left = MAX_DELETED;
     cx.charge_v5(10 * left)?;
 

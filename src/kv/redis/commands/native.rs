@@ -91,7 +91,6 @@ fn write(cx: &mut Context, words: Words) -> Outcome {
     encoded(cx, reply)
 }
 
-/// As in database 0, a key that has expired is returned until it is deleted.
 fn read(cx: &mut Context, words: Words) -> Outcome {
     check_database(cx)?;
     let query = Query::decode(words[1]).map_err(refusal)?;
@@ -107,13 +106,12 @@ fn read(cx: &mut Context, words: Words) -> Outcome {
     let at = cx.at;
     let limits = cx.limits;
     let room = cx.room.0;
+    let time = cx.read_time();
     let keys = cx.keys_mut();
     let reply = match &query {
-        Query::Get { key } => {
-            keys.refuse_key(key).or_else(|| keys.get_within(key, room).map(Reply::Value))
-        }
-        Query::Scan(scan) => keys.scan_within(scan, limits, room).map(Reply::Page),
-        Query::Transact(transaction) => keys.read(at.index, at.time_ms, transaction, room, limits),
+        Query::Get { key } => keys.get_within(key, time.settled_ms, room),
+        Query::Scan(scan) => keys.scan_within(scan, time.settled_ms, limits, room).map(Reply::Page),
+        Query::Transact(transaction) => keys.read(at.index, time, transaction, room, limits),
         Query::Size => Some(Reply::Size { keys: keys.len() as u64, bytes: keys.bytes() }),
         Query::Leases { .. } | Query::LeaseKeys { .. } => return Err(refusal(NO_LEASES)),
         Query::Users => return Err(refusal(NO_KEYS)),

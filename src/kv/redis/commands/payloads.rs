@@ -31,7 +31,7 @@ fn dump(cx: &mut Context, words: Words) -> Outcome {
     // A payload that cannot be sent is not built first.
     { cx.room }.take(value.size() / 2)?;
 
-    let offset_ms = cx.unix_ms.saturating_sub_unsigned(cx.at.time_ms);
+    let offset_ms = cx.unix_ms.saturating_sub_unsigned(cx.ttl_time());
     let payload = match collection(cx, words[1])? {
         Some(all) => {
             rdb::dump_collection(&all, cx.version, |end| end.saturating_add_signed(offset_ms))
@@ -90,7 +90,7 @@ impl Builder<'_, '_> {
         }
 
         let before = all.size();
-        all.add_row(parsed, cx.at.time_ms, cx.packs())?;
+        all.add_row(parsed, cx.ttl_time(), cx.packs())?;
         budget::allocate(all.size().saturating_sub(before));
         Ok(())
     }

@@ -32,7 +32,7 @@ fn clock(cx: &mut Context, _: Words) -> Outcome {
 /// ordinary error would commit the deletion and lose the old value.
 fn load_rows(cx: &mut Context, words: Words) -> Outcome {
     let refusal = |why: String| Stop::Refused(format!("ERR {why}"));
-    let now_ms = cx.at.time_ms;
+    let now_ms = cx.ttl_time();
     let is_v5_or_older = cx.is_v5_or_older();
     let packs = cx.packs();
     let is_known = |row_type: &RowType| *row_type != RowType::IdleConsumer || !is_v5_or_older;
@@ -60,13 +60,16 @@ fn load_rows(cx: &mut Context, words: Words) -> Outcome {
     })
 }
 
-/// Returns a key's type, length and first elements. The lookup skips the expiry check of other
-/// Redis reads: that check needs a log entry for an expired key, and `kvcli` also previews backup
-/// files, which have no log. So a key that has expired but is not deleted yet is still shown.
+/// Returns a key's type, length and first elements. It is a native read: a Redis read of an overdue
+/// key needs a log entry, and `kvcli` also previews backup files, which have no log.
 fn preview(cx: &mut Context, words: Words) -> Outcome {
     let count = usize::try_from(integer_arg(words[2])?).map_err(|_| SYNTAX)?;
     cx.allow(Right::Read, Range::one(words[1]))?;
-    let Some(value) = cx.keys().and_then(|keys| keys.value(words[1])) else {
+    let settled_ms = cx.read_time().settled_ms;
+    let found = cx
+        .keys()
+        .and_then(|keys| keys.value(words[1]).filter(|value| !keys.hides(value, settled_ms)));
+    let Some(value) = found else {
         return Ok(Value::Null);
     };
 
@@ -85,7 +88,7 @@ fn preview(cx: &mut Context, words: Words) -> Outcome {
 
     let number = |number: u64| Value::Int(number as i64);
     let (ttl_ms, lease) = match value.stamp().map(|stamp| stamp.until) {
-        Some(Until::Time(end)) => (number(end.saturating_sub(cx.at.time_ms)), Value::Null),
+        Some(Until::Time(end)) => (number(end.saturating_sub(cx.ttl_time())), Value::Null),
         Some(Until::Lease(id)) => (Value::Null, number(id)),
         Some(Until::Deleted) | None => (Value::Null, Value::Null),
     };

@@ -3,6 +3,7 @@
 
 mod bounds;
 mod client;
+mod compaction;
 mod copies;
 mod databases;
 mod early_replies;
@@ -14,6 +15,7 @@ mod eviction;
 mod expired;
 mod extensions;
 mod field_expiry;
+mod flush;
 mod history;
 mod history_room;
 mod imports;
@@ -21,6 +23,8 @@ mod large_elements;
 mod maintenance;
 mod mass_expiry;
 mod model;
+mod outages;
+mod overdue;
 mod packing;
 mod pages;
 mod quota;

@@ -224,7 +224,7 @@ impl World {
         0
     }
 
-    fn pause(&mut self, n: usize, until: Time) {
+    pub(super) fn pause(&mut self, n: usize, until: Time) {
         let incarnation = self.nodes[n].incarnation;
         if let Some(running) = &mut self.nodes[n].running
             && running.paused.is_none()

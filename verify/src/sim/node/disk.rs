@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::clock::{self, NodeClock};
@@ -25,6 +26,7 @@ use raftkv::node::steps::{self, Task};
 use raftkv::node::{self, ApplyBudget, ApplyBudgets, ApplyScope, NodeError, Timing};
 use raftkv::raft::{self, EntryId, NodeId, Write};
 use raftkv::storage::{self, Identity, Parent, Recovered, SimDisk, Storage, StorageError};
+use raftkv::testkit::HookedDisk;
 
 /// An upper bound on the disk operations of one write.
 const MAX_OPERATIONS: u64 = 14;
@@ -74,6 +76,7 @@ impl Node {
             slowness: 1,
             background: Pipe::default(),
             fail_next: None,
+            wall_clock_error_ms: None,
             durable: Durable::new(),
             promises: Promises::default(),
         }
@@ -116,7 +119,20 @@ impl World {
             disk.stop_at(disk.operations() + operations);
         }
         self.arm_crash_point(n);
-        let opened = Storage::open(Arc::new(disk.clone()), &identity, self.storage_options());
+        let options = self.storage_options();
+        let opened = match self.nodes[n].wall_clock_error_ms.clone() {
+            None => Storage::open(Arc::new(disk.clone()), &identity, options),
+            Some(error_ms) => {
+                let clock = move || {
+                    clock::unix_ms().saturating_add_signed(error_ms.load(Ordering::Relaxed))
+                };
+                Storage::open(
+                    Arc::new(HookedDisk::with_clock(disk.clone(), clock)),
+                    &identity,
+                    options,
+                )
+            }
+        };
         disk.heal();
         let interrupted = interrupted || self.reached_crash_point(n);
         let unread = self.failed_reads(n);

@@ -11,6 +11,7 @@ pub(crate) mod snapshots;
 pub(crate) mod verifier;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -126,6 +127,8 @@ pub(super) struct Node {
     pub background: Pipe,
     /// The disk operation at which the next write fails, counted from the start of that write.
     pub fail_next: Option<u64>,
+    /// How far its wall clock is ahead, in milliseconds; `None` if it has none.
+    pub wall_clock_error_ms: Option<Arc<AtomicI64>>,
     pub durable: Durable,
     pub promises: Promises,
 }

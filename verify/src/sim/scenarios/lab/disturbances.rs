@@ -22,6 +22,11 @@ impl Lab {
         rates[server] = bytes_per_second;
     }
 
+    /// Stops a server's process for a while, as a suspended machine does.
+    pub fn pause(&mut self, server: usize, time: Duration) {
+        self.world.pause(server, self.after(time));
+    }
+
     /// Blocks a server's disk I/O from now on.
     pub fn hang_disk(&mut self, server: usize) {
         assert!(self.world.hold_disk(server), "server {server} is down");

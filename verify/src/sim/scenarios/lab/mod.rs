@@ -15,6 +15,7 @@ mod network;
 mod servers;
 mod snapshots;
 mod submissions;
+mod wall_clocks;
 
 use std::time::Duration;
 
@@ -98,6 +99,12 @@ impl Lab {
     }
 
     fn of(setup: Setup, plan: Plan, delays: Vec<Vec<Time>>) -> Self {
+        let mut lab = Self::unstarted(setup, plan, delays);
+        (0..setup.servers).for_each(|n| lab.boot(n));
+        lab
+    }
+
+    fn unstarted(setup: Setup, plan: Plan, delays: Vec<Vec<Time>>) -> Self {
         let options = Options { seed: setup.seed, trace: setup.trace, ..Options::default() };
         let mut world = World::of(options, plan, Random::new(setup.seed));
         // The script supplies all faults and operations.
@@ -106,16 +113,14 @@ impl Lab {
         let mut rules = NetworkRules::reliable();
         rules.delays = delays;
         world.network.rules = Some(rules);
-        let mut lab = Self {
+        Self {
             world,
             sides: vec![0; setup.servers],
             numbering: Numbering::default(),
             every: None,
             rounds_divisor: 1,
             looked: vec![0; setup.servers],
-        };
-        (0..setup.servers).for_each(|n| lab.boot(n));
-        lab
+        }
     }
 
     /// Virtual time since the start.

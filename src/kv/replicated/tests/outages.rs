@@ -1,0 +1,204 @@
+//! TTLs run on through outages, and through nothing else.
+
+use super::client::Client;
+use super::*;
+use crate::kv::policy::cluster_version::{V9_CORRECTIONS, V10_OUTAGES};
+use crate::kv::snapshot::records::{Content, Records};
+use crate::kv::{Expiry, Life, Step};
+use crate::raft::tests::dice::Dice;
+
+const START_MS: i64 = 1_800_000_000_000;
+
+impl Client {
+    fn log_as_node(&mut self, command: Maintenance) -> Reply {
+        self.replica.apply_encoded(&Principal::Node.with_header(&command.to_bytes()))
+    }
+
+    /// Logs an offset that is this much above the first.
+    fn correct_clock(&mut self, rise_ms: i64) {
+        self.log_as_node(Maintenance::Clock { offset_ms: START_MS + rise_ms, may_go_back: true });
+    }
+
+    fn end_outage(&mut self, rise_ms: i64) -> Reply {
+        self.log_as_node(Maintenance::EndOutage { offset_ms: START_MS + rise_ms })
+    }
+}
+
+fn with_token(version: u32) -> Client {
+    let mut client = Client::at_version(version);
+    client.correct_clock(0);
+    client.redis("SET token valid PX 100000");
+    client
+}
+
+#[test]
+fn an_outage_shortens_ttls_by_all_but_a_second() {
+    let mut client = with_token(V10_OUTAGES);
+    client.end_outage(900);
+    assert_eq!(client.redis("PTTL token"), ":100000");
+    client.end_outage(31_900);
+    assert_eq!(client.redis("PTTL token"), ":70000");
+    client.end_outage(3_600_000);
+    assert_eq!(client.replica.read("token"), None);
+    assert_eq!(client.replica.kv.due().map(|(due_ms, _)| due_ms), Some(0));
+}
+
+#[test]
+fn corrections_of_the_clock_change_no_ttl() {
+    let mut client = with_token(V10_OUTAGES);
+    client.correct_clock(-3_600_000);
+    client.restart();
+    // The clocks are right again at the next election.
+    client.end_outage(0);
+    assert_eq!(client.redis("PTTL token"), ":100000");
+    client.correct_clock(3_600_000);
+    client.end_outage(3_600_000);
+    assert_eq!(client.redis("PTTL token"), ":100000");
+}
+
+#[test]
+fn an_ignored_outage_is_not_counted_by_a_later_term() {
+    let mut client = with_token(V10_OUTAGES);
+    client.log_as_node(Maintenance::IgnoreOutage);
+    client.restart();
+    client.end_outage(3_600_000);
+    assert_eq!(client.redis("PTTL token"), ":100000");
+    client.end_outage(3_611_000);
+    assert_eq!(client.redis("PTTL token"), ":90000");
+}
+
+#[test]
+fn the_first_offset_and_the_raise_expire_no_key() {
+    let mut client = Client::newest();
+    client.redis("SET token valid PX 100000");
+    client.end_outage(0);
+    assert_eq!(client.redis("PTTL token"), ":100000");
+
+    let mut client = with_token(V9_CORRECTIONS);
+    assert_eq!(client.end_outage(3_600_000), Reply::NotYet);
+    client.correct_clock(3_600_000);
+    client.replica.apply(&Command::Raise { level: V10_OUTAGES });
+    assert_eq!(client.redis("PTTL token"), ":100000");
+    client.end_outage(3_611_000);
+    assert_eq!(client.redis("PTTL token"), ":90000");
+}
+
+#[test]
+fn only_a_node_reports_an_outage() {
+    let mut client = with_token(V10_OUTAGES);
+    for command in [Maintenance::EndOutage { offset_ms: i64::MAX }, Maintenance::IgnoreOutage] {
+        assert!(matches!(client.maintain(command), Reply::Denied(_)));
+    }
+}
+
+#[test]
+fn a_lease_keeps_its_time_through_an_outage() {
+    let mut client = with_token(V10_OUTAGES);
+    let put = Step::Put { key: "lock".into(), value: "mine".into(), life: Life::Granted };
+    client.replica.take_steps(vec![Step::Grant { ttl_ms: 5000 }, put]);
+    client.end_outage(3_600_000);
+    client.replica.at.time_ms += 5000;
+    client.replica.apply(&Command::Expire);
+    assert_eq!(client.replica.read("lock"), Some("mine".into()));
+    client.replica.at.time_ms += 1;
+    client.replica.apply(&Command::Expire);
+    assert_eq!(client.replica.read("lock"), None);
+}
+
+/// What an export reads of each key: its TTL, and the rows of a hash with theirs.
+fn exported(client: &Client) -> Vec<String> {
+    let (encoded, limits) = (client.replica.encoded(), Limits::default());
+    let mut input = &encoded[..];
+    let streamed = Records::new(&mut input, &limits).unwrap().map(Result::unwrap);
+    let state = client.replica.kv.snapshot();
+    let records = streamed.chain(state.records(client.replica.kv.last().time_ms));
+    let live = records.filter(|it| it.expiry != Expiry::In(0));
+    let shown = live.map(|record| match record.content {
+        Content::String(_) => format!("{:?} {:?}", record.key, record.expiry),
+        Content::Collection(hash) => format!("{:?} {:?} {}", record.key, record.expiry, hash.len()),
+    });
+    shown.collect()
+}
+
+/// One cluster has outages, and its twin runs through the same time.
+#[test]
+fn an_outage_equals_the_same_time_with_a_leader() {
+    #[rustfmt::skip]
+    const LINES: [&str; 22] = [
+        "SET k v PX #", "SET k v KEEPTTL", "PSETEX k # v", "GETEX k PX #", "PEXPIRE k # GT",
+        "PEXPIRE h #", "PTTL k", "PTTL h", "GET k", "APPEND k x", "RENAME k other", "MOVE k 2",
+        "HSET h a 1 b 2", "HPEXPIRE h # FIELDS 1 a", "HSETEX h PX # FIELDS 1 b 3", "HGETALL h",
+        "HPTTL h FIELDS 2 a b", "HGETEX h PX # FIELDS 1 a", "HLEN h", "KEYS *", "DUMP k", "TTL other",
+    ];
+    for seed in 0..20 {
+        let mut dice = Dice::new(seed);
+        let [mut failing, mut steady] = [(); 2].map(|()| with_token(V10_OUTAGES));
+        let mut rise_ms = 0;
+        for _ in 0..200 {
+            let ms = 1 + dice.below(5000);
+            match dice.below(12) {
+                0 => {
+                    rise_ms += ms as i64 + 1000;
+                    failing.end_outage(rise_ms);
+                    steady.replica.at.time_ms += ms;
+                    steady.correct_clock(0);
+                }
+                1 => failing.restart(),
+                2 => {
+                    for client in [&mut failing, &mut steady] {
+                        client.replica.at.time_ms += ms / 4;
+                        client.replica.apply(&Command::Expire);
+                    }
+                }
+                3 => {
+                    let put = Step::Put { key: "k".into(), value: "v".into(), life: Life::For(ms) };
+                    let steps = vec![Step::Get { key: "k".into() }, put];
+                    let reply = failing.replica.take_steps(steps.clone());
+                    assert_eq!(reply, steady.replica.take_steps(steps), "seed {seed}");
+                }
+                _ => {
+                    let line = dice.pick(&LINES).replace('#', &ms.to_string());
+                    let database = dice.pick(&[0, 0, 2, 7]);
+                    let reply = failing.within(database, &line);
+                    assert_eq!(reply, steady.within(database, &line), "seed {seed}: {line}");
+                }
+            }
+            assert_eq!(exported(&failing), exported(&steady), "seed {seed}");
+            let counters = |client: &Client| {
+                Vec::from_iter(
+                    client.replica.kv.counters().into_iter().filter(|it| it.0.ends_with("ttl_ms")),
+                )
+            };
+            let wait = |client: &Client| {
+                let first = client.replica.kv.keyspace.first_deadline();
+                first.map(|first| first.saturating_sub(client.replica.at.time_ms))
+            };
+            assert_eq!(counters(&failing), counters(&steady), "seed {seed}");
+            assert_eq!(wait(&failing), wait(&steady), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn absolute_times_mean_the_same_after_an_outage() {
+    let mut client = with_token(V10_OUTAGES);
+    client.end_outage(50_000);
+    let end_ms = START_MS + 60_000;
+    client.redis(&format!("SET k v PXAT {end_ms}; HSET h f v; HPEXPIREAT h {end_ms} FIELDS 1 f"));
+    assert_eq!(client.redis("PTTL k"), ":10000");
+    assert_eq!(client.redis("PEXPIRETIME k"), format!(":{end_ms}"));
+    assert_eq!(client.redis("HPEXPIRETIME h FIELDS 1 f"), format!("*1 :{end_ms}"));
+
+    // A payload has the absolute times of its fields, whatever the outages were.
+    let mut steady = with_token(V10_OUTAGES);
+    steady.redis(&format!("HSET h f v; HPEXPIREAT h {end_ms} FIELDS 1 f"));
+    assert_eq!(client.redis("DUMP h"), steady.redis("DUMP h"));
+}
+
+#[test]
+fn idle_time_is_refused_from_cluster_version_10() {
+    assert_eq!(with_token(V9_CORRECTIONS).redis("OBJECT IDLETIME token"), ":0");
+    let mut client = with_token(V10_OUTAGES);
+    assert_eq!(client.redis("OBJECT IDLETIME token"), "-ERR idle time is not tracked");
+    assert_eq!(client.redis("OBJECT IDLETIME missing"), "$-1");
+}
