@@ -413,9 +413,6 @@ class Procedures(Pods):
             case ["delete", "pod", pod, *_]:
                 if pod in self.ips:
                     self.remove(pod)
-            case ["delete", "pvc", *claims, "--ignore-not-found"]:
-                for claim in claims:
-                    shutil.rmtree(self.folder / claim.removeprefix("data-"), ignore_errors=True)
             case ["get", "configmap", name, "--ignore-not-found", "--output", "name"]:
                 return 0, f"configmap/{name}" if name in self.config_maps else ""
             case ["create", "configmap", name]:
@@ -504,6 +501,14 @@ class Procedures(Pods):
         self.scale(3)
         self.recover()
         self.increment(3)
+
+        # They are only down, and keep their files.
+        for pod in ("raftkv-0", "raftkv-2"):
+            self.remove(pod, "kill")
+        self.recover()
+        self.increment(4)
+        for pod in ("raftkv-0", "raftkv-2"):
+            self.assertTrue(list(self.folder.glob(f"{pod}/old.*/node/log-*")))
 
         # A majority serves without the chosen survivor, whose volume is therefore not locked.
         self.remove("raftkv-1")

@@ -353,8 +353,12 @@ impl Session {
             Command::Snapshot { id } => {
                 Answer::Snapshots(snapshot::take(clerk, *id, &self.interrupt)?)
             }
-            Command::Backup { file, node } => {
-                of(backup::download(clerk, file, *node, &self.interrupt)?)
+            Command::Backup { file, node, before } => {
+                of(backup::download(clerk, file, *node, *before, &self.interrupt)?)
+            }
+            Command::Undo(None) => of(backup::undo::list(clerk, &self.interrupt)?),
+            Command::Undo(Some((id, args))) => {
+                of(backup::undo::run(clerk, *id, args, self.confirms, &self.interrupt)?)
             }
             Command::Status { verbose } => {
                 Answer::Status { report: Box::new(Report::survey(clerk)?), verbose: *verbose }

@@ -63,18 +63,21 @@ pub(crate) fn unconnected(id: NodeId) -> String {
     format!("{PREFIX}unconnected_{id}")
 }
 
+pub(super) fn short_directory(directory: FolderId) -> u64 {
+    shorten((directory >> 64) as u64)
+}
+
 /// What a node reports about its own directory and log.
 pub(crate) fn of_node(raft: &Raft, is_founding: bool) -> Vec<(String, u64)> {
-    let short = |directory: FolderId| shorten((directory >> 64) as u64);
     let mut gauges = vec![
-        (DIRECTORY.into(), short(raft.member().folder)),
+        (DIRECTORY.into(), short_directory(raft.member().folder)),
         (LAST_TERM.into(), raft.last().term),
         (ADMITTED.into(), raft.is_admitted().into()),
         (FOUNDING.into(), is_founding.into()),
     ];
 
     let seat = |prefix: &str, voter: &raft::Member| {
-        let directory = voter.folder.map_or(0, short);
+        let directory = voter.folder.map_or(0, short_directory);
         (format!("{prefix}{}", voter.id), directory)
     };
     let configuration = &raft.configuration().configuration;

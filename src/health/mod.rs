@@ -18,9 +18,9 @@ mod verdict;
 
 use std::collections::BTreeMap;
 
-pub(crate) use verdict::{Observer, assess};
+pub(crate) use verdict::{Observer, assess, last_entry, lineage, may_be};
 #[cfg(feature = "cli")]
-pub(crate) use verdict::{is_namesake, lineage, reference};
+pub(crate) use verdict::{is_namesake, reference};
 
 use crate::raft::{NodeId, RoleName};
 use crate::wire::client::Status;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Condition, Health, Member, State, gauges};
-use crate::raft::{NodeId, RoleName};
+use crate::raft::{self, EntryId, NodeId, RoleName};
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
 
@@ -72,7 +72,7 @@ pub(crate) fn reference<'a>(statuses: &[&'a Status]) -> Option<&'a Status> {
         (
             status.role == RoleName::Leader,
             same_history.count(),
-            status.gauge(gauges::LAST_TERM).unwrap_or(status.term),
+            last_entry(status).term,
             log_index(status),
             !status.members.is_empty(),
             status.id,
@@ -122,6 +122,18 @@ fn is_founder(status: &Status) -> bool {
 fn log_index(status: &Status) -> u64 {
     let offset = status.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
     status.last_index.saturating_sub(offset)
+}
+
+/// The end of the node's log. One that follows a leader reports only an upper bound of the term.
+pub(crate) fn last_entry(status: &Status) -> EntryId {
+    let term = status.gauge(gauges::LAST_TERM).unwrap_or(status.term);
+    EntryId { term, index: log_index(status) }
+}
+
+/// Whether nothing shows that the node has another id or data directory than `member`.
+pub(crate) fn may_be(status: &Status, member: &raft::Member) -> bool {
+    let seat = member.folder.map_or(0, gauges::short_directory);
+    status.id == member.id && has_directory(status, seat) != Some(false)
 }
 
 /// Whether the node has the data directory `seat`; `None` if either is unknown.

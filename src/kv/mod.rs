@@ -114,3 +114,5 @@ pub(crate) use snapshot::{
     records::{Content, Record, Records},
 };
 pub(crate) use store::WRONG_TYPE;
+#[cfg(feature = "cli")]
+pub(crate) use {policy::cluster_version::V10_OUTAGES, store::Deletion};

@@ -9,13 +9,13 @@ use super::backups::Lineage;
 use super::entries::Log;
 use super::exit::{Done, Exit, failed, of_offline};
 use super::output::say;
-use super::stop_point::search::Interval;
 use super::stop_point::{StopPoint, describe_cut_in};
 use crate::kv::Kv;
 use crate::node::offline;
-use crate::raft::{Entry, Index, LoggedConfiguration, Payload, SnapshotMeta};
+use crate::raft::{Entry, Index, SnapshotMeta};
 use crate::storage::UnixMs;
 use crate::storage::archive::{Archive, Base, Span, merged};
+use crate::storage::time_search::Interval;
 
 type Failure = (Exit, String);
 
@@ -177,14 +177,7 @@ impl Archived {
             }
 
             result = execute(entry).map_err(of_offline);
-            meta.last = entry.id;
-            meta.time_ms = entry.time_ms;
-            if let Payload::Configuration(members) = &entry.payload {
-                meta.configuration = LoggedConfiguration {
-                    index: entry.id.index,
-                    configuration: (**members).clone(),
-                };
-            }
+            meta.extend_to(entry);
 
             match result {
                 Ok(()) => ControlFlow::Continue(()),

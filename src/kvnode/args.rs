@@ -215,7 +215,7 @@ impl Args {
     }
 }
 
-fn id(text: &str) -> Result<NodeId, String> {
+pub(super) fn id(text: &str) -> Result<NodeId, String> {
     match text {
         "ordinal" => ordinal_id(&rustix::system::uname().nodename().to_string_lossy()),
         _ => text.parse().or(Err("expected a number, or ordinal".into())),

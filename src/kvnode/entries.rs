@@ -9,12 +9,11 @@ use std::sync::Arc;
 
 use super::archived::Archived;
 use super::exit::{Done, Exit, failed};
-use super::stop_point::parse_time;
-use super::stop_point::search::Point;
 use crate::kv::Kv;
 use crate::kv::describe::{self, LogContext};
 use crate::machine::At;
 use crate::raft::{Entry, Index, Payload};
+use crate::storage::time_search::Point;
 use crate::storage::{LogReader, ReadOnlyDisk, SnapshotReader, StorageError, UnixMs, WallClock};
 
 /// Which entries to list.
@@ -34,10 +33,10 @@ pub struct Selection {
     #[arg(long, value_name = "COUNT", conflicts_with = "from")]
     tail: Option<u64>,
     /// List the entries from this time on: RFC 3339 with a zone, or Unix seconds.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = UnixMs::parse)]
     since: Option<UnixMs>,
     /// List the entries before this time.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = UnixMs::parse)]
     until: Option<UnixMs>,
     /// List only the entries of this user.
     #[arg(long, value_name = "NAME")]

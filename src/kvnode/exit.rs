@@ -39,6 +39,7 @@ pub(super) fn of_offline(error: offline::Error) -> (Exit, String) {
     match error {
         offline::Error::Storage(error) => failed(error),
         offline::Error::Config(message) => (Exit::Usage, message),
+        refused @ offline::Error::Refused(_) => (Exit::Failed, refused.to_string()),
         other => (Exit::Folder, other.to_string()),
     }
 }

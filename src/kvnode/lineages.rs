@@ -10,8 +10,8 @@ use super::backups::Lineage;
 use super::entries::Log;
 use super::exit::{Done, Exit};
 use super::output::say;
-use super::stop_point::search::Place;
 use super::stop_point::{StopPoint, context_of, search_in};
+use crate::storage::time_search::Place;
 use crate::storage::{UnixMs, archive};
 
 type Failure = (Exit, String);

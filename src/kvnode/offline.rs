@@ -1,6 +1,6 @@
 //! The offline commands: `inspect`, `backup`, `restore` and `recover`.
 //!
-//! The first argument alone selects them, so server options in the environment do not interfere.
+//! The first argument alone selects them. Each reads only those settings that it has options for.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Write as _};
@@ -8,30 +8,31 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches, Parser};
 
 use super::archived::Archived;
-use super::args::members;
 use super::entries::{self, Log, Selection};
 use super::exit::{Done, Exit, failed};
 use super::lineages::Lineages;
-use super::output::{note_root_owner, say, warn_of_quarantine};
+use super::output::{say, warn_of_quarantine};
+use super::recover::{self, RecoverArgs};
+use super::restore::{self, RestoreArgs};
+use super::settings;
 use super::stop_point::{StopPoint, describe_cut};
-use super::{paths, recover};
 use crate::input::quote;
 use crate::kv::{Kv, Records};
 use crate::machine::StateMachine;
 use crate::node::offline;
-use crate::raft::{Configuration, Index, LoggedConfiguration, NodeId};
+use crate::raft::Index;
 use crate::storage::{ApplyMark, Pipe, StoredState, names_stream, open_verified};
 use crate::storage::{CommandValidator, InspectedCommand, Inspection, ReadOnlyDisk, SnapshotInfo};
-use crate::storage::{Identity, QuarantineCause, UnixMs, check_restorable, restore_state};
-use crate::storage::{back_up, check_target, inspect_with, origin_of, quarantine_of, restore};
+use crate::storage::{Identity, QuarantineCause, UnixMs};
+use crate::storage::{back_up, check_target, inspect_with, origin_of, quarantine_of};
 
 /// Work on data directories without running a node.
 #[derive(Parser)]
 #[command(name = "kvnode", version, about, disable_help_subcommand = true)]
-pub enum Command {
+pub(super) enum Command {
     /// Show the contents of a data directory, verify all checksums, and list log entries that this
     /// version cannot execute. Read-only. If a node is running, the log's tail may look incomplete.
     ///
@@ -64,73 +65,44 @@ pub enum Command {
     },
     /// Create the data directory of a new cluster's node from a backup. Restore every node from the
     /// same file, or from the same directory and point, before starting any of them.
-    Restore {
-        /// A backup file; a pipe; - for standard input; or a --backup-dir, whose log archive is
-        /// replayed to its end or to --before-time or --before-index.
-        file: PathBuf,
-        /// The node's data directory, as in its settings: empty, a fresh volume, or missing.
-        #[arg(long, env = "RAFTKV_DATA", value_name = "DIR")]
-        data: PathBuf,
-        /// The id of the node, one of the --cluster list.
-        #[arg(long, env = "RAFTKV_ID")]
-        id: NodeId,
-        /// All nodes of the new cluster: ID=HOST:PORT,...; the same list as for running them.
-        #[arg(long, env = "RAFTKV_MEMBERS", value_name = "ID=HOST:PORT,...")]
-        cluster: String,
-        /// The new cluster's name. One that differs from the old cluster's keeps the two apart.
-        #[arg(long, env = "RAFTKV_CLUSTER_NAME", default_value = "raftkv", value_name = "NAME")]
-        cluster_name: String,
-        #[command(flatten)]
-        stop: StopPoint,
-    },
+    Restore(RestoreArgs),
     /// Force a one-node cluster from a surviving node's data directory, after permanent quorum
-    /// loss. Writes that only the lost nodes had are lost. Shows its plan and asks for
-    /// confirmation. With --before-index or --before-time, it also gets past an entry that kills
-    /// the nodes, or undoes a mistaken command.
+    /// loss. Writes that only the lost nodes had are lost. With --before-index or --before-time, it
+    /// also gets past an entry that kills the nodes.
+    ///
+    /// It asks the other members, and refuses if they serve, have a majority, or have a newer log.
+    /// Then it shows its plan and asks for confirmation. A repetition changes nothing.
     ///
     /// The new cluster keeps the name but gets a new identity, so it and the old nodes refuse each
     /// other. The old files are kept in DIR.before-recover, or in DIR/before-recover if DIR cannot
     /// be renamed.
     ///
-    /// Exit codes: 0 done, 1 not confirmed or I/O error, 2 no such directory, 3 directory in use, 4
-    /// damaged or not a data directory. Unless it is 0, nothing has changed.
+    /// Exit codes: 0 done, 1 refused, not confirmed or I/O error, 2 no such directory, 3 directory
+    /// in use, 4 damaged or not a data directory. Unless it is 0, nothing has changed.
     #[command(verbatim_doc_comment)]
-    Recover {
-        /// The data directories of the surviving nodes. The one whose last entry has the highest
-        /// term, then the highest index, is recovered; the others are only read.
-        #[arg(value_name = "DIR", required = true)]
-        folders: Vec<PathBuf>,
-        /// The node's new advertised address, if it changes.
-        #[arg(long, value_name = "HOST:PORT")]
-        address: Option<String>,
-        /// Do not ask for confirmation.
-        #[arg(long)]
-        yes: bool,
-        #[command(flatten)]
-        stop: StopPoint,
-    },
+    Recover(Box<RecoverArgs>),
 }
 
 impl Command {
     /// Parses the process's arguments if they start with an offline command.
-    pub fn from_args() -> Option<Self> {
+    pub fn from_args() -> Option<Result<Self, String>> {
         let word = std::env::args_os().nth(1)?;
-        let is_offline_command = Self::command().find_subcommand(&word).is_some();
-        is_offline_command
-            .then(|| Self::try_parse().unwrap_or_else(|error| quote::for_clap(error).exit()))
+        let name = Self::command().find_subcommand(&word)?.get_name().to_string();
+        let parse = |command: clap::Command| {
+            let parsed = command.try_get_matches().and_then(|all| Self::from_arg_matches(&all));
+            parsed.unwrap_or_else(|error| quote::for_clap(error).exit())
+        };
+        Some(settings::for_subcommand(Self::command(), &name).map(parse))
     }
 }
 
-pub fn run(command: Command) -> Exit {
+pub(super) fn run(command: Result<Command, String>) -> Exit {
     let done = match command {
-        Command::Inspect { folder, selection } => run_inspect(&folder, &selection),
-        Command::Backup { folder, file, stop } => run_backup(&folder, &file, &stop),
-        Command::Restore { file, data, id, cluster, cluster_name, stop } => {
-            run_restore(&file, &stop, &data, id, &cluster, &cluster_name)
-        }
-        Command::Recover { folders, address, yes, stop } => {
-            recover::recover(&folders, address, yes, &stop)
-        }
+        Ok(Command::Inspect { folder, selection }) => run_inspect(&folder, &selection),
+        Ok(Command::Backup { folder, file, stop }) => run_backup(&folder, &file, &stop),
+        Ok(Command::Restore(args)) => restore::run(&args),
+        Ok(Command::Recover(args)) => recover::run(*args),
+        Err(message) => Err((Exit::Usage, message)),
     };
     done.unwrap_or_else(|(exit, message)| {
         eprintln!("kvnode: {}", quote::for_process(&message));
@@ -153,11 +125,11 @@ fn run_inspect(path: &Path, selection: &Selection) -> Done {
     }
 }
 
-fn is_one_backup(path: &Path) -> Result<bool, (Exit, String)> {
+pub(super) fn is_one_backup(path: &Path) -> Result<bool, (Exit, String)> {
     Ok(Pipe::source(path).map_err(failed)?.is_some() || path.is_file())
 }
 
-fn has_no_log(file: &Path) -> (Exit, String) {
+pub(super) fn has_no_log(file: &Path) -> (Exit, String) {
     let advice = "Name the directory of the scheduled backups, which has the log archive";
     (Exit::Usage, format!("{} is a file, and holds no log. {advice}", file.display()))
 }
@@ -294,8 +266,8 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
         report(
             file,
             &format!(
-                "also included: entries {} to {last}, which may contain writes that were never \
-             acknowledged\n",
+                "also included: entries {} to {last}. The last of them may be writes that were never \
+                 acknowledged: only a clean stop records how far the log is committed\n",
                 committed + 1
             ),
         );
@@ -345,58 +317,6 @@ fn copy_snapshot(folder: &Path, file: &Path) -> Done {
     Ok(Exit::Stopped)
 }
 
-fn run_restore(
-    from: &Path,
-    stop: &StopPoint,
-    data: &Path,
-    id: NodeId,
-    list: &str,
-    name: &str,
-) -> Done {
-    paths::check_expanded("data", data).map_err(|message| (Exit::Usage, message))?;
-    let members = members(list, id).map_err(|message| (Exit::Usage, message))?;
-    let founding = Configuration::founding(members);
-
-    let restored = match Lineages::open(from) {
-        Some(lineages) => {
-            // The replay may take long.
-            check_restorable(data).map_err(failed)?;
-            let archived = lineages.choose(stop)?;
-            let mut replayed = archived.replay(stop)?;
-            say(&replayed.report);
-            replayed.meta.configuration = LoggedConfiguration::founding(founding);
-            let identity = Identity {
-                cluster: name.into(),
-                node: id,
-                machine: replayed.base.identity.machine.clone(),
-            };
-            let state = replayed.state.snapshot();
-            restore_state(data, &identity, replayed.meta, |out| Kv::write_snapshot(&state, out))
-        }
-        None if from.is_dir() => {
-            let advice = "Name a backup file, or the --backup-dir of a node. From a data \
-                          directory, make a file with kvnode backup";
-            return Err((
-                Exit::Usage,
-                format!("{} has no scheduled backups. {advice}", from.display()),
-            ));
-        }
-        None if stop.is_given() && is_one_backup(from)? => return Err(has_no_log(from)),
-        None => restore(from, data, name, id, founding),
-    };
-
-    let info = restored.map_err(failed)?;
-    let path = data.display();
-    let info = Described(&info);
-    say(&format!("{path}: node {id} of cluster {name:?}, from the {info}\n"));
-    if let Some(origin) = origin_of(Arc::new(ReadOnlyDisk::new(data))).map_err(failed)? {
-        let checksum = origin.checksum;
-        say(&format!("origin {checksum:08x}: it must be the same on every node\n"));
-    }
-    note_root_owner(data);
-    Ok(Exit::Stopped)
-}
-
 /// Maximum number of invalid commands shown.
 const MAX_COMMANDS: usize = 20;
 
@@ -417,7 +337,7 @@ fn describe_command(command: &InspectedCommand, out: &mut String) -> fmt::Result
     )
 }
 
-struct Described<'a>(&'a SnapshotInfo);
+pub(super) struct Described<'a>(pub &'a SnapshotInfo);
 
 impl Display for Described<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

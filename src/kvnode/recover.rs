@@ -1,34 +1,107 @@
 //! `kvnode recover`: forces a one-node cluster from a surviving node's data directory.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
 use super::exit::{Done, Exit, failed, of_offline};
 use super::output::{note_root_owner, say, warn_of_quarantine};
+use super::rejoin;
 use super::stop_point::{StopPoint, describe_cut};
+use super::tls::TlsArgs;
 use crate::kv::Kv;
 use crate::machine::StateMachine;
-use crate::node::offline;
+use crate::node::offline::{self, Options};
+use crate::node::parse_members;
 use crate::raft::{LoggedConfiguration, Member, NodeId};
 use crate::storage::{StorageError, Survivor, archive, finish_recovery, interrupted_recovery};
 
-pub(super) fn recover(
-    folders: &[PathBuf],
+#[derive(clap::Args)]
+pub(super) struct RecoverArgs {
+    /// The data directories of the surviving nodes. The one whose last entry has the highest term,
+    /// then the highest index, is recovered; the others are only read.
+    #[arg(value_name = "DIR", required = true)]
+    data: Vec<PathBuf>,
+    /// The node's settings file, which supplies DIR and the credentials for asking the others.
+    #[arg(long, env = "RAFTKV_CONFIG", value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The node's new advertised address, if it changes.
+    #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
+    /// Do not ask for confirmation: members that do not answer count as lost.
+    #[arg(long)]
     yes: bool,
-    stop: &StopPoint,
-) -> Done {
-    for folder in folders {
+    /// Ask no other member, for a rehearsal on a copy of the directory.
+    #[arg(long)]
+    force: bool,
+    /// On each other node, instead: move its files to DIR/before-recover, so that it can be added
+    /// to the recovered node at this address. A directory of that node's cluster is left as it is.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["before_index", "before_time"])]
+    rejoin: Option<String>,
+    #[command(flatten)]
+    stop: StopPoint,
+    /// This and the next two come from the settings, for --rejoin.
+    #[arg(long, env = "RAFTKV_CLUSTER_NAME", default_value = "raftkv", hide = true)]
+    cluster_name: String,
+    #[arg(long, env = "RAFTKV_MEMBERS", hide = true)]
+    cluster: Option<String>,
+    #[arg(long, env = "RAFTKV_LISTEN", hide = true)]
+    listen: Option<String>,
+    /// Override the addresses at which the other members are asked.
+    #[arg(long, env = "RAFTKV_REACH", value_name = "ID=HOST:PORT,...")]
+    reach: Option<String>,
+    #[command(flatten, next_help_heading = "The node's credentials")]
+    tls: TlsArgs,
+}
+
+pub(super) fn run(args: RecoverArgs) -> Done {
+    let RecoverArgs { data: folders, address, yes, force, stop, reach, tls, .. } = args;
+    let options = |cluster: &str| {
+        let mut options =
+            Options { is_forced: force, address: address.clone(), ..Options::default() };
+        let usage = |message| (Exit::Usage, message);
+        if let Some(list) = reach {
+            options.reach = parse_members(&list).map_err(|why| usage(format!("--reach: {why}")))?;
+        }
+        if tls.has_secret() {
+            options.tls = tls.credentials(cluster).map_err(usage)?;
+        }
+        Ok(options)
+    };
+    match (&args.rejoin, &folders[..]) {
+        (Some(recovered), [folder]) => {
+            let founders = args.cluster.and_then(|list| parse_members(&list).ok());
+            let founders = founders.into_iter().flat_map(BTreeMap::into_values);
+            let configured = Vec::from_iter(args.listen.into_iter().chain(founders));
+            return rejoin::run(folder, recovered, &args.cluster_name, &configured, options);
+        }
+        (Some(_), _) => return Err((Exit::Usage, "--rejoin takes one directory".into())),
+        (None, _) => {}
+    }
+
+    for folder in &folders {
         if finish(folder, || yes || is_confirmed())? {
             return Ok(Exit::Stopped);
         }
     }
 
-    let (folder, mut survivor) = choose(folders)?;
+    let (folder, mut survivor) = choose(&folders)?;
+    let id = survivor.identity().node;
+    let options = options(&survivor.identity().cluster)?;
     let address = offline::address_of(&survivor, address.as_deref()).map_err(of_offline)?;
     let stop = stop.index(folder).map_err(|failure| with_archive_hint(folder, failure))?;
-    let last_index = survivor.last().index;
+    if survivor.is_recovered(&address, stop) {
+        let folder = folder.display();
+        say(&format!("{folder}: node {id} is already recovered, so nothing was changed\n"));
+        return Ok(Exit::Stopped);
+    }
+
+    let survey = offline::survey(&survivor, &Options { before_index: stop, ..options });
+    say(&survey.to_string());
+    offline::check_members(&survey).map_err(of_offline)?;
+
+    let (last_index, committed) = (survivor.last().index, survivor.committed());
     if let Some(index) = stop {
         survivor
             .stop_before(index)
@@ -40,7 +113,7 @@ pub(super) fn recover(
     let state = store.map(|empty| offline::state_of(&survivor, empty));
     let state = state.transpose().map_err(of_offline)?;
 
-    say(&describe(folder, &survivor, &address, last_index));
+    say(&describe(folder, &survivor, &address, last_index, committed));
     if let Some(index) = stop {
         say(&describe_cut(folder, index, last_index));
     }
@@ -56,22 +129,38 @@ pub(super) fn recover(
     };
     let (aside, new) = done.map_err(failed)?;
 
-    let next = if state.is_some() {
-        "start it with its --id and --data; then each other node, empty, with --join"
-    } else {
-        "start the program that ran on it; then each other node, empty, with Config::join in place \
-         of Config::members"
-    };
     say(&format!(
-        "{}: node {} alone, directory {new:032x}, with the state up to entry {}\nthe old files are \
-         in {}\nnext: {next}\n",
+        "{}: node {id} alone, directory {new:032x}, with the state up to entry {}\nthe old files \
+         are in {}\n",
         folder.display(),
-        survivor.identity().node,
         survivor.last().index,
         aside.display(),
     ));
+    say(&next_steps(&survivor, &address));
     note_root_owner(folder);
     Ok(Exit::Stopped)
+}
+
+/// How to bring the other members back.
+fn next_steps(survivor: &Survivor, address: &str) -> String {
+    let members = survivor.members();
+    let others = members.iter().flat_map(|logged| logged.configuration.contacts());
+    let additions = others.filter(|member| member.id != survivor.identity().node).map(|member| {
+        let learner = if member.is_to_vote() { "" } else { " --learner" };
+        format!(
+            "  kvcli --cluster {address} member add {}={}{learner}\n",
+            member.id, member.address
+        )
+    });
+    let additions = String::from_iter(additions);
+    if additions.is_empty() {
+        return "next: start this node\n".into();
+    }
+    // Several empty nodes that run at once may found a cluster of their own.
+    format!(
+        "next: start this node. Then, for one other node at a time: set aside any files that it \
+         has with kvnode recover --rejoin {address}, start it, and add it:\n{additions}"
+    )
 }
 
 fn with_archive_hint(folder: &Path, (exit, mut message): (Exit, String)) -> (Exit, String) {
@@ -168,7 +257,7 @@ fn refused(error: StorageError) -> (Exit, String) {
 }
 
 /// The plan that the operator has to confirm. `end` is the last index in the directory.
-fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64) -> String {
+fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64, committed: u64) -> String {
     let identity = survivor.identity();
     let last = survivor.last();
     let id = identity.node;
@@ -181,12 +270,12 @@ fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64) -> Stri
     line("members", members(survivor.members().as_ref(), id));
     line("log", format!("up to entry {} of term {}", last.index, last.term));
 
-    let certain = survivor.snapshot().map_or(0, |info| info.meta.last.index);
+    let certain = committed.min(last.index);
     line(
         "committed",
         match certain {
-            0 => "unknown: there is no snapshot".into(),
-            index => format!("up to entry {index}, the end of the snapshot"),
+            0 => "unknown: there is no snapshot, and the node did not stop cleanly".into(),
+            index => format!("at least up to entry {index}"),
         },
     );
     if last.index > certain {

@@ -3,7 +3,7 @@
 //! The file's keys are the option names, and its values replace the options' defaults. So it needs
 //! no schema of its own.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,8 @@ pub(super) fn read() -> Result<Action, String> {
 
     let file = file_of(&command, &words).filter(|_| !is_dev);
     if let Some(path) = &file {
-        command = with_file(command, path)?;
+        let values = read_file(&command, path)?;
+        command = with_values(command, values);
     }
 
     if is_asked_to_print(&command, &words) {
@@ -105,8 +106,33 @@ fn leniently(command: &Command, words: &[OsString]) -> Option<ArgMatches> {
     command.try_get_matches_from(words).ok()
 }
 
-/// The command with the settings of a file as defaults.
-fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
+/// Gives a subcommand's options the values of the node's settings of the same names, if this
+/// process has a config file.
+pub(super) fn for_subcommand(command: Command, name: &str) -> Result<Command, String> {
+    let lenient = |option| with_lenient_variable(option).hide_env_values(true);
+    let command = command.mut_subcommand(name, |subcommand| subcommand.mut_args(lenient));
+    let matches = leniently(&command, &Vec::from_iter(env::args_os()));
+    let matches = matches.as_ref().and_then(|matches| matches.subcommand_matches(name));
+    let Some(Ok(Some(path))) = matches.map(|matches| matches.try_get_one::<PathBuf>("config"))
+    else {
+        return Ok(command);
+    };
+    let values = read_file(&Args::command(), path)?;
+    Ok(command.mut_subcommand(name, |subcommand| with_values(subcommand, values)))
+}
+
+/// The command with these values as the defaults of its options.
+fn with_values(command: Command, mut values: Values) -> Command {
+    command.mut_args(|option| match values.remove(option.get_id().as_str()) {
+        Some(words) => option.default_values(words).required(false),
+        None => option,
+    })
+}
+
+/// The command-line values of settings, by the ids of their options.
+type Values = BTreeMap<String, Vec<String>>;
+
+fn read_file(command: &Command, path: &Path) -> Result<Values, String> {
     paths::check_expanded("config", path)?;
     let shown = path.display();
     let text = fs::read(path).and_then(crate::input::text);
@@ -126,7 +152,7 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
     let values = text.parse::<toml::Table>();
     let mut values = values.map_err(|error| mistake(&error, "the number is out of range"))?;
 
-    let mut given = BTreeSet::new();
+    let mut given = Values::new();
     for (name, _) in positions.get_ref() {
         let place = at(name.span());
         let id = name.get_ref().replace('-', "_");
@@ -134,7 +160,7 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
         let option = command.get_arguments().find(is_option);
         let setting = option.filter(|_| !FLAGS_ONLY.contains(&id.as_str()));
         let Some(option) = setting else {
-            let names = settings(&command).filter_map(Arg::get_long);
+            let names = settings(command).filter_map(Arg::get_long);
             return Err(format!(
                 "{place}: \"{}\" is not a setting; the settings are {}",
                 name.get_ref(),
@@ -142,7 +168,7 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
             ));
         };
 
-        if !given.insert(id.clone()) {
+        if given.contains_key(&id) {
             return Err(format!("{place}: \"{}\" is set twice: keep one line", name.get_ref()));
         }
 
@@ -158,9 +184,9 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
             };
             format!("{place}: \"{}\" takes {kind}", name.get_ref())
         })?;
-        command = command.mut_arg(id, |arg| arg.default_values(words).required(false));
+        given.insert(id, words);
     }
-    Ok(command)
+    Ok(given)
 }
 
 /// The options that are allowed in the config file.

@@ -1,7 +1,5 @@
 //! `--before-index` and `--before-time`: where `recover`, `backup` and `restore` stop in the log.
 
-pub(super) mod search;
-
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -14,8 +12,8 @@ use crate::kv::describe::LogContext;
 use crate::machine::At;
 use crate::raft::{Index, Payload};
 use crate::storage::archive::Base;
+use crate::storage::time_search::{Obstacle, Place, Point, Search};
 use crate::storage::{ApplyMark, ReadOnlyDisk, UnixMs};
-use search::{Obstacle, Place, Point, Search};
 
 /// The first entry to leave out.
 #[derive(clap::Args, Default)]
@@ -27,24 +25,8 @@ pub struct StopPoint {
     before_index: Option<Index>,
     /// Leave out the first entry from this time on and all later ones. RFC 3339 with a zone, such
     /// as 2026-03-01T14:05:00Z, or Unix seconds.
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = UnixMs::parse)]
     before_time: Option<UnixMs>,
-}
-
-pub(super) fn parse_time(text: &str) -> Result<UnixMs, String> {
-    let ms = match text.parse::<jiff::Timestamp>() {
-        Ok(time) => u64::try_from(time.as_millisecond()).ok(),
-        Err(_) => text
-            .parse::<f64>()
-            .ok()
-            .filter(|seconds| (0.0..1e11).contains(seconds))
-            .map(|seconds| (seconds * 1000.0).round() as u64),
-    };
-    ms.map(UnixMs).ok_or_else(|| {
-        "write a date and time with a zone, such as 2026-03-01T14:05:00Z or \
-         2026-03-01T15:05:00+01:00, or Unix seconds"
-            .into()
-    })
 }
 
 impl StopPoint {

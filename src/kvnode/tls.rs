@@ -48,6 +48,11 @@ pub(super) struct TlsArgs {
 }
 
 impl TlsArgs {
+    /// Whether the options name a node's key or secret. A CA alone may be meant for `kvcli`.
+    pub(super) fn has_secret(&self) -> bool {
+        self.tls_key.is_some() || self.tls_cert.is_some() || self.cluster_secret_file.is_some()
+    }
+
     /// Loads the node's credentials; `None` without TLS.
     pub(super) fn credentials(self, cluster: &str) -> Result<Option<Arc<Credentials>>, String> {
         let min_version = match &*self.tls_min_version {

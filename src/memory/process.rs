@@ -1,7 +1,7 @@
 //! Finds out how much memory this process may use, and how much it uses.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, getrlimit};
 
@@ -10,6 +10,27 @@ use rustix::process::{Resource, getrlimit};
 pub fn memory_limit() -> Option<u64> {
     let limits = [memory_within_rlimits(), ram(), of_cgroups(Path::new("/"))];
     limits.into_iter().flatten().min()
+}
+
+/// The memory that this process could take in addition, beside the others on its machine and in its
+/// cgroups. `None` if that is unknown.
+#[cfg(feature = "cli")]
+pub(crate) fn free_bytes() -> Option<u64> {
+    let available = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let available = field(&available, "MemAvailable:").map(|kib| kib << 10);
+    let in_cgroups = cgroups(Path::new("/")).into_iter().map(|(group, limit)| {
+        let usage = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
+        limit.saturating_sub(field(&usage, "anon").or(field(&usage, "total_rss")).unwrap_or(0))
+    });
+    let own = resident_bytes().unwrap_or(0);
+    let in_rlimits = memory_within_rlimits().map(|limit| limit.saturating_sub(own));
+    in_cgroups.chain(available).chain(in_rlimits).min()
+}
+
+/// The number after the word `name`.
+#[cfg(feature = "cli")]
+fn field(text: &str, name: &str) -> Option<u64> {
+    text.split_whitespace().skip_while(|word| *word != name).nth(1)?.parse().ok()
 }
 
 /// The memory that this process can use under its limits on data and address space.
@@ -40,10 +61,15 @@ fn ram() -> Option<u64> {
 }
 
 fn of_cgroups(root: &Path) -> Option<u64> {
-    let read = |path: &Path| fs::read_to_string(root.join(path)).unwrap_or_default();
+    cgroups(root).into_iter().map(|(_, limit)| limit).min()
+}
+
+/// The directories and the limits of the cgroups that limit this process.
+fn cgroups(root: &Path) -> Vec<(PathBuf, u64)> {
+    let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
 
     let mut limits = Vec::new();
-    for line in read(Path::new("proc/self/cgroup")).lines() {
+    for line in read(&root.join("proc/self/cgroup")).lines() {
         let (mount, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
             [_, "", group] => ("sys/fs/cgroup", "memory.max", group),
             [_, "memory", group] => ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
@@ -52,11 +78,12 @@ fn of_cgroups(root: &Path) -> Option<u64> {
 
         // A parent's limit applies too. In a container, the own group may be mounted as the root.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            let limit = read(&Path::new(mount).join(group).join(file));
-            limits.extend(limit.trim().parse::<u64>());
+            let group = root.join(mount).join(group);
+            let limit = read(&group.join(file)).trim().parse();
+            limits.extend(limit.map(|limit| (group, limit)));
         }
     }
-    limits.into_iter().min()
+    limits
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use crate::users::{ConnectionIdentity, Principal};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::ChangeRequest;
 use crate::wire::replica::gauge;
+use crate::wire::{codec, replay};
 
 /// How many unfinished downloads are remembered. A forgotten one is recorded as started again.
 const MAX_DOWNLOADS: usize = 64;
@@ -129,6 +130,18 @@ impl PendingAudit {
                     .with("action", "download")
                     .with("revision", snapshot)
             }
+            Ask::Replay(request) => {
+                let downloads = shared.auditor.downloads.clone();
+                let record = by_client(shared, Event::Backup, reply).with("action", "replay");
+                match codec::decode::<replay::Request>(request).ok()?.what {
+                    replay::What::Catalog => record,
+                    replay::What::Snapshot { index, .. } => {
+                        download = Some(((reply.address(), index), downloads));
+                        record.with("snapshot", index)
+                    }
+                    replay::What::Entries { from } => record.with("from", from),
+                }
+            }
             _ => return None,
         };
 
@@ -160,7 +173,10 @@ impl PendingAudit {
             (_, Some((download, downloads))) => {
                 fetched(record, download, &mut downloads.lock(), answer)
             }
-            (Answer::Changed { is_new: true, .. } | Answer::Transferring, None) => Some(record),
+            (
+                Answer::Changed { is_new: true, .. } | Answer::Transferring | Answer::Reply(_),
+                None,
+            ) => Some(record),
             (Answer::Invalid(why), None) => Some(record.refused(Outcome::Failed, why)),
             _ => None,
         }

@@ -169,6 +169,11 @@ impl<S: StateMachine> Handle<S> {
                 change::join(&self.shared, request.clone(), respond);
                 return received(&answer, timeout);
             }
+            Ask::Replay(request) => {
+                let (respond, answer) = answer_channel();
+                super::replay_source::serve(&self.shared, request, respond);
+                return received(&answer, timeout);
+            }
             Ask::Fetch { snapshot, offset } => {
                 let (respond, answer) = answer_channel();
                 admin::fetch_snapshot_chunk(&self.shared, *snapshot, *offset, respond);

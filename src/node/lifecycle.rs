@@ -70,7 +70,7 @@ impl<S: StateMachine> Shared<S> {
 
     /// Takes the record of the last run's clean stop, and commits the log as far as it says.
     pub(super) fn resume_after_stop(&self) -> Result<(), StorageError> {
-        if let Some(CleanStop { commit: Some(commit), last, .. }) =
+        if let Some(CleanStop { commit, is_read_floor: true, last, .. }) =
             CleanStop::take(&self.files.snapshots)?
             && last == self.with_raft(Raft::last)
         {
@@ -89,12 +89,13 @@ impl<S: StateMachine> Shared<S> {
             return;
         }
 
-        let has_floor =
+        let is_read_floor =
             self.lifecycle.serves_local_reads.load(Ordering::SeqCst) && self.read_floor().is_some();
         let stop = self.with_raft(|raft| CleanStop {
             durable: raft.durable_index(),
             last: raft.last(),
-            commit: has_floor.then(|| raft.commit()),
+            commit: raft.commit(),
+            is_read_floor,
         });
         if let Err(error) = stop.write(&self.files.snapshots) {
             log::warn!("cannot record the clean stop, so the next start sees a crash: {error}");

@@ -66,6 +66,8 @@ mod nudge;
 pub mod offline;
 mod outcome;
 mod peers;
+pub(crate) mod recovery_check;
+mod replay_source;
 mod replica;
 mod rpc_loop;
 mod runtime;

@@ -11,16 +11,19 @@
 //! # Ok::<(), offline::Error>(())
 //! ```
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
 use super::apply_loop::validation;
+use super::recovery_check::{Subject, Survey};
 use super::{Config, parse_members, store};
 use crate::machine::{At, StateMachine};
-use crate::raft::{Configuration, Entry, Index, Payload};
+use crate::raft::{Configuration, Entry, Index, NodeId, Payload};
 use crate::storage::{self, Identity, Quarantined, ReadOnlyDisk, SnapshotInfo, SnapshotReader};
 use crate::storage::{StorageError, StoredState, Survivor};
+use crate::tls::Credentials;
 
 /// The settings of [`recover`] and [`back_up`].
 #[derive(Clone, Debug, Default)]
@@ -34,6 +37,13 @@ pub struct Options {
     /// [`Error::Incomplete`]. [`recover`] still refuses a damaged log: restore a backup of it.
     /// A diverged directory is always refused.
     pub allows_incomplete: bool,
+    /// The node's [`Config::tls`], with which [`recover`] asks the other members. Without it, they
+    /// may not answer, and then count as lost.
+    pub tls: Option<Arc<Credentials>>,
+    /// The node's [`Config::reach`].
+    pub reach: BTreeMap<NodeId, String>,
+    /// Makes [`recover`] ask no other member, for a rehearsal on a copy of the directory.
+    pub is_forced: bool,
 }
 
 /// Why a recovery, a backup or a restore failed.
@@ -74,15 +84,22 @@ pub enum Error {
          Options::allows_incomplete"
     )]
     Incomplete(String),
+    /// Another member's answer shows that a recovery would lose writes or split the cluster.
+    #[error(
+        "nothing was changed: {0}. For a rehearsal on a copy, --force (Options::is_forced) asks \
+         nobody"
+    )]
+    Refused(String),
 }
 
 /// Rewrites a stopped node's data directory so that the node is the only voter of a new cluster.
 /// A cluster that has permanently lost its majority cannot commit that membership change itself.
 /// Returns the index of the last log entry in the recovered state.
 ///
-/// Writes that only the lost nodes had are lost, and old nodes that come back form a separate
-/// cluster. So call this on an operator's order, never at each start. The old files are kept in
-/// `DIR.before-recover`. After a crash, repeat the call.
+/// It refuses if the other members serve, have a majority, or have a newer log. Those that do not
+/// answer count as lost: writes that only they had are lost, and if they come back, they form a
+/// separate cluster. So call this on an operator's order, never at each start. The old files are
+/// kept in `DIR.before-recover`. After a crash, repeat the call; a repetition changes nothing else.
 ///
 /// # Errors
 /// Any [`Error`]. The directory is unchanged, or a repetition finishes the recovery.
@@ -95,17 +112,42 @@ pub fn recover<S: StateMachine>(
     let mut survivor = Survivor::find_abridged(data.as_ref(), 0)?;
     check_machine(survivor.identity(), &machine)?;
 
-    if !was_interrupted {
-        check_complete(&[], survivor.quarantined(), options)?;
-        let address = address_of(&survivor, options.address.as_deref())?;
+    if was_interrupted {
+        return Ok(survivor.last().index);
+    }
+
+    check_complete(&[], survivor.quarantined(), options)?;
+    let address = address_of(&survivor, options.address.as_deref())?;
+    if !survivor.is_recovered(&address, options.before_index) {
+        check_members(&survey(&survivor, options))?;
         if let Some(index) = options.before_index {
             survivor.stop_before(index)?;
         }
         let state = Checked::<S>::of(state_of(&survivor, machine)?)?;
         survivor.recover(&address, |out| state.write(out))?;
     }
-
     Ok(survivor.last().index)
+}
+
+/// Asks the other members of a survivor whose log is not cut yet.
+pub(crate) fn survey(survivor: &Survivor, options: &Options) -> Survey {
+    let Some(logged) = survivor.members() else {
+        return Survey::default();
+    };
+    let subject = Subject {
+        cluster: &survivor.identity().cluster,
+        id: survivor.identity().node,
+        members: &logged.configuration,
+        last: survivor.last(),
+        committed: survivor.committed(),
+        stop: options.before_index,
+        can_vote: survivor.can_vote(),
+    };
+    Survey::of(&subject, options)
+}
+
+pub(crate) fn check_members(survey: &Survey) -> Result<(), Error> {
+    survey.objection().map_or(Ok(()), |why| Err(Error::Refused(why)))
 }
 
 /// Writes every command in a data directory to a new backup file, whether or not the node runs.

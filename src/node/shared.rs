@@ -29,6 +29,7 @@ use super::metrics::slow_log::SlowLog;
 use super::metrics::stages::Stages;
 use super::nudge::{TASKS, Task, Wake};
 use super::outcome::{Outcome, Waiter, answer, encode, without_space};
+use super::replay_source::ReplaySource;
 use super::replica::Replica;
 use super::replica::apply_batch::{ApplyBatch, ApplyBudget, ApplyBudgets};
 use super::replica::disk_health::DiskNotice;
@@ -89,6 +90,7 @@ pub struct Shared<S: StateMachine> {
     pub(super) execution: ApplyState<S>,
     pub(super) known_users: KnownUsers,
     pub(super) auditor: Auditor,
+    pub(super) replay_source: ReplaySource,
     pub(super) confirmations: Confirmations,
     pub(super) files: Files,
     /// `None` unless backups are scheduled.
@@ -123,6 +125,7 @@ impl<S: StateMachine> Shared<S> {
         Self {
             membership: Membership::new(replica.raft(), &config, files.stored_members()),
             auditor: Auditor::new(replica.raft().last()),
+            replay_source: ReplaySource::default(),
             watches: Inbox::new(replica.memory.pool(Purpose::NativeWatches)),
             memory: replica.memory.clone(),
             history,

@@ -67,6 +67,19 @@ pub struct SnapshotMeta {
     pub configuration: LoggedConfiguration,
 }
 
+impl SnapshotMeta {
+    /// Makes the snapshot end with the next entry.
+    #[cfg(feature = "cli")]
+    pub(crate) fn extend_to(&mut self, entry: &crate::raft::Entry) {
+        self.last = entry.id;
+        self.time_ms = entry.time_ms;
+        if let crate::raft::Payload::Configuration(members) = &entry.payload {
+            let configuration = (**members).clone();
+            self.configuration = LoggedConfiguration { index: entry.id.index, configuration };
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

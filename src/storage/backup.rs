@@ -105,6 +105,22 @@ pub fn gather<E: From<StorageError>>(
     publish(to, Owner::default(), |folder, name| gather_into(folder, name, next))
 }
 
+/// Opens a snapshot from downloaded chunks, which are kept in a temporary file without a name.
+#[cfg(feature = "cli")]
+pub(crate) fn receive<E: From<StorageError>>(
+    mut next: impl FnMut(u64) -> Result<Option<Bytes>, E>,
+) -> Result<SnapshotReader, E> {
+    const NAME: &str = "the downloaded snapshot";
+    let disk = super::disk::temporary::Temporary::new().map_err(at(Path::new(NAME), "write to"))?;
+    let file = Folder::new(Arc::new(disk)).open(NAME)?;
+    let mut offset = 0;
+    while let Some(bytes) = next(offset)? {
+        file.write(&bytes, offset)?;
+        offset += bytes.len() as u64;
+    }
+    Ok(snapshot::open_any(file)?.1)
+}
+
 /// Lets `write` create and verify a backup, which ends up in the file or the pipe `to`.
 fn publish<T, E: From<StorageError>>(
     to: &Path,
@@ -299,26 +315,14 @@ pub fn restore(
     members: Configuration,
 ) -> Result<SnapshotInfo, StorageError> {
     // Check both paths before anything is created.
-    let (owner, reader) = open(from)?;
-    let identity = Identity { cluster: cluster.into(), node, machine: owner.machine };
-    create(folder, |to| {
-        check_empty(&Folder::new(to.clone()))?;
-        in_place::replace(to, None, |new| fill(new, Options::default(), &identity, reader, members))
-    })
+    restore_state(folder, Source::open(from, cluster, node, members)?)
 }
 
-/// As [`restore`], from the state that `write_state` writes. `meta` has the new cluster's members.
-#[cfg(feature = "cli")]
-pub(crate) fn restore_state(
-    folder: &Path,
-    identity: &Identity,
-    meta: SnapshotMeta,
-    write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
-) -> Result<SnapshotInfo, StorageError> {
+/// As [`restore`], from any source.
+pub(crate) fn restore_state(folder: &Path, source: Source) -> Result<SnapshotInfo, StorageError> {
     create(folder, |to| {
         check_empty(&Folder::new(to.clone()))?;
-        let fill = |new| fill_with(new, Options::default(), identity, meta, write_state);
-        in_place::replace(to, None, fill)
+        in_place::replace(to, None, |new| source.fill(new, Options::default()))
     })
 }
 
@@ -360,8 +364,8 @@ fn check_empty(folder: &Folder) -> Result<(), StorageError> {
     let Some(name) = names.iter().filter(is_in_the_way).min() else {
         return Ok(());
     };
-    let advice = "Name the directory of the node's `data` setting, and move its files away first. \
-                  Nothing was changed";
+    let advice = "Name the directory of the node's `data` setting. If it holds a node's files, \
+                  kvnode restore --replace sets them aside. Nothing was changed";
     Err(unusable(folder.path(), format!("it is not empty (it holds {name:?})"), advice))
 }
 
@@ -392,44 +396,80 @@ pub(super) fn fill(
     disk: Arc<dyn Disk>,
     options: Options,
     identity: &Identity,
-    mut reader: SnapshotReader,
+    reader: SnapshotReader,
     members: Configuration,
 ) -> Result<SnapshotInfo, StorageError> {
-    let meta = SnapshotMeta {
-        configuration: LoggedConfiguration::founding(members),
-        ..reader.info().meta.clone()
-    };
-    let copy = |out: &mut dyn io::Write| io::copy(&mut reader, out).map(drop);
-    fill_with(disk, options, identity, meta, copy)
+    Source::of(identity.clone(), reader, members).fill(disk, options)
 }
 
-fn fill_with(
-    disk: Arc<dyn Disk>,
-    options: Options,
-    identity: &Identity,
-    meta: SnapshotMeta,
-    write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
-) -> Result<SnapshotInfo, StorageError> {
-    let folder = disk.folder().to_path_buf();
-    let (mut storage, _) = Storage::open(disk, identity, options)?;
+type WriteState = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()>>;
 
-    // The node's term must be at least the snapshot's. No node of the new cluster leads in this
-    // very term, because an election always begins a higher one. So no new entry has the term and
-    // index of an entry that the old cluster wrote after the snapshot's last entry.
-    storage.write(&Write {
-        id: 0,
-        hard_state: Some(HardState { term: meta.last.term, vote: None }),
-        entries: Vec::new(),
-        restart: None,
-    })?;
+/// What a restored directory is to hold.
+pub(crate) struct Source {
+    pub identity: Identity,
+    /// Has the new cluster's members.
+    pub meta: SnapshotMeta,
+    pub write_state: WriteState,
+}
 
-    let last = meta.last;
-    let mut writer = OriginWriter::new(storage.snapshots().create(meta)?, last);
-    write_state(&mut writer).map_err(|error| match error.downcast() {
-        Ok(error) => for_backup(error),
-        Err(error) => at(&folder, "write to")(error),
-    })?;
-    writer.finish(&storage.folder, &storage.owner)?.finish()
+impl Source {
+    /// The state in a backup, for one node of a new cluster.
+    pub fn open(
+        file: &Path,
+        cluster: &str,
+        node: NodeId,
+        members: Configuration,
+    ) -> Result<Self, StorageError> {
+        let (owner, reader) = open(file)?;
+        let identity = Identity { cluster: cluster.into(), node, machine: owner.machine };
+        Ok(Self::of(identity, reader, members))
+    }
+
+    fn of(identity: Identity, mut reader: SnapshotReader, members: Configuration) -> Self {
+        let meta = SnapshotMeta {
+            configuration: LoggedConfiguration::founding(members),
+            ..reader.info().meta.clone()
+        };
+        let copy = move |out: &mut dyn io::Write| io::copy(&mut reader, out).map(drop);
+        Self { identity, meta, write_state: Box::new(copy) }
+    }
+
+    /// Writes the state, which verifies it. `folder` names the target in errors.
+    pub(super) fn write_to<W: io::Write>(
+        self,
+        out: W,
+        folder: &Path,
+    ) -> Result<OriginWriter<W>, StorageError> {
+        let mut writer = OriginWriter::new(out, self.meta.last);
+        (self.write_state)(&mut writer).map_err(|error| match error.downcast() {
+            Ok(error) => for_backup(error),
+            Err(error) => at(folder, "write to")(error),
+        })?;
+        Ok(writer)
+    }
+
+    /// Makes the files of the directory; all of them are durable when this returns.
+    pub(super) fn fill(
+        self,
+        disk: Arc<dyn Disk>,
+        options: Options,
+    ) -> Result<SnapshotInfo, StorageError> {
+        let folder = disk.folder().to_path_buf();
+        let (mut storage, _) = Storage::open(disk, &self.identity, options)?;
+
+        // The node's term must be at least the snapshot's. No node of the new cluster leads in this
+        // very term, because an election always begins a higher one. So no new entry has the term
+        // and index of an entry that the old cluster wrote after the snapshot's last entry.
+        storage.write(&Write {
+            id: 0,
+            hard_state: Some(HardState { term: self.meta.last.term, vote: None }),
+            entries: Vec::new(),
+            restart: None,
+        })?;
+
+        let snapshot = storage.snapshots().create(self.meta.clone())?;
+        self.write_to(snapshot, &folder)?.finish(&storage.folder, &storage.owner)?.finish()
+    }
 }
 
 /// Opens a snapshot's file, which may lie anywhere, and returns the cluster and the state machine
@@ -470,7 +510,7 @@ pub(crate) fn foreign_snapshot(head: &[u8]) -> Option<(&'static str, &'static st
     }
 }
 
-fn open_file(path: &Path) -> Result<NamedFile, StorageError> {
+pub(super) fn open_file(path: &Path) -> Result<NamedFile, StorageError> {
     if let Some(pipe) = Pipe::source(path)? {
         return pipe.receive();
     }

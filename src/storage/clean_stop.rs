@@ -31,8 +31,9 @@ pub(crate) struct CleanStop {
     /// The end of the log in memory. A node commits ahead of its own disk, so `commit` holds only
     /// for a log that ends here.
     pub last: EntryId,
-    /// The node has served no state after this index; `None` if it serves no local reads.
-    pub commit: Option<Index>,
+    pub commit: Index,
+    /// Whether the node serves local reads, none of which has seen a state after `commit`.
+    pub is_read_floor: bool,
 }
 
 impl Body for CleanStop {}
@@ -53,6 +54,11 @@ impl CleanStop {
 
 fn read(folder: &Folder) -> Result<Option<CleanStop>, StorageError> {
     Ok(folder.read_if_present(NAME)?.and_then(|bytes| block::unseal(MAGIC, &bytes).ok()))
+}
+
+/// The commit index of a node that has stopped cleanly with the log that ends at `last`; else 0.
+pub(super) fn committed(folder: &Folder, last: EntryId) -> Index {
+    read(folder).ok().flatten().filter(|stop| stop.last == last).map_or(0, |stop| stop.commit)
 }
 
 pub(super) fn remove(folder: &Folder) -> Result<(), StorageError> {

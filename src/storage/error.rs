@@ -124,7 +124,7 @@ pub enum StorageError {
 
 impl StorageError {
     /// Whether the file or directory does not exist.
-    pub(super) fn is_not_found(&self) -> bool {
+    pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, StorageError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 

@@ -21,9 +21,10 @@ pub(super) const ARCHIVE: &str = "archive";
 /// The directory at the root of an ext4 volume, which only root may read.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
-/// The names under which self-repair and recovery keep the old files, before any number.
+/// The names under which self-repair, recovery and restore keep the old files, before any number.
 pub(super) const DAMAGED: &str = "damaged";
 pub(super) const BEFORE_RECOVER: &str = "before-recover";
+pub(super) const BEFORE_RESTORE: &str = "before-restore";
 
 /// Whether a node writes a file of this name. The lock file does not count.
 pub(super) fn is_node_file(name: &str) -> bool {
@@ -48,10 +49,10 @@ pub(super) fn is_node_file(name: &str) -> bool {
         || snapshot::last_of(name.trim_end_matches(snapshot::SET_ASIDE)).is_some()
 }
 
-/// Whether this names a subdirectory with the files from before a self-repair or a recovery.
+/// Whether this names a subdirectory with the files from before they were replaced.
 pub(super) fn is_set_aside(name: &str) -> bool {
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-');
-    [DAMAGED, BEFORE_RECOVER].contains(&stem)
+    [DAMAGED, BEFORE_RECOVER, BEFORE_RESTORE].contains(&stem)
 }
 
 /// The identity file of a running node. A copy of the directory has the same names, so

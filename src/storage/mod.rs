@@ -115,15 +115,19 @@ mod store;
 mod stored_state;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "cli")]
+pub(crate) mod time_search;
 mod voter;
 mod wall_clock;
 
 pub(crate) use apply_marker::{ApplyMark, ApplyMarker};
 #[cfg(feature = "cli")]
-pub(crate) use backup::open_verified;
-#[cfg(feature = "cli")]
-pub(crate) use backup::{check_restorable, cluster_of_backup, foreign_snapshot, restore_state};
+pub(crate) use backup::{
+    Source, check_restorable, cluster_of_backup, foreign_snapshot, restore_state,
+};
 pub(crate) use backup::{check_target, write_backup};
+#[cfg(feature = "cli")]
+pub(crate) use backup::{open_verified, receive};
 pub(crate) use clean_stop::CleanStop;
 #[cfg(feature = "cli")]
 pub(crate) use disk::temporary::{check_space, unlinked_file};
@@ -135,6 +139,8 @@ pub(crate) use log::{Abridger, OldEntries};
 pub(crate) use log_reader::LogReader;
 #[cfg(feature = "cli")]
 pub(crate) use pipe::{Pipe, names_stream};
+#[cfg(feature = "cli")]
+pub(crate) use repair::overwriting;
 #[cfg(feature = "cli")]
 pub(crate) use snapshot::padding::padding;
 pub use voter::QuarantineCause;

@@ -197,13 +197,19 @@ impl StoredState {
         self.snapshot.as_ref().map_or(EntryId::ZERO, |info| info.meta.last)
     }
 
+    /// The last configuration in the log or in the snapshot.
+    pub(crate) fn members(&self) -> Option<LoggedConfiguration> {
+        last_members(self.snapshot.as_ref(), &self.entries)
+    }
+
     /// The index up to which the directory proves that entries are committed.
     pub fn committed(&self) -> Index {
         // The address book holds only committed configurations.
         let book = members::members(&self.folder, &self.owner).ok();
-        let logged = last_members(self.snapshot.as_ref(), &self.entries);
-        let Some(known) = logged.filter(|logged| Some(logged) == book.as_ref()) else {
-            return self.base().index;
+        let recorded =
+            self.base().index.max(super::clean_stop::committed(&self.folder, self.last()));
+        let Some(known) = self.members().filter(|logged| Some(logged) == book.as_ref()) else {
+            return recorded;
         };
 
         let members = &known.configuration;
@@ -212,7 +218,7 @@ impl StoredState {
             // The only voter's disk is a majority.
             return self.last().index;
         }
-        known.index.max(self.base().index)
+        known.index.max(recorded)
     }
 
     /// One message for each damage. If there is any, acknowledged writes may be missing.

@@ -129,6 +129,29 @@ impl WallClock {
 pub(crate) struct UnixMs(pub u64);
 
 impl UnixMs {
+    /// Reads RFC 3339 with a zone, or Unix seconds.
+    #[cfg(feature = "cli")]
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let ms = match text.parse::<jiff::Timestamp>() {
+            Ok(time) => u64::try_from(time.as_millisecond()).ok(),
+            Err(_) => text
+                .parse::<f64>()
+                .ok()
+                .filter(|seconds| (0.0..1e11).contains(seconds))
+                .map(|seconds| (seconds * 1000.0).round() as u64),
+        };
+        ms.map(Self).ok_or_else(|| {
+            "write a date and time with a zone, such as 2026-03-01T14:05:00Z or \
+         2026-03-01T15:05:00+01:00, or Unix seconds"
+                .into()
+        })
+    }
+
+    #[cfg(feature = "cli")]
+    pub fn now() -> Self {
+        Self(jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0))
+    }
+
     /// `sent_ms` if that is close to `mapped_ms`; see [`WallClock::time_of`].
     pub fn near(mapped_ms: u64, sent_ms: Option<u64>) -> Self {
         let sent_ms = sent_ms.filter(|sent| sent.abs_diff(mapped_ms) <= DELAY_MS / 2);

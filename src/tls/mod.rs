@@ -27,6 +27,7 @@ mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
 mod trust;
+pub(crate) mod unverified;
 
 pub use authority::{Authority, Pair};
 pub use credentials::{Credentials, MinVersion, Settings};

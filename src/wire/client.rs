@@ -70,6 +70,9 @@ pub enum Ask {
         /// Where in the file the chunk begins.
         offset: u64,
     },
+    /// Read a part of the node's snapshots or log, for `kvcli undo` and for backups of the past.
+    /// Needs an administrator.
+    Replay(Bytes),
 }
 
 /// A server's response to one request.

@@ -18,6 +18,7 @@ pub(crate) mod handshake;
 #[cfg(feature = "cli")]
 pub(crate) mod json;
 pub mod members;
+pub(crate) mod replay;
 pub mod replica;
 pub(crate) mod routing;
 pub(crate) mod split_response;

@@ -136,6 +136,14 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raft::Configuration",
             "raft::Member",
             "raft::MemberRole",
+            // An undo replays the log, within the free memory.
+            "raft::Entry",
+            "raft::EntryId",
+            "raft::Payload",
+            "raft::SnapshotMeta",
+            "raft::LoggedConfiguration",
+            "audit::steps",
+            "memory::process",
             // A Redis command gets a hint.
             "redis::names",
             // An import is a client of etcd.

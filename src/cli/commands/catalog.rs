@@ -93,6 +93,7 @@ pub static COMMANDS: &[Spec] = &[
     nodes::SNAPSHOT,
     backup::args::BACKUP,
     backup::args::RESTORE,
+    backup::args::UNDO,
     migrate::export::SPEC,
     migrate::import::SPEC,
     member::args::SPEC,

@@ -187,10 +187,8 @@ impl<'a> Printer<'a> {
                 self.line(&listing.lines().join(separator))
             }
             (Answer::MembersChanged(_), _) => self.line("ok"),
-            (Answer::Of(forms), _) => {
-                let separator = if piped { " " } else { "\n" };
-                self.line(&forms.raw().join(separator))
-            }
+            (Answer::Of(forms), _) if piped => self.line(&forms.raw().join(" ")),
+            (Answer::Of(forms), _) => forms.raw().iter().try_for_each(|line| self.line(line)),
             (Answer::Help { short, .. }, _) if piped => self.line(short),
             _ => self.line(&to_table(answer)),
         }

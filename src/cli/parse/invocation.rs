@@ -43,6 +43,7 @@ impl Invocation {
                 | Command::Quota(_)
                 | Command::History(_)
                 | Command::Restore(_)
+                | Command::Undo(_)
                 | Command::Status { .. }
                 | Command::Top
                 | Command::Doctor

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::cli::commands::backup::args::RestoreArgs;
+use crate::cli::commands::backup::args::{RestoreArgs, UndoArgs};
+use crate::cli::commands::backup::replay::Before;
 use crate::cli::commands::{history, quota, show, tls};
 use crate::cli::migrate::{export, import};
 use crate::kv::{LeaseId, Life, Transaction, Watch};
@@ -127,9 +128,13 @@ pub enum Command {
         file: PathBuf,
         /// The source node; `None`: any up-to-date node.
         node: Option<NodeId>,
+        /// `None`: the present.
+        before: Option<Before>,
     },
     /// Put keys of a backup into the cluster.
     Restore(RestoreArgs),
+    /// List the range deletions, or undo the one with this id.
+    Undo(Option<(u64, UndoArgs)>),
     /// Write keys to a file.
     Export(export::Args),
     /// Load keys from a file or a server.

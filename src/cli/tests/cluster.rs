@@ -202,7 +202,11 @@ impl StoreCluster {
             Ask::Status => return Ok(Answer::Status(Box::new(self.status()))),
             Ask::Transfer(_) => return Ok(Answer::Transferring),
             Ask::Snapshot => return Ok(self.take_snapshot()),
-            Ask::Members | Ask::Change { .. } | Ask::Join(_) | Ask::Fetch { .. } => {
+            Ask::Members
+            | Ask::Change { .. }
+            | Ask::Join(_)
+            | Ask::Fetch { .. }
+            | Ask::Replay(_) => {
                 return Ok(Answer::Invalid("not here".into()));
             }
             Ask::Watch(question) => self.watch(question, timeout, stop)?,

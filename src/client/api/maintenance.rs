@@ -181,6 +181,11 @@ pub(crate) struct Survey {
 
 #[cfg(feature = "cli")]
 impl crate::client::Clerk {
+    /// Sends one request to one server.
+    pub(crate) fn ask_server(&self, address: &str, ask: &Ask) -> Result<Answer, NodeRequestError> {
+        call(&self.shared, address, ask)
+    }
+
     /// Asks every known server for its status, whichever cluster it belongs to.
     pub(crate) fn survey(&self) -> Survey {
         let mut all = of_members(&self.shared, of_any_cluster);

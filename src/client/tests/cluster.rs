@@ -200,7 +200,8 @@ impl Inner {
             | Ask::Change { .. }
             | Ask::Join(_)
             | Ask::Watch(_)
-            | Ask::Fetch { .. } => Answer::Invalid("not here".into()),
+            | Ask::Fetch { .. }
+            | Ask::Replay(_) => Answer::Invalid("not here".into()),
         }
     }
 

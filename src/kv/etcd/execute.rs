@@ -222,7 +222,13 @@ impl<'a> Executor<'a> {
             Op::Range(range) if range.revision != 0 => before().range(range),
             Op::Range(range) => self.reader(store, self.at.index).range(range),
             Op::Put(put) => self.put(store, put),
-            Op::Delete { keys, with_previous } => self.delete(store, keys, *with_previous),
+            Op::Delete { keys, with_previous } if keys.is_one() => {
+                self.delete(store, keys, *with_previous)
+            }
+            Op::Delete { keys, with_previous } => {
+                let range = (&keys.key[..], keys.upper_bound());
+                store.deleting_range(range, |store| self.delete(store, keys, *with_previous))
+            }
             Op::Txn(txn) => {
                 let succeeded = before().all_hold(&txn.compares)?;
                 let outcomes = self.steps(store, before(), txn.branch(succeeded))?;

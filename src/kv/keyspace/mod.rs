@@ -91,6 +91,7 @@ impl Keyspace {
             let since = self.db0.details().map_or(1, |details| details.since);
             let mut store = Store::default();
             store.version = self.db0.version;
+            store.deletions = self.db0.deletions.as_ref().map(|_| Vec::new());
             let mut details = Details::new(since);
             details.deadlines.outages_ms = self.outages.total_ms;
             store.with_details(details).numbered(number)
@@ -124,7 +125,7 @@ impl Keyspace {
 
     /// Empties a database without visiting its keys.
     pub fn flush(&mut self, at: At, number: u8) {
-        let old = self.database_mut(number).take_keys(at);
+        let old = self.database_mut(number).deleting_range((b"", None), |keys| keys.take_keys(at));
         self.replacements.push(Replacement::Flush(Box::new(old)));
         self.note_replaced(at, number);
     }
@@ -148,7 +149,7 @@ impl Keyspace {
         [&self.db0].into_iter().chain(self.others.values())
     }
 
-    fn all_mut(&mut self) -> impl Iterator<Item = &mut Store> {
+    pub fn all_mut(&mut self) -> impl Iterator<Item = &mut Store> {
         [&mut self.db0].into_iter().chain(self.others.values_mut())
     }
 

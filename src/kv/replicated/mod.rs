@@ -251,6 +251,26 @@ impl Kv {
         self.keyspace.clock.unix_ms(self.last)
     }
 
+    /// The cluster time at the Unix time `unix_ms`, had the cluster run on. Without a Unix clock,
+    /// that of the last command.
+    #[cfg(feature = "cli")]
+    pub(crate) fn time_at(&self, unix_ms: u64) -> u64 {
+        self.last.time_ms + self.unix_ms().map_or(0, |last_ms| unix_ms.saturating_sub(last_ms))
+    }
+
+    /// As [`time_at`](Self::time_at), in the time in which keys have their deadlines.
+    #[cfg(feature = "cli")]
+    pub(crate) fn ttl_time_at(&self, unix_ms: u64) -> u64 {
+        self.keyspace.ttl_time(self.time_at(unix_ms))
+    }
+
+    /// The range deletions and flushes since the last call. The first call starts their recording.
+    #[cfg(feature = "cli")]
+    pub(crate) fn take_deletions(&mut self) -> Vec<super::Deletion> {
+        let stores = self.keyspace.all_mut();
+        stores.flat_map(|store| store.deletions.replace(Vec::new())).flatten().collect()
+    }
+
     /// The revision of the last command that was applied; 0 if there was none.
     pub fn revision(&self) -> Revision {
         self.last.index

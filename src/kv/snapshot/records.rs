@@ -8,11 +8,13 @@ use super::collections::COLLECTION;
 use super::{DETAILED, PLAIN, Reader, Snapshot, WITH_USERS, invalid};
 use crate::kv::collection::Collection;
 use crate::kv::data::stamp::{Stamp, Until};
-use crate::kv::store::Details;
+use crate::kv::data::value::Value;
+use crate::kv::store::{Deletion, Details};
 use crate::kv::{Expiry, Limits, Revision};
 use crate::machine::At;
 use crate::users::Users;
 
+#[derive(Clone)]
 pub(crate) struct Record {
     pub database: u8,
     pub key: Bytes,
@@ -20,12 +22,21 @@ pub(crate) struct Record {
     pub expiry: Expiry,
 }
 
+#[derive(Clone)]
 pub(crate) enum Content {
     String(Bytes),
     Collection(Collection),
 }
 
 impl Record {
+    fn of(database: u8, key: &[u8], value: &Value, now_ms: u64) -> Self {
+        let content = value
+            .collection()
+            .map_or_else(|| Content::String(value.to_bytes()), Content::Collection);
+        let expiry = expiry(value.stamp(), now_ms);
+        Self { database, key: Bytes::copy_from_slice(key), content, expiry }.at_time(now_ms)
+    }
+
     /// Leaves out the hash fields that have expired at `now_ms`, and counts the TTLs of the others
     /// from then. A hash without other fields has no time left.
     fn at_time(mut self, now_ms: u64) -> Self {
@@ -66,18 +77,17 @@ impl Snapshot {
     /// As [`Records`], for a state in memory. TTLs count from the cluster time `now_ms`.
     pub(crate) fn records(&self, now_ms: u64) -> impl Iterator<Item = Record> {
         let now_ms = self.keyspace.ttl_time(now_ms);
-        let records = self.keyspace.all().flat_map(move |store| {
-            store.iter().map(move |(key, value)| Record {
-                database: store.database(),
-                key: Bytes::copy_from_slice(&key),
-                content: match value.collection() {
-                    Some(collection) => Content::Collection(collection),
-                    None => Content::String(value.to_bytes()),
-                },
-                expiry: expiry(value.stamp(), now_ms),
-            })
-        });
-        records.map(move |record| record.at_time(now_ms))
+        self.keyspace.all().flat_map(move |store| {
+            store.iter().map(move |(key, value)| Record::of(store.database(), &key, value, now_ms))
+        })
+    }
+}
+
+impl Deletion {
+    /// The keys that this step has removed. TTLs count from the TTL time `now_ms`.
+    pub(crate) fn records(&self, now_ms: u64) -> impl Iterator<Item = Record> {
+        let removed = self.before.range(&self.start[..], None).take(self.count);
+        removed.map(move |(key, value)| Record::of(self.database, &key, value, now_ms))
     }
 }
 

@@ -24,6 +24,7 @@ mod allowance;
 mod collections;
 mod deadline;
 pub(super) mod defragment;
+mod deletions;
 mod derived;
 pub(super) mod expiry;
 mod field_expiry;
@@ -35,6 +36,7 @@ mod steps;
 mod totals;
 
 pub(crate) use collections::WRONG_TYPE;
+pub(crate) use deletions::Deletion;
 pub(super) use growth::{FEW_STEPS, STEP_GROWTH, most_growth};
 pub(super) use overdue::ReadTime;
 pub(super) use totals::Totals;
@@ -68,6 +70,8 @@ pub(super) struct Store {
     pub notices: Vec<u8>,
     /// See [`with_event`](Self::with_event).
     event: &'static str,
+    /// The range deletions since a replay has last taken them; `None` at a node.
+    pub deletions: Option<Vec<Deletion>>,
 }
 
 /// The state that cluster version 2 adds.
@@ -184,6 +188,7 @@ impl Store {
             version: self.version,
             database: self.database,
             notices: std::mem::take(&mut self.notices),
+            deletions: self.deletions.clone(),
             ..Self::default()
         };
         std::mem::replace(self, empty)

@@ -6,6 +6,7 @@ use super::{Details, Store, Totals, expiry};
 pub(in crate::kv) struct Savepoint {
     totals: Totals,
     notices: Vec<u8>,
+    deletions: usize,
     deadlines: Option<expiry::Savepoint>,
 }
 
@@ -13,14 +14,16 @@ impl Store {
     /// A rollback cannot undo a raise of the cluster version or a fork.
     pub fn save(&mut self) -> Savepoint {
         // Without `..`, so that a new field cannot be forgotten.
-        let Self { map, totals, details, version: _, database: _, notices, event: _ } = self;
+        let Self { map, totals, details, version: _, database: _, notices, event: _, deletions } =
+            self;
         map.save();
         let deadlines = details.as_mut().map(|details| {
             let Details { since: _, ordered_since: _, deadlines, history } = details;
             history.save();
             deadlines.save()
         });
-        Savepoint { totals: *totals, notices: notices.clone(), deadlines }
+        let deletions = deletions.as_ref().map_or(0, Vec::len);
+        Savepoint { totals: *totals, notices: notices.clone(), deletions, deadlines }
     }
 
     pub fn commit(&mut self) {
@@ -35,6 +38,9 @@ impl Store {
         self.map.roll_back();
         self.totals = saved.totals;
         self.notices = saved.notices;
+        if let Some(deletions) = &mut self.deletions {
+            deletions.truncate(saved.deletions);
+        }
         if let Some((details, deadlines)) = self.details.as_mut().zip(saved.deadlines) {
             details.deadlines.roll_back(deadlines);
             details.history.roll_back();

@@ -202,9 +202,9 @@ impl Store {
             }
             StepOf::Add { key, amount } => Outcome::Sum(self.add(at, key, amount, limits)?),
             StepOf::Delete { key } => Outcome::Deleted(self.remove(at, key, Now::Deleted)),
-            StepOf::DeleteRange { start, end } => {
-                self.delete_range(at, start, end, &mut allowance.removed)
-            }
+            StepOf::DeleteRange { start, end } => self.deleting_range((start, end), |store| {
+                store.delete_range(at, start, end, &mut allowance.removed)
+            }),
             StepOf::Expire { key, life } => self.expire_at(at, key, life)?,
             StepOf::Grant { ttl_ms } => {
                 let ends_ms = at.time_ms.saturating_add(ttl_ms);

@@ -186,6 +186,7 @@ impl Schedule {
 
         let link = Arc::new(Mutex::new(Link::default()));
         if self.archive_bytes > 0 {
+            node.serve_archive(|data| Some(super::lineages::Lineages::of_node(data)?.archive));
             let archiver = Archiver::new(self.clone(), node.clone(), link.clone());
             let stopped = stopped.clone();
             let running = running.clone();

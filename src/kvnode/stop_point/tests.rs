@@ -57,9 +57,9 @@ fn a_time_is_refused_only_if_a_command_of_unknown_time_could_be_on_either_side()
 #[test]
 fn a_time_needs_a_zone_and_a_number_means_seconds() {
     for text in ["1970-01-01T00:01:00.5Z", "1970-01-01T01:01:00.5+01:00", "60.5"] {
-        assert_eq!(parse_time(text), Ok(UnixMs(60_500)));
+        assert_eq!(UnixMs::parse(text), Ok(UnixMs(60_500)));
     }
     for text in ["2026-03-01T14:05:00", "1772373900000", "-1", "NaN"] {
-        assert!(parse_time(text).is_err(), "{text}");
+        assert!(UnixMs::parse(text).is_err(), "{text}");
     }
 }

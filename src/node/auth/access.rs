@@ -142,7 +142,7 @@ pub fn authorize<S: StateMachine>(
             return then(authorize_diagnostics(shared, ask, who));
         }
         // This concerns this very node, so the client cannot go elsewhere.
-        Ask::Fetch { .. } => ConfirmTimeout::AcrossElections(limit),
+        Ask::Fetch { .. } | Ask::Replay(_) => ConfirmTimeout::AcrossElections(limit),
         // The client sends it again, so that large values do not pile up here.
         Ask::Submit(bytes) | Ask::Query(bytes) => {
             drop(std::mem::take(bytes));
@@ -207,7 +207,7 @@ fn authorize_after<S: StateMachine>(
 
 /// The refusal after which clients of every version try again, at another node if they can.
 fn unconfirmed<S: StateMachine>(shared: &Shared<S>, ask: &Ask, why: String) -> Answer {
-    if matches!(ask, Ask::Fetch { .. }) {
+    if matches!(ask, Ask::Fetch { .. } | Ask::Replay(_)) {
         return Answer::Invalid(why);
     }
     let end = shared.replica().not_leader();
@@ -255,7 +255,8 @@ pub(crate) fn check_rights<S: StateMachine>(
         Ask::Watch(question) => return Ok(Ask::Watch(principal.with_header(question))),
         Ask::Status | Ask::Members => Ok(()),
         Ask::Snapshot | Ask::Fetch { .. } => shared.known_users.applied().allow_backup(principal),
-        Ask::Transfer(_) | Ask::Change { .. } | Ask::Join(_) => {
+        // The log holds deleted values and old password hashes, which no backup has.
+        Ask::Replay(_) | Ask::Transfer(_) | Ask::Change { .. } | Ask::Join(_) => {
             shared.known_users.applied().allow_all(principal)
         }
     };

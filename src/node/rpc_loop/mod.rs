@@ -281,6 +281,7 @@ fn serve<S: StateMachine>(
         Ask::Snapshot => reply.send(snapshot(shared)),
         Ask::Change { change, force } => change::change(shared, change, force, respond(reply)),
         Ask::Join(request) => change::join(shared, request, respond(reply)),
+        Ask::Replay(request) => super::replay_source::serve(shared, &request, respond(reply)),
         Ask::Fetch { snapshot, offset } => {
             admin::fetch_snapshot_chunk(shared, snapshot, offset, respond(reply))
         }

@@ -42,6 +42,13 @@ impl Base {
         Ok(reader)
     }
 
+    /// Up to `max` bytes of the file.
+    pub fn read_chunk(&self, offset: u64, max: usize) -> Result<Vec<u8>, StorageError> {
+        let mut bytes = vec![0; self.info.bytes.saturating_sub(offset).min(max as u64) as usize];
+        backup::open_file(&self.path)?.read(&mut bytes, offset)?;
+        Ok(bytes)
+    }
+
     pub fn verify(&self) -> Result<(), StorageError> {
         self.read()?.verify().map(drop).map_err(backup::for_backup)
     }

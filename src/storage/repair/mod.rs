@@ -6,11 +6,14 @@
 //! | [`in_place`] | replaces the files inside a directory that cannot be renamed |
 //! | [`damaged`] | sets a damaged directory aside; its node rejoins |
 //! | [`survivor`] | forces a one-node cluster from a survivor's directory |
+//! | `overwriting` | sets the files aside for a backup, or for an empty start |
 //!
 //! Only the leftovers of an interrupted attempt are ever deleted.
 
 mod damaged;
 pub(super) mod in_place;
+#[cfg(feature = "cli")]
+pub(crate) mod overwriting;
 mod replacing;
 mod survivor;
 

@@ -45,23 +45,27 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    /// The first name for the old files that is not taken.
-    fn free_name(
-        self,
-        is_taken: impl Fn(&str) -> Result<bool, StorageError>,
-    ) -> Result<String, StorageError> {
-        let mut number = 1;
-        loop {
-            let name = match (self, number) {
-                (Self::Healing, _) => format!("{DAMAGED}-{number}"),
-                (Self::Recovering, 1) => BEFORE_RECOVER.into(),
-                (Self::Recovering, _) => format!("{BEFORE_RECOVER}-{number}"),
-            };
-            if !is_taken(&name)? {
-                return Ok(name);
-            }
-            number += 1;
+    fn stem(self) -> &'static str {
+        match self {
+            Self::Healing => DAMAGED,
+            Self::Recovering => BEFORE_RECOVER,
         }
+    }
+}
+
+/// The first name for the old files that is not taken.
+pub(super) fn free_name(
+    stem: &str,
+    is_taken: impl Fn(&str) -> Result<bool, StorageError>,
+) -> Result<String, StorageError> {
+    let mut number = 1;
+    loop {
+        let is_numbered = number > 1 || stem == DAMAGED;
+        let name = if is_numbered { format!("{stem}-{number}") } else { stem.into() };
+        if !is_taken(&name)? {
+            return Ok(name);
+        }
+        number += 1;
     }
 }
 
@@ -127,7 +131,7 @@ impl Place {
             return self.replace_in_place(purpose, make);
         }
 
-        let aside = self.with(&purpose.free_name(|name| self.has(&self.with(name)))?);
+        let aside = self.with(&free_name(purpose.stem(), |name| self.has(&self.with(name)))?);
         // Clean up after both purposes: the next start must find only this replacement.
         for purpose in [Purpose::Healing, Purpose::Recovering] {
             self.remove_left(purpose)?;
@@ -166,7 +170,7 @@ impl Place {
     ) -> Result<(PathBuf, T), StorageError> {
         let disk = self.parent.reopen(&self.name)?;
         let names = Folder::new(disk.clone()).list()?;
-        let aside = purpose.free_name(|name| Ok(names.iter().any(|taken| taken == name)))?;
+        let aside = free_name(purpose.stem(), |name| Ok(names.iter().any(|taken| taken == name)))?;
         let made = in_place::replace(disk, Some(&aside), make)?;
         Ok((self.path().join(aside), made))
     }

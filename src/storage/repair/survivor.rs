@@ -33,7 +33,7 @@ use crate::storage::voter::origin::{self, Origin, OriginWriter};
 use crate::storage::voter::owner::Identity;
 use crate::storage::voter::quarantine::{self, Quarantined};
 use crate::storage::voter::vote;
-use crate::storage::{Abridger, Options, Storage, address_setting, stored_state};
+use crate::storage::{Abridger, Options, Storage, address_setting, clean_stop, stored_state};
 
 use super::in_place;
 use super::replacing::{Place, Purpose};
@@ -200,6 +200,35 @@ impl Survivor {
     /// logged.
     pub fn members(&self) -> Option<LoggedConfiguration> {
         stored_state::last_members(self.snapshot.as_ref(), &self.entries)
+    }
+
+    /// The index up to which the log is known to be committed. Call before choosing a stop point.
+    pub(crate) fn committed(&self) -> u64 {
+        let stopped = clean_stop::committed(&Folder::new(self.disk.clone()), self.last);
+        self.snapshot.as_ref().map_or(0, |info| info.meta.last.index).max(stopped)
+    }
+
+    /// Whether a node could start on the directory and vote.
+    pub(crate) fn can_vote(&self) -> bool {
+        let folder = Folder::new(self.disk.clone());
+        self.term.is_some()
+            && self.quarantined.is_none()
+            && clean_stop::check(&folder, self.last, self.last).is_ok()
+    }
+
+    /// Whether a recovery has made this directory, and another with these options would only
+    /// discard later writes.
+    pub(crate) fn is_recovered(&self, address: &str, stop: Option<u64>) -> bool {
+        let Some(LoggedConfiguration { configuration, .. }) = self.members() else {
+            return false;
+        };
+        let is_own = |voter: &Member| voter.id == self.identity.node && voter.address == address;
+        let is_same_point = |stop| self.origin.is_some_and(|origin| origin.index + 1 == stop);
+        configuration.is_made_anew()
+            && !configuration.is_joint()
+            && configuration.voters().all(is_own)
+            && self.can_vote()
+            && stop.is_none_or(is_same_point)
     }
 
     /// Why the directory is quarantined, if it is. It may then lack acknowledged writes.

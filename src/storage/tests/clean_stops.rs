@@ -23,7 +23,8 @@ fn written(count: Index) -> (SimDisk, Storage, Vec<Vec<u8>>) {
 }
 
 fn stop(storage: &Storage, durable: Index) {
-    let stop = CleanStop { durable, last: id(1, durable + 2), commit: Some(durable + 1) };
+    let stop =
+        CleanStop { durable, last: id(1, durable + 2), commit: durable + 1, is_read_floor: true };
     stop.write(&storage.snapshots()).unwrap();
 }
 

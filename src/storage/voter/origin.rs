@@ -50,15 +50,19 @@ impl<W: io::Write> OriginWriter<W> {
         Self { out, origin }
     }
 
+    /// The origin of what has been written.
+    pub(in crate::storage) fn origin(&self) -> Origin {
+        // In the handshake, 0 stands for a directory that started empty.
+        Origin { checksum: self.origin.checksum.max(1), ..self.origin }
+    }
+
     /// Writes the file `origin` durably, and returns `out`.
     pub(in crate::storage) fn finish(
-        mut self,
+        self,
         folder: &Folder,
         owner: &FolderOwner,
     ) -> Result<W, StorageError> {
-        // In the handshake, 0 stands for a directory that started empty.
-        self.origin.checksum = self.origin.checksum.max(1);
-        let block = block::seal(MAGIC, &(owner.clone(), self.origin));
+        let block = block::seal(MAGIC, &(owner.clone(), self.origin()));
         folder.create(NAME, |file| file.write(&block, 0))?;
         Ok(self.out)
     }

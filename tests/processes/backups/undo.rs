@@ -18,8 +18,9 @@ use crate::common::{http, resp};
 
 const PAGE: &str = include_str!("../../../docs/operate/recovery.md");
 
+/// What `kvcli undo` is for.
+const DELETED: &str = "a range was deleted";
 /// The rows of the page's table.
-const DELETED: &str = "keys were deleted";
 const NAMED: &str = "named keys were deleted";
 const CHANGED: &str = "keys were swapped or overwritten";
 const REVOKED: &str = "a lease was revoked";
@@ -161,7 +162,7 @@ fn commit(cluster: &Cluster, mistake: Mistake) -> u64 {
     named[0]
 }
 
-/// The databases and the prefix that the page derives from the audit record of an entry.
+/// The databases and the prefix in the audit record of an entry.
 fn scope(cluster: &Cluster, index: u64, mistake: Mistake, row: &str) -> (String, String) {
     let log = log(cluster);
     let record = log.lines().find(|it| indexes(it) == [index]).unwrap_or("db=0");
@@ -172,12 +173,15 @@ fn scope(cluster: &Cluster, index: u64, mistake: Mistake, row: &str) -> (String,
     (database.unwrap_or("0 1").into(), prefix.unwrap_or("").into())
 }
 
-/// The commands of this row of the page, after which `earlier.backup` remains.
-fn undo(cluster: &Cluster, index: u64, row: &str, (databases, prefix): (&str, &str)) -> Command {
+/// The commands of this row of the page.
+fn undo(cluster: &Cluster, index: u64, row: &str, databases: &str) -> Command {
+    if row == DELETED {
+        let listed = format!("kvcli undo | grep '^id={index} '");
+        return shell(cluster, &format!("{listed} && kvcli undo {index} --leased --yes"));
+    }
     let row = PAGE.lines().find(|it| it.starts_with(&format!("| {row} |"))).unwrap();
-    let mut script = format!(
-        "prefix={prefix} file=earlier.backup; rm -f $file; kvnode backup \"$DATA\" $file --before-index {index}"
-    );
+    let mut script =
+        format!("file=earlier.backup; rm -f $file; kvcli backup $file --before-index {index}");
     for step in row.replace("\\|", "|").split('`').skip(1).step_by(2) {
         if step.contains("$key") {
             script += &format!(" && db=0 && for key in a/0 a/1 a/2; do {step} || exit; done");
@@ -223,7 +227,7 @@ fn every_destructive_command_is_undone_by_the_steps_of_the_manual() {
         let mut worker = cluster.redis(1);
         worker.ask("SELECT 2");
         std::thread::scope(|scope| {
-            let mut command = undo(&cluster, index, row, (&databases, &prefix));
+            let mut command = undo(&cluster, index, row, &databases);
             let undoing = scope.spawn(move || said(&mut command));
             while !undoing.is_finished() {
                 assert_eq!(worker.ask("RPUSH jobs new"), ":1\r\n", "{mistake:?}");
@@ -270,9 +274,9 @@ fn the_keys_of_a_revoked_lease_come_back_with_a_ttl() {
     let find = "kvnode inspect \"$DATA\" --command revoke | tail -n 1";
     let listed = said(&mut shell(&cluster, find));
     let index: u64 = listed.split(' ').next().unwrap().parse().unwrap();
-    let output = undo(&cluster, index, DELETED, ("0", "")).output().unwrap();
-    refused(&output, 0, "1 keys are skipped");
-    said(undo(&cluster, index, REVOKED, ("0", "")).env("lease", lease.to_string()));
+    said(undo(&cluster, index, REVOKED, "0").env("lease", lease.to_string()));
+    let output = shell(&cluster, "kvcli restore earlier.backup --missing --leased").output();
+    refused(&output.unwrap(), 0, "1 keys are skipped");
     assert_eq!(clerk.get("leased").unwrap().unwrap(), "v");
 }
 

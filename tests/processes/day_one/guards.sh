@@ -38,6 +38,16 @@ refused() {
     ((code != 0))
 }
 
+# The block may restart nodes, but must keep their files and say why.
+declined() { # TITLE NUMBER REASON
+    local before
+    before=$(cat machines/*/var/lib/raftkv/node/identity | cksum)
+    enter "$1" "$2" >said 2>&1
+    cat said
+    grep -q "$3" said
+    [[ $(cat machines/*/var/lib/raftkv/node/identity | cksum) == "$before" ]]
+}
+
 each() { # VERB ID...
     local id
     for id in "${@:2}"; do on "$id" systemctl "$1"; done
@@ -52,13 +62,13 @@ mark() {
 }
 
 recover() {
+    accepted 'A lost majority' 1
     accepted 'A lost majority' 2
-    accepted 'A lost majority' 3
 }
 
 repeat_the_recovery() {
-    refused 'A lost majority' 2
-    harmless 'A lost majority' 3
+    declined 'A lost majority' 1 'would make a second cluster'
+    declined 'A lost majority' 2 'belongs to the cluster'
     ((code == 0))
 }
 
@@ -88,27 +98,31 @@ founders() {
     all_stopped
     on 3 mv /var/lib/raftkv/node /var/lib/raftkv/unmounted
     dead_nodes
+    # Nodes that have backups found no new cluster.
+    for id in 1 2 3; do on $id 'rm -r /var/backups/raftkv/*'; done
     each start 1 2 3
     [[ $(command kvcli count) == 0 ]]
     each stop 3
     on 3 'rm -r /var/lib/raftkv/node; mv /var/lib/raftkv/unmounted /var/lib/raftkv/node'
     each start 3
 
-    refused 'A lost majority' 2
+    eventually kvcli --cluster 10.0.0.1:7000 count
+    declined 'A lost majority' 1 'serves in another cluster'
     each stop 1 2
 }
 
 # Nodes 1 and 2 have their data, and elect a leader between the two blocks. Their main port serves
-# no HTTP, so the guard cannot rely on /readyz.
+# no HTTP, so the check cannot rely on /readyz.
 old_majority_returns() {
     all_stopped
-    accepted 'A lost majority' 2
+    accepted 'A lost majority' 1
     for id in 1 2; do
         on $id "echo 'admin-listen = \"10.0.0.$id:7100\"' >>/etc/raftkv/kvnode.toml"
     done
     each start 1 2
     eventually kvcli --cluster 10.0.0.1:7000 count
-    refused 'A lost majority' 3
+    declined 'A lost majority' 2 'runs beside the recovered one'
+    ((code != 0))
     each stop 1 2
 }
 
@@ -125,21 +139,20 @@ interrupted() { # NUMBER
         connected "$@"
     }
     local failing=$1
-    enter 'A lost majority' 2
-    if ((code == 0)); then enter 'A lost majority' 3; fi
+    enter 'A lost majority' 1
+    RAFTKV_TIMEOUT=10s enter 'A lost majority' 2
     uses=$(<uses)
     eval "$original"
 }
 
 finish_the_recovery() { # COLOUR
-    enter 'A lost majority' 2
-    accepted 'A lost majority' 3
+    recover
     healthy "$1"
     repeat_the_recovery
 }
 
 recover_from_every_state() {
-    # Each state gets the settings of day one, which a recovery replaces.
+    # Each state gets the settings of day one.
     local state
     cp -a machines/10.0.0.1/etc/raftkv/kvnode.toml first.toml
     cp -a machines/10.0.0.2/etc/raftkv/kvnode.toml second.toml
@@ -152,7 +165,7 @@ recover_from_every_state() {
         finish_the_recovery $state
     done
 
-    # An error at each step. The block must end there.
+    # An error at each step.
     local step
     for ((step = 1; ; step++)); do
         echo "== step $step"
@@ -160,10 +173,10 @@ recover_from_every_state() {
         all_stopped
         interrupted $step
         if ((uses < step)); then break; fi
-        ((uses == step && code != 0))
+        ((code != 0))
         finish_the_recovery "step$step"
     done
-    ((step > 10))
+    ((step > 4))
 }
 
 spare_a_serving_cluster() {
@@ -178,28 +191,25 @@ spare_a_serving_cluster() {
         echo "== $mistake"
         export RAFTKV_TIMEOUT=2s
         eval "$mistake"
-        refused 'A lost majority' 2
-        harmless 'A lost majority' 3
+        declined 'A lost majority' 1 'would make a second cluster'
+        declined 'A lost majority' 2 .
         new_terminal
+        healthy blue
     done
 
-    # With a wrong CA, only curl notices the cluster.
-    https_proxy=127.0.0.1:1 RAFTKV_TLS_CA=other/ca.pem refused 'A lost majority' 2
-    (
-        # shellcheck disable=SC2317
-        curl() { return 127; }
-        RAFTKV_TLS_CA=other/ca.pem refused 'A lost majority' 2
-    )
+    # Without the node's credentials, only /readyz shows the cluster.
+    each stop 3
+    eventually kvcli count
+    if on 3 kvnode recover /var/lib/raftkv/node --yes >said; then exit 1; fi
+    grep '^serving' said
 
     # A majority serves without the chosen survivor.
-    each stop 3
-    refused 'A lost majority' 2
-    RAFTKV_TIMEOUT=2s refused 'A lost majority' 3
+    RAFTKV_TIMEOUT=2s refused 'A lost majority' 2
+    declined 'A lost majority' 1 'would make a second cluster'
 
     # Without a leader, the second block still waits for the first.
     each stop 1 2
-    each start 3
-    RAFTKV_TIMEOUT=2s refused 'A lost majority' 3
+    RAFTKV_TIMEOUT=2s refused 'A lost majority' 2
 
     # Wrong addresses do not prevent a recovery that is needed.
     each stop 3
@@ -216,7 +226,7 @@ restore_twice() { # FILE
     refused 'Restoring a cluster' 1
 
     # The page says to delete the old files.
-    rm machines/*/var/backups/"$1".replaced/*
+    rm -r machines/*/var/lib/raftkv/node/before-restore
     refused 'Restoring a cluster' 1
     healthy "after-$1"
 }
@@ -233,16 +243,17 @@ alternate_restores_and_recoveries() {
     healthy after-one
     repeat_the_recovery
 
-    # Follows the message, which names one node at a time.
-    local id file=two
-    for id in 1 2; do
-        on $id "echo 'cluster-name = \"raftkv\"' >>/etc/raftkv/kvnode.toml"
-        refused 'Restoring a cluster' 1 2>advice
-        grep -F "on 10.0.0.$id, remove join" advice
-        grep '^cluster = ' advice | on $id 'cat >>/etc/raftkv/kvnode.toml'
-        refused 'Restoring a cluster' 1
-        on $id sed -i /^join/d /etc/raftkv/kvnode.toml
-    done
+    # Settings with join are refused before any node stops.
+    local file=two
+    on 2 'cp -a /etc/raftkv/kvnode.toml saved.toml; sed -i /^cluster.=/d /etc/raftkv/kvnode.toml'
+    on 2 "echo 'join = \"10.0.0.3:7000\"' >>/etc/raftkv/kvnode.toml"
+    refused 'Restoring a cluster' 1 2>advice
+    grep -F 'has join' advice
+    on 2 cp -a saved.toml /etc/raftkv/kvnode.toml
+
+    # A restore that has ended halfway is finished by pasting it again.
+    all_stopped
+    on 1 kvnode restore - --config /etc/raftkv/kvnode.toml --replace <two
     restore_twice two
 
     all_stopped

@@ -27,7 +27,10 @@ if [ "$(id -u)" = 0 ]; then
 fi
 install -m 755 "$(command -v kvnode)" kvnode # The build directory may be private.
 top=$PWD
-kvcli() { command kvcli -o table "$@"; }
+kvcli() {
+    if [ "$1 $#" = "undo 2" ]; then set -- "$@" --yes; fi # The test has no terminal.
+    command kvcli -o table "$@"
+}
 rooted() { sed -E "s#/(etc/raftkv|var/lib/raftkv|var/backups)#$machine&#g"; }
 ssh() {
     local machine=$top/machines/${1#root@}
@@ -81,7 +84,7 @@ systemctl() {
     rm -f "$machine/stopping"
     : >"$machine/log" >"$machine/active"
     supervise >/dev/null 2>&1 &
-    eventually grep -q 'starts in term' "$machine/log"
+    eventually grep -q 'listens on' "$machine/log"
 }
 eventually() {
     local end=$((SECONDS + 60))
@@ -131,7 +134,7 @@ const GUARDED: [&str; 2] = ["Restoring a cluster", "A lost majority"];
 /// the repetitions. `@1` and `@2` run the first and second command of recovery.md's table of
 /// mistakes, which is outside any code block. `@refused` runs the section's first block and
 /// requires a failure, because that block must not discard data after an operator's error.
-const PROCEDURES: [[&str; 3]; 10] = [
+const PROCEDURES: [[&str; 3]; 11] = [
     [
         "Backups",
         "kvcli put config/colour green; kvcli put round $round; healthy green",
@@ -141,12 +144,18 @@ const PROCEDURES: [[&str; 3]; 10] = [
     ["Rolling upgrade", "host=10.0.0.$round", "healthy green"],
     ["Restoring keys", "file=$first; kvcli put config/colour red", "healthy green"],
     [
+        "Undoing a deletion",
+        "kvcli put config/colour tint$round; kvcli delete --prefix config/
+         id=$(command kvcli -o raw undo | sed -n '$s/^id=\\([0-9]*\\).*/\\1/p')",
+        "healthy tint$round",
+    ],
+    [
         "Point-in-time recovery",
-        "kvcli put config/colour shade$round
+        "kvcli put config/colour shade$round; sleep 0.2
          kvcli put mistake$round yes; kvcli delete config/colour; kvcli put later$round yes
          eventually listed later$round
-         db=0 prefix=config/ index=$(listed mistake$round | cut -d ' ' -f 1)",
-        "on 3 test ! -e /var/backups/$file; @1; healthy shade$round
+         db=0 key=config/colour time=$(listed mistake$round | awk '{ print $3 }')",
+        "@1; healthy shade$round
          kvcli put config/colour red; @2; healthy shade$round",
     ],
     [
@@ -156,7 +165,7 @@ const PROCEDURES: [[&str; 3]; 10] = [
          eventually archived accident$round
          time=$(archived accident$round | awk '{ print $3 }')",
         "[ $(kvcli --backup $file get config/colour) = yellow$round ]
-         on 3 test ! -e /var/backups/$file",
+         [ $(stat -c %a $file) = 600 ]",
     ],
     [
         "Restoring a cluster",
@@ -215,7 +224,7 @@ fn follow_the_page(layout: &str) {
         let section = sections.iter().find(has_title).expect(title);
         let first = &blocks(section)[0][0].command;
         let expand = |text: &str| {
-            text.replace("@1", &last_step("keys were deleted"))
+            text.replace("@1", &last_step("named keys were deleted"))
                 .replace("@2", &last_step("keys were swapped or overwritten"))
                 // Under `!`, bash would ignore a `set -e` within the command.
                 .replace("@refused", &format!("set +e\n{first}code=$?; set -e; [ $code != 0 ]"))

@@ -1,4 +1,4 @@
-//! Syntax and help of `backup` and `restore`.
+//! Syntax and help of `backup`, `restore` and `undo`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -6,33 +6,99 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
+use super::replay::Before;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::{database, number};
+use crate::storage::UnixMs;
 use crate::users::prefix_end;
 
 /// The `backup` command.
 pub const BACKUP: Spec = Spec {
     name: "backup",
-    usage: "backup FILE [--node ID]",
+    usage: "backup FILE [--node ID] [--before-index INDEX | --before-time TIME]",
     summary: "save a backup to a local file",
     details: "The backup is verified and includes every write acknowledged before the command. It \
               is taken online from a follower, or from --node. Read it with kvcli --backup FILE \
               get KEY. kvcli restore writes its keys to a running cluster; kvnode restore creates \
               a new cluster from it. FILE may be a pipe, or - for standard output; the backup is \
-              then verified in TMPDIR first.",
-    examples: &["backup monday.backup", "backup monday.backup --node 2"],
-    options: &[Opt::taking("--node", "ID", "back up from this node")],
+              then verified in TMPDIR first. With --before-index or --before-time, it holds an \
+              earlier moment that the nodes' logs or log archives still reach. That needs an \
+              administrator, and as much memory here as the store had.",
+    examples: &[
+        "backup monday.backup",
+        "backup monday.backup --node 2",
+        "backup earlier.backup --before-time 2026-03-01T14:05:00Z",
+    ],
+    options: &[
+        Opt::taking("--node", "ID", "back up from this node"),
+        Opt::taking("--before-index", "INDEX", "leave out this log entry and all later ones"),
+        Opt::taking(
+            "--before-time",
+            "TIME",
+            "likewise from this time on: RFC 3339 or Unix seconds",
+        ),
+    ],
     operands: &[Operand::Value],
     required: 1,
     build: |arguments| {
         let node = arguments.take("--node");
         let node = node.map(|id| number(&id, "--node")).transpose()?;
+        let before = match (arguments.take("--before-index"), arguments.take("--before-time")) {
+            (Some(_), Some(_)) => return Err("give either --before-index or --before-time".into()),
+            (Some(index), None) => Some(Before::Index(number(&index, "--before-index")?)),
+            (None, Some(time)) => {
+                let time = UnixMs::parse(&String::from_utf8_lossy(&time));
+                Some(Before::Time(time.map_err(|why| format!("--before-time: {why}"))?.0))
+            }
+            (None, None) => None,
+        };
         let file = file(arguments)?;
-        Ok(Command::Backup { file, node })
+        Ok(Command::Backup { file, node, before })
     },
     ..Spec::BASE
 };
+
+/// The `undo` command.
+pub const UNDO: Spec = Spec {
+    name: "undo",
+    usage: "undo | undo ID",
+    summary: "list range deletions and flushes, or undo one",
+    details: "Lists the range deletions and flushes, of any protocol, that the nodes' logs or log \
+              archives still reach. With an ID, it shows how many of the deleted keys are missing, \
+              asks, and restores them as they were when they were deleted. It overwrites no key, \
+              but also brings back those that were deleted on purpose since. It needs an \
+              administrator, and as much memory here as the store had.",
+    examples: &["undo", "undo 5212 --dry-run", "undo 5212 --leased --yes"],
+    options: &[
+        Opt::flag("--leased", "also keys whose lease still exists"),
+        Opt::flag("--dry-run", "count and check, but write nothing"),
+        Opt::flag("--yes", "do not ask"),
+    ],
+    operands: &[Operand::Value],
+    required: 0,
+    build: |arguments| {
+        let args = UndoArgs {
+            includes_leased: arguments.flag("--leased"),
+            is_dry_run: arguments.flag("--dry-run"),
+            is_confirmed: arguments.flag("--yes"),
+        };
+        match arguments.operand() {
+            Some(id) => Ok(Command::Undo(Some((number(&id, "ID")?, args)))),
+            None if args == UndoArgs::default() => Ok(Command::Undo(None)),
+            None => Err("the ID is missing: undo without options lists them".into()),
+        }
+    },
+    ..Spec::BASE
+};
+
+/// The options of `undo ID`.
+#[derive(Debug, Default, PartialEq)]
+pub struct UndoArgs {
+    pub includes_leased: bool,
+    pub is_dry_run: bool,
+    pub is_confirmed: bool,
+}
 
 /// The `restore` command.
 pub const RESTORE: Spec = Spec {

@@ -41,8 +41,7 @@ impl Contents {
             Err(error) => format!("{} is not a valid backup: {error}", file.display()),
         })?;
 
-        let age_ms = unix_ms.zip(store.unix_ms()).map_or(0, |(now, then)| now.saturating_sub(then));
-        let now_ms = store.last().time_ms + age_ms;
+        let now_ms = unix_ms.map_or(store.last().time_ms, |unix_ms| store.time_at(unix_ms));
         let users = store.users();
         let admin = users.iter().find(|user| user.is_admin());
         let by = admin.map_or(Principal::Nobody, |admin| Principal::User(admin.id));
@@ -116,7 +115,7 @@ mod tests {
 
     use super::*;
     use crate::cli::commands::backup::args::RestoreArgs;
-    use crate::cli::commands::backup::restore::Restore;
+    use crate::cli::commands::backup::restore::{Restore, Visit};
     use crate::cli::interrupt::Interrupt;
     use crate::cli::output::Forms;
     use crate::kv::Life;
@@ -138,15 +137,9 @@ mod tests {
         let backup = Contents { store, now_ms, by };
         clerk.txn().put("due", "new").delete("later").commit().unwrap();
 
-        let restored = Restore {
-            backup: &backup,
-            clerk: &clerk,
-            status: None,
-            leases: Default::default(),
-            args: &RestoreArgs::default(),
-            interrupt: &Interrupt::that_ends(),
-        }
-        .copy();
+        let each = |visit: Visit| backup.try_for_each(visit);
+        let (args, interrupt) = (RestoreArgs::default(), Interrupt::that_ends());
+        let restored = Restore::new(&clerk, &each, 0, &args, &interrupt).unwrap().copy();
         let restored = restored.expect("a sound backup is restored");
         assert_eq!(
             restored.json(),

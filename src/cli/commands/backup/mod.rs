@@ -1,9 +1,13 @@
 //! `kvcli backup` downloads a node's snapshot to a file, and `kvcli restore` writes that file's
-//! keys to a running cluster. `contents` serves `kvcli --backup FILE`.
+//! keys to a running cluster. `contents` serves `kvcli --backup FILE`. `undo`, and a backup of an
+//! earlier moment, `replay` the `past` that the nodes send.
 
 pub mod args;
 pub mod contents;
+mod past;
+pub(crate) mod replay;
 pub(crate) mod restore;
+pub(crate) mod undo;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::AsFd;
@@ -81,14 +85,19 @@ impl Forms for BackupFile {
 }
 
 /// Downloads a snapshot to a new file or a pipe, from `node` or preferably from a follower. It
-/// includes every write acknowledged before this call. A failure leaves no file.
+/// includes every write acknowledged before this call, or ends `before` a point. A failure leaves no
+/// file.
 pub(in crate::cli) fn download(
     clerk: &Clerk,
     file: &Path,
     node: Option<NodeId>,
+    before: Option<replay::Before>,
     interrupt: &Interrupt,
 ) -> Result<BackupFile, Failure> {
     check_target(file)?;
+    if let Some(before) = before {
+        return replay::save(&mut past::Past::open(clerk, node, interrupt)?, file, before);
+    }
 
     // An empty transaction returns the current revision, linearizably.
     let revision = clerk.transact(Transaction::default())?.revision;

@@ -19,8 +19,9 @@ use crate::cli::output::format::progress_bar;
 use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Options, transaction};
 use crate::kv::redis::rdb::Fingerprint;
-use crate::kv::{Condition, Content, Expiry, LeaseId, Life};
+use crate::kv::{Condition, Content, Expiry, LeaseId, Life, Record, Revision};
 use crate::resp;
+use crate::storage::UnixMs;
 use crate::wire::client::Status;
 
 /// After this many refused keys the cause is probably a general one, so the restore stops.
@@ -153,14 +154,9 @@ pub(crate) fn run(
     may_ask: bool,
     interrupt: &Interrupt,
 ) -> Result<Restored, Failure> {
-    let now_ms = u64::try_from(jiff::Timestamp::now().as_millisecond()).ok();
-    let backup = Contents::open_at(&args.file, now_ms).map_err(Failure::Input)?;
-    let mut leases = BTreeSet::new();
-    if args.includes_leased {
-        leases.extend(clerk.leases()?.iter().map(|lease| lease.id));
-    }
-    let restore =
-        Restore { backup: &backup, clerk, status: leader_status(clerk)?, leases, args, interrupt };
+    let backup = Contents::open_at(&args.file, Some(UnixMs::now().0)).map_err(Failure::Input)?;
+    let each = |visit: Visit| backup.try_for_each(visit);
+    let restore = Restore::new(clerk, &each, backup.revision(), args, interrupt)?;
 
     let source = backup.clerk(Options::default());
     let names = if args.is_whole() { libraries::names(&source)? } else { Vec::new() };
@@ -198,20 +194,47 @@ pub(crate) fn run(
     Ok(restored)
 }
 
+pub(super) type Visit<'a> = &'a mut dyn FnMut(Record) -> Result<(), Failure>;
+
 pub(super) struct Restore<'a> {
-    pub backup: &'a Contents,
-    pub clerk: &'a Clerk,
+    /// Visits the saved keys of all databases, in order.
+    each: &'a dyn Fn(Visit) -> Result<(), Failure>,
+    /// The revision at which they were saved.
+    revision: Revision,
+    clerk: &'a Clerk,
     /// The leader's status, if the user may read it.
-    pub status: Option<Status>,
+    status: Option<Status>,
     /// The leases whose keys are restored.
-    pub leases: BTreeSet<LeaseId>,
-    pub args: &'a RestoreArgs,
-    pub interrupt: &'a Interrupt,
+    leases: BTreeSet<LeaseId>,
+    args: &'a RestoreArgs,
+    interrupt: &'a Interrupt,
 }
 
-impl Restore<'_> {
+impl<'a> Restore<'a> {
+    pub fn new(
+        clerk: &'a Clerk,
+        each: &'a dyn Fn(Visit) -> Result<(), Failure>,
+        revision: Revision,
+        args: &'a RestoreArgs,
+        interrupt: &'a Interrupt,
+    ) -> Result<Self, Failure> {
+        let mut leases = BTreeSet::new();
+        if args.includes_leased {
+            leases.extend(clerk.leases()?.iter().map(|lease| lease.id));
+        }
+        Ok(Self { each, revision, clerk, status: leader_status(clerk)?, leases, args, interrupt })
+    }
+
+    /// Writes the keys of a [checked](Self::check) plan without libraries.
+    pub fn finish(&self, plan: &Restored) -> Result<Restored, Failure> {
+        self.announce(plan)?;
+        let restored = self.copy()?;
+        restored.check("no others remain")?;
+        Ok(restored)
+    }
+
     /// Runs the checks that precede the first write. Returns the answer of a dry run.
-    fn check(&self, library_names: &[Vec<u8>], asks: bool) -> Result<Restored, Failure> {
+    pub fn check(&self, library_names: &[Vec<u8>], asks: bool) -> Result<Restored, Failure> {
         let args = self.args;
         let mut bytes = 0;
         let mut plan = self.select(args.database, |key, content, life| {
@@ -237,7 +260,10 @@ impl Restore<'_> {
             if args.is_missing_only {
                 plan.existing = effect.overwritten.replace(0);
                 plan.keys -= plan.existing.unwrap_or(0);
-                self.name_differing(|_| true)?;
+                // An undo has no file. It names these keys when it has run.
+                if !args.file.as_os_str().is_empty() {
+                    self.name_differing(|_| true)?;
+                }
             }
             plan.dry_run = Some(effect);
         } else if asks {
@@ -249,7 +275,7 @@ impl Restore<'_> {
     /// Leaves an audit record, whose index is the point from which to undo the restore.
     fn announce(&self, plan: &Restored) -> Result<(), Failure> {
         let database = plan.databases.first().copied().unwrap_or(0);
-        match self.clerk.announce_restore(database, plan.keys, self.backup.revision()) {
+        match self.clerk.announce_restore(database, plan.keys, self.revision) {
             // The cluster will refuse or deny the first key with a better message.
             Ok(_) | Err(Error::No { .. } | Error::Denied { .. }) => Ok(()),
             Err(error) => Err(error.into()),
@@ -324,7 +350,7 @@ impl Restore<'_> {
     ) -> Result<Restored, Failure> {
         let (start, end) = (&self.args.start, self.args.end.as_ref());
         let mut restored = Restored::default();
-        self.backup.try_for_each(|record| {
+        (self.each)(&mut |record| {
             let is_outside = record.key < start || end.is_some_and(|end| record.key >= end);
             if is_outside || database.is_some_and(|wanted| wanted != record.database) {
                 return Ok(());

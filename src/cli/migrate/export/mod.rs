@@ -351,7 +351,7 @@ impl Export<'_> {
         })?;
 
         let file = folder.join("snapshot");
-        let downloaded = download(self.clerk, &file, None, self.interrupt);
+        let downloaded = download(self.clerk, &file, None, None, self.interrupt);
         let opened = downloaded.and_then(|_| Ok(vec![open_backup(&file)?, open_backup(&file)?]));
         // The open file stays readable, and cannot be left behind.
         let _ = fs::remove_dir_all(&folder);

@@ -20,8 +20,9 @@ use crate::kv::policy::cluster_version;
 use crate::kv::redis::context::Caller;
 use crate::kv::redis::context::denied;
 use crate::kv::redis::request::DATABASES;
-use crate::kv::store::Map;
+use crate::kv::store::{Map, Store};
 use crate::kv::{Digest, MAX_DELETED};
+use crate::machine::At;
 use crate::resp::glob::Pattern;
 use crate::users::{self, Right};
 
@@ -209,15 +210,22 @@ fn contents(cx: &Context, database: u8) -> Map {
 }
 
 /// Deletes the first keys of a database, as long as `admits` accepts them.
-fn drain(cx: &mut Context, database: u8, mut admits: impl FnMut(&[u8]) -> bool) {
-    while let Some(keys) = cx.keyspace.database(database)
-        && let Some((key, _)) = keys.map().nth(0)
+fn drain(keys: &mut Store, at: At, mut admits: impl FnMut(&[u8]) -> bool) {
+    while let Some((key, _)) = keys.map().nth(0)
         && admits(&key)
         && budget::check().is_ok()
     {
-        let at = cx.at;
-        let keys = cx.keyspace.database_mut(database);
         keys.with_event(FLUSH, |keys| keys.remove(at, &key, Now::Deleted));
+    }
+}
+
+/// As [`drain`], for a flush.
+fn flush_keys(cx: &mut Context, database: u8, admits: impl FnMut(&[u8]) -> bool) {
+    let at = cx.at;
+    if size(cx, database) > 0 {
+        cx.keyspace
+            .database_mut(database)
+            .deleting_range((b"", None), |keys| drain(keys, at, admits));
     }
 }
 
@@ -244,7 +252,7 @@ fn flush_whole(cx: &mut Context, databases: Range<u8>) {
 
         if let Some(left) = left {
             room = left;
-            drain(cx, database, |_| true);
+            flush_keys(cx, database, |_| true);
         } else {
             // Every node then visits all its blocked and caching clients, and perhaps all leases.
             let details = cx.keyspace.database(database).and_then(|keys| keys.details());
@@ -270,7 +278,7 @@ fn flush(cx: &mut Context, words: Words) -> Outcome {
 
     let keys = databases.clone().map(|database| size(cx, database)).sum();
     check_atomic(cx, keys, "send it outside transactions and scripts")?;
-    databases.for_each(|database| drain(cx, database, |_| true));
+    databases.for_each(|database| flush_keys(cx, database, |_| true));
     Ok(Value::OK)
 }
 
@@ -287,7 +295,7 @@ fn flush_some(cx: &mut Context, words: Words) -> Outcome {
     // The step must fit the smallest budget, or a flush could never finish.
     let mut bytes_left = if !cx.is_v5_or_older() { FLUSH_BYTES } else { isize::MAX };
     for database in databases.clone() {
-        drain(cx, database, |key| {
+        flush_keys(cx, database, |key| {
             let is_admitted = left > 0 && bytes_left > 0;
             left = left.saturating_sub(1);
             bytes_left -= key.len() as isize;
@@ -327,7 +335,9 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
 
     let contents = pair.map(|database| contents(cx, database));
     for database in pair {
-        drain(cx, database, |_| true);
+        if size(cx, database) > 0 {
+            drain(cx.keyspace.database_mut(database), cx.at, |_| true);
+        }
     }
     for (database, keys) in pair.into_iter().rev().zip(contents) {
         for (key, value) in keys_from(&keys, 0) {

@@ -16,7 +16,7 @@ const NOISE_MS: i128 = 500;
 
 /// An entry whose time is known.
 #[derive(Clone, Copy)]
-pub(in crate::kvnode) struct Point {
+pub(crate) struct Point {
     pub index: Index,
     pub time: UnixMs,
     pub cluster_ms: u64,
@@ -30,7 +30,7 @@ impl Point {
 
 /// Two successive points.
 #[derive(Clone, Copy)]
-pub(in crate::kvnode) struct Interval {
+pub(crate) struct Interval {
     pub from: Point,
     pub to: Point,
 }
@@ -60,13 +60,13 @@ impl Interval {
 
 /// Why a time between two points cannot be assigned to an entry.
 #[derive(Clone, Copy)]
-pub(in crate::kvnode) enum Obstacle {
+pub(crate) enum Obstacle {
     Gap,
     /// The first command whose time is unknown.
     Undated(Index),
 }
 
-pub(in crate::kvnode) enum Place {
+pub(crate) enum Place {
     /// The first entry from that time on.
     Entry(Index),
     BeforeStart,
@@ -83,7 +83,7 @@ struct Crossing {
     obstacle: Option<Obstacle>,
 }
 
-pub(in crate::kvnode) struct Search {
+pub(crate) struct Search {
     time: UnixMs,
     /// The state before this entry is the earliest that can be restored.
     pub earliest: Index,

@@ -1,0 +1,268 @@
+//! Asks the members that a data directory names whether it may be recovered.
+//!
+//! A directory cannot tell a lost majority from one that still serves. The members can, as far as
+//! they answer. They are asked as a node would ask them, which needs no login.
+
+use std::fmt::{self, Display};
+use std::io::{self, Read, Write};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::offline::Options;
+use super::peers::tcp::call;
+use crate::raft::{Configuration, EntryId, Index, Member, NodeId, RoleName};
+use crate::wire::client::{Answer, Ask, Status};
+use crate::wire::handshake::Caller;
+use crate::wire::replica::gauge;
+use crate::{dial, health, tls};
+
+/// The timeout for one request.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node may take to notice that its leader or its quorum is gone.
+const SETTLING: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The directory for which the members are asked.
+pub(crate) struct Subject<'a> {
+    pub cluster: &'a str,
+    pub id: NodeId,
+    pub members: &'a Configuration,
+    /// The end of its log.
+    pub last: EntryId,
+    /// The index up to which its log is known to be committed.
+    pub committed: Index,
+    /// The first entry to leave out.
+    pub stop: Option<Index>,
+    /// Whether its node could start on it and vote.
+    pub can_vote: bool,
+}
+
+/// What a member has answered.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum State {
+    /// It leads, or follows a leader. `is_foreign` is set if its cluster is not the directory's.
+    Serving {
+        is_foreign: bool,
+    },
+    /// Its log may have committed entries that the recovery would lose.
+    Newer(EntryId),
+    Older(EntryId),
+    /// It has the data of another cluster, which has no leader.
+    Foreign,
+    Empty,
+    Silent(String),
+}
+
+#[derive(Debug)]
+struct Report {
+    id: NodeId,
+    address: String,
+    state: State,
+    /// Whether it runs on the directory with which it votes in the subject's cluster.
+    can_vote: bool,
+}
+
+/// The answers of the other members.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    reports: Vec<Report>,
+    /// The members that could elect a leader now, if they are a quorum.
+    quorum: Option<Vec<NodeId>>,
+}
+
+impl Survey {
+    /// Asks all other members in parallel, unless the options forbid it.
+    pub fn of(subject: &Subject, options: &Options) -> Self {
+        if options.is_forced {
+            return Self::default();
+        }
+        let begun = Instant::now();
+        loop {
+            let survey = Self::from_answers(subject, ask_all(subject, options));
+            if survey.serving(|_| true).is_none() || begun.elapsed() >= SETTLING {
+                return survey;
+            }
+            thread::sleep(PAUSE);
+        }
+    }
+
+    fn from_answers(subject: &Subject, answers: Vec<(&Member, Result<Status, State>)>) -> Self {
+        let reports = Vec::from_iter(answers.into_iter().map(|(member, answer)| {
+            let can_vote = answer
+                .as_ref()
+                .is_ok_and(|status| is_related(subject, status) && health::may_be(status, member));
+            let state = answer.map_or_else(|state| state, |status| judge(subject, &status));
+            Report { id: member.id, address: member.address.clone(), state, can_vote }
+        }));
+
+        let voters = reports.iter().filter(|report| report.can_vote).map(|report| report.id);
+        let mut voters = Vec::from_iter(voters.chain(subject.can_vote.then_some(subject.id)));
+        voters.sort_unstable();
+        // Founders need more than a quorum, and a sole voter is its own.
+        let is_quorum = !subject.members.is_founding()
+            && voters != [subject.id]
+            && subject.members.has_quorum(|voter| voters.contains(&voter.id));
+        Self { reports, quorum: is_quorum.then_some(voters) }
+    }
+
+    fn serving(&self, counts: impl Fn(bool) -> bool) -> Option<&Report> {
+        let mut all = self.reports.iter();
+        all.find(
+            |report| matches!(report.state, State::Serving { is_foreign } if counts(is_foreign)),
+        )
+    }
+
+    /// Why the directory must not be recovered.
+    pub fn objection(&self) -> Option<String> {
+        if let Some(Report { id, address, .. }) = self.serving(|is_foreign| is_foreign) {
+            return Some(format!(
+                "node {id} at {address} serves in another cluster of this name. If empty nodes \
+                 have founded that one, stop them first. If it was recovered, join it"
+            ));
+        }
+        if let Some(evidence) = self.life() {
+            return Some(format!(
+                "{evidence}, so a recovery would make a second cluster. Start this node again. To \
+                 go back to an earlier point, stop all nodes first"
+            ));
+        }
+        let newer = self.reports.iter().filter_map(|report| match report.state {
+            State::Newer(last) => Some((last.term, last.index, report.id)),
+            _ => None,
+        });
+        let (_, _, id) = newer.max()?;
+        Some(format!(
+            "node {id} has a newer log, which may hold acknowledged writes that this one lacks. \
+             Start this node again, and recover node {id}"
+        ))
+    }
+
+    /// What shows that the directory's own cluster has not lost its majority.
+    pub fn life(&self) -> Option<String> {
+        if let Some(Report { id, address, .. }) = self.serving(|is_foreign| !is_foreign) {
+            return Some(format!("node {id} at {address} serves"));
+        }
+        let voters = self.quorum.as_ref()?;
+        Some(format!("{} have their data and are a majority", health::text::names(voters)))
+    }
+}
+
+/// One line for each member.
+impl Display for Survey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let log =
+            |last: &EntryId| format!("its log ends at entry {} of term {}", last.index, last.term);
+        self.reports.iter().try_for_each(|Report { id, address, state, .. }| {
+            let (word, detail) = match state {
+                State::Serving { is_foreign: false } => ("serving", "it has a leader".into()),
+                State::Serving { is_foreign: true } => ("serving", "in another cluster".into()),
+                State::Newer(last) => ("newer", log(last)),
+                State::Older(last) => ("older", log(last) + ", and adds nothing"),
+                State::Foreign => ("empty", "its data is that of another cluster".into()),
+                State::Empty => ("empty", "it has no data".into()),
+                State::Silent(why) => ("silent", format!("it may have a newer log ({why})")),
+            };
+            writeln!(f, "{word:<10} node {id} at {address}: {detail}")
+        })
+    }
+}
+
+fn is_related(subject: &Subject, status: &Status) -> bool {
+    let ours = subject.members.lineage();
+    // A founder has no lineage until the members are in its log.
+    ours == 0 || gauge::shorten(ours) == health::lineage(status)
+}
+
+fn judge(subject: &Subject, status: &Status) -> State {
+    let is_foreign = !is_related(subject, status);
+    let follows_another = status.leader.is_some_and(|leader| is_foreign || leader != subject.id);
+    if status.role == RoleName::Leader || follows_another {
+        return State::Serving { is_foreign };
+    }
+
+    let (ours, theirs) = (subject.last, health::last_entry(status));
+    let is_newer = match subject.stop {
+        None => (theirs.term, theirs.index) > (ours.term, ours.index),
+        // Only a later leader can have replaced entries, and only those that were not committed.
+        Some(stop) => theirs.term > ours.term && stop > subject.committed + 1,
+    };
+    match theirs.index {
+        0 => State::Empty,
+        _ if is_foreign => State::Foreign,
+        _ if is_newer => State::Newer(theirs),
+        _ => State::Older(theirs),
+    }
+}
+
+fn ask_all<'a>(
+    subject: &Subject<'a>,
+    options: &Options,
+) -> Vec<(&'a Member, Result<Status, State>)> {
+    let others = subject.members.contacts().filter(|member| member.id != subject.id);
+    let recorded = subject.members.contact(subject.id).map(|own| &*own.address);
+    let own = own_address(recorded, options);
+    thread::scope(|scope| {
+        let asked = Vec::from_iter(others.map(|member| {
+            let address = options.reach.get(&member.id).unwrap_or(&member.address);
+            (member, scope.spawn(move || ask(subject.cluster, own, address, options)))
+        }));
+        let answers = asked.into_iter().map(|(member, thread)| {
+            (member, thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        });
+        answers.collect()
+    })
+}
+
+/// A node's status, or else what can be told without it.
+fn ask(cluster: &str, own: &str, address: &str, options: &Options) -> Result<Status, State> {
+    let why = match ask_as_node(cluster, own, address, &Ask::Status, options) {
+        Ok(Answer::Status(status)) => return Ok(*status),
+        Ok(_) => "it tells its status only with the nodes' credentials".into(),
+        Err(why) => why,
+    };
+    // A node that refuses the credentials still says whether it serves.
+    Err(if is_ready(address) { State::Serving { is_foreign: false } } else { State::Silent(why) })
+}
+
+/// The first of this node's addresses that its certificate names, as the other nodes require.
+pub(crate) fn own_address<'a>(
+    known: impl IntoIterator<Item = &'a str>,
+    options: &'a Options,
+) -> &'a str {
+    let mut all = options.address.as_deref().into_iter().chain(known);
+    all.find(|own| options.tls.as_ref().is_none_or(|tls| tls.names(own))).unwrap_or_default()
+}
+
+pub(crate) fn ask_as_node(
+    cluster: &str,
+    own: &str,
+    address: &str,
+    ask: &Ask,
+    options: &Options,
+) -> Result<Answer, String> {
+    let caller = Caller::Node { address: own.into() };
+    call(cluster, options.tls.as_ref(), caller, address, ask, TIMEOUT)
+}
+
+/// Whether the node's readiness probe succeeds, with or without TLS.
+fn is_ready(address: &str) -> bool {
+    fn probe(mut stream: impl Read + Write, address: &str) -> io::Result<bool> {
+        let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\n\r\n");
+        stream.write_all(request.as_bytes())?;
+        let mut head = [0; 12];
+        stream.read_exact(&mut head)?;
+        Ok(&head == b"HTTP/1.1 200")
+    }
+    let connect = || {
+        let socket = dial::connect(address, Instant::now() + TIMEOUT, TIMEOUT)?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
+        Ok::<_, io::Error>(socket)
+    };
+
+    let Ok(socket) = connect() else {
+        return false;
+    };
+    let secured = || probe(tls::unverified::over(connect()?, address)?, address);
+    probe(socket, address).unwrap_or(false) || secured().unwrap_or(false)
+}

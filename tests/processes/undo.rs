@@ -1,0 +1,222 @@
+//! `kvcli undo`, and `kvcli backup` of an earlier moment, against running clusters.
+
+use std::collections::BTreeMap;
+use std::process::{Command, Output};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use super::tls;
+use crate::common::processes::{Cluster, kvcli, text};
+
+fn succeeded(output: Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    text(&output.stdout).into()
+}
+
+fn said(cluster: &Cluster, words: &[&str]) -> String {
+    succeeded(cluster.run(words))
+}
+
+/// The fields of each row that `undo` lists.
+fn listed(mut kvcli: Command) -> Vec<BTreeMap<String, String>> {
+    let field = |field: &str| field.split_once('=').map(|(k, v)| (k.into(), v.into())).unwrap();
+    let rows = succeeded(kvcli.arg("undo").output().unwrap());
+    rows.lines().map(|row| row.split(' ').map(field).collect()).collect()
+}
+
+fn last_id(cluster: &Cluster) -> String {
+    listed(cluster.cli()).pop().unwrap()["id"].clone()
+}
+
+/// Writes the keys `{prefix}0` and so on.
+fn fill(cluster: &Cluster, prefix: &str, count: usize) {
+    let mut redis = cluster.redis(cluster.leader());
+    for chunk in Vec::from_iter(0..count).chunks(1000) {
+        let pairs = String::from_iter(chunk.iter().map(|n| format!(" {prefix}{n} v{n}")));
+        assert_eq!(redis.ask(&format!("MSET{pairs}")), "+OK\r\n");
+    }
+}
+
+#[test]
+fn a_deletion_of_several_entries_is_undone_under_writes_and_after_a_leader_change() {
+    const KEYS: usize = 30_000;
+    let mut cluster = Cluster::start_newest(3, &[]);
+    fill(&cluster, "app/", KEYS);
+    let before = cluster.status(cluster.leader()).last_index;
+    assert_eq!(said(&cluster, &["delete", "--prefix", "app/"]).trim(), KEYS.to_string());
+    let old_leader = cluster.leader();
+    assert!(cluster.status(old_leader).last_index > before + 3, "it took one entry");
+    cluster.kill([old_leader]).unwrap();
+    let clerk = cluster.clerk();
+    clerk.put("app/7", "later").unwrap();
+
+    let is_done = AtomicBool::new(false);
+    let appended = thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let appends = (0..100_000).take_while(|_| !is_done.load(Ordering::SeqCst));
+            appends.map(|_| clerk.append("app/log", "x").unwrap()).count()
+        });
+        let rows = listed(cluster.cli());
+        let undone = rows.first().map(|row| cluster.run(&["undo", &row["id"], "--yes"]));
+        is_done.store(true, Ordering::SeqCst);
+
+        assert_eq!(rows.len(), 1, "{rows:?}");
+        assert_eq!((&*rows[0]["start"], &rows[0]["keys"]), ("app/", &KEYS.to_string()));
+        let expected = format!("restored={} leased=0 existing=1\n", KEYS - 1);
+        assert_eq!(succeeded(undone.unwrap()), expected);
+        writer.join().unwrap()
+    });
+
+    assert_eq!(clerk.get("app/7"), Ok(Some("later".into())));
+    assert_eq!(clerk.get("app/29999"), Ok(Some("v29999".into())));
+    assert_eq!(clerk.get("app/log").unwrap().unwrap().len(), appended);
+    assert_eq!(said(&cluster, &["count"]).trim(), (KEYS + 1).to_string());
+}
+
+#[test]
+fn a_flush_is_undone_with_its_databases_types_and_ttls_and_only_after_confirmation() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let mut redis = cluster.redis(1);
+    for command in ["SET a 1 EX 1000", "SELECT 3", "RPUSH list x y", "FLUSHDB", "SET b 2"] {
+        assert!(!redis.ask(command).starts_with('-'), "{command}");
+    }
+    // Only the state within the entry has this key.
+    for command in ["MULTI", "SET c 3", "FLUSHALL", "EXEC"] {
+        assert!(!redis.ask(command).starts_with('-'), "{command}");
+    }
+
+    let rows = listed(cluster.cli());
+    let summary = rows.iter().map(|row| (&*row["db"], &*row["keys"]));
+    assert_eq!(Vec::from_iter(summary), [("3", "1"), ("0", "1"), ("3", "2")]);
+    let (flushdb, flushall) = (&*rows[0]["id"], &*rows[1]["id"]);
+    assert_eq!(rows[2]["id"], flushall);
+
+    assert_eq!(cluster.run(&["undo", flushall]).status.code(), Some(2));
+    assert!(said(&cluster, &["undo", flushall, "--dry-run"]).starts_with("valid=3 "));
+    for wrong in ["1", "2", "999999"] {
+        let refused = cluster.run(&["undo", wrong, "--yes"]);
+        assert!(text(&refused.stderr).contains("no deletion has the id"), "{refused:?}");
+    }
+    assert_eq!(redis.ask("DBSIZE"), ":0\r\n");
+
+    said(&cluster, &["undo", flushall, "--yes"]);
+    assert_eq!(redis.ask("EXISTS b c list"), ":2\r\n");
+    said(&cluster, &["undo", flushdb, "--yes"]);
+    assert_eq!(redis.ask("LLEN list"), ":2\r\n");
+    redis.ask("SELECT 0");
+    let ttl: u64 = redis.ask("TTL a").trim_matches([':', '\r', '\n']).parse().unwrap();
+    assert!((500..=1000).contains(&ttl), "{ttl}");
+}
+
+#[test]
+fn only_an_administrator_may_undo_and_a_refused_deletion_is_not_offered() {
+    let (cluster, folder) = tls::start(3, &[]);
+    let login = |user: &str| {
+        let mut kvcli = cluster.cli();
+        kvcli.arg("--tls-ca").arg(folder.join("ca.pem"));
+        if !user.is_empty() {
+            kvcli.args(["--user", user]).env("RAFTKV_PASSWORD", "the-password");
+        }
+        kvcli.env("RAFTKV_NEW_PASSWORD", "the-password");
+        kvcli
+    };
+    let run = |user, words: &[&str]| login(user).args(words).output().unwrap();
+    succeeded(run("", &["user", "add", "root", "--admin"]));
+    succeeded(run("root", &["user", "add", "ann", "--write", "a/"]));
+    succeeded(run("root", &["put", "a/key", "hers"]));
+    succeeded(run("root", &["put", "b/key", "his"]));
+    assert!(!run("ann", &["delete", "--prefix", "b/"]).status.success());
+    succeeded(run("ann", &["delete", "--prefix", "a/"]));
+
+    let rows = listed(login("root"));
+    assert_eq!(rows.len(), 1, "{rows:?}");
+    assert_eq!((&*rows[0]["user"], &*rows[0]["start"]), ("ann", "a/"));
+
+    let (id, file) = (&*rows[0]["id"], cluster.folder().join("past"));
+    let backup = ["backup", file.to_str().unwrap(), "--before-index", id];
+    for words in [&["undo"][..], &["undo", id, "--yes"], &backup] {
+        let refused = run("ann", words);
+        assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+        assert!(text(&refused.stderr).contains("only an administrator"), "{refused:?}");
+    }
+    assert!(!file.exists());
+    succeeded(run("root", &["undo", id, "--yes"]));
+    assert_eq!(succeeded(run("ann", &["get", "a/key"])).trim(), "hers");
+}
+
+#[test]
+fn a_backup_holds_the_moment_before_an_index_or_a_time_and_takes_no_snapshot() {
+    let cluster = Cluster::start_newest(3, &[]);
+    let clerk = cluster.clerk();
+    clerk.put("key", "first").unwrap();
+    said(&cluster, &["snapshot"]);
+    clerk.put("key", "second").unwrap();
+    let written = jiff::Timestamp::now().as_millisecond();
+    cluster.await_that("a later time", || jiff::Timestamp::now().as_millisecond() > written + 300);
+    said(&cluster, &["delete", "--prefix", "k"]);
+    clerk.put("key", "third").unwrap();
+
+    let snapshots = || [1, 2, 3].map(|id| cluster.status(id).snapshot_index);
+    let (before, row) = (snapshots(), listed(cluster.cli()).remove(0));
+    for (name, option, point) in
+        [("index", "--before-index", &row["id"]), ("time", "--before-time", &row["time"])]
+    {
+        let file = cluster.folder().join(name);
+        said(&cluster, &["backup", file.to_str().unwrap(), option, point]);
+        let read = kvcli().arg("--backup").arg(&file).args(["get", "key"]).output().unwrap();
+        assert_eq!(succeeded(read).trim(), "second");
+    }
+    assert_eq!(snapshots(), before);
+
+    let file = cluster.folder().join("wrong");
+    for point in [["--before-index", "99999"], ["--before-time", "2999-01-01T00:00Z"]] {
+        let refused = cluster.run(&["backup", file.to_str().unwrap(), point[0], point[1]]);
+        assert!(!refused.status.success() && !file.exists(), "{refused:?}");
+    }
+}
+
+/// Deletes a key after a snapshot, and takes snapshots until none from before is left.
+fn delete_and_compact(cluster: &Cluster) -> String {
+    let clerk = cluster.clerk();
+    clerk.put("app/key", "value").unwrap();
+    said(cluster, &["delete", "--prefix", "app/"]);
+    let id = last_id(cluster);
+    cluster.await_that("the log is compacted", || {
+        (0..8).for_each(|_| clerk.put("large", vec![0; 1 << 20]).unwrap());
+        said(cluster, &["snapshot"]);
+        !super::point_in_time::listed(cluster, &["--key", "app/"]).contains("app/")
+    });
+    id
+}
+
+#[test]
+fn a_point_that_is_gone_is_refused_with_what_is_left() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let id = delete_and_compact(&cluster);
+    let file = cluster.folder().join("gone");
+    let backup = ["backup", file.to_str().unwrap(), "--before-index", &id];
+    for words in [&["undo", &id, "--yes"][..], &backup] {
+        let refused = cluster.run(words);
+        assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+        let sentence = text(&refused.stderr);
+        assert!(sentence.contains("is gone") && sentence.contains("is before entry"), "{sentence}");
+    }
+    assert!(listed(cluster.cli()).is_empty() && !file.exists());
+    assert_eq!(cluster.clerk().get("app/key"), Ok(None));
+}
+
+#[test]
+fn the_log_archive_reaches_further_than_the_log() {
+    let cluster = Cluster::start_as(1, |cluster| {
+        let backups = cluster.folder().join("backups");
+        cluster.give(1, &["--backup-dir", backups.to_str().unwrap()]);
+    });
+    cluster.await_that("the first backup", || {
+        let backups = cluster.folder().join("backups");
+        text(&super::point_in_time::offline("inspect", &backups, &[]).stdout).contains("window")
+    });
+    let id = delete_and_compact(&cluster);
+    assert_eq!(last_id(&cluster), id);
+    said(&cluster, &["undo", &id, "--yes"]);
+    assert_eq!(cluster.clerk().get("app/key"), Ok(Some("value".into())));
+}
