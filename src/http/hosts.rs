@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use rustix::system::uname;
 
+use super::request::Request;
 use crate::net::{NodeContext, Overview};
 
 /// The host of an address, without its port. An IPv6 address keeps its brackets.
@@ -46,6 +47,22 @@ pub fn explain(requested: &str) -> String {
         "unknown host \"{name}\", rejected to prevent DNS rebinding. Start the node with \
          --http-host {name}, or use its IP address\n"
     )
+}
+
+/// Checks a request whose origin is no member's. Only the web page behind a proxy passes. The proxy
+/// may have replaced `Host`, so the origin's name is checked against DNS rebinding.
+pub fn check_proxied_page(
+    request: &Request,
+    context: &NodeContext,
+    overview: &Overview,
+) -> Result<(), String> {
+    match request.origin.as_deref().and_then(|origin| origin.split_once("://")) {
+        Some((_, name)) if request.is_same_origin && is_known(name, context, overview) => Ok(()),
+        Some((_, name)) if request.is_same_origin => Err(explain(name)),
+        _ => {
+            Err("cross-origin request denied: the origin is not a member of this cluster\n".into())
+        }
+    }
 }
 
 #[cfg(test)]

@@ -94,6 +94,7 @@ impl KeyRequest {
             },
             (KeyOp::Types(listing), result) => listing.answer(result),
             (KeyOp::Preview, result) => preview::answer(result),
+            (KeyOp::NewestEntries(rows), result) => preview::answer_newest(result, rows),
             (op, result) => keys::answer(&op, result),
         };
         self.exchange.respond(response);

@@ -30,6 +30,8 @@ pub enum KeyOp {
     Value(Option<String>),
     /// See [`preview`].
     Preview,
+    /// The preview of a stream, with at most this many of its newest entries.
+    NewestEntries(u32),
     /// Put, delete, or a change of the expiry.
     Change,
     /// Start a stream. The read checks the permission, and finds the current revision.
@@ -106,8 +108,8 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
         },
         Method::Delete => Step::Delete { key: key.clone() },
         _ if is_preview => {
-            let query = preview::query(request, database, key)?;
-            return Ok((KeyOp::Preview, StoreRequest::Redis(query)));
+            let (op, query) = preview::query(request, database, key)?;
+            return Ok((op, StoreRequest::Redis(query)));
         }
         Method::Post => return Err("POST is for the etcd routes only".into()),
         Method::Get | Method::Head | Method::Options => {

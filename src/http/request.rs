@@ -24,6 +24,13 @@ pub const MAX_GATEWAY_BODY: usize = 12 << 20;
 
 const MAX_HEADERS: usize = 64;
 
+/// The web page's `X-Requested-With` with a login.
+const PAGE_WITH_LOGIN: &str = "fetch";
+/// The same without a login. The request's credentials are then ignored: a browser adds those that
+/// it remembers from its own dialog, which would undo a logout. The page cannot prevent that
+/// without also losing a proxy's cookies and the client certificate.
+const PAGE_WITHOUT_LOGIN: &str = "anonymous";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
     Get,
@@ -52,6 +59,9 @@ pub struct Request {
     pub origin: Option<String>,
     /// Whether the web page sent this to its own node (`X-Requested-With`).
     pub is_from_page: bool,
+    /// Whether a page sent this to its own origin, whatever a proxy has made of `Host`. Another
+    /// origin needs a preflight to set `X-Requested-With`, and no preflight allows that header.
+    pub is_same_origin: bool,
     pub login: Option<Login>,
     /// The token of an etcd client.
     pub token: Option<String>,
@@ -142,6 +152,10 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
 
     let text = |name| text(head.headers, name);
     let connection = text("connection").unwrap_or_default().to_ascii_lowercase();
+    let requested_with = text("x-requested-with");
+    let is_anonymous = requested_with.as_deref() == Some(PAGE_WITHOUT_LOGIN);
+    // The value matters, because Android's WebView adds this header to every request.
+    let has_page_header = is_anonymous || requested_with.as_deref() == Some(PAGE_WITH_LOGIN);
     let request = Request {
         method,
         path: path.to_string(),
@@ -153,8 +167,11 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
         accepts_chunks: head.version == Some(1),
         host: authority.map(str::to_string).or_else(|| text("host")).unwrap_or_default(),
         origin: text("origin"),
-        is_from_page: text("x-requested-with").is_some(),
-        login: text("authorization").and_then(|text| login(&text)),
+        is_from_page: requested_with.is_some(),
+        // Browsers send `Sec-Fetch-Site` only over HTTPS and to localhost.
+        is_same_origin: has_page_header
+            && text("sec-fetch-site").is_none_or(|site| site == "same-origin"),
+        login: text("authorization").filter(|_| !is_anonymous).and_then(|text| login(&text)),
         token: text("authorization")
             .or_else(|| text("grpc-metadata-token"))
             .and_then(|text| token(&text)),

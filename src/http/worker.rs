@@ -47,6 +47,8 @@ const PAGE: &str = concat!(
     "<script>",
     include_str!("page/program.js"),
     include_str!("page/login.js"),
+    include_str!("page/drafts.js"),
+    include_str!("page/value.js"),
     include_str!("page/editor.js"),
     include_str!("page/keys.js"),
     "</script></body></html>\n",
@@ -329,9 +331,11 @@ impl Batch<'_> {
         exchange.allowed_origin =
             status::allowed_origin(context, overview, &exchange.request, is_encrypted);
         let is_foreign = exchange.request.origin.is_some() && exchange.allowed_origin.is_none();
-        if is_foreign && matches!(route, Route::Keys | Route::Gateway | Route::Preflight) {
-            let why = "cross-origin request denied: the origin is not a member of this cluster";
-            return exchange.refuse(Status::Forbidden, why);
+        if is_foreign
+            && matches!(route, Route::Keys | Route::Gateway | Route::Preflight)
+            && let Err(why) = hosts::check_proxied_page(&exchange.request, context, overview)
+        {
+            return exchange.respond(Response::text(Status::Forbidden, why));
         }
 
         if !context.turns_strangers_away() || route.is_public() || is_at_metrics_port {
@@ -397,6 +401,7 @@ impl Batch<'_> {
                     .to_string()
                     .into(),
             ),
+            // `Request::is_same_origin` relies on `x-requested-with` not being allowed here.
             Route::Preflight => Response::text(Status::NoContent, "")
                 .with("access-control-allow-methods", "GET, PUT, PATCH, DELETE")
                 .with("access-control-allow-headers", "authorization, if-match, if-none-match")

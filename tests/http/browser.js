@@ -4,153 +4,25 @@
 //
 // usage: node browser.js URL FOLDER URL_OF_A_FOLLOWER
 "use strict";
-const { spawn } = require("node:child_process");
-const { writeFileSync } = require("node:fs");
 const { connect, createServer } = require("node:net");
+const { checkEdits } = require("./browser_edits.js");
+const {
+  assert, click, dialogs, find, key, logIn, navigate, offerLogin, picture, pictures, press, read,
+  redis, reload, row, run, says, select, tell, toggle, type, until,
+} = require("./chromium.js");
 
-const [url, folder, follower] = process.argv.slice(2);
-const PATIENCE = 30000;
+const [url, , follower] = process.argv.slice(2);
 
-const browser = spawn("chromium", [
-  "--headless=new", "--no-sandbox", "--remote-debugging-pipe", "--hide-scrollbars",
-  "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-  "--disable-gpu", `--user-data-dir=${folder}/profile`, "about:blank",
-], { stdio: ["ignore", "ignore", "ignore", "pipe", "pipe"] });
-const [, , , to, from] = browser.stdio;
-
-// The messages of the browser end in a zero byte. Each answer has the number of its question.
-const waiting = new Map(), problems = [];
-let input = "", last = 0, session;
-from.on("data", (bytes) => {
-  input += bytes;
-  const messages = input.split("\0");
-  input = messages.pop();
-  for (const message of messages.map((text) => JSON.parse(text))) {
-    if (message.method === "Runtime.exceptionThrown") {
-      problems.push(message.params.exceptionDetails.exception?.description);
-    }
-    if (message.method === "Fetch.authRequired") {
-      problems.push("the browser asks for a login in a window of its own");
-    }
-    if (message.method === "Fetch.requestPaused") {
-      tell("Fetch.continueRequest", { requestId: message.params.requestId });
-    }
-    waiting.get(message.id)?.(message);
-    waiting.delete(message.id);
-  }
-});
-
-async function tell(method, params = {}) {
-  const id = ++last;
-  to.write(`${JSON.stringify({ id, method, params, sessionId: session })}\0`);
-  const answer = await new Promise((resolve) => waiting.set(id, resolve));
-  if (answer.error) throw new Error(`${method}: ${answer.error.message}`);
-  return answer.result;
-}
-
-const read = async (expression) =>
-  (await tell("Runtime.evaluate", { expression, returnByValue: true })).result.value;
-
-async function until(what, expression) {
-  const deadline = Date.now() + PATIENCE;
-  while (!(await read(expression))) {
-    if (Date.now() > deadline) throw new Error(`${what}; the page says: ${await read(
-      "document.body.innerText")}`);
-    await new Promise((resolve) => setTimeout(resolve, 50));
-  }
-}
-
-/** Takes a picture of the page, or of one part of it. */
-async function picture(name, { width, height, scheme, of }) {
-  const features = [{ name: "prefers-color-scheme", value: scheme }];
-  await tell("Emulation.setEmulatedMedia", { features });
-  const mobile = width < 600;
-  await tell("Emulation.setDeviceMetricsOverride", { width, height, deviceScaleFactor: 1, mobile });
-  const clip = of && await read(`(({ x, y, width, height }) =>
-    ({ x, y: y + scrollY, width, height, scale: 1 }))(${find(of)}.getBoundingClientRect())`);
-  const how = { captureBeyondViewport: false, clip };
-  const { data } = await tell("Page.captureScreenshot", how);
-  writeFileSync(`${folder}/${name}.png`, Buffer.from(data, "base64"));
-  const overflow = await read("document.documentElement.scrollWidth") - width;
-  if (overflow > 0) throw new Error(`${name}: the page is ${overflow} pixels too wide`);
-}
-
-/** Takes pictures of the whole page, on a phone and on a wide screen. */
-async function pictures(name) {
-  for (const [size, width] of [["narrow", 390], ["wide", 1100]]) {
-    await picture(`${name}-${size}`, { width, height: 700, scheme: "light" });
-    // The first picture sets the width, on which the page's height depends.
-    const height = await read("document.documentElement.scrollHeight");
-    await picture(`${name}-${size}`, { width, height, scheme: "light" });
-  }
-}
-
-async function key(name, code) {
-  for (const type of ["keyDown", "keyUp"]) {
-    const text = type === "keyDown" && name === "Enter" ? "\r" : undefined;
-    await tell("Input.dispatchKeyEvent", { type, key: name, windowsVirtualKeyCode: code, text });
-  }
-}
-
-const find = (selector) => `document.querySelector(${JSON.stringify(selector)})`;
-const says = (selector, text) =>
-  `${find(selector)}?.innerText.includes(${JSON.stringify(text)})`;
-const click = (selector) => read(`${find(selector)}.click()`);
-
-/** The row of the key list with this name. */
-const row = (name) => `[...document.querySelectorAll("#list details")].find((it) =>
-  it.querySelector(".name").textContent === ${JSON.stringify(name)})`;
-
-async function toggle(name) {
-  await until(`${name} is not listed`, `!!${row(name)}`);
-  await read(`${row(name)}.firstElementChild.click()`);
-}
-
-/** Clicks the first visible button of the key list that has this text. */
-async function press(text) {
-  const button = `[...document.querySelectorAll("#list button")].find((it) =>
-    !it.hidden && it.textContent === ${JSON.stringify(text)})`;
-  await until(`there is no button "${text}"`, `!!${button}`);
-  await read(`${button}.click()`);
-}
-
-const select = (db) => read(`((field) => {
-  field.value = ${db};
-  field.dispatchEvent(new Event("change"));
-})(${find("#find select")})`);
-
-/** Runs an inline Redis command that has a short reply. */
-async function redis(db, command) {
-  const { hostname, port } = new URL(url);
-  const socket = connect(port, hostname);
-  const ask = (line) => new Promise((resolve) => socket.once("data", resolve).write(`${line}\r\n`));
-  await ask(`SELECT ${db}`);
-  const reply = String(await ask(command)).trim();
-  socket.end();
-  if (reply.startsWith("-")) throw new Error(`${command}: ${reply}`);
-  return reply;
-}
-
-/** Types a text in place of what is in a field. */
-async function type(selector, text) {
-  await read(`${find(selector)}.select()`);
-  await tell("Input.insertText", { text });
-}
-
-/** Logs in with the keyboard alone: the form has the focus when it appears. */
-async function logIn(user, password) {
-  await until("no form to log in has the focus", "document.activeElement?.name === 'user'");
-  await tell("Input.insertText", { text: user });
-  await key("Tab", 9);
-  await tell("Input.insertText", { text: password });
-  await key("Enter", 13);
-}
+const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** The cluster gets users while the page is open: ann may write fruit/, and eve may read it. */
 async function users(wide) {
   await tell("Fetch.enable", { patterns: [{ urlPattern: "*" }], handleAuthRequests: true });
+  await click("#add");
+  await type("#list .new textarea", "typed before the login");
   console.log("users");
   await until("it does not say that a login is needed", says("#state", "log in"));
+  await assert("it does not mention the draft", says("#login", "unsaved changes are kept"));
   await pictures("login");
   await logIn("ann", "wrong");
   await until("a wrong password is not told", says("#login", "the password is wrong"));
@@ -159,6 +31,10 @@ async function users(wide) {
   await read("document.querySelector('#login input').select()");
   await logIn("ann", "ann's");
   await until("it does not go on after the login", says("#state", "all 3 nodes up"));
+  await press("new key ");
+  await assert("a login loses the draft",
+    `${find("#list .new textarea")}.value === "typed before the login"`);
+  await press("Cancel");
   // Reloaded in the same tab, the page still has the login.
   await tell("Page.reload");
   await until("it does not say who looks", says("#user", "ann: write fruit/"));
@@ -170,13 +46,11 @@ async function users(wide) {
   await click("#list .value button");
   await until("the value is not saved", says("#list .value", "Saved."));
   console.log("change");
+  await until("the other client changes nothing",
+    `askAny("/keys/fruit/apple").then(async (it) => await it.text() === "yellow")`);
   await type("#list textarea", "blue");
-  // The other change may come a moment later: then this one is the first.
-  await until("what somebody else has changed is overwritten", `(() => {
-    const told = ${find("#list .value [role=alert]")};
-    if (told.innerText === "Saved.") ${find("#list .value button")}.click();
-    return told.innerText.includes("precondition failed");
-  })()`);
+  await press("Save");
+  await until("what somebody else has changed is overwritten", says("#list", "Not saved"));
   const first = "#list > :first-child";
   await click("#add");
   await type(`${first} input`, "fruit/fig");
@@ -188,19 +62,22 @@ async function users(wide) {
     ${find(`${first} select`)})`);
   await until("it does not show bytes", `${find(`${first} textarea`)}.value === '72 69 70 65'`);
   await click(`${first} button:nth-child(2)`);
-  await until("it deletes without a question", says(first, "Confirm delete"));
-  await click(`${first} button:nth-child(2)`);
+  await press("Confirm delete");
   await until("the key is not deleted", `!${says("#list", "fruit/fig")}`);
+  dialogs.length = 0;
   await click("#user button");
+  if (dialogs.join() !== "confirm") throw new Error("a logout discards a draft without a question");
   await read("document.querySelector('#login input').select()");
   await logIn("eve", "eve's");
   await until("it does not say who looks", says("#user", "eve: read fruit/"));
   await until("the key is not there", says("#list", "fruit/apple"));
   await toggle("fruit/apple");
   await until("it does not show the value", `!!${find("#list textarea")}`);
-  await click("#list .value button");
-  await until("who may not change a key is not told so", says("#list .value", "may not write"));
-  await pictures("denied");
+  await assert("the next user gets a draft",
+    `${find("#list textarea")}.value === "yellow" && ${find("#drafts")}.hidden`);
+  await assert("a reader has editing controls", `${find("#list textarea")}.readOnly &&
+    !${find("#list .value :is(button, input)")} && ${find("#add")}.hidden`);
+  await pictures("reader");
   await click("#user button");
   await read("document.querySelector('#login input').select()");
   await logIn("bob", "bob's");
@@ -209,7 +86,68 @@ async function users(wide) {
   await toggle("user:");
   await until("a user of database 1 does not land on the permitted prefixes",
     `!!${row("cart:7")} && !!${row("user:1:")} && !${row("plain")}`);
+  await toggle("cart:7");
+  await toggle("user:1:");
+  await toggle("user:1:name");
+  await until("the editing controls do not follow the prefixes",
+    `${row("cart:7")}.querySelector("textarea")?.readOnly &&
+    ${row("user:1:name")}?.querySelector("textarea")?.readOnly === false`);
   await pictures("database-user");
+}
+
+/** A login that the browser remembers from its own dialog does not undo a logout. */
+async function logOut() {
+  await navigate(url);
+  await logIn("root", "root's");
+  await until("it does not say who looks", says("#user", "root"));
+  await click("footer a:nth-child(3)");
+  await until("the link to the metrics lacks the login", says("#report", "raftkv_health"));
+  await offerLogin(`${url}metrics`, "root", "root's");
+  await assert("the dialog's login is refused", says("body", "raftkv_health"));
+  await read("history.back()");
+  await until("it does not say who looks", says("#user", "root"));
+  await assert("the browser remembers no login", `fetch("user").then((it) => it.ok)`);
+  await click("#user button");
+  await reload();
+  await until("a reload undoes the logout", says("#state", "log in"));
+}
+
+/** Single writes are points in the latency chart. */
+async function rareWrites() {
+  console.log("quiet");
+  await until("the load goes on", says("#k-rate", "writes 0"));
+  await reload();
+  await until("it shows no rate", says("#k-rate", "writes 0"));
+  for (const value of [1, 2]) {
+    await redis(0, `SET rare ${value}`);
+    await pause(3000);
+  }
+  await until("the latency chart is blank", `[...document.querySelectorAll("#time path")]
+    .some((it) => it.getTotalLength() > 0)`);
+  await pictures("rare-writes");
+}
+
+/** The page does not present what it has last heard as current. */
+async function outages() {
+  const hasCount = `/\\d/.test(${find("#key-count")}.innerText)`;
+  await until("it shows no count of keys", hasCount);
+  console.log("freeze");
+  await until("it does not warn of overdue answers", `${says("#state", "no answer from nodes")} &&
+    !${hasCount} && ${says("#k-rate", "writes –")}`);
+  await pictures("frozen");
+  console.log("thaw");
+  await until("it does not see the nodes again",
+    `${says("#state", "all 3 nodes up")} && ${hasCount}`);
+  console.log("minority");
+  await until("it does not report the lost quorum", `${says("#state", "1 of 3 up")} &&
+    !${says("#state", "leads")}`);
+  await pictures("no-quorum");
+  const uptime = "nodes.get(entry.status.id).status.uptime_ms", before = await read(uptime);
+  console.log("restart");
+  await until("the node is not back", `${uptime} < ${before} && ${says("#state", "1 of 3 up")}`);
+  await assert("the node has no snapshot", "nodes.get(entry.status.id).status.applied > 0");
+  await assert("it shows a snapshot's count as current",
+    `!${hasCount} && !${find("#find select")}.textContent.includes("key")`);
 }
 
 /** A Redis hash shows its type, length and fields, and markup in it stays text. */
@@ -306,7 +244,7 @@ async function ttls() {
     await expect("TTL set.", 3200, 3600);
   }
   await press("Save");
-  await until("a change of the TTL hides a newer value", says("#list", "precondition failed"));
+  await until("a change of the TTL hides a newer value", says("#list", "Not saved"));
   await keepsNewLease(set);
 }
 
@@ -322,6 +260,7 @@ async function keepsNewLease(setTtl) {
   await setTtl("1h");
   await until("a TTL may replace a new lease", says(".ttl", "now expires with lease"));
   await pictures("ttl-conflict");
+  await press("Discard changes");
   await etcd("lease/revoke", { ID });
 }
 
@@ -372,10 +311,6 @@ async function databases() {
 }
 
 async function main() {
-  const { targetId } = await tell("Target.createTarget", { url: "about:blank" });
-  session = (await tell("Target.attachToTarget", { targetId, flatten: true })).sessionId;
-  await tell("Runtime.enable");
-  await tell("Page.enable");
   const state = "document.getElementById('state').innerText";
   await throughOnePort(follower);
   await until("one port does not show the leader's requests",
@@ -386,7 +321,7 @@ async function main() {
     "document.querySelectorAll('#way .step').length === 4");
   console.log("watching");
   const seconds = Number(process.env.RAFTKV_BROWSER_SECONDS);
-  await new Promise((resolve) => setTimeout(resolve, 1000 * seconds));
+  await pause(1000 * seconds);
   const wide = { width: 1100, height: 1060 };
   await picture("light", { ...wide, scheme: "light" });
   await picture("dark", { ...wide, scheme: "dark" });
@@ -418,19 +353,15 @@ async function main() {
   await folding();
   await ttls();
   await databases();
+  await rareWrites();
+  await checkEdits(url);
+  await throughOnePort(url, follower);
+  await until("it lists no keys", `!!${find("#list details")}`);
   await users(wide);
-  await tell("Page.navigate", { url });
+  await logOut();
   await logIn("root", "root's");
   await until("it does not show all nodes", says("#state", "all 3 nodes up"));
-  console.log("minority");
-  await until("it does not report the lost quorum", `${says("#state", "1 of 3 up")} &&
-    !${says("#state", "leads")}`);
-  await pictures("no-quorum");
-  if (problems.length) throw new Error(problems.join("\n"));
-  console.log("done");
+  await outages();
 }
 
-main().catch((error) => {
-  console.error(`browser.js: ${[error.message, ...problems].join("\n")}`);
-  process.exitCode = 1;
-}).finally(() => browser.kill());
+run(main);

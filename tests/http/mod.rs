@@ -9,6 +9,7 @@ mod metrics;
 mod names;
 mod preview;
 mod prometheus;
+mod proxy;
 mod users;
 mod watch;
 

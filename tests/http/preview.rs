@@ -33,3 +33,28 @@ fn a_preview_has_the_type_the_length_and_a_bounded_part() {
     assert_eq!(get(at, "/keys/q?preview").status, 401);
     assert_eq!(ask(at, "GET /keys/q?preview", &[&login("eve")], "").status, 403);
 }
+
+#[test]
+fn a_preview_of_a_stream_can_have_its_newest_entries() {
+    let nodes = Nodes::start(1);
+    let at = nodes.address(0);
+    let long = "€".repeat(1000);
+    let mut redis = nodes.client(0);
+    let commands = format!("XADD s 1 f a\r\nXADD s 2 f b\r\nXADD s 3 f {long}\r\nSET k v\r\n");
+    redis.write(commands.as_bytes());
+    assert!([(); 4].map(|()| redis.answer()).concat().ends_with("3-0\r\n+OK\r\n"));
+    let preview = |path| serde_json::from_str::<Value>(&get(at, path).text()).unwrap();
+
+    let stream = preview("/keys/s?preview=newest&limit=2");
+    let cut = json!({"start": "€".repeat(341), "bytes": 3000});
+    assert_eq!(stream["items"], json!([["3-0", "f", cut], ["2-0", "f", "b"]]));
+    assert_eq!((&stream["length"], &stream["truncated"]), (&json!(3), &json!(true)));
+    assert_eq!(preview("/keys/s?preview&limit=1")["items"], json!([["1-0", "f", "a"]]));
+    assert_eq!(preview("/keys/s?preview=newest&limit=0")["items"], json!([]));
+    assert_eq!(get(at, "/keys/k?preview=newest").status, 400);
+    assert_eq!(get(at, "/keys/none?preview=newest").status, 404);
+    assert!(get(at, "/keys?key=none").text().starts_with("key not found"), "the page relies on it");
+
+    add_users(&nodes);
+    assert_eq!(ask(at, "GET /keys/s?preview=newest", &[&login("eve")], "").status, 403);
+}

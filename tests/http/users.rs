@@ -120,3 +120,17 @@ fn each_user_can_read_and_write_only_permitted_keys() {
         assert_eq!(by("ann", "DELETE /keys/a/1").status, 404);
     }
 }
+
+#[test]
+fn credentials_that_a_browser_adds_to_a_logged_out_page_are_ignored() {
+    let nodes = Nodes::start(1);
+    add_users(&nodes);
+    let at = nodes.address(0);
+    for (what, status) in [("GET /user", 200), ("GET /status", 200), ("PUT /keys/a/k", 204)] {
+        let from_page = |kind| ask(at, what, &[&login("ann"), kind], "");
+        assert_eq!(from_page("x-requested-with: fetch").status, status, "{what}");
+        let refused = from_page("x-requested-with: anonymous");
+        assert_eq!(refused.status, 401, "{what}");
+        assert!(refused.header("www-authenticate").unwrap().starts_with("Form"), "{what}");
+    }
+}

@@ -9,12 +9,17 @@ use super::redis::{replies, request_of, transaction};
 use crate::client::clerk::Clerk;
 use crate::client::error::Error;
 use crate::kv::redis::request::{self, Job};
-use crate::kv::redis::response;
+use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::{Expiry, Reply, Revision};
 use crate::resp::Value;
 
 /// How many keys one request asks about.
 const BATCH: usize = 4096;
+
+/// The newest entries of a stream are cut as the store cuts a preview: each word to this many
+/// bytes, and each row to [`MAX_ROW_WORDS`] words.
+const MAX_WORD_BYTES: usize = 1024;
+const MAX_ROW_WORDS: usize = 201;
 
 #[derive(Debug)]
 pub(crate) struct Preview {
@@ -39,6 +44,11 @@ pub(crate) struct Start<T> {
 fn job(database: u8, keys: impl IntoIterator<Item = Bytes>, rows: u32) -> Job {
     let command = |key| vec!["preview".into(), key, rows.to_string().into()];
     transaction(database, keys.into_iter().map(command))
+}
+
+fn job_result(reply: &Reply) -> Result<JobResult, Error> {
+    let result = response::decode(reply).and_then(|mut results| results.pop());
+    result.ok_or_else(|| Error::bad_answer(reply, "a preview"))
 }
 
 fn number(value: &Value) -> Option<u64> {
@@ -70,7 +80,32 @@ fn row(value: &Value) -> Option<Start<Vec<Start<Bytes>>>> {
     })
 }
 
+/// An entry of a reply to `XREVRANGE` as a row: its ID, then its fields and values.
+fn entry_row(entry: &Value) -> Option<Start<Vec<Start<Bytes>>>> {
+    let [id, fields] = items(entry)? else {
+        return None;
+    };
+    let fields = items(fields)?;
+    let words = [id].into_iter().chain(fields).take(MAX_ROW_WORDS).map(|word| match word {
+        Value::Bulk(bytes) => Some(Start::of(bytes)),
+        _ => None,
+    });
+    Some(Start { start: words.collect::<Option<_>>()?, length: 1 + fields.len() })
+}
+
 impl Start<Bytes> {
+    /// Text is cut between characters, so that it remains text.
+    fn of(word: &Bytes) -> Self {
+        let mut end = word.len().min(MAX_WORD_BYTES);
+        if let Err(error) = str::from_utf8(&word[..end])
+            && error.error_len().is_none()
+            && end < word.len()
+        {
+            end = error.valid_up_to();
+        }
+        Self { start: word.slice(..end), length: word.len() }
+    }
+
     pub fn is_cut(&self) -> bool {
         self.start.len() < self.length
     }
@@ -95,10 +130,34 @@ impl Preview {
 
     /// Reads the reply to a [`query`](Self::query). `None` for a missing key.
     pub fn from_reply(reply: &Reply) -> Result<Vec<Option<Self>>, Error> {
-        let result = response::decode(reply).and_then(|mut results| results.pop());
-        let result = result.ok_or_else(|| Error::bad_answer(reply, "a preview"))?;
+        replies("the leader", job_result(reply)?)?.iter().map(Self::from_value).collect()
+    }
+
+    /// The encoded query for a stream, with its newest entries as rows, the last first.
+    pub fn newest_query(database: u8, key: Bytes, rows: u32) -> Bytes {
+        // `COUNT 0` has a null reply.
+        let count = rows.max(1).to_string().into();
+        let range =
+            ["xrevrange".into(), key.clone(), "+".into(), "-".into(), "count".into(), count];
+        let commands = [vec!["preview".into(), key, "0".into()], range.into()];
+        request::query(&request_of(vec![transaction(database, commands)]).encode())
+    }
+
+    /// Reads the reply to a [`newest_query`](Self::newest_query). `None` for a missing key.
+    pub fn from_newest_reply(reply: &Reply, rows: u32) -> Result<Option<Self>, Error> {
+        let result = job_result(reply)?;
+        // The key has expired, and is not deleted yet.
+        if result.end == End::Overdue {
+            return Ok(None);
+        }
+        let bad_answer = || Error::bad_answer(reply, "a preview");
         let replies = replies("the leader", result)?;
-        replies.iter().map(Self::from_value).collect()
+        let [preview, Value::Array(entries)] = &replies[..] else {
+            return Err(bad_answer());
+        };
+        let rows = entries.iter().take(rows as usize).map(entry_row).collect::<Option<_>>();
+        let rows = rows.ok_or_else(bad_answer)?;
+        Ok(Self::from_value(preview)?.map(|preview| Self { rows, ..preview }))
     }
 
     fn from_value(reply: &Value) -> Result<Option<Self>, Error> {

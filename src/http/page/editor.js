@@ -1,91 +1,80 @@
 // --- one open key
 
-/* global PERIOD, askAny, byHope, describe, make, needLogin, number, send, show, size, visible,
-   withParameter */
+/* global PERIOD, areEqual, askAny, byHope, byId, contentOf, draftKeeper, drafts, login, make,
+   mayWrite, needLogin, openedRow, send, show, showKey, valueEditor */
 /* exported openKey */
 
-const MOST = 1 << 20;   // the largest value that can be edited, in bytes
+const ELEMENTS = 50;    // how many elements of a collection are shown
 const TTL_SLACK = 5000; // how far a TTL may be from the expected one and count as unchanged, in ms
 
-const hexOf = (bytes) => Array.from(bytes, (it) => it.toString(16).padStart(2, "0")).join(" ");
-
-/** Decodes hexadecimal digits; null if they are invalid. */
-function bytesOf(hex) {
-  const digits = hex.replace(/\s/g, "");
-  if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) return null;
-  return Uint8Array.from(digits.match(/../g) ?? [], (it) => parseInt(it, 16));
-}
-
-/** Decodes UTF-8; null if a text field would not preserve the bytes. */
-function textOf(bytes) {
-  try {
-    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
-    // A text field turns every line break into \n.
-    return text.includes("\r") ? null : text;
-  } catch {
-    return null;
-  }
-}
-
-/** Reads a string's bytes or a collection's first elements. Throws the reason for a failure. */
-async function readKey({ path, version }) {
-  const answer = await askAny(path);
+/** Reads a string's bytes or some elements of a collection. Throws the reason for a failure. */
+async function readKey(path) {
+  const answer = await askAny(path), readAt = Date.now();
   if (answer.ok) {
-    const etag = answer.headers.get("etag");
     const bytes = new Uint8Array(await answer.arrayBuffer());
-    const [version, ttl_ms, lease] = ["version", "ttl-ms", "lease"]
-      .map((name) => answer.headers.get(`kv-${name}`));
-    return { type: "string", length: bytes.length, bytes, etag, version, ttl_ms, lease };
+    const [ttl_ms, lease] = ["kv-ttl-ms", "kv-lease"].map((name) => answer.headers.get(name));
+    return { ...stringOf(answer, bytes), ttl_ms, lease, readAt };
   }
   const why = await reasonOf(answer);
+  if (why.startsWith("key not found")) return { isGone: true };
   if (!why.startsWith("wrong type")) throw new Error(why);
-  const preview = await askAny(withParameter(path, "preview&limit=50"));
+  const preview = await askAny(`${path}&preview&limit=${ELEMENTS}`);
   if (!preview.ok) throw new Error(await reasonOf(preview));
-  const key = await preview.json();
-  return { ...key, version, etag: `"${key.revision}"` };
+  let key = await preview.json();
+  if (key.type === "stream" && key.items.length < key.length) {
+    // Large entries can exceed the limit on a reply. Then the first ones are shown.
+    const newest = await askAny(`${path}&preview=newest&limit=${ELEMENTS}`);
+    if (newest.ok) key = { ...await newest.json(), isNewest: true };
+  }
+  return { ...key, etag: `"${key.revision}"`, readAt };
 }
 
-const reasonOf = async (answer) => answer.status === 431
-  ? "This name is too long for HTTP. Use kvcli." : answer.text();
+/** What the response to a read or a write tells about a string. */
+const stringOf = ({ headers }, bytes) => ({
+  type: "string", bytes, length: bytes.length, version: headers.get("kv-version"),
+  // A proxy that compresses a response marks its ETag as weak.
+  etag: headers.get("etag")?.replace(/^W\//, ""),
+});
+
+/** A node explains a failure in plain text. A proxy sends a page of HTML. */
+const isOfNode = (answer) => answer.headers.get("content-type")?.startsWith("text/plain");
+
+const reasonOf = async (answer) =>
+  [414, 431].includes(answer.status) ? "This name is too long for HTTP. Use kvcli."
+    : isOfNode(answer) ? answer.text() : `A proxy has answered with status ${answer.status}.`;
 
 const timeLeft = ({ ttl_ms, readAt }) =>
   ttl_ms == null ? null : Math.max(0, ttl_ms - (Date.now() - readAt));
 
-/** Shows a key's content and its TTL below its row. */
-async function openKey(row, item, says) {
-  const box = make("div", "value");
-  row.append(box);
-  const key = { name: item.key, path: item.path };
-  key.update = (facts) => {
-    Object.assign(key, facts);
-    show(says, describe({ ...key, ttl_ms: timeLeft(key) }));
-  };
+const unchanged = (key) => key.isGone ? { "if-none-match": "*" } : { "if-match": key.etag };
+
+const isDone = (answer) => answer?.status === 204;
+
+/** Sends a write once, and shows a failure in `told`. Resolves to the response, if any. */
+async function change(path, options, told) {
+  const unknown = "the outcome is unknown. Reopen the key to check.", sentLogin = login;
+  tell(told, "Waiting for the node…", "quiet");
   try {
-    key.update({ ...await readKey(item), readAt: Date.now() });
-  } catch (error) {
-    return box.append(message(error.message));
+    const answer = await send(byHope()[0], path, { patience: 10 * PERIOD, ...options });
+    if (answer.status === 401 && login === sentLogin) needLogin();
+    const why = isDone(answer) ? "" : await reasonOf(answer);
+    tell(told, answer.status >= 500 && !isOfNode(answer) ? `${why} So ${unknown}` : why);
+    return answer;
+  } catch {
+    tell(told, `No response, so ${unknown}`);
   }
-  const told = message();
-  const save = async (body) => {
-    const answer = await change(key.path, { method: "PUT", body, headers: unchanged(key) }, told);
-    if (!answer?.ok) return;
-    const { headers } = answer;
-    key.update({ etag: headers.get("etag"), version: headers.get("kv-version"),
-      length: body.length });
-    tell(told, "Saved.", true);
-  };
-  const remove = button("Delete", async () => {
-    if (remove.textContent === "Delete") return show(remove, "Confirm delete");
-    const answer = await change(key.path, { method: "DELETE", headers: unchanged(key) }, told);
-    if (answer?.ok) row.remove();
-  });
-  remove.addEventListener("blur", () => show(remove, "Delete"));
-  const content = key.bytes ? valueEditor(key, { save, buttons: [remove], told })
-    : [...elements(key), make("p", "", remove, told)];
-  box.append(...content, ttlEditor(key));
 }
 
-const unchanged = (key) => ({ "if-match": key.etag });
+/** Runs one action of an editor at a time. A second write would conflict with the first. */
+async function exclusively(element, act) {
+  if (element.getAttribute("aria-busy")) return;
+  element.setAttribute("aria-busy", "true");
+  try {
+    await act();
+  } finally {
+    element.removeAttribute("aria-busy");
+  }
+}
 
 function message(text = "") {
   const made = make("span", "", text);
@@ -93,96 +82,186 @@ function message(text = "") {
   return made;
 }
 
-function tell(element, text, isGood) {
-  element.className = isGood ? "good" : "";
+/** Shows a failure, or with a `tone` of "good" or "quiet" another message. */
+function tell(element, text, tone = "") {
+  element.className = tone;
   show(element, text);
 }
 
-/** Sends a write once, and shows a failure in `told`. Resolves to the response, if any. */
-async function change(path, options, told) {
-  tell(told, "");
-  try {
-    const answer = await send(byHope()[0], path, { patience: 10 * PERIOD, ...options });
-    if (answer.status === 401) needLogin();
-    if (!answer.ok) tell(told, await reasonOf(answer));
-    return answer;
-  } catch {
-    tell(told, "No response, so the outcome is unknown. Reopen the key to check.");
-  }
-}
-
-/** A word of a preview: text, base64, or the start of a longer one. */
-function wordOf(word) {
-  if (typeof word === "string") return visible(word, /(?![\n\t])[\p{Cc}\p{Bidi_Control}]/gu);
-  if (word.bytes) return `${wordOf(word.start)}… (${size(word.bytes)})`;
-  return `hex ${hexOf(Uint8Array.from(atob(word.base64), (it) => it.charCodeAt(0)))}`;
-}
-
-/** The first elements of a Redis collection. They cannot be edited here. */
-function elements({ items, length }) {
-  const lines = items.map((words) =>
-    make("li", "", ...[words].flat().map((word) => make("span", "", wordOf(word)))));
-  const rest = items.length < length
-    ? [make("p", "quiet", `The first ${items.length} of ${number(length)}.`)] : [];
-  return [make("ul", "elements", ...lines), ...rest];
-}
-
+/** The second click of a double click does nothing: the first may have changed what is there. */
 function button(text, act) {
   const made = make("button", "", text);
   made.type = "button";
-  made.addEventListener("click", act);
+  made.addEventListener("click", (event) => event.detail > 1 || act());
   return made;
 }
 
-/** A value as text or in hexadecimal, with a button that passes its bytes to `save`. */
-function valueEditor({ name, bytes }, { save, buttons, told }) {
-  const field = make("textarea"), kind = make("select");
-  const isLong = bytes.length > MOST;
-  field.setAttribute("aria-label", `value of ${name}`);
-  field.spellcheck = false;
-  field.readOnly = isLong;
-  kind.append(new Option("text"), new Option("hex"));
-  kind.setAttribute("aria-label", "shown as");
-  const read = () => kind.value === "hex" ? bytesOf(field.value)
-    : new TextEncoder().encode(field.value);
-  const fill = (value) => {
-    const text = kind.value === "text" ? textOf(value) : null;
-    kind.value = text === null ? "hex" : "text";
-    field.value = text ?? hexOf(value);
-  };
-  fill(isLong ? bytes.slice(0, 4096) : bytes);
-  let shown = kind.value;
-  kind.addEventListener("change", () => {
-    const wanted = kind.value;
-    kind.value = shown;
-    const value = read();
-    if (value) {
-      kind.value = wanted;
-      fill(value);
+/** Sets an element's children to those that are truthy. Those that stay keep the focus. */
+function arrange(parent, ...children) {
+  const wanted = children.filter(Boolean);
+  for (const child of [...parent.children]) if (!wanted.includes(child)) child.remove();
+  wanted.forEach((child, place) => {
+    if (parent.children[place] !== child) parent.insertBefore(child, parent.children[place]);
+  });
+  return parent;
+}
+
+/** Shows a key's content and its TTL below its row, with the draft if there is one. */
+function openKey(row, place, says) {
+  const draft = [...drafts].find((editor) => editor.place?.path === place.path);
+  const editor = draft ?? new KeyEditor(place, valueEditor(place.name));
+  editor.says = says;
+  row.append(editor.element);
+  editor.render();
+  editor.run(() => editor.load());
+}
+
+class KeyEditor {
+  /** The key as it was last read or written. Every write is conditional on its ETag. */
+  key = null;
+  /** Whether the key has changed under a draft. Its content is then shown beside the draft. */
+  hasConflict = false;
+  isAskingToDelete = false;
+  element = make("div", "value");
+
+  constructor(place, value) {
+    Object.assign(this, { place, value, told: value.told, keepDraft: draftKeeper(this) });
+    value.setName(place.name);
+    this.ttl = ttlEditor(this);
+    const action = (text, act) => button(text, () => this.run(act));
+    const ask = (isAsking) => () => { this.isAskingToDelete = isAsking; };
+    this.parts = {
+      save: action("Save", () => this.save()),
+      overwrite: action("Overwrite", () => this.save()),
+      discard: action("Discard changes", () => this.discard()),
+      remove: action("Delete", ask(true)),
+      // The confirmation is elsewhere than Delete, so that no repeated click or key reaches it.
+      question: make("p", "", message("Delete this key?"),
+        action("Confirm delete", () => this.remove()), action("Keep", ask(false))),
+      truncated: make("p", "quiet", "Value truncated. Use kvcli for large values."),
+      actions: make("p"), content: make("div"), newer: make("div", "newer"),
+    };
+    this.element.addEventListener("input", ({ target }) => {
+      if (target === value.kind) return;
+      tell(this.told, value.isChanged() ? "Unsaved changes." : "", "quiet");
+      this.render();
+    });
+  }
+
+  label() {
+    return this.place.db ? `${this.place.name} (database ${this.place.db})` : this.place.name;
+  }
+
+  reopen() {
+    byId("list").prepend(openedRow(this.place));
+  }
+
+  run(act) {
+    return exclusively(this.element, async () => {
+      await act();
+      this.render();
+    });
+  }
+
+  render() {
+    const { key, value, parts, hasConflict, told } = this;
+    const isDraft = hasConflict || value.isChanged(), isUnsaved = isDraft || this.ttl.isTyped();
+    this.keepDraft(isUnsaved);
+    if (!key) return arrange(this.element, told);
+    if (this.says) showKey(this.says, key);
+    const isWritable = mayWrite(this.place), mayChange = isWritable && !key.isGone;
+    const hasField = key.bytes || isDraft;
+    value.field.readOnly = !isWritable || value.isTruncated;
+    parts.save.disabled = hasConflict || value.isTruncated;
+    parts.overwrite.hidden = !isWritable;
+    arrange(parts.actions, isWritable && hasField && parts.save, mayChange && parts.remove,
+      hasField && value.kind, isUnsaved && parts.discard, told);
+    arrange(this.element, hasField ? value.field : parts.content,
+      value.isTruncated && parts.truncated, parts.actions,
+      mayChange && this.isAskingToDelete && parts.question, hasConflict && parts.newer,
+      mayChange && this.ttl.render());
+  }
+
+  /** Reads the key, and keeps a draft. Resolves to whether the read has succeeded. */
+  async load() {
+    const { value, parts, key: old } = this;
+    try {
+      this.key = await readKey(this.place.path);
+    } catch (error) {
+      tell(this.told, error.message);
+      return false;
     }
-    tell(told, !value ? "Invalid hexadecimal."
-      : kind.value === wanted ? "" : "This value cannot be shown as text.");
-    shown = kind.value;
-  });
-  const saving = button("Save", () => {
-    const value = read();
-    if (value) save(value);
-    else tell(told, "Invalid hexadecimal.");
-  });
-  saving.disabled = isLong;
-  if (isLong) tell(told, "Value truncated. Use kvcli for large values.");
-  return [field, make("p", "", saving, ...buttons, kind, told)];
+    const { bytes, isGone } = this.key;
+    if ((this.hasConflict || value.isChanged()) && !value.holds(bytes)) {
+      this.hasConflict ||= !areEqual(bytes, old.bytes);
+      value.setStored(bytes);
+    } else {
+      this.hasConflict = false;
+      value.reset(bytes);
+    }
+    const gone = () => make("p", "", "This key has been deleted, or has expired.");
+    parts.content.replaceChildren(...isGone ? [gone()] : bytes ? [] : contentOf(this.key));
+    if (this.hasConflict) {
+      const newer = isGone ? [gone()]
+        : [make("p", "", `The key now holds this ${this.key.type}:`), ...contentOf(this.key)];
+      show(parts.overwrite, isGone ? "Create again, without a TTL" : "Overwrite");
+      parts.newer.replaceChildren(...newer, make("p", "", parts.overwrite));
+    }
+    tell(this.told, value.isChanged() ? "Unsaved changes." : "", "quiet");
+    return true;
+  }
+
+  async save() {
+    const body = this.value.read(), headers = unchanged(this.key);
+    if (!body) return;
+    const answer = await change(this.place.path, { method: "PUT", body, headers }, this.told);
+    if (isDone(answer)) return this.saved(answer, body);
+    if (answer?.status !== 412 || !await this.load()) return;
+    // An earlier save may have succeeded without a response.
+    if (areEqual(this.key.bytes, body)) tell(this.told, "The key has this value already.", "quiet");
+    else tell(this.told, "Not saved: the key has changed since you opened it.");
+  }
+
+  saved(answer, body) {
+    const { ttl_ms, lease, readAt } = this.key ?? {};
+    this.key = { ...stringOf(answer, body), ttl_ms, lease, readAt };
+    this.hasConflict = false;
+    this.value.setStored(body);
+    if (this.value.isChanged()) tell(this.told, "What you typed after Save is unsaved.", "quiet");
+    else if (this.ttl.isTyped()) tell(this.told, "The value is stored, but not the TTL.");
+    else tell(this.told, "Saved.", "good");
+    this.render();
+  }
+
+  async remove() {
+    this.isAskingToDelete = false;
+    const headers = unchanged(this.key);
+    const answer = await change(this.place.path, { method: "DELETE", headers }, this.told);
+    if (isDone(answer)) {
+      this.key = { isGone: true };
+      this.discard();
+      this.element.closest("details")?.remove();
+    } else if (answer?.status === 412 && await this.load() && !this.key.isGone) {
+      tell(this.told, "Not deleted: the key has changed since you opened it.");
+    }
+  }
+
+  discard() {
+    this.hasConflict = false;
+    this.value.reset(this.key.bytes);
+    this.ttl.clear();
+    tell(this.told, "");
+  }
 }
 
 /** Sets or removes a TTL, if the key's content and TTL are still those on the page. */
-function ttlEditor(key) {
-  // A TTL would detach the key, so a lock would outlive its holder.
-  if (key.lease != null) return make("p", "quiet", `This key expires with lease ${key.lease}.`);
-  const field = make("input"), told = message();
+function ttlEditor(editor) {
+  const field = make("input"), told = message(), leased = make("p", "quiet");
   Object.assign(field, { placeholder: "90s, 1h30m, 7d", required: true, autocapitalize: "none" });
-  const reread = () => askAny(withParameter(key.path, "preview&limit=0"));
+  const { path } = editor.place, reread = () => askAny(`${path}&preview&limit=0`);
   let wanted;
-  const apply = async (ttl, isForced) => {
+  const apply = (ttl, isForced) => editor.run(async () => {
+    const { key } = editor, typed = field.value;
     wanted = ttl;
     // No condition of a PATCH notices a lease that was attached after the key was opened.
     const before = await reread();
@@ -191,30 +270,48 @@ function ttlEditor(key) {
     const left = timeLeft(key);
     const expected = left == null ? "none" : `${Math.max(0, left - TTL_SLACK)}-${left + TTL_SLACK}`;
     const query = `ttl=${encodeURIComponent(ttl)}${isForced ? "" : `&if_ttl_ms=${expected}`}`;
-    const answer = await change(withParameter(key.path, query),
+    const answer = await change(`${path}&${query}`,
       { method: "PATCH", headers: isForced ? {} : unchanged(key) }, told);
     // A busy counter changes faster than anybody can reopen it.
     force.hidden = answer?.status !== 412;
     if (!force.hidden) tell(told, "The key or its TTL has changed since you opened it.");
-    if (!answer?.ok) return;
+    if (!isDone(answer)) return;
     // The ETag stays that of the content on the page, so that Save overwrites no newer value.
     const now = await reread();
-    if (now.ok) key.update({ ttl_ms: (await now.json()).ttl_ms, readAt: Date.now() });
-    remove.hidden = ttl === "none";
+    Object.assign(key, { ttl_ms: now.ok ? (await now.json()).ttl_ms : null, readAt: Date.now() });
+    if (field.value !== typed) return tell(told, "What you typed since is not set.", "quiet");
     field.value = "";
-    tell(told, ttl === "none" ? "TTL removed." : "TTL set.", true);
-  };
+    tell(told, ttl === "none" ? "TTL removed." : "TTL set.", "good");
+    if (!editor.value.isChanged()) tell(editor.told, "");
+  });
   const remove = button("Remove TTL", () => apply("none"));
   const force = button("Apply anyway", () => apply(wanted, true));
-  remove.hidden = key.ttl_ms == null;
-  force.hidden = true;
-  field.addEventListener("input", () => { force.hidden = true; });
-  const editor = make("form", "ttl",
+  const forgetResult = () => {
+    force.hidden = true;
+    tell(told, "");
+  };
+  forgetResult();
+  field.addEventListener("input", forgetResult);
+  const form = make("form", "ttl",
     make("label", "", "TTL ", field), make("button", "", "Set TTL"), remove, told, force);
-  editor.addEventListener("submit", (event) => {
+  form.addEventListener("submit", (event) => {
     event.preventDefault();
     // The list writes "1 h 30 min". A space between two digits stays an error.
     apply(field.value.trim().replace(/ (?=[a-z])|(?<=[a-z]) /g, ""));
   });
-  return editor;
+  return {
+    isTyped: () => field.value !== "",
+    clear() {
+      field.value = "";
+      forgetResult();
+    },
+    render() {
+      const { lease, ttl_ms } = editor.key;
+      remove.hidden = ttl_ms == null;
+      if (lease == null) return form;
+      // A TTL would detach the key, so a lock would outlive its holder.
+      show(leased, `This key expires with lease ${lease}.`);
+      return leased;
+    },
+  };
 }

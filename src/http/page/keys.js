@@ -14,38 +14,52 @@ let readable = null, isLanding = false;
 
 const grantsIn = (db) => readable.filter((it) => (it.db ?? db) === db);
 
-/** Adds a query parameter to a path. */
-const withParameter = (path, text) => `${path}${path.includes("?") ? "&" : "?"}${text}`;
+const writableIn = (db) => readable ? grantsIn(db).filter((it) => it.right !== "read") : [];
 
-/** A browser resolves the path segments . and .. even if they are encoded. */
-const keyPath = (key, db) => withParameter(
-  key === "." || key === ".." ? `/keys?key=${key}` : `/keys/${encodeURIComponent(key)}`,
-  `db=${db}`);
+/** Percent-encodes a name as the nodes do, so that a key has only one encoded form. */
+const encode = (name) => encodeURIComponent(name)
+  .replace(/[!'()*]/g, (it) => `%${it.charCodeAt(0).toString(16).toUpperCase()}`);
+
+/**
+ * Where a key is. Its name is in the query, because browsers and proxies resolve `..` and `//` in a
+ * path even if they are encoded, which would lead to another key.
+ */
+const locate = (name, encoded, db) =>
+  ({ name, encoded, db, path: `/keys?key=${encoded}&db=${db}` });
+
+/** Of a prefix that is not UTF-8, only the start is known. The node checks the rest. */
+const mayWrite = ({ encoded, db }) =>
+  writableIn(db).some((it) => encoded.startsWith(encode(it.prefix.split("\ufffd")[0])));
 
 /** Escapes the characters that are invisible or reorder text, so that names cannot be confused. */
 const visible = (text, hidden = /[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\u200b\ufeff]/gu) =>
   text.replace(hidden, (it) => `\\u{${it.codePointAt(0).toString(16)}}`);
 
-/** Leaves nothing of a user's view to the next user. */
+/** Leaves nothing of a user's view to the next user. `claimDrafts` decides about the drafts. */
 function forgetKeys() {
   readable = null;
   byId("find").reset();
   byId("list").replaceChildren();
 }
 
-/** Labels the databases, and lists the first keys as soon as there is a leader. */
-function updateKeys({ best, health }) {
-  const keysIn = (db) => best.gauges[db ? `db${db}_keys` : "keys"];
+const keysIn = (status, db) => status?.gauges[db ? `db${db}_keys` : "keys"];
+
+/** Adds the number of keys to each database in the menu, if there is a current status. */
+function labelDatabases(status) {
   for (const option of search.db.options) {
-    const keys = keysIn(option.index);
+    const keys = keysIn(status, option.index);
     const count = keys ? ` (${number(keys)} ${keys === 1 ? "key" : "keys"})` : "";
     // Changing the text would close the open menu in some browsers.
     if (document.activeElement !== search.db) show(option, `${option.index}${count}`);
   }
+}
+
+/** Lists the first keys as soon as there is a leader. */
+function updateKeys({ best, health }) {
   byId("find").inert = !readable;
   if (readable || isLanding) return;
   isLanding = true;
-  land(keysIn, health.leader).finally(() => { isLanding = false; });
+  land(best, health.leader).finally(() => { isLanding = false; });
 }
 
 const note = (text) => make("p", "below", text);
@@ -56,7 +70,7 @@ function describeGrant({ right, prefix, db }) {
 }
 
 /** Shows the user, and the first database in which the user may read, preferably one with keys. */
-async function land(keysIn, hasLeader) {
+async function land(status, hasLeader) {
   const sentLogin = login;
   const answer = await askAny("/user");
   if (!answer.ok) return;
@@ -73,8 +87,9 @@ async function land(keysIn, hasLeader) {
   // A login that no leader has confirmed yet has no grants either, so the next round asks again.
   if (!onKeys.length) return byId("list").replaceChildren(note("You may not read any keys."));
   readable = onKeys;
+  claimDrafts(user);
   const allowed = [...Array(DATABASES).keys()].filter((db) => grantsIn(db).length);
-  search.db.value = allowed.find(keysIn) ?? allowed[0];
+  search.db.value = allowed.find((db) => keysIn(status, db)) ?? allowed[0];
   byId("find").inert = false;
   list();
 }
@@ -90,6 +105,7 @@ function list() {
   const parts = widest.filter((it) => it !== prefix && it.startsWith(prefix));
   const level = { prefix: "", depth: 0 };
   const end = note("");
+  byId("add").hidden = !writableIn(database()).length;
   byId("list").replaceChildren(end);
   if (!parts.length) return loadPage(end, listPath(prefix), level);
   const prefixes = parts.map((it) => ({ prefix: it, path: listPath(it) }));
@@ -100,7 +116,7 @@ function list() {
 async function loadPage(end, path, level) {
   end.replaceChildren("loading…");
   const answer = await askAny(path);
-  const body = await reasonOf(answer);
+  const body = await (answer.ok ? answer.text() : reasonOf(answer));
   // A late answer must not show the keys of one database under the number of another.
   if (!end.isConnected) return;
   if (answer.status === 401) return needLogin();
@@ -117,7 +133,7 @@ function showPage(end, { keys, prefixes = [], next }, level) {
   const nameOf = (item) => item.key ?? item.prefix;
   const items = [...prefixes, ...keys];
   if (prefixes.length) items.sort((a, b) => nameOf(a) < nameOf(b) ? -1 : 1);
-  const rows = items.map((item) => ("key" in item ? keyRow : prefixRow)(item, level));
+  const rows = items.map((item) => ("key" in item ? listedKeyRow : prefixRow)(item, level));
   end.before(...rows);
   end.replaceChildren();
   if (next) end.append(button("More", () => loadPage(end, next, level)));
@@ -168,44 +184,82 @@ function prefixRow(first, level) {
 }
 
 /** A key's type, length, version and expiry, as far as they are known. */
-function describe({ type, length, version, ttl_ms, lease }) {
+function describe(key) {
+  const { type, length, version, lease, isGone } = key, left = timeLeft(key);
   return [
+    isGone && "deleted or expired",
     type,
     length != null && (type === "string" ? size(length) : `length ${number(length)}`),
     version && `version ${version}`,
-    ttl_ms != null && `TTL ${span(ttl_ms)}`,
+    // Another client may have extended the TTL, so the key need not have expired.
+    left != null && (left ? `TTL ${span(left)}` : "TTL elapsed"),
     lease != null && `with lease ${lease}`,
   ].filter(Boolean).join(", ");
 }
 
-function keyRow(item, level) {
-  const says = make("span", "says quiet", describe(item));
-  return listRow(item.key, { level, says, fill: (row) => openKey(row, item, says) });
+/** Describes a key in its row. The element keeps the key, so that its TTL can count down. */
+function showKey(says, key) {
+  says.key = key;
+  show(says, describe(key));
+}
+
+function keyRow(place, level, key) {
+  const says = make("span", "says quiet");
+  showKey(says, key);
+  return listRow(place.name, { level, says, fill: (row) => openKey(row, place, says) });
+}
+
+/** A listed name that is not UTF-8 is exact only in the item's path. */
+function listedKeyRow(item, level) {
+  const [, encoded] = item.path.match(/^\/keys(?:\/|\?key=)([^?&]*)/);
+  return keyRow(locate(item.key, encoded, database()), level, { ...item, readAt: Date.now() });
+}
+
+/** A key's row outside the listing, which may be that of another database. */
+function openedRow(place) {
+  const row = keyRow(place, { prefix: "" }, {});
+  if (place.db !== database()) {
+    row.firstElementChild.append(make("small", "", `in database ${place.db}`));
+  }
+  row.open = true;
+  return row;
 }
 
 /** A form for a new key. Saving fails if another client has created the key meanwhile. */
 function newKey() {
-  const name = make("input", "name"), told = message();
-  const db = database();
-  const writable = grantsIn(db).find((it) => it.right !== "read");
+  const name = make("input", "name"), value = valueEditor("the new key"), { told } = value;
+  const db = database(), suggested = search.prefix.value || (writableIn(db)[0]?.prefix ?? "");
   name.setAttribute("aria-label", "name of the new key");
-  name.value = search.prefix.value || (writable?.prefix ?? "");
-  Object.assign(name, { autocapitalize: "none", placeholder: "name" });
-  const save = async (body) => {
+  Object.assign(name, { value: suggested, autocapitalize: "none", placeholder: "name" });
+  const save = async () => {
     if (!name.value) return name.focus();
-    const item = { key: name.value, path: keyPath(name.value, db) };
+    const place = locate(name.value, encode(name.value), db), body = value.read();
+    if (!body) return;
+    name.readOnly = true;
     const headers = { "if-none-match": "*" };
-    const answer = await change(item.path, { method: "PUT", body, headers }, told);
+    const answer = await change(place.path, { method: "PUT", body, headers }, told);
+    name.readOnly = false;
     if (answer?.status === 412) tell(told, "This key exists already.");
-    if (!answer?.ok || !row.isConnected) return;
-    const saved = keyRow(item, { prefix: "" }), end = byId("list").lastElementChild;
-    row.replaceWith(saved);
-    saved.open = true;
+    if (!isDone(answer) || !keepDraft(false)) return;
+    // What was typed during the request becomes a draft of the key.
+    new KeyEditor(place, value).saved(answer, body);
+    if (!row.isConnected) return;
+    const end = byId("list").lastElementChild;
+    row.replaceWith(openedRow(place));
     if (!end.childElementCount) end.replaceChildren();
   };
-  const editor = valueEditor({ name: "the new key", bytes: new Uint8Array() },
-    { save, buttons: [button("Cancel", () => row.remove())], told });
-  const row = make("div", "new", make("div", "title", name), make("div", "value", ...editor));
+  const cancel = () => {
+    keepDraft(false);
+    row.remove();
+  };
+  const actions = make("p", "", button("Save", () => exclusively(row, save)),
+    button("Cancel", cancel), value.kind, told);
+  const title = make("div", "title", name, make("small", "", `in database ${db}`));
+  const row = make("div", "new", title, make("div", "value", value.field, actions));
+  const keepDraft = draftKeeper({
+    element: row, label: () => `new key ${name.value}`, reopen: () => byId("list").prepend(row),
+  });
+  row.addEventListener("input", () => keepDraft(name.value !== suggested || value.isChanged()));
   byId("list").prepend(row);
   name.focus();
 }
@@ -218,4 +272,7 @@ byId("find").addEventListener("submit", (event) => {
   list();
 });
 byId("add").addEventListener("click", newKey);
+setInterval(() => {
+  for (const says of byId("list").querySelectorAll(".says")) showKey(says, says.key);
+}, PERIOD / 2);
 run();

@@ -22,7 +22,10 @@ function leave() {
   login = null;
   sessionStorage.removeItem("login");
   byId("user").hidden = true;
+  byId("report").hidden = true;
+  show(byId("report"), "");
   forgetKeys();
+  showKeptDrafts();
 }
 
 /** The addresses that the browser reaches, beginning with the page's unless that is down. */
@@ -55,7 +58,7 @@ form.addEventListener("submit", async (event) => {
   button.disabled = false;
   if (!answer.ok) {
     login = null;
-    show(says, await answer.text());
+    show(says, await reasonOf(answer));
     return password.select();
   }
   sessionStorage.setItem("login", login);
@@ -67,4 +70,29 @@ form.addEventListener("submit", async (event) => {
   show(byId("state"), "connecting…");
 });
 
-byId("user").querySelector("button").addEventListener("click", needLogin);
+byId("user").querySelector("button").addEventListener("click", () => {
+  if (drafts.size && !confirm("Log out, and discard your unsaved changes?")) return;
+  forgetDrafts();
+  needLogin();
+});
+
+// The Back button can restore this page as it was before a later logout.
+addEventListener("pageshow", (event) => {
+  if (event.persisted && login !== sessionStorage.getItem("login")) needLogin();
+});
+
+// A plain link would open the browser's login dialog, whose login outlasts a logout.
+for (const link of document.querySelectorAll("footer a")) {
+  const path = `/${link.getAttribute("href")}`;
+  link.href = root + path;
+  link.addEventListener("click", async (event) => {
+    const sentLogin = login, report = byId("report");
+    if (!sentLogin) return;
+    event.preventDefault();
+    const text = await (await askAny(path)).text();
+    if (login !== sentLogin) return;
+    show(report, `${path} at ${new Date().toLocaleTimeString("en-GB")}\n\n${text}`);
+    report.hidden = false;
+    report.focus();
+  });
+}

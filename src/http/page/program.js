@@ -4,6 +4,7 @@
 
 const PERIOD = 1000;   // between two questions to a node, in milliseconds
 const PATIENCE = 4000; // for an answer; a node waits two seconds for another
+const LATE = 1500;     // after this wait for an answer, a node's last status counts as old
 const SPAN = 120;      // how many seconds the curves show
 const EVENTS = 100;    // how many events are kept
 
@@ -12,6 +13,8 @@ const number = (value) => value == null ? "–" : Math.round(value).toLocaleStri
 
 /** The address of this page. Behind a load balancer, each request may reach another node. */
 const entry = { address: location.host };
+/** A proxy may serve the node under a path of its own. */
+const root = location.origin + location.pathname.replace(/\/+$/, "");
 /** What is known of each member, by its id: its address, last status, and when that came. */
 const nodes = new Map();
 const curves = { rate: [], time: [] };
@@ -56,12 +59,12 @@ const placeOf = (node) => entry.status?.http_port && node !== entry
 /** Sends a request to a node, with the login of this tab if there is one. */
 function send(node, path, { patience, headers, ...options }) {
   const own = placeOf(node) === location.host;
-  return fetch(`${location.protocol}//${placeOf(node)}${path}`, {
+  return fetch((own ? root : `${location.protocol}//${placeOf(node)}`) + path, {
     signal: AbortSignal.timeout(patience), cache: "no-store", ...options,
-    // The last one has the node leave out what makes a browser ask for a login in a window of its
-    // own. For other nodes there is no such window, and they would have to permit the header first.
+    // With the last header, the node opens no login dialog, and ignores a login that the browser
+    // remembers from one. The browser does neither for other nodes, which do not allow the header.
     headers: { ...headers, ...login && { authorization: login },
-      ...own && { "x-requested-with": "fetch" } },
+      ...own && { "x-requested-with": login ? "fetch" : "anonymous" } },
   });
 }
 
@@ -116,7 +119,15 @@ function record(node, { status, refuses }) {
 const isUp = (node) => node.status && !node.isGone;
 
 /** Keeps one request in flight for each node at most. */
-const once = (node, ask) => node.request ??= ask(node).finally(() => { node.request = null; });
+function once(node, ask) {
+  if (!node.request) node.askedAt = performance.now();
+  return node.request ??= ask(node).finally(() => { node.request = null; });
+}
+
+const waited = (node) => node.request ? performance.now() - node.askedAt : 0;
+
+/** Whether a node's answer is overdue. It takes several timeouts to find a node unreachable. */
+const isLate = (node) => isUp(node) && waited(node) > LATE;
 
 /** A slow node's answer counts in a later round. */
 async function askAll() {
@@ -192,11 +203,18 @@ const asked = () => [...nodes.values()].filter((node) => node.status || node.isG
 
 function summary(known) {
   const all = [...nodes.values()];
-  const up = all.filter(isUp).length;
+  const up = all.filter(isUp).length, late = all.filter(isLate);
   const state = byId("state");
   if (!known) {
     state.className = "bad";
     show(state, "no node is reachable; retrying");
+    document.title = `${byId("cluster").textContent}: unreachable`;
+  } else if (late.length) {
+    const ids = late.map((node) => node.id).sort((a, b) => a - b).join(", ");
+    const text = `no answer from ${late.length > 1 ? "nodes" : "node"} ${ids}`;
+    state.className = known.health.state === "available" ? "warn" : "bad";
+    show(state, text);
+    document.title = `${known.best.cluster}: ${text}`;
   } else {
     const { state: name, spare_voters: spare, leader } = known.health;
     const voters = known.health.nodes.filter((it) => it.votes).length;
@@ -215,7 +233,7 @@ function summary(known) {
     document.title = `${known.best.cluster}: ${who}`;
   }
   verdict(known?.health);
-  document.body.classList.toggle("stale", !known);
+  document.body.classList.toggle("stale", !known || late.length === up);
   const lost = "The node that served this page is unreachable.";
   const others = all.some((it) => it.isDirect) ? " The page is using the other nodes." : "";
   show(byId("lost"), entry.isGone ? lost + others : "");
@@ -234,23 +252,39 @@ function verdict(health) {
   show(box.lastElementChild, sentence(health.advice));
 }
 
-/** The keys, and the memory against the quota. */
-function store(known) {
-  const status = known.leads?.status ?? known.best;
-  const { used_bytes: used, quota_bytes: quota } = status.gauges;
-  // A restarted node applies its log only when it hears a leader.
-  const isKnown = Boolean(known.leads) || status.applied > 0;
+/**
+ * The leader's status, if its counts are current. A restarted node has those of its snapshot until
+ * it has applied its log. Under load, the newest entries are never applied yet, so the log of the
+ * previous answer is enough.
+ */
+function currentStatus(known) {
+  const node = known?.leads;
+  if (!node || isLate(node)) return null;
+  return node.status.applied >= (node.before ?? node.status).last_index ? node.status : null;
+}
+
+/** The keys, and the memory against the quota. Without a status, they are unknown. */
+function store(status) {
+  const { used_bytes: used, quota_bytes: quota } = status?.gauges ?? {};
+  const isKnown = Boolean(status);
   const share = quota ? ` of ${size(quota)} (${100 * used / quota | 0} %)` : ", no quota";
   show(byId("key-count"), isKnown ? number(keysOf(status)) : "–");
   show(byId("memory"), isKnown && used != null ? size(used) + share : "–");
-  byId("memory").className = status.near_quota ? "warn" : "";
+  byId("memory").className = status?.near_quota ? "warn" : "";
   Object.assign(byId("quota"), { hidden: !isKnown || !quota, value: quota ? used / quota : 0 });
-  databases(isKnown && status.databases || []);
+  databases(status);
+  labelDatabases(status);
 }
 
 /** The usage of each database, once more than the first is in use. */
-function databases(all) {
+function databases(status) {
   const section = byId("databases"), body = section.querySelector("tbody");
+  if (!status) {
+    // The rows stay, so that the keys below do not move during an election.
+    for (const cell of body.querySelectorAll("td + td")) show(cell, "–");
+    return;
+  }
+  const all = status.databases ?? [];
   section.hidden = !all.length;
   while (body.children.length > all.length) body.lastElementChild.remove();
   all.forEach((it, place) => {
@@ -290,6 +324,7 @@ function row(node) {
 
 /** What a node does now, in a few words. */
 function doing(node, known) {
+  if (isLate(node)) return `no answer for ${span(waited(node))}`;
   if (node.id === known.health.recover_from) return "recover from this node";
   if (loss(node, known)) return "does not vote";
   if (node.refuses) return "refuses the login";
@@ -376,10 +411,11 @@ function details({ status, more }) {
 
 /** What all nodes together have executed between their last two answers. */
 function work(kind) {
-  let perSecond = 0, count = 0;
+  let perSecond = null, count = 0;
   const buckets = new Map();
-  for (const { status, before, isGone } of nodes.values()) {
-    if (isGone || !status?.requests || !before?.requests) continue;
+  for (const node of nodes.values()) {
+    const { status, before, isGone } = node;
+    if (isGone || isLate(node) || !status?.requests || !before?.requests) continue;
     const [now, then] = [status.requests[kind], before.requests[kind]];
     const seconds = (status.uptime_ms - before.uptime_ms) / 1000;
     if (seconds <= 0) continue;
@@ -415,17 +451,21 @@ function curve(name, point, labels, text, lowest) {
   const top = ceiling(Math.max(lowest, ...points.flat().filter((it) => it != null)));
   const colours = ["var(--first)", "var(--second)"];
   const line = (which) => {
-    let path = "", isOn = false;
+    const has = (at) => points[at]?.[which] != null;
+    let path = "", dots = "";
     points.forEach((point, at) => {
-      const x = SPAN - points.length + at, y = 100 - 96 * point[which] / top;
-      if (point[which] != null) path += `${isOn ? "L" : "M"}${x} ${y.toFixed(2)}`;
-      isOn = point[which] != null;
+      if (!has(at)) return;
+      const place = `${SPAN - points.length + at} ${(100 - 96 * point[which] / top).toFixed(2)}`;
+      path += `${has(at - 1) ? "L" : "M"}${place}`;
+      // A point without a neighbour makes no line.
+      if (!has(at - 1) && !has(at + 1)) dots += `M${place}h0.01`;
     });
-    return `<path d="${path}" style="--of: ${colours[which]}"/>`;
+    return `<g style="--of: ${colours[which]}">
+      <path d="${path}"/><path class="dots" d="${dots}"/></g>`;
   };
   byId(name).innerHTML = `<div class="top">${text(top)}</div>
     <svg viewBox="0 0 ${SPAN - 1} 100" preserveAspectRatio="none" aria-hidden="true">
-    ${[4, 52, 100].map((y) => `<line x1="0" x2="${SPAN}" y1="${y}" y2="${y}"/>`).join("")}
+    ${[4, 52, 100].map((y) => `<line x1="0" x2="${SPAN - 1}" y1="${y}" y2="${y}"/>`).join("")}
     ${line(1)}${line(0)}</svg>
     <div class="ends"><span>2 minutes ago</span><span>now</span></div>`;
   byId(`k-${name}`).innerHTML = labels.map((label, which) => {
@@ -493,10 +533,10 @@ async function round() {
   const known = learn();
   if (!known && [entry, ...nodes.values()].some((node) => node.refuses)) return needLogin();
   summary(known);
+  store(currentStatus(known));
   // A node lets a wrong login wait, maybe for longer than this page waits for a status.
   if (!known && login && (await askAny("/user")).status === 401) needLogin();
   if (!known) return;
-  store(known);
   log(known);
   const isCounted = !known.leads || known.leads.status.requests;
   const [writes, reads] = ["write", "read"].map((kind) => isCounted ? work(kind) : {});
