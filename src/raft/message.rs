@@ -118,8 +118,8 @@ pub enum Message {
         commit: Index,
         /// The last index durable on all members, which the follower may evict. May be stale.
         matched_by_all: Index,
-        /// The latest ReadIndex round, which never decreases within a term. Values from 2⁶² on mark
-        /// another message instead; see `raft/extension.rs`.
+        /// The latest ReadIndex round, which never decreases within a term. Each periodic heartbeat
+        /// starts one. Values from 2⁶² on mark another message instead; see `raft/extension.rs`.
         round: u64,
         /// The leader's cluster time, from which the follower resumes if elected.
         time_ms: u64,

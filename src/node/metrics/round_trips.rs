@@ -17,11 +17,11 @@ const MAX_TIMED: usize = 64;
 enum Kind {
     /// Numbered by its last entry's index, and acknowledged once durable.
     Append,
-    /// A heartbeat; its number is its round of read confirmations. The answer needs no disk.
+    /// The first heartbeat of a round, numbered by that round. The answer needs no disk.
     Heartbeat,
 }
 
-/// What a message from a follower acknowledges: all messages of one kind up to a number.
+/// What a message from a follower acknowledges: the messages of one kind up to a number.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Acknowledged {
     from: NodeId,
@@ -52,7 +52,8 @@ fn timed_range(message: &Message) -> Option<(Kind, u64, u64)> {
             let last = entries.last()?.id.index;
             Some((Kind::Append, prev.index + 1, last))
         }
-        Message::Heartbeat { round, .. } if Extension::of(message).is_none() => {
+        // A busy follower sends replies to round 0 unasked.
+        Message::Heartbeat { round: round @ 1.., .. } if Extension::of(message).is_none() => {
             Some((Kind::Heartbeat, *round, *round))
         }
         _ => None,
@@ -67,11 +68,20 @@ pub fn has_timed(messages: &[Envelope]) -> bool {
 /// The numbers and send times of the messages in flight to one follower, ascending.
 type Timed = VecDeque<(u64, Instant)>;
 
+/// What was sent to one follower in the current term.
+#[derive(Default)]
+struct Sent {
+    /// Indexed by [`Kind`].
+    timed: [Timed; 2],
+    /// The round of the last heartbeat.
+    round: u64,
+}
+
 /// A leader's timed messages in flight, and the latencies of earlier ones.
 pub struct Rounds {
     /// The term in which these messages were sent.
     term: Term,
-    followers: BTreeMap<NodeId, [Timed; 2]>,
+    followers: BTreeMap<NodeId, Sent>,
     /// The times from an append to its acknowledgement.
     pub appends: Recent,
     /// The times from a heartbeat to its answer.
@@ -98,11 +108,17 @@ impl Rounds {
             };
             if *term != self.term {
                 self.term = *term;
-                self.followers.values_mut().flatten().for_each(Timed::clear);
+                self.followers.clear();
             }
 
-            let new = || [(); 2].map(|()| Timed::with_capacity(MAX_TIMED));
-            let timed = &mut self.followers.entry(*to).or_insert_with(new)[kind as usize];
+            let sent = self.followers.entry(*to).or_default();
+            // Each announcement of a commit repeats the round. A reply does not say which of these
+            // heartbeats it answers, but none can precede the reply to the first.
+            if kind == Kind::Heartbeat && std::mem::replace(&mut sent.round, last) == last {
+                continue;
+            }
+
+            let timed = &mut sent.timed[kind as usize];
             // Of retransmitted messages, only the last is timed.
             while timed.back().is_some_and(|(number, _)| *number >= first) {
                 timed.pop_back();
@@ -114,22 +130,22 @@ impl Rounds {
     }
 
     pub fn acknowledged(&mut self, ack: &Acknowledged, now: Instant) {
-        let timed = self.followers.get_mut(&ack.from);
-        let Some(timed) = timed.filter(|_| ack.term == self.term) else {
+        let follower = self.followers.get_mut(&ack.from);
+        let Some(follower) = follower.filter(|_| ack.term == self.term) else {
             return;
         };
 
-        let timed = &mut timed[ack.kind as usize];
-
-        let recent = match ack.kind {
-            Kind::Append => &mut self.appends,
-            Kind::Heartbeat => &mut self.heartbeats,
-        };
-        while let Some((_, sent)) = timed.pop_front_if(|(number, _)| *number <= ack.up_to) {
-            recent.note(sent, now);
-            if ack.kind == Kind::Heartbeat {
-                let times = self.by_follower.entry(ack.from).or_default();
-                times.note_time(now.saturating_duration_since(sent));
+        let timed = &mut follower.timed[ack.kind as usize];
+        while let Some((number, sent)) = timed.pop_front_if(|(number, _)| *number <= ack.up_to) {
+            match ack.kind {
+                Kind::Append => self.appends.note(sent, now),
+                Kind::Heartbeat if number == ack.up_to => {
+                    self.heartbeats.note(sent, now);
+                    let times = self.by_follower.entry(ack.from).or_default();
+                    times.note_time(now.saturating_duration_since(sent));
+                }
+                // It may have been lost, and would count an outage as a round trip.
+                Kind::Heartbeat => {}
             }
         }
     }
@@ -208,27 +224,46 @@ mod tests {
         assert_eq!(appends(&mut rounds, start).count, 1);
     }
 
+    fn heartbeat(round: u64) -> [Envelope; 1] {
+        [envelope(1, 2, 5, Message::Heartbeat { commit: 0, matched_by_all: 0, round, time_ms: 0 })]
+    }
+
+    fn answered(round: u64) -> Acknowledged {
+        let reply = envelope(2, 1, 5, Message::HeartbeatReply { round, level: 1 });
+        Acknowledged::by(&reply).expect("it acknowledges")
+    }
+
     #[test]
-    fn heartbeats_are_timed_separately_and_a_repeated_round_counts_once() {
+    fn heartbeats_that_repeat_a_round_do_not_shorten_its_round_trip() {
         let start = Instant::now();
         let mut rounds = Rounds::new(start);
-        let heartbeat = |round| {
-            envelope(
-                1,
-                2,
-                5,
-                Message::Heartbeat { commit: 0, matched_by_all: 0, round, time_ms: 0 },
-            )
-        };
-        for round in [0, 0, 7] {
-            rounds.sent(&[heartbeat(round)], start);
+        // One heartbeat a millisecond and a new round every 50, over a link of 20 ms.
+        let round_at = |ms: u32| u64::from(ms / 50);
+        for ms in 0..200 {
+            rounds.sent(&heartbeat(round_at(ms)), start + ms * MS);
+            if let Some(sent) = ms.checked_sub(20) {
+                rounds.acknowledged(&answered(round_at(sent)), start + ms * MS);
+            }
         }
-        let reply = envelope(2, 1, 5, Message::HeartbeatReply { round: 7, level: 1 });
-        let reply = Acknowledged::by(&reply).expect("it acknowledges");
-        rounds.acknowledged(&reply, start + MS);
+
         let stage = sum_up("heartbeat", rounds.heartbeats.copy(start));
-        assert_eq!(stage.count, 2);
+        assert_eq!(stage.count, 3);
+        assert!(stage.p50_ns > 19_800_000 && stage.max_ns < 20_200_000, "{stage:?}");
         assert_eq!(appends(&mut rounds, start).count, 0);
+    }
+
+    #[test]
+    fn lost_heartbeats_are_not_timed() {
+        let start = Instant::now();
+        let mut rounds = Rounds::new(start);
+        for round in 1..=10 {
+            rounds.sent(&heartbeat(round.into()), start + round * 50 * MS);
+        }
+        rounds.acknowledged(&answered(10), start + 501 * MS);
+
+        let stage = sum_up("heartbeat", rounds.heartbeats.copy(start));
+        assert_eq!(stage.count, 1);
+        assert!(stage.max_ns < 1_100_000, "{stage:?}");
     }
 
     #[test]

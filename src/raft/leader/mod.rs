@@ -119,6 +119,8 @@ impl Leader {
         self.heartbeat_elapsed += 1;
         if self.heartbeat_elapsed >= common.config.heartbeat_ticks {
             self.heartbeat_elapsed = 0;
+            // A reply carries only the round, so a round trip can be timed only in a new one.
+            self.reads.begin_empty_round();
             self.send_heartbeats(common);
             self.resend_probes(common);
         }

@@ -2,7 +2,7 @@
 //!
 //! Pending reads share one heartbeat round, which starts after they arrive. A response to round `n`
 //! also confirms all earlier rounds. Lost heartbeats need no retransmission, because every periodic
-//! heartbeat carries the latest round number.
+//! heartbeat starts a later round.
 
 use std::collections::VecDeque;
 
@@ -61,7 +61,7 @@ impl ReadIndex {
         true
     }
 
-    /// Starts a round that only followers' reads wait for.
+    /// Starts a round that none of this node's reads wait for.
     pub fn begin_empty_round(&mut self) {
         self.number += 1;
     }

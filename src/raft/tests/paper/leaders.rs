@@ -227,9 +227,9 @@ fn a_round_whose_heartbeats_were_lost_is_confirmed_by_the_next_heartbeat() {
     assert_eq!(raft.read(7), Ok(()));
     said(&mut raft);
     (0..5).for_each(|_| raft.tick());
-    let again = Message::Heartbeat { commit: 1, matched_by_all: 1, round: 1, time_ms: 0 };
+    let again = Message::Heartbeat { commit: 1, matched_by_all: 1, round: 2, time_ms: 0 };
     assert!(said(&mut raft).contains(&(3, 2, again)));
-    give(&mut raft, 3, 2, Message::HeartbeatReply { round: 1, level: 1 });
+    give(&mut raft, 3, 2, Message::HeartbeatReply { round: 2, level: 1 });
     assert_eq!(raft.output(Capacity::NOTHING).reads.ready, [(7, 1)]);
 }
 
