@@ -5,6 +5,8 @@ use std::path::Path;
 
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
+use super::credentials::provider;
+
 // `client::cause` recognises a failure by these parts of its message.
 pub(crate) const UNTRUSTED: &str = "untrusted certificate authority";
 pub(crate) const WRONG_NAME: &str = "the certificate is for another name";
@@ -13,6 +15,9 @@ pub(crate) const NOT_VALID_YET: &str = "the certificate is not valid yet";
 pub(crate) const CERTIFICATE_REQUIRED: &str = "it wants a certificate";
 pub(crate) const OWN_CERTIFICATE: &str = "this side's certificate";
 pub(crate) const NOT_TLS: &str = "it does not speak TLS";
+
+/// The keys that the provider supports.
+const KEY_TYPES: &str = "P-256, P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
 pub(super) fn unusable(path: &Path, why: &dyn fmt::Display) -> String {
     format!("cannot use {}: {why}", path.display())
@@ -60,17 +65,54 @@ fn certificate(why: &CertificateError) -> String {
         InvalidPurpose | InvalidPurposeContext { .. } => {
             "the certificate has the wrong key usage: a node needs serverAuth and clientAuth".into()
         }
+        UnsupportedSignatureAlgorithmContext { .. } => format!(
+            "the certificate's chain has an unsupported signature, such as ECDSA with SHA-512: \
+             sign with SHA-256 or SHA-384, and a CA key that is {KEY_TYPES}"
+        ),
+        UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
+            "the certificate's CA has an unsupported key, such as P-521: use a CA whose key is \
+             {KEY_TYPES}"
+        ),
+        Other(why) => broken_rule(&why.to_string()),
         why => format!("the certificate cannot be used: {why}"),
     }
 }
 
-/// Whether no trusted CA signed the certificate. A CA of the same name may have another key type.
+/// Explains an error of webpki. rustls does not export that type, so only its name is known.
+fn broken_rule(name: &str) -> String {
+    let explanation = match name {
+        "UnsupportedCertVersion" => {
+            "the certificate is of X.509 version 1: issue it again with a subjectAltName \
+             extension (openssl x509 -extfile), which makes it version 3"
+        }
+        "CaUsedAsEndEntity" => {
+            "the certificate is that of a CA (CA:TRUE), as self-signed ones usually are: use one \
+             with CA:FALSE that a CA has signed, such as those of kvcli tls init"
+        }
+        "EndEntityUsedAsCa" => {
+            "the certificate's issuer is not a CA: issue the intermediate certificate again with \
+             basicConstraints=CA:TRUE"
+        }
+        "UnsupportedCriticalExtension" => {
+            "the certificate's chain has an unsupported critical extension: issue it again without"
+        }
+        _ => return format!("the certificate's chain breaks a rule of X.509 ({name})"),
+    };
+    explanation.into()
+}
+
+/// Whether no trusted CA signed the certificate.
 pub(super) fn is_of_another_authority(why: &CertificateError) -> bool {
     use CertificateError::*;
-    matches!(
-        why,
-        UnknownIssuer | BadSignature | UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
-    )
+    match why {
+        UnknownIssuer | BadSignature => true,
+        // The trusted CA has the issuer's name. If its key is supported, another key has signed.
+        UnsupportedSignatureAlgorithmForPublicKeyContext { public_key_algorithm_id, .. } => {
+            let mut supported = provider().signature_verification_algorithms.all.iter();
+            supported.any(|known| known.public_key_alg_id().as_ref() == public_key_algorithm_id)
+        }
+        _ => false,
+    }
 }
 
 /// A name as the library prints it, such as `DnsName("a.example")`, without its kind.

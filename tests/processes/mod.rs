@@ -5,6 +5,7 @@ mod addresses;
 mod backups;
 mod bad_frames;
 mod bench;
+mod certificate_errors;
 mod collections;
 mod commands;
 mod connection_flood;
