@@ -16,7 +16,8 @@ COPY --from=build /src/target/release/kvnode /src/target/release/kvcli /usr/loca
 COPY --from=build /licences /usr/share/doc/raftkv
 USER 65532:65532
 ENV RAFTKV_DATA=/var/lib/raftkv/node
-ENV RAFTKV_LISTEN=0.0.0.0:7000
+# IPv6 and IPv4, or only IPv4 if the kernel lacks IPv6.
+ENV RAFTKV_LISTEN=[::]:7000
 ENV RAFTKV_CLUSTER=127.0.0.1:7000
 ENV RAFTKV_REDIS_OUTAGE_ERRORS=standalone
 VOLUME /var/lib/raftkv

@@ -264,7 +264,11 @@ impl Worker {
     /// Where this node dials a member. Its own advertised address may be unreachable from here.
     fn dialled(&self, address: &str) -> String {
         if self.context().is_at(address) {
-            return self.context().listens.to_string();
+            return match self.context().listens {
+                // A connection to `[::]` goes to `::1`, which a container without IPv6 lacks.
+                any if any.ip().is_unspecified() => format!("127.0.0.1:{}", any.port()),
+                listens => listens.to_string(),
+            };
         }
         let other = self.frontend.forwarder.dial_address.get();
         let other = other.and_then(|dial_address| dial_address(address));

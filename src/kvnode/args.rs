@@ -80,7 +80,8 @@ pub(super) struct Args {
     /// Cluster name. Nodes and clients that give another name are refused.
     #[arg(long, env = "RAFTKV_CLUSTER_NAME", default_value = "raftkv", value_name = "NAME")]
     pub cluster_name: String,
-    /// Listen address, if it differs from the advertised address.
+    /// Listen address, if it differs from the advertised address. The IPv6 wildcard also accepts
+    /// IPv4, even on a kernel without IPv6.
     #[arg(long, env = "RAFTKV_LISTEN", value_name = "HOST:PORT")]
     pub listen: Option<String>,
     /// Serve HTTP (metrics, health, web UI) here instead of on the main port. Use the same port

@@ -442,7 +442,7 @@ class Pods(Servers):
         ports = {it["name"]: it["containerPort"] for it in container["ports"]}
         words, env = self.prepare(f"raftkv-{n}", pod_of(statefulset))
         words[words.index("--id=ordinal")] = f"--id={n + 1}"
-        listen = words.index(f"--metrics-listen=0.0.0.0:{ports['metrics']}")
+        listen = words.index(f"--metrics-listen=[::]:{ports['metrics']}")
         words[listen] = f"--metrics-listen={HOST}:{PORT + 5 + n}"
         env["RAFTKV_DATA"] = f"{self.folder}/raftkv-{n}/var/lib/raftkv/node"
         return self.start(f"raftkv-{n}", words, env)

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
@@ -155,5 +155,36 @@ fn a_node_warns_if_its_host_name_makes_it_listen_on_loopback() {
         node.signal("KILL").unwrap();
         let log = node.end().unwrap().lines.concat();
         assert_eq!(log.contains("loopback address") && log.contains("--listen"), warns, "{log}");
+    }
+}
+
+#[test]
+fn the_listeners_of_the_image_and_the_chart_serve_ipv4_and_ipv6() {
+    let packaged = |file: &str, setting: &str| {
+        let path = format!("{}/packaging/{file}", env!("CARGO_MANIFEST_DIR"));
+        let text = fs::read_to_string(path).unwrap();
+        let address = text.lines().find_map(|line| line.split_once(setting)).unwrap().1;
+        address.parse::<SocketAddr>().unwrap().ip()
+    };
+    let main = packaged("docker/Dockerfile", "ENV RAFTKV_LISTEN=");
+    assert_eq!(packaged("helm/raftkv/templates/raftkv.yaml", "--metrics-listen="), main);
+
+    // The kernel picks a port that is free on all addresses.
+    let wildcard = SocketAddr::new(main, 0).to_string();
+    let mut cluster = Cluster::not_started(1);
+    cluster.give(1, &["--listen", &wildcard, "--insecure"]);
+    cluster.launch([1]).unwrap();
+    let line = cluster.node(1).line("listens on");
+    let (_, listens) = line.split_once("listens on ").unwrap();
+    let listens: SocketAddr = listens.split_once(',').unwrap().0.parse().unwrap();
+
+    // A machine may lack IPv6.
+    let ipv6 = TcpListener::bind("[::1]:0").map(|_| "[::1]");
+    for host in ["127.0.0.1"].into_iter().chain(ipv6) {
+        let mut socket = TcpStream::connect(format!("{host}:{}", listens.port())).unwrap();
+        socket.write_all(b"CLIENT INFO\r\nQUIT\r\n").unwrap();
+        let info = std::io::read_to_string(socket).unwrap();
+        assert!(info.contains(&format!(" addr={host}:")), "{info}");
+        assert!(info.contains(&format!(" laddr={host}:")), "{info}");
     }
 }

@@ -22,6 +22,7 @@ use super::reply::{Client, Replies, ReplyTo, Waiting};
 use crate::net::conn::protocol::Port;
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::conn::shared_output::SharedBytes;
+use crate::net::event_loop::listen::unmapped;
 use crate::net::service::{LoginCallback, Service};
 use crate::tls::Credentials;
 #[cfg(feature = "cli")]
@@ -357,7 +358,7 @@ impl ConnectionHandle {
     /// The node's address on this connection, and the socket's file descriptor.
     pub(crate) fn socket(&self) -> Option<(SocketAddr, RawFd)> {
         let socket = self.client.writer.socket()?;
-        Some((socket.local_addr().ok()?, socket.as_raw_fd()))
+        Some((unmapped(socket.local_addr().ok()?), socket.as_raw_fd()))
     }
 
     /// Whether a [`ReadPause`] exists.

@@ -10,6 +10,7 @@ use mio::net::TcpStream;
 use mio::{Interest, Token};
 
 use super::accept::{Acceptor, Take};
+use super::listen::unmapped;
 use super::{EventLoop, socket_options};
 use crate::net::config::Limits;
 use crate::net::conn::Connection;
@@ -60,7 +61,7 @@ impl EventLoop {
             } else if let Some(oldest) = self.evictable(port) {
                 self.close(oldest, &Close::Crowded);
             }
-            if let Err(error) = self.add_caller(socket, address, port) {
+            if let Err(error) = self.add_caller(socket, unmapped(address), port) {
                 log::warn!("cannot serve the connection from {address}: {error}");
             }
         }

@@ -9,6 +9,7 @@
 pub(crate) mod accept;
 mod connecting;
 mod contacts;
+pub(crate) mod listen;
 pub(crate) mod signals;
 mod slots;
 pub(crate) mod socket_options;
@@ -41,6 +42,7 @@ use super::service::Service;
 use crate::dial;
 use crate::raft::{Contact, NodeId};
 use accept::Acceptor;
+use listen::bind;
 use signals::{LoopSignals, Stopper};
 use slots::Slots;
 
@@ -677,18 +679,6 @@ fn poll(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) -> Resu
         }
         other => Ok(other?),
     }
-}
-
-fn bind(address: SocketAddr) -> Result<TcpListener, NetError> {
-    let listener = TcpListener::bind(address).and_then(|listener| {
-        // All clients connect at once after a failover. The kernel caps this at its `somaxconn`.
-        rustix::net::listen(&listener, i32::MAX)?;
-        Ok(listener)
-    });
-    listener.map_err(|source| match source.kind() {
-        ErrorKind::AddrInUse => NetError::AddressInUse { address },
-        _ => NetError::Bind { address, source },
-    })
 }
 
 /// The contacts with which the loop begins.

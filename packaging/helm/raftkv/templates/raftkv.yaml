@@ -134,7 +134,7 @@ spec:
             {{- end }}
             - --admin-password-file=/run/secrets/raftkv/admin-password
             {{- if $metrics }}
-            - --metrics-listen=0.0.0.0:7100
+            - --metrics-listen=[::]:7100
             {{- end }}
             {{- if $backups.enabled }}
             - --backup-dir=/var/{{ ternary "backups/raftkv" "lib/raftkv/backups" $sharedBackups }}
