@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use bytes::Bytes;
 use percent_encoding::percent_decode;
 
-use super::frame::{self, DEFAULT_WINDOW, Frame, HEADER, MAX_PAYLOAD, Violation};
+use super::frame::{self, DEFAULT_WINDOW, Frame, HEADER, MAX_PAYLOAD, Reason, Violation};
 use super::frame::{flag, kind, setting};
 use super::hpack;
 use super::limits::Limits;
@@ -26,6 +26,8 @@ pub(crate) enum Error {
         message: String,
     },
     TooLarge,
+    /// The server has retired the connection before this call, which a new connection can repeat.
+    Retired,
     /// The response is not HTTP/2, or has no gRPC status.
     NotGrpc,
 }
@@ -56,6 +58,8 @@ pub(crate) struct Connection<S> {
     /// The bytes received since the last window update.
     received: u32,
     next_stream: u32,
+    /// Whether the server has sent `GOAWAY` without an error.
+    is_retired: bool,
     call: Call,
 }
 
@@ -93,6 +97,7 @@ impl<S: Read + Write> Connection<S> {
             window: DEFAULT_WINDOW.into(),
             received: 0,
             next_stream: 1,
+            is_retired: false,
             call: Call::default(),
         }
     }
@@ -126,6 +131,11 @@ impl<S: Read + Write> Connection<S> {
     /// Does not tell the server that the call's request is its last.
     pub fn keep_open(&mut self) {
         self.call.stays_open = true;
+    }
+
+    /// Whether the server takes no more calls on this connection.
+    pub fn is_retired(&self) -> bool {
+        self.is_retired
     }
 
     /// The call's next response; `None` once the call has succeeded.
@@ -202,13 +212,26 @@ impl<S: Read + Write> Connection<S> {
             }
             // A server may reset the previous stream after its status.
             kind::RST_STREAM if !is_current => {}
-            // A server that shuts down waits for its streams, so they end at once.
-            kind::RST_STREAM | kind::GOAWAY => {
-                return Err(Error::Io(ErrorKind::ConnectionReset.into()));
-            }
+            kind::RST_STREAM => return Err(Error::Io(ErrorKind::ConnectionReset.into())),
+            kind::GOAWAY => self.receive_goaway(frame)?,
             _ => {}
         }
         Ok(())
+    }
+
+    /// A proxy retires a connection after a number of calls, and still answers those that it has
+    /// accepted (RFC 9113, 6.8).
+    fn receive_goaway(&mut self, frame: Frame) -> Result<(), Error> {
+        let [last_stream, reason, ..] = *frame.payload.as_chunks::<4>().0 else {
+            return Err(Error::NotGrpc);
+        };
+
+        // A server that shuts down waits for its streams, so one that stays open ends at once.
+        if u32::from_be_bytes(reason) != Reason::NoError as u32 || self.call.stays_open {
+            return Err(Error::Io(ErrorKind::ConnectionReset.into()));
+        }
+        self.is_retired = true;
+        if frame::u31(last_stream) < self.call.stream { Err(Error::Retired) } else { Ok(()) }
     }
 
     fn receive_headers(&mut self, frame: Frame) -> Result<(), Error> {

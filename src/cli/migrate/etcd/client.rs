@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use prost::Message;
 
@@ -135,6 +136,7 @@ impl From<client::Error> for Error {
         match error {
             client::Error::Io(error) => error.into(),
             client::Error::TooLarge => Self::TooLarge,
+            client::Error::Retired => Self::closed(),
             client::Error::NotGrpc => Self::Malformed,
             client::Error::Status { code, message } => {
                 Self::of_server(message, TRANSIENT.iter().any(|transient| *transient as u8 == code))
@@ -337,12 +339,25 @@ impl Client {
             return gateway.call(method.1, self.token.as_deref(), request);
         }
 
+        let reply = match self.unary_call(method, request) {
+            // A proxy retires connections while etcd runs, so that is no outage.
+            Err(client::Error::Retired) => self.unary_call(method, request)?,
+            other => other?,
+        };
+        T::decode(reply).or(Err(Error::Malformed))
+    }
+
+    fn unary_call(
+        &mut self,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<Bytes, client::Error> {
         let mut connection = self.start(method, request, MAX_REPLY)?;
         let (Some(reply), None) = (connection.response()?, connection.response()?) else {
-            return Err(Error::Malformed);
+            return Err(client::Error::NotGrpc);
         };
-        self.connection = Some(connection);
-        T::decode(reply).or(Err(Error::Malformed))
+        self.connection = (!connection.is_retired()).then_some(connection);
+        Ok(reply)
     }
 
     /// Passes the responses of a watch to `each`, until that fails or the stream ends.
@@ -395,7 +410,62 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+    use std::thread;
+
     use super::*;
+
+    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+        [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
+    }
+
+    /// The headers, an empty message, and the trailers with this status.
+    fn reply(stream: u8, status: &[u8; 1]) -> Vec<u8> {
+        let headers = frame(1, 4, stream, b"\0\x0ccontent-type\x10application/grpc");
+        let trailers = frame(1, 5, stream, &[b"\0\x0bgrpc-status\x01", &status[..]].concat());
+        [headers, frame(0, 0, stream, &[0; 5]), trailers].concat()
+    }
+
+    fn goaway(last_stream: u8, reason: u8) -> Vec<u8> {
+        frame(7, 0, 0, &[0, 0, 0, last_stream, 0, 0, 0, reason])
+    }
+
+    /// A client of a server that sends these frames on its successive connections.
+    fn client_of(connections: Vec<Vec<Vec<u8>>>) -> Client {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = Url::parse(&format!("etcd://{}", listener.local_addr().unwrap()), None).unwrap();
+        let refused_probe = vec![reply(1, b"3")];
+        thread::spawn(move || {
+            for frames in [refused_probe].into_iter().chain(connections) {
+                let (mut socket, _) = listener.accept().unwrap();
+                socket.write_all(&frames.concat()).unwrap();
+                let _ = socket.read_to_end(&mut Vec::new());
+            }
+        });
+        Client::open(&url, Duration::from_secs(60)).unwrap()
+    }
+
+    #[test]
+    fn a_goaway_is_an_outage_only_if_it_has_an_error() {
+        let mut etcd = client_of(vec![
+            vec![goaway(1, 0), reply(1, b"0")],
+            // The next call has begun when this one arrives.
+            vec![reply(1, b"0"), goaway(1, 0)],
+            vec![reply(1, b"0"), goaway(3, 2)],
+            vec![reply(1, b"0")],
+        ]);
+        for outages in [0, 0, 0, 1] {
+            etcd.call::<pb::StatusResponse>(STATUS, &pb::StatusRequest {}).unwrap();
+            assert_eq!(etcd.outages(), outages);
+        }
+    }
+
+    #[test]
+    fn a_goaway_breaks_a_watch_even_without_an_error() {
+        let mut etcd = client_of(vec![vec![goaway(1, 0), reply(1, b"0")]]);
+        let ended = etcd.watch(pb::WatchCreateRequest::default(), &mut |_| Ok(()));
+        assert!(matches!(&ended, Err(error @ Error::Io(_)) if error.is_transient()), "{ended:?}");
+    }
 
     #[test]
     fn a_url_has_a_default_port_and_an_encoded_login() {
