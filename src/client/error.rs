@@ -370,6 +370,13 @@ impl fmt::Display for Advice<'_> {
         let answers: Vec<bool> = nodes.map(|last| last.word.is_answer()).collect();
         let asked = answers.len();
         let answered = answers.iter().filter(|is_answer| **is_answer).count();
+        // Pre-votes do not raise the term, so it stays 0 until all initial members have met.
+        let is_new = self.0.iter().all(|last| match &last.word {
+            AttemptError::NotLeader(node) => node.term == 0,
+            other => !other.is_answer(),
+        });
+        const OTHER_CAUSES: &str = "election may be in progress, or the nodes may not reach each \
+                                    other or have lost their data";
         match (asked, answered) {
             (0, _) => write!(f, "Other calls of this client were still waiting for the cluster"),
             (_, 0) => write!(
@@ -381,10 +388,20 @@ impl fmt::Display for Advice<'_> {
                 f,
                 "{answered} of {asked} servers answer, which is not a majority: start the others"
             ),
+            _ if is_new => write!(
+                f,
+                "{answered} of {asked} servers answer, and none has had a leader yet. A new \
+                 cluster needs all its initial members: kvcli status shows which are missing"
+            ),
+            // Restored nodes begin in a later term, so they answer as in an election.
+            _ if answered < asked => write!(
+                f,
+                "{answered} of {asked} servers answer: start the others, and run kvcli doctor. A \
+                 restored cluster needs all its initial members. Otherwise an {OTHER_CAUSES}"
+            ),
             _ => write!(
                 f,
-                "{answered} of {asked} servers answer: run kvcli doctor. An election may be in \
-                 progress, or the nodes may not reach each other or have lost their data"
+                "{answered} of {asked} servers answer: run kvcli doctor. An {OTHER_CAUSES}"
             ),
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raftkv::client::Kind;
 use raftkv::testkit::{Cable, Quality};
 
-use crate::common::processes::Cluster;
+use crate::common::processes::{Cluster, text};
 use crate::common::subject::{Subject, on_store_and_bank};
 
 fn founders_with_different_data_form_no_cluster_and_report_their_origins<S: Subject>() {
@@ -153,4 +153,27 @@ fn a_failed_write_of_the_members_file_is_retried() {
     assert!(cluster.run(&["verify"]).status.success());
     fs::remove_dir(&obstacle).unwrap();
     cluster.await_that("the write is retried", || fs::read(&file).unwrap() != before);
+}
+
+#[test]
+fn a_write_says_that_a_new_or_restored_cluster_needs_its_missing_founder() {
+    let await_error = |cluster: &Cluster, advice: &str| {
+        cluster.await_that(advice, || {
+            let output = cluster.run(&["--timeout", "1s", "put", "k", "v"]);
+            assert_eq!(output.status.code(), Some(3), "{output:?}");
+            text(&output.stderr).contains(advice)
+        });
+    };
+
+    let mut cluster = Cluster::not_started(3);
+    cluster.restart(1..=2).unwrap();
+    await_error(&cluster, "A new cluster needs all its initial members: kvcli status shows");
+
+    cluster.restart([3]).unwrap();
+    cluster.settle();
+    let backup = cluster.back_up("backup");
+    cluster.kill(1..=3).unwrap();
+    cluster.restore(&backup, 1..=3);
+    cluster.restart(1..=2).unwrap();
+    await_error(&cluster, "A restored cluster needs all its initial members");
 }
