@@ -87,6 +87,7 @@ def without_ids(text: str) -> str:
         return "".join(sorted(row.split("┆")[2].strip() + "\n" for row in rows[0].splitlines()))
 
     text = re.sub(r"(?m)(^│ +\d ┆ 127\.0\.0\.1:.*\n)+", roles, text)
+    text = re.sub(r"\bnodes \d and \d\b", "two nodes", text)
     return re.sub(r"\b(node|leader) \d\b", r"\1", text)
 
 

@@ -276,6 +276,15 @@ impl Session {
                 Printer::new(&mut io::stderr(), style, printer.format).answer(&answer)?;
                 return Ok(Outcome::default());
             }
+            Command::Status { verbose, wait: Some(wait) } => {
+                let (report, obstacle) = wait.run(&self.clerk, &self.interrupt)?;
+                printer.answer(&Answer::Status { report: Box::new(report), verbose: *verbose })?;
+                return Ok(Outcome {
+                    code: if obstacle.is_some() { exit::UNAVAILABLE } else { exit::DONE },
+                    note: obstacle.map(|why| format!("not ready within --timeout: {why}")),
+                    ..Outcome::default()
+                });
+            }
             Command::Top => top::run(&self.clerk, &self.interrupt, printer)?,
             Command::Hold(args) => {
                 refuse_program_in_pipe(&args.program, printer)?;
@@ -360,7 +369,7 @@ impl Session {
             Command::Undo(Some((id, args))) => {
                 of(backup::undo::run(clerk, *id, args, self.confirms, &self.interrupt)?)
             }
-            Command::Status { verbose } => {
+            Command::Status { verbose, .. } => {
                 Answer::Status { report: Box::new(Report::survey(clerk)?), verbose: *verbose }
             }
             Command::Doctor => of(doctor::run(clerk, matches!(self.backend, Backend::Tcp))?),

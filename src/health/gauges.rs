@@ -128,7 +128,7 @@ pub(super) fn published(status: &Status) -> Option<Health> {
     })
 }
 
-pub(super) fn is_leaderless(status: &Status) -> bool {
+pub(crate) fn is_leaderless(status: &Status) -> bool {
     status.gauge(DIRECTORY).is_some()
 }
 

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::client::{Stage, Status};
+use super::replica::release::Release;
 
 /// All status fields except the id.
 pub fn fields(status: &Status) -> Map<String, Value> {
@@ -10,6 +11,7 @@ pub fn fields(status: &Status) -> Map<String, Value> {
     fields.insert("cluster".into(), json!(status.cluster));
     fields.insert("role".into(), json!(status.role.to_string()));
     fields.insert("leader".into(), json!(status.leader));
+    fields.insert("release".into(), json!(Release::of(status).map(|release| release.to_string())));
     for (name, number) in numbers(status) {
         fields.insert(name.into(), json!(number));
     }

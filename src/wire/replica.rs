@@ -4,6 +4,7 @@
 pub mod gauge;
 #[cfg(not(feature = "unstable"))]
 pub(crate) mod gauge;
+pub(crate) mod release;
 
 use super::client::Status;
 use crate::raft::Index;

@@ -1,11 +1,11 @@
-//! What `kvcli doctor` advises for combinations of servers and of the client's options.
+//! What `kvcli doctor` and `status` say for combinations of servers and of the client's options.
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::thread;
 
@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::renewal::shorten;
 use super::tls::{options, start, start_as};
-use crate::common::processes::{Cluster, kvcli, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 use crate::common::wait_for;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -202,4 +202,64 @@ fn a_majority_that_rejects_the_client_is_not_called_down() {
     let output = doctor.output().unwrap();
     let said = [text(&output.stdout), text(&output.stderr)].concat();
     assert!(said.contains("password") && !said.contains("start "), "{said}");
+}
+
+#[test]
+fn doctor_names_the_new_nodes_that_wait_after_a_recovery_and_its_advice_adds_them() {
+    let mut cluster = Cluster::start_settled(3);
+    cluster.kill(1..=3).unwrap();
+    (1..=2).for_each(|id| cluster.lose_data(id).unwrap());
+    let recovered = kvnode().arg("recover").arg(cluster.data(3)).arg("--yes").output().unwrap();
+    assert!(recovered.status.success(), "{recovered:?}");
+    cluster.restart([3]).unwrap();
+    assert_eq!(cluster.leader(), 3);
+    cluster.restart(1..=2).unwrap();
+
+    let members = [1, 2].map(|id| format!("{id}={}", cluster.address(id)));
+    cluster.await_that("doctor names both nodes", || {
+        let findings = cluster.doctor();
+        members.iter().all(|member| findings.contains(&format!("kvcli member add {member}")))
+    });
+    members.iter().for_each(|member| cluster.change(&["add", member]));
+    assert!(cluster.run(&["status", "--wait"]).status.success());
+}
+
+#[test]
+fn a_dead_node_is_listed_once_although_its_address_is_spelled_differently() {
+    let mut cluster = Cluster::start_settled(3);
+    cluster.kill([3]).unwrap();
+    // The resolver reads an IPv4 address also as one number.
+    let SocketAddr::V4(dead) = cluster.address(3) else { panic!("not IPv4") };
+    let servers = format!("{},{}:{}", cluster.address(1), dead.ip().to_bits(), dead.port());
+
+    let output = kvcli().args(["--cluster", &servers, "-o", "json", "status"]).output().unwrap();
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let ids = report["nodes"].as_array().unwrap().iter().map(|node| node["id"].as_u64());
+    assert_eq!(Vec::from_iter(ids), [1, 2, 3].map(Some), "{report}");
+}
+
+#[test]
+fn status_waits_for_a_stopped_member_and_then_shows_the_release_of_each() {
+    let mut cluster = Cluster::start_settled(3);
+    cluster.kill([3]).unwrap();
+    cluster.clerk().put("missed", "by node 3").unwrap();
+    cluster.await_that("the wait names node 3", || {
+        let output = cluster.run(&["--timeout", "500ms", "status", "--wait"]);
+        assert_eq!(output.status.code(), Some(3), "{output:?}");
+        text(&output.stderr).contains("not ready within --timeout: node 3 does not answer")
+    });
+
+    let (release, written) = (env!("CARGO_PKG_VERSION"), cluster.status(cluster.leader()).commit);
+    let mut waiting = cluster.cli();
+    waiting.args(["-o", "json", "status", "--wait", "--release", release]);
+    let waiting = waiting.stdout(Stdio::piped()).spawn().unwrap();
+    cluster.restart([3]).unwrap();
+    let output = waiting.wait_with_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    for node in 0..3 {
+        assert_eq!(report["nodes"][node]["release"], release);
+        assert!(report["nodes"][node]["applied"].as_u64() >= Some(written), "{report}");
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::status::wait::Wait;
 use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::parse::request::Command;
@@ -12,21 +13,28 @@ use crate::raft::NodeId;
 
 pub const STATUS: Spec = Spec {
     name: "status",
-    usage: "status [-v]",
+    usage: "status [-v] [--wait [--release [ID=]RELEASE]]",
     summary: "show the status of every node",
     details: "Works without a leader or quorum. Unreachable nodes are listed with the error. Exits \
-              with 3 if no quorum responds; nodes that lost their data do not count. -v adds batch \
-              latencies over the last 10 to 20 seconds, by stage: queue (waiting for the log \
-              writer), write and sync (of the log), round (replication round trip, including the \
-              follower's disk), heartbeat (round trip for reads), apply and reply.",
-    examples: &["status", "status -v", "status -o json"],
-    options: &[Opt {
-        short: Some("-v"),
-        ..Opt::flag("--verbose", "also show logs, snapshots, gauges and latencies")
-    }],
+              with 3 if no quorum responds; nodes that lost their data do not count. --wait exits \
+              with 0 once every member answers, follows the leader and has caught up, and with 3 \
+              after --timeout. Nodes before 0.10.0 do not report their release: it is unknown in \
+              raw output, and null in JSON. -v adds batch latencies over the last 10 to 20 \
+              seconds, by stage: queue (waiting for the log writer), write and sync (of the log), \
+              round (replication round trip, including the follower's disk), heartbeat (round trip \
+              for reads), apply and reply.",
+    examples: &["status", "status -v", "status -o json", "status --wait --release 2=0.10.0"],
+    options: &[
+        Opt {
+            short: Some("-v"),
+            ..Opt::flag("--verbose", "also show logs, snapshots, gauges and latencies")
+        },
+        Opt::flag("--wait", "first wait until every member is ready"),
+        Opt::taking("--release", "[ID=]RELEASE", "also wait until node ID, or all, run it"),
+    ],
     build: |arguments| {
         let verbose = arguments.flag("--verbose");
-        Ok(Command::Status { verbose })
+        Ok(Command::Status { verbose, wait: Wait::of(arguments)? })
     },
     ..Spec::BASE
 };

@@ -1,6 +1,8 @@
 //! `kvcli status`: combines node statuses into a cluster report, including unreachable nodes.
 
 mod advice;
+mod aliases;
+pub(crate) mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -14,12 +16,14 @@ use crate::cli::output::{escape, stages};
 use crate::cli::parse::lexer;
 use crate::client::cause::no_status::{self, NoStatus};
 use crate::client::{Clerk, Error, NodeRequestError, ServerStatus};
+use crate::health::text::names;
 use crate::health::{self, Condition, Health, Observer, State};
 use crate::kv::keyspace::eviction::Policy;
 use crate::raft::{NodeId, RoleName};
 use crate::wire::client::Status;
 use crate::wire::json;
 use crate::wire::replica::gauge;
+use crate::wire::replica::release::Release;
 use crate::wire::usage::is_database_gauge;
 
 /// A report about the cluster: its nodes, which of them leads, and which of them vote.
@@ -81,6 +85,7 @@ fn has_row(name: &str) -> bool {
         gauge::DEFRAGMENTATIONS,
         gauge::CLIENTS,
         gauge::MAX_CLIENTS,
+        gauge::RELEASE,
         "expired_keys",
         "last_write",
     ];
@@ -105,6 +110,8 @@ fn checked(clerk: &Clerk, mut all: Vec<ServerStatus>) -> Result<Vec<ServerStatus
         // The other default addresses are not missing members.
         all.retain(|server| server.result.is_ok());
     }
+
+    aliases::remove(&mut all);
 
     let denied = all.iter().find_map(|server| match &server.result {
         Err(NodeRequestError::Denied(reason)) => {
@@ -153,12 +160,15 @@ impl Report {
         let members = statuses.clone().flat_map(|status| &status.members);
         let mut missing: BTreeSet<NodeId> = members.map(|(id, _)| *id).collect();
         missing.retain(|id| statuses.clone().all(|status| status.id != *id));
+        let ids: BTreeSet<NodeId> = statuses.clone().map(|status| status.id).collect();
         let lineages: BTreeSet<u64> = statuses.map(health::lineage).chain([0]).collect();
 
-        // Nodes that were merely removed are left out, but not members at a new address.
+        // Nodes that were merely removed are left out, but not members at a new address, or
+        // empty nodes that wait to be added.
         let matters = |server: &ServerStatus| match &server.result {
             Ok(status) => {
                 missing.contains(&status.id)
+                    || status.last_index == 0 && !ids.contains(&status.id)
                     || !lineages.contains(&health::lineage(status))
                     || Health::seen_by(status).state.is_data_loss()
             }
@@ -335,6 +345,7 @@ impl Report {
         text.extend(self.nodes.iter().flat_map(disk_lines));
         text.extend(self.quota_line());
         text.extend(self.insecure_line());
+        text.extend(self.release_lines());
         text.extend(self.version_line(verbose));
 
         text += &self.summary();
@@ -368,6 +379,18 @@ impl Report {
             format!("INSECURE: unauthenticated access is allowed on nodes: {}\n", open.join(", "))
         };
         (!open.is_empty()).then(line)
+    }
+
+    /// One line for each release that nodes run. A column would not fit a terminal of 80.
+    fn release_lines(&self) -> impl Iterator<Item = String> {
+        let mut by_release: BTreeMap<Option<Release>, Vec<NodeId>> = BTreeMap::new();
+        for status in self.statuses() {
+            by_release.entry(Release::of(status)).or_default().push(status.id);
+        }
+        by_release.into_iter().map(|(release, ids)| {
+            let verb = if ids.len() == 1 { "runs" } else { "run" };
+            format!("{} {verb} {}\n", names(&ids), Release::describe(release))
+        })
     }
 
     /// The cluster version and each node's maximum. Omitted if all are equal, unless `verbose`.
@@ -475,10 +498,12 @@ impl Report {
                     words.extend(sending.map(|(to, received, bytes)| {
                         format!("sending_to={to} sending_received={received} sending_bytes={bytes}")
                     }));
-                    let gauges = status.gauges.iter();
-                    let gauges =
-                        gauges.filter(|(name, _)| !name.starts_with(health::gauges::PREFIX));
+                    let gauges = status.gauges.iter().filter(|(name, _)| {
+                        !name.starts_with(health::gauges::PREFIX) && name != gauge::RELEASE
+                    });
                     words.extend(gauges.map(|(name, number)| format!("{name}={number}")));
+                    let release = Release::of(status).map(|release| release.to_string());
+                    words.push(format!("release={}", release.as_deref().unwrap_or("unknown")));
                     let trouble = json::trouble(status).into_iter();
                     words.extend(trouble.map(|(name, sentence)| {
                         format!("{name}={}", lexer::word(sentence.as_bytes()))

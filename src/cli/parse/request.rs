@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::cli::commands::backup::args::{RestoreArgs, UndoArgs};
 use crate::cli::commands::backup::replay::Before;
+use crate::cli::commands::status::wait::Wait;
 use crate::cli::commands::{history, quota, show, tls};
 use crate::cli::migrate::{export, import};
 use crate::kv::{LeaseId, Life, Transaction, Watch};
@@ -107,6 +108,8 @@ pub enum Command {
     Status {
         /// Show the gauges of each node's state machine, too.
         verbose: bool,
+        /// Wait until every member is ready.
+        wait: Option<Wait>,
     },
     /// Show live node statistics.
     Top,

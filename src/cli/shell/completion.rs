@@ -224,7 +224,7 @@ mod tests {
             ("put k v", None),
             ("scan", Some(" [PREFIX]")),
             ("scan --keys", None),
-            ("status", Some(" [-v]")),
+            ("status", Some(" [-v] [--wait [--release [ID=]RELEASE]]")),
             ("exit", None),
             ("lock l", Some(" -- COMMAND...")),
             ("lock l -- sh -c x", None),

@@ -10,6 +10,7 @@ use crate::raft::Raft;
 use crate::wire::client::{AccessStatus, Status};
 use crate::wire::handshake::{PeerWelcome, Standing};
 use crate::wire::replica::gauge;
+use crate::wire::replica::release::Release;
 
 /// The address of another node that leads and is still heard. A removed node or a partitioned
 /// learner remembers its last leader indefinitely.
@@ -77,6 +78,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
                 (gauge::RESIDENT_BYTES, replica.resident()),
                 (gauge::MEMORY_LOW, (replica.memory_space() == Space::NoMemory).into()),
                 (gauge::DEFRAGMENTATIONS, replica.defragmentations()),
+                (gauge::RELEASE, Release::own().0),
             ])
             .map(|(name, value)| (name.to_string(), value))
             .chain(verification)

@@ -100,6 +100,8 @@ pub(crate) const ARCHIVE_LAG_MS: &str = "archive_lag_ms";
 pub(crate) const ARCHIVE_GAPS: &str = "archive_gaps";
 /// The size of the archived log.
 pub(crate) const ARCHIVE_BYTES: &str = "archive_bytes";
+/// The node's release, as the number of a `Release`; absent before 0.10.0.
+pub(crate) const RELEASE: &str = "raftkv_release";
 /// The client connections, without those of members and reserved ones.
 pub const CLIENTS: &str = "clients";
 /// The limit on them.

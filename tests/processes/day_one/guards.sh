@@ -284,17 +284,22 @@ repeat_day_one() {
 
 # shellcheck disable=SC2034,SC2317 # The blocks use $host and these functions.
 fail_an_installation() {
-    local host=10.0.0.1
-    accepted 'Rolling upgrade' 3
-    scp() { return 1; }
-    refused 'Rolling upgrade' 2
+    accepted 'Rolling upgrade' 2
+
+    # Another member is down, so a restart would end the quorum.
+    each stop 3
+    RAFTKV_TIMEOUT=2s refused 'Rolling upgrade' 2
+    each start 3
 
     # The node is ready, but does not run the release that the page waits for.
-    sed -i -E 's/= [0-9]+\.[0-9]+\.[0-9]+ /= 99.0.0 /' 'blocks/Rolling upgrade/3'
-    local answer
-    answer=$(
-        sleep() { exit 0; }
-        enter 'Rolling upgrade' 3
-    )
-    [[ $answer == *'does not run'* && $answer != *ready* ]]
+    local others
+    others=$(cat machines/10.0.0.[23]/pid)
+    sed -i -E 's/=[0-9]+\.[0-9]+\.[0-9]+"/=99.0.0"/; s/ 10m / 5s /' 'blocks/Rolling upgrade/2'
+    enter 'Rolling upgrade' 2 2>errors
+    ((code != 0))
+    grep 'not ready.*node 1 does not run 99.0.0' errors
+    [[ $(cat machines/10.0.0.[23]/pid) == "$others" ]]
+
+    scp() { return 1; }
+    refused 'Rolling upgrade' 2
 }

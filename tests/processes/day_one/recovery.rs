@@ -141,7 +141,11 @@ const PROCEDURES: [[&str; 3]; 11] = [
         "[ $(kvcli --backup $backup get round) = $round ]; first=$backup
          [ $(stat -c %a $compressed) = 600 ]",
     ],
-    ["Rolling upgrade", "host=10.0.0.$round", "healthy green"],
+    [
+        "Rolling upgrade",
+        "cat machines/*/pid >before",
+        "healthy green; [ -z \"$(grep -xFf before machines/*/pid)\" ]",
+    ],
     ["Restoring keys", "file=$first; kvcli put config/colour red", "healthy green"],
     [
         "Undoing a deletion",

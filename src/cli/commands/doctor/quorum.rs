@@ -2,6 +2,7 @@
 
 use super::{Finding, Severity, finding};
 use crate::cli::commands::status::{Node, Report};
+use crate::client::cause::no_status::NoStatus;
 use crate::health::{Condition, Health, State};
 use crate::raft::NodeId;
 
@@ -62,9 +63,8 @@ fn lost_data(report: &Report, id: NodeId, is_voter: bool) -> Finding {
     let leader = report.statuses().find(|status| Some(status.id) == report.leader);
     let is_outside =
         leader.is_some_and(|leader| leader.members.iter().all(|(member, _)| *member != id));
-    if is_outside {
-        let what = format!("node {id} has no data, and is not a member");
-        return finding(severity, what, meaning, "start it with --join, or stop it");
+    if is_outside && let Some(node) = report.nodes.iter().find(|node| node.id == Some(id)) {
+        return waiting_node(id, node);
     }
 
     let what = if is_voter {
@@ -77,6 +77,20 @@ fn lost_data(report: &Report, id: NodeId, is_voter: bool) -> Finding {
          member replace {id}"
     );
     finding(severity, what, meaning, advice)
+}
+
+/// A node without data that is not a member, such as a new machine after a recovery.
+fn waiting_node(id: NodeId, node: &Node) -> Finding {
+    // The members may not reach it at the address that this client uses.
+    let mut listed = node.answer.iter().flat_map(|status| &status.members);
+    let advertised = listed.find(|(member, address)| *member == id && !address.is_empty());
+    let advertised = advertised.map_or(&node.address, |(_, address)| address);
+    finding(
+        Severity::Warning,
+        format!("node {id} at {} has no data, and is not a member", node.address),
+        "it serves no clients until it is added",
+        format!("stop it, or add it: kvcli member add {id}={advertised}"),
+    )
 }
 
 /// Whether the voters that answer form no cluster, however many they are.
@@ -125,6 +139,14 @@ fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
 
     if cause.has_responded() {
         let what = format!("{name} at {address} gives no status: {reason}");
+        // The members accept this login, and a node that waits to be added has no users yet.
+        if cause == NoStatus::LoginDenied && node.id.is_none() && report.leader.is_some() {
+            let advice = format!(
+                "if it is a new node, add it: kvcli member add ID={address}. Otherwise it may have \
+                 other data: run kvcli doctor with only its address"
+            );
+            return Some(finding(severity, what, "it is not listed as a member", advice));
+        }
         let meaning = "a server runs there, but this client cannot check it";
         return Some(finding(severity, what, meaning, advice));
     }

@@ -41,6 +41,15 @@ fn check(findings: &Findings, expected: &[(Severity, &str)]) {
 }
 
 #[test]
+fn a_server_outside_the_cluster_that_refuses_the_login_may_be_a_new_node() {
+    let mut answers = sound();
+    answers.push(Err("denied: wrong user or password".into()));
+    let findings = found(answers);
+    let [finding] = &findings.0[..] else { panic!("{}", findings.table()) };
+    assert!(finding.advice.contains("kvcli member add ID=127.0.0.1:7004"), "{finding:?}");
+}
+
+#[test]
 fn snapshots_that_are_unreadable_or_unchecked_are_reported() {
     let reporting = |name: &str| with(|status| status.gauges.push((name.into(), 1)));
     let what = "node 1 cannot decode the snapshots that it writes";

@@ -60,6 +60,7 @@ fn the_table_marks_the_leader_and_unreachable_nodes() {
 │  3 ┆ 127.0.0.1:7003 ┆ no answer ┆    - ┆       - ┆      - │
 └────┴────────────────┴───────────┴──────┴─────────┴────────┘
 node 3 at 127.0.0.1:7003 does not answer: connection refused
+nodes 1 and 2 run a release before 0.10.0
 2 of 3 voters answer, leader 2";
     assert_eq!(one_down().table(false), expected);
 }
@@ -135,7 +136,7 @@ fn lines_and_json_carry_exact_numbers() {
          log_bytes=3145728 first_index=1 snapshot_index=0 snapshot_bytes=0 \
          snapshot_age_ms=0 snapshot_written=0 level=1 newest_level=1 \
          uptime_ms=3725000 \
-         write_ms=0 verified_bytes=0 verified_times=0 keys=7 sessions=2"
+         write_ms=0 verified_bytes=0 verified_times=0 keys=7 sessions=2 release=unknown"
     );
     assert_eq!(lines[2], "id=3 address=127.0.0.1:7003 error=\"connection refused\"");
     let json = one_down().json();
@@ -153,6 +154,21 @@ fn mixed_releases_show_the_cluster_version_and_what_each_node_supports() {
     let line = "\ncluster version 1; highest supported: node 1: 2, node 2: 1\n";
     assert!(table.contains(line), "{table}");
     assert!(!one_down().table(false).contains("level"));
+}
+
+#[test]
+fn every_form_has_the_release_of_each_node_that_reports_one() {
+    let mut upgraded = status(1, RoleName::Follower, 5);
+    upgraded.gauges.push((gauge::RELEASE.into(), 1_002_003));
+    let older = |id| Ok(status(id, RoleName::Follower, 5));
+    let report = asked([Ok(upgraded), older(2), older(3)]);
+
+    let table = report.table(false);
+    let lines = "\nnodes 2 and 3 run a release before 0.10.0\nnode 1 runs release 1.2.3\n";
+    assert!(table.contains(lines), "{table}");
+    assert!(report.lines()[0].ends_with(" sessions=2 release=1.2.3"), "{:?}", report.lines());
+    assert_eq!(report.json()["nodes"][0]["release"], "1.2.3");
+    assert_eq!(report.json()["nodes"][1].get("release"), Some(&Value::Null));
 }
 
 #[test]
@@ -264,6 +280,7 @@ batch latency by stage, over the last 10 to 20 seconds:
 │    ┆ apply ┆    11 ┆    3.1 ┆    8.0 ┆     8.1 │
 └────┴───────┴───────┴────────┴────────┴─────────┘
 node 3 at 127.0.0.1:7003 does not answer: connection refused
+nodes 1 and 2 run a release before 0.10.0
 cluster version 1; highest supported: node 1: 1, node 2: 1
 2 of 3 voters answer, leader 2";
     let table = report.table(true);

@@ -1,0 +1,229 @@
+//! `kvcli status --wait`: polls the nodes until every member is ready.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use super::Report;
+use crate::cli::error::{Failure, write_line};
+use crate::cli::interrupt::Interrupt;
+use crate::cli::parse::spec::Arguments;
+use crate::client::Clerk;
+use crate::health::{Condition, State, gauges};
+use crate::raft::{Index, NodeId};
+use crate::wire::client::Status;
+use crate::wire::replica::gauge;
+use crate::wire::replica::release::Release;
+
+const POLL: Duration = Duration::from_millis(200);
+
+/// Under load a follower always trails. It has caught up once it has applied what the leader had at
+/// most this long ago.
+const MAX_LAG: Duration = Duration::from_secs(2);
+
+/// What `status --wait` waits for, besides ready members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Wait {
+    /// The release that members must run.
+    release: Option<Release>,
+    /// The only member that must run it.
+    upgraded: Option<NodeId>,
+}
+
+impl Wait {
+    /// Reads `--wait` and `--release`.
+    pub(crate) fn of(arguments: &mut Arguments) -> Result<Option<Self>, String> {
+        match (arguments.flag("--wait"), arguments.take("--release")) {
+            (false, None) => Ok(None),
+            (false, Some(_)) => Err("--release needs --wait".into()),
+            (true, None) => Ok(Some(Self::default())),
+            (true, Some(text)) => Self::for_release(&String::from_utf8_lossy(&text)).map(Some),
+        }
+    }
+
+    fn for_release(text: &str) -> Result<Self, String> {
+        let first = Release::FIRST_REPORTED;
+        let malformed = || format!("--release takes [ID=]RELEASE, such as {first} or 2={first}");
+        let (upgraded, release) = match text.split_once('=') {
+            Some((id, release)) => (Some(id.parse().map_err(|_| malformed())?), release),
+            None => (None, text),
+        };
+
+        let release = Release::parse(release).ok_or_else(malformed)?;
+        if release < first {
+            return Err(format!("nodes before {first} do not report a release: omit --release"));
+        }
+        Ok(Self { release: Some(release), upgraded })
+    }
+
+    /// Returns the last report and, if the timeout has passed, what is not ready in it.
+    pub(crate) fn run(
+        &self,
+        clerk: &Clerk,
+        interrupt: &Interrupt,
+    ) -> Result<(Report, Option<String>), Failure> {
+        let began = Instant::now();
+        let mut goal = Goal::default();
+        let mut printed = None;
+
+        loop {
+            let report = Report::survey(clerk)?;
+            if interrupt.is_set() {
+                return Err(Failure::Interrupted);
+            }
+
+            let waited = began.elapsed();
+            let obstacle = self.check(&report, &mut goal, waited).err();
+            if obstacle.is_none() || waited >= clerk.options().deadline {
+                return Ok((report, obstacle));
+            }
+
+            if waited >= MAX_LAG
+                && obstacle != printed
+                && let Some(why) = &obstacle
+            {
+                write_line(&mut io::stderr(), &format!("kvcli: waiting: {why}"));
+                printed = obstacle;
+            }
+            interrupt.wait(POLL);
+        }
+    }
+
+    /// Fails with the first reason why the cluster is not ready.
+    fn check(&self, report: &Report, goal: &mut Goal, now: Duration) -> Result<(), String> {
+        let leader = report.statuses().find(|status| Some(status.id) == report.leader);
+        let Some(leader) = leader.filter(|_| report.health.state == State::Available) else {
+            return Err(report.summary());
+        };
+        if let Some(id) = self.upgraded
+            && leader.members.iter().all(|(member, _)| *member != id)
+        {
+            return Err(format!("node {id} is not a member"));
+        }
+
+        // Not the commit index: that of a new leader can lag behind acknowledged writes.
+        let goal = goal.update(without_offset(leader, leader.last_index), now);
+        for (id, _) in &leader.members {
+            let status = report.statuses().find(|status| status.id == *id);
+            let status = status.ok_or_else(|| format!("node {id} does not answer"))?;
+            let checked = self.check_member(report, status, goal);
+            checked.map_err(|why| format!("node {id} {why}"))?;
+        }
+        Ok(())
+    }
+
+    fn check_member(&self, report: &Report, status: &Status, goal: Index) -> Result<(), String> {
+        let release = Release::of(status);
+        if let Some(wanted) = self.release
+            && self.upgraded.is_none_or(|id| id == status.id)
+            && release != Some(wanted)
+        {
+            return Err(format!("does not run {wanted}, but {}", Release::describe(release)));
+        }
+
+        let follows = status.leader == report.leader && !gauges::is_leaderless(status);
+        let why = match report.health.condition(status.id) {
+            Some(Condition::DiskBlocked) => "has a disk that is full or hangs",
+            Some(Condition::Unheard) => "is not heard by the leader",
+            Some(condition) if condition.is_lost() => "has lost its data, and has not rejoined",
+            _ if !follows => "has no leader",
+            _ if without_offset(status, status.applied) < goal => "has not caught up",
+            _ => return Ok(()),
+        };
+        Err(why.into())
+    }
+}
+
+/// The log index that all members must apply, and when the leader's log ended there.
+#[derive(Default)]
+struct Goal(Option<(Index, Duration)>);
+
+impl Goal {
+    /// Returns the goal, which becomes `last` if it is older than [`MAX_LAG`].
+    fn update(&mut self, last: Index, now: Duration) -> Index {
+        self.0.take_if(|(_, since)| now - *since > MAX_LAG);
+        self.0.get_or_insert((last, now)).0
+    }
+}
+
+/// An index of the status as it is in the log. A node that lags may not have its offset yet.
+fn without_offset(status: &Status, index: Index) -> Index {
+    index.saturating_sub(status.gauge(gauge::INDEX_OFFSET).unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::commands::status::tests::status;
+    use crate::raft::RoleName;
+
+    /// Node 2 leads, node 3 is a learner, and all have applied the log up to `last`.
+    fn ready(last: Index) -> Vec<Status> {
+        let role = |id| if id == 2 { RoleName::Leader } else { RoleName::Follower };
+        let node = |id| Status {
+            learners: vec![3],
+            last_index: last,
+            applied: last,
+            ..status(id, role(id), 5)
+        };
+        (1..=3).map(node).collect()
+    }
+
+    fn report(statuses: Vec<Status>) -> Report {
+        let answer = |status: Status| (format!("127.0.0.1:700{}", status.id), Ok(status));
+        Report::new(statuses.into_iter().map(answer).collect())
+    }
+
+    fn obstacle(wait: &Wait, change: impl FnOnce(&mut Vec<Status>)) -> String {
+        let mut statuses = ready(50);
+        change(&mut statuses);
+        let checked = wait.check(&report(statuses), &mut Goal::default(), Duration::ZERO);
+        checked.err().unwrap_or_default()
+    }
+
+    #[test]
+    fn every_member_must_answer_follow_the_leader_and_have_its_whole_log() {
+        let wait = Wait::default();
+        assert_eq!(obstacle(&wait, |_| {}), "");
+        assert_eq!(obstacle(&wait, |all| all.truncate(2)), "node 3 does not answer");
+        assert_eq!(obstacle(&wait, |all| all[2].leader = None), "node 3 has no leader");
+        assert_eq!(obstacle(&wait, |all| all[0].applied = 49), "node 1 has not caught up");
+        assert_eq!(obstacle(&wait, |all| all[1].last_index = 51), "node 1 has not caught up");
+
+        let full = obstacle(&wait, |all| all[2].disk.no_space = Some("full".into()));
+        assert_eq!(full, "node 3 has a disk that is full or hangs");
+        let unled = obstacle(&wait, |all| all[1].role = RoleName::Candidate);
+        assert!(unled.starts_with("2 of 2 voters answer, no "), "{unled}");
+    }
+
+    #[test]
+    fn under_load_a_member_may_trail_but_not_by_more_than_the_lag_limit() {
+        for (later, is_ready) in [(MAX_LAG, true), (MAX_LAG + POLL, false)] {
+            let mut goal = Goal::default();
+            let mut poll = |last: Index, now| {
+                let mut statuses = ready(last);
+                statuses[0].applied -= 10;
+                Wait::default().check(&report(statuses), &mut goal, now).is_ok()
+            };
+            assert!(!poll(50, Duration::ZERO));
+            assert_eq!(poll(60, later), is_ready);
+        }
+    }
+
+    #[test]
+    fn a_release_is_required_of_the_named_member_or_else_of_all() {
+        let after_first = |text| {
+            let upgrade =
+                |all: &mut Vec<Status>| all[0].gauges.push((gauge::RELEASE.into(), 10_000));
+            obstacle(&Wait::for_release(text).unwrap(), upgrade)
+        };
+        assert_eq!(after_first("1=0.10.0"), "");
+        assert_eq!(after_first("1=0.11.0"), "node 1 does not run 0.11.0, but release 0.10.0");
+        assert_eq!(after_first("7=0.10.0"), "node 7 is not a member");
+        let older = "node 2 does not run 0.10.0, but a release before 0.10.0";
+        assert_eq!(after_first("0.10.0"), older);
+
+        for bad in ["", "=0.10.0", "one=0.10.0", "1=", "1=0.10", "0.9.0"] {
+            assert!(Wait::for_release(bad).unwrap_err().contains("--release"), "{bad}");
+        }
+    }
+}
