@@ -192,6 +192,13 @@ impl Session {
                 let hint = globs::hint(&args.prefix).filter(|_| imported.keys == 0);
                 print_with_note(imported, hint, printer)
             }
+            Command::Undo(Some((id, args))) => {
+                let (clerk, interrupt) = (&self.clerk, &self.interrupt);
+                print(
+                    backup::undo::run(clerk, *id, chosen, args, self.confirms, interrupt),
+                    printer,
+                )
+            }
             Command::Restore(args) => {
                 backup::uses_stream(&args.file, io::stdin(), printer.is_single())?;
                 match backup::restore::run(&self.clerk, args, self.confirms, &self.interrupt) {
@@ -366,9 +373,6 @@ impl Session {
                 of(backup::download(clerk, file, *node, *before, &self.interrupt)?)
             }
             Command::Undo(None) => of(backup::undo::list(clerk, &self.interrupt)?),
-            Command::Undo(Some((id, args))) => {
-                of(backup::undo::run(clerk, *id, args, self.confirms, &self.interrupt)?)
-            }
             Command::Status { verbose, .. } => {
                 Answer::Status { report: Box::new(Report::survey(clerk)?), verbose: *verbose }
             }
@@ -388,6 +392,7 @@ impl Session {
             | Command::Export(_)
             | Command::Import(_)
             | Command::Restore(_)
+            | Command::Undo(Some(_))
             | Command::Scan(_)
             | Command::Transact(_)
             | Command::Watch(_)

@@ -172,7 +172,7 @@ impl Health {
                         (docs/operate/recovery.md)"
                 .into(),
             (Some(id), _) | (None, &[id]) => {
-                format!("stop node {id}, run kvnode recover on its data directory, {REST}")
+                format!("stop node {id}, run kvnode recover with its settings, {REST}")
             }
             (None, ids) => format!(
                 "stop {}, find the newest last entry (by term, then index) with kvnode inspect, \

@@ -274,7 +274,7 @@ fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64, committ
     line(
         "committed",
         match certain {
-            0 => "unknown: there is no snapshot, and the node did not stop cleanly".into(),
+            0 => "unknown: there is no snapshot".into(),
             index => format!("at least up to entry {index}"),
         },
     );

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::offline::Options;
-use super::peers::tcp::call;
+use super::peers::tcp::{call, is_node};
 use crate::raft::{Configuration, EntryId, Index, Member, NodeId, RoleName};
 use crate::wire::client::{Answer, Ask, Status};
 use crate::wire::handshake::Caller;
@@ -51,6 +51,8 @@ pub(crate) enum State {
     Foreign,
     Empty,
     Silent(String),
+    /// It runs, but tells neither its status nor whether it is ready.
+    Closed(String),
 }
 
 #[derive(Debug)]
@@ -126,6 +128,14 @@ impl Survey {
                  go back to an earlier point, stop all nodes first"
             ));
         }
+        if let Some(Report { id, .. }) =
+            self.reports.iter().find(|report| matches!(report.state, State::Closed(_)))
+        {
+            return Some(format!(
+                "node {id} runs, and does not say whether it serves. Give this node's certificate \
+                 or cluster secret, as with --config"
+            ));
+        }
         let newer = self.reports.iter().filter_map(|report| match report.state {
             State::Newer(last) => Some((last.term, last.index, report.id)),
             _ => None,
@@ -160,6 +170,7 @@ impl Display for Survey {
                 State::Older(last) => ("older", log(last) + ", and adds nothing"),
                 State::Foreign => ("empty", "its data is that of another cluster".into()),
                 State::Empty => ("empty", "it has no data".into()),
+                State::Closed(why) => ("running", format!("it may be serving ({why})")),
                 State::Silent(why) => ("silent", format!("it may have a newer log ({why})")),
             };
             writeln!(f, "{word:<10} node {id} at {address}: {detail}")
@@ -221,7 +232,11 @@ fn ask(cluster: &str, own: &str, address: &str, options: &Options) -> Result<Sta
         Err(why) => why,
     };
     // A node that refuses the credentials still says whether it serves.
-    Err(if is_ready(address) { State::Serving { is_foreign: false } } else { State::Silent(why) })
+    Err(match readiness(address) {
+        Some(true) => State::Serving { is_foreign: false },
+        None if is_node(cluster, address, TIMEOUT) => State::Closed(why),
+        _ => State::Silent(why),
+    })
 }
 
 /// The first of this node's addresses that its certificate names, as the other nodes require.
@@ -244,14 +259,18 @@ pub(crate) fn ask_as_node(
     call(cluster, options.tls.as_ref(), caller, address, ask, TIMEOUT)
 }
 
-/// Whether the node's readiness probe succeeds, with or without TLS.
-fn is_ready(address: &str) -> bool {
-    fn probe(mut stream: impl Read + Write, address: &str) -> io::Result<bool> {
+/// The result of the node's readiness probe, if it answers that with or without TLS.
+fn readiness(address: &str) -> Option<bool> {
+    fn probe(mut stream: impl Read + Write, address: &str) -> io::Result<Option<bool>> {
         let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\n\r\n");
         stream.write_all(request.as_bytes())?;
         let mut head = [0; 12];
         stream.read_exact(&mut head)?;
-        Ok(&head == b"HTTP/1.1 200")
+        Ok(match &head {
+            b"HTTP/1.1 200" => Some(true),
+            b"HTTP/1.1 503" => Some(false),
+            _ => None,
+        })
     }
     let connect = || {
         let socket = dial::connect(address, Instant::now() + TIMEOUT, TIMEOUT)?;
@@ -260,9 +279,7 @@ fn is_ready(address: &str) -> bool {
         Ok::<_, io::Error>(socket)
     };
 
-    let Ok(socket) = connect() else {
-        return false;
-    };
+    let socket = connect().ok()?;
     let secured = || probe(tls::unverified::over(connect()?, address)?, address);
-    probe(socket, address).unwrap_or(false) || secured().unwrap_or(false)
+    probe(socket, address).ok().flatten().or_else(|| secured().ok().flatten())
 }

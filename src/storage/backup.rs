@@ -387,19 +387,7 @@ pub fn restore_in(
     let (owner, reader) = snapshot::open_any(Folder::new(from).open(file)?).map_err(for_backup)?;
     check_empty(&Folder::new(to.clone()))?;
     let identity = Identity { cluster: cluster.into(), node, machine: owner.machine };
-    in_place::replace(to, None, |new| fill(new, options, &identity, reader, members))
-}
-
-/// Makes the files of a data directory that is restored from a snapshot; all of them are durable
-/// when this returns.
-pub(super) fn fill(
-    disk: Arc<dyn Disk>,
-    options: Options,
-    identity: &Identity,
-    reader: SnapshotReader,
-    members: Configuration,
-) -> Result<SnapshotInfo, StorageError> {
-    Source::of(identity.clone(), reader, members).fill(disk, options)
+    in_place::replace(to, None, |new| Source::of(identity, reader, members).fill(new, options))
 }
 
 type WriteState = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()>>;
@@ -425,7 +413,11 @@ impl Source {
         Ok(Self::of(identity, reader, members))
     }
 
-    fn of(identity: Identity, mut reader: SnapshotReader, members: Configuration) -> Self {
+    pub(super) fn of(
+        identity: Identity,
+        mut reader: SnapshotReader,
+        members: Configuration,
+    ) -> Self {
         let meta = SnapshotMeta {
             configuration: LoggedConfiguration::founding(members),
             ..reader.info().meta.clone()

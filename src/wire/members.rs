@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::{FolderId, Index, LoggedConfiguration, MemberRole, NodeId, Term};
 
+/// Begins the refusal of a change whose node accepts no connection.
+pub(crate) const NO_ANSWER: &str = "no answer from ";
+
 /// The member list that servers send to clients for routing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberList {

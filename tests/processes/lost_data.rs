@@ -24,7 +24,7 @@ fn zero_end_of_log(directory: &Path) {
 
 fn fill(cluster: &Cluster) {
     let client = cluster.client();
-    (0..40).for_each(|key| client.put(&format!("key-{key}"), "value").unwrap());
+    (0..40).for_each(|key| client.put(format!("key-{key}"), "value").unwrap());
 }
 
 fn a_sole_node_with_a_log_shorter_than_at_its_clean_stop_does_not_start<S: Subject>() {

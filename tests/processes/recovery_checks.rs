@@ -111,10 +111,20 @@ fn with_tls_the_members_are_asked_with_the_settings_or_else_by_their_readiness()
     let files = [("ca", "ca"), ("cert", "node"), ("key", "node-key")]
         .map(|(key, name)| format!("tls-{key} = {:?}", folder.join(format!("{name}.pem"))));
     let file = settings(&cluster, 3, &files.join("\n"));
-    unchanged(&cluster.data(3), 1, &["node 2"], || {
+    unchanged(&cluster.data(3), 1, &["node 2", "would make a second cluster"], || {
         kvnode().args(["recover", "--yes", "--config"]).arg(file).output().unwrap()
     });
     assert!(recovered(&cluster, 3, &[]).contains("silent     node 2"));
+}
+
+#[test]
+fn a_member_that_runs_but_cannot_be_asked_prevents_a_recovery() {
+    let (mut cluster, _) = tls::start(3, &["--tls-client-auth"]);
+    cluster.await_that("node 3 has the members", || {
+        text(&offline("inspect", &cluster.data(3), &["--entries"]).stdout).lines().count() > 3
+    });
+    cluster.stop(3).unwrap();
+    refused(&cluster, 3, &[], &["running    node 1", "--config"]);
 }
 
 #[test]
@@ -174,9 +184,11 @@ fn an_old_node_sets_its_files_aside_only_for_a_recovered_cluster_that_serves_alo
         recovered(&cluster, id, &rejoin);
         assert_eq!(fs::read(cluster.data(id).join("before-recover/vote")).unwrap(), vote);
         assert!(recovered(&cluster, id, &rejoin).contains("has no data"));
+        // The command waits for a node that is about to start.
+        let words = ["member", "add", &format!("{id}={}", cluster.address(id))];
+        let adding = cluster.cli_by(&[3]).args(words).spawn().unwrap();
         cluster.restart([id]).unwrap();
-        let added = ["member", "add", &format!("{id}={}", cluster.address(id))];
-        let added = cluster.cli_by(&[3]).args(added).output().unwrap();
+        let added = adding.wait_with_output().unwrap();
         assert!(added.status.success(), "{added:?}");
     }
     assert_eq!(cluster.clerk().get("key"), Ok(Some("value".into())));

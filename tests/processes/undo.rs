@@ -54,7 +54,7 @@ fn a_deletion_of_several_entries_is_undone_under_writes_and_after_a_leader_chang
     let appended = thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let appends = (0..100_000).take_while(|_| !is_done.load(Ordering::SeqCst));
-            appends.map(|_| clerk.append("app/log", "x").unwrap()).count()
+            appends.inspect(|_| _ = clerk.append("app/log", "x").unwrap()).count()
         });
         let rows = listed(cluster.cli());
         let undone = rows.first().map(|row| cluster.run(&["undo", &row["id"], "--yes"]));
@@ -99,7 +99,12 @@ fn a_flush_is_undone_with_its_databases_types_and_ttls_and_only_after_confirmati
     }
     assert_eq!(redis.ask("DBSIZE"), ":0\r\n");
 
-    said(&cluster, &["undo", flushall, "--yes"]);
+    assert_eq!(
+        said(&cluster, &["--db", "0", "undo", flushall, "--yes"]),
+        "restored=1 leased=0 existing=0\n"
+    );
+    assert_eq!(redis.ask("DBSIZE"), ":0\r\n");
+    said(&cluster, &["undo", flushall, "--yes", "--db", "3"]);
     assert_eq!(redis.ask("EXISTS b c list"), ":2\r\n");
     said(&cluster, &["undo", flushdb, "--yes"]);
     assert_eq!(redis.ask("LLEN list"), ":2\r\n");

@@ -117,7 +117,7 @@ fn why_ignored(command: &Command, number: u8) -> Option<&'static str> {
     match command {
         Command::History(_) if number != 0 => Some("only database 0 has a history"),
         Command::Backup { .. } => Some("a backup holds all databases"),
-        Command::Undo(_) => Some("an undo covers the databases of its deletion"),
+        Command::Undo(None) => Some("the list covers all databases"),
         Command::User(command) if !user::grants(command).is_empty() => None,
         Command::Verify
         | Command::User(_)

@@ -248,7 +248,8 @@ fn a_maintenance_command_whose_answer_is_lost_is_sent_again() {
 
 #[test]
 fn a_setting_whose_answer_is_lost_is_sent_again_or_unknown() {
-    let settings: [fn(&Clerk) -> Result<u64, Error>; 2] =
+    type Setting = fn(&Clerk) -> Result<u64, Error>;
+    let settings: [Setting; 2] =
         [|clerk| clerk.set_quota(Quota::Bytes(1 << 20)), |clerk| clerk.set_history_size(None)];
     let done = Reply::Transacted(Transacted { revision: 5, held: true, outcomes: Vec::new() });
     let refused = || Ok(answer(&Reply::Refused("too small".into())));

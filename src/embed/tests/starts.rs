@@ -143,7 +143,7 @@ fn refusal(machine: impl StateMachine, change: impl FnOnce(&mut Config)) -> Opti
     let mut config = Config::new(1, [(1, "127.0.0.1:1".into())], file.path());
     config.listen = Some("0.0.0.0:1".into());
     change(&mut config);
-    match Node::start(config, machine).err().expect("a file is no directory") {
+    match Node::start(config, machine).expect_err("a file is no directory") {
         StartError::Config(why) => Some(why),
         _ => None,
     }

@@ -25,7 +25,7 @@ use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{
     Caller, HandshakeError, MAX_HELLO, PeerWelcome, Welcome, client_hello,
 };
-use crate::wire::members::MemberList;
+use crate::wire::members::{MemberList, NO_ANSWER};
 use crate::wire::{codec, frame};
 
 /// How long a probed address may take to answer.
@@ -215,6 +215,15 @@ pub(crate) fn call(
     conn.receive::<Response>(MAX_ANSWER).map(|response| response.answer)
 }
 
+/// Whether a node of any cluster runs at the address. It answers a hello even to refuse it.
+pub(crate) fn is_node(cluster: &str, address: &str, timeout: Duration) -> bool {
+    let greeted = Connection::open(address, None, timeout).and_then(|mut conn| {
+        conn.send_hello(cluster, Caller::Client, None)?;
+        conn.receive::<Welcome>(MAX_HELLO)
+    });
+    greeted.is_ok()
+}
+
 fn probe(
     cluster: &str,
     tls: Option<&Arc<Credentials>>,
@@ -255,7 +264,7 @@ impl Connection {
         let session = tls.map(|tls| tls.call(address)).transpose()?.flatten();
         let began = Instant::now();
         let socket = dial::connect(address, began + timeout, timeout);
-        let socket = socket.map_err(|error| format!("no answer from {address}: {error}"))?;
+        let socket = socket.map_err(|error| format!("{NO_ANSWER}{address}: {error}"))?;
         Ok(Self {
             stream: Stream::new(socket, session),
             address: address.to_string(),

@@ -172,6 +172,7 @@ impl Survivor {
     }
 
     /// The newest snapshot, up to which all is known to be committed.
+    #[cfg(feature = "unstable")]
     pub fn snapshot(&self) -> Option<&SnapshotInfo> {
         self.snapshot.as_ref()
     }

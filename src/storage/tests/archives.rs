@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use crate::raft::Configuration;
-use crate::storage::backup::{copy_into, fill};
+use crate::storage::backup::{Source, copy_into};
 use crate::storage::disk::Folder;
 use crate::storage::snapshot::{self, SnapshotReader};
 use crate::storage::{Disk, RealDisk, restore, restore_in};
@@ -49,7 +49,7 @@ fn members() -> Configuration {
 
 fn fill_from(backup: &SimDisk, disk: &SimDisk) -> Result<(), StorageError> {
     let disk = Arc::new(disk.clone());
-    fill(disk, small(), &identity(), reader(backup), members()).map(drop)
+    Source::of(identity(), reader(backup), members()).fill(disk, small()).map(drop)
 }
 
 pub(super) fn restore_from(backup: &SimDisk, disk: &SimDisk) -> Result<(), StorageError> {

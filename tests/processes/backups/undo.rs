@@ -168,20 +168,22 @@ fn scope(cluster: &Cluster, index: u64, mistake: Mistake, row: &str) -> (String,
     let record = log.lines().find(|it| indexes(it) == [index]).unwrap_or("db=0");
     let field = |name| record.split(' ').find_map(|it| it.strip_prefix(name));
     let database = field("db=").filter(|_| row != CHANGED && !record.contains("flushall"));
-    // The record of a transaction has only one of its ranges.
-    let prefix = field("start=").filter(|_| !format!("{mistake:?}").contains("txn"));
+    // The range of etcd's transaction has a start, but no end.
+    let prefix = field("start=").filter(|_| !format!("{mistake:?}").contains("kv/txn"));
     (database.unwrap_or("0 1").into(), prefix.unwrap_or("").into())
 }
 
 /// The commands of this row of the page.
 fn undo(cluster: &Cluster, index: u64, row: &str, databases: &str) -> Command {
     if row == DELETED {
-        let listed = format!("kvcli undo | grep '^id={index} '");
-        return shell(cluster, &format!("{listed} && kvcli undo {index} --leased --yes"));
+        let listed = format!("mkdir -p \"$TMPDIR\"; kvcli undo | grep '^id={index} '");
+        let undo = format!("kvcli undo {index} --db $db --leased --yes || exit");
+        return shell(cluster, &format!("{listed} && for db in {databases}; do {undo}; done"));
     }
     let row = PAGE.lines().find(|it| it.starts_with(&format!("| {row} |"))).unwrap();
-    let mut script =
-        format!("file=earlier.backup; rm -f $file; kvcli backup $file --before-index {index}");
+    let mut script = format!(
+        "mkdir -p \"$TMPDIR\"; file=earlier.backup; rm -f $file; kvcli backup $file --before-index {index}"
+    );
     for step in row.replace("\\|", "|").split('`').skip(1).step_by(2) {
         if step.contains("$key") {
             script += &format!(" && db=0 && for key in a/0 a/1 a/2; do {step} || exit; done");

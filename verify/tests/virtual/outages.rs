@@ -106,7 +106,7 @@ impl Run {
 
 fn run(seed: u64) -> usize {
     let mut run = Run::new(seed);
-    if seed % 2 == 0 {
+    if seed.is_multiple_of(2) {
         run.lab.snapshot(Every::Entries(12));
     }
 

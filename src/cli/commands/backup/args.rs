@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 
 use super::replay::Before;
+use crate::cli::commands::database::DB_ONLY;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::{database, number};
@@ -71,6 +72,7 @@ pub const UNDO: Spec = Spec {
               administrator, and as much memory here as the store had.",
     examples: &["undo", "undo 5212 --dry-run", "undo 5212 --leased --yes"],
     options: &[
+        DB_ONLY,
         Opt::flag("--leased", "also keys whose lease still exists"),
         Opt::flag("--dry-run", "count and check, but write nothing"),
         Opt::flag("--yes", "do not ask"),

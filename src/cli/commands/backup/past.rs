@@ -265,7 +265,7 @@ impl<'a> Past<'a> {
             None => "No later point is left either".into(),
         };
         let mut sentence = format!(
-            "that point is gone, so nothing was changed: no log or archive has entry {index} any \
+            "that point is gone, so nothing was changed: no log or archive reaches it any \
              more. {left}. For an earlier one, restore keys from a backup"
         );
         if !self.problems.is_empty() {

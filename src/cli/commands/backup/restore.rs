@@ -36,11 +36,11 @@ pub struct Restored {
     /// Keys restored.
     keys: u64,
     /// Keys skipped because they were attached to a lease.
-    leased: u64,
+    pub(super) leased: u64,
     /// Keys skipped because their TTLs have ended.
     expired: u64,
     /// Keys skipped because the cluster has them; `None` without `--missing`.
-    existing: Option<u64>,
+    pub(super) existing: Option<u64>,
     /// The databases of the restored keys.
     databases: BTreeSet<u8>,
     /// Set in a dry run, in which the counts say what would be restored.

@@ -88,7 +88,11 @@ impl Row {
 
 /// The answer to `undo` without an id: the time and the number of keys of each row.
 #[derive(Debug, Default)]
-pub struct Deletions(BTreeMap<Row, (Option<UnixMs>, usize)>);
+pub struct Deletions {
+    rows: BTreeMap<Row, (Option<UnixMs>, usize)>,
+    /// The first entry that is left.
+    first: Index,
+}
 
 fn shown(time: Option<UnixMs>) -> String {
     time.map_or("unknown".into(), |time| time.to_string())
@@ -106,11 +110,11 @@ impl Forms for Deletions {
                 end.unwrap_or_default()
             )
         };
-        self.0.iter().map(line).collect()
+        self.rows.iter().map(line).collect()
     }
 
     fn json(&self) -> Value {
-        let rows = self.0.iter().map(|(row, (time, keys))| {
+        let rows = self.rows.iter().map(|(row, (time, keys))| {
             json!({
                 "id": row.id, "time": time.map(|time| time.to_string()), "user": row.user,
                 "db": row.database, "keys": keys, "start": text(&row.start),
@@ -121,12 +125,15 @@ impl Forms for Deletions {
     }
 
     fn table(&self) -> String {
-        if self.0.is_empty() {
-            return "the logs and archives have no range deletion or flush".into();
+        if self.rows.is_empty() {
+            return format!(
+                "no range deletion or flush since entry {}, the oldest that is left",
+                self.first
+            );
         }
         let mut table = new_table();
         table.set_header(["id", "time", "user", "db", "range", "keys"]);
-        for (row, (time, keys)) in &self.0 {
+        for (row, (time, keys)) in &self.rows {
             table.add_row([
                 row.id.to_string(),
                 shown(*time),
@@ -146,6 +153,7 @@ pub(crate) fn list(clerk: &Clerk, interrupt: &Interrupt) -> Result<Deletions, Fa
     let mut deletions = Deletions::default();
     let guard = MemoryGuard::new();
     let mut next = past.base_after(None)?;
+    deletions.first = next.unwrap_or(past.last) + 1;
     while let Some(base) = next {
         let mut replay = Replay::start(&mut past, base, guard)?;
         let mut steps = Steps::default();
@@ -153,7 +161,7 @@ pub(crate) fn list(clerk: &Clerk, interrupt: &Interrupt) -> Result<Deletions, Fa
         let is_whole = replay.run(&mut past, last, |entry, store| {
             for (id, user, step) in steps.take(entry, store) {
                 let time = store.unix_ms().map(UnixMs);
-                deletions.0.entry(Row::of(id, user, &step)).or_insert((time, 0)).1 += step.count;
+                deletions.rows.entry(Row::of(id, user, &step)).or_insert((time, 0)).1 += step.count;
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -169,10 +177,11 @@ pub(crate) fn list(clerk: &Clerk, interrupt: &Interrupt) -> Result<Deletions, Fa
     Ok(deletions)
 }
 
-/// Restores the missing keys of a deletion. `may_ask` is set if standard input is a terminal.
+/// Restores the missing keys of a deletion, in one database or in all. `may_ask` is set if standard input is a terminal.
 pub(crate) fn run(
     clerk: &Clerk,
     id: Index,
+    database: Option<u8>,
     args: &UndoArgs,
     may_ask: bool,
     interrupt: &Interrupt,
@@ -183,8 +192,9 @@ pub(crate) fn run(
         ));
     }
     let mut past = Past::open(clerk, None, interrupt)?;
+    let place = database.map_or(String::new(), |number| format!(" in database {number}"));
     let no_deletion = || Failure::Unfinished {
-        sentence: format!("no deletion has the id {id}: kvcli undo lists them"),
+        sentence: format!("no deletion has the id {id}{place}: kvcli undo lists them"),
         code: exit::NO,
     };
     if !(2..=past.last).contains(&id) {
@@ -196,11 +206,15 @@ pub(crate) fn run(
     let mut replay = Replay::start(&mut past, base, guard)?;
     let mut steps = Steps::default();
     let mut unfinished = BTreeSet::new();
+    let mut ranges = BTreeSet::new();
     // A key that was written between two steps and deleted again gets its later value.
     let mut records = BTreeMap::new();
     let last = past.last;
     let is_whole = replay.run(&mut past, last, |entry, store| {
-        for (_, user, step) in steps.take(entry, store).into_iter().filter(|step| step.0 == id) {
+        for (owner, user, step) in steps.take(entry, store) {
+            if owner != id || database.is_some_and(|number| number != step.database) {
+                continue;
+            }
             for (count, record) in step.records(store.ttl_time_at(UnixMs::now().0)).enumerate() {
                 records.insert((record.database, record.key.clone()), record);
                 if count.is_multiple_of(1024) {
@@ -208,6 +222,7 @@ pub(crate) fn run(
                 }
             }
             let row = Row::of(id, user, &step);
+            ranges.insert(format!("{} in database {}", row.range(), row.database));
             _ = if step.has_more { unfinished.insert(row) } else { unfinished.remove(&row) };
         }
         let is_done = entry.id.index >= id && unfinished.is_empty();
@@ -221,6 +236,7 @@ pub(crate) fn run(
     }
 
     let revision = id - 1 + replay.store.index_offset();
+    let time = shown(replay.store.unix_ms().map(UnixMs));
     drop(replay);
     let options = RestoreArgs {
         is_missing_only: true,
@@ -231,12 +247,21 @@ pub(crate) fn run(
     let each = |visit: &mut dyn FnMut(_) -> _| records.values().cloned().try_for_each(visit);
     let restore = Restore::new(clerk, &each, revision, &options, interrupt)?;
     let plan = restore.check(&[], false)?;
+    let note = |text: String| write_line(&mut io::stderr(), &format!("kvcli: note: {text}"));
+    if plan.existing.is_some_and(|count| count > 0) {
+        note(format!("for the old values of skipped keys: kvcli backup FILE --before-index {id}"));
+    }
+    if plan.leased > 0 && !args.includes_leased {
+        note("--leased also restores the keys whose lease still exists".into());
+    }
     if args.is_dry_run {
         return Ok(plan);
     }
     if !args.is_confirmed {
         let question = format!(
-            "{}.\nKeys that were deleted on purpose since then come back too. Restore the missing keys",
+            "Deleted at {time}: {}.\n{}.\nKeys that were deleted on purpose since then come back \
+             too. Restore the missing keys",
+            Vec::from_iter(ranges).join(", "),
             plan.table()
         );
         confirm::ask_to(&question, "restored", &clerk.servers(), interrupt)?;

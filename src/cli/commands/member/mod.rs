@@ -16,11 +16,14 @@ use crate::cli::interrupt::Interrupt;
 use crate::cli::output::escape;
 use crate::cli::output::format::progress_bar;
 use crate::client::{Clerk, Error, MembersChanged};
-use crate::wire::members::ChangeRequest;
+use crate::wire::members::{ChangeRequest, NO_ANSWER};
 use progress::{ChangeState, Goal};
 
 /// The maximum polling interval, reached by doubling. It is at most a fiftieth of the timeout.
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a node that was started just before the command may take to listen.
+const START_TIME: Duration = Duration::from_secs(3);
 
 /// A completed membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +49,17 @@ pub fn change(
 ) -> Result<Done, Failure> {
     let timeout = clerk.options().deadline;
     let goal = Goal::of(change);
-    let mut changed = submit(clerk, change, force)?;
+    let starts_by = Instant::now() + START_TIME.min(timeout);
+    let mut changed = loop {
+        match submit(clerk, change, force) {
+            Err(Failure::Client(Error::No { reason, .. }))
+                if reason.starts_with(NO_ANSWER) && Instant::now() < starts_by =>
+            {
+                thread::sleep(MAX_POLL_INTERVAL);
+            }
+            submitted => break submitted?,
+        }
+    };
 
     let bar = progress_bar("{spinner} {msg}, {elapsed}");
     let mut deadline = Instant::now() + timeout;
