@@ -27,7 +27,7 @@ main() {
         exit 0
     fi
     (($# >= 1 && $# <= 3)) || die 2 "a revision, and two numbers at the most; see --help"
-    local seconds=${2:-30} seed=${3:-$((RANDOM * 32768 + RANDOM))} folder programs
+    local seconds=${2:-30} seed=${3:-$((RANDOM * 30000 + RANDOM))} folder programs
     need_number SECONDS "$seconds" 5 3600
     need_number SEED "$seed" 0 999999999
     build_release "$1"

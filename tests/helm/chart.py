@@ -503,7 +503,7 @@ class Nodes(Pods):
         change("grant", "--db=1", "--", "shop", "write", "")
         done = run_job()
         self.assertEqual((done.returncode, done.stdout), (1, ""))
-        advice = done.stderr.splitlines()[1:]
+        advice = done.stderr.split("or revoke them:\n")[1].splitlines()
         self.assertEqual(len(advice), len(surplus) + 1, advice)
         # A revocation that leaves access exits with 1.
         attempt("bash", "-c", "\n".join(advice), env=env | admin)
