@@ -1,6 +1,6 @@
 //! A naive reference implementation of the store. It shares no logic, and so no bugs, with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
@@ -60,6 +60,10 @@ pub struct Model {
     /// From cluster version 7, a short value counts less against the quota.
     pub is_v7: bool,
     is_v8_or_newer: bool,
+    /// From cluster version 10, a key is missing from its deadline on, even if it is still stored.
+    hides_overdue: bool,
+    /// The time by which reads judge that.
+    settled_ms: u64,
     /// What the other databases count against the quota.
     elsewhere: u64,
 }
@@ -74,10 +78,42 @@ impl fmt::Debug for Model {
 }
 
 impl Model {
-    /// Follows the quota's rules of this cluster version.
+    /// Follows the rules of this cluster version.
     pub fn set_cluster_version(&mut self, version: u32) {
         self.is_v7 = version >= 7;
         self.is_v8_or_newer = version >= 8;
+        self.hides_overdue = version >= 10;
+    }
+
+    /// Notes the time of a logged command, which later reads take for the present.
+    pub fn settle(&mut self, time_ms: u64) {
+        self.settled_ms = self.settled_ms.max(time_ms);
+    }
+
+    fn is_hidden(&self, key: &Bytes, time_ms: u64) -> bool {
+        let until = self.keys.get(key).map(|record| record.until);
+        self.hides_overdue && matches!(until, Some(Until::Time(end)) if end < time_ms)
+    }
+
+    /// Removes the hidden keys that an operation names.
+    fn expire_named(&mut self, at: At, op: &Op) {
+        let named = match op {
+            Op::Get { key }
+            | Op::Put { key, .. }
+            | Op::Append { key, .. }
+            | Op::Delete { key }
+            | Op::Cas { key, .. } => vec![key],
+            Op::Transact(Transaction { conditions, then, otherwise, .. }) => {
+                let compared = conditions.iter().map(|condition| &condition.key);
+                compared.chain(then.iter().chain(otherwise).flat_map(keys_of)).collect()
+            }
+            Op::ChangeUsers(_) => Vec::new(),
+        };
+        for key in BTreeSet::from_iter(named) {
+            if self.is_hidden(key, at.time_ms) {
+                self.remove(at, key, Changed::Expired);
+            }
+        }
     }
 
     /// Sets what the other databases count against the quota.
@@ -114,10 +150,13 @@ impl Model {
     /// Sorts the store's changes like [`changes`](Self::changes). The store expires the keys of one
     /// revision in any order.
     pub fn in_order(mut changes: Vec<Change>) -> Vec<Change> {
-        changes.sort_by_key(|change| {
-            let expired = change.now == Changed::Expired;
-            (change.revision, expired.then(|| change.key.clone()))
-        });
+        let expire_together = |one: &Change, other: &Change| {
+            one.revision == other.revision
+                && [one, other].iter().all(|change| change.now == Changed::Expired)
+        };
+        for expirations in changes.chunk_by_mut(expire_together) {
+            expirations.sort_by(|one, other| one.key.cmp(&other.key));
+        }
         changes
     }
 
@@ -160,6 +199,7 @@ impl Model {
 
     /// Executes an operation, and returns what the store must answer.
     pub fn execute(&mut self, at: At, op: &Op) -> Reply {
+        self.expire_named(at, op);
         let value_of =
             |model: &Self, key| model.keys.get(key).map(|record: &Record| record.value.clone());
         match op {
@@ -235,8 +275,11 @@ impl Model {
             raised: self.raised,
             is_v7: self.is_v7,
             is_v8_or_newer: self.is_v8_or_newer,
+            hides_overdue: false,
+            settled_ms: 0,
             elsewhere: self.elsewhere,
         };
+        copy.keys.retain(|key, _| !self.is_hidden(key, self.settled_ms));
         copy.transact(at, transaction)
     }
 
@@ -273,7 +316,10 @@ impl Model {
         limit: u32,
         keys_only: bool,
     ) -> Outcome {
-        let all = self.keys.iter().filter(|(key, _)| in_range(key, start, end));
+        let all = self
+            .keys
+            .iter()
+            .filter(|(key, _)| in_range(key, start, end) && !self.is_hidden(key, at.time_ms));
         let mut records: Vec<_> =
             all.map(|(key, record)| (key.clone(), versioned(at, record, keys_only))).collect();
         let limit = if limit == 0 { usize::MAX } else { limit as usize };
@@ -436,10 +482,17 @@ impl Model {
             Step::DeleteRange { start, end } => {
                 let keys = self.keys.keys().filter(|key| in_range(key, start, end));
                 let keys: Vec<Bytes> = keys.cloned().collect();
+                let mut deleted = 0;
                 for key in &keys {
-                    self.remove(at, key, Changed::Deleted);
+                    let is_hidden = self.is_hidden(key, at.time_ms);
+                    deleted += u64::from(!is_hidden);
+                    self.remove(
+                        at,
+                        key,
+                        if is_hidden { Changed::Expired } else { Changed::Deleted },
+                    );
                 }
-                Outcome::DeletedRange { deleted: keys.len() as u64, more: false }
+                Outcome::DeletedRange { deleted, more: false }
             }
             Step::Expire { key, life } => {
                 let until = self.until(at, *life, key)?;
@@ -517,6 +570,21 @@ impl Model {
             previous: Some(former.value),
         });
         true
+    }
+}
+
+fn keys_of(step: &Step) -> Vec<&Bytes> {
+    match step {
+        Step::Get { key }
+        | Step::Put { key, .. }
+        | Step::Append { key, .. }
+        | Step::Add { key, .. }
+        | Step::Delete { key }
+        | Step::Expire { key, .. }
+        | Step::Overwrite { key, .. }
+        | Step::AddDecimal { key, .. } => vec![key],
+        Step::Copy { from, to } | Step::Rename { from, to } => vec![from, to],
+        _ => Vec::new(),
     }
 }
 

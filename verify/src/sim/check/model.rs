@@ -89,6 +89,17 @@ impl<'a> ModelChecker<'a> {
     ) -> Result<(), Failure> {
         self.reads_before(at.index)?;
         self.last = at;
+        // A renewal may have been answered before it was logged, so it does not move the time.
+        let decoded = codec::decode::<Command>(command);
+        let only_renews = match &decoded {
+            Ok(Command::OpenSession | Command::KeepAlive { .. }) => true,
+            Ok(Command::Execute { op, .. }) => is_renewal(op),
+            _ => false,
+        };
+        if !only_renews {
+            let evaluated_ms = RedisRequest::evaluated_ms(command);
+            self.model.settle(evaluated_ms.map_or(at.time_ms, |ms| ms.min(at.time_ms)));
+        }
         // etcd requests have a model of their own.
         if self.quota.follow(command) || etcd::number_of(command).is_some() {
             return Ok(());
@@ -106,8 +117,7 @@ impl<'a> ModelChecker<'a> {
         }
         let quota = self.quota.bytes();
         self.model.set_usage_elsewhere(elsewhere);
-        let command: Command = codec::decode(command).expect("the store has executed it");
-        match command {
+        match decoded.expect("the store has executed it") {
             Command::Raise { level } => {
                 self.version = self.version.max(level);
                 self.model.raise(at);
@@ -319,7 +329,7 @@ fn compare(model: &Model, told: &Segment) -> Result<(), String> {
     let mut seen = seen.iter().filter(|it| revisions.contains(&it.revision));
     let changes = model.changes().iter();
     let right = changes.filter(|it| revisions.contains(&it.revision) && told.is_about(&it.key));
-    for right in right {
+    for right in &Model::in_order(right.cloned().collect()) {
         let right = with_values(right, told.watch.values);
         match seen.next() {
             Some(seen) if *seen == right => {}

@@ -175,6 +175,13 @@ impl Checker<'_> {
                     let revisions = events.chunk_by_mut(|a, b| a.now.modified == b.now.modified);
                     revisions.for_each(|it| it.sort_by_key(|event| event.now.key.clone()));
                 }
+                // A compaction erases what the changes of its own revision have replaced.
+                for (event, right) in events.iter().zip(&mut right) {
+                    let is_erased = |state: &State| state.compacted == right.now.modified;
+                    if event.previous.is_none() && self.model.states.iter().any(is_erased) {
+                        right.previous = None;
+                    }
+                }
                 if events != right {
                     let detail = format!(
                         "a watch of {keys:?} received {events:?} for revisions {from} to \
