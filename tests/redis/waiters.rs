@@ -370,6 +370,7 @@ impl World {
                 self.set_leader(node, has_leader);
             }
             37 => self.interrupt(),
+            38 if self.below(4) == 0 => self.now += Duration::from_secs(60),
             _ => self.now += Duration::from_millis(3),
         }
         if self.below(3) > 0 {

@@ -51,10 +51,10 @@ fn a_large_flush_ends_watches_and_keeps_leases_without_their_keys() {
     client.redis("FLUSHDB; SET lock theirs");
 
     let after = client.revision() + 1;
-    for client in [client.clone(), {
-        client.restart();
-        client.clone()
-    }] {
+    // Only a copy restarts, because that would rebuild the lists of the leases' keys.
+    let mut restarted = client.clone();
+    restarted.restart();
+    for client in [&client, &restarted] {
         assert_eq!(client.watch(Watch::key("lock", before)), Some(Reply::Forgotten(after)));
         assert!(client.is_canceled(&Keys::one("lock"), before));
         assert!(!client.is_canceled(&Keys::one("lock"), after));
