@@ -28,7 +28,8 @@ pub(super) fn is_possible(caller: &Caller, request: &Request) -> bool {
             if range.sort == Field::Key && !range.is_descending && !range.keys.is_one())
 }
 
-/// Answers the call. The node's state is recent enough, because a read has just been tried on it.
+/// Streams a range that is too large for one reply, from this node's state. The caller has just
+/// tried the range as an ordinary read, so no second read index is needed.
 pub(super) fn start(caller: Caller, range: Range) {
     let permits =
         match caller.admit(|loads| &loads.reads, range.keys.key.len() + range.keys.end.len()) {

@@ -232,7 +232,8 @@ fn text(headers: &[Header<'_>], name: &str) -> Option<String> {
     found.map(|header| String::from_utf8_lossy(header.value).trim().to_string())
 }
 
-/// Refuses a compressed value, which would be stored and served as if it were plain.
+/// Refuses a `PUT` with a `Content-Encoding`. The store keeps no headers, so readers would get the
+/// compressed bytes without knowing that they must decompress them.
 fn check_encoding(headers: &[Header<'_>], method: Method) -> Result<(), Response> {
     let mut encodings = headers.chunks(1).filter_map(|header| text(header, "Content-Encoding"));
     let is_plain =

@@ -33,7 +33,7 @@ pub(super) fn run(
     let identity = identity_of(Arc::new(ReadOnlyDisk::new(folder))).ok();
     let name = identity.as_ref().map_or(name, |identity| &identity.cluster);
     let options = options(name)?;
-    // A damaged directory is set aside too, with whatever it can still tell.
+    // A damaged directory must be set aside too, so an unreadable log is no error here.
     let stored = match offline::read(folder) {
         Err(error @ StorageError::Io { .. }) if !error.is_not_found() => return Err(failed(error)),
         stored => stored.ok(),

@@ -100,7 +100,8 @@ impl Survey {
         let voters = reports.iter().filter(|report| report.can_vote).map(|report| report.id);
         let mut voters = Vec::from_iter(voters.chain(subject.can_vote.then_some(subject.id)));
         voters.sort_unstable();
-        // Founders need more than a quorum, and a sole voter is its own.
+        // A quorum of founders cannot start a cluster without the rest. A sole voter is always a
+        // quorum, and must still be able to recover to an earlier point.
         let is_quorum = !subject.members.is_founding()
             && voters != [subject.id]
             && subject.members.has_quorum(|voter| voters.contains(&voter.id));
@@ -147,7 +148,7 @@ impl Survey {
         ))
     }
 
-    /// What shows that the directory's own cluster has not lost its majority.
+    /// Names the members that prove that the directory's cluster still has a majority, if any do.
     pub fn life(&self) -> Option<String> {
         if let Some(Report { id, address, .. }) = self.serving(|is_foreign| !is_foreign) {
             return Some(format!("node {id} at {address} serves"));

@@ -133,7 +133,8 @@ impl Preview {
         replies("the leader", job_result(reply)?)?.iter().map(Self::from_value).collect()
     }
 
-    /// The encoded query for a stream, with its newest entries as rows, the last first.
+    /// Encodes a query that previews a stream by its last `rows` entries, newest first. The usual
+    /// preview shows the oldest entries, which hide a long stream's recent activity.
     pub fn newest_query(database: u8, key: Bytes, rows: u32) -> Bytes {
         // `COUNT 0` has a null reply.
         let count = rows.max(1).to_string().into();

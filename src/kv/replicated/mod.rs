@@ -245,14 +245,15 @@ impl Kv {
         self.version >= cluster_version::OLDEST_SERVED
     }
 
-    /// The cluster's Unix time at the last command, if it has a Unix clock.
+    /// The Unix time at which the last applied command was logged. `None` until a leader has logged
+    /// the offset between cluster time and Unix time.
     #[cfg(feature = "cli")]
     pub(crate) fn unix_ms(&self) -> Option<u64> {
         self.keyspace.clock.unix_ms(self.last)
     }
 
-    /// The cluster time at the Unix time `unix_ms`, had the cluster run on. Without a Unix clock,
-    /// that of the last command.
+    /// Converts a later Unix time to cluster time, so that a restore can tell which TTLs have ended
+    /// since this state. Without a logged offset, returns the time of the last command.
     #[cfg(feature = "cli")]
     pub(crate) fn time_at(&self, unix_ms: u64) -> u64 {
         self.last.time_ms + self.unix_ms().map_or(0, |last_ms| unix_ms.saturating_sub(last_ms))

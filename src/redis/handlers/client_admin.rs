@@ -47,7 +47,8 @@ fn everywhere(
     })
 }
 
-/// As [`everywhere`]. A transaction cannot wait, so there the other nodes follow a moment later.
+/// Runs an operation at all nodes, also inside `EXEC`. A transaction cannot wait for other nodes,
+/// so its reply covers only this node, and the other nodes run the operation afterwards.
 fn everywhere_or_soon(
     client: &ClientState,
     operation: Operation,

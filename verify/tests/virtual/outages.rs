@@ -168,7 +168,8 @@ fn a_key_that_is_written_before_the_first_offset_keeps_its_ttl() {
         let (session, seq, lowest_unanswered) = (open.entry.index, 1, 1);
         let command =
             raftkv::kv::Command::Execute { session, seq, lowest_unanswered, op }.to_bytes();
-        // Times that are out of range are not reported, so this term has no offset for now.
+        // Nodes do not report an invalid wall clock, so the leader cannot log the clock offset
+        // before the put.
         SERVERS.into_iter().for_each(|server| run.lab.set_wall_clock(server, i64::MAX));
         let leader = run.lab.check_one_leader();
         let put = run.lab.submit(leader, command).unwrap();
