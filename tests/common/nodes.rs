@@ -38,7 +38,7 @@ pub fn hasten_first_election<S: StateMachine>(node: &Handle<S>) {
 }
 
 impl Nodes {
-    /// Founds a cluster, and waits until every node is ready and has the newest cluster version.
+    /// Founds a cluster, and waits until every node is ready, with the newest version and a clock.
     pub fn start(size: usize) -> Self {
         Self::start_with(size, |_| {})
     }
@@ -74,6 +74,9 @@ impl Nodes {
         for place in (0..size).filter(|place| nodes.configs[*place].hosts.is_empty()) {
             let is_ready = || http::get(nodes.admin(place), "/readyz").status == 200;
             wait_until("a node is not ready", is_ready);
+            // The leader logs its clock on a later tick, and reads then wait for that commit.
+            let has_clock = |kv: &Kv| kv.resources().unwrap().unix_offset_ms.is_some();
+            wait_until("a node has no clock", || nodes.nodes[place].with_machine(has_clock));
         }
         nodes
     }

@@ -30,10 +30,7 @@ fn skewed(skews: [i64; 3]) -> (Nodes, [Arc<AtomicI64>; 3]) {
         let disk = Arc::new(HookedDisk::with_clock(SimDisk::new(config.id), clock));
         raftkv::testkit::server::start_with(config, Kv::new(Limits::default()), |_| Ok(disk))
     };
-    let cluster = Nodes::start_as(3, |_| {}, start);
-    let has_clock = |kv: &Kv| kv.resources().unwrap().unix_offset_ms.is_some();
-    wait_until("no clock", || cluster.nodes.iter().all(|it| it.with_machine(has_clock)));
-    (cluster, skews)
+    (Nodes::start_as(3, |_| {}, start), skews)
 }
 
 /// The numbers in a reply, with the two parts of a stream id as two.

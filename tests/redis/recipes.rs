@@ -2,11 +2,9 @@
 
 use std::net::SocketAddr;
 
-use raftkv::machine::StateMachine;
-
 use super::oracle::Redis;
+use crate::common::Nodes;
 use crate::common::resp::{Client, encoded};
-use crate::common::{Nodes, wait_until};
 
 const CLIENTS: usize = 20;
 const CALLS: usize = 10;
@@ -94,8 +92,5 @@ fn recipes_have_the_expected_results_in_redis() {
 #[test]
 fn recipes_have_the_same_results_in_a_cluster() {
     let cluster = Nodes::start(3);
-    wait_until("no clock", || {
-        cluster.nodes[0].with_machine(|kv| kv.resources().unwrap().unix_offset_ms.is_some())
-    });
     check_recipes(&[0, 1, 2].map(|it| cluster.client(it).socket().peer_addr().unwrap()));
 }
