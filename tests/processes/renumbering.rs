@@ -181,7 +181,11 @@ fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
             site.addresses.extend(ids.iter().copied().zip(addresses));
             // No setting would link the moved nodes to the others, just as with copies. One of the
             // others therefore restarts, with its `--join` corrected.
-            if (1..=site.founders).all(|id| ids.contains(&id)) {
+            let are_cut_off = (1..=site.founders).all(|id| ids.contains(&id));
+            // Two moved nodes elect no leader if neither names the other. The unmoved node then
+            // restarts, which confirms the new addresses in its settings.
+            let need_confirmation = site.founders < 3 && ids.len() == 2 && !ids.contains(&1);
+            if are_cut_off || need_confirmation {
                 ids.extend((1..=3).find(|id| !ids.contains(id)));
             }
             site.restart(&ids);

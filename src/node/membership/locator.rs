@@ -7,8 +7,8 @@
 //!
 //! A stale copy lacks entries that its original has acknowledged, so with a lagging member it could
 //! elect a leader that lacks them. A node that has not moved therefore follows a member's own
-//! request only if that member leads already. Any other move is logged by a leader, or confirmed by
-//! an operator in this node's settings.
+//! request only if the process at the new address leads already. Any other move is logged by a
+//! leader, or confirmed by an operator in this node's settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use crate::machine::StateMachine;
 use crate::node::Transport;
 use crate::node::shared::Shared;
-use crate::raft::{Contact, FolderId, NodeId, Raft};
+use crate::raft::{Contact, FolderId, NodeId, Raft, Term};
 use crate::wire::client::{Answer, Ask};
 
 /// How long a peer may take to report its status.
@@ -32,6 +32,9 @@ pub trait Locate: Transport {
 
     /// The data directory with which node `id` answers at `address`, if it does. Blocks.
     fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId>;
+
+    /// The term in which the process at `address` leads, if it does. Blocks.
+    fn term_led_at(&self, address: &str) -> Option<Term>;
 }
 
 /// Probes the members that this node does not hear, and those that it dials at a fallback address.
@@ -40,7 +43,9 @@ pub fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &impl Locate) {
     let config = &shared.config;
     let membership = &shared.membership;
     let contacts = shared.with_raft(Raft::contacts);
-    let leader = shared.with_raft(|raft| raft.leader().filter(|_| raft.hears_leader()));
+    let (leader, term) =
+        shared.with_raft(|raft| (raft.leader().filter(|_| raft.hears_leader()), raft.term()));
+    let leads_at = |address: &str| tcp.term_led_at(address) == Some(term);
     let working = working_addresses(shared, tcp, &contacts);
 
     for peer in contacts.iter().filter(|peer| !config.reach.contains_key(&peer.id)) {
@@ -48,7 +53,9 @@ pub fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &impl Locate) {
         let mut candidates = BTreeSet::new();
         if !working.contains_key(&peer.id) {
             if membership.has_moved() || leader == Some(peer.id) {
-                candidates.extend(membership.take_requested_address(peer.id));
+                // A copy has the leader's id and directory, but cannot lead in the same term.
+                let is_trusted = |at: &String| membership.has_moved() || leads_at(at);
+                candidates.extend(membership.take_requested_address(peer.id).filter(is_trusted));
             }
             candidates.extend(config.members.get(&peer.id).cloned());
             candidates.extend(membership.address_of(peer.id));

@@ -19,7 +19,7 @@ use crate::net::{Advertised, Peers};
 use crate::node::membership::locator::Locate;
 use crate::node::runtime::sync::{AtomicU64, thread};
 use crate::node::{ProbeCallback, Transport};
-use crate::raft::{Contact, Envelope, FolderId, NodeId};
+use crate::raft::{Contact, Envelope, FolderId, NodeId, RoleName, Term};
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{
@@ -115,6 +115,13 @@ impl Locate for Tcp {
     fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId> {
         let welcome = probe(&self.cluster, self.tls.as_ref(), id, address, PROBE);
         welcome.ok().map(|welcome| welcome.folder)
+    }
+
+    fn term_led_at(&self, address: &str) -> Option<Term> {
+        match self.ask(address, &Ask::Status, PROBE) {
+            Ok(Answer::Status(status)) if status.role == RoleName::Leader => Some(status.term),
+            _ => None,
+        }
     }
 }
 

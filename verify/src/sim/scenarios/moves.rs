@@ -13,7 +13,7 @@ use raftkv::kv::{Command, Kv, Limits, Reply};
 use raftkv::machine::StateMachine;
 use raftkv::node::steps::{self, Intake, Locate, Parts, Task};
 use raftkv::node::{ApplyBudgets, Config, Outcome, Transport};
-use raftkv::raft::{Contact, Envelope, FolderId, Index, NodeId, Raft, RoleName};
+use raftkv::raft::{Contact, Envelope, FolderId, Index, NodeId, Raft, RoleName, Term};
 use raftkv::storage::{Identity, SimDisk, Storage};
 use raftkv::testkit::address;
 use raftkv::wire::members::{ChangeRequest, MemberList};
@@ -73,6 +73,7 @@ struct View {
     outbox: Arc<Outbox>,
     own: String,
     listeners: BTreeMap<String, (NodeId, FolderId)>,
+    leaders: BTreeMap<String, Term>,
     connected: Vec<NodeId>,
 }
 
@@ -98,6 +99,10 @@ impl Locate for View {
     fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId> {
         self.listeners.get(address).filter(|(there, _)| *there == id).map(|(_, folder)| *folder)
     }
+
+    fn term_led_at(&self, address: &str) -> Option<Term> {
+        self.leaders.get(address).copied()
+    }
 }
 
 struct Site {
@@ -112,6 +117,22 @@ struct Site {
 }
 
 impl Site {
+    /// A new cluster that serves, and its members in a random order.
+    fn found(seed: u64) -> Result<(Self, Vec<NodeId>), String> {
+        let mut random = Random::new(seed);
+        let size = *random.pick(&[3, 4, 5]);
+        let mut ids = Vec::from_iter(1..=size);
+        random.shuffle(&mut ids);
+        let disks = ids.iter().map(|id| (*id, SimDisk::new(random.number()))).collect();
+        let mut site =
+            Self { size, disks, processes: BTreeMap::new(), moved: None, random, ticks: 0 };
+        clock::begin_step(0, seed);
+        ids.iter().for_each(|id| site.start(*id, false));
+        site.write().ok_or("a new cluster serves")?;
+        (0..SURVEY).for_each(|_| site.tick());
+        Ok((site, ids))
+    }
+
     /// Starts a node. If it `knows` of the move, its settings have the new address.
     fn start(&mut self, id: NodeId, knows: bool) {
         let at =
@@ -179,10 +200,15 @@ impl Site {
         let process = &self.processes[at];
         let member = |process: &Process| process.with_raft(Raft::member);
         let listeners = self.processes.iter().map(|(at, there)| (at.clone(), member(there)));
+        let term_led = |raft: &Raft| (raft.role() == RoleName::Leader).then(|| raft.term());
+        let leaders = self.processes.iter();
+        let leaders =
+            leaders.filter_map(|(at, there)| Some((at.clone(), there.with_raft(term_led)?)));
         let view = View {
             outbox: process.outbox.clone(),
             own: at.into(),
             listeners: listeners.map(|(at, member)| (at, (member.id, member.folder))).collect(),
+            leaders: leaders.collect(),
             connected: (1..=self.size).filter(|id| self.reached(process, *id).is_some()).collect(),
         };
         steps::locate_peers(&process.parts.hub, &view);
@@ -240,19 +266,10 @@ impl Site {
 /// # Errors
 /// The rule that was broken.
 pub fn run(seed: u64) -> Result<(), String> {
-    let mut random = Random::new(seed);
-    let size = *random.pick(&[3, 4, 5]);
-    let mut ids = Vec::from_iter(1..=size);
-    random.shuffle(&mut ids);
-    let disks = ids.iter().map(|id| (*id, SimDisk::new(random.number()))).collect();
-    let mut site = Site { size, disks, processes: BTreeMap::new(), moved: None, random, ticks: 0 };
-    clock::begin_step(0, seed);
-    ids.iter().for_each(|id| site.start(*id, false));
-    site.write().ok_or("a new cluster serves")?;
-    (0..SURVEY).for_each(|_| site.tick());
+    let (mut site, ids) = Site::found(seed)?;
 
     // The last write is on a bare majority, which includes the member that returns.
-    let (id, quorum) = (ids[0], size as usize / 2 + 1);
+    let (id, quorum) = (ids[0], ids.len() / 2 + 1);
     let (others, lagging) = ids[1..].split_at(quorum - 1);
     let copy = site.disks[&id].crash();
     lagging.iter().for_each(|id| site.crash(*id));
@@ -287,4 +304,28 @@ pub fn run(seed: u64) -> Result<(), String> {
         Some(index) if index > acknowledged => Ok(()),
         written => Err(format!("after the move, a write gives {written:?}")),
     }
+}
+
+/// Runs one seed, in which a stale copy replaces the leader before its followers time out.
+///
+/// # Errors
+/// The rule that was broken.
+pub fn replace_leader(seed: u64) -> Result<(), String> {
+    let (mut site, ids) = Site::found(seed)?;
+    let id = site.leader().ok_or("a node leads")?.with_raft(Raft::id);
+    let copy = site.disks[&id].crash();
+    site.write().ok_or("the cluster serves")?;
+    site.crash(id);
+    site.disks.insert(id, copy);
+    site.moved = Some(id);
+    site.start(id, true);
+    site.survey(NEW_ADDRESS);
+
+    for follower in ids.into_iter().filter(|other| *other != id) {
+        site.survey(&address(follower));
+        if site.processes[&address(follower)].dials(id).is_some_and(|at| at == NEW_ADDRESS) {
+            return Err(format!("node {follower} dials a stale copy of its leader"));
+        }
+    }
+    Ok(())
 }
