@@ -1,4 +1,5 @@
-//! `kvnode recover --rejoin`: empties the directory of a node whose cluster a recovery has replaced.
+//! `kvnode recover --rejoin` sets a node's files aside, so that the node can join a cluster that
+//! was recovered without it. The old log has another lineage, which the recovered cluster refuses.
 
 use std::path::Path;
 use std::sync::Arc;

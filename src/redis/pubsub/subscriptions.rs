@@ -25,7 +25,8 @@ use crate::resp::glob::index::{Anchor, PatternIndex};
 use crate::users::channels::Subscriber;
 use crate::users::{Principal, Users};
 
-/// Limit on the bytes of one client's channel names and patterns.
+/// One client may subscribe to this many bytes of channel names and patterns. The node reports each
+/// name through the log, so every replica stores it.
 pub const MAX_NAMES: usize = 1 << 20;
 
 /// The bytes of memory for each subscription, for each name besides its text, and for each pattern

@@ -82,7 +82,8 @@ fn repeated(path: &Path) -> StorageError {
     }
 }
 
-/// Makes the checks of [`replace`] without changing anything. A node may run on the directory.
+/// Verifies the backup and refuses a repeated restore, as [`replace`] does. This function writes
+/// nothing and takes no lock, so an operator can find a bad backup before stopping the node.
 pub(crate) fn check_replace(
     path: &Path,
     source: Source,

@@ -67,7 +67,8 @@ impl Run {
         self.tokens.iter_mut().for_each(|token| token.gone_from += ms);
     }
 
-    /// Reads the newest keys first, because they are the ones that a fault may just have expired.
+    /// Checks that no key expires early, comes back or outlives its TTL. Only the newest keys are
+    /// read, because the last fault is most likely to have changed their expiry.
     fn check_tokens(&mut self) {
         for place in (0..self.tokens.len()).rev().take(8) {
             let called = self.now_ms();

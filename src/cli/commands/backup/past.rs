@@ -177,7 +177,8 @@ impl<'a> Past<'a> {
         }
     }
 
-    /// Some consecutive entries from this index on; `None` if no source has it any more.
+    /// Fetches one chunk of committed entries that begins at `from`. Returns `None` if no log or
+    /// archive has that entry, in which case a replay cannot continue.
     pub fn entries(&mut self, from: Index) -> Result<Option<Vec<Entry>>, Failure> {
         let read = |answer| decode(answer).map(|all: Vec<Entry>| (!all.is_empty()).then_some(all));
         self.find(What::Entries { from }, |_| true, read)

@@ -16,8 +16,8 @@ use crate::wire::replica::release::Release;
 
 const POLL: Duration = Duration::from_millis(200);
 
-/// Under load a follower always trails. It has caught up once it has applied what the leader had at
-/// most this long ago.
+/// A follower counts as caught up once it has applied an index that was the leader's last at most
+/// this long ago. Under load no follower reaches the current last index, so the wait would not end.
 const MAX_LAG: Duration = Duration::from_secs(2);
 
 /// What `status --wait` waits for, besides ready members.
