@@ -59,6 +59,8 @@ pub struct Forwarder {
     /// Attempts on other nodes, for the `forward` thread.
     outbox: Mutex<Vec<Attempt>>,
     waker: Waker,
+    /// When the `forward` thread will wake by itself. Locked after the dispatcher.
+    wakes_at: Mutex<Duration>,
     /// Set from a wake-up until the thread next drains the outbox.
     is_woken: AtomicBool,
     /// Set from a write's unknown outcome until the thread has discarded the write's copies.
@@ -118,6 +120,7 @@ impl Forwarder {
             inbox: Mutex::default(),
             outbox: Mutex::default(),
             waker,
+            wakes_at: Mutex::new(Duration::MAX),
             is_woken: AtomicBool::new(false),
             has_given_up: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
@@ -283,7 +286,7 @@ impl Forwarder {
             let mut dispatcher = forwarder.dispatcher.lock();
             let has_leader = || forwarder.has_leader();
             Policy::heard(now, &mut dispatcher, of, Ok(answer.into()), has_leader);
-            let has_backoff = dispatcher.due().is_some();
+            let has_backoff = dispatcher.due().is_some_and(|due| due < *forwarder.wakes_at.lock());
             drop(dispatcher);
 
             forwarder.drain_and_wake(replies);
@@ -366,9 +369,10 @@ impl Forwarder {
 
             let dispatcher = self.dispatcher.lock();
             let check_at = self.policy.lock().due(&dispatcher);
-            let due = dispatcher.due();
+            let wakes_at = dispatcher.due().map_or(check_at, |due| due.min(check_at));
+            *self.wakes_at.lock() = wakes_at;
             drop(dispatcher);
-            multiplexer.wait(due.map_or(check_at, |due| due.min(check_at)), &mut completions)?;
+            multiplexer.wait(wakes_at, &mut completions)?;
 
             let now = multiplexer.now();
             let leader = (now >= check_at).then(|| self.leader());
