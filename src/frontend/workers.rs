@@ -1,6 +1,6 @@
 //! The `large` threads, which run the requests that would stall the event loop. A thread starts
-//! when there is work, and ends when there is none. Users get equal time, and a user's clients
-//! take turns.
+//! when there is work, and ends once it has been idle for a while. Users get equal time, and a
+//! user's clients take turns.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -9,13 +9,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::fair_queue::{FairQueue, User};
 use crate::users::UserId;
 
 /// The most threads for each [`Kind`]. A read holds a copy of the state.
 const MAX_THREADS: usize = 4;
+
+/// How long a thread waits for more work. A new one costs as much as a read of a thousand elements.
+const IDLE_TIME: Duration = Duration::from_secs(1);
 
 type Work = Box<dyn FnOnce() + Send>;
 
@@ -51,6 +54,11 @@ struct State {
     /// One for each [`Kind`]. A user's clients are in the order of their turns.
     queues: [FairQueue<Queue>; 3],
     running: Vec<Owner>,
+    /// The threads that wait for work.
+    idle: usize,
+    /// Work that counts as running, and that one of the idle threads will take.
+    handed_over: VecDeque<(Owner, Work)>,
+    is_stopped: bool,
 }
 
 impl State {
@@ -98,6 +106,7 @@ impl State {
 #[derive(Default)]
 pub struct Workers {
     state: Arc<Mutex<State>>,
+    has_work: Arc<Condvar>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     whole_budget: Mutex<()>,
     is_stopping: AtomicBool,
@@ -138,11 +147,16 @@ impl Workers {
             return true;
         }
         state.running.push(owner);
+        if state.idle > state.handed_over.len() {
+            state.handed_over.push_back((owner, Box::new(work)));
+            self.has_work.notify_one();
+            return false;
+        }
         drop(state);
 
-        let shared = self.state.clone();
+        let (shared, has_work) = (self.state.clone(), self.has_work.clone());
         let thread = thread::Builder::new().name("large".into());
-        match thread.spawn(move || run(&shared, owner, Box::new(work))) {
+        match thread.spawn(move || run(&shared, &has_work, owner, Box::new(work))) {
             Ok(thread) => {
                 let mut threads = self.threads.lock();
                 threads.retain(|thread| !thread.is_finished());
@@ -160,7 +174,11 @@ impl Workers {
     /// [`is_stopping`](Self::is_stopping).
     pub fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
-        let waiting = std::mem::take(&mut self.state.lock().queues);
+        let mut state = self.state.lock();
+        state.is_stopped = true;
+        let waiting = std::mem::take(&mut state.queues);
+        drop(state);
+        self.has_work.notify_all();
         drop(waiting);
 
         let threads = std::mem::take(&mut *self.threads.lock());
@@ -174,7 +192,7 @@ impl Workers {
     }
 }
 
-fn run(shared: &Mutex<State>, owner: Owner, work: Work) {
+fn run(shared: &Mutex<State>, has_work: &Condvar, owner: Owner, work: Work) {
     let mut next = Some((owner, work));
     while let Some((owner, work)) = next {
         let began = Instant::now();
@@ -182,7 +200,13 @@ fn run(shared: &Mutex<State>, owner: Owner, work: Work) {
 
         let mut state = shared.lock();
         state.finish(owner, began.elapsed());
-        next = state.start_next(owner.kind);
+        next = state.start_next(owner.kind).or_else(|| {
+            state.idle += 1;
+            let must_wait = |state: &mut State| state.handed_over.is_empty() && !state.is_stopped;
+            has_work.wait_while_for(&mut state, must_wait, IDLE_TIME);
+            state.idle -= 1;
+            state.handed_over.pop_front()
+        });
     }
 }
 
@@ -210,6 +234,27 @@ mod tests {
         drop(closed);
         assert_eq!(finished.iter().take(7).count(), 7);
         workers.stop();
+    }
+
+    #[test]
+    fn an_idle_thread_takes_the_next_work_and_ends_at_the_stop() {
+        let (workers, (sender, threads)) = (Workers::default(), mpsc::sync_channel(1));
+        let owner = Owner { user: None, client: None, kind: Kind::Read };
+        let mut state = workers.state.lock();
+        // As a thread that has finished its work.
+        state.idle += 1;
+        drop(state);
+        workers.submit(owner, move || sender.send(thread::current().id()).unwrap());
+        assert!(workers.threads.lock().is_empty(), "a thread was started beside an idle one");
+
+        let mut state = workers.state.lock();
+        state.idle -= 1;
+        state.is_stopped = true;
+        state.running.push(owner);
+        drop(state);
+        run(&workers.state, &workers.has_work, owner, Box::new(|| {}));
+        assert_eq!(threads.try_recv(), Ok(thread::current().id()));
+        assert!(workers.state.lock().running.is_empty());
     }
 
     /// The order in which the work of these users and ports starts.
