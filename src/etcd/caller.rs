@@ -86,6 +86,20 @@ impl Caller {
         self.execute_with(request, InDoubt::GiveUp, then);
     }
 
+    /// Makes `then` count a request that begins now in the node's metrics.
+    pub fn counting<F: FnOnce(Self, Result<Response, Status>, &mut Replies)>(
+        &self,
+        writes: bool,
+        then: F,
+    ) -> impl FnOnce(Self, Result<Response, Status>, &mut Replies) + use<F> {
+        let began = self.server.frontend.forwarder.now();
+        move |caller, result, replies| {
+            let outcome = result.as_ref().err().map_or(requests::Outcome::Ok, status::outcome_of);
+            caller.server.frontend.forwarder.count(Protocol::Etcd, writes, began, outcome);
+            then(caller, result, replies);
+        }
+    }
+
     /// As [`execute`](Self::execute), with a choice for a write that outlives its call.
     pub fn execute_with(
         self,
@@ -94,12 +108,7 @@ impl Caller {
         then: impl FnOnce(Self, Result<Response, Status>, &mut Replies) + Send + 'static,
     ) {
         let writes = request.writes();
-        let began = self.server.frontend.forwarder.now();
-        let then = move |caller: Self, result: Result<Response, Status>, replies: &mut Replies| {
-            let outcome = result.as_ref().err().map_or(requests::Outcome::Ok, status::outcome_of);
-            caller.server.frontend.forwarder.count(Protocol::Etcd, writes, began, outcome);
-            then(caller, result, replies);
-        };
+        let then = self.counting(writes, then);
 
         let body = request.encode();
         let permits = match body.len() {

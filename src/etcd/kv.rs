@@ -7,12 +7,13 @@
 use bytes::Bytes;
 
 use super::caller::{Caller, Started, decode, encode};
+use super::status::status_of;
 use super::{large_reads, long_range, pb, requests, status};
-use crate::frontend::local_state::Position;
+use crate::frontend::local_state::{Position, read_now};
 use crate::grpc::Status;
-use crate::kv::Revision;
 use crate::kv::etcd::request::{Op, Request};
 use crate::kv::etcd::response::{KeyValue, Outcome, Response};
+use crate::kv::{Kv, Revision};
 use crate::net::Replies;
 use crate::users::Principal;
 
@@ -53,12 +54,14 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
     let request = Request::Op(op);
     if let Some(node) = caller.server.headers.node.get().filter(|_| is_local) {
         if let Some(floor) = node.api.read_floor() {
-            large_reads::start(
-                caller,
-                request.encode(),
-                Position::Unconfirmed(floor),
-                Box::new(then),
-            );
+            let position = Position::Unconfirmed(floor);
+            let then = caller.counting(false, then);
+            let read = |state: &Kv| state.read_etcd_briefly(caller.principal, &request);
+            // A client that does not read its replies waits with the large reads.
+            match (!caller.is_behind()).then(|| read_now(node, position, read)).flatten() {
+                Some(result) => then(caller, result.map_err(status_of), &mut Replies::new()),
+                None => large_reads::start(caller, request.encode(), position, Box::new(then)),
+            }
             return Ok(None);
         }
         if node.api.is_removed() {

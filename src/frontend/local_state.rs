@@ -24,6 +24,37 @@ pub enum Position {
     Revision(Revision),
 }
 
+impl Position {
+    /// The index that a state must reach next; `None` if the state has this position.
+    fn awaited_by(self, state: &Kv) -> Option<u64> {
+        let applied = state.last().index;
+        match self {
+            #[cfg(feature = "cli")]
+            Self::Index(index) | Self::Unconfirmed(index) if index > applied => Some(index),
+            #[cfg(feature = "cli")]
+            Self::Unconfirmed(_) if !state.has_served_version() => Some(applied + 1),
+            // A fork makes revisions jump, so the revision's index is unknown until it is applied.
+            Self::Revision(revision) if revision > state.revision() => Some(applied + 1),
+            _ => None,
+        }
+    }
+}
+
+/// Runs a brief read on the state itself. `None` if the read would have to wait, or gives up.
+#[cfg(feature = "cli")]
+pub fn read_now<T>(
+    node: &LocalNode,
+    position: Position,
+    read: impl Fn(&Kv) -> Option<T>,
+) -> Option<T> {
+    let mut result = None;
+    node.api.try_with_store(&mut |state| {
+        let state = state.downcast_ref().filter(|state| position.awaited_by(state).is_none());
+        result = state.and_then(&read);
+    });
+    result
+}
+
 /// Why a read gets no copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoState {
@@ -50,15 +81,8 @@ pub fn copy_at(
     loop {
         check()?;
         let state = copy()?;
-        let applied = state.last().index;
-        let next = match position {
-            #[cfg(feature = "cli")]
-            Position::Index(index) | Position::Unconfirmed(index) if index > applied => index,
-            #[cfg(feature = "cli")]
-            Position::Unconfirmed(_) if !state.has_served_version() => applied + 1,
-            // A fork makes revisions jump, so the revision's index is unknown until it is applied.
-            Position::Revision(revision) if revision > state.revision() => applied + 1,
-            _ => return Ok(state),
+        let Some(next) = position.awaited_by(&state) else {
+            return Ok(state);
         };
         drop(state);
 
@@ -147,6 +171,16 @@ pub(crate) mod tests {
     fn an_unconfirmed_read_waits_for_the_raise_of_a_new_cluster() {
         let copy = copy_at(Some(&node_at(0)), Position::Unconfirmed(0), || Ok(())).unwrap();
         assert_eq!((copy.last().index, copy.level()), (1, copy.newest_level()));
+    }
+
+    #[test]
+    #[cfg(feature = "cli")]
+    fn a_read_runs_at_once_only_on_a_state_that_has_its_position() {
+        let read = |applied, floor| {
+            read_now(&node_at(applied), Position::Unconfirmed(floor), |kv| Some(kv.last().index))
+        };
+        assert_eq!([read(2, 2), read(2, 1)], [Some(2); 2]);
+        assert_eq!([read(2, 3), read(0, 0)], [None; 2]);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use super::auth::{access, confirmer};
 use super::metrics::status;
 use super::nudge::Task;
 use super::shared::Shared;
+use super::store;
 use super::watch::stall;
 use crate::machine::StateMachine;
 use crate::net::{
@@ -57,6 +58,10 @@ impl<S: StateMachine> NodeApi for Api<S> {
 
     fn copy(&self) -> Option<Box<dyn Any + Send>> {
         Some(Box::new(self.shared.execution.with_machine(S::copy)?))
+    }
+
+    fn try_with_store(&self, look: &mut dyn FnMut(&dyn Any)) {
+        self.shared.execution.try_with_machine(|machine| store::of(machine).map(|kv| look(kv)));
     }
 
     fn time_ms(&self) -> u64 {

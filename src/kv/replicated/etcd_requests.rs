@@ -191,6 +191,18 @@ impl Kv {
         self.read_within(budget, usize::MAX, self.last.time_ms, principal, request)
     }
 
+    /// As [`read_etcd`](Self::read_etcd), on the event loop. `None` for a large read.
+    #[cfg(feature = "cli")]
+    pub(crate) fn read_etcd_briefly(
+        &self,
+        principal: Principal,
+        request: &Request,
+    ) -> Option<Result<Response, Refusal>> {
+        let read = || self.read_within(QUERY, usize::MAX, self.last.time_ms, principal, request);
+        let result = (!continues_long_list(request)).then(read);
+        result.filter(|result| !matches!(result, Err(Refusal::Exceeded(_))))
+    }
+
     /// As [`read_etcd`](Self::read_etcd), but a range ends as at its limit once it has `bytes`.
     #[cfg(feature = "cli")]
     pub(crate) fn read_etcd_page(

@@ -108,6 +108,12 @@ impl<S: StateMachine> ApplyState<S> {
     pub fn with_machine<T>(&self, look: impl FnOnce(&S) -> T) -> T {
         look(&self.machine.lock().state)
     }
+
+    /// `None` if another thread has the machine, or a snapshot has replaced only a part of it.
+    pub fn try_with_machine<T>(&self, look: impl FnOnce(&S) -> T) -> Option<T> {
+        let machine = self.machine.try_lock().filter(|machine| !machine.is_invalid)?;
+        Some(look(&machine.state))
+    }
 }
 
 /// The state machine and its position in the log.

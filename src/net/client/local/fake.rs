@@ -69,6 +69,10 @@ impl NodeApi for FakeNodeApi {
         (self.copy)()
     }
 
+    fn try_with_store(&self, look: &mut dyn FnMut(&dyn Any)) {
+        self.copy().inspect(|state| look(&**state));
+    }
+
     fn time_ms(&self) -> u64 {
         0
     }
