@@ -58,6 +58,12 @@ impl Requests {
         }
     }
 
+    /// The number of successful requests.
+    pub fn served(&self) -> u64 {
+        let all = self.0.iter().flatten();
+        all.map(|counts| counts.lock().outcomes[Outcome::Ok as usize]).sum()
+    }
+
     /// Each protocol and kind, with its counts.
     #[cfg(feature = "cli")]
     pub fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, Counts)> {

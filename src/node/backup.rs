@@ -189,7 +189,7 @@ impl<S: StateMachine> Handle<S> {
         let meta = copy.meta;
         let state = copy.state;
         let encode = || {
-            let mut input = Throttled::new(input, shared.clock(), |_| pace());
+            let mut input = Throttled::new(input, shared.clock(), || shared.activity(), |_| pace());
             let written = S::write_snapshot(&state, &mut input);
             drop(state);
             written.and_then(|()| input.into_inner().finish())

@@ -316,6 +316,12 @@ impl<S: StateMachine> Shared<S> {
         &self.env.shares
     }
 
+    /// A number that changes while the node serves clients or applies their writes.
+    pub(super) fn activity(&self) -> u64 {
+        let of_replica = self.replica().activity();
+        of_replica + self.counters.requests.served()
+    }
+
     pub(super) fn clock(&self) -> Clock {
         self.env.clock
     }

@@ -138,7 +138,7 @@ impl Verifier {
             }
         };
         let hasher = Hasher::of(store::snapshot_of::<S>(&state));
-        let mut out = Throttled::new(hasher, shared.clock(), pace);
+        let mut out = Throttled::new(hasher, shared.clock(), || shared.activity(), pace);
         let written = S::write_snapshot(&state, &mut out);
 
         let (digest, layout) = match written.and_then(|()| out.into_inner().finish()) {

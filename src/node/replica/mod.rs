@@ -322,6 +322,11 @@ impl<W> Replica<W> {
         self.begin_read(query, timeout, waiter);
     }
 
+    /// The number of entries and reads so far. Heartbeats and status requests do not count.
+    pub(crate) fn activity(&self) -> u64 {
+        self.raft.commit() + self.reads.begun()
+    }
+
     /// Starts a read, and returns its id. If the read is refused, ends `waiter` and returns `None`.
     fn begin_read(&mut self, query: Bytes, timeout: u64, waiter: W) -> Option<ReadId> {
         if self.stopped {

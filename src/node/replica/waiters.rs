@@ -121,6 +121,11 @@ impl<W> Reads<W> {
         self.next_id - 1
     }
 
+    /// How many reads have begun.
+    pub fn begun(&self) -> u64 {
+        self.next_id
+    }
+
     pub fn add(&mut self, id: ReadId, query: Bytes, deadline: u64, waiter: W) {
         self.earliest = self.earliest.min(deadline);
         let read = Read { id, index: 0, deadline, query, waiter, prepared: None };

@@ -16,10 +16,13 @@ const REST: u32 = 4;
 /// Caps the sleep after a burst in which the disk stalled.
 const LONGEST_REST: Duration = Duration::from_millis(10);
 
+/// How long the node counts as serving clients after a request.
+const SERVING_TIME: Duration = Duration::from_secs(1);
+
 /// What to do after a burst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pace {
-    /// Sleep, leaving most of the CPU and disk to other threads.
+    /// While the node serves clients, sleep and leave most of the CPU and disk to them.
     Rest,
     /// Continue at once.
     Hurry,
@@ -39,18 +42,32 @@ impl Pace {
 }
 
 /// Writes in bursts, and consults `pace` after each with the bytes written so far.
-pub(crate) struct Throttled<W, P> {
+pub(crate) struct Throttled<W, P, A> {
     out: W,
     clock: Clock,
     pace: P,
+    /// Returns the node's [activity](crate::node::shared::Shared::activity).
+    activity: A,
+    last_activity: u64,
+    /// When the activity last changed; `None` if it has not since the writer was created.
+    served_at: Option<Instant>,
     /// When the burst began.
     since: Instant,
     written: u64,
 }
 
-impl<W: Write, P: Fn(u64) -> Pace> Throttled<W, P> {
-    pub fn new(out: W, clock: Clock, pace: P) -> Self {
-        Self { out, clock, pace, since: (clock.now)(), written: 0 }
+impl<W: Write, P: Fn(u64) -> Pace, A: Fn() -> u64> Throttled<W, P, A> {
+    pub fn new(out: W, clock: Clock, activity: A, pace: P) -> Self {
+        let (last_activity, since) = (activity(), (clock.now)());
+        Self { out, clock, pace, activity, last_activity, served_at: None, since, written: 0 }
+    }
+
+    fn is_serving(&mut self) -> bool {
+        let activity = (self.activity)();
+        if std::mem::replace(&mut self.last_activity, activity) != activity {
+            self.served_at = Some(self.since);
+        }
+        self.served_at.is_some_and(|at| self.since < at + SERVING_TIME)
     }
 
     pub fn into_inner(self) -> W {
@@ -58,15 +75,17 @@ impl<W: Write, P: Fn(u64) -> Pace> Throttled<W, P> {
     }
 }
 
-impl<W: Write, P: Fn(u64) -> Pace> Write for Throttled<W, P> {
+impl<W: Write, P: Fn(u64) -> Pace, A: Fn() -> u64> Write for Throttled<W, P, A> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
         self.written += written as u64;
         let took = (self.clock.now)() - self.since;
         if took >= BURST {
             match (self.pace)(self.written) {
-                Pace::Rest => (self.clock.rest)((took * REST).min(LONGEST_REST)),
-                Pace::Hurry => {}
+                Pace::Rest if self.is_serving() => {
+                    (self.clock.rest)((took * REST).min(LONGEST_REST));
+                }
+                Pace::Rest | Pace::Hurry => {}
                 Pace::GiveUp => return Err(io::Error::other("the write was cancelled")),
             }
             self.since = (self.clock.now)();
@@ -84,15 +103,19 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::node::runtime::sync;
+
+    thread_local! {
+        static NOW: Cell<Instant> = Cell::new(Instant::now());
+    }
+
+    const VIRTUAL: Clock = Clock { now: || NOW.get(), rest: |time| NOW.set(NOW.get() + time) };
 
     /// A writer that takes a millisecond for each write.
     struct Slow(Vec<u8>);
 
     impl Write for Slow {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let begun = sync::now();
-            while sync::now() - begun < Duration::from_millis(1) {}
+            (VIRTUAL.rest)(Duration::from_millis(1));
             self.0.extend_from_slice(bytes);
             Ok(bytes.len())
         }
@@ -103,14 +126,19 @@ mod tests {
     }
 
     #[test]
-    fn a_throttled_writer_sleeps_most_of_the_time() {
-        let begun = sync::now();
-        let mut out = Throttled::new(Slow(Vec::new()), Clock::default(), |_| Pace::Rest);
-        for _ in 0..10 {
-            out.write_all(b"piece ").unwrap();
-        }
-        assert_eq!(out.into_inner().0, b"piece ".repeat(10));
-        assert!(sync::now() - begun >= Duration::from_millis(50));
+    fn a_throttled_writer_sleeps_most_of_the_time_while_clients_are_served() {
+        let activity = Cell::new(7);
+        let mut out = Throttled::new(Slow(Vec::new()), VIRTUAL, || activity.get(), |_| Pace::Rest);
+        let mut millis_of = |writes| {
+            let begun = NOW.get();
+            (0..writes).for_each(|_| out.write_all(b"piece ").unwrap());
+            (NOW.get() - begun).as_millis()
+        };
+        assert_eq!(millis_of(10), 10, "an idle node rests");
+        activity.set(8);
+        assert_eq!(millis_of(200), 1000);
+        assert_eq!(millis_of(10), 10, "the node rests long after its last request");
+        assert_eq!(out.into_inner().0, b"piece ".repeat(220));
     }
 
     #[test]
@@ -120,7 +148,7 @@ mod tests {
             asked.set(asked.get() + 1);
             Pace::Hurry
         };
-        let mut out = Throttled::new(Slow(Vec::new()), Clock::default(), pace);
+        let mut out = Throttled::new(Slow(Vec::new()), VIRTUAL, || 0, pace);
         for piece in [&b"piece "[..], b"", b"piece "] {
             out.write_all(piece).unwrap();
         }
@@ -129,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_cancelled_write_stops_after_one_burst() {
-        let mut out = Throttled::new(Slow(Vec::new()), Clock::default(), |_| Pace::GiveUp);
+        let mut out = Throttled::new(Slow(Vec::new()), VIRTUAL, || 0, |_| Pace::GiveUp);
         assert!(out.write_all(b"piece ").is_err());
         assert_eq!(out.into_inner().0, b"piece ");
     }

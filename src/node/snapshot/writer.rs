@@ -140,7 +140,7 @@ impl<S: StateMachine> Stage<S> {
 
                 reserve::make_room_for_snapshot(shared);
                 let file = shared.files.snapshots.create(copied.meta)?;
-                let mut file = Throttled::new(file, shared.clock(), pace);
+                let mut file = Throttled::new(file, shared.clock(), || shared.activity(), pace);
                 S::write_snapshot(&copied.state, &mut file)?;
                 Self::Written(last, file.into_inner())
             }
