@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use mlua::chunk::ChunkMode;
+use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaOptions, LuaString, MultiValue};
 use mlua::{StdLib, Table, VmState};
 use rustix::time::{ClockId, clock_gettime};
@@ -43,19 +43,21 @@ pub(super) fn memory_limit() -> usize {
     Plan::new(PROCESS_MEMORY.get().copied()).script()
 }
 
-/// Scripts read the clock every few instructions, so its cost matters more than its resolution.
-fn now() -> Duration {
+/// The time in nanoseconds. Scripts read the clock every few instructions, so its cost matters more
+/// than its resolution.
+#[inline]
+fn now() -> u64 {
     #[cfg(target_os = "linux")]
     let time = clock_gettime(ClockId::MonotonicCoarse);
     #[cfg(not(target_os = "linux"))]
     let time = clock_gettime(ClockId::Monotonic);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
 /// The state of the running script that callbacks share.
 #[derive(Default)]
 pub(super) struct Run {
-    deadline: Cell<Option<Duration>>,
+    deadline: Cell<Option<u64>>,
     /// The limit that the script has exceeded. From then on every call and loop raises an error.
     exceeded: RefCell<Option<String>>,
     /// Set by `redis.setresp`.
@@ -70,7 +72,7 @@ impl Run {
 
     /// Fails once a limit is exceeded. Luau calls this in loops, calls and checkpoints. Native
     /// functions must call it for each value that they convert.
-    #[inline]
+    #[inline(always)]
     pub fn check(&self) -> mlua::Result<VmState> {
         let is_in_time = self.deadline.get().is_none_or(|end| now() < end);
         if is_in_time && self.exceeded.borrow().is_none() {
@@ -83,7 +85,7 @@ impl Run {
     #[cold]
     fn check_extended(&self) -> mlua::Result<VmState> {
         let overdue = self.deadline.get().and_then(|end| now().checked_sub(end));
-        let is_late = overdue.is_some_and(super::budget::is_late);
+        let is_late = overdue.map(Duration::from_nanos).is_some_and(super::budget::is_late);
         if is_late || self.exceeded.borrow().is_some() {
             return Err(self.stop(TOO_SLOW.into()));
         }
@@ -225,8 +227,12 @@ impl Engine {
 
         // Luau resolves global names when it loads a chunk. Loading all three chunks first binds
         // them to the built-in functions, before any chunk can replace one.
-        let load = |text: &str| lua.load(text).set_name("=sandbox").into_function();
-        let standard = load(include_str!("standard.luau"))?;
+        let chunk = |text: &'static str| lua.load(text).set_name("=sandbox");
+        let load = |text| chunk(text).into_function();
+        // Inlines the helpers of the wrappers, because each call checks the time.
+        let inlining = Compiler::new().set_optimization_level(2);
+        let standard = chunk(include_str!("standard.luau")).set_compiler(inlining);
+        let standard = standard.into_function()?;
         let functions = load(include_str!("functions.luau"))?;
         let (environment, library_environment, protected) =
             load(include_str!("sandbox.luau"))?.call((&native, standard, functions))?;
@@ -468,7 +474,8 @@ impl Engine {
         act: impl FnOnce(&mut Self) -> mlua::Result<T>,
     ) -> Result<Result<T, Value>, String> {
         let run = self.run.clone();
-        run.deadline.set(now().checked_add(time_limit));
+        run.deadline
+            .set(time_limit.as_nanos().try_into().ok().and_then(|ns| now().checked_add(ns)));
         run.version.take();
         run.json.take();
 

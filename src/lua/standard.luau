@@ -26,12 +26,13 @@ globals.os = pick(os, "clock")
 
 local find, format, gsub = string.find, string.format, string.gsub
 
--- Converts a number to a string, unless Luau would write the same digits.
+-- Whether Luau may write other digits for this value than Lua 5.1.
+local function needs_conversion(value: any): boolean
+    return type(value) == "number" and (value % 1 ~= 0 or value >= 1e14 or value <= -1e14)
+end
+
 local function as_text(value: any): any
-    if type(value) == "number" and (value % 1 ~= 0 or value >= 1e14 or value <= -1e14) then
-        return format("%.14g", value)
-    end
-    return value
+    return if needs_conversion(value) then format("%.14g", value) else value
 end
 
 -- Compiled code passes the operands of each `..` through this function: see `checkpoints.rs`.
@@ -148,7 +149,7 @@ end
 string.char = with_limited_arguments(builtin.char)
 string.pack = with_limited_arguments(builtin.pack)
 
-string.format = with_limited_arguments(function(template: any, ...: any): string
+local format_converted = with_limited_arguments(function(template: any, ...: any): string
     if type(template) ~= "string" or not find(template, "%%[-+ #.%d]*[sq]") then
         return format(as_text(template), ...)
     end
@@ -161,6 +162,15 @@ string.format = with_limited_arguments(function(template: any, ...: any): string
     end
     return format(template, unpack(values, 1, values.n))
 end)
+
+-- Most calls have few arguments and no fraction, so they need neither a limit nor a conversion.
+function string.format(template: any, ...: any): string
+    local a, b, c = ...
+    if select("#", ...) > 3 or needs_conversion(a) or needs_conversion(b) or needs_conversion(c) then
+        return format_converted(template, ...)
+    end
+    return format(as_text(template), ...)
+end
 
 -- Creating a string is slow if many others have the same hash, so one call must not create many.
 function string.unpack(template: any, ...: any): ...any
