@@ -31,7 +31,8 @@ use crate::kv::policy::budget;
 const INDEX_BITS: u32 = 14;
 pub(super) const REGISTERS: usize = 1 << INDEX_BITS;
 const MAX_RANK: usize = 64 - INDEX_BITS as usize + 1;
-const RANK_MASK: u16 = 0x3f;
+/// Six bits can hold this many ranks, although no element has one above [`MAX_RANK`].
+const RANKS: usize = 64;
 
 const HEADER: usize = 16;
 const DENSE_BYTES: usize = REGISTERS * 6 / 8;
@@ -51,7 +52,7 @@ const CORRUPT: &str = "INVALIDOBJ Corrupted HLL object detected";
 pub(crate) enum Sketch {
     /// The registers that are not zero, by ascending index.
     Sparse(Vec<Register>),
-    /// The packed registers, and a spare byte so that each can be read as two bytes.
+    /// The rank of each register.
     Dense(Vec<u8>),
 }
 
@@ -89,28 +90,34 @@ fn murmur_hash_64a(bytes: &[u8]) -> u64 {
     fold(multiply(fold(hash)))
 }
 
-/// The first byte of a dense register, and its first bit in that byte.
-fn dense_place(index: u16) -> (usize, usize) {
-    let bit = 6 * usize::from(index);
-    (bit / 8, bit % 8)
+/// The ranks of eight dense registers. Each step halves the width of the fields that it moves apart.
+#[inline]
+fn unpack(packed: [u8; 6]) -> [u8; 8] {
+    let [a, b, c, d, e, f] = packed;
+    let bits = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
+    let bits = bits & 0x0000_0000_00ff_ffff | (bits << 8) & 0x00ff_ffff_0000_0000;
+    let bits = bits & 0x0000_0fff_0000_0fff | (bits << 4) & 0x0fff_0000_0fff_0000;
+    let bits = bits & 0x003f_003f_003f_003f | (bits << 2) & 0x3f00_3f00_3f00_3f00;
+    bits.to_le_bytes()
 }
 
-fn dense_rank(packed: &[u8], index: u16) -> u8 {
-    let (byte, bit) = dense_place(index);
-    (u16::from_le_bytes([packed[byte], packed[byte + 1]]) >> bit & RANK_MASK) as u8
+/// The inverse of [`unpack`].
+#[inline]
+fn pack(ranks: [u8; 8]) -> [u8; 6] {
+    let bits = u64::from_le_bytes(ranks);
+    let bits = bits & 0x003f_003f_003f_003f | (bits & 0x3f00_3f00_3f00_3f00) >> 2;
+    let bits = bits & 0x0000_0fff_0000_0fff | (bits & 0x0fff_0000_0fff_0000) >> 4;
+    let bits = bits & 0x0000_0000_00ff_ffff | (bits & 0x00ff_ffff_0000_0000) >> 8;
+    let [packed @ .., _, _] = bits.to_le_bytes();
+    packed
 }
 
 /// Returns whether the register has changed.
-fn raise_dense(packed: &mut [u8], new: Register) -> bool {
-    let old = dense_rank(packed, new.index);
-    if old >= new.rank {
-        return false;
-    }
-    let (byte, bit) = dense_place(new.index);
-    let [low, high] = (u16::from(old ^ new.rank) << bit).to_le_bytes();
-    packed[byte] ^= low;
-    packed[byte + 1] ^= high;
-    true
+fn raise_dense(ranks: &mut [u8], new: Register) -> bool {
+    let rank = &mut ranks[usize::from(new.index)];
+    let is_raised = *rank < new.rank;
+    *rank = new.rank.max(*rank);
+    is_raised
 }
 
 /// Returns whether the register has changed.
@@ -194,7 +201,8 @@ impl Sketch {
     pub fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         match bytes.split_at_checked(HEADER) {
             Some(([b'H', b'Y', b'L', b'L', 0, ..], packed)) if packed.len() == DENSE_BYTES => {
-                Ok(Self::Dense([packed, &[0]].concat()))
+                let groups = packed.as_chunks().0.iter().map(|group| unpack(*group));
+                Ok(Self::Dense(groups.collect::<Vec<_>>().into_flattened()))
             }
             Some(([b'H', b'Y', b'L', b'L', 1, ..], runs)) => {
                 decode_runs(runs, 0..REGISTERS).map(Self::Sparse).ok_or(CORRUPT)
@@ -206,7 +214,11 @@ impl Sketch {
     pub fn encode(mut self) -> Vec<u8> {
         let mut out = header(self.is_dense()).to_vec();
         match &self {
-            Self::Dense(packed) => out.extend_from_slice(&packed[..DENSE_BYTES]),
+            Self::Dense(ranks) => {
+                out.resize(HEADER + DENSE_BYTES, 0);
+                let groups = out[HEADER..].as_chunks_mut().0.iter_mut();
+                groups.zip(ranks.as_chunks().0).for_each(|(group, ranks)| *group = pack(*ranks));
+            }
             Self::Sparse(registers) => encode_runs(registers, 0..REGISTERS, &mut out),
         }
         if out.len() > MAX_SPARSE_BYTES && self.make_dense() {
@@ -224,26 +236,27 @@ impl Sketch {
         if self.is_dense() {
             return false;
         }
-        let sparse = std::mem::replace(self, Self::Dense(vec![0; DENSE_BYTES + 1]));
+        let sparse = std::mem::replace(self, Self::Dense(vec![0; REGISTERS]));
         self.merge(&sparse);
         true
     }
 
+    /// Charges the work of reading all registers.
+    fn charge_pass(&self) {
+        budget::work(match self {
+            Self::Sparse(registers) => REGISTER_WORK * registers.len(),
+            Self::Dense(_) => REGISTER_WORK * REGISTERS,
+        });
+    }
+
     /// Calls `visit` with each register that is not zero.
-    pub fn visit(&self, mut visit: impl FnMut(Register)) {
+    pub fn visit(&self, visit: impl FnMut(Register)) {
+        self.charge_pass();
         match self {
-            Self::Sparse(registers) => {
-                budget::work(REGISTER_WORK * registers.len());
-                registers.iter().copied().for_each(visit);
-            }
-            Self::Dense(packed) => {
-                budget::work(REGISTER_WORK * REGISTERS);
-                for index in 0..REGISTERS as u16 {
-                    let rank = dense_rank(packed, index);
-                    if rank > 0 {
-                        visit(Register { index, rank });
-                    }
-                }
+            Self::Sparse(registers) => registers.iter().copied().for_each(visit),
+            Self::Dense(ranks) => {
+                let registers = (0..).zip(ranks).map(|(index, &rank)| Register { index, rank });
+                registers.filter(|register| register.rank > 0).for_each(visit);
             }
         }
     }
@@ -257,7 +270,7 @@ impl Sketch {
         }
         match self {
             Self::Sparse(registers) => raise_sparse(registers, new),
-            Self::Dense(packed) => raise_dense(packed, new),
+            Self::Dense(ranks) => raise_dense(ranks, new),
         }
     }
 
@@ -266,7 +279,30 @@ impl Sketch {
         if other.is_dense() {
             self.make_dense();
         }
-        other.visit(|register| _ = self.raise(register));
+        if let (Self::Dense(ranks), Self::Dense(others)) = (&mut *self, other) {
+            other.charge_pass();
+            ranks.iter_mut().zip(others).for_each(|(rank, other)| *rank = (*rank).max(*other));
+        } else {
+            other.visit(|register| _ = self.raise(register));
+        }
+    }
+
+    /// The number of registers of each rank but 0.
+    fn histogram(&self) -> [u32; RANKS] {
+        // Neighbours often have the same rank. With one table, each would wait for the last sum.
+        let mut tables = [[0_u32; RANKS]; 4];
+        match self {
+            Self::Sparse(_) => self.visit(|register| tables[0][usize::from(register.rank)] += 1),
+            Self::Dense(ranks) => {
+                self.charge_pass();
+                for neighbours in ranks.as_chunks::<4>().0 {
+                    for (table, rank) in tables.iter_mut().zip(neighbours) {
+                        table[usize::from(*rank) % RANKS] += 1;
+                    }
+                }
+            }
+        }
+        std::array::from_fn(|rank| tables.iter().map(|table| table[rank]).sum())
     }
 
     /// The estimated number of distinct elements, by the improved estimator in Otmar Ertl's "New
@@ -275,11 +311,10 @@ impl Sketch {
     pub fn count(&self) -> i64 {
         /// 1 / (2 ln 2)
         const ALPHA: f64 = 0.721_347_520_444_481_7;
-        let mut histogram = [0_u32; RANK_MASK as usize + 1];
-        self.visit(|register| histogram[usize::from(register.rank)] += 1);
+        let histogram = self.histogram();
 
         let all = REGISTERS as f64;
-        let zeros = all - f64::from(histogram.iter().sum::<u32>());
+        let zeros = all - f64::from(histogram[1..].iter().sum::<u32>());
         let mut sum = all * tau((all - f64::from(histogram[MAX_RANK])) / all);
         for count in histogram[1..MAX_RANK].iter().rev() {
             sum = (sum + f64::from(*count)) / 2.0;
