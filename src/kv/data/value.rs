@@ -358,27 +358,30 @@ impl Value {
 
     /// A copy of the bytes in a range, as far as the value reaches.
     pub fn read(&self, range: Range<usize>) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(range.end.min(self.len()).saturating_sub(range.start));
+        self.pieces_in(range).for_each(|piece| bytes.extend_from_slice(piece));
+        bytes
+    }
+
+    /// The pieces of what [`read`](Self::read) returns, for the same charge.
+    pub fn pieces_in(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
         let range = range.start.min(self.len())..range.end.min(self.len());
         // Appended chunks are searched linearly.
         budget::work(100 + range.start / 512);
         budget::allocate(range.len());
 
-        let mut bytes = Vec::with_capacity(range.len());
-        match self.by_ref().content() {
-            Ok(whole) => bytes.extend_from_slice(&whole[range]),
-            Err(rope) => {
-                let (mut offset, pieces) = rope.pieces_near(range.start);
-                for piece in pieces {
-                    let within = |place: usize| place.saturating_sub(offset).min(piece.len());
-                    bytes.extend_from_slice(&piece[within(range.start)..within(range.end)]);
-                    offset += piece.len();
-                    if offset >= range.end {
-                        break;
-                    }
-                }
-            }
-        }
-        bytes
+        let (whole, near) = match self.by_ref().content() {
+            Ok(whole) => (Some(whole), None),
+            Err(rope) => (None, Some(rope.pieces_near(range.start))),
+        };
+        let (offset, pieces) = near.unzip();
+        let pieces = whole.into_iter().chain(pieces.into_iter().flatten());
+        pieces.scan(offset.unwrap_or(0), move |offset, piece| {
+            let start = *offset;
+            *offset += piece.len();
+            let within = |place: usize| place.saturating_sub(start).min(piece.len());
+            (start < range.end).then(|| &piece[within(range.start)..within(range.end)])
+        })
     }
 
     /// See [`ValueRef::to_bytes`].

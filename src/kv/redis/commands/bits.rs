@@ -9,7 +9,7 @@ use crate::kv::data::stamp::Until;
 use crate::kv::data::value;
 use crate::resp::number::integer;
 
-/// In bytes; see [`matches()`].
+/// In bytes; see [`covering`].
 const FIRST_BLOCK: usize = 256;
 /// Only a long string reaches this size, so the charges of cluster version 6 are unaffected.
 const LAST_BLOCK: usize = 8 << 20;
@@ -87,32 +87,51 @@ fn bitmap<'a>(cx: &'a Context, key: &[u8]) -> Outcome<Option<&'a value::Value>> 
     Ok(string)
 }
 
-/// The bytes that cover a range of bits, in blocks with their offsets. In a block, a bit is set if
-/// it lies in the range and equals `wanted`. The blocks double in length, so that a search costs
-/// about as much as the distance to its result.
-fn matches(
-    string: &value::Value,
-    bits: Range<usize>,
-    wanted: bool,
-) -> impl Iterator<Item = (usize, Vec<u8>)> {
+/// The bytes that cover a range of bits, in pieces with their offsets, until the budget is exceeded.
+/// They are charged in blocks that double in length, so that a search costs about as much as the
+/// distance to its result.
+fn covering(string: &value::Value, bits: Range<usize>) -> impl Iterator<Item = (usize, &[u8])> {
     let (first, end) = (bits.start / 8, bits.end.div_ceil(8));
     let next = move |start: usize| end.min(start + (start - first).clamp(FIRST_BLOCK, LAST_BLOCK));
     let starts = iter::successors(Some(first), move |start| Some(next(*start)));
-    starts.take_while(move |start| *start < end).map(move |start| {
-        let mut block = string.read(start..next(start));
-        budget::work(2 * block.len());
-
-        if !wanted {
-            block.iter_mut().for_each(|byte| *byte = !*byte);
-        }
-        if start == first {
-            block[0] &= 0xff >> (bits.start % 8);
-        }
-        if next(start) == end {
-            block[end - 1 - start] &= 0xff << (8 * end - bits.end);
-        }
-        (start, block)
+    let blocks = starts.take_while(move |start| *start < end).map_while(move |start| {
+        let pieces = string.pieces_in(start..next(start));
+        budget::work(2 * (next(start) - start));
+        budget::check().ok().map(|()| pieces)
+    });
+    blocks.flatten().scan(first, |offset, piece| {
+        *offset += piece.len();
+        Some((*offset - piece.len(), piece))
     })
+}
+
+/// The set bits of a piece at `offset` that lie outside a range which the piece helps to cover.
+fn count_outside(bits: &Range<usize>, offset: usize, piece: &[u8]) -> usize {
+    let outside = (8 * offset..bits.start).chain(bits.end..8 * (offset + piece.len()));
+    outside.filter(|place| bit(piece, place - 8 * offset)).count()
+}
+
+fn count_ones(bytes: &[u8]) -> usize {
+    let (words, rest) = bytes.as_chunks();
+    let words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones() as usize);
+    words.sum::<usize>() + rest.iter().map(|byte| byte.count_ones() as usize).sum::<usize>()
+}
+
+/// The first of these bits that lies in a piece at `offset` and equals `wanted`.
+fn find_bit(bits: &Range<usize>, wanted: bool, offset: usize, piece: &[u8]) -> Option<usize> {
+    const STEP: usize = 64;
+    let unwanted = if wanted { 0 } else { 0xff };
+    // Unlike a search that ends early, this loop is vectorized.
+    let has_wanted = |bytes: &[u8]| bytes.iter().fold(0, |any, byte| any | byte ^ unwanted) != 0;
+
+    let steps = (offset..).step_by(STEP).zip(piece.chunks(STEP));
+    let bytes =
+        steps.filter(|(_, step)| has_wanted(step)).flat_map(|(start, step)| (start..).zip(step));
+    let places =
+        bytes.filter(|(_, byte)| **byte != unwanted).flat_map(|(at, _)| 8 * at..8 * at + 8);
+    places
+        .filter(|place| bits.contains(place))
+        .find(|place| bit(piece, place - 8 * offset) == wanted)
 }
 
 /// Checks `start end [BYTE|BIT]` of `BITCOUNT`.
@@ -144,9 +163,8 @@ fn bitcount(cx: &mut Context, words: Words) -> Outcome {
         _ => return Err(SYNTAX.into()),
     };
 
-    let count = |block: Vec<u8>| block.iter().map(|byte| byte.count_ones()).sum::<u32>();
-    let counts = matches(string, bits, true).map(|(_, block)| count(block) as usize);
-    Ok(Value::count(counts.sum()))
+    let count = |(offset, piece)| count_ones(piece) - count_outside(&bits, offset, piece);
+    Ok(Value::count(covering(string, bits.clone()).map(count).sum()))
 }
 
 /// Parses `[start [end [BYTE|BIT]]]` of `BITPOS`.
@@ -176,10 +194,8 @@ fn bitpos(cx: &mut Context, words: Words) -> Outcome {
     };
     let bits = bit_range(search_bounds(&words[3..])?, words.get(5), string.len())?;
 
-    let found = matches(string, bits.clone(), wants_set).find_map(|(start, block)| {
-        let place = block.iter().position(|byte| *byte != 0)?;
-        Some(8 * (start + place) + block[place].leading_zeros() as usize)
-    });
+    let mut pieces = covering(string, bits.clone());
+    let found = pieces.find_map(|(offset, piece)| find_bit(&bits, wants_set, offset, piece));
     // Without an end, the value counts as followed by zeros.
     let beyond = (!wants_set && words.len() < 5 && !bits.is_empty()).then_some(bits.end);
     Ok(found.or(beyond).map_or(Value::Int(-1), Value::count))
