@@ -65,7 +65,7 @@ pub fn with_words(
         match (argument, number(argument)) {
             (mlua::Value::String(text), _) => bytes.extend_from_slice(capped(&text.as_bytes())),
             // Adding 0 turns -0 into 0, which commands accept as an integer.
-            (_, Some(number)) => bytes.extend_from_slice(format_shortest(number + 0.0).as_bytes()),
+            (_, Some(number)) => bytes.extend_from_slice(format_shortest(number + 0.0).as_ref()),
             _ => {
                 return Ok(Value::error(
                     "ERR Lua redis lib command arguments must be strings or integers",
@@ -120,10 +120,9 @@ pub fn to_lua(lua: &Lua, reply: Value, run: &Run) -> mlua::Result<mlua::Value> {
         Value::Int(number) => Ok(mlua::Value::Number(number as f64)),
         Value::Bool(flag) => Ok(mlua::Value::Boolean(flag)),
         Value::Double(number) if is_new => tagged("double", mlua::Value::Number(number)),
-        Value::Double(number) => format_shortest(number).into_lua(lua),
-        Value::Bulk(bytes) | Value::Encoded(bytes) | Value::Packed(bytes) => {
-            Text(&bytes).into_lua(lua)
-        }
+        Value::Double(number) => Text(format_shortest(number).as_ref()).into_lua(lua),
+        Value::Bulk(bytes) | Value::Encoded(bytes) => Text(&bytes).into_lua(lua),
+        Value::Packed(_) => convert(reply.unpacked()),
         Value::Text(text) | Value::BigNumber(text) => text.into_lua(lua),
         Value::Null | Value::NullArray if is_new => Ok(mlua::Value::Nil),
         Value::Null | Value::NullArray => Ok(mlua::Value::Boolean(false)),

@@ -52,6 +52,9 @@ const HARMLESS_BYTES: usize = 16 << 10;
 /// A write of more words is batched with [`SLOW`] ones.
 const FEW_WORDS: usize = 1024;
 
+/// The [needs](Task::needs) of writes that are [tentative](Task::is_tentative).
+const TENTATIVE: Flags = READ | WRITE;
+
 /// Takes a job's result, or an error reply. It runs on any thread and must not block.
 pub type Callback = Box<dyn FnOnce(Result<JobResult, Value>, &mut Replies) + Send>;
 
@@ -90,6 +93,9 @@ pub struct Task {
     max_units: usize,
     /// Whether a read has to go through the log, which removes overdue keys.
     is_logged: bool,
+    /// Whether its first attempt is a query, because its writes will probably change nothing. No
+    /// later attempt may be one: an earlier write could still take effect.
+    is_tentative: bool,
     /// Whether its session has to keep the reply of a script that only reads. Without this, a
     /// script would run again for as long as each reply arrives after the attempt's timeout.
     must_keep_reply: bool,
@@ -156,6 +162,7 @@ impl Task {
             joined: 0,
             max_units: usize::MAX,
             is_logged: false,
+            is_tentative: false,
             must_keep_reply: false,
             waiter: None,
             local: None,
@@ -184,6 +191,11 @@ impl Task {
                 call.prefer_read(bytes::Bytes::from_static);
             }
         }
+
+        let is_predicted = |responder: &Responder| responder.client().unchanged.predicts(&task.job);
+        task.is_tentative = task.later.is_empty()
+            && task.responder().is_some_and(is_predicted)
+            && task.job.size() <= HARMLESS_BYTES;
         task
     }
 
@@ -197,6 +209,7 @@ impl Task {
 
     /// Gives the task a log entry of its own if its client's tracking needs that.
     pub fn tracked_by(mut self, tracking: Option<Arc<Tracking>>) -> Self {
+        self.is_tentative &= tracking.is_none();
         self.tracking = tracking.filter(|tracking| tracking.needs_own_revision());
         self
     }
@@ -207,6 +220,10 @@ impl Task {
     /// write. Read-only scripts get [`READ`], because beside a write their replies would be logged.
     /// A [`POP`] waits out an outage, in which other writes should fail.
     fn needs(&self) -> Flags {
+        if self.is_tentative {
+            return TENTATIVE;
+        }
+
         let calls = || self.jobs().flat_map(Job::calls);
         let flags = calls().fold(0, |all, call| all | call.flags().unwrap_or(0));
         let logged = if self.is_logged { WRITE } else { 0 };
@@ -316,7 +333,7 @@ impl Router {
         let is_alone = task.is_logged || task.once.is_some() || task.tracking.is_some();
         let steps = if is_alone {
             MAX_BATCH_STEPS
-        } else if needs & WRITE == 0 {
+        } else if is_query(needs) {
             steps * READ_WEIGHT
         } else {
             steps
@@ -377,7 +394,7 @@ impl Router {
         let needs = if is_brief { needs } else { needs & !SLOW };
         let outgoing = if is_brief {
             Outgoing::Query(request::brief_query(&body))
-        } else if needs & WRITE == 0 {
+        } else if is_query(needs) {
             Outgoing::Query(request::query(&body))
         } else if needs & POP != 0 && tasks[0].once.is_none() {
             Outgoing::Pops(body.into())
@@ -394,6 +411,13 @@ impl Router {
             match answer {
                 Ok(reply) => router.distribute(tasks, sent, reply, replies),
                 Err(error) => {
+                    // Below cluster version 10, the store refuses a query with writes.
+                    if needs == TENTATIVE && delivery::is_definite(&error) {
+                        return tasks.into_iter().for_each(|mut task| {
+                            task.end_trial(false);
+                            router.run_and_wake(task);
+                        });
+                    }
                     for task in router.resend_for_present_clients(sent, tasks, &error) {
                         router.count(sent, outcome_of(&error));
                         router.refused(task, &error, replies);
@@ -435,6 +459,10 @@ impl Router {
         let local = mem::take(&mut *self.local.lock());
         drop((groups, paused, large, local));
     }
+}
+
+fn is_query(needs: Flags) -> bool {
+    needs & WRITE == 0 || needs == TENTATIVE
 }
 
 /// Tells the forwarder when to give up a batch of writes. A batch that may have been executed

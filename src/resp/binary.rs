@@ -3,6 +3,8 @@
 //! A number is LEB128. A string is its length and its bytes. A [`Value`] is a tag and its content,
 //! whichever RESP version its client speaks.
 
+use std::ops::Add;
+
 use bytes::Bytes;
 
 use super::Value;
@@ -33,45 +35,69 @@ pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Builds the [packed](Value::Packed) form of a collection of bulk strings.
-pub struct Packer {
-    out: Vec<u8>,
-    strings: u64,
-}
-
-impl Packer {
-    /// The room for the tag and the length, which is known last.
-    const HEAD: usize = 11;
-
-    pub fn with_capacity(bytes: usize) -> Self {
-        let mut out = Vec::with_capacity(Self::HEAD + bytes);
-        out.resize(Self::HEAD, 0);
-        Self { out, strings: 0 }
-    }
-
-    #[inline]
-    pub fn push(&mut self, string: &[u8]) {
-        self.strings += 1;
-        self.out.push(b'$');
-        put_string(&mut self.out, string);
-    }
-
-    pub fn finish(mut self, shape: Shape) -> Value {
-        let mut head = vec![shape as u8];
-        put_number(&mut head, if shape == Shape::Map { self.strings / 2 } else { self.strings });
-        let start = Self::HEAD - head.len();
-        self.out[start..Self::HEAD].copy_from_slice(&head);
-        Value::Packed(Bytes::from(self.out).slice(start..))
-    }
-}
-
-/// The kinds of collections that can be packed, with their tags.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// The kinds of collections, with their tags. [`Value`] explains them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Shape {
     Array = b'*',
     Set = b'~',
+    Push = b'>',
     Map = b'%',
+    Pairs = b'p',
+    Groups = b'g',
+}
+
+impl Shape {
+    const ALL: [Self; 6] =
+        [Self::Array, Self::Set, Self::Push, Self::Map, Self::Pairs, Self::Groups];
+
+    #[inline]
+    fn of_tag(tag: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|shape| *shape as u8 == tag)
+    }
+
+    /// The number of values in each item.
+    pub fn width(self) -> usize {
+        match self {
+            Self::Array | Self::Set | Self::Push => 1,
+            Self::Map | Self::Pairs | Self::Groups => 2,
+        }
+    }
+}
+
+/// The size of a value with all values in it.
+#[derive(Clone, Copy, Default)]
+pub struct Size {
+    pub values: usize,
+    /// The bytes of the strings, and [`Self::NUMBER`] for each number.
+    pub content: usize,
+}
+
+impl Size {
+    pub(super) const NUMBER: usize = 6;
+
+    /// The size of a value without the values in it.
+    pub fn of_one(content: usize) -> Self {
+        Self { values: 1, content }
+    }
+
+    /// An upper bound on the bytes of the encoding.
+    pub fn encoded(self) -> usize {
+        5 * self.values + self.content
+    }
+
+    /// The approximate memory of the unpacked value, in bytes.
+    pub fn weight(self) -> usize {
+        64 * self.values + self.content
+    }
+}
+
+impl Add for Size {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { values: self.values + other.values, content: self.content + other.content }
+    }
 }
 
 /// Reads from the front of a slice. Each method returns `None` if the input is malformed.
@@ -120,29 +146,57 @@ impl<'a> Reader<'a> {
         self.nested(source, MAX_DEPTH + 1)
     }
 
-    /// As [`value`](Self::value), but leaves a collection of bulk strings [packed](Value::Packed).
+    /// As [`value`](Self::value), but leaves a collection [packed](Value::Packed).
     pub fn packed_value(&mut self, source: &Bytes) -> Option<Value> {
-        let mut ahead = *self;
-        match ahead.packed_head() {
-            Some((.., strings)) if (0..strings).all(|_| ahead.bulk().is_some()) => {
-                let bytes = self.take(self.0.len() - ahead.0.len())?;
-                Some(Value::Packed(source.slice_ref(bytes)))
-            }
-            _ => self.value(source),
+        if Shape::of_tag(*self.0.first()?).is_none() {
+            return self.value(source);
         }
+        let start = self.0;
+        self.size()?;
+        Some(Value::Packed(source.slice_ref(&start[..start.len() - self.0.len()])))
     }
 
-    /// Reads the tag and the length of an array, a set or a map. Also returns its number of values.
-    pub(super) fn packed_head(&mut self) -> Option<(u8, usize, usize)> {
-        let tag = self.byte().filter(|tag| matches!(tag, b'*' | b'~' | b'%'))?;
-        let len = self.count()?;
-        Some((tag, len, if tag == b'%' { 2 * len } else { len }))
-    }
-
+    /// Reads the shape and the number of items of a collection. Reads nothing of another value.
     #[inline]
-    pub(super) fn bulk(&mut self) -> Option<&'a [u8]> {
-        self.byte().filter(|tag| *tag == b'$')?;
+    pub fn head(&mut self) -> Option<(Shape, usize)> {
+        let shape = Shape::of_tag(*self.0.first()?)?;
+        self.byte();
+        Some((shape, self.count()?))
+    }
+
+    /// Reads a bulk string. Reads nothing of another value.
+    #[inline]
+    pub fn bulk(&mut self) -> Option<&'a [u8]> {
+        self.0 = self.0.strip_prefix(b"$")?;
         self.string()
+    }
+
+    /// Skips a value, and returns its size.
+    #[inline]
+    pub fn size(&mut self) -> Option<Size> {
+        let mut size = Size::default();
+        self.add_size(&mut size, MAX_DEPTH + 1).map(|()| size)
+    }
+
+    #[inline(always)]
+    fn add_size(&mut self, size: &mut Size, depth: usize) -> Option<()> {
+        size.values += 1;
+        size.content += match self.byte()? {
+            b'$' | b'+' | b'-' | b'(' | b'=' | b'r' => self.string()?.len(),
+            b':' | b',' => self.number().map(|_| Size::NUMBER)?,
+            b'k' => "OK".len(),
+            b'#' => self.byte().map(|_| 0)?,
+            b'_' | b'n' => 0,
+            tag => return self.add_items(Shape::of_tag(tag)?, size, depth),
+        };
+        Some(())
+    }
+
+    fn add_items(&mut self, shape: Shape, size: &mut Size, depth: usize) -> Option<()> {
+        for _ in 0..self.count()? * shape.width() {
+            self.add_size(size, depth.checked_sub(1)?)?;
+        }
+        Some(())
     }
 
     fn nested(&mut self, source: &Bytes, depth: usize) -> Option<Value> {
@@ -231,8 +285,13 @@ mod tests {
         let mut out = Vec::new();
         put_value(&mut out, value);
         let bytes = Bytes::from(out);
-        assert!((0..bytes.len()).all(|len| Reader(&bytes[..len]).value(&bytes).is_none()));
-        Reader(&bytes).value(&bytes)
+        for len in 0..bytes.len() {
+            assert_eq!(Reader(&bytes[..len]).value(&bytes), None);
+            assert_eq!(Reader(&bytes[..len]).packed_value(&bytes), None);
+        }
+        let decoded = Reader(&bytes).value(&bytes);
+        assert_eq!(Reader(&bytes).packed_value(&bytes).is_some(), decoded.is_some());
+        decoded
     }
 
     #[test]
@@ -245,35 +304,6 @@ mod tests {
             Value::error("ERR no"),
         ]);
         assert_eq!(decoded(&value), Some(value));
-    }
-
-    #[test]
-    fn a_packed_collection_has_the_encodings_of_an_ordinary_one() {
-        let strings = [0, 9, 10, 99, 100, 999, 1000, 70_000].map(|len| vec![b'x'; len]);
-        let items = || strings.iter().map(|it| Value::copied(it));
-        let pairs = items().step_by(2).zip(items().skip(1).step_by(2));
-        let encodings = |value: &Value| {
-            let mut all = [Vec::new(), Vec::new(), Vec::new()];
-            put_value(&mut all[0], value);
-            value.write(crate::resp::Version::Two, &mut all[1]);
-            value.write(crate::resp::Version::Three, &mut all[2]);
-            all.map(Bytes::from)
-        };
-        for (shape, ordinary) in [
-            (Shape::Array, Value::Array(items().collect())),
-            (Shape::Set, Value::Set(items().collect())),
-            (Shape::Map, Value::Map(pairs.collect())),
-        ] {
-            let mut packer = Packer::with_capacity(0);
-            strings.iter().for_each(|it| packer.push(it));
-            let packed = packer.finish(shape);
-            assert_eq!(encodings(&packed), encodings(&ordinary));
-            let [bytes, ..] = encodings(&ordinary);
-            assert_eq!(Reader(&bytes).packed_value(&bytes), Some(packed));
-        }
-        let mixed = Value::Array(vec![Value::text("a"), Value::Null]);
-        let [bytes, ..] = encodings(&mixed);
-        assert_eq!(Reader(&bytes).packed_value(&bytes), Some(mixed));
     }
 
     #[test]

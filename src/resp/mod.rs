@@ -5,6 +5,7 @@ pub(crate) mod binary;
 pub(crate) mod glob;
 pub(crate) mod hash_slot;
 pub(crate) mod number;
+pub(crate) mod packer;
 pub(crate) mod value;
 
 pub(crate) use value::{Failure, Value, Version};

@@ -1,5 +1,7 @@
 //! Numbers as Redis reads and writes them.
 
+use std::fmt::{self, Write};
+
 use super::Value;
 
 pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
@@ -76,27 +78,83 @@ pub fn format_float(number: f64, digits: usize) -> String {
     }
 }
 
-/// Formats a float as Redis does from 7.2: with the fewest digits that parse to the same number.
-pub fn format_shortest(number: f64) -> String {
-    if !number.is_finite() || number == 0.0 {
-        return number.to_string().to_ascii_lowercase();
-    }
-    if number.fract() == 0.0 && number.abs() <= (1_u64 << 62) as f64 {
-        return (number as i64).to_string();
+/// The text of a number or a stream id, which needs no allocation.
+#[derive(Clone, Copy)]
+pub struct ShortText {
+    bytes: [u8; Self::CAPACITY],
+    len: usize,
+}
+
+impl ShortText {
+    /// Two numbers of 64 bits, and a separator.
+    const CAPACITY: usize = 41;
+
+    /// Concatenates parts that fit.
+    #[inline]
+    pub fn of(parts: &[&[u8]]) -> Self {
+        let mut text = Self { bytes: [0; Self::CAPACITY], len: 0 };
+        parts.iter().for_each(|part| text.push(part));
+        text
     }
 
-    let scientific = format!("{number:e}");
-    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    let exponent: i64 = exponent.parse().unwrap_or(0);
-    let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i64;
+    #[inline]
+    fn push(&mut self, part: &[u8]) {
+        self.bytes[self.len..][..part.len()].copy_from_slice(part);
+        self.len += part.len();
+    }
+}
+
+impl AsRef<[u8]> for ShortText {
+    #[inline]
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
+impl fmt::Write for ShortText {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.push(text.as_bytes());
+        Ok(())
+    }
+}
+
+/// Formats a float as Redis does from 7.2: with the fewest digits that parse to the same number.
+///
+/// The digits come from `core::fmt`. Faster libraries round to even if two candidates are equally
+/// close, which would change replies that are logged.
+pub fn format_shortest(number: f64) -> ShortText {
+    const ZEROS: &[u8] = b"0000000";
+    let mut buffer = itoa::Buffer::new();
+    let sign: &[u8] = if number.is_sign_negative() { b"-" } else { b"" };
+    let magnitude = number.abs();
+    if number.is_nan() {
+        return ShortText::of(&[b"nan"]);
+    } else if number.is_infinite() {
+        return ShortText::of(&[sign, b"inf"]);
+    } else if magnitude <= (1_u64 << 62) as f64 && magnitude as i64 as f64 == magnitude {
+        return ShortText::of(&[sign, buffer.format(magnitude as i64).as_bytes()]);
+    }
+
+    let mut scientific = ShortText::of(&[]);
+    write!(scientific, "{magnitude:e}").expect("writing to memory does not fail");
+    let mut parts = scientific.as_ref().rsplitn(2, |byte| *byte == b'e');
+    let exponent = parts.next().and_then(integer).unwrap_or(0);
+    let mantissa = parts.next().unwrap_or_default();
+    let (first, rest) = (&mantissa[..1], mantissa.get(2..).unwrap_or_default());
 
     // The power of ten of the last digit.
-    let is_plain = match exponent + 1 - digits {
-        -6..=7 => true,
-        ..-6 => exponent.abs() < 4,
-        _ => false,
-    };
-    if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") }
+    let last = exponent - rest.len() as i64;
+    if last > 7 || last < -6 && exponent.abs() >= 4 {
+        let mark: &[u8] = if exponent < 0 { b"e" } else { b"e+" };
+        ShortText::of(&[sign, mantissa, mark, buffer.format(exponent).as_bytes()])
+    } else if last >= 0 {
+        ShortText::of(&[sign, first, rest, &ZEROS[..last as usize]])
+    } else if exponent >= 0 {
+        let (whole, fraction) = rest.split_at(exponent as usize);
+        ShortText::of(&[sign, first, whole, b".", fraction])
+    } else {
+        ShortText::of(&[sign, b"0.", &ZEROS[..(-exponent - 1) as usize], first, rest])
+    }
 }
 
 #[cfg(test)]
@@ -116,6 +174,38 @@ mod tests {
             (f64::NEG_INFINITY, 17, "-inf"),
         ] {
             assert_eq!(format_float(number, digits), text);
+        }
+    }
+
+    /// The rule, written with the formats of the standard library.
+    fn shortest_by_rule(number: f64) -> String {
+        if !number.is_finite() || number == 0.0 {
+            return number.to_string().to_ascii_lowercase();
+        }
+        if number.fract() == 0.0 && number.abs() <= (1_u64 << 62) as f64 {
+            return (number as i64).to_string();
+        }
+        let scientific = format!("{number:e}");
+        let (mantissa, exponent) = scientific.split_once('e').unwrap();
+        let exponent: i64 = exponent.parse().unwrap();
+        match exponent + 1 - mantissa.bytes().filter(u8::is_ascii_digit).count() as i64 {
+            -6..=7 => number.to_string(),
+            ..-6 if exponent.abs() < 4 => number.to_string(),
+            _ => format!("{mantissa}e{exponent:+}"),
+        }
+    }
+
+    #[test]
+    fn the_shortest_text_follows_its_rule() {
+        let special = [0.0, f64::NAN, f64::INFINITY, f64::MAX, 5e-324, 2_f64.powi(50) + 0.25];
+        let decimal = (-30..30).flat_map(|exponent| {
+            let digits = (1..=17).map(|len| &"12345678901234567"[..len]);
+            digits.map(move |digits| format!("{digits}e{exponent}").parse().unwrap())
+        });
+        let random = (0..20_000_u64).map(|n| f64::from_bits(n.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
+        for number in special.into_iter().chain(decimal).chain(random).flat_map(|n| [n, -n]) {
+            let text = format_shortest(number);
+            assert_eq!(str::from_utf8(text.as_ref()).unwrap(), shortest_by_rule(number));
         }
     }
 

@@ -1,11 +1,10 @@
 //! Reply values and their RESP2 and RESP3 encodings.
 
 use std::borrow::Cow;
-use std::io::Write;
 
 use bytes::Bytes;
 
-use super::binary::Reader;
+use super::binary::{Reader, Shape, Size};
 use super::number::format_shortest;
 
 /// A version of the protocol.
@@ -31,6 +30,8 @@ pub enum Failure {
     Unknown,
 }
 
+const VALID: &str = "a packed value is valid";
+
 /// A RESP value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
@@ -55,8 +56,8 @@ pub enum Value {
     Array(Vec<Value>),
     /// A reply that is already in RESP, and alike in both versions.
     Encoded(Bytes),
-    /// An array, a set or a map of bulk strings, in the [binary](super::binary) encoding. It passes
-    /// from the store to a client without an allocation for each string.
+    /// Another value in the [binary](super::binary) encoding. A collection passes from the store to
+    /// a client in this form, without an allocation for each element.
     Packed(Bytes),
     Set(Vec<Value>),
     Map(Vec<(Value, Value)>),
@@ -117,43 +118,79 @@ impl Value {
         Self::Map(pairs.map(|(name, value)| (Self::text(name), value)).collect())
     }
 
-    /// The approximate memory that the value takes, in bytes.
+    /// A collection without items.
+    pub fn empty(shape: Shape) -> Self {
+        match shape {
+            Shape::Array => Self::Array(Vec::new()),
+            Shape::Set => Self::Set(Vec::new()),
+            Shape::Push => Self::Push(Vec::new()),
+            Shape::Map => Self::Map(Vec::new()),
+            Shape::Pairs => Self::Pairs(Vec::new()),
+            Shape::Groups => Self::Groups(Vec::new()),
+        }
+    }
+
+    /// The shape and the number of items of a collection.
+    pub fn head(&self) -> Option<(Shape, usize)> {
+        Some(match self {
+            Self::Array(items) => (Shape::Array, items.len()),
+            Self::Set(items) => (Shape::Set, items.len()),
+            Self::Push(items) => (Shape::Push, items.len()),
+            Self::Map(pairs) => (Shape::Map, pairs.len()),
+            Self::Pairs(pairs) => (Shape::Pairs, pairs.len()),
+            Self::Groups(pairs) => (Shape::Groups, pairs.len()),
+            Self::Packed(bytes) => Reader(bytes).head()?,
+            _ => return None,
+        })
+    }
+
+    /// Decodes a [packed](Self::Packed) value.
+    pub fn unpacked(self) -> Self {
+        match self {
+            Self::Packed(bytes) => Reader(&bytes).value(&bytes).expect(VALID),
+            other => other,
+        }
+    }
+
+    /// See [`Size::weight`].
     pub fn weight(&self) -> usize {
-        self.size_with(64)
+        self.measure().weight()
     }
 
-    /// An upper bound on the size of the value's [binary](super::binary) encoding.
+    /// See [`Size::encoded`].
     pub fn size(&self) -> usize {
-        self.size_with(5)
+        self.measure().encoded()
     }
 
-    fn size_with(&self, overhead: usize) -> usize {
-        let size = |value: &Self| value.size_with(overhead);
-        let content = match self {
-            Self::Simple(text) | Self::Error(text) | Self::Failed(_, text) => text.len(),
-            Self::Bulk(bytes) | Self::Encoded(bytes) | Self::Packed(bytes) => bytes.len(),
-            Self::Text(text) | Self::BigNumber(text) => text.len(),
-            Self::Int(_) | Self::Double(_) => 6,
-            Self::Bool(_) | Self::Null | Self::NullArray => 0,
+    /// Packing does not change the result, on which the charges of logged commands depend.
+    pub fn measure(&self) -> Size {
+        let leaf = Size::of_one;
+        let add = |sum: Size, value: &Self| sum + value.measure();
+        match self {
+            Self::Simple(text) | Self::Error(text) | Self::Failed(_, text) => leaf(text.len()),
+            Self::Bulk(bytes) | Self::Encoded(bytes) => leaf(bytes.len()),
+            Self::Text(text) | Self::BigNumber(text) => leaf(text.len()),
+            Self::Int(_) | Self::Double(_) => leaf(Size::NUMBER),
+            Self::Bool(_) | Self::Null | Self::NullArray => leaf(0),
+            Self::Packed(bytes) => Reader(bytes).size().expect(VALID),
             Self::Array(items) | Self::Set(items) | Self::Push(items) => {
-                items.iter().map(size).sum()
+                items.iter().fold(leaf(0), add)
             }
             Self::Map(pairs) | Self::Pairs(pairs) | Self::Groups(pairs) => {
-                pairs.iter().map(|(first, second)| size(first) + size(second)).sum()
+                pairs.iter().fold(leaf(0), |sum, (first, second)| add(add(sum, first), second))
             }
-        };
-        overhead + content
+        }
     }
 
     /// Appends the value to `out`.
     pub fn write(&self, version: Version, out: &mut Vec<u8>) {
         let is_resp3 = version == Version::Three;
         match self {
-            Self::Simple(text) => line(out, b'+', text),
-            Self::Error(text) | Self::Failed(_, text) => line(out, b'-', text),
+            Self::Simple(text) => line(out, b'+', text.as_bytes()),
+            Self::Error(text) | Self::Failed(_, text) => line(out, b'-', text.as_bytes()),
             Self::Int(number) => head(out, b':', *number),
-            Self::Double(number) if is_resp3 => line(out, b',', &format_shortest(*number)),
-            Self::Double(number) => bulk(out, format_shortest(*number).as_bytes()),
+            Self::Double(number) if is_resp3 => line(out, b',', format_shortest(*number)),
+            Self::Double(number) => bulk(out, format_shortest(*number).as_ref()),
             Self::Bool(flag) if is_resp3 => line(out, b'#', if *flag { "t" } else { "f" }),
             Self::Bool(flag) => head(out, b':', i64::from(*flag)),
             Self::BigNumber(digits) if is_resp3 => line(out, b'(', digits),
@@ -168,53 +205,79 @@ impl Value {
             Self::Null | Self::NullArray if is_resp3 => out.extend_from_slice(b"_\r\n"),
             Self::Null => out.extend_from_slice(b"$-1\r\n"),
             Self::NullArray => out.extend_from_slice(b"*-1\r\n"),
-            Self::Array(items) => list(out, b'*', items, version),
             Self::Encoded(bytes) => out.extend_from_slice(bytes),
-            Self::Packed(bytes) => unpack(out, bytes, is_resp3).expect("a packed value is valid"),
-            Self::Push(items) => list(out, if is_resp3 { b'>' } else { b'*' }, items, version),
-            Self::Set(items) => list(out, if is_resp3 { b'~' } else { b'*' }, items, version),
-            Self::Map(all) | Self::Groups(all) if is_resp3 => {
-                pairs(out, b'%', 1, all, version, b"")
+            Self::Packed(bytes) => {
+                out.reserve(bytes.len() + bytes.len() / 2);
+                translate(&mut Reader(bytes), bytes, version, out).expect(VALID);
             }
-            Self::Pairs(all) if is_resp3 => pairs(out, b'*', 1, all, version, b"*2\r\n"),
-            Self::Groups(all) => pairs(out, b'*', 1, all, version, b"*2\r\n"),
-            Self::Map(all) | Self::Pairs(all) => pairs(out, b'*', 2, all, version, b""),
+            Self::Array(items) | Self::Set(items) | Self::Push(items) => {
+                self.head().inspect(|head| _ = begin(out, *head, version));
+                items.iter().for_each(|item| item.write(version, out));
+            }
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::Groups(pairs) => {
+                let nests = self.head().is_some_and(|head| begin(out, head, version));
+                for (first, second) in pairs {
+                    if nests {
+                        out.extend_from_slice(PAIR);
+                    }
+                    first.write(version, out);
+                    second.write(version, out);
+                }
+            }
         }
     }
 }
 
-fn unpack(out: &mut Vec<u8>, bytes: &[u8], is_resp3: bool) -> Option<()> {
-    let mut input = Reader(bytes);
-    let (tag, len, strings) = input.packed_head()?;
-    out.reserve(bytes.len() + 6 * strings);
-    if is_resp3 {
-        head(out, tag, len as i64);
-    } else {
-        head(out, b'*', strings as i64);
-    }
-    (0..strings).try_for_each(|_| input.bulk().map(|string| bulk(out, string)))
+/// Begins an array of two values.
+const PAIR: &[u8] = b"*2\r\n";
+
+/// Writes the head of a collection. Returns whether each of its items needs a [`PAIR`].
+#[inline]
+fn begin(out: &mut Vec<u8>, (shape, len): (Shape, usize), version: Version) -> bool {
+    let (kind, count, nests) = match (shape, version) {
+        (Shape::Set, Version::Three) => (b'~', len, false),
+        (Shape::Push, Version::Three) => (b'>', len, false),
+        (Shape::Map | Shape::Groups, Version::Three) => (b'%', len, false),
+        (Shape::Pairs, Version::Three) | (Shape::Groups, Version::Two) => (b'*', len, true),
+        _ => (b'*', len * shape.width(), false),
+    };
+    head(out, kind, count as i64);
+    nests
 }
 
-/// Each pair counts as `each` items, and follows `prefix`.
-fn pairs(
-    out: &mut Vec<u8>,
-    kind: u8,
-    each: i64,
-    pairs: &[(Value, Value)],
+/// Writes the next value of `input`, which is a part of `source`.
+#[inline(always)]
+fn translate(
+    input: &mut Reader,
+    source: &Bytes,
     version: Version,
-    prefix: &[u8],
-) {
-    head(out, kind, each * pairs.len() as i64);
-    for (first, second) in pairs {
-        out.extend_from_slice(prefix);
-        first.write(version, out);
-        second.write(version, out);
+    out: &mut Vec<u8>,
+) -> Option<()> {
+    match input.bulk() {
+        Some(string) => bulk(out, string),
+        None => translate_other(input, source, version, out)?,
     }
+    Some(())
 }
 
-fn list(out: &mut Vec<u8>, kind: u8, items: &[Value], version: Version) {
-    head(out, kind, items.len() as i64);
-    items.iter().for_each(|item| item.write(version, out));
+fn translate_other(
+    input: &mut Reader,
+    source: &Bytes,
+    version: Version,
+    out: &mut Vec<u8>,
+) -> Option<()> {
+    let Some((shape, len)) = input.head() else {
+        return input.value(source).map(|scalar| scalar.write(version, out));
+    };
+
+    let nests = begin(out, (shape, len), version);
+    for place in 0..len * shape.width() {
+        if nests && place % 2 == 0 {
+            out.extend_from_slice(PAIR);
+        }
+        translate(input, source, version, out)?;
+    }
+    Some(())
 }
 
 #[inline]
@@ -225,19 +288,23 @@ fn head(out: &mut Vec<u8>, kind: u8, number: i64) {
         0..10 => out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
         10..100 => out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
         100..1000 => out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
-        // Writing into memory does not fail.
-        _ => drop(write!(out, "{}{number}\r\n", char::from(kind))),
+        _ => {
+            out.push(kind);
+            out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+            out.extend_from_slice(b"\r\n");
+        }
     }
 }
 
 /// Line breaks would end the reply early, so they become spaces.
-fn line(out: &mut Vec<u8>, kind: u8, text: &str) {
+fn line(out: &mut Vec<u8>, kind: u8, text: impl AsRef<[u8]>) {
     out.push(kind);
-    let bytes = text.bytes();
+    let bytes = text.as_ref().iter().copied();
     out.extend(bytes.map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
     out.extend_from_slice(b"\r\n");
 }
 
+#[inline]
 fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     head(out, b'$', bytes.len() as i64);
     out.reserve(bytes.len() + 2);

@@ -70,7 +70,15 @@ impl RedisNode {
     /// # Errors
     /// If the system refuses a file descriptor.
     pub fn new(limits: Limits) -> io::Result<Self> {
-        let leader = Leader::new(limits);
+        Self::with_leader(Leader::new(limits))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn at_cluster_version(version: u32) -> io::Result<Self> {
+        Self::with_leader(Leader::raised(Kv::new(Limits::default()), version))
+    }
+
+    fn with_leader(leader: Leader) -> io::Result<Self> {
         let host = host_alone(Leader::context(leader.api()))?;
         Ok(Self { host, clients: Vec::new(), leader })
     }
@@ -170,6 +178,10 @@ impl Leader {
     fn new(limits: Limits) -> Self {
         let kv = Kv::new(limits);
         let level = kv.newest_level();
+        Self::raised(kv, level)
+    }
+
+    fn raised(kv: Kv, level: u32) -> Self {
         let mut leader = Self { gate: kv.gate(), kv, now_ms: 0, log: Vec::new(), asked: 0 };
 
         leader.execute(Command::Raise { level }.to_bytes());

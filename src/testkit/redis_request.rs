@@ -57,6 +57,13 @@ impl RedisRequest {
         Self { is_sole: request::Traits(self.body[0]).are(table::SCRIPT), ..self.clone() }
     }
 
+    /// Makes a write a query, as a front end does if it expects no change. If the write would change
+    /// the store, its result has no [reply](Self::reply).
+    #[must_use]
+    pub fn as_tentative(&self) -> Self {
+        Self { is_write: false, ..self.clone() }
+    }
+
     /// Whether a command was marked by [`as_sole_copy`](Self::as_sole_copy). The network may delay
     /// such a command, but not repeat it.
     pub fn is_sole_copy(command: &[u8]) -> bool {

@@ -175,7 +175,7 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
         redis/parser MAX_COMMAND a command of over @
         redis/parser MAX_ARGUMENT | argument | @
         kv/redis/spool MAX_STREAMED (#large-requests-and-replies) | @
-        kv/redis/context MAX_REPLY script or transaction | @
+        kv/redis/room MAX_REPLY script or transaction | @
         redis/blocking/mod MAX_COMMAND blocking command | @
         redis/blocking/read_ahead MAX_READ_AHEAD once @ of commands
         kv/redis/commands/groups MAX_NAME consumer or a group | @

@@ -148,7 +148,7 @@ impl Preview {
     pub fn from_newest_reply(reply: &Reply, rows: u32) -> Result<Option<Self>, Error> {
         let result = job_result(reply)?;
         // The key has expired, and is not deleted yet.
-        if result.end == End::Overdue {
+        if result.end == End::NeedsLog {
             return Ok(None);
         }
         let bad_answer = || Error::bad_answer(reply, "a preview");
@@ -161,7 +161,7 @@ impl Preview {
         Ok(Self::from_value(preview)?.map(|preview| Self { rows, ..preview }))
     }
 
-    fn from_value(reply: &Value) -> Result<Option<Self>, Error> {
+    pub(crate) fn from_value(reply: &Value) -> Result<Option<Self>, Error> {
         if *reply == Value::Null {
             return Ok(None);
         }

@@ -7,7 +7,7 @@ use crate::client::error::Error;
 use crate::kv::redis::request::{self, Call, Job, Mode, Request};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::WRITE;
-use crate::kv::{OVER_QUOTA, SessionSeq};
+use crate::kv::{OVER_QUOTA, Revision, SessionSeq};
 use crate::resp::Value;
 
 /// The replies of a transaction, or its first error.
@@ -58,7 +58,15 @@ impl Clerk {
 
     /// Runs each [`transaction`] exactly once; those that write, in order.
     pub(crate) fn redis(&self, jobs: Vec<Job>) -> Result<Vec<Replies>, Error> {
-        let mut done = vec![Ok(Vec::new()); jobs.len()];
+        Ok(self.redis_with_revisions(jobs)?.into_iter().map(|(replies, _)| replies).collect())
+    }
+
+    /// As [`redis`](Self::redis), with the revision at which each transaction has run.
+    pub(crate) fn redis_with_revisions(
+        &self,
+        jobs: Vec<Job>,
+    ) -> Result<Vec<(Replies, Revision)>, Error> {
+        let mut done = vec![(Ok(Vec::new()), 0); jobs.len()];
         let mut places: Vec<usize> = (0..jobs.len()).collect();
         let mut request = request_of(jobs);
         let mut is_logged = request.traits().is_some_and(|traits| traits.are(WRITE));
@@ -71,10 +79,11 @@ impl Clerk {
             let sent = std::mem::take(&mut places).into_iter().zip(jobs);
             for ((place, job), result) in sent.zip(results) {
                 if matches!(result.end, End::Committed | End::Aborted) {
-                    done[place] = replies(&server, result);
+                    let revision = result.revision;
+                    done[place] = (replies(&server, result), revision);
                 } else {
                     // The store has left it for another request. Only a write removes overdue keys.
-                    is_logged |= result.end == End::Overdue;
+                    is_logged |= result.end == End::NeedsLog;
                     places.push(place);
                     request.jobs.push(job);
                 }

@@ -80,8 +80,7 @@ impl<'a, I: Iterator<Item = Entry<'a>>> Iterator for Visible<'a, I> {
 impl Collection {
     /// The rank of a field in `items`, and its value.
     fn find_unindexed(&self, name: &[u8]) -> Option<(usize, &[u8])> {
-        let mut fields = self.items.linear_search(name.len()).enumerate();
-        fields.find_map(|(rank, (other, value))| (other == name).then_some((rank, value)))
+        self.items.position(0, name).map(|(rank, (_, value))| (rank, value))
     }
 
     /// The rank of a stored field, as [`nth_field`](Self::nth_field) takes it.
@@ -133,7 +132,7 @@ impl Collection {
     }
 
     pub(super) fn move_to_index(&mut self) {
-        self.index = build_index(std::mem::take(&mut self.items).linear_search(0));
+        self.index = build_index(std::mem::take(&mut self.items).whole());
     }
 
     /// Gives a changed hash or set its index once it has many bytes, however few fields. Building

@@ -5,8 +5,6 @@
 //! other set have no value. A set gets this form only when it is created, so that changes near the
 //! size limit cannot convert it back and forth.
 
-use std::io::Write;
-
 use super::packed::{Builder, Packed};
 use super::{Collection, Kind, MAX_UNINDEXED};
 use crate::kv::policy::budget;
@@ -68,11 +66,9 @@ impl<'a> Integers<'a> {
     /// The members as the items of an ordinary set.
     fn to_items(self) -> Packed {
         let mut items = Builder::default();
-        let mut text = Vec::new();
+        let mut text = itoa::Buffer::new();
         for number in self.iter() {
-            text.clear();
-            write!(text, "{number}").expect("a vector accepts every write");
-            items.push((&text, b""));
+            items.push((text.format(number).as_bytes(), b""));
         }
         items.finish()
     }

@@ -126,6 +126,21 @@ fn after(leaf: &[u8], count: usize) -> &[u8] {
     rest.unwrap_or_default()
 }
 
+/// Whether two names are equal. Most differ in length or at their end, which saves the call of
+/// `memcmp`.
+#[inline]
+pub fn is_same(name: &[u8], other: &[u8]) -> bool {
+    name.len() == other.len() && name.last() == other.last() && name == other
+}
+
+/// Reads a byte from each cache line of a leaf. The CPU loads these in parallel, whereas a search
+/// learns the place of each entry only from the one before.
+#[inline]
+fn load_into_cache(leaf: &[u8]) {
+    let lines = leaf[..leaf.len().min(LEAF_BYTES)].iter().step_by(64);
+    std::hint::black_box(lines.fold(0, |all, byte| all ^ byte));
+}
+
 /// The first 8 bytes of a key, padded with zeros. If two heads differ, they compare as their keys
 /// do.
 #[inline]
@@ -264,10 +279,38 @@ impl Packed {
         }
     }
 
-    /// All entries, for a linear search for a key of this length.
-    pub fn linear_search(&self, key_len: usize) -> Iter<'_> {
-        budget::work(20 + self.len * (SKIP_WORK + key_len / 16));
+    /// All entries, for a change that must complete.
+    pub fn whole(&self) -> Iter<'_> {
+        self.charge_linear_search(0);
         self.whole_range(0..self.len)
+    }
+
+    fn charge_linear_search(&self, key_len: usize) {
+        budget::work(20 + self.len * (SKIP_WORK + key_len / 16));
+    }
+
+    /// The first entry whose key is `name` after `skipped` bytes, and its rank.
+    pub fn position(&self, skipped: usize, name: &[u8]) -> Option<(usize, Entry<'_>)> {
+        self.charge_linear_search(name.len());
+        self.position_uncharged(skipped, name)
+    }
+
+    fn position_uncharged(&self, skipped: usize, name: &[u8]) -> Option<(usize, Entry<'_>)> {
+        match self.node.as_ref()? {
+            Node::Leaf(leaf) => {
+                let mut entries = Entries(Reader(leaf)).enumerate();
+                entries.find(|(_, (key, _))| is_same(&key[skipped..], name))
+            }
+            Node::Branch(children) => {
+                let mut before = 0;
+                children.iter().find_map(|child| {
+                    let start = before;
+                    before += child.len;
+                    let (rank, entry) = child.position_uncharged(skipped, name)?;
+                    Some((start + rank, entry))
+                })
+            }
+        }
     }
 
     /// In a sequence with ascending keys: the number of keys below `key`, and its value.
@@ -292,6 +335,7 @@ impl Packed {
         match &self.node {
             None => (0, None),
             Some(Node::Leaf(leaf)) => {
+                load_into_cache(leaf);
                 for (rank, (other, value)) in Entries(Reader(leaf)).enumerate() {
                     match head(other).cmp(&wanted).then_with(|| other.cmp(key)) {
                         Ordering::Less => {}

@@ -83,8 +83,7 @@ impl Collection {
 
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         if self.index.is_empty() {
-            let mut members = self.items.linear_search(member.len()).map(scored);
-            return members.find_map(|(other, score)| (other == member).then_some(score));
+            return self.items.position(SCORE, member).map(|(_, (key, _))| score_of(key));
         }
         self.index.value_of(&index_key(member)).map(score_of)
     }
@@ -105,7 +104,7 @@ impl Collection {
         if !self.index.is_empty() {
             self.index.put(&index_key(member), &key[..SCORE]);
         } else if needs_index(&self.items) {
-            let keys = self.items.linear_search(0).map(|(key, _)| key);
+            let keys = self.items.whole().map(|(key, _)| key);
             self.index = build_index(keys.map(|key| (&key[SCORE..], &key[..SCORE])));
         }
     }

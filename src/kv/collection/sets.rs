@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 use std::iter;
 
 use super::fields::{Hashed, hashed, index_of};
-use super::packed::Packed;
+use super::packed::{Packed, is_same};
 use super::{Collection, Kind, MAX_UNINDEXED};
 use crate::kv::policy::budget::{self, Exceeded};
 
@@ -35,10 +35,10 @@ impl Collection {
 
     pub(in crate::kv) fn union(sets: &[Self]) -> Result<Self, Exceeded> {
         // A small result has the order of insertion.
-        let mut first = Vec::new();
+        let mut first: Vec<&[u8]> = Vec::new();
         for (member, _) in sets.iter().flat_map(Self::fields) {
             budget::work(first.len() * (4 + member.len() / 16));
-            if !first.contains(&member) {
+            if !first.iter().any(|other| is_same(other, member)) {
                 first.push(member);
             }
             if first.len() > MAX_UNINDEXED {

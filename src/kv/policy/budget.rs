@@ -287,6 +287,14 @@ pub(in crate::kv) fn check_allocation(bytes: usize) -> Result<(), Exceeded> {
     check()
 }
 
+/// Exceeds the budget now if this much more [`work`] would.
+pub(in crate::kv) fn check_work(steps: usize) -> Result<(), Exceeded> {
+    if METER.with(|meter| meter.work_left.get() < signed(steps)) {
+        work(steps);
+    }
+    check()
+}
+
 /// Charges a search for a key of `key_len` bytes in a tree of `len` entries.
 #[inline]
 pub(in crate::kv) fn search(len: usize, key_len: usize) {

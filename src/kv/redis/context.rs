@@ -7,12 +7,13 @@ use std::cell::Cell;
 use bytes::Bytes;
 
 use super::response::Wait;
-use super::spool;
+use super::room::Room;
 use super::state::RedisState;
 use crate::kv::collection::{Collection, Kind};
 use crate::kv::data::digest::mix;
 use crate::kv::data::key::Key;
 use crate::kv::data::stamp::{Stamp, Until};
+use crate::kv::data::tree::PREFETCHED;
 use crate::kv::data::value;
 use crate::kv::history::Now;
 use crate::kv::history::feed::Effect;
@@ -24,7 +25,6 @@ use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::ceiling;
 use crate::kv::store::{ReadTime, Store};
 use crate::machine::At;
-use crate::resp::binary::{Packer, Shape};
 use crate::resp::{TOO_LONG, Value, WRONG_TYPE};
 use crate::users::{Principal, Range, Right, Users};
 
@@ -39,8 +39,8 @@ pub(super) enum Stop {
     /// Also aborts a transaction or a script.
     Limit(String),
     Blocked(Wait),
-    /// A read found a key that has expired but is not deleted yet.
-    Overdue,
+    /// A query found a key that has expired but is not deleted yet, or would change the store.
+    NeedsLog,
 }
 
 /// How Redis words a refusal at `maxmemory`.
@@ -95,114 +95,6 @@ pub(super) const NEEDS_V7: &str = "ERR this command needs cluster version 7: upg
 /// The database and the cursor of a script's last `SCAN`, and the key at which that resumes.
 type ScanCursor = ((u8, u64), Key);
 
-/// The maximum reply size of one command or transaction, so that it fits into one message.
-pub(in crate::kv) const MAX_REPLY: usize = 16 << 20;
-
-/// What a [`Value`] counts against the budget in a vector, in bytes.
-const VALUE: usize = 40;
-/// The least [size](Value::size) of a value.
-const MIN_SIZE: usize = 5;
-
-/// The room that is left in a reply, in bytes. Filling it also charges the budget.
-#[derive(Clone, Copy)]
-pub(super) struct Room(pub usize);
-
-impl Room {
-    pub fn exceeded() -> Stop {
-        Stop::Limit(format!("ERR the reply exceeds {MAX_REPLY} bytes; ask for less at once"))
-    }
-
-    pub fn take(&mut self, bytes: usize) -> Outcome<()> {
-        self.0 = self.0.checked_sub(bytes).ok_or_else(Self::exceeded)?;
-        budget::work(bytes);
-        Ok(budget::check()?)
-    }
-
-    pub fn take_value(&mut self, value: &Value) -> Outcome<()> {
-        if spool::is_diverting() {
-            return spool::add_element(value);
-        }
-        let size = value.size();
-        let weight = value.weight();
-        budget::allocate(weight - VALUE);
-        // The difference grows with the number of elements, each of which is an allocation.
-        budget::work(2 * (weight - size));
-        self.take(size)
-    }
-
-    /// Adds a value to a reply.
-    pub fn push(&mut self, values: &mut Vec<Value>, value: Value) -> Outcome<()> {
-        self.take_value(&value)?;
-        if !spool::is_diverting() {
-            budget::push::<_, VALUE>(values, value);
-        }
-        Ok(())
-    }
-
-    /// Collects values, and gives up as soon as they are too large.
-    pub fn collect(self, values: impl Iterator<Item = Value>) -> Outcome<Vec<Value>> {
-        self.gather::<_, VALUE>(values, Self::take_value)
-    }
-
-    pub fn strings<'a>(self, strings: impl Iterator<Item = &'a [u8]>) -> Outcome<Vec<Value>> {
-        self.collect(strings.map(Value::copied))
-    }
-
-    /// The fast form of a reply of strings. Only a [query](Context::is_query) may use it: it
-    /// charges the budget differently, and scripts cannot read it.
-    pub fn pack<'a>(mut self, shape: Shape, strings: impl Iterator<Item = &'a [u8]>) -> Outcome {
-        let mut strings = strings.peekable();
-        let each = strings.peek().map_or(0, |first| first.len() + MIN_SIZE);
-        let expected = strings.size_hint().0.saturating_mul(each);
-        let mut packer = Packer::with_capacity(expected.min(self.0).min(1 << 20));
-
-        for string in strings {
-            self.take(string.len() + MIN_SIZE)?;
-            packer.push(string);
-        }
-        Ok(packer.finish(shape))
-    }
-
-    pub fn pairs(
-        self,
-        pairs: impl Iterator<Item = (Value, Value)>,
-    ) -> Outcome<Vec<(Value, Value)>> {
-        self.gather::<_, { 2 * VALUE }>(pairs, |room, (first, second)| {
-            room.take_value(first)?;
-            room.take_value(second)
-        })
-    }
-
-    fn gather<T, const SIZE: usize>(
-        mut self,
-        items: impl Iterator<Item = T>,
-        take: impl Fn(&mut Self, &T) -> Outcome<()>,
-    ) -> Outcome<Vec<T>> {
-        if spool::is_diverting() {
-            for item in items {
-                take(&mut self, &item)?;
-            }
-            return Ok(Vec::new());
-        }
-
-        let min_len = items.size_hint().0;
-        if min_len > self.0 / MIN_SIZE {
-            return Err(Self::exceeded());
-        }
-
-        let mut all = budget::vector::<T, SIZE>(min_len)?;
-        for item in items {
-            take(&mut self, &item)?;
-            if all.len() < min_len {
-                all.push(item);
-            } else {
-                budget::push::<T, SIZE>(&mut all, item);
-            }
-        }
-        Ok(budget::check().map(|()| all)?)
-    }
-}
-
 /// Where a command comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Caller {
@@ -219,7 +111,7 @@ pub(super) enum Caller {
 pub(super) enum Overdue {
     /// No deadline has passed, so lookups skip the expiry check.
     Impossible,
-    /// The query fails with [`Stop::Overdue`], and the front end resends it through the log. A
+    /// The query fails with [`Stop::NeedsLog`], and the front end resends it through the log. A
     /// query must not report the key as missing by the leader's clock alone: a new leader with a
     /// slower clock would return the key again.
     Stops,
@@ -251,7 +143,7 @@ pub(super) struct Context<'a> {
     pub overdue: Overdue,
     pub database: u8,
     pub caller: Caller,
-    /// Whether the request is a read that is neither logged nor streamed.
+    /// Whether the request is neither logged nor streamed.
     pub is_query: bool,
     /// `None` unless the leader evaluates the request: a logged `SCAN` must be charged for finding
     /// its cursor's key on every replica.
@@ -335,6 +227,13 @@ impl Context<'_> {
         self.keyspace.database(self.database)
     }
 
+    /// At the first of each group of a command's keys, loads that group into the CPU's cache.
+    pub fn prefetch(&self, keys: &[&[u8]], next: usize) {
+        if let Some(store) = self.keys().filter(|_| next.is_multiple_of(PREFETCHED)) {
+            store.prefetch_keys(&keys[next..keys.len().min(next + PREFETCHED)]);
+        }
+    }
+
     /// The selected database. Does not check permissions.
     pub fn keys_mut(&mut self) -> &mut Store {
         self.keyspace.database_mut(self.database)
@@ -380,7 +279,7 @@ impl Context<'_> {
         let has_expired =
             || self.is_past(value) || value.expiring_hash().is_some_and(has_no_fields);
         match self.overdue {
-            Overdue::Stops if has_expired() => Err(Stop::Overdue),
+            Overdue::Stops if has_expired() => Err(Stop::NeedsLog),
             Overdue::IsMissing => Ok(!has_expired()),
             _ => Ok(true),
         }
@@ -502,14 +401,6 @@ impl Context<'_> {
         let mut room = self.room;
         room.take(value.map_or(0, value::Value::len))?;
         Ok(value.map_or(Value::Null, |value| Value::Bulk(value.to_bytes())))
-    }
-
-    /// An array of strings as a command's whole reply.
-    pub fn array_of<'s>(&self, strings: impl Iterator<Item = &'s [u8]>) -> Outcome {
-        if self.is_query {
-            return self.room.pack(Shape::Array, strings);
-        }
-        self.room.strings(strings).map(Value::Array)
     }
 
     /// `until: None` keeps the TTL.

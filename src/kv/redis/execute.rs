@@ -11,6 +11,7 @@ mod expiry;
 mod quota;
 pub(in crate::kv) mod reading;
 pub(crate) mod streaming;
+mod tentative;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -19,11 +20,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::audit::Records;
-use super::context::{Caller, Context, MAX_REPLY, Outcome, Overdue, Room, Stop, permission_work};
+use super::context::{Caller, Context, Outcome, Overdue, Stop, permission_work};
 use super::request::{Body, Call, Effects, Job, Mode, Request, Step, Watched};
 use super::response::{End, Wait};
+use super::room::{Charge, MAX_REPLY, Room};
 use super::state::RedisState;
-use super::table::{COMMANDS, DERIVE, GROW, SCRIPT, Spec, WRITE};
+use super::table::{COMMANDS, DERIVE, GROW, Handler, SCRIPT, Spec, WRITE};
 use super::{scripts, v5};
 use crate::audit::Record;
 use crate::kv::data::digest::mix;
@@ -188,7 +190,7 @@ impl<'a> Executor<'a> {
             caller: Caller::Client,
             is_query: false,
             script_cursor: None,
-            room: Room(MAX_REPLY),
+            room: Room::new(MAX_REPLY),
             elements_left: Cell::new(0),
             random: 0,
             lookups: Cell::default(),
@@ -440,7 +442,7 @@ impl<'a> Executor<'a> {
             let result = self.end_unit(unit, start, result);
 
             // A blocked command may have removed expired keys. Cluster version 6 keeps that change.
-            let has_failed = !matches!(result, Ok(()) | Err(Stop::Blocked(_) | Stop::Overdue));
+            let has_failed = !matches!(result, Ok(()) | Err(Stop::Blocked(_)));
             if let Some(saved) = saved {
                 self.finish(*saved, has_failed);
             }
@@ -449,7 +451,7 @@ impl<'a> Executor<'a> {
             let error = match result {
                 Ok(()) => continue,
                 Err(Stop::Blocked(wait)) => return End::Blocked(wait),
-                Err(Stop::Overdue) => return End::Overdue,
+                Err(Stop::NeedsLog) => return End::NeedsLog,
                 Err(Stop::Limit(_)) if self.query.is_brief => return self.leave_out(start),
                 Err(stop) => self.error_of(stop),
             };
@@ -482,8 +484,10 @@ impl<'a> Executor<'a> {
         let may_exceed_budget = self.budget.is_some() && estimate.is_write && estimate.is_costly;
         self.checks_ceiling = may_exceed_quota || self.may_exceed_ceiling(&estimate);
 
+        let is_tentative = self.cx.is_query && estimate.is_write;
+        let may_be_undone = self.checks_ceiling || may_exceed_budget || is_tentative;
         // Most steps save nothing, and would otherwise copy a large `None`.
-        let saved = (self.checks_ceiling || may_exceed_budget).then(|| Box::new(self.save()));
+        let saved = may_be_undone.then(|| Box::new(self.save()));
         (
             saved,
             self.begin_unit(may_exceed_budget || !estimate.is_write, estimate.only_database(step)),
@@ -525,7 +529,7 @@ impl<'a> Executor<'a> {
 
         self.out.truncate(start);
         match stop {
-            Stop::Overdue => return End::Overdue,
+            Stop::NeedsLog => return End::NeedsLog,
             Stop::Limit(_) if self.query.is_brief => return self.leave_out(start),
             _ => {}
         }
@@ -555,7 +559,7 @@ impl<'a> Executor<'a> {
         match stop {
             Stop::Error(text) => Value::Error(text),
             Stop::Refused(text) | Stop::Limit(text) => Value::error(text),
-            Stop::Blocked(_) | Stop::Overdue => Value::error("ERR this command cannot wait here"),
+            Stop::Blocked(_) | Stop::NeedsLog => Value::error("ERR this command cannot wait here"),
         }
     }
 
@@ -569,9 +573,11 @@ impl<'a> Executor<'a> {
         self.budgeted_since = budget.map(|_| self.contents());
         self.began_by_freeing = None;
 
-        self.cx.room = Room(self.query.room);
+        let charge = if self.cx.is_query { Charge::AsBytes } else { Charge::AsValues };
+        self.cx.room = Room { bytes: self.query.room, charge };
         if let Some(budget) = budget.as_mut().filter(|_| self.query.is_quick()) {
-            self.cx.room = Room(self.query.room.saturating_sub(self.out.len()));
+            let bytes = self.query.room.saturating_sub(self.out.len());
+            self.cx.room = Room { bytes, charge: Charge::AsBytesOfQuickQuery };
             budget.work = self.query.work_after(self.work);
         }
         let elements = self.budget.map_or(v5::MAX_ELEMENTS, |_| u64::MAX);
@@ -639,6 +645,7 @@ impl<'a> Executor<'a> {
                 let reply = self.call(call, seed)?;
                 put_value(&mut self.out, &reply);
             }
+            Step::Effects(_) if self.cx.is_query => return Err(Stop::NeedsLog),
             Step::Effects(effects) => {
                 let effects = Effects::decode(effects).ok_or("ERR malformed script effects")?;
                 self.cx.caller = Caller::Script;
@@ -708,17 +715,23 @@ impl<'a> Executor<'a> {
         let counted = is_counted.then(|| spec.keys(&call.words).count());
         self.cx.uncounted.set(counted.unwrap_or(0));
         if !spec.is(WRITE) {
-            return handler(&mut self.cx, &call.words);
+            handler(&mut self.cx, &call.words)
+        } else if self.cx.is_query {
+            self.run_tentatively(spec, handler, &call.words)
+        } else {
+            self.run_write(spec, handler, &call.words)
+        }
+    }
+
+    fn run_write(&mut self, spec: &Spec, handler: Handler, words: &[&[u8]]) -> Outcome {
+        self.are_changes_noticed = self.are_changes_noticed && has_notices(spec, words);
+        self.check_write(spec, words)?;
+        if self.cx.overdue != Overdue::Impossible {
+            spec.keys(words).try_for_each(|key| self.cx.expire(key))?;
         }
 
-        self.are_changes_noticed = self.are_changes_noticed && has_notices(spec, &call.words);
-        self.check_write(spec, &call.words)?;
-        if self.cx.overdue == Overdue::IsMissing {
-            spec.keys(&call.words).try_for_each(|key| self.cx.expire(key))?;
-        }
-
-        let result = handler(&mut self.cx, &call.words);
-        self.audited.note(&self.cx, spec, &call.words, &result);
+        let result = handler(&mut self.cx, words);
+        self.audited.note(&self.cx, spec, words, &result);
         // Changes of consumer groups cause no notice. A null reply has delivered nothing.
         if spec.group == "stream" && !matches!(result, Err(_) | Ok(Value::Null | Value::NullArray))
         {
@@ -800,11 +813,11 @@ impl<'a> Executor<'a> {
 
 /// Whether each change that this write makes causes a notice. Changes of consumer groups, scripts
 /// and settings cause none.
-pub(super) fn has_notices(spec: &Spec, words: &[&[u8]]) -> bool {
+pub(super) fn has_notices(spec: &Spec, words: &[impl AsRef<[u8]>]) -> bool {
     match spec.group {
         "string" | "bitmap" | "list" | "hash" | "set" | "sorted-set" | "geo" => true,
         "generic" => spec.keys(words).next().is_some(),
-        _ => matches!(spec.name, "xdel" | "xtrim"),
+        _ => matches!(spec.name, "pfadd" | "xdel" | "xtrim"),
     }
 }
 

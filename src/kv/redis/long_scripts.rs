@@ -73,9 +73,9 @@ impl Overtime {
         let elements = match result {
             Err(_) => return,
             _ if is_one_of(call, &SAMPLES) => 0,
-            Ok(Value::Array(items) | Value::Set(items)) => items.len(),
-            Ok(Value::Map(pairs) | Value::Pairs(pairs)) => pairs.len(),
-            _ => 0,
+            // The items of that shape are streams, not their entries.
+            Ok(Value::Groups(_)) => 0,
+            Ok(reply) => reply.head().map_or(0, |(_, len)| len),
         };
 
         let deleted = self.keys_before.saturating_sub(key_count(cx));

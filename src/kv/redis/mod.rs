@@ -21,6 +21,7 @@ mod overdue_fields;
 pub(crate) mod rdb;
 pub(crate) mod request;
 pub(crate) mod response;
+mod room;
 pub(crate) mod scripts;
 pub(crate) mod sketch;
 pub(crate) mod spool;

@@ -24,7 +24,7 @@ impl Context<'_> {
         }
         let is_expired = |name: &&[u8]| hash.is_field_expired(name, self.ttl_time());
         if self.overdue == Overdue::Stops && names.is_none_or(|all| all.iter().any(is_expired)) {
-            return Err(Stop::Overdue);
+            return Err(Stop::NeedsLog);
         }
         Ok(hash.at_time(self.ttl_time()))
     }

@@ -35,9 +35,9 @@ impl Wait {
 pub enum End {
     /// If replies are missing, their commands did not run: send them again.
     Stopped,
-    /// The next command did not run, because it found an expired key that is not deleted yet. Only
-    /// a write can delete that key.
-    Overdue,
+    /// The next command of a query did not run. It would change the store, or it found an expired
+    /// key that is not deleted yet, which only a write can delete.
+    NeedsLog,
     /// The command found nothing, and did nothing.
     Blocked(Wait),
     /// The transaction has run.
@@ -66,7 +66,7 @@ impl End {
     pub(super) fn encode(&self, (hits, misses): (u64, u64), out: &mut Vec<u8>) {
         let tag = match self {
             Self::Stopped => 0,
-            Self::Overdue => 1,
+            Self::NeedsLog => 1,
             Self::Blocked(_) => 2,
             Self::Committed => 3,
             Self::Aborted => 4,
@@ -94,7 +94,7 @@ impl End {
 
         Some(match input.take(2)? {
             [0, 0] => Self::Stopped,
-            [0, 1] => Self::Overdue,
+            [0, 1] => Self::NeedsLog,
             [0, 2] => Self::Blocked(Wait {
                 kind: Kind::from_number(input.byte()?)?,
                 timeout_ms: input.number()?,

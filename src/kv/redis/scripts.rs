@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::commands::database;
-use super::context::{Caller, NEEDS_V6, NEEDS_V7, OVER_MAXMEMORY, Outcome, Room, Stop};
+use super::context::{Caller, NEEDS_V6, NEEDS_V7, OVER_MAXMEMORY, Outcome, Stop};
 use super::execute::Executor;
 use super::long_scripts::{Overtime, reports_no_change, without_missing_keys};
 use super::request::{Call, Effects, MAX_WORDS};
+use super::room::Room;
 use super::state::libraries::{Libraries, Library};
 use super::table::{self, GROW, INTERNAL, SCRIPT, SINCE_V6, SINCE_V7, WRITE};
 use super::trace::Trace;
@@ -24,7 +25,7 @@ const FULL_EFFECTS: usize = 1 << 20;
 /// The initial capacity for the writes of a script, in bytes.
 const USUAL_EFFECTS: usize = 1024;
 /// The room for a read's reply to a script. No message holds it, and the budget bounds its memory.
-const READ_ROOM: Room = Room(128 << 20);
+const READ_ROOM: Room = Room::new(128 << 20);
 
 /// The limits that the scripts of one request share.
 pub(super) struct Engine {
@@ -168,7 +169,7 @@ impl Recorder<'_, '_> {
             Err(Stop::Error(text)) => Ok(Value::Error(text)),
             Err(Stop::Refused(text)) => Ok(Value::error(text)),
             Err(Stop::Limit(text)) => Err(text),
-            Err(Stop::Blocked(_) | Stop::Overdue) => Err("ERR a script cannot wait".into()),
+            Err(Stop::Blocked(_) | Stop::NeedsLog) => Err("ERR a script cannot wait".into()),
         }
     }
 

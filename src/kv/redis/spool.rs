@@ -1,14 +1,15 @@
 //! Writes the elements of a reply while a command produces them, so that a reply of any size takes
 //! little memory.
 //!
-//! A command collects its elements through a [`Room`](super::context::Room). While this thread
+//! A command collects its elements through a [`Room`](super::room::Room). While this thread
 //! [diverts](divert) them, the room passes each to the spool instead, and the command returns an
 //! empty collection. RESP needs the number of elements first, so the command runs twice on one copy
 //! of the state: once to count, and once to write.
 
 use std::cell::{Cell, RefCell};
 
-use super::context::{MAX_REPLY, Outcome, Stop};
+use super::context::{Outcome, Stop};
+use super::room::MAX_REPLY;
 use crate::kv::policy::budget;
 use crate::resp::{Value, Version};
 

@@ -114,8 +114,11 @@ const FREE: u16 = u16::MAX;
 /// The slots at which to look for a name, whatever its case.
 #[inline]
 fn probes(name: &[u8]) -> impl Iterator<Item = usize> + use<> {
-    let add = |hash: usize, byte: &u8| (hash * 31 + usize::from(byte | 0x20)) % SLOTS;
-    (name.iter().take(16).fold(0, add)..).map(|slot| slot % SLOTS)
+    let letter = |place: usize| name.get(place).map_or(0, |byte| byte | 0x20);
+    // These letters and the length tell nearly all names apart, and need no loop.
+    let sample = [0, 1, name.len() / 2, name.len().wrapping_sub(1)].map(letter);
+    let hash = (u32::from_le_bytes(sample) ^ (name.len() as u32) << 5).wrapping_mul(0x9e37_79b1);
+    ((hash >> (32 - SLOTS.ilog2())) as usize..).map(|slot| slot % SLOTS)
 }
 
 impl<H: Copy> Table<H> {

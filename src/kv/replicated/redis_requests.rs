@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Kv;
 use crate::kv::api::command::Reply;
 use crate::kv::history::feed::Feed;
-use crate::kv::policy::cluster_version::{V5_REDIS, V6_BUDGET, V7_DATABASES};
+use crate::kv::policy::cluster_version::{V5_REDIS, V6_BUDGET, V7_DATABASES, V10_OUTAGES};
 use crate::kv::policy::limits::check_seq;
 use crate::kv::redis::execute::reading::Read;
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
@@ -183,7 +183,9 @@ impl Kv {
         body: &[u8],
         read: Read,
     ) -> Option<Reply> {
-        let is_query = |body: &Body| body.traits().is_some_and(|traits| !traits.are(WRITE));
+        let may_write = self.version >= V10_OUTAGES && !matches!(read, Read::Locally { .. });
+        let is_query =
+            |body: &Body| body.traits().is_some_and(|traits| may_write || !traits.are(WRITE));
         let Some(body) = Body::open(body).filter(is_query) else {
             return Some(Reply::Refused(MALFORMED.into()));
         };

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::push::Unconfirmed;
+use super::unchanged::Unchanged;
 use super::watched::Watched;
 use crate::kv::redis::state::subscribers::Topic;
 use crate::net::ConnectionHandle;
@@ -27,6 +28,7 @@ pub struct ClientInfo {
     /// The subscription count. The notifier updates it before replying.
     pub subscribed: AtomicUsize,
     pub unconfirmed: Unconfirmed,
+    pub unchanged: Unchanged,
     /// The id of the user; 0 if the client has not logged in.
     user: AtomicU64,
     database: AtomicU8,
@@ -92,6 +94,7 @@ impl ClientInfo {
             since: Instant::now(),
             attrs: Mutex::default(),
             subscribed: AtomicUsize::new(0),
+            unchanged: Unchanged::default(),
             unconfirmed: Unconfirmed::default(),
             user: AtomicU64::new(0),
             database: AtomicU8::new(0),

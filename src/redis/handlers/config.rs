@@ -223,10 +223,9 @@ fn get(server: &Server, patterns: &[Bytes]) -> Result<Value, Value> {
 
     let mut found = Vec::new();
     for (name, setting) in SETTINGS {
-        let mut names = vec![name.to_string(), name.replace("listpack", "ziplist")];
-        names.dedup();
-        names.retain(|name| patterns.iter().any(|pattern| pattern.matches(name.as_bytes())));
-        for alias in names {
+        let old_name = name.contains("listpack").then(|| name.replace("listpack", "ziplist"));
+        let is_wanted = |name: &&str| patterns.iter().any(|glob| glob.matches(name.as_bytes()));
+        for alias in [Some(*name), old_name.as_deref()].into_iter().flatten().filter(is_wanted) {
             found.push((Value::text(alias), Value::text(setting.value(name, server))));
         }
     }

@@ -97,7 +97,7 @@ pub fn get(client: &ClientState, reply: Value) -> Plan {
     if let Value::Map(found) = &reply
         && let Some(pairs) = found.iter().map(shared).collect::<Option<Vec<_>>>()
         && !pairs.is_empty()
-        && client.server.context.api.overview().status.leader.is_some()
+        && client.server.context.api.has_leader()
     {
         return call(client, "getmemory", pairs);
     }

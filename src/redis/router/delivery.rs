@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use super::local::LocalRead;
 use super::window::units;
-use super::{Router, Sent, Sink, Task, only_reply};
+use super::{Router, Sent, Sink, TENTATIVE, Task, only_reply};
 use crate::client::{Cause, Error};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::{SLOW, WRITE};
@@ -35,9 +35,26 @@ impl Task {
         }
     }
 
+    /// Makes the next attempt of a tentative task a write.
+    pub(super) fn end_trial(&mut self, is_answered: bool) {
+        self.is_tentative = false;
+        if let Some(responder) = self.responder() {
+            responder.client().unchanged.was_tried(&self.job, is_answered);
+        }
+    }
+
+    /// Lets the client's predictions learn from the result of the first job of a write.
+    fn learn_from(&mut self, result: &JobResult) {
+        if self.is_tentative {
+            self.end_trial(result.end != End::NeedsLog);
+        } else if let Some(responder) = self.responder() {
+            responder.client().unchanged.was_logged(&self.job, &result.replies);
+        }
+    }
+
     /// Removes the steps that the result answers. Returns whether that finishes the job.
     fn advance(&mut self, result: &JobResult) -> bool {
-        if !matches!(result.end, End::Stopped | End::Overdue) {
+        if !matches!(result.end, End::Stopped | End::NeedsLog) {
             return true;
         }
         let done = result.replies.len().min(self.job.steps.len());
@@ -86,10 +103,14 @@ impl Router {
                 tracking.has_written(revision);
             }
             task.must_keep_reply = has_made_no_progress;
+            if sent.needs & WRITE != 0 {
+                task.learn_from(&results.as_slice()[0]);
+            }
 
             let mut own = results.by_ref().take(1 + task.joined);
             let counted = own.by_ref().inspect(|result| {
-                if !is_left_out(result) {
+                let is_resent = sent.needs == TENTATIVE && result.end == End::NeedsLog;
+                if !is_left_out(result) && !is_resent {
                     self.count(sent, outcome_of_job(result));
                 }
             });
@@ -111,8 +132,7 @@ impl Router {
             return self.run_and_wake(task);
         }
 
-        let is_definite = matches!(error, Error::No { .. } | Error::Denied { .. });
-        if !is_definite || task.responder().is_none() || is_withdrawn {
+        if !is_definite(error) || task.responder().is_none() || is_withdrawn {
             return task.fail(cluster_error(error), replies);
         }
 
@@ -172,7 +192,8 @@ impl Router {
             }
 
             if !task.advance(&result) {
-                if result.end == End::Overdue {
+                // A write is logged anyway.
+                if result.end == End::NeedsLog && task.needs() & WRITE == 0 {
                     self.prepare_expiry(&mut task);
                 }
                 append(&mut values, result.replies);
@@ -242,6 +263,11 @@ impl Router {
         }
         self.run_and_wake(task);
     }
+}
+
+/// Whether the cluster has answered the request with a refusal.
+pub(super) fn is_definite(error: &Error) -> bool {
+    matches!(error, Error::No { .. } | Error::Denied { .. })
 }
 
 /// Saves an allocation for a batch of one job.

@@ -76,6 +76,77 @@ fn a_sort_without_store_is_not_logged() {
     assert!(!entry.windows(5).any(|part| part == b"store"), "{entry:?}");
 }
 
+#[test]
+fn a_repeated_write_that_changes_nothing_is_not_logged() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let client = node.connect().unwrap();
+    ask(&mut node, client, "SET lock a;SADD seen a;PFADD visitors a");
+    for command in [
+        "RPOP empty",
+        "ZPOPMIN empty",
+        "DEL absent;DEL other",
+        "SET lock b NX PX 9000",
+        "SADD seen a",
+        "PFADD visitors a",
+        "BITFIELD lock GET u8 0",
+    ] {
+        let reply = ask(&mut node, client, command);
+        let logged = node.log().len();
+        (0..3).for_each(|_| assert_eq!(ask(&mut node, client, command), reply));
+        assert_eq!(node.log().len(), logged, "{command}");
+    }
+}
+
+#[test]
+fn below_cluster_version_10_every_write_is_logged() {
+    let mut node = RedisNode::at_cluster_version(9).unwrap();
+    let client = node.connect().unwrap();
+    ask(&mut node, client, "RPOP empty");
+    let logged = node.log().len();
+    (0..10).for_each(|_| assert_eq!(ask(&mut node, client, "RPOP empty"), "$-1"));
+    assert_eq!(node.log().len(), logged + 10);
+}
+
+#[test]
+fn pollers_of_one_request_take_each_element_once_and_in_order() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let [producer, first, second] = [(); 3].map(|()| node.connect().unwrap());
+    for poller in [first, second] {
+        assert_eq!(ask(&mut node, poller, "LPOP jobs"), "$-1");
+    }
+    ask(&mut node, producer, "RPUSH jobs a b c");
+    node.send(first, b"LPOP empty\r\nLPOP jobs\r\nLPOP jobs\r\n");
+    assert_eq!(ask(&mut node, second, "LPOP jobs;LPOP jobs"), "$1 c $-1");
+    assert_eq!(node.receive(first).unwrap(), b"$-1\r\n$1\r\na\r\n$1\r\nb\r\n");
+    assert_eq!(ask(&mut node, producer, "LLEN jobs"), ":0");
+}
+
+#[test]
+fn a_poll_is_not_answered_from_the_unlogged_pop_of_another_client() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let [first, second] = [(); 2].map(|()| node.connect().unwrap());
+    for poller in [first, second] {
+        ask(&mut node, poller, "LPOP jobs");
+    }
+    ask(&mut node, first, "RPUSH jobs a");
+    let start = node.log().len();
+    node.send(first, b"LPOP jobs\r\n");
+    assert_eq!(ask(&mut node, second, "LPOP jobs"), "$-1");
+    let logged = node.log()[start..].iter().flat_map(|(_, entry)| entry.windows(4));
+    assert_eq!(logged.filter(|word| word == b"LPOP").count(), 2);
+}
+
+#[test]
+fn a_lock_that_expires_while_it_is_polled_is_taken_in_the_log() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let client = node.connect().unwrap();
+    ask(&mut node, client, "SET lock a PX 100");
+    (0..3).for_each(|_| assert_eq!(ask(&mut node, client, "SET lock b NX"), "$-1"));
+    node.advance(200);
+    assert_eq!(ask(&mut node, client, "SET lock b NX"), "+OK");
+    assert_eq!(ask(&mut node, client, "GET lock"), "$1 b");
+}
+
 #[cfg(feature = "lua")]
 #[test]
 fn read_only_scripts_share_no_request_with_the_writes_of_other_clients() {

@@ -107,7 +107,7 @@ impl<'a> Clients<'a> {
 impl Client<'_> {
     fn draw(&mut self) -> Op {
         if self.number >= PRODUCERS {
-            return self.random.pick(&[Op::Pop, Op::Move]).clone();
+            return self.random.pick(&[Op::Pop, Op::Poll, Op::Poll, Op::Move]).clone();
         }
         let number = self.shared.begun.fetch_add(1, Ordering::Relaxed);
         let key = |name| format!("{name}:{}", number / PER_LIST);
@@ -203,18 +203,21 @@ fn call(
 }
 
 /// The commands of every run.
-const COMMANDS: [&str; 6] = ["RPUSH", "LRANGE", "BLPOP", "BLMOVE", "EVAL", "EVAL without a write"];
+const COMMANDS: [&str; 8] =
+    ["RPUSH", "LRANGE", "BLPOP", "BLMOVE", "LPOP", "empty LPOP", "EVAL", "EVAL without a write"];
 
 /// How often each command succeeded.
 fn successes(events: &[Event]) -> BTreeMap<&'static str, usize> {
     let mut counts = BTreeMap::new();
     for event in events {
         let command = match (&event.op, &event.outcome) {
+            (Op::Poll, Outcome::Popped(None)) => "empty LPOP",
             (_, Outcome::Popped(None) | Outcome::Refused(_)) => continue,
             (_, Outcome::Unknown(_) | Outcome::Wrong(_)) => continue,
             (Op::Push { .. }, _) => "RPUSH",
             (Op::Read(_), _) => "LRANGE",
             (Op::Pop, _) => "BLPOP",
+            (Op::Poll, _) => "LPOP",
             (Op::Move, _) => "BLMOVE",
             (Op::Count { .. }, Outcome::Saw { .. }) => "EVAL without a write",
             (Op::Count { .. }, _) => "EVAL",

@@ -260,7 +260,7 @@ impl<'a> Scan<'a> {
         matches(&self.pattern, name)
     }
 
-    pub fn reply(cursor: u64, found: Vec<Value>) -> Value {
-        Value::Array(vec![Value::text(cursor.to_string()), Value::Array(found)])
+    pub fn reply(cursor: u64, found: Value) -> Value {
+        Value::Array(vec![Value::text(cursor.to_string()), found])
     }
 }

@@ -137,7 +137,7 @@ fn bitfield(cx: &mut Context, words: Words) -> Outcome {
     // The bytes that differ from the stored ones, by their places.
     let old = cx.string(key)?;
     let mut changed = BTreeMap::new();
-    let replies = cx.room.collect(fields.iter().map(|field| {
+    let replies = cx.room.array(fields.iter().map(|field| {
         let mut stored = old.map_or(Vec::new(), |old| old.read(field.places()));
         stored.resize(field.places().len(), 0);
         budget::work(400 * stored.len());
@@ -160,5 +160,5 @@ fn bitfield(cx: &mut Context, words: Words) -> Outcome {
         let parts: Vec<_> = parts.map(|(at, byte)| (*at, std::slice::from_ref(byte))).collect();
         cx.overwrite("setbit", key, padded, &parts)?;
     }
-    Ok(Value::Array(replies))
+    Ok(replies)
 }

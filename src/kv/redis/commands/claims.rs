@@ -3,7 +3,7 @@
 use super::groups::{check_name, no_group, pending_size};
 use super::pages::Page;
 use super::prelude::*;
-use super::streams::{entry, id, ids, interval, start_id};
+use super::streams::{id, ids, interval, start_id};
 use crate::kv::collection::stream::{Group, Id, Pending, incremented};
 use crate::resp::number::integer;
 
@@ -42,13 +42,13 @@ fn summary(cx: &Context, stream: &Collection, group: &[u8]) -> Outcome {
     let consumers = consumers.map(|(name, count)| {
         Value::Array(vec![Value::copied(name), Value::text(count.to_string())])
     });
-    let consumers = cx.room.collect(consumers)?;
+    let consumers = cx.room.array(consumers)?;
 
     Ok(Value::Array(vec![
         Value::count(all(None).len()),
         all(None).next().map_or(Value::Null, Value::from),
         all(None).next_back().map_or(Value::Null, Value::from),
-        if consumers.is_empty() { Value::NullArray } else { Value::Array(consumers) },
+        if consumers == Value::empty(Shape::Array) { Value::NullArray } else { consumers },
     ]))
 }
 
@@ -69,7 +69,7 @@ fn xpending(cx: &mut Context, words: Words) -> Outcome {
     let ids = interval(start, end)?;
 
     let (stream, _) = stream_with_group(cx, words)?;
-    let mut found = Vec::new();
+    let mut found = Packer::default();
     let mut room = cx.room;
     for id in stream.pending_ids(group, consumer.first().copied(), ids) {
         if found.len() == count {
@@ -86,7 +86,7 @@ fn xpending(cx: &mut Context, words: Words) -> Outcome {
             room.push(&mut found, line)?;
         }
     }
-    Ok(Value::Array(found))
+    Ok(found.finish(Shape::Array))
 }
 
 fn idle_ms(pending: &Pending, now_ms: i64) -> i64 {
@@ -107,8 +107,8 @@ struct Claim<'a> {
     just_id: bool,
     room: Room,
     page: Page,
-    claimed: Vec<Value>,
-    deleted: Vec<Value>,
+    claimed: Packer,
+    deleted: Packer,
 }
 
 impl<'a> Claim<'a> {
@@ -127,8 +127,8 @@ impl<'a> Claim<'a> {
             just_id: false,
             room: cx.room,
             page: Page::new(cx),
-            claimed: Vec::new(),
-            deleted: Vec::new(),
+            claimed: Packer::default(),
+            deleted: Packer::default(),
         })
     }
 
@@ -140,7 +140,7 @@ impl<'a> Claim<'a> {
 
         let Some(fields) = self.stream.entry(id) else {
             if self.stream.acknowledge(self.group, id) {
-                self.room.push(&mut self.deleted, id.into())?;
+                self.room.push(&mut self.deleted, id)?;
             }
             return Ok(true);
         };
@@ -153,8 +153,11 @@ impl<'a> Claim<'a> {
         if !self.page.admits_entry((!self.just_id).then_some(fields)) {
             return Ok(false);
         }
-        let reply = if self.just_id { id.into() } else { entry((id, fields)) };
-        self.room.push(&mut self.claimed, reply)?;
+        if self.just_id {
+            self.room.push(&mut self.claimed, id)?;
+        } else {
+            self.room.push(&mut self.claimed, (id, fields))?;
+        }
 
         let pending = Pending {
             consumer: self.consumer.into(),
@@ -187,7 +190,7 @@ impl<'a> Claim<'a> {
         if is_new {
             cx.stream_event("xgroup-createconsumer", key);
         }
-        Ok([self.claimed, self.deleted].map(Value::Array))
+        Ok([self.claimed, self.deleted].map(|all| all.finish(Shape::Array)))
     }
 }
 

@@ -114,7 +114,7 @@ fn get_and(cx: &mut Context, key: &[u8], names: Words, ttl: Ttl) -> Outcome {
             }
             value.unwrap_or(Value::Null)
         });
-        room.collect(values).map(Value::Array)
+        room.array(values)
     })
 }
 

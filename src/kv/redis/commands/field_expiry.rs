@@ -119,7 +119,7 @@ fn change_each(
             Some(_) => change(hash, name),
             None => NO_FIELD,
         });
-        room.collect(results.map(Value::Int)).map(Value::Array)
+        room.array(results.map(Value::Int))
     })
 }
 
@@ -145,5 +145,5 @@ fn ttl(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
             Unit::AtSeconds => seconds(unix_ms),
         }
     });
-    cx.room.collect(results.map(Value::Int)).map(Value::Array)
+    cx.room.array(results.map(Value::Int))
 }

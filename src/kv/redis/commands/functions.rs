@@ -148,7 +148,7 @@ fn list(cx: &mut Context, words: Words) -> Outcome {
     }
 
     let mut room = cx.room;
-    let mut replies = Vec::new();
+    let mut replies = Packer::default();
     for library in cx.keyspace.libraries.iter() {
         budget::work(100 + 20 * library.name.len());
         budget::check()?;
@@ -159,7 +159,7 @@ fn list(cx: &mut Context, words: Words) -> Outcome {
             room.push(&mut replies, reply)?;
         }
     }
-    Ok(Value::Array(replies))
+    Ok(replies.finish(Shape::Array))
 }
 
 fn describe(library: &Library, has_code: bool, room: Room) -> Outcome {
@@ -173,11 +173,11 @@ fn describe(library: &Library, has_code: bool, room: Room) -> Outcome {
         ])
     };
 
-    let functions = room.collect(library.functions.iter().map(function))?;
+    let functions = room.array(library.functions.iter().map(function))?;
     let fields = [
         ("library_name", Value::text(&library.name)),
         ("engine", Value::text("LUA")),
-        ("functions", Value::Array(functions)),
+        ("functions", functions),
     ];
     let code = has_code.then(|| ("library_code", Value::Bulk(library.code.clone())));
     Ok(Value::map(fields.into_iter().chain(code)))

@@ -105,7 +105,7 @@ fn geodist(cx: &mut Context, words: Words) -> Outcome {
 fn describe(cx: &Context, words: Words, reply: fn(Option<Position>) -> Value) -> Outcome {
     let set = cx.read(words[1], SORTED)?;
     let positions = words[2..].iter().map(|member| position_of(&set, member));
-    cx.room.collect(positions.map(reply)).map(Value::Array)
+    cx.room.array(positions.map(reply))
 }
 
 fn geohash(cx: &mut Context, words: Words) -> Outcome {

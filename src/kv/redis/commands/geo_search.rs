@@ -281,7 +281,7 @@ impl<'a> Search<'a> {
         let Some(destination) = self.destination else {
             let found = self.find(set)?;
             let lines = found.iter().map(|found| self.describe(found));
-            return cx.room.collect(lines).map(Value::Array);
+            return cx.room.array(lines);
         };
 
         cx.allow(Right::Write, users::Range::one(destination))?;

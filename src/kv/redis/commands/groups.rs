@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::pages::Page;
 use super::prelude::*;
 use super::stream_info::advanced;
-use super::streams::{entry, id, id_or_end};
-use crate::kv::collection::stream::{Group, Id, Pending, incremented};
+use super::streams::{id, id_or_end};
+use crate::kv::collection::stream::{Fields, Group, Id, Pending, incremented};
 use crate::kv::redis::context::Caller;
 use crate::resp::number::integer;
 
@@ -170,9 +170,9 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
     for (key, (stream, position)) in read.keys.iter().zip(&positions) {
         let wanted = stream.entries(after(stream, *position, read.count));
         let count = page.count_entries(wanted.map(|(_, fields)| Some(fields)));
-        let entries = room.collect(stream.entries(after(stream, *position, count)).map(entry))?;
-        if !entries.is_empty() {
-            let pair = (Value::copied(key), Value::Array(entries));
+        let entries = room.array(stream.entries(after(stream, *position, count)))?;
+        if count > 0 {
+            let pair = (Value::copied(key), entries);
             room.take(pair.0.size() + pair.1.size())?;
             found.push(pair);
         }
@@ -292,7 +292,7 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
         }
 
         let adds_pending = !is_repeated && !read.no_ack;
-        let mut max_ids = read.count.min(room.0 / 16 + 1);
+        let mut max_ids = read.count.min(room.bytes / 16 + 1);
         if adds_pending {
             // Near the quota, deliver what fits. One slot is for a new consumer.
             let slots = cx.growth_left().saturating_sub(growth) / pending_size;
@@ -312,8 +312,8 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
             *last = *id;
         }
         if is_listed {
-            let entries = ids.iter().map(|id| entry_or_nil(&stream, *id));
-            let pair = (Value::copied(key), Value::Array(room.collect(entries)?));
+            let entries = ids.iter().map(|id| (*id, Delivered(stream.entry(*id))));
+            let pair = (Value::copied(key), room.array(entries)?);
             room.take(pair.0.size() + pair.1.size())?;
             found.push(pair);
         }
@@ -355,10 +355,14 @@ fn record_all(
 }
 
 /// A pending entry may have been deleted.
-fn entry_or_nil(stream: &Collection, id: Id) -> Value {
-    match stream.entry(id) {
-        Some(fields) => entry((id, fields)),
-        None => Value::Array(vec![id.into(), Value::NullArray]),
+struct Delivered<'a>(Option<Fields<'a>>);
+
+impl Element for Delivered<'_> {
+    fn encode(self, out: &mut Vec<u8>) -> Size {
+        match self.0 {
+            Some(fields) => fields.encode(out),
+            None => Value::NullArray.encode(out),
+        }
     }
 }
 

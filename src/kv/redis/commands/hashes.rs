@@ -3,7 +3,6 @@
 use super::lists::length;
 use super::prelude::*;
 use super::strings::add_decimals;
-use crate::resp::binary::Shape;
 use crate::resp::number::integer;
 
 #[rustfmt::skip]
@@ -65,18 +64,15 @@ pub(super) fn contains(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
     Ok(Value::flag(cx.read_fields(words[1], kind, &words[2..])?.field(words[2]).is_some()))
 }
 
-fn values(cx: &Context, words: Words) -> Outcome<Vec<Value>> {
-    let hash = cx.read_fields(words[1], Kind::Hash, &words[2..])?;
-    cx.room
-        .collect(words[2..].iter().map(|name| hash.field(name).map_or(Value::Null, Value::copied)))
-}
-
 fn hget(cx: &mut Context, words: Words) -> Outcome {
-    Ok(values(cx, words)?.pop().unwrap_or(Value::Null))
+    let hash = cx.read_fields(words[1], Kind::Hash, &words[2..])?;
+    let values = words[2..].iter().map(|name| hash.field(name));
+    cx.room.single(values.map(|value| value.map_or(Value::Null, Value::copied)))
 }
 
 fn hmget(cx: &mut Context, words: Words) -> Outcome {
-    values(cx, words).map(Value::Array)
+    let hash = cx.read_fields(words[1], Kind::Hash, &words[2..])?;
+    cx.room.array(words[2..].iter().map(|name| hash.field(name)))
 }
 
 fn hstrlen(cx: &mut Context, words: Words) -> Outcome {
@@ -85,24 +81,16 @@ fn hstrlen(cx: &mut Context, words: Words) -> Outcome {
     ))
 }
 
-fn pair((name, value): (&[u8], &[u8])) -> (Value, Value) {
-    (Value::copied(name), Value::copied(value))
-}
-
 fn hgetall(cx: &mut Context, words: Words) -> Outcome {
-    let hash = cx.read(words[1], Kind::Hash)?;
-    if cx.is_query {
-        return cx.room.pack(Shape::Map, hash.fields().flat_map(<[_; 2]>::from));
-    }
-    cx.room.pairs(hash.fields().map(pair)).map(Value::Map)
+    cx.room.pairs(Shape::Map, cx.read(words[1], Kind::Hash)?.fields())
 }
 
 fn hkeys(cx: &mut Context, words: Words) -> Outcome {
-    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|(name, _)| name))
+    cx.room.array(cx.read(words[1], Kind::Hash)?.fields().map(|(name, _)| name))
 }
 
 fn hvals(cx: &mut Context, words: Words) -> Outcome {
-    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|(_, value)| value))
+    cx.room.array(cx.read(words[1], Kind::Hash)?.fields().map(|(_, value)| value))
 }
 
 fn hincrby(cx: &mut Context, words: Words) -> Outcome {
@@ -142,10 +130,10 @@ pub(super) fn random(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
     let ranks = random_ranks(cx, all.len(), count)?;
     let fields = all.nth_fields(ranks)?;
     if with_values {
-        return cx.room.pairs(fields.map(pair)).map(Value::Pairs);
+        return cx.room.pairs(Shape::Pairs, fields);
     }
-    let mut names = cx.room.strings(fields.map(|(name, _)| name))?;
-    Ok(if has_count { Value::Array(names) } else { names.pop().unwrap_or(Value::Null) })
+    let names = fields.map(|(name, _)| name);
+    if has_count { cx.room.array(names) } else { cx.room.single(names.map(Value::copied)) }
 }
 
 fn hrandfield(cx: &mut Context, words: Words) -> Outcome {
@@ -170,7 +158,7 @@ pub(super) fn scan(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
     let cursor = cursor(words[2])?;
     let all = cx.read(words[1], kind)?;
     if !all.exists() {
-        return Ok(Scan::reply(0, Vec::new()));
+        return Ok(Scan::reply(0, Value::empty(Shape::Array)));
     }
 
     let mut options = words[3..].to_vec();
@@ -189,5 +177,5 @@ pub(super) fn scan(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
     cx.charge_v5(page.iter().map(|(name, _)| 1 + name.len() / 64).sum())?;
     let found = page.into_iter().filter(|(name, _)| scan.matches(name));
     let words = found.flat_map(|(name, value)| [Some(name), has_values.then_some(value)]);
-    Ok(Scan::reply(next, cx.room.strings(words.flatten())?))
+    Ok(Scan::reply(next, cx.room.array(words.flatten())?))
 }

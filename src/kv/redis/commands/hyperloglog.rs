@@ -110,7 +110,7 @@ fn pfdebug(cx: &mut Context, words: Words) -> Outcome {
         let mut ranks = vec![0; REGISTERS];
         sketch.visit(|register| ranks[usize::from(register.index)] = register.rank);
         let ranks = ranks.into_iter().map(|rank| Value::Int(rank.into()));
-        cx.room.collect(ranks).map(Value::Array)
+        cx.room.array(ranks)
     } else if is(action, "todense") {
         let was_sparse = sketch.make_dense();
         if was_sparse {

@@ -78,8 +78,8 @@ fn keys_from(map: &Map, rank: usize) -> impl Iterator<Item = (MapKey, &value::Va
 }
 
 /// The keys with these ranks that pass the filters.
-fn matching(cx: &Context, map: &Map, ranks: Range<usize>, scan: &Scan) -> Outcome<Vec<Value>> {
-    let mut found = Vec::new();
+fn matching(cx: &Context, map: &Map, ranks: Range<usize>, scan: &Scan) -> Outcome {
+    let mut found = Packer::default();
     let mut room = cx.room;
     for (key, value) in keys_from(map, ranks.start).take(ranks.len()) {
         cx.charge_v5(1 + key.len() / 64)?;
@@ -87,16 +87,16 @@ fn matching(cx: &Context, map: &Map, ranks: Range<usize>, scan: &Scan) -> Outcom
             && scan.matches(&key)
             && scan.kind.is_none_or(|kind| is(kind, type_name(value)))
         {
-            room.push(&mut found, Value::copied(&key))?;
+            room.push(&mut found, &key[..])?;
         }
     }
-    Ok(found)
+    Ok(found.finish(Shape::Array))
 }
 
 fn keys(cx: &mut Context, words: Words) -> Outcome {
     let scan = Scan { pattern: pattern(words[1])?, count: 0, kind: None };
     let (map, ranks) = candidates(cx, &scan.pattern)?;
-    matching(cx, &map, ranks, &scan).map(Value::Array)
+    matching(cx, &map, ranks, &scan)
 }
 
 /// The lower bits of a cursor that resumes at `key`.

@@ -89,5 +89,5 @@ fn lcs(cx: &mut Context, words: Words) -> Outcome {
         let length = with_lengths.then(|| Value::count(*len));
         Value::Array([span(*i), span(*j)].into_iter().chain(length).collect())
     });
-    Ok(Value::map([("matches", Value::Array(cx.room.collect(matches)?)), ("len", length)]))
+    Ok(Value::map([("matches", cx.room.array(matches)?), ("len", length)]))
 }

@@ -70,31 +70,35 @@ fn pushx(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
     if cx.exists(words[1])? { push(cx, words, is_right) } else { Ok(Value::Int(0)) }
 }
 
-/// Removes up to `count` elements; `None` if the key is missing.
-fn take(cx: &mut Context, key: &[u8], count: usize, is_right: bool) -> Outcome<Option<Vec<Value>>> {
+/// Removes up to `count` elements, and returns an array of them. Without a count, removes and
+/// returns one. `None` if the key is missing.
+fn take(
+    cx: &mut Context,
+    key: &[u8],
+    count: Option<usize>,
+    is_right: bool,
+) -> Outcome<Option<Value>> {
     let room = cx.room;
     cx.update(key, Kind::List, if is_right { "rpop" } else { "lpop" }, |list| {
-        let ranks = end_ranks(list.len(), count, is_right);
+        let ranks = end_ranks(list.len(), count.unwrap_or(1), is_right);
         let exists = list.exists();
-        let taken = room.strings(directed(list.elements(ranks.clone()), is_right))?;
+        let elements = directed(list.elements(ranks.clone()), is_right);
+        let taken = match count {
+            Some(_) => room.array(elements)?,
+            None => room.single(elements.map(Value::copied))?,
+        };
         list.splice(ranks, None);
         Ok(exists.then_some(taken))
     })
 }
 
-fn take_one(cx: &mut Context, key: &[u8], is_right: bool) -> Outcome<Option<Value>> {
-    Ok(take(cx, key, 1, is_right)?.and_then(|mut taken| taken.pop()))
-}
-
 fn pop(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
-    match &words[2..] {
-        [] => Ok(take_one(cx, words[1], is_right)?.unwrap_or(Value::Null)),
-        [count] => {
-            let taken = take(cx, words[1], at_least(count, 0, NOT_POSITIVE)?, is_right)?;
-            Ok(taken.map_or(Value::NullArray, Value::Array))
-        }
-        _ => Err(wrong_arity(if is_right { "rpop" } else { "lpop" }).into()),
-    }
+    let (count, nothing) = match &words[2..] {
+        [] => (None, Value::Null),
+        [count] => (Some(at_least(count, 0, NOT_POSITIVE)?), Value::NullArray),
+        _ => return Err(wrong_arity(if is_right { "rpop" } else { "lpop" }).into()),
+    };
+    Ok(take(cx, words[1], count, is_right)?.unwrap_or(nothing))
 }
 
 fn blocking_pop(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
@@ -102,7 +106,7 @@ fn blocking_pop(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
     let timeout = timeout(cx, words[words.len() - 1])?;
     for key in keys {
         if !cx.skips(key, Kind::List)?
-            && let Some(element) = take_one(cx, key, is_right)?
+            && let Some(element) = take(cx, key, None, is_right)?
         {
             return Ok(Value::Array(vec![Value::copied(key), element]));
         }
@@ -113,9 +117,9 @@ fn blocking_pop(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
 fn pop_first(cx: &mut Context, pop: &MultiPop) -> Outcome<Option<Value>> {
     for key in pop.keys {
         if !cx.skips(key, Kind::List)?
-            && let Some(taken) = take(cx, key, pop.count, pop.is_back)?
+            && let Some(taken) = take(cx, key, Some(pop.count), pop.is_back)?
         {
-            return Ok(Some(Value::Array(vec![Value::copied(key), Value::Array(taken)])));
+            return Ok(Some(Value::Array(vec![Value::copied(key), taken])));
         }
     }
     Ok(None)
@@ -142,11 +146,12 @@ fn transfer(cx: &mut Context, words: Words, from: bool, to: bool, wait: Option<&
     } else {
         cx.read(source, Kind::List)?
     };
-    let element = cx.room.strings(list.elements(end_ranks(list.len(), 1, from)))?.pop();
+    let end = list.elements(end_ranks(list.len(), 1, from));
+    let element = cx.room.single(end.map(Value::copied))?;
     // While this clone exists, the changes below would have to copy shared tree nodes.
     drop(list);
 
-    let Some(Value::Bulk(element)) = element else {
+    let Value::Bulk(element) = element else {
         return timeout.map_or(Ok(Value::Null), |timeout| {
             cx.block(Kind::List, &[source], timeout, Value::Null)
         });
@@ -154,7 +159,7 @@ fn transfer(cx: &mut Context, words: Words, from: bool, to: bool, wait: Option<&
 
     // The push comes first: it may fail, and a list that rotates must keep its TTL.
     push_all(cx, destination, &[&element], to)?;
-    take(cx, source, 1, from).map(|_| Value::Bulk(element))
+    take(cx, source, None, from).map(|_| Value::Bulk(element))
 }
 
 fn lmove(cx: &mut Context, words: Words) -> Outcome {
@@ -177,7 +182,7 @@ fn lindex(cx: &mut Context, words: Words) -> Outcome {
     let list = cx.read(words[1], Kind::List)?;
     let rank = if list.exists() { rank_of(words[2], list.len())? } else { None };
     let element = list.elements(rank.map_or(0..0, |rank| rank..rank + 1));
-    Ok(cx.room.strings(element)?.pop().unwrap_or(Value::Null))
+    cx.room.single(element.map(Value::copied))
 }
 
 fn lset(cx: &mut Context, words: Words) -> Outcome {
@@ -194,7 +199,7 @@ fn lset(cx: &mut Context, words: Words) -> Outcome {
 fn lrange(cx: &mut Context, words: Words) -> Outcome {
     let bounds = two_integers(words[2], words[3])?;
     let list = cx.read(words[1], Kind::List)?;
-    cx.array_of(list.elements(ranks(bounds, list.len())))
+    cx.room.array(list.elements(ranks(bounds, list.len())))
 }
 
 fn ltrim(cx: &mut Context, words: Words) -> Outcome {
@@ -300,18 +305,25 @@ fn lpos(cx: &mut Context, words: Words) -> Outcome {
     let found = found.take(skip.saturating_add(count.map_or(1, unlimited_if_zero)));
 
     let mut room = cx.room;
-    let mut reply = Ok(Vec::new());
+    let mut reply = Ok(Packer::default());
+    let mut last = None;
     for (number, rank) in found.enumerate() {
-        let rank = Value::count(rank?);
+        let rank = rank?;
         // The search goes on after an error: at cluster version 5, too much work takes precedence.
         if number >= skip
             && let Ok(ranks) = &mut reply
-            && let Err(stop) = room.push(ranks, rank)
         {
-            reply = Err(stop);
+            last = Some(rank);
+            if let Err(stop) = room.push(ranks, Value::count(rank)) {
+                reply = Err(stop);
+            }
         }
     }
 
-    let mut found = reply?;
-    Ok(if count.is_some() { Value::Array(found) } else { found.pop().unwrap_or(Value::Null) })
+    let all = reply?;
+    Ok(if count.is_some() {
+        all.finish(Shape::Array)
+    } else {
+        last.map_or(Value::Null, Value::count)
+    })
 }

@@ -30,7 +30,7 @@ fn get(cx: &mut Context, words: Words) -> Outcome {
         };
         (Value::copied(name), value)
     });
-    cx.room.pairs(settings).map(Value::Map)
+    cx.room.pairs(Shape::Map, settings)
 }
 
 fn set(cx: &mut Context, words: Words) -> Outcome {

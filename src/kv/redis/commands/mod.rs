@@ -48,9 +48,12 @@ mod prelude {
     pub(super) use super::arguments::*;
     pub(super) use crate::kv::collection::{Collection, Kind};
     pub(super) use crate::kv::policy::budget;
-    pub(super) use crate::kv::redis::context::{Context, Outcome, Room, Stop};
+    pub(super) use crate::kv::redis::context::{Context, Outcome, Stop};
+    pub(super) use crate::kv::redis::room::Room;
     pub(super) use crate::kv::redis::table::*;
+    pub(super) use crate::resp::binary::{Shape, Size};
     pub(super) use crate::resp::number::integer_arg;
+    pub(super) use crate::resp::packer::{Array, Element, Packer};
     pub(super) use crate::resp::{SYNTAX, Value, wrong_arity};
 
     pub(super) type Rows = &'static [Row<Handler>];

@@ -105,7 +105,7 @@ fn read(cx: &mut Context, words: Words) -> Outcome {
 
     let at = cx.at;
     let limits = cx.limits;
-    let room = cx.room.0;
+    let room = cx.room.bytes;
     let time = cx.read_time();
     let keys = cx.keys_mut();
     let reply = match &query {

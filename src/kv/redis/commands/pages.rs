@@ -2,7 +2,7 @@
 
 use super::prelude::*;
 use crate::kv::collection::stream::Fields;
-use crate::kv::redis::context::MAX_REPLY;
+use crate::kv::redis::room::MAX_REPLY;
 
 /// The bytes of a page. The rest of a reply is left for key names and for other commands.
 const MAX_PAGE: usize = MAX_REPLY - (1 << 20);

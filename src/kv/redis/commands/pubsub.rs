@@ -112,7 +112,7 @@ fn pubsub(cx: &mut Context, words: Words) -> Outcome {
         ("channels", [] | [_]) => {
             let pattern = pattern(words.get(2).copied().unwrap_or(b"*"))?;
             let found = names(cx, topic)?.into_iter().filter(|name| matches(&pattern, name));
-            cx.room.strings(found).map(Value::Array)
+            cx.room.array(found)
         }
         ("numpat", []) if unsharded.is_none() => Ok(Value::count(names(cx, Topic::Pattern)?.len())),
         ("numsub", channels) => {
@@ -121,7 +121,7 @@ fn pubsub(cx: &mut Context, words: Words) -> Outcome {
             let pairs = channels.iter().zip(origins).flat_map(|(name, origin)| {
                 [Value::copied(name), receivers(cx, topic, name, false, origin)]
             });
-            cx.room.collect(pairs).map(Value::Array)
+            cx.room.array(pairs)
         }
         _ => unknown_subcommand(cx, words),
     }

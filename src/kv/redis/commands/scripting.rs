@@ -52,5 +52,5 @@ fn flush(cx: &mut Context, _: Words) -> Outcome {
 
 fn exist(cx: &mut Context, words: Words) -> Outcome {
     let is_cached = |name: &&[u8]| cx.state.scripts.get(&name.to_ascii_lowercase()).is_some();
-    cx.room.collect(words[1..].iter().map(|name| Value::flag(is_cached(name)))).map(Value::Array)
+    cx.room.array(words[1..].iter().map(|name| Value::flag(is_cached(name))))
 }

@@ -3,7 +3,6 @@
 use super::hashes::{contains, random, remove, scan};
 use super::lists::{length, unlimited_if_zero};
 use super::prelude::*;
-use crate::resp::binary::Shape;
 use crate::resp::number::integer;
 
 #[rustfmt::skip]
@@ -61,17 +60,12 @@ fn sadd(cx: &mut Context, words: Words) -> Outcome {
 
 fn smembers(cx: &mut Context, words: Words) -> Outcome {
     let set = cx.read(words[1], Kind::Set)?;
-    if cx.is_query {
-        return cx.room.pack(Shape::Set, members(&set));
-    }
-    cx.room.strings(members(&set)).map(Value::Set)
+    cx.room.list(Shape::Set, members(&set))
 }
 
 fn smismember(cx: &mut Context, words: Words) -> Outcome {
     let set = cx.read(words[1], Kind::Set)?;
-    cx.room
-        .collect(words[2..].iter().map(|member| Value::flag(set.field(member).is_some())))
-        .map(Value::Array)
+    cx.room.array(words[2..].iter().map(|member| Value::flag(set.field(member).is_some())))
 }
 
 fn smove(cx: &mut Context, words: Words) -> Outcome {
@@ -99,18 +93,22 @@ fn spop(cx: &mut Context, words: Words) -> Outcome {
     let len = cx.read(words[1], Kind::Set)?.len();
     let ranks = random_ranks(cx, len, count.unwrap_or(1) as i64)?;
     let room = cx.room;
-    let mut taken = cx.update(words[1], Kind::Set, "spop", |set| {
-        let taken = room.strings(ranks.iter().filter_map(|rank| Some(set.nth_field(*rank)?.0)))?;
-        for member in &taken {
+    cx.update(words[1], Kind::Set, "spop", |set| {
+        let chosen = ranks.iter().filter_map(|rank| Some(set.nth_field(*rank)?.0));
+        let reply = match count {
+            Some(_) => room.list(Shape::Set, chosen)?.unpacked(),
+            None => room.single(chosen.map(Value::copied))?,
+        };
+
+        let taken = if let Value::Set(all) = &reply { all } else { std::slice::from_ref(&reply) };
+        for member in taken {
             budget::check()?;
             if let Value::Bulk(member) = member {
                 set.remove_field(member);
             }
         }
-        Ok(taken)
-    })?;
-
-    Ok(if count.is_some() { Value::Set(taken) } else { taken.pop().unwrap_or(Value::Null) })
+        Ok(reply)
+    })
 }
 
 fn srandmember(cx: &mut Context, words: Words) -> Outcome {
@@ -163,7 +161,7 @@ fn combined(cx: &Context, keys: Words, combine: Combine) -> Outcome<Collection> 
 }
 
 fn show(cx: &mut Context, words: Words, combine: Combine) -> Outcome {
-    cx.room.strings(members(&combined(cx, &words[1..], combine)?)).map(Value::Set)
+    cx.room.list(Shape::Set, members(&combined(cx, &words[1..], combine)?))
 }
 
 fn store(cx: &mut Context, words: Words, combine: Combine, event: &'static str) -> Outcome {

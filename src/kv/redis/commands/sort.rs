@@ -265,15 +265,15 @@ fn sort(cx: &mut Context, words: Words) -> Outcome {
 /// precedence at cluster version 5.
 fn reply(cx: &Context, sort: &Sort, page: Elements) -> Outcome {
     let mut room = cx.room;
-    let mut reply = Ok(Vec::new());
+    let mut reply = Ok(Packer::default());
     sort.visit(cx, page, |found| {
         if let Ok(values) = &mut reply
-            && let Err(stop) = room.push(values, found.map_or(Value::Null, Value::copied))
+            && let Err(stop) = room.push(values, found)
         {
             reply = Err(stop);
         }
     })?;
-    reply.map(Value::Array)
+    Ok(reply?.finish(Shape::Array))
 }
 
 fn store(cx: &mut Context, sort: &Sort, page: Elements, destination: &[u8]) -> Outcome {

@@ -2,7 +2,7 @@
 
 use super::lists::length;
 use super::prelude::*;
-use crate::resp::number::{format_float, format_shortest};
+use crate::resp::number::{ShortText, format_float, format_shortest};
 
 #[rustfmt::skip]
 pub const ROWS: Rows = &[
@@ -40,8 +40,8 @@ pub(super) const SORTED: Kind = Kind::SortedSet;
 /// The work of printing a score.
 const FLOAT_WORK: usize = 2000;
 
-fn pair((member, score): (&[u8], f64)) -> (Value, Value) {
-    (Value::copied(member), Value::Double(score))
+fn pair((member, score): (&[u8], f64)) -> (&[u8], Value) {
+    (member, Value::Double(score))
 }
 
 /// The reply that lists members.
@@ -51,9 +51,9 @@ pub(super) fn listing<'a>(
     with_scores: bool,
 ) -> Outcome {
     if with_scores {
-        room.pairs(members.map(pair)).map(Value::Pairs)
+        room.pairs(Shape::Pairs, members.map(pair))
     } else {
-        room.strings(members.map(|(member, _)| member)).map(Value::Array)
+        room.array(members.map(|(member, _)| member))
     }
 }
 
@@ -128,7 +128,7 @@ fn zmscore(cx: &mut Context, words: Words) -> Outcome {
     let set = cx.read(words[1], SORTED)?;
     let scores =
         words[2..].iter().map(|member| set.score(member).map_or(Value::Null, Value::Double));
-    cx.room.collect(scores).map(Value::Array)
+    cx.room.array(scores)
 }
 
 fn rank(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
@@ -151,23 +151,33 @@ fn rank(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
 }
 
 /// Removes up to `count` members, and returns them with their scores.
-fn take(cx: &mut Context, key: &[u8], count: usize, is_max: bool) -> Outcome<Vec<(Value, Value)>> {
+fn take(cx: &mut Context, key: &[u8], count: usize, is_max: bool, shape: Shape) -> Outcome {
     let room = cx.room;
     cx.update(key, SORTED, if is_max { "zpopmax" } else { "zpopmin" }, |set| {
         let ranks = end_ranks(set.len(), count, is_max);
-        let taken = room.pairs(directed(set.scored(ranks.clone()), is_max).map(pair))?;
+        let taken = room.pairs(shape, directed(set.scored(ranks.clone()), is_max).map(pair))?;
         set.remove_ranks(ranks);
         Ok(taken)
     })
 }
 
+/// As [`take`], for a reply that arranges the members and scores otherwise.
+fn take_pairs(
+    cx: &mut Context,
+    key: &[u8],
+    count: usize,
+    is_max: bool,
+) -> Outcome<Vec<(Value, Value)>> {
+    match take(cx, key, count, is_max, Shape::Pairs)?.unpacked() {
+        Value::Pairs(pairs) => Ok(pairs),
+        _ => unreachable!("unpacking keeps the shape"),
+    }
+}
+
 fn pop(cx: &mut Context, words: Words, is_max: bool) -> Outcome {
     match &words[2..] {
-        [] => {
-            let taken = take(cx, words[1], 1, is_max)?.into_iter();
-            Ok(Value::Array(taken.flat_map(<[Value; 2]>::from).collect()))
-        }
-        [count] => take(cx, words[1], at_least(count, 0, NOT_POSITIVE)?, is_max).map(Value::Pairs),
+        [] => take(cx, words[1], 1, is_max, Shape::Array),
+        [count] => take(cx, words[1], at_least(count, 0, NOT_POSITIVE)?, is_max, Shape::Pairs),
         _ => Err(SYNTAX.into()),
     }
 }
@@ -177,7 +187,7 @@ fn blocking_pop(cx: &mut Context, words: Words, is_max: bool) -> Outcome {
     let timeout = timeout(cx, words[words.len() - 1])?;
     for key in keys {
         if !cx.skips(key, SORTED)?
-            && let Some((member, score)) = take(cx, key, 1, is_max)?.pop()
+            && let Some((member, score)) = take_pairs(cx, key, 1, is_max)?.pop()
         {
             return Ok(Value::Array(vec![Value::copied(key), member, score]));
         }
@@ -190,7 +200,7 @@ fn pop_first(cx: &mut Context, pop: &MultiPop) -> Outcome<Option<Value>> {
         if cx.skips(key, SORTED)? {
             continue;
         }
-        let taken = take(cx, key, pop.count, pop.is_back)?.into_iter();
+        let taken = take_pairs(cx, key, pop.count, pop.is_back)?.into_iter();
         if taken.len() > 0 {
             budget::allocate(128 * taken.len());
             budget::check()?;
@@ -219,17 +229,17 @@ fn zrandmember(cx: &mut Context, words: Words) -> Outcome {
     let set = cx.read(words[1], SORTED)?;
     let ranks = random_ranks(cx, set.len(), count)?;
     let members = ranks.into_iter().map_while(|rank| set.scored(rank..rank + 1).next());
-    match listing(cx.room, members, with_scores)? {
-        Value::Array(mut one) if !has_count => Ok(one.pop().unwrap_or(Value::Null)),
-        all => Ok(all),
+    if has_count {
+        return listing(cx.room, members, with_scores);
     }
+    cx.room.single(members.map(|(member, _)| Value::copied(member)))
 }
 
 fn zscan(cx: &mut Context, words: Words) -> Outcome {
     let cursor = cursor(words[2])?;
     let set = cx.read(words[1], SORTED)?;
     if !set.exists() {
-        return Ok(Scan::reply(0, Vec::new()));
+        return Ok(Scan::reply(0, Value::empty(Shape::Array)));
     }
 
     let scan = Scan::parse(&words[3..], false)?;
@@ -243,9 +253,27 @@ fn zscan(cx: &mut Context, words: Words) -> Outcome {
     let found = page.into_iter().filter(|(member, _)| scan.matches(member));
     let words = found.flat_map(|(member, score)| {
         budget::work(FLOAT_WORK);
-        let score =
-            if cx.is_v5_or_older() { format_float(score, 17) } else { format_shortest(score) };
-        [Value::copied(member), Value::text(score)]
+        let score = if cx.is_v5_or_older() {
+            ShortText::of(&[format_float(score, 17).as_bytes()])
+        } else {
+            format_shortest(score)
+        };
+        [Scanned::Member(member), Scanned::Score(score)]
     });
-    Ok(Scan::reply(next, cx.room.collect(words)?))
+    Ok(Scan::reply(next, cx.room.array(words)?))
+}
+
+/// An element of the reply to `ZSCAN`, whose scores are strings even in RESP3.
+enum Scanned<'a> {
+    Member(&'a [u8]),
+    Score(ShortText),
+}
+
+impl Element for Scanned<'_> {
+    fn encode(self, out: &mut Vec<u8>) -> Size {
+        match self {
+            Self::Member(member) => member.encode(out),
+            Self::Score(score) => score.as_ref().encode(out),
+        }
+    }
 }

@@ -2,7 +2,6 @@
 
 use super::groups::no_group_in;
 use super::prelude::*;
-use super::streams::entry;
 use crate::kv::collection::stream::{Group, Id, incremented};
 
 #[rustfmt::skip]
@@ -106,14 +105,14 @@ fn pending(
             [pending.delivered_ms, pending.deliveries].map(|number| Value::Int(number as i64));
         Value::Array([id.into()].into_iter().chain(owner).chain(numbers).collect())
     });
-    let lines = Value::Array(room.collect(lines)?);
+    let lines = room.array(lines)?;
     room.take(lines.size() + 256 + group.len() + consumer.map_or(0, <[u8]>::len))?;
     Ok(lines)
 }
 
 fn full(cx: &Context, stream: &Collection, count: usize) -> Outcome {
     let mut room = cx.room;
-    let entries = Value::Array(room.collect(stream.entries(0..count).map(entry))?);
+    let entries = room.array(stream.entries(0..count))?;
     room.take(entries.size())?;
 
     let mut groups = Vec::new();
@@ -149,7 +148,7 @@ fn describe(cx: &Context, stream: &Collection, words: Words) -> Outcome {
                 stream
                     .entries(end_ranks(stream.len(), 1, is_last))
                     .next()
-                    .map_or(Value::Null, entry)
+                    .map_or(Value::Null, Element::into_value)
             };
             let rest = [
                 ("groups", Value::count(stream.groups().len())),
@@ -192,7 +191,7 @@ fn xinfo(cx: &mut Context, words: Words) -> Outcome {
             ];
             Value::map(start.into_iter().chain(progress(cx, stream, state)))
         });
-        return cx.room.collect(groups).map(Value::Array);
+        return cx.room.array(groups);
     };
 
     stream.group(group).ok_or_else(|| no_group_in(words[2], group))?;
@@ -206,5 +205,5 @@ fn xinfo(cx: &mut Context, words: Words) -> Outcome {
         let inactive = ("inactive", Value::Int(times.active_ms.map_or(-1, since)));
         Value::map(fields.into_iter().chain((!cx.is_v5_or_older()).then_some(inactive)))
     });
-    cx.room.collect(consumers).map(Value::Array)
+    cx.room.array(consumers)
 }

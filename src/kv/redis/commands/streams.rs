@@ -1,12 +1,12 @@
 //! Streams: adding, trimming and reading ranges. See also `groups`, `claims` and `stream_info`.
 
-use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
 use super::lists::length;
 use super::prelude::*;
 use crate::kv::collection::stream::{Counters, Fields, Id};
 use crate::kv::policy::cluster_version::{V6_BUDGET, V8_ISOLATION};
+use crate::resp::number::ShortText;
 
 #[rustfmt::skip]
 pub const ROWS: Rows = &[
@@ -71,18 +71,28 @@ pub(super) fn interval(start: &[u8], end: &[u8]) -> Outcome<RangeInclusive<Id>> 
     })
 }
 
+fn text_of(Id(ms, seq): Id) -> ShortText {
+    let (mut first, mut second) = (itoa::Buffer::new(), itoa::Buffer::new());
+    ShortText::of(&[first.format(ms).as_bytes(), b"-", second.format(seq).as_bytes()])
+}
+
 impl From<Id> for Value {
     fn from(id: Id) -> Self {
-        // With the exact capacity, neither formatting nor `Bytes` allocates again.
-        let digits = |number: u64| number.max(1).ilog10() as usize + 1;
-        let mut text = String::with_capacity(digits(id.0) + 1 + digits(id.1));
-        write!(text, "{id}").expect("writing to a string does not fail");
-        Self::text(text)
+        Self::copied(text_of(id).as_ref())
     }
 }
 
-pub(super) fn entry((id, fields): (Id, Fields)) -> Value {
-    Value::Array(vec![id.into(), Value::Array(fields.map(Value::copied).collect())])
+impl Element for Id {
+    fn encode(self, out: &mut Vec<u8>) -> Size {
+        text_of(self).as_ref().encode(out)
+    }
+}
+
+/// With its id, this is the reply for an entry.
+impl Element for Fields<'_> {
+    fn encode(self, out: &mut Vec<u8>) -> Size {
+        Array(self).encode(out)
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -301,7 +311,7 @@ fn range(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
         return Ok(Value::NullArray);
     }
     let entries = directed(stream.entries(stream.ranks_of(ids)), is_reversed);
-    cx.room.collect(entries.take(count).map(entry)).map(Value::Array)
+    cx.room.array(entries.take(count))
 }
 
 fn xsetid(cx: &mut Context, words: Words) -> Outcome {

@@ -249,13 +249,14 @@ fn incrbyfloat(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn mget(cx: &mut Context, words: Words) -> Outcome {
-    let mut values = Vec::new();
+    let mut values = Packer::default();
     let mut room = cx.room;
-    for key in &words[1..] {
+    for (place, key) in words[1..].iter().enumerate() {
+        cx.prefetch(&words[1..], place);
         let value = cx.reply_with(cx.value(key)?.filter(|value| value.kind().is_none()))?;
         room.push(&mut values, value)?;
     }
-    Ok(Value::Array(values))
+    Ok(values.finish(Shape::Array))
 }
 
 fn pairs<'a>(words: Words<'a>) -> Outcome<&'a [[&'a [u8]; 2]]> {

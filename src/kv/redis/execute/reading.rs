@@ -4,9 +4,10 @@ use bytes::Bytes;
 
 use super::{Executor, FULL_REPLY};
 use crate::kv::policy::budget::Exceeded;
-use crate::kv::redis::context::{MAX_REPLY, Overdue};
+use crate::kv::redis::context::Overdue;
 use crate::kv::redis::request::Body;
 use crate::kv::redis::response::End;
+use crate::kv::redis::room::MAX_REPLY;
 
 /// The work of a quick query, which is one with less room than [`MAX_REPLY`].
 const QUICK_WORK: u64 = 2_000_000;

@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use super::Executor;
 use crate::kv::data::digest::mix;
-use crate::kv::redis::context::{Outcome, Overdue, Room, Stop};
+use crate::kv::redis::context::{Outcome, Overdue, Stop};
 use crate::kv::redis::request::{Body, Call, Job, Mode};
+use crate::kv::redis::room::Room;
 use crate::kv::redis::spool::{self, Head, Sender};
 use crate::resp::{Value, Version};
 
@@ -74,7 +75,7 @@ impl Executor<'_> {
 
     /// Runs a command. An error that concerns only this command is its reply.
     fn reply_to(&mut self, call: &Call<&[u8]>, place: usize) -> Outcome {
-        self.cx.room = Room(spool::room_for(call.words[0]));
+        self.cx.room = Room::new(spool::room_for(call.words[0]));
         match self.call(call, mix(self.seed.wrapping_add(place as u64))) {
             Err(Stop::Error(text)) => Ok(Value::Error(text)),
             result => result,

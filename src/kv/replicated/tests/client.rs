@@ -194,7 +194,7 @@ pub(super) fn shown(reply: &Reply) -> String {
     let Some(results) = redis::response::decode(reply) else {
         return format!("{reply:?}");
     };
-    if results[0].end == End::Overdue {
+    if results[0].end == End::NeedsLog {
         return "overdue".into();
     }
     let mut out = Vec::new();

@@ -16,6 +16,7 @@ mod expired;
 mod extensions;
 mod field_expiry;
 mod flush;
+mod generated_commands;
 mod history;
 mod history_room;
 mod imports;

@@ -74,6 +74,13 @@ pub(super) fn is_script_without_write(action: &Action, reply: &Reply) -> bool {
     matches!(action, Action::Redis(op @ Op::Count { .. }) if outcome(op, reply).rules_out_a_push())
 }
 
+/// Whether a query has answered a poll, and has found the queue empty.
+pub(super) fn is_unlogged_empty_poll(record: &Record) -> bool {
+    matches!(record.action, Action::Redis(Op::Poll))
+        && record.number.is_none()
+        && record.reply().is_some_and(|it| outcome(&Op::Poll, it) == Outcome::Popped(None))
+}
+
 /// Checks the lock that each script has seen against the cluster time of the committed log. The
 /// leader's own time does not prove an expiry, because the next leader's may be earlier.
 fn lock_times(checks: &Checks, logged: &[(i64, &Event)], events: &[Event]) -> Result<(), Failure> {

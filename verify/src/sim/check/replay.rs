@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Checks;
 use super::model::ModelChecker;
-use super::redis::is_script_without_write;
+use super::redis::{is_script_without_write, is_unlogged_empty_poll};
 use crate::sim::client::history::{Action, End, Record, number_of};
 use crate::sim::{Failure, Time};
 use raftkv::kv::{Kv, Limits, Op, Reply, SessionId};
@@ -91,7 +91,7 @@ impl Replay {
             let op = &record.action;
             let unkept = record.number.and_then(|it| checks.unkept_replies.get(&it));
             let is_unkept = unkept.zip(record.reply()).is_some_and(|(all, it)| all.contains(it));
-            if op.query().is_some() || is_unkept {
+            if op.query().is_some() || is_unkept || is_unlogged_empty_poll(record) {
                 continue;
             }
             let execution = self.execution(record);

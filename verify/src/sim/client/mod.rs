@@ -186,6 +186,13 @@ impl World {
                 {
                     request = request.as_sole_copy();
                 }
+                // A front end tries a write as a query only if it expects no change.
+                if self.checks.latest().level() >= workload::redis::TENTATIVE_WRITES
+                    && op == RedisOp::Poll
+                    && !record.is_multiple_of(5)
+                {
+                    request = request.as_tentative();
+                }
                 request.begin(dispatcher, now, record);
             }
             Action::Etcd(request) => etcd::begin(&request, dispatcher, now, record),
@@ -385,9 +392,10 @@ impl World {
 
 /// Whether the reply lacks the script's result, so that the client must send the script again.
 /// The leader may log an empty request in place of a read-only script, or of a script whose session
-/// is full. The duplicate table then holds the reply to that empty request.
+/// is full. The duplicate table then holds the reply to that empty request. A query likewise leaves
+/// out a poll that would take an element.
 fn is_unevaluated(op: &RedisOp, reply: &Reply) -> bool {
-    matches!(op, RedisOp::Count { .. })
+    matches!(op, RedisOp::Count { .. } | RedisOp::Poll)
         && matches!(reply, Reply::Value(Some(_)))
         && RedisRequest::reply(reply).is_none()
 }

@@ -12,6 +12,7 @@ const COMMITTED: &str = "a script sees only writes that commit";
 const EXPIRY: &str = "an expired key stays expired";
 const POPS: &str = "an element is delivered once";
 const LOSS: &str = "no element is lost";
+const EMPTY: &str = "a poll finds a queued element";
 const FIFO: &str = "a queue keeps its order";
 
 /// The end of an operation with an unknown outcome, and the pop of an element that is still queued.
@@ -159,25 +160,30 @@ fn queue(events: &[&Event], queued: &[String], taken: &[String]) -> Result<(), F
         stays.push((push, pop.called_us, pop.returned_us));
     }
     // An operation with an unknown outcome has taken at most one element.
-    let unknown = |op| events.iter().filter(|it| it.op == op && end(it) == NEVER).count();
+    let unknown =
+        |ops: &[Op]| events.iter().filter(|it| ops.contains(&it.op) && end(it) == NEVER).count();
     pushes.retain(|_, push| end(push) != NEVER);
-    for (op, missing) in [
-        (Op::Pop, pushes.into_values().collect::<Vec<_>>()),
-        (Op::Move, moved.into_values().collect()),
+    for (ops, missing) in [
+        (&[Op::Pop, Op::Poll][..], pushes.into_values().collect::<Vec<_>>()),
+        (&[Op::Move], moved.into_values().collect()),
     ] {
-        let unknown = unknown(op.clone());
+        let unknown = unknown(ops);
         if missing.len() > unknown {
             let missing: Vec<_> = missing.iter().filter_map(|it| it.op.element()).collect();
             let detail =
-                format!("{unknown} of {op:?} are in doubt; no client received {missing:?}");
+                format!("{unknown} of {ops:?} are in doubt; no client received {missing:?}");
             return fail(LOSS, detail);
         }
     }
-    first_in_first_out(stays)
+    first_in_first_out(events, stays)
 }
 
 /// If one push ended before another began, the second's pop must not end before the first's begins.
-fn first_in_first_out(mut stays: Vec<(&Event, u64, u64)>) -> Result<(), Failure> {
+/// Nor may a poll that began after that push find nothing before then.
+fn first_in_first_out(
+    events: &[&Event],
+    mut stays: Vec<(&Event, u64, u64)>,
+) -> Result<(), Failure> {
     stays.sort_by_key(|(push, ..)| end(push));
     // For each prefix, the element whose pop began last.
     let slowest = stays.iter().scan(None, |slowest, stay| {
@@ -185,12 +191,21 @@ fn first_in_first_out(mut stays: Vec<(&Event, u64, u64)>) -> Result<(), Failure>
         Some(*slowest.get_or_insert(stay))
     });
     let slowest: Vec<_> = slowest.collect();
+    // A push that ended before a call, and whose element was still queued at `until_us`.
+    let queued = |call: &Event, until_us: u64| {
+        let earlier = stays.partition_point(|(other, ..)| end(other) < call.called_us);
+        let (other, called_us, _) = slowest[..earlier].last()?;
+        (until_us < *called_us).then_some(other)
+    };
     for (push, _, popped_us) in &stays {
-        let earlier = stays.partition_point(|(other, ..)| end(other) < push.called_us);
-        if let Some((other, called_us, _)) = slowest[..earlier].last()
-            && popped_us < called_us
-        {
+        if let Some(other) = queued(push, *popped_us) {
             return fail(FIFO, format!("{push:?} was popped before {other:?}"));
+        }
+    }
+    for poll in events.iter().filter(|it| it.op == Op::Poll && it.outcome == Outcome::Popped(None))
+    {
+        if let Some(push) = queued(poll, poll.returned_us) {
+            return fail(EMPTY, format!("{poll:?} has missed {push:?}"));
         }
     }
     Ok(())

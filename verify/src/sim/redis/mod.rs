@@ -83,6 +83,8 @@ pub enum Op {
     Read(String),
     /// `BLPOP` from the [`QUEUE`].
     Pop,
+    /// `LPOP` from the [`QUEUE`]. If that is empty, the command may need no log entry.
+    Poll,
     /// `BLMOVE` from the [`QUEUE`] to [`TAKEN`].
     Move,
 }
@@ -146,6 +148,7 @@ impl Op {
             ]),
             Self::Read(key) => own(&["LRANGE", key, "0", "-1"]),
             Self::Pop => own(&["BLPOP", QUEUE, WAIT_SECONDS]),
+            Self::Poll => own(&["LPOP", QUEUE]),
             Self::Move => own(&["BLMOVE", QUEUE, TAKEN, "LEFT", "RIGHT", WAIT_SECONDS]),
         }
     }
@@ -154,7 +157,7 @@ impl Op {
     pub fn key(&self) -> &str {
         match self {
             Self::Push { key, .. } | Self::Count { key, .. } | Self::Read(key) => key,
-            Self::Pop | Self::Move => QUEUE,
+            Self::Pop | Self::Poll | Self::Move => QUEUE,
         }
     }
 
@@ -162,7 +165,7 @@ impl Op {
     pub fn element(&self) -> Option<&str> {
         match self {
             Self::Push { element, .. } | Self::Count { element, .. } => Some(element),
-            Self::Read(_) | Self::Pop | Self::Move => None,
+            Self::Read(_) | Self::Pop | Self::Poll | Self::Move => None,
         }
     }
 
@@ -199,14 +202,16 @@ impl Op {
                 let elements: Option<_> = all.iter().map(Resp::text).collect();
                 elements.map_or_else(wrong, Outcome::Elements)
             }
-            (Self::Pop | Self::Move, Resp::Null) => Outcome::Popped(None),
+            (Self::Pop | Self::Poll | Self::Move, Resp::Null) => Outcome::Popped(None),
             (Self::Pop, Resp::Array(pair)) => match &pair[..] {
                 [Resp::Text(key), Resp::Text(element)] if key == QUEUE => {
                     Outcome::Popped(Some(element.clone()))
                 }
                 _ => wrong(),
             },
-            (Self::Move, Resp::Text(element)) => Outcome::Popped(Some(element.clone())),
+            (Self::Poll | Self::Move, Resp::Text(element)) => {
+                Outcome::Popped(Some(element.clone()))
+            }
             _ => wrong(),
         }
     }

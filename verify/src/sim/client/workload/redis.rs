@@ -9,6 +9,8 @@ use raftkv::testkit::RedisRequest;
 pub(crate) const LEVEL: u32 = 5;
 /// The first one in which a script without writes needs no log entry.
 pub(crate) const SOLE_COPIES: u32 = 8;
+/// The first one in which a query answers a write that changes nothing.
+pub(crate) const TENTATIVE_WRITES: u32 = 10;
 
 pub(crate) const DATABASE: u8 = 1;
 const LISTS: [&str; 2] = ["list:0", "list:1"];
@@ -17,7 +19,7 @@ const JOURNAL: &str = "journal";
 
 pub(crate) fn draw(random: &mut Random, reads_mostly: bool, element: String) -> Op {
     let key = random.pick(&LISTS).to_string();
-    match random.below(if reads_mostly { 6 } else { 30 }) {
+    match random.below(if reads_mostly { 6 } else { 34 }) {
         0..3 => Op::Read(key),
         3 => Op::Read(JOURNAL.into()),
         4 => script(element, Variant::Never),
@@ -29,7 +31,8 @@ pub(crate) fn draw(random: &mut Random, reads_mostly: bool, element: String) -> 
         19..22 => script(element, Variant::IfEven),
         22..24 => script(element, Variant::IfExpired),
         24..26 => script(element, Variant::ThenFail),
-        _ => script(element, Variant::Always),
+        26..30 => script(element, Variant::Always),
+        _ => Op::Poll,
     }
 }
 

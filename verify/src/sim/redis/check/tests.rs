@@ -119,3 +119,13 @@ fn repeated_lost_and_reordered_deliveries_are_detected() {
     assert_eq!(broken(&[pop("b"), pop("a")], "", ""), Some(FIFO));
     assert_eq!(broken(&[pop("b")], "a", ""), Some(FIFO));
 }
+
+#[test]
+fn a_poll_that_misses_an_element_is_detected() {
+    let (pushed, empty) = (push(QUEUE, "a", Outcome::Pushed(1)), (Op::Poll, Outcome::Popped(None)));
+    let steps = [empty.clone(), pushed.clone(), got(Op::Poll, "a"), empty.clone()];
+    assert_eq!(broken(&steps, "", ""), None);
+    assert_eq!(broken(&[pushed.clone(), (Op::Poll, unknown()), empty.clone()], "", ""), None);
+    assert_eq!(broken(&[pushed.clone(), empty.clone()], "a", ""), Some(EMPTY));
+    assert_eq!(broken(&[pushed, empty, got(Op::Pop, "a")], "", ""), Some(EMPTY));
+}

@@ -141,7 +141,7 @@ impl<'a> Script<'a> {
         }
         for record in &self.world.history[first..] {
             let may_grow = match &record.action {
-                Action::Redis(op) => !matches!(op, RedisOp::Read(_) | RedisOp::Pop),
+                Action::Redis(op) => !matches!(op, RedisOp::Read(_) | RedisOp::Pop | RedisOp::Poll),
                 action => matches!(action, Action::Execute(Op::Put { .. })),
             };
             let is_refused = record.end.as_ref().is_some_and(|(_, end)| self.is_full(end));

@@ -1,0 +1,199 @@
+//! Rules for all Redis commands, on calls that are generated from the syntax of each.
+
+use std::fmt::Write as _;
+
+use super::*;
+use crate::kv::data::digest::mix;
+use crate::kv::policy::budget;
+use crate::kv::redis::table::{self, SCRIPT, Spec, WRITE};
+use crate::testkit::RedisRequest;
+
+/// The calls of each command.
+const CALLS: usize = 60;
+const KEYS: [&str; 14] = [
+    "string",
+    "bitmap",
+    "hyperloglog",
+    "dense",
+    "list",
+    "hash",
+    "set",
+    "integers",
+    "sorted-set",
+    "geo",
+    "stream",
+    "expiring",
+    "missing",
+    "absent",
+];
+const SETUP: &str = "SET string 1;SETBIT bitmap 70000 1;SETBIT bitmap 9 1;PFADD hyperloglog 1 2;\
+    PFADD dense 1 2 3;PFDEBUG TODENSE dense;RPUSH list 1 2 3 1;HSET hash 1 1 2 2 3 3;\
+    HPEXPIRE hash 500 FIELDS 1 2;SADD set 1 2 a;SADD integers 1 2 3;\
+    ZADD sorted-set 1 1 1.25 2 2 3 0.1 a;GEOADD geo 1 1 1 1.01 1 2;XADD stream 1 a b;\
+    XADD stream 2 a b;XADD stream 3 c d e f;XGROUP CREATE stream 1 0;\
+    XREADGROUP GROUP 1 1 COUNT 2 STREAMS stream >;SET expiring 1 PX 500";
+
+#[derive(Clone)]
+struct Client {
+    replica: Replica,
+    session: u64,
+    seq: u64,
+}
+
+impl Client {
+    fn new() -> Self {
+        let mut replica = Replica::new(Limits::default());
+        replica.apply(&Command::Raise { level: cluster_version::V10_OUTAGES });
+        let mut client = Self { session: replica.open(), replica, seq: 0 };
+        for line in SETUP.split(';') {
+            let words: Vec<_> = line.split(' ').collect();
+            assert_ne!(client.log(&RedisRequest::new(0, &words).unwrap())[0], b'-', "{line}");
+        }
+        client
+    }
+
+    fn log(&mut self, request: &RedisRequest) -> Vec<u8> {
+        self.seq += 1;
+        self.replica.at.index += 1;
+        let reply =
+            self.replica.kv.apply(self.replica.at, &request.command(self.session, self.seq));
+        RedisRequest::reply(&reply).expect("a logged command is executed")
+    }
+
+    /// The contents and the TTLs of all keys, as a logged read sees them.
+    fn contents(&self) -> Vec<Vec<u8>> {
+        let mut copy = self.clone();
+        let reads = KEYS.iter().flat_map(|key| [["DUMP", key], ["PTTL", key]]);
+        let reads = reads.chain([["KEYS", "*"]]);
+        reads.map(|words| copy.log(&RedisRequest::new(0, &words).unwrap())).collect()
+    }
+}
+
+struct Generator {
+    state: u64,
+    /// The key that has the command's type, if there is one.
+    own_key: Option<&'static str>,
+    words: Vec<String>,
+}
+
+impl Generator {
+    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        self.state += 1;
+        all[(mix(self.state) % all.len() as u64) as usize]
+    }
+
+    fn add(&mut self, mut syntax: &str) {
+        while !syntax.is_empty() {
+            let mut depth = 0;
+            let end = syntax.find(|letter| {
+                depth += i32::from(letter == '[') - i32::from(letter == ']');
+                depth == 0 && letter == ' '
+            });
+            let (part, rest) = syntax.split_at(end.unwrap_or(syntax.len()));
+            match part.strip_prefix('[').and_then(|part| part.strip_suffix(']')) {
+                Some(_) if self.pick(&[true, true, false]) => {}
+                // In `EX seconds|PX ms`, each alternative has several words.
+                Some(inner) if inner.contains("s|") || inner.contains("e|") => {
+                    let chosen = self.pick(&Vec::from_iter(inner.split('|')));
+                    self.add(chosen);
+                }
+                Some(inner) => self.add(inner),
+                None => self.add_word(part),
+            }
+            syntax = rest.trim_start();
+        }
+    }
+
+    fn add_word(&mut self, choices: &str) {
+        let word = match self.pick(&Vec::from_iter(choices.split('|'))) {
+            "..." => return,
+            "key" | "source" | "destination" | "newkey" => {
+                let any = self.pick(&KEYS);
+                let own = self.own_key.unwrap_or(any);
+                self.pick(&[own, own, any, "missing"])
+            }
+            "numkeys" | "numfields" | "count" | "group" | "consumer" => "1",
+            "start" | "min" | "id" | "cursor" | "bit" => self.pick(&["0", "0", "1"]),
+            "stop" | "end" | "max" => self.pick(&["-1", "9", "70000"]),
+            "encoding" => "u8",
+            name if name.starts_with(char::is_lowercase) => self.pick(&["0", "1", "2", "9"]),
+            keyword => keyword,
+        };
+        self.words.push(word.into());
+    }
+}
+
+/// Calls that follow the command's syntax. They depend on nothing but its row in the table.
+fn calls(spec: &Spec) -> Vec<Vec<String>> {
+    let mut generator = Generator {
+        state: crc32c::crc32c(spec.name.as_bytes()).into(),
+        own_key: KEYS.contains(&spec.group).then_some(spec.group),
+        words: Vec::new(),
+    };
+    let call = |_| {
+        generator.words.push(spec.name.into());
+        generator.add(spec.syntax);
+        std::mem::take(&mut generator.words)
+    };
+    (0..CALLS).map(call).filter(|words| spec.accepts(words.len())).collect()
+}
+
+fn specs() -> impl Iterator<Item = &'static Spec> {
+    table::public_specs().filter(|spec| !spec.is(SCRIPT))
+}
+
+/// Replicas of different releases must refuse the same commands, so no charge may change. A new
+/// command adds its line to the file.
+#[test]
+fn logged_commands_keep_their_replies_and_their_charges() {
+    let start = Client::new();
+    let mut table = String::new();
+    for spec in specs() {
+        let (before, mut replies) = (budget::total_work(), 0);
+        for words in calls(spec) {
+            let reply = start.clone().log(&RedisRequest::new(0, &words).unwrap());
+            replies = crc32c::crc32c_append(replies, &reply);
+        }
+        let work = budget::total_work() - before;
+        writeln!(table, "{} {work} {replies:08x}", spec.name).unwrap();
+    }
+
+    let recorded = Vec::from_iter(include_str!("generated_commands.txt").lines());
+    let changed: Vec<_> = table.lines().filter(|line| !recorded.contains(line)).collect();
+    assert!(changed.is_empty(), "name, work and checksum of the replies:\n{}", changed.join("\n"));
+}
+
+#[test]
+fn a_query_answers_a_write_only_if_logging_it_would_change_nothing() {
+    let mut answered = std::collections::BTreeSet::new();
+    // At the later time, a key and a field are overdue.
+    for now_ms in [0, 600] {
+        let mut start = Client::new();
+        start.replica.at.time_ms = now_ms;
+        let contents = start.contents();
+        for (spec, words) in specs()
+            .filter(|spec| spec.is(WRITE))
+            .flat_map(|spec| calls(spec).into_iter().map(move |words| (spec, words)))
+        {
+            let request = RedisRequest::new(0, &words).unwrap();
+            let query = request.as_tentative().query().unwrap();
+            let Some(reply) = RedisRequest::reply(&start.replica.kv.query(now_ms, &query)) else {
+                continue;
+            };
+
+            let mut logged = start.clone();
+            assert_eq!(reply, logged.log(&request), "at {now_ms}: {words:?}");
+            assert!(logged.contents() == contents, "a write is lost at {now_ms}: {words:?}");
+            let names_overdue_key = now_ms > 0 && words[1] == "expiring";
+            assert!(!names_overdue_key, "only the log may find a key expired: {words:?}");
+            answered.insert(spec.name);
+        }
+    }
+
+    for name in "bitfield del getex hdel pfadd rpop rpoplpush sadd set xtrim zpopmin".split(' ') {
+        assert!(answered.contains(name), "{name} is always logged");
+    }
+    for name in ["blpop", "flushdb", "publish", "xack", "xreadgroup"] {
+        assert!(!answered.contains(name), "{name} is not logged");
+    }
+}
