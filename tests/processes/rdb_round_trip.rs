@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::TcpStream;
 use std::path::Path;
+use std::process::{Command, Output};
+use std::time::SystemTime;
 use std::{env, fs};
 
 use flate2::Compression;
@@ -228,6 +230,55 @@ fn generated_values_move_out_as_files_and_payloads() {
             is_redis_from((7, 4)) || !key.starts_with(b"expiring")
         });
         assert_holds(&mut target.client, &expected);
+    }
+}
+
+/// A line of an export, with each TTL replaced by its rounded end.
+fn with_expiry_times(line: &str) -> serde_json::Value {
+    let mut line: serde_json::Value = serde_json::from_str(line).unwrap();
+    let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let round = |ttl: &mut serde_json::Value| {
+        let ms = ttl.as_u64().unwrap_or_else(|| ttl.as_str().unwrap().parse().unwrap());
+        *ttl = ((now_ms + ms + TIME_STEP_MS / 2) / TIME_STEP_MS).into();
+    };
+    line.get_mut("ttl_ms").into_iter().for_each(round);
+    if line["type"] == "hash" {
+        let rows = line["value"].as_array_mut().unwrap().iter_mut();
+        rows.filter_map(|row| row.get_mut(2)).for_each(round);
+    }
+    line
+}
+
+#[test]
+fn a_small_selection_is_exported_without_a_snapshot_as_from_a_backup() {
+    let lines = |output: Output| {
+        assert!(output.status.success(), "{output:?}");
+        Vec::from_iter(text(&output.stdout).lines().map(with_expiry_times))
+    };
+
+    let cluster = Cluster::start_newest(1, &[]);
+    let mut node = cluster.redis(1);
+    for seed in seeds() {
+        fill(&mut node, seed, true);
+        node.ask("XADD events 1 a b");
+        node.ask("XGROUP CREATE events g 0");
+        let export = |mut kvcli: Command, prefix: &str| {
+            lines(kvcli.args(["export", "--prefix", prefix]).output().unwrap())
+        };
+        // The generated streams have consumers.
+        let prefixes = "string sketch list set zset hash expiring events stream".split(' ');
+        let before = cluster.status(1).snapshot_index;
+        let live = Vec::from_iter(prefixes.map(|prefix| {
+            assert_eq!(cluster.status(1).snapshot_index, before);
+            (prefix, export(cluster.cli(), prefix))
+        }));
+
+        let backup = cluster.back_up(&format!("{seed}.backup"));
+        for (prefix, live) in live {
+            let mut kvcli = kvcli();
+            kvcli.arg("--backup").arg(&backup);
+            assert!(!live.is_empty() && live == export(kvcli, prefix), "{prefix}");
+        }
     }
 }
 

@@ -1,8 +1,10 @@
 //! `kvcli export`: writes the keys of one revision as JSON Lines or as an RDB file.
 //!
-//! The store keeps no old revisions, so all but one page of strings is read from a node's snapshot.
+//! One page of strings or a [small selection](selection) is read in one transaction. Anything larger
+//! is read from a node's snapshot.
 
 mod rdb;
+mod selection;
 
 use std::fs::{self, DirBuilder, File};
 use std::hash::{BuildHasher, RandomState};
@@ -39,9 +41,9 @@ pub const SPEC: Spec = Spec {
     summary: "write keys as JSON Lines or RDB",
     details: "Writes the keys of one revision, of all types and databases and with their TTLs, to \
               a new FILE or to standard output. kvcli import reads them. Without --prefix, the \
-              function libraries follow. Collections, databases other than 0, and more than \
-              10,000 keys or 8 MiB are read from a snapshot, which needs an administrator, and \
-              room for it in TMPDIR. With --format rdb, the file is one that Redis or Valkey \
+              function libraries follow. Streams with consumers, and more than 10,000 strings, \
+              1,000 other keys or 8 MiB are read from a snapshot, which needs an administrator, \
+              and room for it in TMPDIR. With --format rdb, the file is one that Redis or Valkey \
               loads, in the oldest version that holds the data, or in that of the server named \
               with --for. What it cannot hold is named on standard error, and the exit code is \
               then 1.",
@@ -62,8 +64,8 @@ pub const SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-const FROM_SNAPSHOT: &str = "collections, databases other than 0, and more than 10,000 keys or \
-                             8 MiB are exported from a snapshot";
+const FROM_SNAPSHOT: &str = "large selections and streams with consumers are exported from a \
+                             snapshot";
 
 #[cfg_attr(test, derive(Debug, PartialEq))]
 pub struct Args {
@@ -279,7 +281,11 @@ impl Export<'_> {
         if let Some(backup) = self.backup {
             return Ok(Source::Backup(backup));
         }
-        match self.one_page()? {
+        let read = match self.one_page()? {
+            None => selection::read(self.clerk, &self.args.prefix)?,
+            page => page,
+        };
+        match read {
             Some((records, revision)) => Ok(Source::Page(records, revision)),
             None => self.snapshot(),
         }
