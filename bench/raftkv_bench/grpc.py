@@ -58,7 +58,7 @@ class Channel:
             frame(HEADERS, END_HEADERS, self.stream, block)
             + frame(DATA, END_STREAM, self.stream, struct.pack(">BI", 0, len(request)) + request)
         )
-        response = b""
+        response = bytearray()
         while len(head := self.input.read(9)) == 9 and head[3] not in (RESET, GOAWAY):
             kind, flags = head[3:5]
             body = self.input.read(int.from_bytes(head[:3], "big"))
@@ -67,5 +67,5 @@ class Channel:
             elif kind == SETTINGS and not flags & ACK:
                 self.socket.sendall(frame(SETTINGS, ACK, 0, b""))
             elif kind == HEADERS and flags & END_STREAM:
-                return response[5:]
+                return bytes(response[5:])
         raise RunError(f"the server aborted a call of {method.decode()}")

@@ -13,6 +13,7 @@ from . import (
     compare,
     failover,
     faults,
+    features,
     instructions,
     neighbours,
     overhead,
@@ -49,6 +50,9 @@ SUITES = {
         overhead.ROWS,
         default=False,
         paired=True,
+    ),
+    "features": Suite(
+        "Single features", features.features, features.ROWS, default=False, paired=True
     ),
     "throughput": Suite("Native clients", speed.throughput, NATIVE),
     "failover": Suite("Losing the leader", failover.failover, failover.ROWS),
