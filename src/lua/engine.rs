@@ -169,8 +169,7 @@ fn sha1_hex(run: &Run, text: &[u8]) -> mlua::Result<String> {
         run.check()?;
         digest.update(part);
     }
-    let hex = |byte| format!("{byte:02x}");
-    Ok(digest.finish().as_ref().iter().map(hex).collect())
+    Ok(crate::resp::hex(digest.finish()))
 }
 
 /// The beginning of an error that a script has raised, which may be a very large string.

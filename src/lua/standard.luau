@@ -166,7 +166,8 @@ end)
 -- Most calls have few arguments and no fraction, so they need neither a limit nor a conversion.
 function string.format(template: any, ...: any): string
     local a, b, c = ...
-    if select("#", ...) > 3 or needs_conversion(a) or needs_conversion(b) or needs_conversion(c) then
+    local converts = needs_conversion(a) or needs_conversion(b) or needs_conversion(c)
+    if converts or select("#", ...) > 3 then
         return format_converted(template, ...)
     end
     return format(as_text(template), ...)

@@ -117,6 +117,15 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub fn number(&mut self) -> Option<u64> {
+        // Most numbers are short lengths.
+        if let [byte @ ..0x80, rest @ ..] = self.0 {
+            self.0 = rest;
+            return Some(u64::from(*byte));
+        }
+        self.long_number()
+    }
+
+    fn long_number(&mut self) -> Option<u64> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;

@@ -25,6 +25,11 @@ pub fn shown(arg: &[u8]) -> &[u8] {
 
 /// The lowercase hex SHA-1 by which Redis names a script.
 pub fn sha1_hex(text: &[u8]) -> String {
-    let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, text);
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, text))
+}
+
+/// A digest in lowercase hex.
+pub fn hex(digest: ring::digest::Digest) -> String {
+    let digits = digest.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }

@@ -280,7 +280,7 @@ fn translate_other(
     Some(())
 }
 
-#[inline]
+#[inline(always)]
 fn head(out: &mut Vec<u8>, kind: u8, number: i64) {
     // Most numbers are short lengths, for which a copy of fixed size is far faster.
     let digit = |unit: i64| b'0' + (number / unit % 10) as u8;

@@ -57,8 +57,8 @@ impl RedisRequest {
         Self { is_sole: request::Traits(self.body[0]).are(table::SCRIPT), ..self.clone() }
     }
 
-    /// Makes a write a query, as a front end does if it expects no change. If the write would change
-    /// the store, its result has no [reply](Self::reply).
+    /// Makes a write a query, as a front end does if it expects no change. If the write would
+    /// change the store, its result has no [reply](Self::reply).
     #[must_use]
     pub fn as_tentative(&self) -> Self {
         Self { is_write: false, ..self.clone() }

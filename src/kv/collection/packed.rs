@@ -611,6 +611,14 @@ pub struct Iter<'a> {
 }
 
 impl<'a> Iter<'a> {
+    /// Separate, so that the rest of `next` is small enough to be inlined.
+    #[inline(never)]
+    fn enter_leaf(&mut self, rank: usize) -> Option<Entry<'a>> {
+        let (leaf, _, rank) = self.root.leaf_at(rank)?;
+        self.front = Entries(Reader(leaf));
+        self.front.nth(rank)
+    }
+
     #[inline]
     fn charge(&self, entry: Entry<'a>) -> Option<Entry<'a>> {
         if self.is_charged {
@@ -627,11 +635,7 @@ impl<'a> Iterator for Iter<'a> {
     #[inline]
     fn next(&mut self) -> Option<Entry<'a>> {
         let rank = self.ranks.next()?;
-        let entry = self.front.next().or_else(|| {
-            let (leaf, _, rank) = self.root.leaf_at(rank)?;
-            self.front = Entries(Reader(leaf));
-            self.front.nth(rank)
-        })?;
+        let entry = self.front.next().or_else(|| self.enter_leaf(rank))?;
         self.charge(entry)
     }
 

@@ -298,7 +298,12 @@ pub(in crate::kv) fn check_work(steps: usize) -> Result<(), Exceeded> {
 /// Charges a search for a key of `key_len` bytes in a tree of `len` entries.
 #[inline]
 pub(in crate::kv) fn search(len: usize, key_len: usize) {
-    work(150 + 50 * (len + 1).ilog2() as usize + 2 * key_len);
+    work(search_work(len, key_len));
+}
+
+#[inline]
+pub(in crate::kv) fn search_work(len: usize, key_len: usize) -> usize {
+    150 + 50 * (len + 1).ilog2() as usize + 2 * key_len
 }
 
 /// Charges sorting `len` items whose keys have `bytes` bytes together. A sort cannot end early, so

@@ -12,9 +12,9 @@ mod quota;
 pub(in crate::kv) mod reading;
 pub(crate) mod streaming;
 mod tentative;
+pub(super) mod writing;
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use super::request::{Body, Call, Effects, Job, Mode, Request, Step, Watched};
 use super::response::{End, Wait};
 use super::room::{Charge, MAX_REPLY, Room};
 use super::state::RedisState;
-use super::table::{COMMANDS, DERIVE, GROW, Handler, SCRIPT, Spec, WRITE};
+use super::table::{COMMANDS, GROW, SCRIPT, WRITE};
 use super::{scripts, v5};
 use crate::audit::Record;
 use crate::kv::data::digest::mix;
@@ -714,6 +714,12 @@ impl<'a> Executor<'a> {
         let is_counted = !spec.is(WRITE) && self.cx.caller != Caller::Script;
         let counted = is_counted.then(|| spec.keys(&call.words).count());
         self.cx.uncounted.set(counted.unwrap_or(0));
+        // The work of a quick query that fails at its last keys would be done twice.
+        if let Some(keys @ 2..) = counted.filter(|_| self.query.is_quick()) {
+            let stored = self.cx.keys().map_or(0, Store::len);
+            budget::check_work(keys * budget::search_work(stored, 0))?;
+        }
+
         if !spec.is(WRITE) {
             handler(&mut self.cx, &call.words)
         } else if self.cx.is_query {
@@ -721,50 +727,6 @@ impl<'a> Executor<'a> {
         } else {
             self.run_write(spec, handler, &call.words)
         }
-    }
-
-    fn run_write(&mut self, spec: &Spec, handler: Handler, words: &[&[u8]]) -> Outcome {
-        self.are_changes_noticed = self.are_changes_noticed && has_notices(spec, words);
-        self.check_write(spec, words)?;
-        if self.cx.overdue != Overdue::Impossible {
-            spec.keys(words).try_for_each(|key| self.cx.expire(key))?;
-        }
-
-        let result = handler(&mut self.cx, words);
-        self.audited.note(&self.cx, spec, words, &result);
-        // Changes of consumer groups cause no notice. A null reply has delivered nothing.
-        if spec.group == "stream" && !matches!(result, Err(_) | Ok(Value::Null | Value::NullArray))
-        {
-            self.cx.keyspace.last_write = self.cx.at.index;
-        }
-        self.take_notices();
-        result
-    }
-
-    /// Checks all keys first, so that a command on several cannot fail halfway.
-    fn check_write(&self, spec: &Spec, words: &[&[u8]]) -> Outcome<()> {
-        // Shorter words may be numbers or options, even if values are limited to less.
-        let max_len = if spec.group == "string" || spec.name == "restore" {
-            self.cx.max_string.max(64)
-        } else {
-            self.cx.limits.max_value_bytes.max(64)
-        };
-        let has_values = spec.is(GROW) && !matches!(spec.group, "scripting" | "native");
-        if has_values && words.iter().any(|word| word.len() > max_len) {
-            let keys: BTreeSet<&[u8]> = spec.keys(words).copied().collect();
-            for word in words.iter().filter(|word| word.len() > max_len && !keys.contains(*word)) {
-                let checked = self.cx.limits.check_value("an argument", word.len());
-                checked.map_err(|why| Stop::Refused(format!("ERR {why}")))?;
-            }
-        }
-
-        for key in spec.keys(words).filter(|_| !spec.is(DERIVE)) {
-            self.cx.allow(Right::Write, Range::one(key))?;
-            if spec.is(GROW) {
-                self.cx.check_key(key)?;
-            }
-        }
-        Ok(())
     }
 
     fn take_notices(&mut self) {
@@ -808,16 +770,6 @@ impl<'a> Executor<'a> {
 
     fn contents(&self) -> u64 {
         self.cx.keyspace.contents()
-    }
-}
-
-/// Whether each change that this write makes causes a notice. Changes of consumer groups, scripts
-/// and settings cause none.
-pub(super) fn has_notices(spec: &Spec, words: &[impl AsRef<[u8]>]) -> bool {
-    match spec.group {
-        "string" | "bitmap" | "list" | "hash" | "set" | "sorted-set" | "geo" => true,
-        "generic" => spec.keys(words).next().is_some(),
-        _ => matches!(spec.name, "pfadd" | "xdel" | "xtrim"),
     }
 }
 

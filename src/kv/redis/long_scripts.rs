@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::context::{Context, Outcome};
-use super::execute::has_notices;
+use super::execute::writing::has_notices;
 use super::request::Call;
 use super::table;
 use crate::kv::policy::cluster_version::V8_ISOLATION;

@@ -24,6 +24,7 @@
 
 pub(super) mod edit;
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use crate::kv::policy::budget;
@@ -52,8 +53,10 @@ const CORRUPT: &str = "INVALIDOBJ Corrupted HLL object detected";
 pub(crate) enum Sketch {
     /// The registers that are not zero, by ascending index.
     Sparse(Vec<Register>),
-    /// The rank of each register.
+    /// The registers as they are stored.
     Dense(Vec<u8>),
+    /// The rank of each register of a dense sketch, which makes merging fast.
+    Unpacked(Vec<u8>),
 }
 
 #[derive(Clone, Copy)]
@@ -90,7 +93,7 @@ fn murmur_hash_64a(bytes: &[u8]) -> u64 {
     fold(multiply(fold(hash)))
 }
 
-/// The ranks of eight dense registers. Each step halves the width of the fields that it moves apart.
+/// The ranks of eight dense registers. Each step splits the fields in two, and moves them apart.
 #[inline]
 fn unpack(packed: [u8; 6]) -> [u8; 8] {
     let [a, b, c, d, e, f] = packed;
@@ -113,10 +116,18 @@ fn pack(ranks: [u8; 8]) -> [u8; 6] {
 }
 
 /// Returns whether the register has changed.
-fn raise_dense(ranks: &mut [u8], new: Register) -> bool {
-    let rank = &mut ranks[usize::from(new.index)];
-    let is_raised = *rank < new.rank;
-    *rank = new.rank.max(*rank);
+fn raise_dense(packed: &mut [u8], new: Register) -> bool {
+    let index = usize::from(new.index);
+    let group = &mut packed.as_chunks_mut().0[index / 8];
+    let mut ranks = unpack(*group);
+    let is_raised = raise_rank(&mut ranks[index % 8], new.rank);
+    *group = pack(ranks);
+    is_raised
+}
+
+fn raise_rank(rank: &mut u8, new: u8) -> bool {
+    let is_raised = *rank < new;
+    *rank = new.max(*rank);
     is_raised
 }
 
@@ -201,8 +212,7 @@ impl Sketch {
     pub fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         match bytes.split_at_checked(HEADER) {
             Some(([b'H', b'Y', b'L', b'L', 0, ..], packed)) if packed.len() == DENSE_BYTES => {
-                let groups = packed.as_chunks().0.iter().map(|group| unpack(*group));
-                Ok(Self::Dense(groups.collect::<Vec<_>>().into_flattened()))
+                Ok(Self::Dense(packed.to_vec()))
             }
             Some(([b'H', b'Y', b'L', b'L', 1, ..], runs)) => {
                 decode_runs(runs, 0..REGISTERS).map(Self::Sparse).ok_or(CORRUPT)
@@ -214,7 +224,8 @@ impl Sketch {
     pub fn encode(mut self) -> Vec<u8> {
         let mut out = header(self.is_dense()).to_vec();
         match &self {
-            Self::Dense(ranks) => {
+            Self::Dense(packed) => out.extend_from_slice(packed),
+            Self::Unpacked(ranks) => {
                 out.resize(HEADER + DENSE_BYTES, 0);
                 let groups = out[HEADER..].as_chunks_mut().0.iter_mut();
                 groups.zip(ranks.as_chunks().0).for_each(|(group, ranks)| *group = pack(*ranks));
@@ -228,7 +239,7 @@ impl Sketch {
     }
 
     pub fn is_dense(&self) -> bool {
-        matches!(self, Self::Dense(_))
+        !matches!(self, Self::Sparse(_))
     }
 
     /// Returns whether the sketch was sparse.
@@ -236,16 +247,28 @@ impl Sketch {
         if self.is_dense() {
             return false;
         }
-        let sparse = std::mem::replace(self, Self::Dense(vec![0; REGISTERS]));
+        let sparse = std::mem::replace(self, Self::Unpacked(vec![0; REGISTERS]));
         self.merge(&sparse);
         true
+    }
+
+    /// The rank of each register of a dense sketch; empty for a sparse one.
+    fn ranks(&self) -> Cow<'_, [u8]> {
+        match self {
+            Self::Sparse(_) => Cow::default(),
+            Self::Dense(packed) => {
+                let groups = packed.as_chunks().0.iter().map(|group| unpack(*group));
+                groups.collect::<Vec<_>>().into_flattened().into()
+            }
+            Self::Unpacked(ranks) => ranks.into(),
+        }
     }
 
     /// Charges the work of reading all registers.
     fn charge_pass(&self) {
         budget::work(match self {
             Self::Sparse(registers) => REGISTER_WORK * registers.len(),
-            Self::Dense(_) => REGISTER_WORK * REGISTERS,
+            Self::Dense(_) | Self::Unpacked(_) => REGISTER_WORK * REGISTERS,
         });
     }
 
@@ -254,8 +277,9 @@ impl Sketch {
         self.charge_pass();
         match self {
             Self::Sparse(registers) => registers.iter().copied().for_each(visit),
-            Self::Dense(ranks) => {
-                let registers = (0..).zip(ranks).map(|(index, &rank)| Register { index, rank });
+            Self::Dense(_) | Self::Unpacked(_) => {
+                let ranks = self.ranks();
+                let registers = (0..).zip(&*ranks).map(|(index, &rank)| Register { index, rank });
                 registers.filter(|register| register.rank > 0).for_each(visit);
             }
         }
@@ -270,7 +294,8 @@ impl Sketch {
         }
         match self {
             Self::Sparse(registers) => raise_sparse(registers, new),
-            Self::Dense(ranks) => raise_dense(ranks, new),
+            Self::Dense(packed) => raise_dense(packed, new),
+            Self::Unpacked(ranks) => raise_rank(&mut ranks[usize::from(new.index)], new.rank),
         }
     }
 
@@ -279,9 +304,14 @@ impl Sketch {
         if other.is_dense() {
             self.make_dense();
         }
-        if let (Self::Dense(ranks), Self::Dense(others)) = (&mut *self, other) {
+        if let Self::Dense(_) = self {
+            *self = Self::Unpacked(self.ranks().into());
+        }
+
+        if let (Self::Unpacked(ranks), true) = (&mut *self, other.is_dense()) {
             other.charge_pass();
-            ranks.iter_mut().zip(others).for_each(|(rank, other)| *rank = (*rank).max(*other));
+            let others = other.ranks();
+            ranks.iter_mut().zip(&*others).for_each(|(rank, other)| *rank = (*rank).max(*other));
         } else {
             other.visit(|register| _ = self.raise(register));
         }
@@ -293,9 +323,9 @@ impl Sketch {
         let mut tables = [[0_u32; RANKS]; 4];
         match self {
             Self::Sparse(_) => self.visit(|register| tables[0][usize::from(register.rank)] += 1),
-            Self::Dense(ranks) => {
+            Self::Dense(_) | Self::Unpacked(_) => {
                 self.charge_pass();
-                for neighbours in ranks.as_chunks::<4>().0 {
+                for neighbours in self.ranks().as_chunks::<4>().0 {
                     for (table, rank) in tables.iter_mut().zip(neighbours) {
                         table[usize::from(*rank) % RANKS] += 1;
                     }

@@ -1,7 +1,7 @@
 //! `kvcli export`: writes the keys of one revision as JSON Lines or as an RDB file.
 //!
-//! One page of strings or a [small selection](selection) is read in one transaction. Anything larger
-//! is read from a node's snapshot.
+//! One page of strings or a small [`selection`] is read in one transaction. Anything larger is read
+//! from a node's snapshot.
 
 mod rdb;
 mod selection;
@@ -41,9 +41,10 @@ pub const SPEC: Spec = Spec {
     summary: "write keys as JSON Lines or RDB",
     details: "Writes the keys of one revision, of all types and databases and with their TTLs, to \
               a new FILE or to standard output. kvcli import reads them. Without --prefix, the \
-              function libraries follow. Streams with consumers, and more than 10,000 strings, \
-              1,000 other keys or 8 MiB are read from a snapshot, which needs an administrator, \
-              and room for it in TMPDIR. With --format rdb, the file is one that Redis or Valkey \
+              function libraries follow. More than 10,000 strings, 1,000 other keys or 8 MiB are \
+              read from a snapshot, as are streams with consumers, and collections that come and \
+              go meanwhile. That needs an administrator, and room for it in TMPDIR. \
+              With --format rdb, the file is one that Redis or Valkey \
               loads, in the oldest version that holds the data, or in that of the server named \
               with --for. What it cannot hold is named on standard error, and the exit code is \
               then 1.",
@@ -64,8 +65,8 @@ pub const SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-const FROM_SNAPSHOT: &str = "large selections and streams with consumers are exported from a \
-                             snapshot";
+const FROM_SNAPSHOT: &str = "many keys, streams with consumers, and collections that come and go \
+                             meanwhile are exported from a snapshot";
 
 #[cfg_attr(test, derive(Debug, PartialEq))]
 pub struct Args {

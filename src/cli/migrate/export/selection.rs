@@ -19,7 +19,7 @@ use crate::resp::number::integer;
 const MAX_KEYS: usize = 1000;
 const MAX_BYTES: u64 = 8 << 20;
 /// How often keys may be created or deleted between the two lists, before a snapshot is used.
-const ATTEMPTS: usize = 3;
+const ATTEMPTS: usize = 8;
 
 fn call(database: u8, words: &[&[u8]]) -> Call<Bytes> {
     Call { database, words: words.iter().map(|word| Bytes::copy_from_slice(word)).collect() }

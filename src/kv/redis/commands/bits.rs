@@ -87,9 +87,9 @@ fn bitmap<'a>(cx: &'a Context, key: &[u8]) -> Outcome<Option<&'a value::Value>> 
     Ok(string)
 }
 
-/// The bytes that cover a range of bits, in pieces with their offsets, until the budget is exceeded.
-/// They are charged in blocks that double in length, so that a search costs about as much as the
-/// distance to its result.
+/// The bytes that cover a range of bits, in pieces with their offsets. Ends early if the budget is
+/// exceeded. The budget is charged in blocks that double in length, so that a search costs about as
+/// much as the distance to its result.
 fn covering(string: &value::Value, bits: Range<usize>) -> impl Iterator<Item = (usize, &[u8])> {
     let (first, end) = (bits.start / 8, bits.end.div_ceil(8));
     let next = move |start: usize| end.min(start + (start - first).clamp(FIRST_BLOCK, LAST_BLOCK));

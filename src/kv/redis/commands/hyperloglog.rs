@@ -38,6 +38,10 @@ fn store(cx: &mut Context, key: &[u8], sketch: Sketch) -> Outcome<()> {
 
 fn union(cx: &Context, keys: Words) -> Outcome<Sketch> {
     let mut union = load(cx, keys[0])?.unwrap_or_default();
+    // Raising a dense register needs no search. Only a query may change the form and the charges.
+    if cx.is_query {
+        union.make_dense();
+    }
     for key in &keys[1..] {
         union.merge(&load(cx, key)?.unwrap_or_default());
     }

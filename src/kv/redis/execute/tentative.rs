@@ -1,9 +1,10 @@
 //! Runs a write in a query, so that one which changes nothing needs no log entry.
 //!
-//! Such a write is linearizable as a read is. The command's own code decides: it runs on the query's
-//! copy of the state, and its reply counts only if that copy has not changed.
+//! Such a write is linearizable as a read is. The command's own code decides: it runs on the
+//! query's copy of the state, and its reply counts only if that copy has not changed.
 
-use super::{Executor, has_notices};
+use super::Executor;
+use super::writing::has_notices;
 use crate::kv::policy::budget;
 use crate::kv::redis::context::{Outcome, Stop};
 use crate::kv::redis::request::Call;

@@ -5,7 +5,7 @@ use std::hint::select_unpredictable;
 
 use super::{
     DENSE_BYTES, HEADER, MAX_SPARSE_BYTES, MAX_SPARSE_RANK, REGISTER_WORK, REGISTERS, Register,
-    decode_runs, encode_runs, header, pack, raise_dense, raise_sparse, take_run, unpack,
+    decode_runs, encode_runs, header, raise_dense, raise_sparse, take_run,
 };
 use crate::kv::data::value::Value;
 use crate::kv::policy::budget;
@@ -71,13 +71,13 @@ fn changed_groups(
     for Register { index, rank } in registers {
         let offset = HEADER + usize::from(index / GROUP_REGISTERS) * GROUP_BYTES;
         let stored = dense.read(offset..offset + GROUP_BYTES);
+        // Registers are unpacked eight at a time.
         let mut group = [0; 2 * GROUP_BYTES];
         group[..GROUP_BYTES].copy_from_slice(changed.get(&offset).unwrap_or(&stored));
 
         let index = index % GROUP_REGISTERS;
-        let mut ranks = unpack(group);
-        if raise_dense(&mut ranks, Register { index, rank }) {
-            changed.insert(offset, pack(ranks)[..GROUP_BYTES].to_vec());
+        if raise_dense(&mut group, Register { index, rank }) {
+            changed.insert(offset, group[..GROUP_BYTES].to_vec());
         }
     }
     changed
