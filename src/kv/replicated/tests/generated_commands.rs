@@ -166,9 +166,12 @@ fn logged_commands_keep_their_replies_and_their_charges() {
 #[test]
 fn a_query_answers_a_write_only_if_logging_it_would_change_nothing() {
     let mut answered = std::collections::BTreeSet::new();
-    // At the later time, a key and a field are overdue.
-    for now_ms in [0, 600] {
+    // At the later time, a field is overdue too.
+    for (now_ms, overdue) in [(0, &[][..]), (600, &["expiring"]), (600, &KEYS[..KEYS.len() - 2])] {
         let mut start = Client::new();
+        for key in overdue {
+            start.log(&RedisRequest::new(0, &["PEXPIRE", key, "500"]).unwrap());
+        }
         start.replica.at.time_ms = now_ms;
         let contents = start.contents();
         for (spec, words) in specs()
@@ -184,7 +187,7 @@ fn a_query_answers_a_write_only_if_logging_it_would_change_nothing() {
             let mut logged = start.clone();
             assert_eq!(reply, logged.log(&request), "at {now_ms}: {words:?}");
             assert!(logged.contents() == contents, "a write is lost at {now_ms}: {words:?}");
-            let names_overdue_key = now_ms > 0 && words[1] == "expiring";
+            let names_overdue_key = overdue.contains(&&*words[1]);
             assert!(!names_overdue_key, "only the log may find a key expired: {words:?}");
             answered.insert(spec.name);
         }
