@@ -93,8 +93,8 @@ pub struct Task {
     max_units: usize,
     /// Whether a read has to go through the log, which removes overdue keys.
     is_logged: bool,
-    /// Whether its first attempt is a query, because its writes will probably change nothing. No
-    /// later attempt may be one: an earlier write could still take effect.
+    /// Whether the first attempt is a query, because the writes will probably change nothing. No
+    /// later attempt may be a query, because an earlier write could still take effect.
     is_tentative: bool,
     /// Whether its session has to keep the reply of a script that only reads. Without this, a
     /// script would run again for as long as each reply arrives after the attempt's timeout.
@@ -414,7 +414,7 @@ impl Router {
                     // Below cluster version 10, the store refuses a query with writes.
                     if needs == TENTATIVE && delivery::is_definite(&error) {
                         return tasks.into_iter().for_each(|mut task| {
-                            task.end_trial(false);
+                            task.end_tentative_attempt(false);
                             router.run_and_wake(task);
                         });
                     }

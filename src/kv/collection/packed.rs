@@ -611,7 +611,7 @@ pub struct Iter<'a> {
 }
 
 impl<'a> Iter<'a> {
-    /// Separate, so that the rest of `next` is small enough to be inlined.
+    /// Moves to the leaf that holds `rank`. Without this code, `next` is small enough to inline.
     #[inline(never)]
     fn enter_leaf(&mut self, rank: usize) -> Option<Entry<'a>> {
         let (leaf, _, rank) = self.root.leaf_at(rank)?;

@@ -573,11 +573,11 @@ impl<'a> Executor<'a> {
         self.budgeted_since = budget.map(|_| self.contents());
         self.began_by_freeing = None;
 
-        let charge = if self.cx.is_query { Charge::AsBytes } else { Charge::AsValues };
+        let charge = if self.cx.is_query { Charge::Bytes } else { Charge::Values };
         self.cx.room = Room { bytes: self.query.room, charge };
         if let Some(budget) = budget.as_mut().filter(|_| self.query.is_quick()) {
             let bytes = self.query.room.saturating_sub(self.out.len());
-            self.cx.room = Room { bytes, charge: Charge::AsBytesOfQuickQuery };
+            self.cx.room = Room { bytes, charge: Charge::QuickQueryBytes };
             budget.work = self.query.work_after(self.work);
         }
         let elements = self.budget.map_or(v5::MAX_ELEMENTS, |_| u64::MAX);
@@ -714,7 +714,7 @@ impl<'a> Executor<'a> {
         let is_counted = !spec.is(WRITE) && self.cx.caller != Caller::Script;
         let counted = is_counted.then(|| spec.keys(&call.words).count());
         self.cx.uncounted.set(counted.unwrap_or(0));
-        // The work of a quick query that fails at its last keys would be done twice.
+        // A quick query gives up now, because its next attempt repeats all its lookups.
         if let Some(keys @ 2..) = counted.filter(|_| self.query.is_quick()) {
             let stored = self.cx.keys().map_or(0, Store::len);
             budget::check_work(keys * budget::search_work(stored, 0))?;

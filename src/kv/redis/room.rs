@@ -26,11 +26,12 @@ const MAX_RESERVED: usize = 1 << 20;
 /// How the elements of a packed reply are charged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Charge {
-    AsValues,
+    /// For the memory of a [`Value`] each, as a logged command must be.
+    Values,
     /// For their bytes, which is possible in a [query](super::context::Context::is_query).
-    AsBytes,
+    Bytes,
     /// The same in a query that runs again with more room if it fails.
-    AsBytesOfQuickQuery,
+    QuickQueryBytes,
 }
 
 /// The room that is left in a reply.
@@ -42,7 +43,7 @@ pub(super) struct Room {
 
 impl Room {
     pub const fn new(bytes: usize) -> Self {
-        Self { bytes, charge: Charge::AsValues }
+        Self { bytes, charge: Charge::Values }
     }
 
     pub fn exceeded() -> Stop {
@@ -79,16 +80,16 @@ impl Room {
         }
         let size = packer.push(element);
         match self.charge {
-            Charge::AsValues => self.take_allocated(size),
-            Charge::AsBytes | Charge::AsBytesOfQuickQuery => self.take(size.encoded()),
+            Charge::Values => self.take_allocated(size),
+            Charge::Bytes | Charge::QuickQueryBytes => self.take(size.encoded()),
         }
     }
 
-    /// Prepares for `count` more items like the first, which has left this room of `first_room`.
-    fn expect(self, packer: &mut Packer, count: usize, first_room: usize) -> Outcome<()> {
-        let bytes = count.saturating_mul(first_room - self.bytes);
-        // The work of an attempt that fails at its end would be done twice.
-        if self.charge == Charge::AsBytesOfQuickQuery {
+    /// Prepares for `count` more items of the first one's size. The room was `before` that item.
+    fn expect(self, packer: &mut Packer, count: usize, before: usize) -> Outcome<()> {
+        let bytes = count.saturating_mul(before - self.bytes);
+        // A quick query gives up now, because its next attempt repeats all its work.
+        if self.charge == Charge::QuickQueryBytes {
             self.bytes.checked_sub(bytes).ok_or_else(Self::exceeded)?;
             budget::check_work(bytes + count * MIN_WORK)?;
         }
@@ -99,7 +100,7 @@ impl Room {
     /// Charges the memory of places in a vector.
     #[inline]
     fn allocate(self, bytes: usize) {
-        if self.charge == Charge::AsValues && !spool::is_diverting() {
+        if self.charge == Charge::Values && !spool::is_diverting() {
             budget::allocate(bytes);
         }
     }
@@ -108,7 +109,7 @@ impl Room {
     #[inline]
     pub fn push(&mut self, packer: &mut Packer, element: impl Element) -> Outcome<()> {
         self.pack(packer, element)?;
-        // As in `budget::push`.
+        // A vector takes three times its length while it doubles.
         self.allocate(3 * VALUE);
         Ok(())
     }

@@ -36,7 +36,7 @@ impl Task {
     }
 
     /// Makes the next attempt of a tentative task a write.
-    pub(super) fn end_trial(&mut self, is_answered: bool) {
+    pub(super) fn end_tentative_attempt(&mut self, is_answered: bool) {
         self.is_tentative = false;
         if let Some(responder) = self.responder() {
             responder.client().unchanged.was_tried(&self.job, is_answered);
@@ -46,7 +46,7 @@ impl Task {
     /// Lets the client's predictions learn from the result of the first job of a write.
     fn learn_from(&mut self, result: &JobResult) {
         if self.is_tentative {
-            self.end_trial(result.end != End::NeedsLog);
+            self.end_tentative_attempt(result.end != End::NeedsLog);
         } else if let Some(responder) = self.responder() {
             responder.client().unchanged.was_logged(&self.job, &result.replies);
         }
@@ -192,7 +192,7 @@ impl Router {
             }
 
             if !task.advance(&result) {
-                // A write is logged anyway.
+                // The next attempt of a write has a log entry anyway.
                 if result.end == End::NeedsLog && task.needs() & WRITE == 0 {
                     self.prepare_expiry(&mut task);
                 }

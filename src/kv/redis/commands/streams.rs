@@ -88,7 +88,7 @@ impl Element for Id {
     }
 }
 
-/// With its id, this is the reply for an entry.
+/// The reply for an entry is the pair of its id and its fields.
 impl Element for Fields<'_> {
     fn encode(self, out: &mut Vec<u8>) -> Size {
         Array(self).encode(out)
