@@ -59,7 +59,8 @@ pub struct Forwarder {
     /// Attempts on other nodes, for the `forward` thread.
     outbox: Mutex<Vec<Attempt>>,
     waker: Waker,
-    /// When the `forward` thread will wake by itself. Locked after the dispatcher.
+    /// When the `forward` thread will wake by itself. Only an earlier timer has to wake the thread.
+    /// Locked after the dispatcher.
     wakes_at: Mutex<Duration>,
     /// Set from a wake-up until the thread next drains the outbox.
     is_woken: AtomicBool,

@@ -17,7 +17,7 @@ use crate::users::UserId;
 /// The most threads for each [`Kind`]. A read holds a copy of the state.
 const MAX_THREADS: usize = 4;
 
-/// How long a thread waits for more work. A new one costs as much as a read of a thousand elements.
+/// How long a thread waits for more work, so that consecutive large reads need no new thread each.
 const IDLE_TIME: Duration = Duration::from_secs(1);
 
 type Work = Box<dyn FnOnce() + Send>;

@@ -38,7 +38,9 @@ pub fn hasten_first_election<S: StateMachine>(node: &Handle<S>) {
 }
 
 impl Nodes {
-    /// Founds a cluster, and waits until every node is ready, with the newest version and a clock.
+    /// Starts a new cluster, and waits until its nodes are ready and the leader has committed the
+    /// newest cluster version and its Unix time. Reads wait for those two entries, so a test that
+    /// blocked the disk earlier would hang.
     pub fn start(size: usize) -> Self {
         Self::start_with(size, |_| {})
     }

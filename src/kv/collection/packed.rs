@@ -279,7 +279,8 @@ impl Packed {
         }
     }
 
-    /// All entries, for a change that must complete.
+    /// Iterates over all entries even if the budget runs out, because an index that was built from
+    /// only some entries would lose the others.
     pub fn whole(&self) -> Iter<'_> {
         self.charge_linear_search(0);
         self.whole_range(0..self.len)
@@ -289,7 +290,8 @@ impl Packed {
         budget::work(20 + self.len * (SKIP_WORK + key_len / 16));
     }
 
-    /// The first entry whose key is `name` after `skipped` bytes, and its rank.
+    /// Searches the entries in order for the key `name`, and returns the entry with its rank. The
+    /// comparison ignores the first `skipped` bytes of each key, where a sorted set has the score.
     pub fn position(&self, skipped: usize, name: &[u8]) -> Option<(usize, Entry<'_>)> {
         self.charge_linear_search(name.len());
         self.position_uncharged(skipped, name)

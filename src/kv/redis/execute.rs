@@ -714,7 +714,8 @@ impl<'a> Executor<'a> {
         let is_counted = !spec.is(WRITE) && self.cx.caller != Caller::Script;
         let counted = is_counted.then(|| spec.keys(&call.words).count());
         self.cx.uncounted.set(counted.unwrap_or(0));
-        // A quick query gives up now, because its next attempt repeats all its lookups.
+        // A query on the event loop has small limits, and restarts on another thread if it exceeds
+        // them. Failing on this estimate saves looking most keys up twice.
         if let Some(keys @ 2..) = counted.filter(|_| self.query.is_quick()) {
             let stored = self.cx.keys().map_or(0, Store::len);
             budget::check_work(keys * budget::search_work(stored, 0))?;

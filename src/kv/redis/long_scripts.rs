@@ -73,7 +73,7 @@ impl Overtime {
         let elements = match result {
             Err(_) => return,
             _ if is_one_of(call, &SAMPLES) => 0,
-            // The items of that shape are streams, not their entries.
+            // `XREAD` lists streams here, whose number says nothing about the script's work.
             Ok(Value::Groups(_)) => 0,
             Ok(reply) => reply.head().map_or(0, |(_, len)| len),
         };

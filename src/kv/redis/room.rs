@@ -88,7 +88,8 @@ impl Room {
     /// Prepares for `count` more items of the first one's size. The room was `before` that item.
     fn expect(self, packer: &mut Packer, count: usize, before: usize) -> Outcome<()> {
         let bytes = count.saturating_mul(before - self.bytes);
-        // A quick query gives up now, because its next attempt repeats all its work.
+        // A query on the event loop has small limits, and restarts on another thread if it exceeds
+        // them. Failing on this estimate saves building most of the reply twice.
         if self.charge == Charge::QuickQueryBytes {
             self.bytes.checked_sub(bytes).ok_or_else(Self::exceeded)?;
             budget::check_work(bytes + count * MIN_WORK)?;

@@ -22,7 +22,8 @@ const SERVING_TIME: Duration = Duration::from_secs(1);
 /// What to do after a burst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pace {
-    /// While the node serves clients, sleep and leave most of the CPU and disk to them.
+    /// The writer sleeps if the node has served a client recently, so that requests need not wait
+    /// for the CPU or the disk. At an idle node the writer continues, because sleep helps nobody.
     Rest,
     /// Continue at once.
     Hurry,
@@ -49,7 +50,7 @@ pub(crate) struct Throttled<W, P, A> {
     /// Returns the node's [activity](crate::node::shared::Shared::activity).
     activity: A,
     last_activity: u64,
-    /// When the activity last changed; `None` if it has not since the writer was created.
+    /// When the writer last saw the activity change; `None` until the first change.
     served_at: Option<Instant>,
     /// When the burst began.
     since: Instant,

@@ -21,7 +21,8 @@ struct Prediction {
     command: usize,
     /// The jobs since the last wrong prediction whose replies suggested no change.
     seen: u16,
-    /// How many of those justify a query. A wrong prediction doubles it, and a right one halves it.
+    /// How many such jobs justify a query. A wrong prediction doubles this number, and a right
+    /// prediction halves the number.
     needed: u16,
 }
 

@@ -142,8 +142,9 @@ fn specs() -> impl Iterator<Item = &'static Spec> {
     table::public_specs().filter(|spec| !spec.is(SCRIPT))
 }
 
-/// Replicas of different releases must refuse the same commands, so no charge may change. A new
-/// command adds its line to the file.
+/// A replica refuses a logged command whose charged work exceeds the budget. If a release charged
+/// or replied differently, replicas of two releases would diverge. `generated_commands.txt` records
+/// the work and the replies of each command, so a new command needs a line there.
 #[test]
 fn logged_commands_keep_their_replies_and_their_charges() {
     let start = Client::new();

@@ -179,7 +179,7 @@ fn queue(events: &[&Event], queued: &[String], taken: &[String]) -> Result<(), F
 }
 
 /// If one push ended before another began, the second's pop must not end before the first's begins.
-/// Nor may a poll that began after that push find nothing before then.
+/// A poll must not find the queue empty while an element is certainly queued.
 fn first_in_first_out(
     events: &[&Event],
     mut stays: Vec<(&Event, u64, u64)>,

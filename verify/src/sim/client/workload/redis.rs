@@ -7,9 +7,10 @@ use raftkv::testkit::RedisRequest;
 
 /// The first cluster version with Redis requests.
 pub(crate) const LEVEL: u32 = 5;
-/// The first one in which a script without writes needs no log entry.
+/// The first cluster version in which a script without writes needs no log entry.
 pub(crate) const SOLE_COPIES: u32 = 8;
-/// The first one in which a query answers a write that changes nothing.
+/// The first cluster version in which the store accepts a write within a query. Below that version
+/// the store would refuse a poll that the client sends as a query.
 pub(crate) const TENTATIVE_WRITES: u32 = 10;
 
 pub(crate) const DATABASE: u8 = 1;
