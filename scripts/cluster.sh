@@ -3,9 +3,11 @@
 #
 # usage: scripts/cluster.sh [--data DIR] [--ports BASE] [--tls] COMMAND
 #
-#   start [N]    start the nodes that do not run and wait until a leader answers. N nodes found the
-#                cluster, 3 by default; a folder keeps the nodes that it has
-#   stop         stop all nodes cleanly
+#   start        start the nodes that do not run, and wait until a leader answers
+#   start ID     start one node
+#   start N      where there is no cluster yet: create one of N nodes instead of 3
+#   stop [ID]    stop one node cleanly, or all
+#   logs ID      print a node's log
 #   status       what each node's process does, and what the nodes say of themselves
 #   kill ID      end a node as a crash would: kill -9
 #   restart ID   start a node again; one that still runs is stopped cleanly first
@@ -20,7 +22,8 @@
 #   addresses    print the list that kvcli takes as --cluster
 #   wipe         delete the data folder; only when all nodes are stopped
 #
-# kill, restart and pause also take the word `leader` as the ID.
+# stop, logs, kill, restart and pause also take the word `leader` as the ID. When all N nodes are
+# stopped, `start N` starts them all again; `restart N` starts only node N.
 #
 #   --data DIR    where the nodes keep their data, logs and process ids (./data/cluster)
 #   --ports BASE  node 1 listens on BASE, node 2 on BASE+1, ... (7001, or what the folder had)
@@ -70,30 +73,35 @@ main() {
         *) break ;;
         esac
     done
-    (($# > 0)) || die 2 "which command? start, stop, status, kill, restart, pause, resume," \
-        "add, remove, replace, running, addresses or wipe; see --help"
-    local command=$1
+    (($# > 0)) || die 2 "which command? start, stop, logs, status, kill, restart, pause," \
+        "resume, add, remove, replace, running, addresses or wipe; see --help"
+    local command=$1 word
     shift
+    for word in "$@"; do
+        case $word in
+        -h | --help) print_help && exit 0 ;;
+        -*) die 2 "$word cannot follow $command: options go before the command; see --help" ;;
+        esac
+    done
     case $command in
-    start) (($# <= 1)) || die 2 "start takes one number; see --help" ;;
-    add) (($# <= 1)) || die 2 "add takes the id of one node; see --help" ;;
-    kill | restart | pause | resume | remove | replace)
+    start | stop | add) (($# <= 1)) || die 2 "$command takes at most one number; see --help" ;;
+    logs | kill | restart | pause | resume | remove | replace)
         (($# == 1)) || die 2 "$command takes the id of one node"
         ;;
-    stop | status | running | addresses | wipe)
+    status | running | addresses | wipe)
         (($# == 0)) || die 2 "$command takes nothing else; see --help"
         ;;
     *) die 2 "there is no command '$command'; see --help" ;;
     esac
     [[ -z $TLS || $command == start ]] || die 2 "--tls needs start: run stop, then --tls start"
-    [[ -v DATA ]] || choose_data
+    [[ -v DATA ]] || choose_data "$@"
     case $command in
     start | stop | kill | restart | pause | resume | add | remove | replace | wipe) lock_folder ;;
     esac
     load_settings
     use_certificates
     case $command:${1:-} in
-    kill:leader | restart:leader | pause:leader)
+    stop:leader | logs:leader | kill:leader | restart:leader | pause:leader)
         await_leader
         set -- "$LEADER"
         ;;
@@ -102,7 +110,7 @@ main() {
 }
 
 # Sets DATA. While run.sh runs, it locks run.lock, which names the directory of its programs.
-choose_data() {
+choose_data() { # [ID]
     local run=$ROOT/data/run run_base
     DATA=$ROOT/data/cluster
     [[ -f $run/cluster && -f $run/run.lock && $command != wipe && -z $TLS ]] || return 0
@@ -113,8 +121,9 @@ choose_data() {
     fi
     read -r run_base _ <"$run/cluster"
     # A start on other ports makes a second cluster, which by default needs port 7001.
+    # Without --ports, `start ID` must reach the same cluster as `kill ID`.
     local base=${BASE:-7001}
-    if [[ -z $BASE ]] && ! port_is_free 7001; then base=$run_base; fi
+    if [[ -z $BASE ]] && { (($# > 0)) || ! port_is_free 7001; }; then base=$run_base; fi
     [[ $command != start || $base == "$run_base" ]] || return 0
     note "using the cluster of run.sh"
     DATA=$run
@@ -201,7 +210,7 @@ need_cluster() {
 need_node() { # ID
     need_cluster
     need_number "the id of a node" "$1" 1 9
-    is_among "$1" "${IDS[@]}" || die 2 "the cluster in $DATA has the nodes ${IDS[*]}, and no $1"
+    is_among "$1" "${IDS[@]}" || die 2 "the cluster in $DATA has no node $1; it has ${IDS[*]}"
 }
 
 is_among() { # WORD WORDS...
@@ -377,23 +386,50 @@ start_nodes() { # IDS...
     wait_until 60 has_leader || die "no leader after 60 s; the logs are $DATA/node-*.log"
 }
 
-command_start() { # [N]
-    local id has=${#IDS[@]} stopped=()
-    local wanted=${1:-$((has ? has : 3))}
-    need_number "the number of nodes" "$wanted" 1 9
-    [[ -z $COUNT || $has == "$wanted" ]] ||
-        die "the cluster in $DATA has $has nodes, not $wanted; add or remove some, wipe it, or" \
-            "choose another --data"
+# Starts one node. It does not wait for a leader, because the others may be stopped.
+start_node() { # ID
+    need_port "$1"
+    save_settings
+    declare -gA PIDS=()
+    launch "$1"
+    await_node "$1"
+}
+
+# Sets KVNODE and KVCLI, and makes the certificates that --tls asks for.
+prepare_start() {
+    find_binaries
+    [[ -n $TLS && ! -d $DATA/certs ]] || return 0
+    ! any_runs || die "some nodes run without TLS; stop them first"
+    "$KVCLI" tls init "$DATA/certs" --hosts 127.0.0.1 >/dev/null
+    use_certificates
+}
+
+command_start() { # [ID or SIZE]
+    # The command that made a cluster also starts it again after a stop.
+    if (($# == 0)) || [[ -z $COUNT ]] || { [[ $1 == "${#IDS[@]}" ]] && ! any_runs; }; then
+        start_all "$@"
+        return
+    fi
+    need_node "$1"
+    prepare_start
+    local pid
+    if pid=$(pid_of "$1"); then
+        [[ $(state_of "$pid") != T ]] || die "node $1 is paused; use resume $1"
+        note "node $1 is already running"
+    else
+        start_node "$1"
+        note "node $1 started"
+    fi
+}
+
+start_all() { # [SIZE]
+    local id has=${#IDS[@]} size=${1:-3} stopped=()
     if [[ -z $COUNT ]]; then
-        COUNT=$wanted
+        need_number "the number of nodes" "$size" 1 9
+        COUNT=$((10#$size))
         mapfile -t IDS < <(seq "$COUNT")
     fi
-    find_binaries
-    if [[ -n $TLS && ! -d $DATA/certs ]]; then
-        ! any_runs || die "some nodes run without TLS; stop them first"
-        "$KVCLI" tls init "$DATA/certs" --hosts 127.0.0.1 >/dev/null
-        use_certificates
-    fi
+    prepare_start
     for id in "${IDS[@]}"; do
         if ! runs "$id"; then stopped+=("$id"); fi
     done
@@ -405,7 +441,7 @@ command_start() { # [N]
     save_settings
     start_nodes "${stopped[@]}"
     if ((${#stopped[@]} == ${#IDS[@]})) && divide_memory "${#IDS[@]}"; then
-        QUIET=1 command_stop
+        stop_nodes "${IDS[@]}"
         start_nodes "${IDS[@]}"
     fi
     note "${#IDS[@]} of ${#IDS[@]} nodes run: $(kvcli_command)"
@@ -422,21 +458,38 @@ end_node() { # ID SIGNAL SECONDS
     rm -f "$DATA/node-$1.pid"
 }
 
-command_stop() {
-    need_cluster
+# Stops nodes cleanly. Fails if one of them had to be killed.
+stop_nodes() { # IDS...
     local id pid failed=0
-    for id in "${IDS[@]}"; do
+    for id in "$@"; do
         if pid=$(pid_of "$id"); then kill -TERM "$pid" 2>/dev/null || true; fi
     done
-    for id in "${IDS[@]}"; do
+    for id in "$@"; do
         if ! end_node "$id" TERM 15; then
             say "node $id did not stop within 15 s and is killed; its log is $DATA/node-$id.log"
             end_node "$id" KILL 15 || die "node $id cannot be killed"
             failed=1
         fi
     done
-    note "stopped"
     return "$failed"
+}
+
+command_stop() { # [ID]
+    if (($# == 0)); then
+        need_cluster
+        stop_nodes "${IDS[@]}"
+        note "stopped"
+    else
+        need_node "$1"
+        stop_nodes "$1"
+        note "node $1 stopped"
+    fi
+}
+
+command_logs() { # ID
+    need_node "$1"
+    [[ -f $DATA/node-$1.log ]] || die "node $1 has no log; its next start creates $DATA/node-$1.log"
+    cat -- "$DATA/node-$1.log"
 }
 
 command_status() {
@@ -466,10 +519,7 @@ command_restart() { # ID
     need_node "$1"
     find_binaries
     end_node "$1" TERM 15 || die "node $1 does not stop within 15 s; use kill $1 first"
-    need_port "$1"
-    declare -gA PIDS=()
-    launch "$1"
-    await_node "$1"
+    start_node "$1"
     note "node $1 restarted"
 }
 
@@ -477,7 +527,7 @@ command_restart() { # ID
 signal_node() { # ID SIGNAL
     need_node "$1"
     local pid
-    pid=$(pid_of "$1") || die "node $1 does not run; start it with restart $1"
+    pid=$(pid_of "$1") || die "node $1 does not run; use start $1"
     kill -"$2" "$pid"
 }
 
@@ -539,7 +589,7 @@ command_add() { # [ID]
 
 command_remove() { # ID
     need_node "$1"
-    ((${#IDS[@]} > 1)) || die "node $1 is the only one; stop and wipe end the whole cluster"
+    ((${#IDS[@]} > 1)) || die "node $1 is the only one; add another first, or use stop"
     find_binaries
     change_members "$1" remove "$1" ||
         die "node $1 is not removed: $(tail -n 1 "$DATA/change.log")"

@@ -62,8 +62,15 @@ stop_cluster() {
 
 # Between the look for free ports and their use another cluster may take them: then look again.
 start_cluster() {
-    local attempt base code errors count=${NODES[0]:-3}
-    if [[ -f $DATA/cluster ]]; then read -r _ count <"$DATA/cluster"; fi
+    local attempt base code errors size count=${NODES[0]:-3}
+    if [[ -f $DATA/cluster ]]; then
+        read -r _ count <"$DATA/cluster"
+        # cluster.sh would take any other number for the id of a node.
+        size=$(cluster addresses | tr , '\n' | wc -l)
+        [[ ${NODES[0]:-$size} == "$size" ]] ||
+            die "the size of the cluster in $DATA is $size, not ${NODES[0]}; leave out --nodes," \
+                "or choose another --data"
+    fi
     STARTED=1
     for attempt in 1 2 3; do
         base=$(free_ports "$BASE" "$count")
