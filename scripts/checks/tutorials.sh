@@ -4,13 +4,13 @@
 #
 # usage: scripts/checks/tutorials.sh [all | NAME...]
 #
-#   readme          scripts/run.sh, kvnode --dev and a client of each protocol
-#   first-cluster   three nodes, a killed leader and its restart
+#   readme          three kvnode commands, kvnode --dev and a client of each protocol
+#   first-cluster   scripts/run.sh, a killed leader and its restart
 #   job-queue       BullMQ finishes its jobs across a killed leader
 #   kubernetes      kube-apiserver keeps an object across a killed leader
 #   patroni         Patroni and PostgreSQL, through failovers of raftkv and of the database
 #   kvcli           the examples of the command line
-#   day-one         TLS, users and backups; directories stand for the machines
+#   day-one         TLS, users, backups and a client; directories stand for the machines
 #
 # The default is all. Patroni comes from PyPI, BullMQ from npm, and Kubernetes from conda-forge
 # (with micromamba, unless it is on PATH). Only Kubernetes is kept, in target/tools. System
@@ -41,6 +41,7 @@ prepare() { # NAME
     kvcli) need redis-cli redis-tools ;;
     day-one)
         need curl curl
+        need redis-cli redis-tools
         # On a busy machine, kvcli doctor would find a real disk slow.
         MACHINES=$(mktemp -d /dev/shm/raftkv-tutorials.XXXXXX)
         if ((EUID == 0)); then chown nobody "$MACHINES"; fi
