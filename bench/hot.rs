@@ -223,7 +223,7 @@ impl NoFile {
 struct Handle(Arc<NoFile>);
 
 impl Disk for NoDisk {
-    fn folder(&self) -> &Path {
+    fn dir(&self) -> &Path {
         Path::new("nowhere")
     }
 

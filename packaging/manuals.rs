@@ -7,15 +7,15 @@ use std::{env, fs, io};
 use clap_complete::{Shell, generate_to};
 
 fn main() -> io::Result<()> {
-    let Some(folder) = env::args_os().nth(1).map(PathBuf::from) else {
+    let Some(dir) = env::args_os().nth(1).map(PathBuf::from) else {
         eprintln!("usage: cargo run --example manuals -- DIR");
         std::process::exit(2);
     };
-    write(&folder)
+    write(&dir)
 }
 
-fn write(folder: &Path) -> io::Result<()> {
-    let (man, completion) = (folder.join("man"), folder.join("completion"));
+fn write(dir: &Path) -> io::Result<()> {
+    let (man, completion) = (dir.join("man"), dir.join("completion"));
     fs::create_dir_all(&man)?;
     fs::create_dir_all(&completion)?;
     for mut command in [raftkv::kvnode::described(), raftkv::cli::described()] {

@@ -46,5 +46,5 @@ fn main() -> ExitCode {
         return code;
     }
     save_address_space();
-    raftkv::kvnode::main(|folder| Ok(Arc::new(RealDisk::open(folder)?)))
+    raftkv::kvnode::main(|dir| Ok(Arc::new(RealDisk::open(dir)?)))
 }

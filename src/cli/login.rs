@@ -125,8 +125,8 @@ mod tests {
 
     #[test]
     fn a_password_is_the_first_line_of_its_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("password");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("password");
         let read = |text: &[u8]| {
             std::fs::write(&file, text).unwrap();
             given(Some(&file), "--file", "NOT_SET").map_err(|failure| failure.to_string())

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{Condition, Health, Member, State};
-use crate::raft::{self, FolderId, NodeId, Raft};
+use crate::raft::{self, DirectoryId, NodeId, Raft};
 use crate::wire::client::Status;
 use crate::wire::replica::gauge::shorten;
 
@@ -63,21 +63,21 @@ pub(crate) fn unconnected(id: NodeId) -> String {
     format!("{PREFIX}unconnected_{id}")
 }
 
-pub(super) fn short_directory(directory: FolderId) -> u64 {
+pub(super) fn short_directory(directory: DirectoryId) -> u64 {
     shorten((directory >> 64) as u64)
 }
 
 /// What a node reports about its own directory and log.
 pub(crate) fn of_node(raft: &Raft, is_founding: bool) -> Vec<(String, u64)> {
     let mut gauges = vec![
-        (DIRECTORY.into(), short_directory(raft.member().folder)),
+        (DIRECTORY.into(), short_directory(raft.member().dir)),
         (LAST_TERM.into(), raft.last().term),
         (ADMITTED.into(), raft.is_admitted().into()),
         (FOUNDING.into(), is_founding.into()),
     ];
 
     let seat = |prefix: &str, voter: &raft::Member| {
-        let directory = voter.folder.map_or(0, short_directory);
+        let directory = voter.dir.map_or(0, short_directory);
         (format!("{prefix}{}", voter.id), directory)
     };
     let configuration = &raft.configuration().configuration;

@@ -132,7 +132,7 @@ pub(crate) fn last_entry(status: &Status) -> EntryId {
 
 /// Whether nothing shows that the node has another id or data directory than `member`.
 pub(crate) fn may_be(status: &Status, member: &raft::Member) -> bool {
-    let seat = member.folder.map_or(0, gauges::short_directory);
+    let seat = member.dir.map_or(0, gauges::short_directory);
     status.id == member.id && has_directory(status, seat) != Some(false)
 }
 

@@ -27,7 +27,7 @@ fn load(base: &Base) -> Result<Kv, Failure> {
             "this version cannot execute the commands of {machine:?}. Use the version of kvnode \
              that wrote the directory"
         );
-        (Exit::Folder, message)
+        (Exit::DataDir, message)
     })?;
     offline::load(empty, Some(base.read().map_err(failed)?), u32::MAX).map_err(of_offline)
 }
@@ -57,7 +57,7 @@ impl Archived {
             let directory = directory.display();
             let problems = problems.join("; ");
             let advice = "The log archive needs one to start from: put the *.backup files back";
-            return Err((Exit::Folder, format!("{directory}: {problems}. {advice}")));
+            return Err((Exit::DataDir, format!("{directory}: {problems}. {advice}")));
         }
         let directory = directory.into();
         Ok(Self { directory, archive })
@@ -106,7 +106,7 @@ impl Archived {
             let damage = self.archive.damage().join("; ");
             let next = last_archived + 1;
             let advice = format!("To go on without that directory, use --before-index {next}");
-            return Err((Exit::Folder, format!("{damage}. {advice}. Nothing was changed")));
+            return Err((Exit::DataDir, format!("{damage}. {advice}. Nothing was changed")));
         }
 
         let last = cut.map_or(last_archived, |index| index.saturating_sub(1));
@@ -199,7 +199,7 @@ impl Archived {
                 "{directory}: entry {next} is missing: {why}. Use --before-index {next}, or \
                  another node's archive. Nothing was changed"
             );
-            return Err((Exit::Folder, message));
+            return Err((Exit::DataDir, message));
         }
 
         let path = base.path.display();
@@ -280,7 +280,7 @@ impl Archived {
         let (verdict, exit) = if damage.is_empty() {
             ("sound: all checksums hold\n", Exit::Stopped)
         } else {
-            ("damaged: see above\n", Exit::Folder)
+            ("damaged: see above\n", Exit::DataDir)
         };
         say(&(text + verdict));
         Ok(exit)

@@ -100,7 +100,7 @@ fn check_directory(data: &Path) -> Result<(), (Exit, String)> {
         "--dev cannot use {}: {problem}. Nothing was changed. Choose another directory with --data",
         data.display()
     );
-    Err((Exit::Folder, message))
+    Err((Exit::DataDir, message))
 }
 
 /// Waits until the node serves, then prints how to connect.

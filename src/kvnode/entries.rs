@@ -106,10 +106,10 @@ pub(super) struct Listed<'a> {
 }
 
 impl<'a> Log<'a> {
-    pub fn open(folder: &'a Path) -> Result<Self, StorageError> {
-        let disk = Arc::new(ReadOnlyDisk::new(folder));
+    pub fn open(dir: &'a Path) -> Result<Self, StorageError> {
+        let disk = Arc::new(ReadOnlyDisk::new(dir));
         let reader = LogReader::open(disk.clone())?;
-        Ok(Self::Node(folder, reader.into(), WallClock::read(disk)))
+        Ok(Self::Node(dir, reader.into(), WallClock::read(disk)))
     }
 
     pub fn path(&self) -> &Path {

@@ -12,7 +12,7 @@ pub(super) enum Exit {
     Failed = 1,
     Usage = 2,
     Locked = 3,
-    Folder = 4,
+    DataDir = 4,
     Listen = 5,
 }
 
@@ -30,7 +30,7 @@ pub(super) fn explain(error: StartError) -> (Exit, String) {
         StartError::Net(_) => Exit::Listen,
         StartError::Storage(error) => of_storage(error),
         StartError::Thread(_) => Exit::Failed,
-        StartError::Restore(_) | StartError::Inadmissible(_) => Exit::Folder,
+        StartError::Restore(_) | StartError::Inadmissible(_) => Exit::DataDir,
     };
     (exit, error.to_string())
 }
@@ -40,7 +40,7 @@ pub(super) fn of_offline(error: offline::Error) -> (Exit, String) {
         offline::Error::Storage(error) => failed(error),
         offline::Error::Config(message) => (Exit::Usage, message),
         refused @ offline::Error::Refused(_) => (Exit::Failed, refused.to_string()),
-        other => (Exit::Folder, other.to_string()),
+        other => (Exit::DataDir, other.to_string()),
     }
 }
 
@@ -49,7 +49,7 @@ pub(super) fn of_storage(error: &StorageError) -> Exit {
         StorageError::Locked { .. } => Exit::Locked,
         StorageError::Io { .. } => Exit::Failed,
         StorageError::Unusable { .. } => Exit::Usage,
-        _ => Exit::Folder,
+        _ => Exit::DataDir,
     }
 }
 
@@ -57,7 +57,7 @@ pub(super) fn failed(error: StorageError) -> (Exit, String) {
     match &error {
         StorageError::Io { path, source, .. } if source.kind() == io::ErrorKind::NotFound => {
             let (exit, what) = if path.file_name().is_some_and(|name| name == "identity") {
-                (Exit::Folder, ": this is not a complete data directory")
+                (Exit::DataDir, ": this is not a complete data directory")
             } else {
                 (Exit::Usage, "")
             };

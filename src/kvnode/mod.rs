@@ -197,7 +197,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
 
     match (ended, node.quarantined()) {
         (Err(_), Some(QuarantineCause::Diverged)) if config.rejoins => Err(restart()),
-        (Err((_, message)), Some(_)) => Err((Exit::Folder, message)),
+        (Err((_, message)), Some(_)) => Err((Exit::DataDir, message)),
         (ended, _) => ended,
     }
 }
@@ -322,12 +322,12 @@ fn serve(
     match ended.map_err(|error| explain(StartError::Thread(error)))? {
         Ok(()) => Ok(Exit::Stopped),
         Err(NodeError::Fault(fault @ Fault::AcknowledgedEntriesLost { .. })) => {
-            Err((Exit::Folder, fault.to_string()))
+            Err((Exit::DataDir, fault.to_string()))
         }
         Err(
             error @ (NodeError::Replaced { .. }
-            | NodeError::Storage(StorageError::WrongFolder { .. })),
-        ) => Err((Exit::Folder, error.to_string())),
+            | NodeError::Storage(StorageError::WrongDirectory { .. })),
+        ) => Err((Exit::DataDir, error.to_string())),
         Err(error) => Err((Exit::Failed, error.to_string())),
     }
 }

@@ -46,7 +46,7 @@ pub(super) enum Command {
         /// A data directory, a backup directory or a backup file; - reads a backup from standard
         /// input.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        dir: PathBuf,
         #[command(flatten)]
         selection: Selection,
     },
@@ -57,7 +57,7 @@ pub(super) enum Command {
     Backup {
         /// A data directory, or a backup directory with its log archive.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        dir: PathBuf,
         /// The backup file, which must not exist yet; a pipe; or - for standard output.
         file: PathBuf,
         #[command(flatten)]
@@ -98,8 +98,8 @@ impl Command {
 
 pub(super) fn run(command: Result<Command, String>) -> Exit {
     let done = match command {
-        Ok(Command::Inspect { folder, selection }) => run_inspect(&folder, &selection),
-        Ok(Command::Backup { folder, file, stop }) => run_backup(&folder, &file, &stop),
+        Ok(Command::Inspect { dir, selection }) => run_inspect(&dir, &selection),
+        Ok(Command::Backup { dir, file, stop }) => run_backup(&dir, &file, &stop),
         Ok(Command::Restore(args)) => restore::run(&args),
         Ok(Command::Recover(args)) => recover::run(*args),
         Err(message) => Err((Exit::Usage, message)),
@@ -163,8 +163,8 @@ fn describe_keys(state: &mut dyn io::Read, store: &Kv) -> io::Result<String> {
     Ok(counts.into_iter().map(line).collect())
 }
 
-fn inspect_data(folder: &Path) -> Done {
-    let disk = Arc::new(ReadOnlyDisk::new(folder));
+fn inspect_data(dir: &Path) -> Done {
+    let disk = Arc::new(ReadOnlyDisk::new(dir));
     let inspection = inspect_with(disk.clone(), validator).map_err(failed)?;
     let mut text = String::new();
     describe(&inspection, &disk, &mut text).expect("writing into a string does not fail");
@@ -172,7 +172,7 @@ fn inspect_data(folder: &Path) -> Done {
     if inspection.damage.is_empty() && inspection.inadmissible.is_empty() {
         Ok(Exit::Stopped)
     } else {
-        Ok(Exit::Folder)
+        Ok(Exit::DataDir)
     }
 }
 
@@ -197,17 +197,17 @@ fn report(file: &Path, text: &str) {
     }
 }
 
-fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
+fn run_backup(dir: &Path, file: &Path, stop: &StopPoint) -> Done {
     check_target(file).map_err(failed)?;
-    if let Some(lineages) = Lineages::open(folder) {
+    if let Some(lineages) = Lineages::open(dir) {
         return back_up_archived(&lineages.choose(stop)?, file, stop);
     }
 
-    let mut stored = offline::read(folder).map_err(failed)?;
-    warn_of_quarantine(folder, stored.quarantined());
+    let mut stored = offline::read(dir).map_err(failed)?;
+    warn_of_quarantine(dir, stored.quarantined());
     let committed = stored.committed();
     let last_index = stored.last().index;
-    let cut = stop.index(folder).and_then(|index| {
+    let cut = stop.index(dir).and_then(|index| {
         let stopped = index.map(|index| stored.stop_before(index));
         stopped.transpose().map(|_| index).map_err(failed)
     });
@@ -216,11 +216,11 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
         Err((exit, message)) => {
             drop(stored);
             // The log archive may still have a point that the node's own log does not.
-            let archived = Lineages::of_node(folder).ok_or((exit, message.clone()))?;
+            let archived = Lineages::of_node(dir).ok_or((exit, message.clone()))?;
             let done = back_up_archived(&archived, file, stop);
             return done.map_err(|(exit, archive_message)| {
                 let mut lines = vec![message, archive_message];
-                lines.extend(Lineages::beside_node(folder, stop));
+                lines.extend(Lineages::beside_node(dir, stop));
                 (exit, lines.join("\nkvnode: "))
             });
         }
@@ -229,9 +229,9 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     let may_copy = stored.has_snapshot() && stop.is_none();
     let give_up = |stored: &StoredState, reason: String| {
         if !may_copy {
-            return Err((Exit::Folder, reason));
+            return Err((Exit::DataDir, reason));
         }
-        let done = copy_snapshot(folder, file)?;
+        let done = copy_snapshot(dir, file)?;
         if stored.has_commands().map_err(failed)? {
             let text = format!("the writes after the snapshot are left out: {reason}");
             return Err((Exit::Failed, text));
@@ -259,7 +259,7 @@ fn run_backup(folder: &Path, file: &Path, stop: &StopPoint) -> Done {
     let committed = committed.min(last);
     report(file, &format!("{}: {}\n", file.display(), Described(&info)));
     if let Some(index) = stop {
-        report(file, &describe_cut(folder, index, last_index));
+        report(file, &describe_cut(dir, index, last_index));
     }
     report(file, &format!("known to be committed: up to entry {committed}\n"));
     if committed < last {
@@ -304,8 +304,8 @@ fn back_up_archived(archived: &Archived, file: &Path, stop: &StopPoint) -> Done 
 }
 
 /// Backs up a directory whose log this version cannot execute.
-fn copy_snapshot(folder: &Path, file: &Path) -> Done {
-    let backup = back_up(folder, file).map_err(failed)?;
+fn copy_snapshot(dir: &Path, file: &Path) -> Done {
+    let backup = back_up(dir, file).map_err(failed)?;
     for error in &backup.passed_over {
         eprintln!("kvnode: a newer snapshot was skipped: {error}");
     }
@@ -355,7 +355,7 @@ fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String)
     let node = identity.node;
     let cluster = &identity.cluster;
     writeln!(out, "node       {node} of cluster {cluster:?}")?;
-    writeln!(out, "folder     {:032x}", inspection.folder)?;
+    writeln!(out, "folder     {:032x}", inspection.dir)?;
     writeln!(out, "machine    {}", identity.machine)?;
     match inspection.hard_state.map(|state| (state.term, state.vote)) {
         None => writeln!(out, "term       not readable")?,

@@ -11,7 +11,7 @@ pub(super) fn say(text: &str) {
     let _ = io::stdout().write_all(text.as_bytes());
 }
 
-pub(super) fn warn_of_quarantine(folder: &Path, quarantined: Option<&Quarantined>) {
+pub(super) fn warn_of_quarantine(dir: &Path, quarantined: Option<&Quarantined>) {
     let Some(found) = quarantined else {
         return;
     };
@@ -20,17 +20,17 @@ pub(super) fn warn_of_quarantine(folder: &Path, quarantined: Option<&Quarantined
         QuarantineCause::Conflict => "It may lack writes that other nodes acknowledged",
         _ => "It lacks writes that the node acknowledged",
     };
-    let folder = folder.display();
-    eprintln!("kvnode: warning: {folder} is quarantined ({found}). {effect}");
+    let dir = dir.display();
+    eprintln!("kvnode: warning: {dir} is quarantined ({found}). {effect}");
 }
 
 /// Says so if root found no service user to give the new files to.
-pub(super) fn note_root_owner(folder: &Path) {
-    if std::fs::metadata(folder.join("identity")).is_ok_and(|file| file.uid() == 0) {
+pub(super) fn note_root_owner(dir: &Path) {
+    if std::fs::metadata(dir.join("identity")).is_ok_and(|file| file.uid() == 0) {
         eprintln!(
             "kvnode: note: the files belong to root. If the node runs as another user: \
              chown -R USER: {}",
-            folder.display()
+            dir.display()
         );
     }
 }

@@ -56,7 +56,7 @@ pub(super) struct RecoverArgs {
 }
 
 pub(super) fn run(args: RecoverArgs) -> Done {
-    let RecoverArgs { data: folders, address, yes, force, stop, reach, tls, .. } = args;
+    let RecoverArgs { data: dirs, address, yes, force, stop, reach, tls, .. } = args;
     let options = |cluster: &str| {
         let mut options =
             Options { is_forced: force, address: address.clone(), ..Options::default() };
@@ -69,31 +69,31 @@ pub(super) fn run(args: RecoverArgs) -> Done {
         }
         Ok(options)
     };
-    match (&args.rejoin, &folders[..]) {
-        (Some(recovered), [folder]) => {
+    match (&args.rejoin, &dirs[..]) {
+        (Some(recovered), [dir]) => {
             let founders = args.cluster.and_then(|list| parse_members(&list).ok());
             let founders = founders.into_iter().flat_map(BTreeMap::into_values);
             let configured = Vec::from_iter(args.listen.into_iter().chain(founders));
-            return rejoin::run(folder, recovered, &args.cluster_name, &configured, options);
+            return rejoin::run(dir, recovered, &args.cluster_name, &configured, options);
         }
         (Some(_), _) => return Err((Exit::Usage, "--rejoin takes one directory".into())),
         (None, _) => {}
     }
 
-    for folder in &folders {
-        if finish(folder, || yes || is_confirmed())? {
+    for dir in &dirs {
+        if finish(dir, || yes || is_confirmed())? {
             return Ok(Exit::Stopped);
         }
     }
 
-    let (folder, mut survivor) = choose(&folders)?;
+    let (dir, mut survivor) = choose(&dirs)?;
     let id = survivor.identity().node;
     let options = options(&survivor.identity().cluster)?;
     let address = offline::address_of(&survivor, address.as_deref()).map_err(of_offline)?;
-    let stop = stop.index(folder).map_err(|failure| with_archive_hint(folder, failure))?;
+    let stop = stop.index(dir).map_err(|failure| with_archive_hint(dir, failure))?;
     if survivor.is_recovered(&address, stop) {
-        let folder = folder.display();
-        say(&format!("{folder}: node {id} is already recovered, so nothing was changed\n"));
+        let dir = dir.display();
+        say(&format!("{dir}: node {id} is already recovered, so nothing was changed\n"));
         return Ok(Exit::Stopped);
     }
 
@@ -106,16 +106,16 @@ pub(super) fn run(args: RecoverArgs) -> Done {
         survivor
             .stop_before(index)
             .map_err(failed)
-            .map_err(|failure| with_archive_hint(folder, failure))?;
+            .map_err(|failure| with_archive_hint(dir, failure))?;
     }
 
     let store = Kv::of_identity(&survivor.identity().machine);
     let state = store.map(|empty| offline::state_of(&survivor, empty));
     let state = state.transpose().map_err(of_offline)?;
 
-    say(&describe(folder, &survivor, &address, last_index, committed));
+    say(&describe(dir, &survivor, &address, last_index, committed));
     if let Some(index) = stop {
-        say(&describe_cut(folder, index, last_index));
+        say(&describe_cut(dir, index, last_index));
     }
     if !yes && !is_confirmed() {
         return Err(not_confirmed());
@@ -124,7 +124,7 @@ pub(super) fn run(args: RecoverArgs) -> Done {
     let done = match &state {
         Some(state) => survivor
             .recover(&address, |out| Kv::write_snapshot(state, out))
-            .map(|done| (done.aside, done.folder)),
+            .map(|done| (done.aside, done.dir)),
         None => survivor.recover_unexecuted(&address),
     };
     let (aside, new) = done.map_err(failed)?;
@@ -132,12 +132,12 @@ pub(super) fn run(args: RecoverArgs) -> Done {
     say(&format!(
         "{}: node {id} alone, directory {new:032x}, with the state up to entry {}\nthe old files \
          are in {}\n",
-        folder.display(),
+        dir.display(),
         survivor.last().index,
         aside.display(),
     ));
     say(&next_steps(&survivor, &address));
-    note_root_owner(folder);
+    note_root_owner(dir);
     Ok(Exit::Stopped)
 }
 
@@ -163,8 +163,8 @@ fn next_steps(survivor: &Survivor, address: &str) -> String {
     )
 }
 
-fn with_archive_hint(folder: &Path, (exit, mut message): (Exit, String)) -> (Exit, String) {
-    if let Some(archive) = archive::location(folder) {
+fn with_archive_hint(dir: &Path, (exit, mut message): (Exit, String)) -> (Exit, String) {
+    if let Some(archive) = archive::location(dir) {
         let archive = archive.display();
         message +=
             &format!(". For an earlier point, use the log archive: kvnode restore {archive}");
@@ -175,62 +175,62 @@ fn with_archive_hint(folder: &Path, (exit, mut message): (Exit, String)) -> (Exi
 /// Reads all directories and returns the most up-to-date one. An unusable directory is an error and
 /// is not skipped, because it may hold writes that the others lack.
 fn choose(named: &[PathBuf]) -> Result<(&Path, Survivor), (Exit, String)> {
-    let mut folders = Vec::<&Path>::new();
+    let mut dirs = Vec::<&Path>::new();
     let mut survivors = Vec::new();
-    for folder in named {
+    for dir in named {
         // A directory that is named twice would wait for its own lock.
-        let real = folder.canonicalize().ok();
-        if folders.iter().any(|seen| seen.canonicalize().ok() == real) {
+        let real = dir.canonicalize().ok();
+        if dirs.iter().any(|seen| seen.canonicalize().ok() == real) {
             continue;
         }
-        let survivor = Survivor::find_abridged(folder, 0).map_err(refused)?;
-        warn_of_quarantine(folder, survivor.quarantined());
-        folders.push(folder);
+        let survivor = Survivor::find_abridged(dir, 0).map_err(refused)?;
+        warn_of_quarantine(dir, survivor.quarantined());
+        dirs.push(dir);
         survivors.push(survivor);
     }
 
     let best = Survivor::choose(&survivors).map_err(failed)?;
     if survivors.len() > 1 {
-        for (folder, survivor) in folders.iter().zip(&survivors) {
-            let folder = folder.display();
+        for (dir, survivor) in dirs.iter().zip(&survivors) {
+            let dir = dir.display();
             let node = survivor.identity().node;
             let last = survivor.last();
             say(&format!(
-                "survivor   {folder}: node {node}, last entry term {}, index {}\n",
+                "survivor   {dir}: node {node}, last entry term {}, index {}\n",
                 last.term, last.index
             ));
         }
-        say(&format!("chosen     {}\n", folders[best].display()));
+        say(&format!("chosen     {}\n", dirs[best].display()));
     }
-    Ok((folders[best], survivors.swap_remove(best)))
+    Ok((dirs[best], survivors.swap_remove(best)))
 }
 
 /// Finishes an interrupted recovery, and returns whether there was one. Asks for confirmation
 /// again, because the node may have run on its old directory since.
-fn finish(folder: &Path, confirm: impl FnOnce() -> bool) -> Result<bool, (Exit, String)> {
-    if let Some(complete) = interrupted_recovery(folder).map_err(failed)? {
-        describe_interrupted(folder, &complete)?;
+fn finish(dir: &Path, confirm: impl FnOnce() -> bool) -> Result<bool, (Exit, String)> {
+    if let Some(complete) = interrupted_recovery(dir).map_err(failed)? {
+        describe_interrupted(dir, &complete)?;
         if !confirm() {
             return Err(not_confirmed());
         }
     }
     // A recovery inside the directory needs no second answer: any start would have finished it.
-    let finished = finish_recovery(folder).map_err(failed)?;
+    let finished = finish_recovery(dir).map_err(failed)?;
     if finished {
-        let folder = folder.display();
-        say(&format!("{folder}: finished a recovery that was interrupted\n"));
+        let dir = dir.display();
+        say(&format!("{dir}: finished a recovery that was interrupted\n"));
     }
     Ok(finished)
 }
 
-fn describe_interrupted(folder: &Path, complete: &Path) -> Result<(), (Exit, String)> {
+fn describe_interrupted(dir: &Path, complete: &Path) -> Result<(), (Exit, String)> {
     let last = Survivor::find(complete).map_err(failed)?.last();
     say(&format!(
         "a recovery was interrupted before {} was renamed to {}. It forces a one-node cluster \
          with the state up to entry {} of term {}. If the node has run since then, do not \
          continue: its later writes are not included\n",
         complete.display(),
-        folder.display(),
+        dir.display(),
         last.index,
         last.term
     ));
@@ -257,7 +257,7 @@ fn refused(error: StorageError) -> (Exit, String) {
 }
 
 /// The plan that the operator has to confirm. `end` is the last index in the directory.
-fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64, committed: u64) -> String {
+fn describe(dir: &Path, survivor: &Survivor, address: &str, end: u64, committed: u64) -> String {
     let identity = survivor.identity();
     let last = survivor.last();
     let id = identity.node;
@@ -295,7 +295,7 @@ fn describe(folder: &Path, survivor: &Survivor, address: &str, end: u64, committ
     let message = format!(
         "a cluster of node {id} alone, at {address}, in {}. Nodes of the old cluster that come \
          back are refused",
-        folder.display()
+        dir.display()
     );
     line("result", message);
     text
@@ -332,13 +332,13 @@ mod tests {
     use crate::storage::{Identity, Options, RealDisk, Storage};
 
     /// A data directory with one entry.
-    fn make(folder: &Path) {
+    fn make(dir: &Path) {
         let identity = Identity {
             cluster: "raftkv".into(),
             node: 3,
             machine: Kv::new(Limits::default()).identity(),
         };
-        let disk = Arc::new(RealDisk::open(folder).unwrap());
+        let disk = Arc::new(RealDisk::open(dir).unwrap());
         let (mut storage, _) = Storage::open(disk, &identity, Options::default()).unwrap();
         let entry =
             Entry { id: EntryId { term: 1, index: 1 }, time_ms: 0, payload: Payload::Empty };
@@ -355,13 +355,13 @@ mod tests {
     #[test]
     fn an_interrupted_recovery_is_finished_only_after_confirmation() {
         let above = tempfile::TempDir::new().unwrap();
-        let folder = above.path().join("3");
-        assert_eq!(finish(&folder, || true).map_err(|error| error.1), Ok(false));
+        let dir = above.path().join("3");
+        assert_eq!(finish(&dir, || true).map_err(|error| error.1), Ok(false));
         make(&above.path().join("3.recovered"));
-        let (_, message) = finish(&folder, || false).unwrap_err();
+        let (_, message) = finish(&dir, || false).unwrap_err();
         assert!(message.contains("nothing has been changed"), "{message}");
-        assert!(!fs::exists(&folder).unwrap());
-        assert_eq!(finish(&folder, || true).map_err(|error| error.1), Ok(true));
-        assert!(fs::exists(&folder).unwrap());
+        assert!(!fs::exists(&dir).unwrap());
+        assert_eq!(finish(&dir, || true).map_err(|error| error.1), Ok(true));
+        assert!(fs::exists(&dir).unwrap());
     }
 }

@@ -15,27 +15,27 @@ use crate::wire::client::{Answer, Ask};
 /// `options` loads the credentials for a cluster's name. `name` and the `configured`
 /// addresses come from the settings, for a directory that is too damaged to tell.
 pub(super) fn run(
-    folder: &Path,
+    dir: &Path,
     recovered: &str,
     name: &str,
     configured: &[String],
     options: impl FnOnce(&str) -> Result<Options, (Exit, String)>,
 ) -> Done {
-    let path = folder.display();
+    let path = dir.display();
     let keep = |why: &str| {
         say(&format!("{path} {why}, so nothing was changed\n"));
         Ok(Exit::Stopped)
     };
     let refuse = |why: String| Err((Exit::Failed, format!("nothing was changed: {why}")));
-    if !has_node_files(folder).map_err(failed)? {
+    if !has_node_files(dir).map_err(failed)? {
         return keep("has no data");
     }
 
-    let identity = identity_of(Arc::new(ReadOnlyDisk::new(folder))).ok();
+    let identity = identity_of(Arc::new(ReadOnlyDisk::new(dir))).ok();
     let name = identity.as_ref().map_or(name, |identity| &identity.cluster);
     let options = options(name)?;
     // A damaged directory must be set aside too, so an unreadable log is no error here.
-    let stored = match offline::read(folder) {
+    let stored = match offline::read(dir) {
         Err(error @ StorageError::Io { .. }) if !error.is_not_found() => return Err(failed(error)),
         stored => stored.ok(),
     };
@@ -82,7 +82,7 @@ pub(super) fn run(
         }
     }
 
-    let aside = set_aside(folder).map_err(failed)?;
+    let aside = set_aside(dir).map_err(failed)?;
     say(&format!(
         "the old files are in {}\nnext: start this node, and add it with kvcli member add\n",
         aside.display()

@@ -59,14 +59,14 @@ impl StopPoint {
     }
 
     /// The index of the first entry to leave out; `None` if the whole log is wanted.
-    pub(super) fn index(&self, folder: &Path) -> Result<Option<Index>, (Exit, String)> {
+    pub(super) fn index(&self, dir: &Path) -> Result<Option<Index>, (Exit, String)> {
         let index = match self.before_time {
-            Some(time) => Some(first_at(&Log::open(folder).map_err(failed)?, time)?),
+            Some(time) => Some(first_at(&Log::open(dir).map_err(failed)?, time)?),
             None => self.before_index,
         };
 
         // Applying the entry may kill this process too, so the warning comes first.
-        if let Some(mark) = ApplyMark::left_in(Arc::new(ReadOnlyDisk::new(folder)))
+        if let Some(mark) = ApplyMark::left_in(Arc::new(ReadOnlyDisk::new(dir)))
             && mark.deaths > 0
             && index.is_none_or(|index| index > mark.suspect.index)
         {
@@ -168,16 +168,16 @@ fn first_at(log: &Log<'_>, time: UnixMs) -> Result<Index, (Exit, String)> {
         }
     };
 
-    let folder = log.path().display();
+    let dir = log.path().display();
     let advice = "Choose an entry with kvnode inspect --entries, and use --before-index";
-    let message = format!("{folder}: {problem}. {advice}. Nothing was changed");
+    let message = format!("{dir}: {problem}. {advice}. Nothing was changed");
     Err((Exit::Usage, message))
 }
 
 /// The lines that show the operator where the log is cut. `last` is its end before the cut.
-pub(super) fn describe_cut(folder: &Path, index: Index, last: Index) -> String {
+pub(super) fn describe_cut(dir: &Path, index: Index, last: Index) -> String {
     // A backup can be made from a damaged log, which cannot be listed.
-    match Log::open(folder) {
+    match Log::open(dir) {
         Ok(log) => describe_cut_in(&log, index, last),
         Err(_) => left_out(index, last),
     }

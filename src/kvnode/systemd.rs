@@ -117,9 +117,9 @@ mod tests {
         assert!(!readiness(&raft, 0).0);
         raft.step(Envelope {
             from: 2,
-            from_folder: 2,
+            from_dir: 2,
             to: 1,
-            to_folder: Some(1),
+            to_dir: Some(1),
             term: 1,
             message: Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 },
         });

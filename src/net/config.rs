@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::raft::{FolderId, NodeId};
+use crate::raft::{DirectoryId, NodeId};
 use crate::tls::Credentials;
 
 /// The settings of an event loop.
@@ -22,7 +22,7 @@ pub struct Config {
     /// The identity of this node's state machine, which its peers must share.
     pub machine: String,
     /// The id of this node's data directory.
-    pub folder: FolderId,
+    pub dir: DirectoryId,
     /// The `host:port` advertised to peers.
     pub address: String,
     /// The digest of the founders' ids; 0 unless bootstrapping.

@@ -88,7 +88,7 @@ pub(crate) enum Close {
     )]
     Misrouted { peer: NodeId, from: NodeId, to: NodeId },
     #[error("node {0} sent a message to a data directory that this node does not have")]
-    WrongFolder(NodeId),
+    WrongDirectory(NodeId),
     #[error("it refuses this node: {0}")]
     Refused(String),
     #[error(
@@ -99,7 +99,7 @@ pub(crate) enum Close {
         "node {0} has a different data directory than in the configuration: it lost its data or \
          was replaced"
     )]
-    OtherFolder(NodeId),
+    OtherDirectory(NodeId),
     #[error("{0}")]
     Unsupported(String),
     #[error("it answered with the handshake for a client")]

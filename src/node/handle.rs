@@ -256,7 +256,7 @@ impl<S: StateMachine> Handle<S> {
             let mut voters = logged.configuration.voters();
             (1..=raft.commit()).contains(&logged.index)
                 && !logged.configuration.is_joint()
-                && voters.all(|voter| voter.folder.is_some())
+                && voters.all(|voter| voter.dir.is_some())
         })
     }
 

@@ -56,7 +56,7 @@ pub(super) struct Common {
     /// The membership state last reported in an output.
     pub reported: Reported,
     /// Nodes that have addressed another data directory of this node.
-    pub(super) wrong_folders: BTreeSet<NodeId>,
+    pub(super) wrong_dirs: BTreeSet<NodeId>,
     /// Reads confirmed or failed since the last output.
     pub reads_decided: DecidedReads,
     pub follower_reads: FollowerReads,
@@ -98,7 +98,7 @@ impl Common {
             events: Vec::new(),
             configuration_events: Vec::new(),
             reported: Reported::nothing(),
-            wrong_folders: BTreeSet::new(),
+            wrong_dirs: BTreeSet::new(),
             reads_decided: DecidedReads::default(),
             follower_reads: FollowerReads::default(),
             founders: Founders::default(),
@@ -198,9 +198,9 @@ impl Common {
     fn envelope(&self, to: Receiver, message: Message) -> Envelope {
         Envelope {
             from: self.id(),
-            from_folder: self.config.folder,
+            from_dir: self.config.dir,
             to: to.id,
-            to_folder: to.folder,
+            to_dir: to.dir,
             term: self.term(),
             message,
         }
@@ -210,9 +210,9 @@ impl Common {
     pub fn request_chunk(&mut self, to: Receiver, snapshot: StoredSnapshot, chunk: Range<u64>) {
         self.snapshots.request(ChunkRequest {
             from: self.id(),
-            from_folder: self.config.folder,
+            from_dir: self.config.dir,
             to: to.id,
-            to_folder: to.folder,
+            to_dir: to.dir,
             term: self.term(),
             snapshot,
             offset: chunk.start,
@@ -306,7 +306,7 @@ impl Common {
 
     /// This node's id and data directory.
     pub fn me(&self) -> MemberId {
-        MemberId { id: self.config.id, folder: self.config.folder }
+        MemberId { id: self.config.id, dir: self.config.dir }
     }
 
     /// The configuration in effect: the last one in the log, committed or not (thesis 4.1).
@@ -334,7 +334,7 @@ impl Common {
     /// The sender's configuration decides, since ours may be outdated (thesis 4.1). A node that
     /// does not know of its promotion must still vote, or no leader might be elected.
     pub fn may_respond(&self, sender: Sender) -> bool {
-        sender.names_our_folder || self.config.admitted
+        sender.names_our_dir || self.config.admitted
     }
 
     /// Whether `who` is in the current or previous configuration. Other nodes' responses are
@@ -344,7 +344,7 @@ impl Common {
         let both = [Some(configurations.newest()), configurations.former()];
         let mut contacts =
             both.into_iter().flatten().filter_map(|logged| logged.configuration.contact(who.id));
-        contacts.any(|member| member.folder.is_none_or(|folder| folder == who.folder))
+        contacts.any(|member| member.dir.is_none_or(|dir| dir == who.dir))
     }
 
     /// Whether this node is a voter of the latest configuration or, while that is uncommitted, of
@@ -364,10 +364,10 @@ impl Common {
     }
 
     /// Reports a message for another data directory, once per sender, for a bounded set of senders.
-    pub fn report_wrong_folder(&mut self, from: NodeId) {
+    pub fn report_wrong_dir(&mut self, from: NodeId) {
         const MOST: usize = 64;
-        if self.wrong_folders.len() < MOST && self.wrong_folders.insert(from) {
-            let event = ConfigurationEvent::WrongFolder { from };
+        if self.wrong_dirs.len() < MOST && self.wrong_dirs.insert(from) {
+            let event = ConfigurationEvent::WrongDirectory { from };
             self.configuration_events.push(event);
         }
     }
@@ -384,7 +384,7 @@ impl Common {
     pub fn is_member(&self, logged: &LoggedConfiguration) -> bool {
         let configuration = &logged.configuration;
         let both = configuration.members().iter().chain(configuration.outgoing());
-        both.into_iter().any(|member| match member.folder {
+        both.into_iter().any(|member| match member.dir {
             Some(_) => configuration.seats(member, self.me()),
             None => member.id == self.id() && self.config.admitted,
         })

@@ -1,7 +1,7 @@
 //! The settings of the consensus core.
 
 use super::configuration::Configuration;
-use super::types::{FolderId, MemberId, NodeId};
+use super::types::{DirectoryId, MemberId, NodeId};
 
 /// The settings of one node. Times are counted in ticks; the caller decides how long a tick is.
 #[derive(Clone, Debug)]
@@ -9,7 +9,7 @@ pub struct Config {
     /// The id of this node; never 0.
     pub id: NodeId,
     /// The id of this node's data directory.
-    pub folder: FolderId,
+    pub dir: DirectoryId,
     /// The initial members, including this node; used until the log has a configuration. Empty on a
     /// node that joins an existing cluster.
     pub founding: Configuration,
@@ -54,12 +54,12 @@ impl Config {
     /// The settings of a node with the usual timing and limits: a tick of 10 ms, heartbeats every
     /// 50 ms, elections after 250 to 500 ms of silence.
     ///
-    /// `folder` is taken from `founding`. If that has none for the node, the caller must set it.
+    /// `dir` is taken from `founding`. If that has none for the node, the caller must set it.
     pub fn new(id: NodeId, founding: Configuration, seed: u64) -> Self {
-        let folder = founding.contact(id).and_then(|member| member.folder);
+        let dir = founding.contact(id).and_then(|member| member.dir);
         Self {
             id,
-            folder: folder.unwrap_or(MemberId::plain(id).folder),
+            dir: dir.unwrap_or(MemberId::plain(id).dir),
             founding,
             admitted: true,
             level: 1,

@@ -93,7 +93,7 @@ pub enum ChangeError {
         "at {address} node {id} has a different data directory: to replace the old one use \
          `member replace {id}={address}`"
     )]
-    OtherFolder {
+    OtherDirectory {
         /// The member.
         id: NodeId,
         /// The new address.

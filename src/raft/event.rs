@@ -81,7 +81,7 @@ impl fmt::Display for Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigurationEvent {
     /// A message came for another data directory of this node. Reported once for each sender.
-    WrongFolder {
+    WrongDirectory {
         /// Who sent it.
         from: NodeId,
     },
@@ -117,7 +117,7 @@ pub enum ConfigurationEvent {
 impl fmt::Display for ConfigurationEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ConfigurationEvent::WrongFolder { from } => write!(
+            ConfigurationEvent::WrongDirectory { from } => write!(
                 f,
                 "node {from} addresses another data directory of this node: ignoring its \
                  messages"

@@ -18,7 +18,7 @@ use super::common::Common;
 use super::extension::POLL_TERM;
 use super::message::{Envelope, Message, Receiver};
 use super::node::Raft;
-use super::types::{EntryId, FolderId, MemberId, NodeId, RoleName};
+use super::types::{DirectoryId, EntryId, MemberId, NodeId, RoleName};
 
 /// With so few founders, a bootstrap needs them all. A directory that this node has met then
 /// belongs to its cluster.
@@ -29,7 +29,7 @@ const MAX_PEERS: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Founders {
     /// The directory with which this node first met each other founder.
-    folders: BTreeMap<NodeId, FolderId>,
+    dirs: BTreeMap<NodeId, DirectoryId>,
     peers: BTreeMap<MemberId, Verification>,
     /// Ticks until the voters may be polled again.
     poll_in: u32,
@@ -64,8 +64,8 @@ impl Raft {
     /// Reports the data directory with which this node first met a founder. Until the first call,
     /// no peer is verified.
     pub(crate) fn founder_met(&mut self, founder: MemberId) {
-        let folders = &mut self.common.founders.folders;
-        folders.entry(founder.id).or_insert(founder.folder);
+        let dirs = &mut self.common.founders.dirs;
+        dirs.entry(founder.id).or_insert(founder.dir);
     }
 
     /// Reports other proof that a peer belongs to this cluster.
@@ -79,8 +79,8 @@ impl Raft {
     }
 
     /// Whether this node knows the peer's id with another data directory.
-    pub(crate) fn knows_other_folder(&self, peer: MemberId) -> bool {
-        self.common.knows_other_folder(peer)
+    pub(crate) fn knows_other_dir(&self, peer: MemberId) -> bool {
+        self.common.knows_other_dir(peer)
     }
 }
 
@@ -115,7 +115,7 @@ impl Common {
 
     /// Records a response to a poll. Returns the deferred messages of the peers that it verifies.
     pub fn poll_answered(&mut self, responder: MemberId) -> Vec<Envelope> {
-        let is_known = self.known_folder(responder.id) == Some(responder.folder);
+        let is_known = self.known_dir(responder.id) == Some(responder.dir);
         let mut answered = Vec::new();
         for (peer, verification) in &mut self.founders.peers {
             if !verification.is_done && (is_known || *peer == responder) {
@@ -134,20 +134,20 @@ impl Common {
     }
 
     fn needs_verification(&self, envelope: &Envelope, role: RoleName) -> bool {
-        let met = &self.founders.folders;
+        let met = &self.founders.dirs;
         let peer = envelope.sender();
         let are_few = self.config.founding.members().len().max(met.len() + 1) <= FEW_FOUNDERS;
-        if met.is_empty() || are_few && met.get(&peer.id) == Some(&peer.folder) {
+        if met.is_empty() || are_few && met.get(&peer.id) == Some(&peer.dir) {
             return false;
         }
 
-        let logged = self.configuration().contact(peer.id).map(|member| member.folder);
+        let logged = self.configuration().contact(peer.id).map(|member| member.dir);
         let is_linked = match &envelope.message {
-            _ if logged == Some(Some(peer.folder)) => true,
+            _ if logged == Some(Some(peer.dir)) => true,
             poll if poll.is_poll() => self.answers_polls_of(peer, role),
             // Only a member without a directory accepts responses from any.
             response if response.is_response() => logged != Some(None),
-            _ => envelope.to_folder.is_some(),
+            _ => envelope.to_dir.is_some(),
         };
         !is_linked
             && !self.founders.peers.get(&peer).is_some_and(|verification| verification.is_done)
@@ -156,7 +156,7 @@ impl Common {
     /// Whether an unverified peer gets a response before a quorum has responded to this node. A
     /// leader may have been paused during a second bootstrap, and must not win followers there.
     fn answers_polls_of(&self, peer: MemberId, role: RoleName) -> bool {
-        role != RoleName::Leader && !self.knows_other_folder(peer)
+        role != RoleName::Leader && !self.knows_other_dir(peer)
     }
 
     /// Polls the voters and the unverified peers: at once for a new peer, otherwise at most once
@@ -170,16 +170,16 @@ impl Common {
 
         let voters = self.other_voters().into_iter().filter_map(|voter| {
             let id = voter.id;
-            self.known_folder(id).map(|folder| MemberId { id, folder })
+            self.known_dir(id).map(|dir| MemberId { id, dir })
         });
         let unverified =
             self.founders.peers.iter().filter(|(_, verification)| !verification.is_done);
         let polled: BTreeSet<_> = voters.chain(unverified.map(|(peer, _)| *peer)).collect();
 
-        for MemberId { id, folder } in polled {
+        for MemberId { id, dir } in polled {
             let poll = Message::PreVote { next_term: POLL_TERM, last: EntryId::ZERO };
-            let folder = Some(folder);
-            self.send_request(Receiver { id, folder }, poll);
+            let dir = Some(dir);
+            self.send_request(Receiver { id, dir }, poll);
         }
     }
 
@@ -191,18 +191,17 @@ impl Common {
         self.configuration().has_quorum(|voter| {
             let mut responders = verification.responders.iter();
             voter.id == self.id()
-                || responders.any(|responder| {
-                    responder.id == voter.id && !self.knows_other_folder(*responder)
-                })
+                || responders
+                    .any(|responder| responder.id == voter.id && !self.knows_other_dir(*responder))
         })
     }
 
-    fn knows_other_folder(&self, peer: MemberId) -> bool {
-        self.known_folder(peer.id).is_some_and(|known| known != peer.folder)
+    fn knows_other_dir(&self, peer: MemberId) -> bool {
+        self.known_dir(peer.id).is_some_and(|known| known != peer.dir)
     }
 
-    fn known_folder(&self, id: NodeId) -> Option<FolderId> {
-        let logged = self.configuration().contact(id).and_then(|member| member.folder);
-        logged.or_else(|| self.founders.folders.get(&id).copied())
+    fn known_dir(&self, id: NodeId) -> Option<DirectoryId> {
+        let logged = self.configuration().contact(id).and_then(|member| member.dir);
+        logged.or_else(|| self.founders.dirs.get(&id).copied())
     }
 }

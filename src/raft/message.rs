@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::configuration::Member;
 use super::entry::{Entry, SnapshotMeta};
 use super::extension::POLL_TERM;
-use super::types::{EntryId, FolderId, Index, MemberId, NodeId, Term};
+use super::types::{DirectoryId, EntryId, Index, MemberId, NodeId, Term};
 
 /// A message with its sender, recipient and term.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,11 +14,11 @@ pub struct Envelope {
     /// The node that sent it.
     pub from: NodeId,
     /// The sender's data directory, for which votes and acknowledgements are counted.
-    pub from_folder: FolderId,
+    pub from_dir: DirectoryId,
     /// The node it is meant for.
     pub to: NodeId,
     /// The recipient's data directory, if the sender's configuration has one.
-    pub to_folder: Option<FolderId>,
+    pub to_dir: Option<DirectoryId>,
     /// The sender's current term, which is durable before the message is sent.
     pub term: Term,
     /// The message itself.
@@ -27,7 +27,7 @@ pub struct Envelope {
 
 impl Envelope {
     pub(crate) fn sender(&self) -> MemberId {
-        MemberId { id: self.from, folder: self.from_folder }
+        MemberId { id: self.from, dir: self.from_dir }
     }
 }
 
@@ -36,7 +36,7 @@ impl Envelope {
 pub(super) struct Sender {
     pub member: MemberId,
     /// Whether it addressed this node's data directory, rather than just the node id.
-    pub names_our_folder: bool,
+    pub names_our_dir: bool,
 }
 
 /// The recipient of a message.
@@ -44,19 +44,19 @@ pub(super) struct Sender {
 pub(super) struct Receiver {
     pub id: NodeId,
     /// The data directory that the sender's configuration has for the node.
-    pub folder: Option<FolderId>,
+    pub dir: Option<DirectoryId>,
 }
 
 impl From<&Member> for Receiver {
     fn from(member: &Member) -> Self {
-        Self { id: member.id, folder: member.folder }
+        Self { id: member.id, dir: member.dir }
     }
 }
 
 impl From<Sender> for Receiver {
     /// A response goes to the data directory that sent the request.
     fn from(sender: Sender) -> Self {
-        Self { id: sender.member.id, folder: Some(sender.member.folder) }
+        Self { id: sender.member.id, dir: Some(sender.member.dir) }
     }
 }
 

@@ -71,7 +71,7 @@ pub use output::{Capacity, DecidedReads, Output, PendingWork};
 pub use snapshot::sender::StoredSnapshot;
 pub use snapshot::{ChunkRequest, SnapshotChunk};
 pub use types::{
-    EntryId, FolderId, HardState, Index, MemberId, NodeId, ReadId, RoleName, Term, WriteId,
+    DirectoryId, EntryId, HardState, Index, MemberId, NodeId, ReadId, RoleName, Term, WriteId,
 };
 
 pub(crate) use extension::Extension;

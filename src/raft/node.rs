@@ -191,14 +191,14 @@ impl Raft {
 
     /// Handles a message. Never panics: an invalid one is dropped or causes a [fault](Self::fault).
     pub fn step(&mut self, envelope: Envelope) {
-        let Envelope { from, to, to_folder, term, .. } = envelope;
+        let Envelope { from, to, to_dir, term, .. } = envelope;
         // Misrouted or corrupt. Dropping is safe: senders must tolerate message loss.
         if to != self.common.id() || from == to || term > MAX_TERM {
             return;
         }
         // Addressed to another data directory of this node, whose votes and entries we do not have.
-        if to_folder.is_some_and(|folder| folder != self.common.config.folder) {
-            self.common.report_wrong_folder(from);
+        if to_dir.is_some_and(|dir| dir != self.common.config.dir) {
+            self.common.report_wrong_dir(from);
             return;
         }
 
@@ -212,8 +212,7 @@ impl Raft {
     }
 
     fn receive(&mut self, envelope: Envelope) {
-        let sender =
-            Sender { member: envelope.sender(), names_our_folder: envelope.to_folder.is_some() };
+        let sender = Sender { member: envelope.sender(), names_our_dir: envelope.to_dir.is_some() };
         let Envelope { term, message, .. } = envelope;
         self.role.receive(&mut self.common, sender, term, message);
         self.check();
@@ -648,7 +647,7 @@ impl Raft {
             let configuration = common.configuration();
             for (id, progress) in leader.progress() {
                 let contact = configuration.contact(id);
-                let is_contact = contact.is_some_and(|member| member.folder == progress.folder);
+                let is_contact = contact.is_some_and(|member| member.dir == progress.dir);
                 let is_known = is_contact || progress.departing.is_some();
                 assert!(is_known, "node {id} is tracked but not a member");
                 let in_order = progress.matched() < progress.next() && progress.next() <= last + 1;
@@ -670,7 +669,7 @@ mod tests {
 
         for term in [MAX_TERM, MAX_TERM + 1] {
             let message = Message::Outdated;
-            raft.step(Envelope { from: 2, from_folder: 2, to: 1, to_folder: None, term, message });
+            raft.step(Envelope { from: 2, from_dir: 2, to: 1, to_dir: None, term, message });
             assert_eq!(raft.term(), MAX_TERM);
         }
     }

@@ -83,7 +83,7 @@ mod tests {
     ];
 
     fn envelope(to: NodeId, term: Term, message: Message) -> Envelope {
-        Envelope { from: 1, from_folder: 1, to, to_folder: None, term, message }
+        Envelope { from: 1, from_dir: 1, to, to_dir: None, term, message }
     }
 
     /// What is sent in `term` if all these messages wait for the same write.

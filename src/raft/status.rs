@@ -192,7 +192,7 @@ impl Raft {
         let progress = leader.progress();
         let reports = progress.map(|(id, progress)| MemberProgress {
             id,
-            folder: progress.folder,
+            dir: progress.dir,
             matched: progress.matched(),
             silent_ms: u64::from(progress.silent_ticks) * tick_ms,
             round: progress.catch_up.as_ref().and_then(|catch_up| catch_up.round()),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub type NodeId = u64;
 
 /// The random id that a data directory gets when it is created.
-pub type FolderId = u128;
+pub type DirectoryId = u128;
 
 /// The identity that counts toward a quorum: a node and the data directory with its votes and log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -16,20 +16,20 @@ pub struct MemberId {
     /// The node.
     pub id: NodeId,
     /// Its data directory.
-    pub folder: FolderId,
+    pub dir: DirectoryId,
 }
 
 impl MemberId {
     /// A member whose directory id equals its node id; see
     /// [`Configuration::of_voters`](super::Configuration::of_voters).
     pub fn plain(id: NodeId) -> Self {
-        Self { id, folder: id.into() }
+        Self { id, dir: id.into() }
     }
 }
 
 impl fmt::Display for MemberId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let short = (self.folder >> 96) as u32;
+        let short = (self.dir >> 96) as u32;
         write!(f, "node {} (directory {short:08x})", self.id)
     }
 }
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_member_is_shown_with_the_first_digits_of_its_directory_id() {
-        let member = MemberId { id: 3, folder: 0x0123_abcd_1111_2222_3333_4444_5555_6666 };
+        let member = MemberId { id: 3, dir: 0x0123_abcd_1111_2222_3333_4444_5555_6666 };
 
         assert_eq!(member.to_string(), "node 3 (directory 0123abcd)");
     }

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use super::disk::{Disk, Folder};
+use super::disk::{DataDir, Disk};
 use super::error::StorageError;
 
 pub(crate) const NAME: &str = "address";
@@ -18,29 +18,29 @@ pub(super) const MOVING: &str = "moving";
 /// Reads the address in the file `name`; `None` if the file cannot be read, or is missing, as in a
 /// directory of 0.5.0.
 pub(crate) fn read(disk: Arc<dyn Disk>, name: &str) -> Option<String> {
-    let bytes = Folder::new(disk).read_if_present(name).ok()??;
+    let bytes = DataDir::new(disk).read_if_present(name).ok()??;
     let line = String::from_utf8(bytes).ok()?;
     line.strip_suffix('\n').map(String::from)
 }
 
 pub(crate) fn write(disk: Arc<dyn Disk>, name: &str, address: &str) -> Result<(), StorageError> {
     let line = format!("{address}\n");
-    let folder = Folder::new(disk);
-    folder.create(name, |file| file.write(line.as_bytes(), 0)).map(drop)
+    let dir = DataDir::new(disk);
+    dir.create(name, |file| file.write(line.as_bytes(), 0)).map(drop)
 }
 
 /// Whether the file `moving` exists. A read error counts as true, so that a disk fault cannot let a
 /// copy dial its original cluster.
 pub(crate) fn is_moving(disk: Arc<dyn Disk>) -> bool {
-    !matches!(Folder::new(disk).read_if_present(MOVING), Ok(None))
+    !matches!(DataDir::new(disk).read_if_present(MOVING), Ok(None))
 }
 
 pub(crate) fn begin_move(disk: Arc<dyn Disk>) -> Result<(), StorageError> {
-    Folder::new(disk).create(MOVING, |_| Ok(())).map(drop)
+    DataDir::new(disk).create(MOVING, |_| Ok(())).map(drop)
 }
 
 pub(crate) fn finish_move(disk: Arc<dyn Disk>) -> Result<(), StorageError> {
-    Folder::new(disk).remove(MOVING)
+    DataDir::new(disk).remove(MOVING)
 }
 
 /// Copies these files into a directory that replaces a damaged or recovered one.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::raft::EntryId;
 
-use super::disk::{Disk, Folder, NamedFile};
+use super::disk::{DataDir, Disk, NamedFile};
 use super::error::StorageError;
 
 pub(super) const NAME: &str = "applying";
@@ -38,11 +38,11 @@ impl ApplyMark {
     /// applied as the suspect. `None` after a clean stop.
     #[cfg(feature = "cli")]
     pub fn left_in(disk: Arc<dyn Disk>) -> Option<Self> {
-        Self::read(&Folder::new(disk))
+        Self::read(&DataDir::new(disk))
     }
 
-    fn read(folder: &Folder) -> Option<Self> {
-        let bytes = folder.read_if_present(NAME).ok()??;
+    fn read(dir: &DataDir) -> Option<Self> {
+        let bytes = dir.read_if_present(NAME).ok()??;
         let mut mark = Self::parse(&bytes).unwrap_or(Self::NONE);
         if mark.applying != EntryId::ZERO {
             let earlier = u64::from(mark.applying == mark.suspect) * mark.deaths;
@@ -79,7 +79,7 @@ impl ApplyMark {
 
 /// The file of a running node.
 pub(crate) struct ApplyMarker {
-    folder: Folder,
+    dir: DataDir,
     file: NamedFile,
 }
 
@@ -87,13 +87,13 @@ impl ApplyMarker {
     /// Opens or creates the file. Also returns what the last run has left in it, with the entry
     /// that it was applying as the suspect; `None` if it stopped cleanly.
     pub fn open(disk: Arc<dyn Disk>) -> Result<(Self, Option<ApplyMark>), StorageError> {
-        let folder = Folder::new(disk);
-        let last_run = ApplyMark::read(&folder);
+        let dir = DataDir::new(disk);
+        let last_run = ApplyMark::read(&dir);
         let file = match last_run {
-            Some(_) => folder.open(NAME)?,
-            None => folder.create_unfinished(NAME)?,
+            Some(_) => dir.open(NAME)?,
+            None => dir.create_unfinished(NAME)?,
         };
-        Ok((Self { folder, file }, last_run))
+        Ok((Self { dir, file }, last_run))
     }
 
     pub fn write(&self, mark: &ApplyMark) -> Result<(), StorageError> {
@@ -102,6 +102,6 @@ impl ApplyMarker {
 
     /// Records a clean stop.
     pub fn remove(self) -> Result<(), StorageError> {
-        self.folder.remove(NAME)
+        self.dir.remove(NAME)
     }
 }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use crate::raft::{Configuration, HardState, LoggedConfiguration, NodeId, SnapshotMeta, Write};
 
-use super::disk::{Disk, Folder, NamedFile, Owner, ReadOnlyDisk, RealDisk, unfinished};
+use super::disk::{DataDir, Disk, NamedFile, Owner, ReadOnlyDisk, RealDisk, unfinished};
 use super::error::{StorageError, at};
 use super::pipe::Pipe;
 use super::repair::in_place;
@@ -57,10 +57,10 @@ pub struct Backup {
 /// # Errors
 /// [`StorageError::Unusable`] if the directory holds no valid snapshot, or if `to` exists already;
 /// [`StorageError::Io`] if copying fails; as [`inspect`](super::inspect) if the directory cannot be
-/// read; [`StorageError::WrongFolder`] if it is quarantined as diverged.
-pub fn back_up(folder: &Path, to: &Path) -> Result<Backup, StorageError> {
+/// read; [`StorageError::WrongDirectory`] if it is quarantined as diverged.
+pub fn back_up(dir: &Path, to: &Path) -> Result<Backup, StorageError> {
     check_target(to)?;
-    let source = Folder::new(Arc::new(ReadOnlyDisk::new(folder)));
+    let source = DataDir::new(Arc::new(ReadOnlyDisk::new(dir)));
     // List the directory before reading any file in it: if the directory is missing, the error then
     // names the directory and not a file.
     in_place::check_complete(&source, &source.list()?)?;
@@ -73,7 +73,7 @@ pub fn back_up(folder: &Path, to: &Path) -> Result<Backup, StorageError> {
         passed_over.clear();
         for last in snapshot::newest_first(&source)? {
             match snapshot::verify(&source, &owner, last) {
-                Ok(info) => match copy(&folder.join(snapshot::name(last)), to) {
+                Ok(info) => match copy(&dir.join(snapshot::name(last)), to) {
                     Ok(()) => return Ok(Backup { info, passed_over }),
                     Err(error) if error.is_not_found() => {}
                     Err(error) => return Err(error),
@@ -89,7 +89,7 @@ pub fn back_up(folder: &Path, to: &Path) -> Result<Backup, StorageError> {
         None => "it holds no snapshot".into(),
     };
     let advice = "Let the node take one (kvcli snapshot), then try again";
-    Err(unusable(folder, problem, advice))
+    Err(unusable(dir, problem, advice))
 }
 
 /// Writes and verifies a backup from downloaded chunks. `next` returns the chunk at an offset, or
@@ -102,7 +102,7 @@ pub fn gather<E: From<StorageError>>(
     to: &Path,
     next: impl FnMut(u64) -> Result<Option<Bytes>, E>,
 ) -> Result<SnapshotInfo, E> {
-    publish(to, Owner::default(), |folder, name| gather_into(folder, name, next))
+    publish(to, Owner::default(), |dir, name| gather_into(dir, name, next))
 }
 
 /// Opens a snapshot from downloaded chunks, which are kept in a temporary file without a name.
@@ -112,7 +112,7 @@ pub(crate) fn receive<E: From<StorageError>>(
 ) -> Result<SnapshotReader, E> {
     const NAME: &str = "the downloaded snapshot";
     let disk = super::disk::temporary::Temporary::new().map_err(at(Path::new(NAME), "write to"))?;
-    let file = Folder::new(Arc::new(disk)).open(NAME)?;
+    let file = DataDir::new(Arc::new(disk)).open(NAME)?;
     let mut offset = 0;
     while let Some(bytes) = next(offset)? {
         file.write(&bytes, offset)?;
@@ -125,7 +125,7 @@ pub(crate) fn receive<E: From<StorageError>>(
 fn publish<T, E: From<StorageError>>(
     to: &Path,
     owner: Owner,
-    write: impl FnOnce(&Folder, &str) -> Result<T, E>,
+    write: impl FnOnce(&DataDir, &str) -> Result<T, E>,
 ) -> Result<T, E> {
     if let Some(pipe) = Pipe::target(to)? {
         return pipe.send(write);
@@ -157,7 +157,7 @@ pub fn check_absent(to: &Path) -> Result<(), StorageError> {
 
 fn copy(from: &Path, to: &Path) -> Result<(), StorageError> {
     let source = open_file(from)?;
-    publish(to, Owner::of(parent(from)), |folder, name| copy_into(&source, folder, name))
+    publish(to, Owner::of(parent(from)), |dir, name| copy_into(&source, dir, name))
 }
 
 /// Writes a backup of the state that `write_state` writes.
@@ -168,9 +168,9 @@ pub(super) fn write(
     meta: SnapshotMeta,
     write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
 ) -> Result<SnapshotInfo, StorageError> {
-    publish(to, owner, |folder, name| {
-        check_no_leftover(folder, &unfinished(name))?;
-        snapshot::export(folder, name, identity.into(), meta, |writer| {
+    publish(to, owner, |dir, name| {
+        check_no_leftover(dir, &unfinished(name))?;
+        snapshot::export(dir, name, identity.into(), meta, |writer| {
             write_state(writer).map_err(|error| error.downcast().unwrap_or_else(at(to, "write to")))
         })
     })
@@ -186,28 +186,24 @@ pub(crate) fn write_backup(
     write(to, Owner::default(), identity, meta, write_state)
 }
 
-fn check_no_leftover(folder: &Folder, temp: &str) -> Result<(), StorageError> {
-    if folder.list()?.iter().any(|name| name == temp) {
+fn check_no_leftover(dir: &DataDir, temp: &str) -> Result<(), StorageError> {
+    if dir.list()?.iter().any(|name| name == temp) {
         let advice = "It is left from a backup that was interrupted: remove it and try again";
-        return Err(unusable(&folder.path().join(temp), "it already exists", advice));
+        return Err(unusable(&dir.path().join(temp), "it already exists", advice));
     }
     Ok(())
 }
 
-fn beside(file: &Path, owner: Owner) -> Result<Folder, StorageError> {
+fn beside(file: &Path, owner: Owner) -> Result<DataDir, StorageError> {
     let disk =
         RealDisk::unlocked(parent(file), owner).map_err(at(parent(file), "open the directory"))?;
-    Ok(Folder::new(Arc::new(disk)))
+    Ok(DataDir::new(Arc::new(disk)))
 }
 
 /// Copies a snapshot's file to `name`.
-pub(super) fn copy_into(
-    source: &NamedFile,
-    folder: &Folder,
-    name: &str,
-) -> Result<(), StorageError> {
+pub(super) fn copy_into(source: &NamedFile, dir: &DataDir, name: &str) -> Result<(), StorageError> {
     let len = source.len()?;
-    let copied = gather_into(folder, name, |offset| {
+    let copied = gather_into(dir, name, |offset| {
         let mut bytes = vec![0; COPIED_BYTES.min(len - offset) as usize];
         source.read(&mut bytes, offset)?;
         Ok::<_, StorageError>((!bytes.is_empty()).then(|| bytes.into()))
@@ -218,32 +214,32 @@ pub(super) fn copy_into(
 /// Writes the pieces of a snapshot to `name`. Until the file is synced and verified, its name ends
 /// in `.new`.
 fn gather_into<E: From<StorageError>>(
-    folder: &Folder,
+    dir: &DataDir,
     name: &str,
     next: impl FnMut(u64) -> Result<Option<Bytes>, E>,
 ) -> Result<SnapshotInfo, E> {
     let temp = unfinished(name);
-    check_no_leftover(folder, &temp)?;
-    let gathered = write_pieces(folder, &temp, next).and_then(|info| {
-        folder.rename(&temp, name)?;
+    check_no_leftover(dir, &temp)?;
+    let gathered = write_pieces(dir, &temp, next).and_then(|info| {
+        dir.rename(&temp, name)?;
         Ok(info)
     });
 
     if gathered.is_err() {
         // If this fails, the next backup reports the leftover file.
-        let _ = folder.remove(&temp);
+        let _ = dir.remove(&temp);
     }
     let info = gathered?;
-    folder.sync()?;
+    dir.sync()?;
     Ok(info)
 }
 
 fn write_pieces<E: From<StorageError>>(
-    folder: &Folder,
+    dir: &DataDir,
     temp: &str,
     mut next: impl FnMut(u64) -> Result<Option<Bytes>, E>,
 ) -> Result<SnapshotInfo, E> {
-    let file = folder.create_unfinished(temp)?;
+    let file = dir.create_unfinished(temp)?;
     let mut offset = 0;
     while let Some(bytes) = next(offset)? {
         file.write(&bytes, offset)?;
@@ -251,7 +247,7 @@ fn write_pieces<E: From<StorageError>>(
     }
 
     file.sync()?;
-    let (_, copy) = snapshot::open_any(folder.open(temp)?)?;
+    let (_, copy) = snapshot::open_any(dir.open(temp)?)?;
     Ok(copy.verify()?)
 }
 
@@ -309,28 +305,28 @@ pub(crate) fn cluster_of_backup(file: &Path) -> Result<String, StorageError> {
 /// next start finishes the restore.
 pub fn restore(
     from: &Path,
-    folder: &Path,
+    dir: &Path,
     cluster: &str,
     node: NodeId,
     members: Configuration,
 ) -> Result<SnapshotInfo, StorageError> {
     // Check both paths before anything is created.
-    restore_state(folder, Source::open(from, cluster, node, members)?)
+    restore_state(dir, Source::open(from, cluster, node, members)?)
 }
 
 /// As [`restore`], from any source.
-pub(crate) fn restore_state(folder: &Path, source: Source) -> Result<SnapshotInfo, StorageError> {
-    create(folder, |to| {
-        check_empty(&Folder::new(to.clone()))?;
+pub(crate) fn restore_state(dir: &Path, source: Source) -> Result<SnapshotInfo, StorageError> {
+    create(dir, |to| {
+        check_empty(&DataDir::new(to.clone()))?;
         in_place::replace(to, None, |new| source.fill(new, Options::default()))
     })
 }
 
 /// Refuses a directory that [`restore`] would refuse.
-pub(crate) fn check_restorable(folder: &Path) -> Result<(), StorageError> {
-    RealDisk::prepare(folder)?;
-    if folder.exists() {
-        check_empty(&Folder::new(Arc::new(ReadOnlyDisk::new(folder))))?;
+pub(crate) fn check_restorable(dir: &Path) -> Result<(), StorageError> {
+    RealDisk::prepare(dir)?;
+    if dir.exists() {
+        check_empty(&DataDir::new(Arc::new(ReadOnlyDisk::new(dir))))?;
     }
     Ok(())
 }
@@ -338,27 +334,27 @@ pub(crate) fn check_restorable(folder: &Path) -> Result<(), StorageError> {
 /// Opens an empty or missing directory for `fill`. If `fill` fails, a directory that this call has
 /// created is removed, provided that it is still empty.
 fn create(
-    folder: &Path,
+    dir: &Path,
     fill: impl FnOnce(Arc<dyn Disk>) -> Result<SnapshotInfo, StorageError>,
 ) -> Result<SnapshotInfo, StorageError> {
-    check_restorable(folder)?;
+    check_restorable(dir)?;
 
-    let existed = folder.exists();
-    let owner = Owner::of_new(folder);
-    let to = Arc::new(RealDisk::open_for(folder.to_path_buf(), owner)?);
-    owner.give_dir(folder);
+    let existed = dir.exists();
+    let owner = Owner::of_new(dir);
+    let to = Arc::new(RealDisk::open_for(dir.to_path_buf(), owner)?);
+    owner.give_dir(dir);
 
     let restored = fill(to.clone());
     if restored.is_err() && !existed && to.list().is_ok_and(|names| names.is_empty()) {
-        let _ = fs::remove_dir_all(folder);
+        let _ = fs::remove_dir_all(dir);
     }
     restored
 }
 
 /// Refuses to restore into a directory with anything but leftovers and set-aside files in it.
-fn check_empty(folder: &Folder) -> Result<(), StorageError> {
-    let names = folder.list()?;
-    in_place::check_complete(folder, &names)?;
+fn check_empty(dir: &DataDir) -> Result<(), StorageError> {
+    let names = dir.list()?;
+    in_place::check_complete(dir, &names)?;
     let is_in_the_way =
         |name: &&String| !in_place::is_leftover(name) && !layout::is_set_aside(name);
     let Some(name) = names.iter().filter(is_in_the_way).min() else {
@@ -366,7 +362,7 @@ fn check_empty(folder: &Folder) -> Result<(), StorageError> {
     };
     let advice = "Name the directory of the node's `data` setting. If it holds a node's files, \
                   kvnode restore --replace sets them aside. Nothing was changed";
-    Err(unusable(folder.path(), format!("it is not empty (it holds {name:?})"), advice))
+    Err(unusable(dir.path(), format!("it is not empty (it holds {name:?})"), advice))
 }
 
 /// As [`restore`], from the backup `file` on the disk `from` onto the empty disk `to`. The new
@@ -384,8 +380,8 @@ pub fn restore_in(
     members: Configuration,
     options: Options,
 ) -> Result<SnapshotInfo, StorageError> {
-    let (owner, reader) = snapshot::open_any(Folder::new(from).open(file)?).map_err(for_backup)?;
-    check_empty(&Folder::new(to.clone()))?;
+    let (owner, reader) = snapshot::open_any(DataDir::new(from).open(file)?).map_err(for_backup)?;
+    check_empty(&DataDir::new(to.clone()))?;
     let identity = Identity { cluster: cluster.into(), node, machine: owner.machine };
     in_place::replace(to, None, |new| Source::of(identity, reader, members).fill(new, options))
 }
@@ -426,16 +422,16 @@ impl Source {
         Self { identity, meta, write_state: Box::new(copy) }
     }
 
-    /// Writes the state, which verifies it. `folder` names the target in errors.
+    /// Writes the state, which verifies it. `dir` names the target in errors.
     pub(super) fn write_to<W: io::Write>(
         self,
         out: W,
-        folder: &Path,
+        dir: &Path,
     ) -> Result<OriginWriter<W>, StorageError> {
         let mut writer = OriginWriter::new(out, self.meta.last);
         (self.write_state)(&mut writer).map_err(|error| match error.downcast() {
             Ok(error) => for_backup(error),
-            Err(error) => at(folder, "write to")(error),
+            Err(error) => at(dir, "write to")(error),
         })?;
         Ok(writer)
     }
@@ -446,7 +442,7 @@ impl Source {
         disk: Arc<dyn Disk>,
         options: Options,
     ) -> Result<SnapshotInfo, StorageError> {
-        let folder = disk.folder().to_path_buf();
+        let dir = disk.dir().to_path_buf();
         let (mut storage, _) = Storage::open(disk, &self.identity, options)?;
 
         // The node's term must be at least the snapshot's. No node of the new cluster leads in this
@@ -460,7 +456,7 @@ impl Source {
         })?;
 
         let snapshot = storage.snapshots().create(self.meta.clone())?;
-        self.write_to(snapshot, &folder)?.finish(&storage.folder, &storage.owner)?.finish()
+        self.write_to(snapshot, &dir)?.finish(&storage.dir, &storage.owner)?.finish()
     }
 }
 
@@ -506,7 +502,7 @@ pub(super) fn open_file(path: &Path) -> Result<NamedFile, StorageError> {
     if let Some(pipe) = Pipe::source(path)? {
         return pipe.receive();
     }
-    Folder::new(Arc::new(ReadOnlyDisk::new(parent(path)))).open(file_name(path)?)
+    DataDir::new(Arc::new(ReadOnlyDisk::new(parent(path)))).open(file_name(path)?)
 }
 
 fn file_name(path: &Path) -> Result<&str, StorageError> {

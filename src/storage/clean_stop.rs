@@ -10,7 +10,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::block::{self, Body};
-use super::disk::Folder;
+use super::disk::DataDir;
 use super::error::StorageError;
 use super::snapshot::Snapshots;
 use crate::raft::{EntryId, Index};
@@ -41,40 +41,40 @@ impl Body for CleanStop {}
 impl CleanStop {
     pub fn write(&self, directory: &Snapshots) -> Result<(), StorageError> {
         let block = block::seal(MAGIC, self);
-        directory.folder().create(NAME, |file| file.write(&block, 0)).map(drop)
+        directory.dir().create(NAME, |file| file.write(&block, 0)).map(drop)
     }
 
     /// Reads and removes the file.
     pub fn take(directory: &Snapshots) -> Result<Option<Self>, StorageError> {
-        let stop = read(directory.folder())?;
-        remove(directory.folder())?;
+        let stop = read(directory.dir())?;
+        remove(directory.dir())?;
         Ok(stop)
     }
 }
 
-fn read(folder: &Folder) -> Result<Option<CleanStop>, StorageError> {
-    Ok(folder.read_if_present(NAME)?.and_then(|bytes| block::unseal(MAGIC, &bytes).ok()))
+fn read(dir: &DataDir) -> Result<Option<CleanStop>, StorageError> {
+    Ok(dir.read_if_present(NAME)?.and_then(|bytes| block::unseal(MAGIC, &bytes).ok()))
 }
 
 /// The commit index of a node that has stopped cleanly with the log that ends at `last`; else 0.
-pub(super) fn committed(folder: &Folder, last: EntryId) -> Index {
-    read(folder).ok().flatten().filter(|stop| stop.last == last).map_or(0, |stop| stop.commit)
+pub(super) fn committed(dir: &DataDir, last: EntryId) -> Index {
+    read(dir).ok().flatten().filter(|stop| stop.last == last).map_or(0, |stop| stop.commit)
 }
 
-pub(super) fn remove(folder: &Folder) -> Result<(), StorageError> {
-    if folder.list()?.iter().any(|name| name == NAME) {
-        folder.remove(NAME)?;
-        folder.sync()?;
+pub(super) fn remove(dir: &DataDir) -> Result<(), StorageError> {
+    if dir.list()?.iter().any(|name| name == NAME) {
+        dir.remove(NAME)?;
+        dir.sync()?;
     }
     Ok(())
 }
 
 /// Checks that the log or the snapshot, which end with these entries, reach as far as at the stop.
-pub(super) fn check(folder: &Folder, log: EntryId, snapshot: EntryId) -> Result<(), StorageError> {
+pub(super) fn check(dir: &DataDir, log: EntryId, snapshot: EntryId) -> Result<(), StorageError> {
     let end = log.index.max(snapshot.index);
-    match read(folder)? {
+    match read(dir)? {
         Some(CleanStop { durable, .. }) if end < durable => Err(StorageError::Damaged {
-            path: folder.path().join(NAME),
+            path: dir.path().join(NAME),
             offset: 0,
             problem: format!(
                 "the node stopped cleanly with a log up to entry {durable}, but the log now ends \

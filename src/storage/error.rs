@@ -12,20 +12,20 @@ pub enum StorageError {
     #[error(
         "the data directory {} is in use: another kvnode{} runs on it. Stop that one first, or \
          give this node a directory of its own",
-        folder.display(), owner.as_ref().map(|pid| format!(" (process {pid})")).unwrap_or_default()
+        dir.display(), owner.as_ref().map(|pid| format!(" (process {pid})")).unwrap_or_default()
     )]
     Locked {
         /// The path of the data directory.
-        folder: PathBuf,
+        dir: PathBuf,
         /// The id of the process that has the directory open, as the lock file names it.
         owner: Option<String>,
     },
     /// The directory is intact, but belongs to something else or has a format that this version
     /// cannot read.
-    #[error("the data directory {} cannot be used: {problem}. {advice}", folder.display())]
-    WrongFolder {
+    #[error("the data directory {} cannot be used: {problem}. {advice}", dir.display())]
+    WrongDirectory {
         /// The path of the data directory.
-        folder: PathBuf,
+        dir: PathBuf,
         /// What does not fit: the value that was found and the value that was wanted.
         problem: String,
         /// What the operator can do about a directory that does not fit.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::raft::{Entry, EntryId, HardState, Index, Payload};
 
 use super::block::BLOCK;
-use super::disk::{Disk, Folder, is_unfinished};
+use super::disk::{DataDir, Disk, is_unfinished};
 use super::error::StorageError;
 use super::log::Abridger;
 use super::log::replay::{self, Replay};
@@ -18,7 +18,7 @@ use super::repair::in_place;
 use super::snapshot::{self, SnapshotInfo};
 use super::voter::identity;
 use super::voter::origin::{self, Origin};
-use super::voter::owner::{FolderOwner, Identity};
+use super::voter::owner::{DirOwner, Identity};
 use super::voter::peers::Peers;
 use super::voter::quarantine::{self, Quarantined};
 use super::voter::vote;
@@ -29,7 +29,7 @@ pub struct Inspection {
     /// The cluster, node and state machine that the directory belongs to.
     pub identity: Identity,
     /// The random id of the directory, by which other nodes recognise it.
-    pub folder: u128,
+    pub dir: u128,
     /// The node's term and vote; `None` if the vote file cannot be read.
     pub hard_state: Option<HardState>,
     /// The segments of the log, in order.
@@ -99,7 +99,7 @@ pub struct InspectedSnapshot {
 ///
 /// # Errors
 /// If the directory or its file `identity` cannot be read: [`StorageError::Io`],
-/// [`StorageError::WrongFolder`], [`StorageError::Damaged`]. All other damage is reported in the
+/// [`StorageError::WrongDirectory`], [`StorageError::Damaged`]. All other damage is reported in the
 /// [`Inspection`].
 #[cfg(feature = "unstable")]
 pub fn inspect(disk: Arc<dyn Disk>) -> Result<Inspection, StorageError> {
@@ -119,11 +119,11 @@ pub fn inspect_with(
     disk: Arc<dyn Disk>,
     validator: impl Fn(&str) -> CommandValidator,
 ) -> Result<Inspection, StorageError> {
-    let folder = Folder::new(disk);
-    let mut names = folder.list()?;
+    let dir = DataDir::new(disk);
+    let mut names = dir.list()?;
     names.sort();
-    in_place::check_complete(&folder, &names)?;
-    let (owner, identity) = identity::look(&folder)?;
+    in_place::check_complete(&dir, &names)?;
+    let (owner, identity) = identity::look(&dir)?;
 
     let mut inspection = Inspection {
         identity,
@@ -133,21 +133,21 @@ pub fn inspect_with(
         start: None,
         inadmissible: Vec::new(),
         unused: Vec::new(),
-        folder: owner.folder,
+        dir: owner.dir,
         notes: Vec::new(),
         damage: Vec::new(),
     };
 
-    inspection.vote(&folder, &owner);
-    inspection.note_damage(Peers::open(&folder, &owner));
+    inspection.vote(&dir, &owner);
+    inspection.note_damage(Peers::open(&dir, &owner));
 
     let last = names.iter().filter_map(|name| segment::number(name)).max();
     for name in &names {
         if let Some(number) = segment::number(name) {
-            let read = inspection.segment(&folder, &owner, number, Some(number) == last);
+            let read = inspection.segment(&dir, &owner, number, Some(number) == last);
             inspection.note_damage(read);
         } else if let Some(last) = snapshot::last_of(name) {
-            inspection.snapshot(&folder, name, last);
+            inspection.snapshot(&dir, name, last);
         } else if is_unfinished(name)
             || in_place::is_leftover(name)
             || name.ends_with(snapshot::SET_ASIDE)
@@ -156,13 +156,13 @@ pub fn inspect_with(
         }
     }
 
-    let origin = inspection.note_damage(origin::read(&folder, &owner));
-    let allowed = inspection.note_damage(quarantine::check(&folder));
+    let origin = inspection.note_damage(origin::read(&dir, &owner));
+    let allowed = inspection.note_damage(quarantine::check(&dir));
 
     let check = validator(&inspection.identity.machine);
     // Keep the commands that the validator refuses, and drop most others to bound the memory.
     let abridger = Abridger::after(0).keeping(move |command| check(command).is_err());
-    let start = inspection.start(&folder, &owner, abridger);
+    let start = inspection.start(&dir, &owner, abridger);
     if let Some((start, log)) = inspection.note_damage(start).flatten() {
         let validator = validator(&inspection.identity.machine);
         let refused = log.iter().filter_map(|entry| refused(entry, &validator));
@@ -177,7 +177,7 @@ pub fn inspect_with(
 /// # Errors
 /// As [`inspect`].
 pub fn identity_of(disk: Arc<dyn Disk>) -> Result<Identity, StorageError> {
-    let (_, identity) = identity::look(&Folder::new(disk))?;
+    let (_, identity) = identity::look(&DataDir::new(disk))?;
     Ok(identity)
 }
 
@@ -187,9 +187,9 @@ pub fn identity_of(disk: Arc<dyn Disk>) -> Result<Identity, StorageError> {
 /// # Errors
 /// As [`inspect`], also for the file `origin`.
 pub fn origin_of(disk: Arc<dyn Disk>) -> Result<Option<Origin>, StorageError> {
-    let folder = Folder::new(disk);
-    let (owner, _) = identity::look(&folder)?;
-    origin::read(&folder, &owner)
+    let dir = DataDir::new(disk);
+    let (owner, _) = identity::look(&dir)?;
+    origin::read(&dir, &owner)
 }
 
 /// Why a data directory is quarantined; `None` if it is not.
@@ -197,7 +197,7 @@ pub fn origin_of(disk: Arc<dyn Disk>) -> Result<Option<Origin>, StorageError> {
 /// # Errors
 /// [`StorageError::Io`].
 pub fn quarantine_of(disk: Arc<dyn Disk>) -> Result<Option<Quarantined>, StorageError> {
-    quarantine::read(&Folder::new(disk))
+    quarantine::read(&DataDir::new(disk))
 }
 
 impl Inspection {
@@ -214,8 +214,8 @@ impl Inspection {
         }
     }
 
-    fn vote(&mut self, folder: &Folder, owner: &FolderOwner) {
-        let found = vote::read(folder, owner);
+    fn vote(&mut self, dir: &DataDir, owner: &DirOwner) {
+        let found = vote::read(dir, owner);
         if let Some(found) = self.note_damage(found) {
             self.hard_state = Some(found.state());
             self.damage.extend(found.bad);
@@ -226,13 +226,13 @@ impl Inspection {
     /// not hide damage in the next.
     fn segment(
         &mut self,
-        folder: &Folder,
-        owner: &FolderOwner,
+        dir: &DataDir,
+        owner: &DirOwner,
         number: u64,
         is_last: bool,
     ) -> Result<(), StorageError> {
         let name = segment::name(number);
-        let file = folder.open(&name)?;
+        let file = dir.open(&name)?;
         let mut bytes = Vec::new();
         file.read_all(&mut bytes)?;
         let header = replay::read_header(&file, &bytes, number, owner)?;
@@ -265,9 +265,9 @@ impl Inspection {
         Ok(())
     }
 
-    fn snapshot(&mut self, folder: &Folder, name: &str, last: EntryId) {
+    fn snapshot(&mut self, dir: &DataDir, name: &str, last: EntryId) {
         let owner = snapshot::SnapshotOwner::from(&self.identity);
-        let verified = snapshot::verify(folder, &owner, last);
+        let verified = snapshot::verify(dir, &owner, last);
         let info = self.note_damage(verified);
         self.snapshots.push(InspectedSnapshot { name: name.into(), info });
     }
@@ -276,21 +276,21 @@ impl Inspection {
     /// node would start with; `None` if the node's term and vote are unreadable.
     fn start(
         &self,
-        folder: &Folder,
-        owner: &FolderOwner,
+        dir: &DataDir,
+        owner: &DirOwner,
         abridger: Abridger,
     ) -> Result<Option<Start>, StorageError> {
-        let mut snapshots = recovery::find(folder, &snapshot::SnapshotOwner::from(&self.identity))?;
+        let mut snapshots = recovery::find(dir, &snapshot::SnapshotOwner::from(&self.identity))?;
         let covered = snapshots.last().index;
-        let (mut replay, _) = replay::read(folder, owner, abridger, covered)?;
+        let (mut replay, _) = replay::read(dir, owner, abridger, covered)?;
 
         let Some(hard_state) = self.hard_state else {
             return Ok(None);
         };
-        recovery::check_term(folder, hard_state, "the log", replay.outline.last())?;
-        recovery::check_term(folder, hard_state, "a snapshot", snapshots.last())?;
+        recovery::check_term(dir, hard_state, "the log", replay.outline.last())?;
+        recovery::check_term(dir, hard_state, "a snapshot", snapshots.last())?;
 
-        let fit = snapshots.fit(folder, &mut replay)?;
+        let fit = snapshots.fit(dir, &mut replay)?;
         let base = snapshots.last();
         Ok(Some(match fit {
             recovery::Fit::Continues => ((base, replay.outline.last()), replay.entries),

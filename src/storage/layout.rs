@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use std::sync::OnceLock;
 
-use super::disk::{Folder, is_unfinished};
+use super::disk::{DataDir, is_unfinished};
 use super::error::StorageError;
 use super::log::segment;
 use super::voter::{identity, members, origin, peers, quarantine, vote};
@@ -63,8 +63,8 @@ pub(crate) struct HeldIdentity(OnceLock<Option<fs::File>>);
 impl HeldIdentity {
     /// Whether another file has replaced the identity file; false on a simulated disk. The file
     /// stays open, so that no other file can get its inode.
-    fn is_replaced(&self, folder: &Folder) -> bool {
-        let path = folder.path().join(identity::NAME);
+    fn is_replaced(&self, dir: &DataDir) -> bool {
+        let path = dir.path().join(identity::NAME);
         let held = self.0.get_or_init(|| fs::File::open(&path).ok());
         let held = held.as_ref().and_then(|file| file.metadata().ok());
         let both = held.zip(fs::metadata(&path).ok());
@@ -74,9 +74,9 @@ impl HeldIdentity {
 
 /// Fails if the identity, the vote or the log has left the directory of a running node. The node
 /// would go on writing to its open files, and lose its votes and entries at its next start.
-pub(super) fn check_present(folder: &Folder, held: &HeldIdentity) -> Result<(), StorageError> {
+pub(super) fn check_present(dir: &DataDir, held: &HeldIdentity) -> Result<(), StorageError> {
     let missing = || {
-        let names = match folder.list() {
+        let names = match dir.list() {
             Err(error) if error.is_not_found() => Vec::new(),
             names => names.ok()?,
         };
@@ -88,11 +88,11 @@ pub(super) fn check_present(folder: &Folder, held: &HeldIdentity) -> Result<(), 
 
     // One listing can miss a file that is being renamed.
     let missing = missing().and_then(|_| missing());
-    let Some(what) = missing.or(held.is_replaced(folder).then_some(identity::NAME)) else {
+    let Some(what) = missing.or(held.is_replaced(dir).then_some(identity::NAME)) else {
         return Ok(());
     };
     Err(StorageError::Unusable {
-        path: folder.path().into(),
+        path: dir.path().into(),
         problem: format!("its {what} was moved or deleted while the node was running"),
         advice: "Put the files back to keep the node's data, or start it on an empty directory",
     })
@@ -101,20 +101,20 @@ pub(super) fn check_present(folder: &Folder, held: &HeldIdentity) -> Result<(), 
 /// Refuses to create a data directory inside another one, or directly above a restored one that
 /// has never served. Both mean that a path is off by a level, and the node would start empty beside
 /// the data that it was meant to serve.
-pub(super) fn check_not_nested(folder: &Path) -> Result<(), StorageError> {
-    let names = names_in(folder).unwrap_or_default();
+pub(super) fn check_not_nested(dir: &Path) -> Result<(), StorageError> {
+    let names = names_in(dir).unwrap_or_default();
     if names.iter().any(|name| is_node_file(name)) {
         return Ok(());
     }
 
     let has = |path: &Path, name| path.join(name).is_file();
-    let resolved = folder.ancestors().find_map(|path| path.canonicalize().ok());
+    let resolved = dir.ancestors().find_map(|path| path.canonicalize().ok());
     let resolved = resolved.unwrap_or_else(|| PathBuf::from("."));
     let mut above = resolved.ancestors();
     let above = above.find(|path| has(path, identity::NAME) && has(path, vote::NAME));
 
     let below = names.iter().filter(|name| !is_set_aside(name));
-    let mut below = below.map(|name| folder.join(name));
+    let mut below = below.map(|name| dir.join(name));
     let below = below.find(|path| has(path, origin::NAME) && !has(path, members::NAME));
 
     let problem = match (above, below) {
@@ -123,7 +123,7 @@ pub(super) fn check_not_nested(folder: &Path) -> Result<(), StorageError> {
         (None, None) => return Ok(()),
     };
     Err(StorageError::Unusable {
-        path: folder.to_path_buf(),
+        path: dir.to_path_buf(),
         problem,
         advice: "If that directory holds this node's data, name it with --data, or move its files \
                  here. Otherwise move its files away",
@@ -131,9 +131,9 @@ pub(super) fn check_not_nested(folder: &Path) -> Result<(), StorageError> {
 }
 
 /// The names of the files in a data directory, without the lock file and `lost+found`.
-pub(super) fn names_in(folder: &Path) -> io::Result<Vec<String>> {
+pub(super) fn names_in(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         // Leave out names that are not UTF-8, because the node gives no file such a name.
         if let Ok(name) = entry?.file_name().into_string()
             && name != LOCK
@@ -147,19 +147,19 @@ pub(super) fn names_in(folder: &Path) -> io::Result<Vec<String>> {
 
 /// Refuses an empty directory beside the `.new` directory of an earlier version's interrupted
 /// restore. The node would start without the backup's data.
-pub(super) fn check_not_half_restored(folder: &Path) -> Result<(), StorageError> {
-    let Some(mut name) = folder.file_name().map(ToOwned::to_owned) else {
+pub(super) fn check_not_half_restored(dir: &Path) -> Result<(), StorageError> {
+    let Some(mut name) = dir.file_name().map(ToOwned::to_owned) else {
         return Ok(());
     };
     name.push(".new");
-    let path = folder.with_file_name(name);
+    let path = dir.with_file_name(name);
 
-    if names_in(folder).is_ok_and(|names| !names.is_empty()) || !path.is_dir() {
+    if names_in(dir).is_ok_and(|names| !names.is_empty()) || !path.is_dir() {
         return Ok(());
     }
     Err(StorageError::Unusable {
         path,
-        problem: format!("a restore into {} was interrupted", folder.display()),
+        problem: format!("a restore into {} was interrupted", dir.display()),
         advice: "Remove it and restore again, or remove it to start without the backup",
     })
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::raft::{Entry, EntryId, Index};
 
 use super::Abridger;
-use super::disk::{Disk, Folder};
+use super::disk::{DataDir, Disk};
 use super::error::StorageError;
 use super::log::outline::Outline;
 use super::log::replay::{self, Replay};
@@ -16,15 +16,15 @@ use super::log::segment::{self, Extent};
 use super::repair::in_place;
 use super::snapshot::{self, SnapshotInfo, SnapshotOwner, SnapshotReader};
 use super::voter::identity;
-use super::voter::owner::{FolderOwner, Identity};
+use super::voter::owner::{DirOwner, Identity};
 
 /// The writes of a running node can look like damage.
 const ATTEMPTS: usize = 3;
 
 /// The log of a data directory as it was when it was opened. It holds no entries in memory.
 pub(crate) struct LogReader {
-    folder: Folder,
-    owner: FolderOwner,
+    dir: DataDir,
+    owner: DirOwner,
     identity: Identity,
     outline: Outline,
     segments: Vec<Extent>,
@@ -36,15 +36,15 @@ pub(super) type Past = (Option<SnapshotInfo>, Vec<Entry>);
 impl LogReader {
     /// Verifies the log. Fails if it is damaged.
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
-        Self::of(Folder::new(disk))
+        Self::of(DataDir::new(disk))
     }
 
-    pub(super) fn of(folder: Folder) -> Result<Self, StorageError> {
-        in_place::check_complete(&folder, &folder.list()?)?;
-        let (owner, identity) = identity::look(&folder)?;
-        let read = || replay::read(&folder, &owner, Abridger::after(0), Index::MAX);
+    pub(super) fn of(dir: DataDir) -> Result<Self, StorageError> {
+        in_place::check_complete(&dir, &dir.list()?)?;
+        let (owner, identity) = identity::look(&dir)?;
+        let read = || replay::read(&dir, &owner, Abridger::after(0), Index::MAX);
         let (log, _) = (1..ATTEMPTS).fold(read(), |found, _| found.or_else(|_| read()))?;
-        Ok(Self { segments: log.extents.into(), outline: log.outline, folder, owner, identity })
+        Ok(Self { segments: log.extents.into(), outline: log.outline, dir, owner, identity })
     }
 
     pub fn identity(&self) -> &Identity {
@@ -71,7 +71,7 @@ impl LogReader {
         let mut visited = index.max(self.outline.base().index);
         let mut bytes = Vec::new();
         for &Extent { number, .. } in self.segments.iter().filter(|extent| extent.highest > index) {
-            let file = self.folder.open(&segment::name(number))?;
+            let file = self.dir.open(&segment::name(number))?;
             file.read_all(&mut bytes)?;
             let header = replay::read_header(&file, &bytes, number, &self.owner)?;
 
@@ -93,7 +93,7 @@ impl LogReader {
     /// The last entries of the snapshots that the log continues, newest first.
     /// [`EntryId::ZERO`] stands for the empty state.
     fn bases(&self) -> Result<Vec<EntryId>, StorageError> {
-        let mut bases = snapshot::newest_first(&self.folder)?;
+        let mut bases = snapshot::newest_first(&self.dir)?;
         bases.push(EntryId::ZERO);
         bases.retain(|base| self.outline.agrees(*base));
         Ok(bases)
@@ -104,7 +104,7 @@ impl LogReader {
         let owner = SnapshotOwner::from(&self.identity);
         let bases = self.bases().ok()?.into_iter().rev();
         let mut bases = bases.take_while(|base| base.index > 0);
-        bases.find_map(|base| snapshot::open(&self.folder, &owner, base).ok())
+        bases.find_map(|base| snapshot::open(&self.dir, &owner, base).ok())
     }
 
     /// The lowest index before which the state can be rebuilt, if there is one.
@@ -117,7 +117,7 @@ impl LogReader {
 
     fn verified(&self, base: EntryId) -> Result<Option<SnapshotInfo>, StorageError> {
         let owner = SnapshotOwner::from(&self.identity);
-        let info = (base.index > 0).then(|| snapshot::verify(&self.folder, &owner, base));
+        let info = (base.index > 0).then(|| snapshot::verify(&self.dir, &owner, base));
         info.transpose()
     }
 
@@ -150,7 +150,7 @@ impl LogReader {
             format!(": the earliest point is before entry {earliest}")
         });
         Err(StorageError::Unusable {
-            path: self.folder.path().to_path_buf(),
+            path: self.dir.path().to_path_buf(),
             problem: format!("it does not have the state before entry {index}{earliest}"),
             advice: "Another node's directory or a backup may reach further back. Nothing was \
                      changed",
@@ -160,7 +160,7 @@ impl LogReader {
 
 /// Moves a state back to just before the entry `index`. It is unchanged after an error.
 pub(super) fn rewind(
-    folder: &Folder,
+    dir: &DataDir,
     snapshot: &mut Option<SnapshotInfo>,
     entries: &mut Vec<Entry>,
     index: Index,
@@ -171,7 +171,7 @@ pub(super) fn rewind(
     // A mistyped index must not apply the entry that it was meant to leave out.
     if index > last + 1 {
         return Err(StorageError::Unusable {
-            path: folder.path().to_path_buf(),
+            path: dir.path().to_path_buf(),
             problem: format!("its log ends with entry {last}, so it has no entry {index}"),
             advice: "Choose a log index that kvnode inspect --entries lists, not a revision. \
                      Nothing was changed",
@@ -181,7 +181,7 @@ pub(super) fn rewind(
     if base.max(1) < index {
         let mut earlier = Vec::new();
         let mut abridger = Abridger::after(log_memory);
-        let Ok(()) = visit_all(folder, snapshot.as_ref(), entries, |entry| {
+        let Ok(()) = visit_all(dir, snapshot.as_ref(), entries, |entry| {
             if entry.id.index < index {
                 abridger.push(&mut earlier, entry.clone());
             }
@@ -189,7 +189,7 @@ pub(super) fn rewind(
         })?;
         *entries = earlier;
     } else {
-        (*snapshot, *entries) = LogReader::of(folder.clone())?.before(index, log_memory)?;
+        (*snapshot, *entries) = LogReader::of(dir.clone())?.before(index, log_memory)?;
     }
     Ok(())
 }
@@ -197,7 +197,7 @@ pub(super) fn rewind(
 /// Visits each entry of the abridged log after `snapshot`, and reads those from disk that it lacks.
 /// Damage elsewhere in the log does not matter. The inner error is the first one of `visit`.
 pub(super) fn visit_all<E>(
-    folder: &Folder,
+    dir: &DataDir,
     snapshot: Option<&SnapshotInfo>,
     abridged: &[Entry],
     mut visit: impl FnMut(&Entry) -> Result<(), E>,
@@ -212,14 +212,14 @@ pub(super) fn visit_all<E>(
         return Ok(abridged.iter().try_for_each(visit));
     }
 
-    let (owner, identity) = identity::look(folder)?;
+    let (owner, identity) = identity::look(dir)?;
     let base = snapshot.map_or(EntryId::ZERO, |info| info.meta.last);
-    let log = replay::salvage(folder, &owner, base, 0)?;
+    let log = replay::salvage(dir, &owner, base, 0)?;
 
     let mut result = Ok(());
     if let Some(log) = log.filter(|log| log.outline.agrees(last.id)) {
         let reader = LogReader {
-            folder: folder.clone(),
+            dir: dir.clone(),
             owner,
             identity,
             outline: log.outline,
@@ -242,7 +242,7 @@ pub(super) fn visit_all<E>(
         return Ok(result);
     }
     Err(StorageError::Unusable {
-        path: folder.path().to_path_buf(),
+        path: dir.path().to_path_buf(),
         problem: format!("its log has changed while entry {next} was read"),
         advice: "Try again, or use kvcli backup while the node runs",
     })

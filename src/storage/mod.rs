@@ -1,4 +1,4 @@
-//! A node's data directory (`Folder` in identifiers): write-ahead log, snapshots, term and vote.
+//! A node's data directory: write-ahead log, snapshots, term and vote.
 //!
 //! [`Node::start`](crate::node::Node::start) manages the directory by itself. Use this module to
 //! run a node on another disk, or to handle its errors.
@@ -167,7 +167,7 @@ unstable! {
         disk::ReadOnlyDisk,
         inspection::Inspection,
         options::Options,
-        repair::{DamagedFolder, Recovery, Survivor},
+        repair::{DamagedDir, Recovery, Survivor},
         scrub::Scrub,
         snapshot::{Incoming, SnapshotInfo, Snapshots},
         store::{Recovered, Storage},

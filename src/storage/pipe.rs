@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::backup::unusable;
 use super::disk::temporary::Temporary;
-use super::disk::{Folder, NamedFile};
+use super::disk::{DataDir, NamedFile};
 use super::error::{StorageError, at};
 use super::snapshot::HEADER_MAGIC;
 
@@ -84,7 +84,7 @@ impl Pipe {
             End::Named(path) => File::open(path).map_err(at(name, "open"))?,
         };
         let disk = Temporary::new().map_err(at(name, "read"))?;
-        let copy = Folder::new(Arc::new(disk)).open(&self.name)?;
+        let copy = DataDir::new(Arc::new(disk)).open(&self.name)?;
 
         let mut chunk = Vec::new();
         let mut offset = 0;
@@ -108,7 +108,7 @@ impl Pipe {
     /// Sends the file that `write` creates and verifies. If that fails, nothing is sent.
     pub(super) fn send<T, E: From<StorageError>>(
         self,
-        write: impl FnOnce(&Folder, &str) -> Result<T, E>,
+        write: impl FnOnce(&DataDir, &str) -> Result<T, E>,
     ) -> Result<T, E> {
         let name = Path::new(&self.name);
         let mut output = match self.end {
@@ -117,7 +117,7 @@ impl Pipe {
         };
 
         let disk = Temporary::new().map_err(at(name, "write to"))?;
-        let written = write(&Folder::new(Arc::new(disk.clone())), &self.name)?;
+        let written = write(&DataDir::new(Arc::new(disk.clone())), &self.name)?;
 
         io::copy(&mut &*disk.0, &mut output).map_err(at(name, "write to"))?;
         if output.metadata().is_ok_and(|metadata| metadata.is_file()) {

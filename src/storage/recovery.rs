@@ -45,12 +45,12 @@ use crate::raft::{EntryId, HardState};
 
 use super::Abridger;
 use super::clean_stop;
-use super::disk::Folder;
+use super::disk::DataDir;
 use super::error::{NO_START_ADVICE, StorageError, VOTE_ADVICE};
 use super::log::replay::{self, LastSegment, Replay};
 use super::snapshot::{self, SnapshotInfo, SnapshotOwner};
 use super::voter::origin::{self, Origin};
-use super::voter::owner::FolderOwner;
+use super::voter::owner::DirOwner;
 use super::voter::peers::Peers;
 use super::voter::quarantine;
 use super::voter::vote::{self, FoundVote};
@@ -67,30 +67,30 @@ pub(super) struct Contents {
 
 /// Reads and verifies all that a start needs. Changes nothing.
 pub(super) fn read(
-    folder: &Folder,
-    owner: &FolderOwner,
+    dir: &DataDir,
+    owner: &DirOwner,
     snapshot_owner: &SnapshotOwner,
     abridger: Abridger,
 ) -> Result<Contents, StorageError> {
-    quarantine::check(folder)?;
-    let vote = vote::read(folder, owner)?;
-    let mut snapshots = find(folder, snapshot_owner)?;
+    quarantine::check(dir)?;
+    let vote = vote::read(dir, owner)?;
+    let mut snapshots = find(dir, snapshot_owner)?;
     let base = snapshots.last();
-    let (mut replay, last) = replay::read(folder, owner, abridger, base.index)?;
+    let (mut replay, last) = replay::read(dir, owner, abridger, base.index)?;
 
-    check_term(folder, vote.state(), "the log", replay.outline.last())?;
-    check_term(folder, vote.state(), "a snapshot", base)?;
-    let fit = snapshots.fit(folder, &mut replay)?;
+    check_term(dir, vote.state(), "the log", replay.outline.last())?;
+    check_term(dir, vote.state(), "a snapshot", base)?;
+    let fit = snapshots.fit(dir, &mut replay)?;
     // Only verified here: damage must be detected before anything is changed.
-    Peers::open(folder, owner)?;
-    Ok(Contents { vote, snapshots, replay, last, fit, origin: origin::read(folder, owner)? })
+    Peers::open(dir, owner)?;
+    Ok(Contents { vote, snapshots, replay, last, fit, origin: origin::read(dir, owner)? })
 }
 
 /// Checks that the node's term is at least that of the last entry in the log or in a snapshot
 /// (`what`). A term is durable before any entry of that term is written. So a lower term means that
 /// an older vote file has replaced the right one, and the node could vote twice in a term.
 pub(super) fn check_term(
-    folder: &Folder,
+    dir: &DataDir,
     state: HardState,
     what: &str,
     last: EntryId,
@@ -99,7 +99,7 @@ pub(super) fn check_term(
         return Ok(());
     }
     Err(StorageError::Damaged {
-        path: folder.path().join(vote::NAME),
+        path: dir.path().join(vote::NAME),
         offset: 0,
         problem: format!(
             "it holds term {}, but {what} ends with entry {last}: a vote has been lost",
@@ -144,18 +144,18 @@ pub(super) enum Fit {
 
 /// Looks in the directory for the newest valid snapshot, from which the node will start. Changes
 /// nothing.
-pub(super) fn find(folder: &Folder, owner: &SnapshotOwner) -> Result<FoundSnapshots, StorageError> {
+pub(super) fn find(dir: &DataDir, owner: &SnapshotOwner) -> Result<FoundSnapshots, StorageError> {
     let mut found = FoundSnapshots { newest: None, older: None, bad: Vec::new(), unreadable: None };
-    for last in snapshot::newest_first(folder)? {
+    for last in snapshot::newest_first(dir)? {
         if found.newest.is_some() {
-            let older = snapshot::open(folder, owner, last).ok();
+            let older = snapshot::open(dir, owner, last).ok();
             found.older = older.map(|reader| reader.info().clone());
             break;
         }
 
-        match snapshot::verify(folder, owner, last) {
+        match snapshot::verify(dir, owner, last) {
             Ok(info) => found.newest = Some(info),
-            Err(error @ StorageError::WrongFolder { .. }) => return Err(error),
+            Err(error @ StorageError::WrongDirectory { .. }) => return Err(error),
             Err(StorageError::Damaged { offset, problem, .. }) => found.bad.push(BadSnapshot {
                 last,
                 problem: format!("{problem} (at offset {offset})"),
@@ -210,11 +210,7 @@ impl FoundSnapshots {
     /// # Errors
     /// In the third case: [`StorageError::Io`] if a snapshot could not be read, because with that
     /// snapshot the node might start; otherwise [`StorageError::Damaged`].
-    pub(super) fn fit(
-        &mut self,
-        folder: &Folder,
-        replay: &mut Replay,
-    ) -> Result<Fit, StorageError> {
+    pub(super) fn fit(&mut self, dir: &DataDir, replay: &mut Replay) -> Result<Fit, StorageError> {
         let last = self.last();
         let base = replay.outline.base();
         if base.index > last.index {
@@ -222,10 +218,10 @@ impl FoundSnapshots {
             let mut unreadable = self.bad.iter().filter(|bad| !bad.is_damaged);
             let would_help = unreadable.any(|bad| bad.last.index >= base.index);
             let error = self.unreadable.take().filter(|_| would_help);
-            return Err(error.unwrap_or_else(|| self.out_of_reach(folder, replay)));
+            return Err(error.unwrap_or_else(|| self.out_of_reach(dir, replay)));
         }
 
-        if let Err(error) = clean_stop::check(folder, replay.outline.last(), last) {
+        if let Err(error) = clean_stop::check(dir, replay.outline.last(), last) {
             return Err(self.unreadable.take().unwrap_or(error));
         }
 
@@ -244,19 +240,19 @@ impl FoundSnapshots {
 
     /// The error when the log starts too late: entries are missing between the last entry of the
     /// newest valid snapshot and the first entry of the log.
-    fn out_of_reach(&self, folder: &Folder, replay: &Replay) -> StorageError {
+    fn out_of_reach(&self, dir: &DataDir, replay: &Replay) -> StorageError {
         let base = replay.outline.base().index;
         let first = replay.extents.front().map_or(1, |extent| extent.number);
         let Some(bad) = self.bad.first() else {
             // No snapshot is damaged, so a snapshot or a segment is missing. If segment 1 is there,
             // no segment is missing: the log was reset after a snapshot that is gone.
             return match first {
-                1 => self.no_snapshot(folder, base),
-                _ => replay::missing(folder, first - 1),
+                1 => self.no_snapshot(dir, base),
+                _ => replay::missing(dir, first - 1),
             };
         };
         StorageError::Damaged {
-            path: folder.path().join(snapshot::name(bad.last)),
+            path: dir.path().join(snapshot::name(bad.last)),
             offset: 0,
             problem: format!(
                 "{}. The log starts after entry {base}, and {}",
@@ -267,9 +263,9 @@ impl FoundSnapshots {
         }
     }
 
-    fn no_snapshot(&self, folder: &Folder, base: u64) -> StorageError {
+    fn no_snapshot(&self, dir: &DataDir, base: u64) -> StorageError {
         StorageError::Damaged {
-            path: folder.path().to_path_buf(),
+            path: dir.path().to_path_buf(),
             offset: 0,
             problem: format!(
                 "the log starts after entry {base} with a snapshot that is missing, and {}",
@@ -293,9 +289,9 @@ impl FoundSnapshots {
     /// A snapshot that could not be read keeps its name. If the next start can read it, that start
     /// may use it, whatever happened in between: it covers committed entries only, and the log fits
     /// it or is reset after it, as with any other snapshot.
-    pub(super) fn settle(self, folder: &Folder) -> Result<Vec<SnapshotInfo>, StorageError> {
+    pub(super) fn settle(self, dir: &DataDir) -> Result<Vec<SnapshotInfo>, StorageError> {
         for bad in self.bad.iter().filter(|bad| bad.is_damaged) {
-            snapshot::set_aside(folder, bad.last)?;
+            snapshot::set_aside(dir, bad.last)?;
         }
         Ok(self.older.into_iter().chain(self.newest).collect())
     }

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use crate::raft::EntryId;
 
 use super::block::BLOCK;
-use super::disk::{Folder, NamedFile};
+use super::disk::{DataDir, NamedFile};
 use super::error::{Damage, StorageError};
 use super::log::files::LogFiles;
 use super::log::segment::{self, SegmentHeader};
 use super::log::{check_records, replay};
 use super::snapshot::{SnapshotReader, Snapshots};
-use super::voter::owner::FolderOwner;
+use super::voter::owner::DirOwner;
 use crate::storage::resize_zeroed;
 
 /// How many bytes of a segment are read at a time, if no record is longer.
@@ -48,8 +48,8 @@ pub enum DamagedPart {
 
 /// Reads the log and the snapshots of a data directory, and verifies them.
 pub struct Scrub {
-    folder: Folder,
-    owner: FolderOwner,
+    dir: DataDir,
+    owner: DirOwner,
     log: Arc<LogFiles>,
     snapshots: Snapshots,
     at: Cursor,
@@ -77,13 +77,13 @@ struct OpenSegment {
 
 impl Scrub {
     pub(super) fn new(
-        folder: &Folder,
-        owner: &FolderOwner,
+        dir: &DataDir,
+        owner: &DirOwner,
         log: Arc<LogFiles>,
         snapshots: Snapshots,
     ) -> Self {
         Self {
-            folder: folder.clone(),
+            dir: dir.clone(),
             owner: owner.clone(),
             log,
             snapshots,
@@ -127,7 +127,7 @@ impl Scrub {
     }
 
     fn open_segment(&mut self, number: u64) -> Scrubbed {
-        let opened = self.folder.open(&segment::name(number)).and_then(|file| {
+        let opened = self.dir.open(&segment::name(number)).and_then(|file| {
             file.forget(0, BLOCK as u64);
             self.buffer.resize(BLOCK, 0);
             file.read(&mut self.buffer, 0)?;

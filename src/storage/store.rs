@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::raft::{Entry, EntryId, FolderId, HardState, Index, Write};
+use crate::raft::{DirectoryId, Entry, EntryId, HardState, Index, Write};
 
 use super::clean_stop;
-use super::disk::{Disk, Folder, Owner, RealDisk};
+use super::disk::{DataDir, Disk, Owner, RealDisk};
 use super::error::StorageError;
 use super::layout::LOCK;
 use super::log::OldEntries;
@@ -17,7 +17,7 @@ use super::repair::in_place;
 use super::scrub::Scrub;
 use super::snapshot::{self, SnapshotInfo, Snapshots};
 use super::voter::identity;
-use super::voter::owner::{FolderOwner, Identity};
+use super::voter::owner::{DirOwner, Identity};
 use super::voter::vote::{self, VoteFile};
 use super::voter::{AddressBook, Origin, Peers, Quarantine};
 
@@ -40,8 +40,8 @@ pub struct Recovered {
 
 /// The data directory of a running node, open for writing.
 pub struct Storage {
-    pub(super) folder: Folder,
-    pub(super) owner: FolderOwner,
+    pub(super) dir: DataDir,
+    pub(super) owner: DirOwner,
     vote: VoteFile,
     log: LogWriter,
     snapshots: Snapshots,
@@ -62,7 +62,7 @@ impl Storage {
     /// during these changes leaves a directory from which the next start recovers the same state.
     ///
     /// # Errors
-    /// [`StorageError::WrongFolder`] if the directory belongs to another node, cluster or state
+    /// [`StorageError::WrongDirectory`] if the directory belongs to another node, cluster or state
     /// machine, or is of another format; [`StorageError::Damaged`] if something that was durable is
     /// missing or changed; [`StorageError::Io`].
     pub fn open(
@@ -80,20 +80,20 @@ impl Storage {
         options: Options,
         abridger: Abridger,
     ) -> Result<(Self, Recovered), StorageError> {
-        let folder = Folder::new(disk);
-        let names = in_place::finish(&folder)?;
-        let found = identity::read(&folder, &names, identity)?;
+        let dir = DataDir::new(disk);
+        let names = in_place::finish(&dir)?;
+        let found = identity::read(&dir, &names, identity)?;
         let owner = match found {
             Some(owner) => owner,
             None => {
-                in_place::check_nothing_staged(&folder, &names)?;
-                create(&folder, identity, &options)?
+                in_place::check_nothing_staged(&dir, &names)?;
+                create(&dir, identity, &options)?
             }
         };
 
         let snapshot_owner = snapshot::SnapshotOwner::from(identity);
         let Contents { vote, snapshots, mut replay, last, fit, origin } =
-            recovery::read(&folder, &owner, &snapshot_owner, abridger)?;
+            recovery::read(&dir, &owner, &snapshot_owner, abridger)?;
         let base = snapshots.last();
         let recovered = Recovered {
             hard_state: vote.state(),
@@ -104,21 +104,21 @@ impl Storage {
         };
 
         // All that a start needs has been read and verified, so the cleanup may begin.
-        in_place::remove_staged(&folder, &names)?;
-        folder.remove_unfinished()?;
-        identity::upgrade(&folder)?;
+        in_place::remove_staged(&dir, &names)?;
+        dir.remove_unfinished()?;
+        identity::upgrade(&dir)?;
         let vote = vote.settle()?;
 
         let writing = snapshot::SnapshotOptions::from(&options);
         let log_bytes: u64 = replay.extents.iter().map(|extent| extent.file_bytes).sum();
         let used = log_bytes + snapshots.newest.as_ref().map_or(0, |info| info.bytes);
-        let space = folder.free_bytes().unwrap_or(u64::MAX).saturating_add(used);
-        let mut log = LogWriter::settle(&folder, options, space, replay, last)?;
+        let space = dir.free_bytes().unwrap_or(u64::MAX).saturating_add(used);
+        let mut log = LogWriter::settle(&dir, options, space, replay, last)?;
 
-        let kept = snapshots.settle(&folder)?;
-        folder.sync()?;
+        let kept = snapshots.settle(&dir)?;
+        dir.sync()?;
         if fit == Fit::Reset {
-            clean_stop::remove(&folder)?;
+            clean_stop::remove(&dir)?;
             log.append(Some(base), &[], || ()).map_err(StorageError::at_start)?;
         }
 
@@ -126,8 +126,8 @@ impl Storage {
             owner,
             vote,
             log,
-            snapshots: Snapshots::new(&folder, snapshot_owner, kept, writing),
-            folder,
+            snapshots: Snapshots::new(&dir, snapshot_owner, kept, writing),
+            dir,
             origin,
             stopped: None,
         };
@@ -205,8 +205,8 @@ impl Storage {
     }
 
     /// The id of this directory.
-    pub fn own_folder(&self) -> FolderId {
-        self.owner.folder
+    pub fn own_dir(&self) -> DirectoryId {
+        self.owner.dir
     }
 
     /// The state that a restore or a recovery started this directory with; `None` if it started
@@ -217,7 +217,7 @@ impl Storage {
 
     /// A handle with which any thread can quarantine this directory.
     pub fn quarantine(&self) -> Quarantine {
-        Quarantine(self.folder.clone())
+        Quarantine(self.dir.clone())
     }
 
     /// Reads the file `peers`: the directories of the nodes that this node has met, and whether
@@ -226,7 +226,7 @@ impl Storage {
     /// # Errors
     /// [`StorageError::Damaged`], [`StorageError::Io`].
     pub fn peers(&self) -> Result<Peers, StorageError> {
-        Peers::open(&self.folder, &self.owner)
+        Peers::open(&self.dir, &self.owner)
     }
 
     /// Reads the file `members`, the last known committed membership.
@@ -234,7 +234,7 @@ impl Storage {
     /// # Errors
     /// [`StorageError::Io`].
     pub fn address_book(&self) -> Result<AddressBook, StorageError> {
-        AddressBook::open(&self.folder, &self.owner)
+        AddressBook::open(&self.dir, &self.owner)
     }
 
     /// A handle of the snapshots in this data directory. Any thread may use it, also while another
@@ -252,7 +252,7 @@ impl Storage {
     /// The directory in the machine's file system, for the files `address`, `applying` and `clock`.
     /// It bypasses any disk that wraps it. `None` for a simulated disk.
     pub(crate) fn real_disk(&self) -> Option<Arc<dyn Disk>> {
-        let path = self.folder.path();
+        let path = self.dir.path();
         let is_real = path.join(LOCK).is_file();
         let disk = is_real.then(|| RealDisk::unlocked(path, Owner::of(path)))?;
         Some(Arc::new(disk.ok()?))
@@ -262,12 +262,12 @@ impl Storage {
     pub fn scrub(&self) -> Scrub {
         let log = self.log.files();
         let snapshots = self.snapshots();
-        Scrub::new(&self.folder, &self.owner, log, snapshots)
+        Scrub::new(&self.dir, &self.owner, log, snapshots)
     }
 
     /// A reader of entries that runs while the log is written.
     pub(crate) fn old_entries(&self) -> OldEntries {
-        OldEntries::new(&self.folder, &self.owner, self.log.files())
+        OldEntries::new(&self.dir, &self.owner, self.log.files())
     }
 
     pub(super) fn newest_snapshot(&self) -> EntryId {
@@ -334,14 +334,10 @@ impl Storage {
 }
 
 /// Makes the files of a new data directory. [`identity`] explains the order of the steps.
-fn create(
-    folder: &Folder,
-    identity: &Identity,
-    options: &Options,
-) -> Result<FolderOwner, StorageError> {
-    let owner = identity::begin(folder, identity)?;
-    vote::create(folder, &owner)?;
-    writer::create(folder, &owner, options)?;
-    identity::finish(folder)?;
+fn create(dir: &DataDir, identity: &Identity, options: &Options) -> Result<DirOwner, StorageError> {
+    let owner = identity::begin(dir, identity)?;
+    vote::create(dir, &owner)?;
+    writer::create(dir, &owner, options)?;
+    identity::finish(dir)?;
     Ok(owner)
 }

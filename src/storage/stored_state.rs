@@ -14,14 +14,14 @@ use crate::raft::{
     Configuration, Entry, EntryId, Index, LoggedConfiguration, Payload, SnapshotMeta,
 };
 
-use super::disk::{Disk, Folder, Owner};
+use super::disk::{DataDir, Disk, Owner};
 use super::error::StorageError;
 use super::log::replay;
 use super::repair::in_place;
 use super::snapshot::{self, SnapshotInfo, SnapshotOwner, SnapshotReader};
 use super::voter::identity;
 use super::voter::members;
-use super::voter::owner::{FolderOwner, Identity};
+use super::voter::owner::{DirOwner, Identity};
 use super::voter::quarantine::{self, Quarantined};
 use super::{Abridger, backup, recovery};
 
@@ -30,8 +30,8 @@ const ATTEMPTS: usize = 5;
 
 /// All that can be read of the state in a data directory.
 pub struct StoredState {
-    folder: Folder,
-    owner: FolderOwner,
+    dir: DataDir,
+    owner: DirOwner,
     identity: Identity,
     snapshot: Option<SnapshotInfo>,
     /// Kept open, because a running node may remove the file.
@@ -47,7 +47,7 @@ impl StoredState {
     /// Reads a data directory. Nothing is changed.
     ///
     /// # Errors
-    /// [`StorageError::Unusable`] if no entry can be read; [`StorageError::WrongFolder`] if it is
+    /// [`StorageError::Unusable`] if no entry can be read; [`StorageError::WrongDirectory`] if it is
     /// quarantined as diverged; as [`inspect`](super::inspect).
     #[cfg(test)]
     pub fn read(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
@@ -59,8 +59,8 @@ impl StoredState {
         disk: Arc<dyn Disk>,
         log_memory: usize,
     ) -> Result<Self, StorageError> {
-        let folder = Folder::new(disk);
-        let mut found = Self::read_once(&folder, log_memory);
+        let dir = DataDir::new(disk);
+        let mut found = Self::read_once(&dir, log_memory);
         let mut earlier = Vec::new();
         for _ in 1..ATTEMPTS {
             match &found {
@@ -69,7 +69,7 @@ impl StoredState {
                 Err(StorageError::NoSnapshot { .. }) => {}
                 Err(_) => break,
             }
-            found = Self::read_once(&folder, log_memory);
+            found = Self::read_once(&dir, log_memory);
         }
 
         let state = found?;
@@ -80,39 +80,39 @@ impl StoredState {
         let mut problems = vec!["it holds no valid snapshot and no usable log entry".to_string()];
         problems.extend(state.damage);
         Err(StorageError::Unusable {
-            path: folder.path().to_path_buf(),
+            path: dir.path().to_path_buf(),
             problem: problems.join("; "),
             advice: "Use the data directory of another node",
         })
     }
 
-    fn read_once(folder: &Folder, log_memory: usize) -> Result<Self, StorageError> {
-        in_place::check_complete(folder, &folder.list()?)?;
-        let (owner, identity) = identity::look(folder)?;
-        let quarantined = quarantine::check_not_diverged(folder)?;
+    fn read_once(dir: &DataDir, log_memory: usize) -> Result<Self, StorageError> {
+        in_place::check_complete(dir, &dir.list()?)?;
+        let (owner, identity) = identity::look(dir)?;
+        let quarantined = quarantine::check_not_diverged(dir)?;
 
         let snapshot_owner = SnapshotOwner::from(&identity);
-        let mut snapshots = recovery::find(folder, &snapshot_owner)?;
+        let mut snapshots = recovery::find(dir, &snapshot_owner)?;
         let base = snapshots.last();
-        let reader = (base.index > 0).then(|| snapshot::open(folder, &snapshot_owner, base));
+        let reader = (base.index > 0).then(|| snapshot::open(dir, &snapshot_owner, base));
         let reader = reader.transpose()?;
 
         let mut damage: Vec<String> = snapshots.problems().collect();
-        let log = replay::read(folder, &owner, Abridger::after(log_memory), base.index);
-        let log = log.and_then(|(mut log, _)| snapshots.fit(folder, &mut log).map(|_| log.entries));
+        let log = replay::read(dir, &owner, Abridger::after(log_memory), base.index);
+        let log = log.and_then(|(mut log, _)| snapshots.fit(dir, &mut log).map(|_| log.entries));
         let entries = match log {
             Ok(entries) => entries,
             // The file is probably intact, so a partial backup would lose writes needlessly.
             Err(error) if is_denied(&error) => return Err(error),
             Err(error) => {
                 damage.push(error.damage().unwrap_or_else(|| error.to_string()));
-                let salvaged = replay::salvage(folder, &owner, base, log_memory)?;
+                let salvaged = replay::salvage(dir, &owner, base, log_memory)?;
                 salvaged.map_or(Vec::new(), |log| log.entries)
             }
         };
 
         Ok(Self {
-            folder: folder.clone(),
+            dir: dir.clone(),
             owner,
             identity,
             snapshot: snapshots.newest,
@@ -128,7 +128,7 @@ impl StoredState {
     pub(crate) fn stop_before(&mut self, index: Index) -> Result<(), StorageError> {
         let newest = self.base();
         super::log_reader::rewind(
-            &self.folder,
+            &self.dir,
             &mut self.snapshot,
             &mut self.entries,
             index,
@@ -138,7 +138,7 @@ impl StoredState {
         let base = self.base();
         let owner = SnapshotOwner::from(&self.identity);
         if base != newest {
-            let reader = (base.index > 0).then(|| snapshot::open(&self.folder, &owner, base));
+            let reader = (base.index > 0).then(|| snapshot::open(&self.dir, &owner, base));
             self.reader = reader.transpose()?;
         }
         Ok(())
@@ -181,7 +181,7 @@ impl StoredState {
         visit: impl FnMut(&Entry) -> Result<(), E>,
     ) -> Result<Result<(), E>, StorageError> {
         crate::storage::log_reader::visit_all(
-            &self.folder,
+            &self.dir,
             self.snapshot.as_ref(),
             &self.entries,
             visit,
@@ -205,16 +205,15 @@ impl StoredState {
     /// The index up to which the directory proves that entries are committed.
     pub fn committed(&self) -> Index {
         // The address book holds only committed configurations.
-        let book = members::members(&self.folder, &self.owner).ok();
-        let recorded =
-            self.base().index.max(super::clean_stop::committed(&self.folder, self.last()));
+        let book = members::members(&self.dir, &self.owner).ok();
+        let recorded = self.base().index.max(super::clean_stop::committed(&self.dir, self.last()));
         let Some(known) = self.members().filter(|logged| Some(logged) == book.as_ref()) else {
             return recorded;
         };
 
         let members = &known.configuration;
-        let own = Some(self.owner.folder);
-        if !members.is_joint() && members.voters().all(|voter| voter.folder == own) {
+        let own = Some(self.owner.dir);
+        if !members.is_joint() && members.voters().all(|voter| voter.dir == own) {
             // The only voter's disk is a majority.
             return self.last().index;
         }
@@ -252,7 +251,7 @@ impl StoredState {
             configuration: members.unwrap_or_else(|| LoggedConfiguration::founding(alone)),
         };
 
-        let owner = Owner::of(self.folder.path());
+        let owner = Owner::of(self.dir.path());
         backup::write(to, owner, &self.identity, meta, write_state)
     }
 }

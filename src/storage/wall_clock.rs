@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use crate::raft::{Entry, Term};
 
-use super::disk::{Disk, Folder};
+use super::disk::{DataDir, Disk};
 use super::error::StorageError;
 
 pub(super) const NAME: &str = "clock";
@@ -54,7 +54,7 @@ pub(crate) struct WallClock {
 impl WallClock {
     /// Empty if there is no file, as in a directory of 0.3.0.
     pub fn read(disk: Arc<dyn Disk>) -> Self {
-        let bytes = Folder::new(disk).read_if_present(NAME).ok().flatten();
+        let bytes = DataDir::new(disk).read_if_present(NAME).ok().flatten();
         let parse = |line: &str| {
             let mut numbers = line.strip_suffix('\n')?.split_whitespace();
             let mut next = || numbers.next()?.parse().ok();
@@ -65,9 +65,9 @@ impl WallClock {
     }
 
     pub fn write(&self, disk: Arc<dyn Disk>) -> Result<(), StorageError> {
-        let folder = Folder::new(disk);
-        let file = match folder.open(NAME) {
-            Err(error) if error.is_not_found() => folder.create_unfinished(NAME),
+        let dir = DataDir::new(disk);
+        let file = match dir.open(NAME) {
+            Err(error) if error.is_not_found() => dir.create_unfinished(NAME),
             opened => opened,
         }?;
 

@@ -78,8 +78,8 @@ impl HookedDisk {
 }
 
 impl Disk for HookedDisk {
-    fn folder(&self) -> &Path {
-        self.disk.folder()
+    fn dir(&self) -> &Path {
+        self.disk.dir()
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

@@ -18,21 +18,21 @@ use super::*;
 
 /// An authority, and a directory for the files that it signs.
 pub(crate) struct Certificates {
-    folder: TempDir,
+    dir: TempDir,
     authority: Authority,
 }
 
 impl Certificates {
     pub(crate) fn new() -> Self {
         let certificates =
-            Self { folder: tempfile::tempdir().unwrap(), authority: Authority::make().unwrap() };
+            Self { dir: tempfile::tempdir().unwrap(), authority: Authority::make().unwrap() };
         let own = certificates.authority.pair().unwrap();
         fs::write(certificates.path("ca"), own.certificate).unwrap();
         certificates
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// Writes a pair, under the name of one that may be there.

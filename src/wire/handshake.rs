@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{self, DecodeError};
 use super::frame;
-use crate::raft::{FolderId, Index, NodeId};
+use crate::raft::{DirectoryId, Index, NodeId};
 
 /// The first bytes of every connection. Text protocols never start with them, because they contain
 /// a zero byte.
@@ -153,10 +153,10 @@ pub struct PeerHello {
     pub machine: String,
     /// The random id of the calling node's data directory. A node that comes back with another
     /// directory has forgotten its votes, and is refused.
-    pub folder: FolderId,
+    pub dir: DirectoryId,
     /// The directory of the other node, as the calling node knows it: the other node refuses if it
     /// has a different directory. `None` if the calling node knows none.
-    pub to_folder: Option<FolderId>,
+    pub to_dir: Option<DirectoryId>,
     /// Where the calling node is reached, as `host:port`: a node that does not know it yet
     /// answers there.
     pub address: String,
@@ -225,7 +225,7 @@ pub struct PeerWelcome {
     /// The [highest cluster version](crate::machine::StateMachine::newest_level) it supports.
     pub level: u32,
     /// The random id of its data directory.
-    pub folder: FolderId,
+    pub dir: DirectoryId,
     /// The lineage of its newest committed configuration; 0 if it knows none.
     pub lineage: u64,
     /// Whether its directory holds nothing yet: no log, no snapshot, no vote that could count.
@@ -249,7 +249,7 @@ pub enum Standing {
         configuration: Index,
         /// The directory and the address that the caller's id has here, if it is a member's. The
         /// directory is missing if the log has none for the member yet.
-        known: Option<(Option<FolderId>, String)>,
+        known: Option<(Option<DirectoryId>, String)>,
     },
 }
 

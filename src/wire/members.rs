@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::raft::{FolderId, Index, LoggedConfiguration, MemberRole, NodeId, Term};
+use crate::raft::{DirectoryId, Index, LoggedConfiguration, MemberRole, NodeId, Term};
 
 /// Begins the refusal of a change whose node accepts no connection.
 pub(crate) const NO_ANSWER: &str = "no answer from ";
@@ -70,7 +70,7 @@ pub struct JoinRequest {
     /// The id of the node.
     pub id: NodeId,
     /// The random id of its data directory.
-    pub folder: FolderId,
+    pub dir: DirectoryId,
     /// Its address, as `host:port`.
     pub address: String,
     /// The role for a new id. A rejoining node gets its former role.
@@ -108,7 +108,7 @@ pub struct MemberReport {
     /// The member.
     pub id: NodeId,
     /// The data directory that the leader replicates to.
-    pub folder: Option<FolderId>,
+    pub dir: Option<DirectoryId>,
     /// The member's log is on its disk up to here.
     pub matched: Index,
     /// Milliseconds since the member last answered, or since this leader was elected.

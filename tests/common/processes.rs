@@ -8,7 +8,7 @@ use std::time::Duration;
 use raftkv::client::Clerk;
 use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
-use raftkv::raft::{Configuration, FolderId, Member, NodeId};
+use raftkv::raft::{Configuration, DirectoryId, Member, NodeId};
 use raftkv::testkit::{ProcessCluster, program};
 use raftkv::wire::client::{Answer, Ask, Response, Status};
 use raftkv::wire::members::MembersReport;
@@ -61,8 +61,8 @@ impl Cluster {
     /// A cluster of which no node runs yet.
     pub fn not_started(size: u64) -> Self {
         raise_file_limit();
-        let (kvnode, folder) = (env!("CARGO_BIN_EXE_kvnode"), TempDir::new().unwrap());
-        Self { processes: ProcessCluster::new(kvnode, folder, size).unwrap(), is_bank: false }
+        let (kvnode, dir) = (env!("CARGO_BIN_EXE_kvnode"), TempDir::new().unwrap());
+        Self { processes: ProcessCluster::new(kvnode, dir, size).unwrap(), is_bank: false }
     }
 
     /// As [`not_started`](Self::not_started), for the store or the bank.
@@ -173,7 +173,7 @@ impl Cluster {
 
     /// Waits until each node knows that the log names the members with their directories.
     pub fn settle(&self) {
-        let is_full = |member: &Member| member.folder.is_some();
+        let is_full = |member: &Member| member.dir.is_some();
         for id in self.ids() {
             self.await_members(id, |now| !now.is_founding() && now.members().iter().all(is_full));
         }
@@ -214,7 +214,7 @@ impl Cluster {
 
     /// Writes a backup with `kvcli backup`.
     pub fn back_up(&self, name: &str) -> PathBuf {
-        let file = self.folder().join(name);
+        let file = self.dir().join(name);
         let output = self.cli().arg("backup").arg(&file).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         file
@@ -259,9 +259,9 @@ impl Cluster {
     }
 
     /// The directory of a member as a node knows it.
-    pub fn folder_of(&self, member: NodeId, by: NodeId) -> Option<FolderId> {
+    pub fn dir_of(&self, member: NodeId, by: NodeId) -> Option<DirectoryId> {
         let known = self.members(by).configuration.configuration;
-        known.contact(member).and_then(|member| member.folder)
+        known.contact(member).and_then(|member| member.dir)
     }
 
     /// Has `kvcli member` change the members, and waits until it says that this is done.

@@ -115,12 +115,12 @@ fn fuzz_seeds_are_written_where_the_script_expects_them() {
     let wanted = std::env::var_os("RAFTKV_FUZZ_SEEDS");
     let out = wanted.map_or_else(|| own.path().to_path_buf(), PathBuf::from);
     for target in TARGETS {
-        let folder = out.join(target.name);
-        std::fs::create_dir_all(&folder).expect("the folder can be made");
+        let dir = out.join(target.name);
+        std::fs::create_dir_all(&dir).expect("the folder can be made");
         let corpus = corpus(target);
         assert!(corpus.len() > 1, "{} starts from nothing", target.name);
         for (number, seed) in corpus.iter().enumerate() {
-            let path = folder.join(format!("seed-{number}"));
+            let path = dir.join(format!("seed-{number}"));
             std::fs::write(&path, seed).expect("a seed can be written");
             let written = std::fs::read(&path).expect("a seed can be read");
             assert_eq!(&written, seed, "{}", path.display());

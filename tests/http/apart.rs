@@ -59,8 +59,8 @@ fn an_address_in_use_is_reported_before_anything_is_written() {
         (everywhere, "the node itself listens at"),
     ];
     for (admin, says) in cases {
-        let folder = tempfile::tempdir().unwrap();
-        let mut config = Config::new(1, [(1, own.to_string())], folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = Config::new(1, [(1, own.to_string())], dir.path());
         config.hosts = vec![raftkv::http::host];
         config.admin_listen = Some(admin.to_string());
         config.allows_danger = true;

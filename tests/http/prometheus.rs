@@ -9,13 +9,13 @@ use crate::common::http::get;
 use crate::common::{Nodes, wait_for};
 use raftkv::testkit::free_addresses;
 
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/prometheus");
+const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/prometheus");
 
 /// Runs the tool with these words and this input. Returns what it says, as an error if it finds
 /// anything wrong.
 fn promtool(words: &[&str], input: &str) -> Result<String, String> {
     let mut tool = Command::new("promtool");
-    tool.args(words).current_dir(FOLDER);
+    tool.args(words).current_dir(DIR);
     tool.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let tool = tool.spawn();
     let mut tool = tool.expect("this test needs promtool: apt-get install prometheus");
@@ -38,7 +38,7 @@ fn the_metrics_pass_promtool_check() {
 fn each_alert_fires_in_its_intended_situation() {
     promtool(&["check", "rules", "raftkv.rules.yml"], "").unwrap();
     promtool(&["test", "rules", "raftkv.rules.test.yml"], "").unwrap();
-    let read = |name: &str| std::fs::read_to_string(format!("{FOLDER}/{name}")).unwrap();
+    let read = |name: &str| std::fs::read_to_string(format!("{DIR}/{name}")).unwrap();
     let (rules, tests) = (read("raftkv.rules.yml"), read("raftkv.rules.test.yml"));
     for name in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
         let situations = tests.split("  - name: ").filter(|it| it.contains(name));
@@ -59,7 +59,7 @@ fn the_dashboard_and_the_alerts_use_only_existing_metrics() {
     let nodes = Nodes::start(1);
     let metrics = get(nodes.address(0), "/metrics").text();
     let known = names(&metrics);
-    let read = |name: &str| std::fs::read_to_string(format!("{FOLDER}/{name}")).unwrap();
+    let read = |name: &str| std::fs::read_to_string(format!("{DIR}/{name}")).unwrap();
     let dashboard = read("raftkv.dashboard.json");
     serde_json::from_str::<serde_json::Value>(&dashboard).unwrap();
     for text in [dashboard, read("raftkv.rules.yml"), read("raftkv.rules.test.yml")] {
@@ -85,20 +85,20 @@ impl Drop for Running {
 fn prometheus_logs_in_at_each_node_and_identifies_the_leader() {
     let nodes = Nodes::start(3);
     super::users::add_users(&nodes);
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let targets = [0, 1, 2].map(|place| nodes.address(place).to_string());
     let config = format!(
-        "global: {{scrape_interval: 1s}}\nrule_files: [\"{FOLDER}/raftkv.rules.yml\"]\n\
+        "global: {{scrape_interval: 1s}}\nrule_files: [\"{DIR}/raftkv.rules.yml\"]\n\
          scrape_configs:\n  - job_name: raftkv\n    \
          basic_auth: {{username: eve, password: eve's}}\n    \
          static_configs:\n      - targets: {targets:?}\n"
     );
-    let file = folder.path().join("prometheus.yml");
+    let file = dir.path().join("prometheus.yml");
     std::fs::write(&file, config).unwrap();
     let at = free_addresses(1).unwrap()[0];
     let program = Command::new("prometheus")
         .arg(format!("--config.file={}", file.display()))
-        .arg(format!("--storage.tsdb.path={}", folder.path().display()))
+        .arg(format!("--storage.tsdb.path={}", dir.path().display()))
         .arg(format!("--web.listen-address={at}"))
         .stderr(Stdio::null())
         .spawn();

@@ -22,14 +22,14 @@ const MANY: Index = 20;
 /// A segment goes as a whole, so a part of one may stay.
 const MOST: u64 = (MANY as usize * 2 * MIB - 12 * MIB) as u64;
 
-fn disk(folder: &TempDir) -> Arc<RealDisk> {
-    let disk = RealDisk::open(folder.path());
+fn disk(dir: &TempDir) -> Arc<RealDisk> {
+    let disk = RealDisk::open(dir.path());
     Arc::new(disk.expect("the folder can be used"))
 }
 
 /// The file of the log's oldest segment.
-fn oldest_segment(folder: &Path) -> Option<String> {
-    let entries = fs::read_dir(folder).expect("the folder is there");
+fn oldest_segment(dir: &Path) -> Option<String> {
+    let entries = fs::read_dir(dir).expect("the folder is there");
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let segments = names.filter(|name| name.starts_with("log-") && !name.contains('.'));
     segments.min()
@@ -43,8 +43,8 @@ fn wait_for_short_log(node: &Handle<Probe>) {
 }
 
 /// A node with twice as many commands as fill a segment, and a snapshot after each half of them.
-fn node_with_two_snapshots_of_its_own(folder: &TempDir) -> Handle<Probe> {
-    let node = leader(config(1), Probe::new(|_| ()), disk(folder));
+fn node_with_two_snapshots_of_its_own(dir: &TempDir) -> Handle<Probe> {
+    let node = leader(config(1), Probe::new(|_| ()), disk(dir));
     for _ in 0..2 {
         for _ in 0..MANY {
             execute(&node, vec![7; MIB]);
@@ -61,14 +61,14 @@ fn node_with_two_snapshots_of_its_own(folder: &TempDir) -> Handle<Probe> {
 
 #[test]
 fn the_log_is_compacted_after_the_nodes_own_snapshots() {
-    let folder = TempDir::new().expect("a folder");
-    wait_for_short_log(&node_with_two_snapshots_of_its_own(&folder));
+    let dir = TempDir::new().expect("a folder");
+    wait_for_short_log(&node_with_two_snapshots_of_its_own(&dir));
 }
 
 #[test]
 fn the_log_is_compacted_after_received_snapshots() {
-    let folder = TempDir::new().expect("a folder");
-    let (node, sent) = follower(Probe::new(|_| ()), disk(&folder));
+    let dir = TempDir::new().expect("a folder");
+    let (node, sent) = follower(Probe::new(|_| ()), disk(&dir));
     for index in 1..=2 * MANY {
         let prev = EntryId { term: u64::from(index > 1), index: index - 1 };
         node.deliver([from_leader(Message::Append {
@@ -89,11 +89,11 @@ fn the_log_is_compacted_after_received_snapshots() {
 
 #[test]
 fn compacted_segment_files_are_removed() {
-    let folder = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a folder");
     let first = "log-00000000000000000001";
-    let node = node_with_two_snapshots_of_its_own(&folder);
+    let node = node_with_two_snapshots_of_its_own(&dir);
     wait_for_short_log(&node);
     wait_until(&format!("the log was cut, but the file {first} stays"), || {
-        oldest_segment(folder.path()).is_some_and(|oldest| oldest.as_str() > first)
+        oldest_segment(dir.path()).is_some_and(|oldest| oldest.as_str() > first)
     });
 }

@@ -48,7 +48,7 @@ impl Held {
         wait_until("the members are not logged", || {
             cluster.nodes[leader].with_raft(|raft| {
                 let members = &raft.configuration().configuration;
-                let is_logged = members.members().iter().all(|it| it.folder.is_some());
+                let is_logged = members.members().iter().all(|it| it.dir.is_some());
                 is_logged && !members.is_joint() && raft.applied_index() == raft.last().index
             })
         });

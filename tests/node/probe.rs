@@ -209,7 +209,7 @@ pub fn execute<S: StateMachine>(node: &Handle<S>, command: impl Into<Bytes>) -> 
 
 /// What node 2 sends as the leader of the first term.
 pub fn from_leader(message: Message) -> Envelope {
-    Envelope { from: 2, from_folder: 2, to: 1, to_folder: None, term: 1, message }
+    Envelope { from: 2, from_dir: 2, to: 1, to_dir: None, term: 1, message }
 }
 
 /// The entry at this index of the first term, with a command of so many bytes.

@@ -34,13 +34,13 @@ fn await_service(address: SocketAddr) {
     await_reply(address, GET, "HTTP/1.1 200 OK");
 }
 
-/// Starts a node that resolves names only by the file `hosts` in `folder`.
-fn with_hosts(folder: &Path, id: &str, options: &[&str]) -> Process {
-    fs::write(folder.join("nsswitch.conf"), "hosts: files\n").unwrap();
+/// Starts a node that resolves names only by the file `hosts` in `dir`.
+fn with_hosts(dir: &Path, id: &str, options: &[&str]) -> Process {
+    fs::write(dir.join("nsswitch.conf"), "hosts: files\n").unwrap();
     let script = "mount --bind hosts /etc/hosts && mount --bind nsswitch.conf /etc/nsswitch.conf \
                   && exec \"$@\"";
     let mut command = Command::new("unshare");
-    command.current_dir(folder);
+    command.current_dir(dir);
     command.args(["-m", "sh", "-c", script, "sh"]);
     command.arg(kvnode().get_program());
     Process::spawn(command.args(["--id", id, "--data", id]).args(options)).unwrap()
@@ -49,20 +49,20 @@ fn with_hosts(folder: &Path, id: &str, options: &[&str]) -> Process {
 #[test]
 #[ignore = "needs mount unshare"]
 fn a_node_waits_for_its_name_and_is_found_when_the_name_moves() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let [first, learner] = free_addresses(2).unwrap()[..] else {
         unreachable!("two were asked for");
     };
-    let name_at = |ip: IpAddr| fs::write(folder.path().join("hosts"), format!("{ip} kv.test\n"));
-    fs::write(folder.path().join("hosts"), "").unwrap();
+    let name_at = |ip: IpAddr| fs::write(dir.path().join("hosts"), format!("{ip} kv.test\n"));
+    fs::write(dir.path().join("hosts"), "").unwrap();
     let name = format!("kv.test:{}", first.port());
     let found = ["--cluster", &format!("1={name}")];
-    let leader = with_hosts(folder.path(), "1", &found);
+    let leader = with_hosts(dir.path(), "1", &found);
     leader.line("does not resolve");
     name_at(first.ip()).unwrap();
     leader.line("leader in term");
     let join = ["--learner", "--join", &name, "--listen", &learner.to_string()];
-    let second = with_hosts(folder.path(), "2", &join);
+    let second = with_hosts(dir.path(), "2", &join);
     second.line("only programs on this machine");
     await_service(learner);
 
@@ -72,7 +72,7 @@ fn a_node_waits_for_its_name_and_is_found_when_the_name_moves() {
         unreachable!("tests listen on IPv4");
     };
     name_at(Ipv4Addr::from_bits(ip.to_bits() ^ 1 << 23).into()).unwrap();
-    let _leader = with_hosts(folder.path(), "1", &found);
+    let _leader = with_hosts(dir.path(), "1", &found);
     await_service(learner);
 }
 
@@ -143,9 +143,9 @@ fn a_node_warns_if_its_host_name_makes_it_listen_on_loopback() {
     for (listen, warns) in
         [(None, true), (Some(address.to_string()), false), (Some("localhost:0".into()), false)]
     {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut command = kvnode();
-        command.current_dir(folder.path()).args([
+        command.current_dir(dir.path()).args([
             "--id=1",
             "--data=1",
             &format!("--cluster=1={name}"),

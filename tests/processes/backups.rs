@@ -42,7 +42,7 @@ fn a_backup_over_the_network_has_every_write_acknowledged_before_it() {
         let mut number = 0;
         while !writer.is_finished() {
             number += 1;
-            let file = cluster.folder().join(format!("backup-{number}"));
+            let file = cluster.dir().join(format!("backup-{number}"));
             let before = clerk.get("count").unwrap().map_or(0, |it| parsed(&it));
             said(cluster.cli().arg("backup").arg(&file));
             let after = clerk.get("count").unwrap().map_or(0, |it| parsed(&it));
@@ -69,7 +69,7 @@ fn a_backup_can_be_read_and_its_keys_restored_to_the_cluster() {
     let lease = said(cluster.cli().args(["lease", "list"]));
     let lease = lease.split(['=', ' ']).nth(1).unwrap();
     said(cluster.cli().args(["put", "owner", "me", "--lease", lease]));
-    let file = cluster.folder().join("backup");
+    let file = cluster.dir().join("backup");
     let made = said(cluster.cli().arg("backup").arg(&file).args(["--node", "2"]));
     assert!(made.ends_with(" node=2\n"), "{made}");
     let again = cluster.cli().arg("backup").arg(&file).output().unwrap();
@@ -137,7 +137,7 @@ fn a_restore_of_the_missing_keys_changes_no_other_key_and_is_audited() {
 fn a_new_cluster_is_created_from_a_network_backup() {
     let old = Cluster::start(3);
     old.clerk().put("k", "v").unwrap();
-    let file = old.folder().join("backup");
+    let file = old.dir().join("backup");
     said(old.cli().arg("backup").arg(&file));
     let new = Cluster::start_as(1, |new| {
         let member = format!("1={}", new.address(1));
@@ -152,7 +152,7 @@ fn a_new_cluster_is_created_from_a_network_backup() {
 fn a_backup_that_cannot_be_made_leaves_no_file() {
     let mut cluster = Cluster::start(3);
     cluster.clerk().put("k", "v").unwrap();
-    let file = cluster.folder().join("backup");
+    let file = cluster.dir().join("backup");
     let backup = |cluster: &Cluster, words: &[&str]| {
         let mut command = cluster.cli();
         command.args(["--timeout", "3s", "backup"]).arg(&file);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
-use raftkv::raft::FolderId;
+use raftkv::raft::DirectoryId;
 use raftkv::storage::{ReadOnlyDisk, inspect};
 use raftkv::wire::client::{Answer, Ask, Response};
 use raftkv::wire::frame::{self, MAX_PAYLOAD};
@@ -55,13 +55,13 @@ fn openings() -> Vec<Case> {
 }
 
 /// What node 2 with this directory says of itself to node 1.
-fn node_2(folder: FolderId) -> PeerHello {
+fn node_2(dir: DirectoryId) -> PeerHello {
     PeerHello {
         from: 2,
         to: 1,
         machine: Kv::new(Limits::default()).identity(),
-        folder,
-        to_folder: None,
+        dir,
+        to_dir: None,
         address: String::new(),
         lineage: 0,
         configuration: 0,
@@ -75,13 +75,13 @@ fn peer(cluster: &str, peer: PeerHello) -> Vec<u8> {
     opening(&hello(cluster, Caller::Peer(peer)))
 }
 
-/// What nodes of another cluster, or with other settings, would say. `folder` is node 2's directory
+/// What nodes of another cluster, or with other settings, would say. `dir` is node 2's directory
 /// id.
-fn strangers(folder: FolderId) -> Vec<Case> {
-    let good = node_2(folder);
+fn strangers(dir: DirectoryId) -> Vec<Case> {
+    let good = node_2(dir);
     let twin = PeerHello { from: 1, ..good.clone() };
     let astray = PeerHello { to: 3, ..good.clone() };
-    let means_another = PeerHello { to_folder: Some(folder), ..good.clone() };
+    let means_another = PeerHello { to_dir: Some(dir), ..good.clone() };
     let other_machine = PeerHello { machine: "other".into(), ..good.clone() };
     let opened = peer("raftkv", good.clone());
     vec![
@@ -115,8 +115,8 @@ fn requests() -> Vec<Case> {
 fn bad_bytes_close_only_their_connection_and_log_one_line() {
     let cluster = Cluster::start(3);
     let load = Load::start(&cluster, 2);
-    let folder = inspect(Arc::new(ReadOnlyDisk::new(cluster.data(2)))).unwrap().folder;
-    let cases = [openings(), strangers(folder), requests()].concat();
+    let dir = inspect(Arc::new(ReadOnlyDisk::new(cluster.data(2)))).unwrap().dir;
+    let cases = [openings(), strangers(dir), requests()].concat();
     let mut callers = Vec::new();
     for (bytes, what) in cases {
         let mut raw = Raw::connect(cluster.address(1));
@@ -155,7 +155,7 @@ fn a_non_member_or_a_node_with_another_directory_is_told_so_and_does_not_count()
         };
         assert_eq!(configuration, members.index);
         let contact = members.configuration.contact(from);
-        let expected = contact.map(|it| (it.folder, it.address.clone()));
+        let expected = contact.map(|it| (it.dir, it.address.clone()));
         assert_eq!((expected.is_some(), known), (is_known, expected));
     }
     assert_eq!(cluster.members(1).configuration, members);

@@ -8,7 +8,7 @@ use crate::common::processes::{Cluster, kvcli, text};
 #[test]
 fn a_benchmark_reports_as_text_json_and_svg() {
     let cluster = Cluster::start(1);
-    let file = |name: &str| cluster.folder().join(name);
+    let file = |name: &str| cluster.dir().join(name);
     let (json, svg) = (file("report.json"), file("report.svg"));
     let paths = [json.to_str().unwrap(), svg.to_str().unwrap()];
     let mix = "put=2,append=1,get=2,delete=1";

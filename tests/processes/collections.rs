@@ -280,11 +280,11 @@ fn show_and_scan_report_the_type() {
 fn the_collections_of_a_running_redis_are_imported() {
     let cluster = Cluster::start(1);
     let at = free_addresses(1).unwrap()[0];
-    let folder = cluster.folder().join("redis");
-    fs::create_dir(&folder).unwrap();
+    let dir = cluster.dir().join("redis");
+    fs::create_dir(&dir).unwrap();
     let mut server = installed::redis("server");
     server.args(["--bind", &at.ip().to_string(), "--port", &at.port().to_string()]);
-    let _server = Process::spawn(server.current_dir(folder)).unwrap();
+    let _server = Process::spawn(server.current_dir(dir)).unwrap();
     cluster.await_that("Redis", || TcpStream::connect(at).is_ok());
     let (mut source, mut target) = (Redis::at(at), Redis::of(&cluster));
     fill(&mut source, 3);

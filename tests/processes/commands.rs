@@ -105,7 +105,7 @@ fn oversized_input_is_refused_with_its_size_and_the_limit() {
     assert_eq!(output.status.code(), NO, "{:?}", output.status);
     let error = text(&output.stderr);
     assert!(error.contains("65537") && error.contains("65536"), "{error}");
-    let file = cluster.folder().join("value");
+    let file = cluster.dir().join("value");
     fs::write(&file, vec![b'v'; (8 << 20) + 1]).unwrap();
     let output = cluster.run(&["put", "key", "--file", file.to_str().unwrap()]);
     assert_eq!(output.status.code(), NO, "{output:?}");

@@ -135,9 +135,9 @@ fn print(what: &str, measured: &Measured) {
 
 #[test]
 fn ten_thousand_unauthenticated_connections_do_not_block_clients() {
-    let (cluster, folder) = tls::start(1, &[]);
+    let (cluster, dir) = tls::start(1, &[]);
     require_sockets(STRANGERS);
-    let clerk = || tls::clerk(&cluster, &folder);
+    let clerk = || tls::clerk(&cluster, &dir);
     let served = clerk();
     served.put("k", "v").unwrap();
     println!("| strangers | a connected client puts | a new client gets | memory, MiB |");

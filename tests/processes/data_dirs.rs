@@ -19,8 +19,8 @@ const SEGMENT: &str = "log-00000000000000000001";
 const FIRST_RECORD: usize = 4096;
 
 /// Every file of a directory but the lock, which holds a process id.
-pub fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
-    let files = fs::read_dir(folder).unwrap().map(|file| file.unwrap());
+pub fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap());
     files
         .filter(|file| file.file_name() != "lock")
         .map(|file| {
@@ -46,7 +46,7 @@ fn stopped_node<S: Subject>() -> Cluster {
 }
 
 /// How `kvnode` ends that has these options and the directory of node 1.
-fn refused_folder(cluster: &Cluster, options: &[&str]) -> End {
+fn refused_dir(cluster: &Cluster, options: &[&str]) -> End {
     let mut command = kvnode();
     refusal(command.arg("--data").arg(cluster.data(1)).args(options))
 }
@@ -85,7 +85,7 @@ fn a_foreign_directory_is_refused_and_left_as_it_is() {
         ),
     ];
     for (options, expected) in cases {
-        let end = refused_folder(&cluster, options);
+        let end = refused_dir(&cluster, options);
         assert_eq!(end.status.code(), Some(4), "{options:?}: {end:#?}");
         for part in expected {
             assert!(sentence(&end).contains(part), "{part}: {end:#?}");
@@ -158,7 +158,7 @@ fn a_directory_in_use_is_refused_and_its_node_does_not_notice() {
     let clerk = cluster.clerk();
     clerk.put("key", "value").unwrap();
     let other = format!("1={}", free_addresses(1).unwrap()[0]);
-    let end = refused_folder(&cluster, &["--id", "1", "--cluster", &other]);
+    let end = refused_dir(&cluster, &["--id", "1", "--cluster", &other]);
     assert_eq!(end.status.code(), Some(3), "{end:#?}");
     for part in ["is in use", "process ", "Stop that one first"] {
         assert!(sentence(&end).contains(part), "{end:#?}");
@@ -183,8 +183,8 @@ fn a_port_in_use_is_refused_and_the_directory_stays_usable() {
 
 #[test]
 fn a_file_in_place_of_the_directory_is_refused_and_left_as_it_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("file");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("file");
     fs::write(&file, "something").unwrap();
     let list = format!("1={}", free_addresses(1).unwrap()[0]);
     for data in [file.clone(), file.join("below")] {
@@ -201,7 +201,7 @@ fn a_file_in_place_of_the_directory_is_refused_and_left_as_it_is() {
 fn a_node_stops_when_its_files_are_moved_away<S: Subject>() {
     let mut cluster = Cluster::of::<S>(1, &[]);
     cluster.client().put("k", "v").unwrap();
-    let (data, aside) = (cluster.data(1), cluster.folder().join("aside"));
+    let (data, aside) = (cluster.data(1), cluster.dir().join("aside"));
     std::fs::rename(data.join("vote"), &aside).unwrap();
     cluster.end(1).unwrap();
     let log = std::fs::read_to_string(cluster.log(1)).unwrap();
@@ -214,7 +214,7 @@ on_store_and_bank!(a_node_stops_when_its_files_are_moved_away);
 
 fn a_node_stops_when_a_copy_takes_the_place_of_its_files<S: Subject>() {
     let mut cluster = Cluster::of::<S>(1, &[]);
-    let (identity, copy) = (cluster.data(1).join("identity"), cluster.folder().join("copy"));
+    let (identity, copy) = (cluster.data(1).join("identity"), cluster.dir().join("copy"));
     // The node opens the file at its first check.
     cluster.await_that("the node stops", || {
         std::fs::copy(&identity, &copy).unwrap();

@@ -31,11 +31,11 @@ kvcli() {
 fn the_day_one_guide_works_as_written() {
     // In memory: with other tests beside this one, kvcli doctor would find the disk slow.
     let memory = Path::new("/dev/shm");
-    let folder = match memory.is_dir() {
+    let dir = match memory.is_dir() {
         true => tempfile::tempdir_in(memory),
         false => tempfile::tempdir(),
     };
-    let folder = folder.unwrap();
+    let dir = dir.unwrap();
     let address = free_addresses(1).unwrap()[0];
     let (host, port) = (address.ip().to_string(), address.port().to_string());
     let (network, _) = host.rsplit_once('.').unwrap();
@@ -45,7 +45,7 @@ fn the_day_one_guide_works_as_written() {
         .flatten()
         .map(|example| Example { command: here(&example.command), shown: here(&example.shown) });
     check("bash", MACHINES, &examples.collect::<Vec<_>>(), |shell| {
-        shell.current_dir(folder.path());
+        shell.current_dir(dir.path());
         // Other tests load the machine. scripts/checks/tutorials.sh follows the page without this.
         shell.env("RAFTKV_TIMEOUT", "60s");
     });

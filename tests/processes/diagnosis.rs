@@ -76,11 +76,11 @@ fn mock(greet: impl Fn(&mut TcpStream) + Send + 'static) -> String {
 }
 
 /// A node does not start with an expired certificate, so a mock presents it.
-fn expired_server(folder: &Path, host: &str) -> String {
-    fs::copy(folder.join("node-key.pem"), folder.join("old-key.pem")).unwrap();
-    shorten(folder, "old", host, 0);
-    let chain = vec![CertificateDer::from_pem_file(folder.join("old.pem")).unwrap()];
-    let key = PrivateKeyDer::from_pem_file(folder.join("old-key.pem")).unwrap();
+fn expired_server(dir: &Path, host: &str) -> String {
+    fs::copy(dir.join("node-key.pem"), dir.join("old-key.pem")).unwrap();
+    shorten(dir, "old", host, 0);
+    let chain = vec![CertificateDer::from_pem_file(dir.join("old.pem")).unwrap()];
+    let key = PrivateKeyDer::from_pem_file(dir.join("old-key.pem")).unwrap();
     #[expect(deprecated, reason = "the provider that the nodes use")]
     let provider = rustls::crypto::ring::default_provider();
     let config = rustls::ServerConfig::builder_with_provider(provider.into());
@@ -117,27 +117,27 @@ fn expect_advice(mut kvcli: Command, expected: &[(&str, &str)]) {
 }
 
 /// Writes a client's files from another CA, and `both.pem`, which trusts both CAs.
-fn write_foreign_files(folder: &Path) {
+fn write_foreign_files(dir: &Path) {
     let foreign = Authority::make().unwrap();
     let authority = foreign.pair().unwrap().certificate;
     let pair = foreign.client("admin").unwrap();
-    let both = fs::read_to_string(folder.join("ca.pem")).unwrap() + &authority;
-    fs::write(folder.join("both.pem"), both).unwrap();
-    fs::write(folder.join("wrong.pem"), authority).unwrap();
-    fs::write(folder.join("foreign.pem"), pair.certificate).unwrap();
-    fs::write(folder.join("foreign.key"), pair.key).unwrap();
+    let both = fs::read_to_string(dir.join("ca.pem")).unwrap() + &authority;
+    fs::write(dir.join("both.pem"), both).unwrap();
+    fs::write(dir.join("wrong.pem"), authority).unwrap();
+    fs::write(dir.join("foreign.pem"), pair.certificate).unwrap();
+    fs::write(dir.join("foreign.key"), pair.key).unwrap();
 }
 
 #[test]
 fn doctor_advises_by_the_cause_for_each_server_without_a_status() {
-    let (mutual, folder) = start(1, &["--tls-client-auth"]);
-    write_foreign_files(&folder);
+    let (mutual, dir) = start(1, &["--tls-client-auth"]);
+    write_foreign_files(&dir);
     let free = Vec::from_iter(free_addresses(2).unwrap().iter().map(ToString::to_string));
     let plain = Cluster::start_with(1, &["--admin-listen", &free[0]]);
-    shorten(&folder, "admin", "elsewhere.test", 100);
-    let misnamed = options(&folder, "admin");
+    shorten(&dir, "admin", "elsewhere.test", 100);
+    let misnamed = options(&dir, "admin");
     let misnamed = Cluster::start_with(1, &Vec::from_iter(misnamed.iter().map(String::as_str)));
-    let file = folder.join("secret");
+    let file = dir.join("secret");
     fs::write(&file, "Zm9yIHRoaXMgdGVzdCBvbmx5LCAzMiBieXRlcyBsb25n\n").unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
     let secret = Cluster::start_with(1, &["--cluster-secret-file", file.to_str().unwrap()]);
@@ -149,7 +149,7 @@ fn doctor_advises_by_the_cause_for_each_server_without_a_status() {
         (Server::AdminPort, free[0].clone()),
         (Server::Secret, secret.address(1).to_string()),
         (Server::OtherName, misnamed.address(1).to_string()),
-        (Server::Expired, expired_server(&folder, &host)),
+        (Server::Expired, expired_server(&dir, &host)),
         (Server::Mutual, mutual.address(1).to_string()),
         (Server::Silent, mock(|_| {})),
     ];
@@ -174,7 +174,7 @@ fn doctor_advises_by_the_cause_for_each_server_without_a_status() {
             }
             let list = Vec::from_iter(expected.iter().map(|it| it.0)).join(",");
             let mut command = kvcli();
-            command.current_dir(&folder).args(["--cluster", &list]).args(flags.split_whitespace());
+            command.current_dir(&dir).args(["--cluster", &list]).args(flags.split_whitespace());
             expect_advice(command, &expected);
         }
     }
@@ -182,12 +182,12 @@ fn doctor_advises_by_the_cause_for_each_server_without_a_status() {
 
 #[test]
 fn a_majority_that_rejects_the_client_is_not_called_down() {
-    let (cluster, folder) = start_as(3, &[], |cluster| {
+    let (cluster, dir) = start_as(3, &[], |cluster| {
         (2..=3).for_each(|id| cluster.give(id, &["--tls-client-auth"]));
     });
     let kvcli = |words: usize| {
         let mut command = cluster.cli();
-        command.args(&options(&folder, "admin")[..words]);
+        command.args(&options(&dir, "admin")[..words]);
         command
     };
     assert!(kvcli(6).args(["put", "k", "v"]).output().unwrap().status.success());

@@ -29,7 +29,7 @@ fn as_admin() -> Options {
 fn distant_cluster() -> (Cluster, NodeId) {
     let mut cluster = Cluster::not_started(3);
     let cables = cluster.link_all().unwrap();
-    let secret = cluster.folder().join("secret");
+    let secret = cluster.dir().join("secret");
     fs::write(&secret, "kM0xJbO4Zr5dQm1cY7s0Wv3u8nTf2hLq").unwrap();
     fs::set_permissions(&secret, Permissions::from_mode(0o600)).unwrap();
     for id in cluster.ids() {

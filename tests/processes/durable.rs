@@ -80,9 +80,9 @@ pub struct Trace {
 pub struct Command(usize, Vec<u8>);
 
 impl Trace {
-    /// The trace of a node that started without a data directory and created `folder`.
-    pub fn new(id: NodeId, folder: &Path, calls: &[Call]) -> Self {
-        let folder = folder.to_str().unwrap();
+    /// The trace of a node that started without a data directory and created `dir`.
+    pub fn new(id: NodeId, dir: &Path, calls: &[Call]) -> Self {
+        let dir = dir.to_str().unwrap();
         let mut trace = Self {
             id,
             log: Vec::new(),
@@ -93,7 +93,7 @@ impl Trace {
         };
         let mut sockets: BTreeMap<&str, Socket> = BTreeMap::new();
         for call in calls {
-            trace.files.note(folder, call);
+            trace.files.note(dir, call);
             let Some(target) = call.target().filter(|_| call.result > 0) else {
                 continue;
             };

@@ -37,8 +37,8 @@ impl State for Counter {
     }
 }
 
-fn run(mut program: Command, folder: &Path, line: &str) -> String {
-    program.current_dir(folder).args(line.split(' '));
+fn run(mut program: Command, dir: &Path, line: &str) -> String {
+    program.current_dir(dir).args(line.split(' '));
     let output = program.output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
     text(&output.stdout).into()
@@ -55,17 +55,17 @@ fn client(address: SocketAddr) -> Client<Counter> {
 #[test]
 fn an_embedded_cluster_grows_and_is_restored_from_a_backup() {
     let temporary = tempfile::tempdir().unwrap();
-    let folder = temporary.path();
+    let dir = temporary.path();
     let [first, second, third] = free_addresses(3).unwrap()[..].try_into().unwrap();
-    let founder = start(Config::new(1, [(1, first.to_string())], folder.join("1")));
+    let founder = start(Config::new(1, [(1, first.to_string())], dir.join("1")));
     assert!(founder.wait_until_bootstrapped(PATIENCE));
     assert_eq!(client(first).apply(&()), Ok(1));
 
-    let mut config = Config::new(2, [], folder.join("2"));
+    let mut config = Config::new(2, [], dir.join("2"));
     config.listen = Some(second.to_string());
     config.join = vec![first.to_string()];
     let _joined = start(config);
-    let cli = |line: &str| run(kvcli(), folder, &format!("-c {first} -t 60s {line}"));
+    let cli = |line: &str| run(kvcli(), dir, &format!("-c {first} -t 60s {line}"));
     cli(&format!("member add 2={second}"));
     assert_eq!(client(second).apply(&()), Ok(2));
     assert!(cli("-o table status").contains("2 of 2 voters answer"));
@@ -75,8 +75,8 @@ fn an_embedded_cluster_grows_and_is_restored_from_a_backup() {
     assert_eq!(client(second).apply(&()), Ok(3));
 
     let restore = format!("restore counter.backup --data new --id 1 --cluster 1={third}");
-    run(kvnode(), folder, &restore);
-    let _restored = start(Config::new(1, [(1, third.to_string())], folder.join("new")));
+    run(kvnode(), dir, &restore);
+    let _restored = start(Config::new(1, [(1, third.to_string())], dir.join("new")));
     assert_eq!(client(third).query(&()), Ok(2));
     assert_eq!(client(third).apply(&()), Ok(3));
 }
@@ -84,10 +84,10 @@ fn an_embedded_cluster_grows_and_is_restored_from_a_backup() {
 #[test]
 fn an_embedded_node_admits_only_clients_with_a_certificate() {
     let temporary = tempfile::tempdir().unwrap();
-    let (folder, address) = (temporary.path(), free_addresses(1).unwrap()[0]);
+    let (dir, address) = (temporary.path(), free_addresses(1).unwrap()[0]);
     let host = address.ip().to_string();
-    run(kvcli(), folder, &format!("tls init . --hosts {host}"));
-    let file = |name: &str| folder.join(format!("{name}.pem"));
+    run(kvcli(), dir, &format!("tls init . --hosts {host}"));
+    let file = |name: &str| dir.join(format!("{name}.pem"));
     let credentials = |name: Option<&str>| {
         let settings = Settings {
             authority: file("ca"),
@@ -97,7 +97,7 @@ fn an_embedded_node_admits_only_clients_with_a_certificate() {
         };
         Some(Credentials::read(settings).unwrap())
     };
-    let mut config = Config::new(1, [(1, address.to_string())], folder.join("1"));
+    let mut config = Config::new(1, [(1, address.to_string())], dir.join("1"));
     config.tls = credentials(Some(&host));
     let _node = start(config);
     let increment = |name, deadline| {
@@ -176,7 +176,7 @@ fn the_advice_for_a_lost_majority_works() {
         is_advised.then_some(()).ok_or(said)
     });
     cluster.kill([1]).unwrap();
-    run(kvnode(), cluster.folder(), "recover node-1/data --yes");
+    run(kvnode(), cluster.dir(), "recover node-1/data --yes");
     assert_recovered(&mut cluster);
 }
 
@@ -188,7 +188,7 @@ fn kvnode_and_the_library_recover_a_survivor_wherever_its_snapshot_ends() {
         if by_library {
             offline::recover(cluster.data(1), BankMachine::default(), &Options::default()).unwrap();
         } else {
-            run(kvnode(), cluster.folder(), "recover node-1/data --yes");
+            run(kvnode(), cluster.dir(), "recover node-1/data --yes");
         }
         assert_recovered(&mut cluster);
     }
@@ -201,11 +201,11 @@ fn a_recovery_can_be_repeated_before_an_entry_of_the_copied_log() {
     assert_eq!(deposit(&cluster.clerk().into()), 22);
     cluster.kill([1]).unwrap();
     let recover = "recover node-1/data --yes";
-    run(kvnode(), cluster.folder(), recover);
+    run(kvnode(), cluster.dir(), recover);
     cluster.restart([1]).unwrap();
     assert_eq!(balance(&cluster), 22);
     cluster.kill([1]).unwrap();
-    run(kvnode(), cluster.folder(), &format!("{recover} --before-index {next}"));
+    run(kvnode(), cluster.dir(), &format!("{recover} --before-index {next}"));
     cluster.restart([1]).unwrap();
     assert_eq!(balance(&cluster), 21);
 }
@@ -215,9 +215,9 @@ fn an_offline_backup_has_every_write_or_says_what_it_lacks() {
     let mut cluster = used_bank(1, 1);
     cluster.kill([1]).unwrap();
     let data = cluster.data(1);
-    let folder = cluster.folder().to_path_buf();
-    let whole = folder.join("whole");
-    let copied = kvnode().arg("backup").args([&data, &folder.join("first")]).output().unwrap();
+    let dir = cluster.dir().to_path_buf();
+    let whole = dir.join("whole");
+    let copied = kvnode().arg("backup").args([&data, &dir.join("first")]).output().unwrap();
     assert_eq!(copied.status.code(), Some(1), "{copied:?}");
     for part in ["the writes after the snapshot are left out", "offline::back_up"] {
         assert!(text(&copied.stderr).contains(part), "{copied:?}");
@@ -234,7 +234,7 @@ fn an_offline_backup_has_every_write_or_says_what_it_lacks() {
     let eleventh: usize = deposits.nth(10).unwrap();
     bytes[eleventh] ^= 1;
     std::fs::write(log, bytes).unwrap();
-    let part = folder.join("part");
+    let part = dir.join("part");
     let damaged = offline::back_up(&data, &part, BankMachine::default(), &options);
     assert!(matches!(damaged, Err(offline::Error::Incomplete(_))), "{damaged:?}");
     options.allows_incomplete = true;
@@ -243,7 +243,7 @@ fn an_offline_backup_has_every_write_or_says_what_it_lacks() {
     let config = Config::new(1, [(1, cluster.address(1).to_string())], data);
     for (file, expected) in [("whole", 21), ("first", 1), ("part", 10)] {
         cluster.lose_data(1).unwrap();
-        offline::restore(folder.join(file), &config).unwrap();
+        offline::restore(dir.join(file), &config).unwrap();
         cluster.restart([1]).unwrap();
         assert_eq!(balance(&cluster), expected, "{file}");
         cluster.kill([1]).unwrap();
@@ -264,8 +264,8 @@ fn the_advice_for_a_command_that_panics_works() {
         lines.find(|it| it.contains("died while applying")).ok_or("no advice")
     });
     let commands: Vec<_> = advice.split('`').filter_map(|it| it.strip_prefix("kvnode ")).collect();
-    assert!(!run(kvnode(), cluster.folder(), commands[0]).is_empty());
-    run(kvnode(), cluster.folder(), &format!("{} --yes", commands[1]));
+    assert!(!run(kvnode(), cluster.dir(), commands[0]).is_empty());
+    run(kvnode(), cluster.dir(), &format!("{} --yes", commands[1]));
     cluster.restart([1]).unwrap();
     assert_eq!(balance(&cluster), 21);
 }
@@ -283,10 +283,10 @@ fn a_diverged_node_on_a_custom_disk_is_rebuilt_by_its_second_start() {
     };
     let error = start().err().unwrap().to_string();
     assert!(error.contains("Start the node again"), "{error}");
-    let old = cluster.folder_of(3, 1);
+    let old = cluster.dir_of(3, 1);
     let _node = start().unwrap();
     // Repeated transfers to the old member would keep the leader from replacing it.
-    cluster.await_members(1, |now| now.voters().any(|it| it.id == 3 && it.folder != old));
+    cluster.await_members(1, |now| now.voters().any(|it| it.id == 3 && it.dir != old));
     lead(&cluster, 3);
     assert_eq!(balance(&cluster), 21);
 }
@@ -297,7 +297,7 @@ fn a_quarantined_directory_is_recovered_or_backed_up_only_on_request() {
     cluster.kill([1]).unwrap();
     let data = cluster.data(1);
     std::fs::write(data.join("quarantine"), "rolled-back\nwhy\n").unwrap();
-    let file = cluster.folder().join("backup");
+    let file = cluster.dir().join("backup");
     let mut options = Options::default();
     for result in [
         offline::back_up(&data, file, BankMachine::default(), &options),
@@ -314,9 +314,9 @@ fn a_quarantined_directory_is_recovered_or_backed_up_only_on_request() {
 
 #[test]
 fn damage_is_reported_as_such_while_the_program_holds_its_disk() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let address = free_addresses(1).unwrap()[0].to_string();
-    let config = Config::new(1, [(1, address)], folder.path().join("1"));
+    let config = Config::new(1, [(1, address)], dir.path().join("1"));
     let disk = Arc::new(RealDisk::open(&config.data).unwrap());
     let start = || Node::start_with(config.clone(), BankMachine::default(), |_| Ok(disk.clone()));
     drop(start().unwrap());
@@ -327,8 +327,8 @@ fn damage_is_reported_as_such_while_the_program_holds_its_disk() {
 
 #[test]
 fn invalid_settings_are_named_as_fields() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = Config::new(1, [], folder.path().join("1"));
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config::new(1, [], dir.path().join("1"));
     let error = Node::start(config, BankMachine::default()).err().unwrap().to_string();
     assert!(error.contains("Config::join for kvnode's --join"), "{error}");
 }

@@ -245,7 +245,7 @@ impl Etcd {
         server.args(["--advertise-client-urls", &clients]);
         server.args(["--listen-peer-urls", &peers]);
         let etcd = Self {
-            _process: Process::spawn(server.current_dir(cluster.folder())).unwrap(),
+            _process: Process::spawn(server.current_dir(cluster.dir())).unwrap(),
             address: addresses[0],
         };
         cluster.await_that("etcd", || etcd.run(&["put", "empty", ""]).status.success());

@@ -12,7 +12,7 @@ use crate::common::{gateway, grpc, http};
 
 fn etcdctl(cluster: &Cluster, line: &str) -> Output {
     let mut command = Command::new("etcdctl");
-    command.current_dir(cluster.folder()).args(["--command-timeout", "60s"]);
+    command.current_dir(cluster.dir()).args(["--command-timeout", "60s"]);
     command.args(["--dial-timeout", "60s", "--endpoints", &cluster.address(1).to_string()]);
     command.args(line.split(' ')).output().unwrap()
 }
@@ -47,7 +47,7 @@ fn users_and_roles_from_etcdctl_are_in_its_snapshot() {
     succeeds(&cluster, "--user root:pw snapshot save saved.db");
 
     cluster.kill([1]).unwrap();
-    cluster.restore(&cluster.folder().join("saved.db"), [1]);
+    cluster.restore(&cluster.dir().join("saved.db"), [1]);
     cluster.restart([1]).unwrap();
     assert_eq!(succeeds(&cluster, "--user ann:hers get app/k"), "app/k\nv\n");
     fails(&cluster, "--user ann:hers get secret", "permission denied");
@@ -56,9 +56,9 @@ fn users_and_roles_from_etcdctl_are_in_its_snapshot() {
     fails(&cluster, "--user ann:hers get app/k", "permission denied");
 }
 
-fn curl(folder: &Path, words: &[&str]) -> String {
+fn curl(dir: &Path, words: &[&str]) -> String {
     let mut command = Command::new("curl");
-    command.current_dir(folder).args(["-sS", "--noproxy", "*", "--cacert", "ca.pem"]);
+    command.current_dir(dir).args(["-sS", "--noproxy", "*", "--cacert", "ca.pem"]);
     let output = command.args(words).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     text(&output.stdout).into()
@@ -69,14 +69,14 @@ fn curl(folder: &Path, words: &[&str]) -> String {
 fn the_metrics_port_needs_no_certificate_and_serves_no_key() {
     let address = free_addresses(1).unwrap()[0];
     let options = ["--tls-client-auth", "--metrics-listen", &address.to_string()];
-    let (cluster, folder) = tls::start(1, &options);
+    let (cluster, dir) = tls::start(1, &options);
     cluster.await_that("it is ready", || http::get(address, "/readyz").status == 200);
     let (url, own) =
         (format!("https://{}", cluster.address(1)), "--cert admin.pem --key admin-key.pem");
     let put = format!("{own} -w %{{http_version}} -X PUT -d v {url}/keys/k");
-    assert!(curl(&folder, &Vec::from_iter(put.split(' '))).ends_with('2'));
+    assert!(curl(&dir, &Vec::from_iter(put.split(' '))).ends_with('2'));
     let range = format!("{own} -d {{\"key\":\"aw==\"}} {url}/v3/kv/range");
-    assert!(curl(&folder, &Vec::from_iter(range.split(' '))).contains("dg=="));
+    assert!(curl(&dir, &Vec::from_iter(range.split(' '))).contains("dg=="));
 
     for path in ["/livez", "/health?serializable=true", "/readyz/linearizable_read"] {
         assert_eq!(http::get(address, path).status, 200, "{path}");
@@ -98,19 +98,19 @@ fn the_metrics_port_needs_no_certificate_and_serves_no_key() {
 #[test]
 #[ignore = "needs curl"]
 fn http2_serves_many_requests_at_once_and_a_login_after_a_challenge() {
-    let (cluster, folder) = tls::start(1, &["--memory-limit", "512MiB"]);
-    tls::clerk(&cluster, &folder).put("large", vec![b'v'; 8_000_000]).unwrap();
+    let (cluster, dir) = tls::start(1, &["--memory-limit", "512MiB"]);
+    tls::clerk(&cluster, &dir).put("large", vec![b'v'; 8_000_000]).unwrap();
     let mut add = cluster.cli();
-    add.current_dir(&folder).env("RAFTKV_NEW_PASSWORD", "pw");
+    add.current_dir(&dir).env("RAFTKV_NEW_PASSWORD", "pw");
     add.args(["--tls-ca", "ca.pem", "user", "add", "root", "--admin"]);
     assert!(add.output().unwrap().status.success());
-    std::fs::write(folder.join("value"), vec![b'v'; 1_000_000]).unwrap();
+    std::fs::write(dir.join("value"), vec![b'v'; 1_000_000]).unwrap();
     let statuses = |options: &str, path: &str| {
         let line = format!(
             "-u root:pw -o /dev/null -w %{{http_code}} {options} https://{}/keys{path}",
             cluster.address(1)
         );
-        curl(&folder, &Vec::from_iter(line.split(' ')))
+        curl(&dir, &Vec::from_iter(line.split(' ')))
     };
     assert_eq!(statuses("--anyauth -T value", "/k"), "204");
     assert_eq!(statuses("-Z --parallel-max 100", "?n=[1-200]"), "200".repeat(200));
@@ -168,9 +168,9 @@ fn a_gzip_request_is_limited_by_its_decompressed_size() {
 #[test]
 #[ignore = "needs etcdctl openssl"]
 fn with_the_option_a_common_name_is_the_user() {
-    let (cluster, folder) = tls::start(1, &["--tls-common-name-users"]);
+    let (cluster, dir) = tls::start(1, &["--tls-common-name-users"]);
     let run = |program: &mut Command, line: &str| {
-        let output = program.current_dir(&folder).args(line.split(' ')).output().unwrap();
+        let output = program.current_dir(&dir).args(line.split(' ')).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
     };
     run(&mut kvcli(), "tls init . --users bob");

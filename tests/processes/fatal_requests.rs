@@ -105,8 +105,8 @@ fn a_node_names_the_entry_on_which_it_died_and_no_other() {
     if let Ok(data) = env::var("FRAGILE_DATA") {
         return serve(&data, env::var("FRAGILE_COMMAND").unwrap());
     }
-    let folder = tempfile::tempdir().unwrap();
-    let data = |name| folder.path().join(name);
+    let dir = tempfile::tempdir().unwrap();
+    let data = |name| dir.path().join(name);
     let run = |name, command| spawn(&data(name), command).end().unwrap().lines;
 
     run("panic", "panic");

@@ -40,7 +40,7 @@ on_store_and_bank!(founders_with_different_data_form_no_cluster_and_report_their
 
 fn a_restored_node_stays_out_of_a_running_cluster_and_doctor_names_it<S: Subject>() {
     let mut cluster = Cluster::of::<S>(3, &[]);
-    let (backup, seat) = (cluster.back_up("backup"), cluster.folder_of(3, 1));
+    let (backup, seat) = (cluster.back_up("backup"), cluster.dir_of(3, 1));
     cluster.kill([3]).unwrap();
     cluster.restore(&backup, [3]);
     cluster.restart([3]).unwrap();
@@ -48,7 +48,7 @@ fn a_restored_node_stays_out_of_a_running_cluster_and_doctor_names_it<S: Subject
     cluster.await_that("doctor names node 3", || {
         cluster.doctor().contains("node 3 has a different history")
     });
-    assert_eq!(cluster.folder_of(3, 1), seat);
+    assert_eq!(cluster.dir_of(3, 1), seat);
 }
 on_store_and_bank!(a_restored_node_stays_out_of_a_running_cluster_and_doctor_names_it);
 
@@ -64,7 +64,7 @@ fn four_restored_founders_ignore_an_old_fifth_node_and_admit_it_once_it_is_resto
     assert_eq!(cluster.client().get("lost").unwrap(), None);
     cluster.restore(&backup, [5]);
     cluster.restart([5]).unwrap();
-    cluster.await_members(5, |now| now.voters().any(|it| it.id == 5 && it.folder.is_some()));
+    cluster.await_members(5, |now| now.voters().any(|it| it.id == 5 && it.dir.is_some()));
 }
 on_store_and_bank!(
     four_restored_founders_ignore_an_old_fifth_node_and_admit_it_once_it_is_restored
@@ -84,7 +84,7 @@ fn a_restored_founder_that_is_admitted_too_late_joins_by_itself<S: Subject>() {
     cluster.restart(1..=3).unwrap();
     cluster.node(1).line("this node must join it");
     cable.set(Quality::default());
-    cluster.await_members(2, |now| now.voters().any(|it| it.id == 1 && it.folder.is_some()));
+    cluster.await_members(2, |now| now.voters().any(|it| it.id == 1 && it.dir.is_some()));
 }
 on_store_and_bank!(a_restored_founder_that_is_admitted_too_late_joins_by_itself);
 
@@ -104,14 +104,14 @@ fn two_restores_of_one_backup_that_each_leave_out_a_node_stay_apart<S: Subject>(
     }
     cluster.restart([1, 2, 5]).unwrap();
     assert_eq!(cluster.client().get("k").unwrap(), None);
-    assert_eq!(cluster.folder_of(3, 1), None);
+    assert_eq!(cluster.dir_of(3, 1), None);
 }
 on_store_and_bank!(two_restores_of_one_backup_that_each_leave_out_a_node_stay_apart);
 
 #[test]
 fn four_of_five_founders_serve_logins_and_all_commands() {
     let mut cluster = Cluster::not_started(5);
-    let file = cluster.folder().join("password");
+    let file = cluster.dir().join("password");
     fs::write(&file, "secret\n").unwrap();
     (1..=5).for_each(|id| cluster.give(id, &["--admin-password-file", file.to_str().unwrap()]));
     cluster.restart(1..=4).unwrap();

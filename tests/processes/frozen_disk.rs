@@ -23,11 +23,11 @@ fn succeeds(program: &str, words: &[&Path]) -> bool {
 
 impl Freezable {
     /// Mounts it at the directory, with its contents in the file `image`.
-    fn mount(image: &Path, folder: &Path) -> Option<Self> {
+    fn mount(image: &Path, dir: &Path) -> Option<Self> {
         File::create(image).unwrap().set_len(200 << 20).unwrap();
         let made = succeeds("mkfs.ext4", &[Path::new("-q"), image])
-            && succeeds("mount", &[Path::new("-o"), Path::new("loop"), image, folder]);
-        let it = made.then(|| Self(folder.to_path_buf()))?;
+            && succeeds("mount", &[Path::new("-o"), Path::new("loop"), image, dir]);
+        let it = made.then(|| Self(dir.to_path_buf()))?;
         (it.freeze() && it.thaw()).then_some(it)
     }
 
@@ -62,9 +62,9 @@ fn an_embedded_leader_with_a_frozen_file_system_is_replaced() {
 
 fn freeze_the_leader<S: Subject>() {
     let mut cluster = Cluster::prepare::<S>(3);
-    let folder = cluster.data(1);
-    fs::create_dir_all(&folder).unwrap();
-    let disk = Freezable::mount(&folder.with_extension("image"), &folder);
+    let dir = cluster.data(1);
+    fs::create_dir_all(&dir).unwrap();
+    let disk = Freezable::mount(&dir.with_extension("image"), &dir);
     let disk = disk.expect("cannot mount and freeze a file system: run this test as root");
     cluster.restart(1..=3).unwrap();
     while cluster.leader() != 1 {

@@ -58,12 +58,12 @@ on_store_and_bank!(a_node_without_space_serves_reads_refuses_writes_and_resumes_
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn mount(folder: &Path, megabytes: u64) -> Option<Self> {
+    fn mount(dir: &Path, megabytes: u64) -> Option<Self> {
         let size = format!("size={megabytes}m");
         let mut command = Command::new("mount");
-        command.args(["-t", "tmpfs", "-o", &size, "raftkv-test"]).arg(folder);
+        command.args(["-t", "tmpfs", "-o", &size, "raftkv-test"]).arg(dir);
         let status = command.stderr(Stdio::null()).status().ok()?;
-        status.success().then(|| Self(folder.to_path_buf()))
+        status.success().then(|| Self(dir.to_path_buf()))
     }
 
     /// Fills it but for a little.
@@ -205,7 +205,7 @@ fn backups_in_a_row_work_on_a_small_full_disk() {
     assert!(refusal.is_store_full(), "{refusal}");
     for number in 0..3 {
         assert!(clerk.delete(format!("k{number}")).unwrap());
-        let file = cluster.folder().join(format!("backup-{number}"));
+        let file = cluster.dir().join(format!("backup-{number}"));
         let output = cluster.run(&["backup", file.to_str().unwrap()]);
         assert!(output.status.success(), "no backup of a full disk: {output:?}");
     }

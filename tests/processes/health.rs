@@ -16,7 +16,7 @@ const PASSWORD: &str = "a password";
 /// Runs `kvcli`, as the administrator if the cluster's folder has a password file.
 fn run(cluster: &Cluster, words: &str) -> Output {
     let mut command = cluster.cli();
-    if cluster.folder().join("password").exists() {
+    if cluster.dir().join("password").exists() {
         command.env("RAFTKV_USER", "admin");
         command.env("RAFTKV_PASSWORD", PASSWORD);
     }
@@ -144,7 +144,7 @@ fn a_lost_majority_is_reported_although_the_empty_nodes_have_no_users() {
     add.args(["user", "add", "admin", "--admin"]);
     add.env("RAFTKV_NEW_PASSWORD", PASSWORD);
     assert!(add.output().unwrap().status.success());
-    fs::write(cluster.folder().join("password"), PASSWORD).unwrap();
+    fs::write(cluster.dir().join("password"), PASSWORD).unwrap();
     (2..=3).for_each(|id| cluster.give(id, &["--require-login"]));
     assert!(run(&cluster, "put k v").status.success());
     await_copies(&cluster, 1);
@@ -250,7 +250,7 @@ fn doctor_reports_that_the_empty_founders_of_a_grown_cluster_bootstrap_again() {
     wipe(&mut cluster, &[1, 2]);
     // Only the leader counts the voters, and either node may lead.
     await_summary(&cluster, 1, "leader ");
-    cluster.await_members(1, |now| now.voters().all(|it| it.folder.is_some()));
+    cluster.await_members(1, |now| now.voters().all(|it| it.dir.is_some()));
     cluster.restart([3]).unwrap();
     // The client takes the first cluster that answers for its own.
     for listed in [&[1, 2, 3][..], &[3, 2, 1], &[3]] {
@@ -295,7 +295,7 @@ fn a_lost_majority_ends_when_the_old_directories_are_put_back() {
     let mut cluster = Cluster::start_settled(3);
     assert!(run(&cluster, "put k v").status.success());
     cluster.kill([1, 2]).unwrap();
-    let volumes = [1, 2].map(|id| (id, cluster.folder().join(format!("volume-{id}"))));
+    let volumes = [1, 2].map(|id| (id, cluster.dir().join(format!("volume-{id}"))));
     for (id, volume) in &volumes {
         fs::rename(cluster.data(*id), volume).unwrap();
     }

@@ -47,7 +47,7 @@ fn without_the_cluster_the_programs_processes_end_before_the_lock_expires() {
     let cluster = Cluster::start(3);
     // The program is killed with a twelfth of this left.
     let ttl = Duration::from_secs(12);
-    let trace = cluster.folder().join("trace");
+    let trace = cluster.dir().join("trace");
     let trace = trace.to_str().unwrap();
     // None of the processes obeys SIGTERM, and the one that writes was not started by kvcli itself.
     let script = format!(

@@ -23,19 +23,19 @@ fn bad(id: EntryId) -> Entry {
     Entry { id, time_ms: u64::MAX / 2, payload: Payload::Command(BAD.into()) }
 }
 
-pub fn inspected(folder: &Path) -> Inspection {
-    inspect(Arc::new(ReadOnlyDisk::new(folder))).unwrap()
+pub fn inspected(dir: &Path) -> Inspection {
+    inspect(Arc::new(ReadOnlyDisk::new(dir))).unwrap()
 }
 
 /// The last entry of the log in a directory.
-fn last(folder: &Path) -> EntryId {
-    inspected(folder).start.unwrap().1
+fn last(dir: &Path) -> EntryId {
+    inspected(dir).start.unwrap().1
 }
 
 /// Sends node 1 a committed entry in the name of the stopped node 2.
 pub fn append_as_node_2(cluster: &Cluster, prev: EntryId, entry: Entry) -> Raw {
     let found = inspected(&cluster.data(2));
-    let folder = found.folder;
+    let dir = found.dir;
     let mut raw = Raw::connect(cluster.address(1));
     raw.write(&opening(&hello(
         "raftkv",
@@ -43,8 +43,8 @@ pub fn append_as_node_2(cluster: &Cluster, prev: EntryId, entry: Entry) -> Raw {
             from: 2,
             to: 1,
             machine: found.identity.machine,
-            folder,
-            to_folder: None,
+            dir,
+            to_dir: None,
             address: String::new(),
             lineage: 0,
             configuration: 0,
@@ -55,9 +55,9 @@ pub fn append_as_node_2(cluster: &Cluster, prev: EntryId, entry: Entry) -> Raw {
     assert!(matches!(raw.receive(), Welcome::Peer(_)));
     raw.write(&frame_of(&Envelope {
         from: 2,
-        from_folder: folder,
+        from_dir: dir,
         to: 1,
-        to_folder: None,
+        to_dir: None,
         term: entry.id.term,
         message: Message::Append { prev, commit: entry.id.index, entries: vec![entry] },
     }));

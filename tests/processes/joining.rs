@@ -36,10 +36,10 @@ fn nodes_started_from_only_their_directories_accept_a_waiting_joiner() {
     let start = |id| start_alone(id, &cluster.data(id), &[]);
     let nodes = [1, 2, 3].map(start);
 
-    let folder = TempDir::new().unwrap();
+    let dir = TempDir::new().unwrap();
     let address: SocketAddr = free_addresses(1).unwrap()[0];
     let listen = ["--no-rejoin", "--listen", &address.to_string()];
-    let new = start_alone(4, &folder.path().join("4"), &listen);
+    let new = start_alone(4, &dir.path().join("4"), &listen);
     new.line("waits for an operator");
     change(&cluster, &["add", &format!("4={address}")]);
     drop(nodes);

@@ -49,7 +49,7 @@ fn what_is_left_of_a_shortened_log_can_be_saved_and_restored() {
 
     let inspected = kvnode().arg("inspect").arg(cluster.data(1)).output().unwrap();
     assert_eq!(inspected.status.code(), Some(4), "{inspected:?}");
-    let file = cluster.folder().join("rest.backup");
+    let file = cluster.dir().join("rest.backup");
     let saved = kvnode().arg("backup").args([cluster.data(1), file.clone()]).output().unwrap();
     let said = [text(&saved.stdout), text(&saved.stderr)].concat();
     assert!(said.contains("stopped cleanly"), "{said}");
@@ -64,18 +64,18 @@ fn a_member_with_a_log_shorter_than_at_its_clean_stop_is_rebuilt() {
     let mut cluster = Cluster::start_settled(3);
     fill(&cluster);
     cluster.settle();
-    let before = cluster.folder_of(3, 1);
+    let before = cluster.dir_of(3, 1);
     cluster.stop(3).unwrap();
     zero_end_of_log(&cluster.data(3));
 
     cluster.restart([3]).unwrap();
-    cluster.await_that("node 3 has a new directory", || cluster.folder_of(3, 1) != before);
+    cluster.await_that("node 3 has a new directory", || cluster.dir_of(3, 1) != before);
 }
 
 #[test]
 fn clean_stops_under_load_are_not_taken_for_damage() {
     let mut cluster = Cluster::start_settled(3);
-    let directories = |cluster: &Cluster| [1, 2, 3].map(|id| cluster.folder_of(id, 1));
+    let directories = |cluster: &Cluster| [1, 2, 3].map(|id| cluster.dir_of(id, 1));
     let before = directories(&cluster);
     let (clerk, is_over) = (cluster.clerk(), AtomicBool::new(false));
 
@@ -102,7 +102,7 @@ fn clean_stops_under_load_are_not_taken_for_damage() {
 /// A cluster with a key, whose nodes have each written a backup into one directory.
 fn backed_up(size: u64) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::not_started(size);
-    let directory = cluster.folder().join("backups");
+    let directory = cluster.dir().join("backups");
     for id in cluster.ids() {
         cluster.give(id, &["--backup-dir", directory.to_str().unwrap()]);
     }
@@ -151,9 +151,9 @@ fn empty_nodes_found_no_cluster_beside_their_own_backups() {
 fn an_empty_node_rejoins_beside_its_own_backups() {
     let (mut cluster, _) = backed_up(3);
     cluster.settle();
-    let before = cluster.folder_of(3, 1);
+    let before = cluster.dir_of(3, 1);
     restart_empty(&mut cluster, &[3]);
-    cluster.await_that("node 3 has a new directory", || cluster.folder_of(3, 1) != before);
+    cluster.await_that("node 3 has a new directory", || cluster.dir_of(3, 1) != before);
     cluster.await_that("doctor forgets it", || !cluster.doctor().contains("empty data directory"));
 }
 

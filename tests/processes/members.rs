@@ -56,7 +56,7 @@ fn a_wiped_node_rejoins_automatically_and_no_acknowledged_write_is_lost() {
     };
     cluster.kill([y, z]).unwrap();
     cluster.clerk().put("kept", "value").unwrap();
-    let lost = cluster.folder_of(wiped, x).unwrap();
+    let lost = cluster.dir_of(wiped, x).unwrap();
     cluster.kill([leader, x, wiped]).unwrap();
     cluster.lose_data(wiped).unwrap();
 
@@ -64,12 +64,12 @@ fn a_wiped_node_rejoins_automatically_and_no_acknowledged_write_is_lost() {
     let clerk = cluster.clerk_for(Duration::from_secs(2));
     let error = clerk.put("lost", "value").unwrap_err();
     assert_eq!(error.kind(), Kind::Unavailable, "{error}");
-    assert_eq!(cluster.folder_of(wiped, y), Some(lost));
+    assert_eq!(cluster.dir_of(wiped, y), Some(lost));
 
     cluster.restart([x]).unwrap();
     let is_back = |now: &Configuration| {
         let back = now.contact(wiped).unwrap();
-        back.role == MemberRole::Voter && back.folder != Some(lost)
+        back.role == MemberRole::Voter && back.dir != Some(lost)
     };
     cluster.await_members(y, is_back);
     cluster.await_members(z, is_back);
@@ -94,14 +94,14 @@ fn three_machines_are_replaced_one_after_the_other_under_load() {
     load.await_more(100);
     for id in 1..=3 {
         let others: Vec<_> = (1..=3).filter(|other| *other != id).collect();
-        let former = cluster.folder_of(id, others[0]).unwrap();
+        let former = cluster.dir_of(id, others[0]).unwrap();
         assert!(cluster.stop(id).unwrap().status.success());
         cluster.lay_out_joiner(id, &others).unwrap();
         cluster.restart([id]).unwrap();
         // The new machine asks for the place by itself.
         cluster.await_members(others[0], |now| {
             let replaced = now.contact(id).unwrap();
-            replaced.role == MemberRole::Voter && replaced.folder != Some(former)
+            replaced.role == MemberRole::Voter && replaced.dir != Some(former)
         });
         // To ask for what is so already is no mistake.
         let place = format!("{id}={}", cluster.address(id));
@@ -160,18 +160,18 @@ fn a_node_with_the_id_of_a_live_member_is_refused_and_both_addresses_are_named()
     let cluster = Cluster::start_settled(3);
     let leader = cluster.leader();
     let twin = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
-    let former = cluster.folder_of(twin, leader);
+    let former = cluster.dir_of(twin, leader);
     let address = free_addresses(1).unwrap()[0];
     let mut command = kvnode();
     command.args(["--id", &twin.to_string(), "--listen", &address.to_string()]);
     command.args(["--join", &cluster.addresses().join(",")]);
-    command.arg("--data").arg(cluster.folder().join("twin"));
+    command.arg("--data").arg(cluster.dir().join("twin"));
     let refusal = Process::spawn(&mut command).unwrap().line("stop one of the two");
     for place in [cluster.address(twin), address] {
         assert!(refusal.contains(&place.to_string()), "{refusal}");
     }
     cluster.clerk().put("key", "value").unwrap();
-    assert_eq!(cluster.folder_of(twin, leader), former);
+    assert_eq!(cluster.dir_of(twin, leader), former);
 }
 
 #[test]

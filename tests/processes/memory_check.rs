@@ -59,7 +59,7 @@ impl Nodes {
                      --backup-keep 1 --backup-archive-size 0 --election-ms {} --backup-dir",
                     STEADY.as_millis()
                 );
-                let backups = cluster.folder().join(format!("backups-{id}"));
+                let backups = cluster.dir().join(format!("backups-{id}"));
                 let options = options.split(' ').chain(backups.to_str());
                 cluster.give(id, &Vec::from_iter(options));
                 if let Some(directory) = env::var_os("RAFTKV_BIN_DIR") {

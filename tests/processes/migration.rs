@@ -83,7 +83,7 @@ fn an_export_is_imported_with_its_bytes_and_ttls() {
         to.clerk().delete("ttl").unwrap();
     }
 
-    let file = to.folder().join("keys.jsonl");
+    let file = to.dir().join("keys.jsonl");
     let neighbour = file.with_added_extension("new");
     fs::write(&neighbour, "").unwrap();
     let words = ["export", file.to_str().unwrap(), "--prefix", "m/"];
@@ -197,7 +197,7 @@ fn etcd_output_without_values_creates_no_empty_keys() {
 fn a_mistyped_source_is_not_quoted_if_it_may_hold_a_secret() {
     let cluster = Cluster::start(1);
     let url = format!("rediss://{}", cluster.address(1));
-    let certificates = cluster.folder().join("certs");
+    let certificates = cluster.dir().join("certs");
     let mut init = kvcli();
     init.args(["tls", "init"]).arg(&certificates).args(["--hosts", "127.0.0.1"]);
     assert!(init.output().unwrap().status.success());
@@ -226,7 +226,7 @@ fn an_import_over_the_quota_writes_nothing() {
     let lines: String = (0..50).map(line).collect();
     let all = "imported=50 skipped=0";
     check(&import(&from, &[], lines.as_bytes()), 0, all, &[]);
-    let file = to.folder().join("keys.jsonl");
+    let file = to.dir().join("keys.jsonl");
     fs::write(&file, &lines).unwrap();
     let file = file.to_str().unwrap();
     let url = format!("redis://{}", from.address(1));
@@ -270,7 +270,7 @@ fn the_quota_check_counts_the_ttls_of_overwritten_keys_as_freed() {
 fn check_advice(cluster: &Cluster, file: &str, what: &str) {
     let mut offline = kvnode();
     offline.args(["restore", file, "--id", "1", "--cluster", "1=127.0.0.1:1"]);
-    let offline = offline.arg("--data").arg(cluster.folder().join("new"));
+    let offline = offline.arg("--data").arg(cluster.dir().join("new"));
     let mut outputs = vec![offline.output().unwrap(), cluster.run(&["restore", file])];
     outputs.extend((!file.ends_with(".rdb")).then(|| cluster.run(&["import", file])));
     for output in outputs {
@@ -288,7 +288,7 @@ fn the_strings_of_a_running_redis_are_imported() {
     let (host, port) = (at.ip().to_string(), at.port().to_string());
     let mut server = installed::redis("server");
     server.args(["--bind", &host, "--port", &port, "--requirepass", "p@ss"]);
-    let _server = Process::spawn(server.current_dir(cluster.folder())).unwrap();
+    let _server = Process::spawn(server.current_dir(cluster.dir())).unwrap();
     let redis = |commands: &str| {
         let mut client = installed::redis("cli");
         client.args(["-h", &host, "-p", &port, "-a", "p@ss"]);
@@ -313,7 +313,7 @@ fn the_strings_of_a_running_redis_are_imported() {
 
     let anonymous = cluster.run(&["import", &format!("redis://{at}")]);
     check(&anonymous, 2, "", &["NOAUTH"]);
-    let file = cluster.folder().join("dump.rdb");
+    let file = cluster.dir().join("dump.rdb");
     check_advice(&cluster, file.to_str().unwrap(), "a Redis RDB file");
 }
 
@@ -325,7 +325,7 @@ fn function_libraries_are_imported_from_redis_and_exported() {
     let (host, port) = (at.ip().to_string(), at.port().to_string());
     let mut server = installed::redis("server");
     server.args(["--bind", &host, "--port", &port]);
-    let _server = Process::spawn(server.current_dir(first.folder())).unwrap();
+    let _server = Process::spawn(server.current_dir(first.dir())).unwrap();
     let redis = |words: &[&str]| {
         let mut client = installed::redis("cli");
         let client = client.args(["-h", &host, "-p", &port]).args(words);
@@ -365,7 +365,7 @@ fn the_output_of_etcdctl_is_imported() {
     server.args(["--listen-client-urls", &clients]);
     server.args(["--advertise-client-urls", &clients]);
     server.args(["--listen-peer-urls", &peers]);
-    let _server = Process::spawn(server.current_dir(cluster.folder())).unwrap();
+    let _server = Process::spawn(server.current_dir(cluster.dir())).unwrap();
     let etcd = |words: &[&str], input: &[u8]| {
         let mut client = Command::new("etcdctl");
         with_input(client.args(["--endpoints", &clients]).args(words), input)
@@ -394,7 +394,7 @@ fn the_output_of_etcdctl_is_imported() {
     let cut = import(&cluster, &["--leased-ttl", "1h"], &all[..all.len() - 20]);
     check(&cut, 2, "", &["not the whole output"]);
 
-    let file = cluster.folder().join("etcd.db");
+    let file = cluster.dir().join("etcd.db");
     let file = file.to_str().unwrap();
     assert!(etcd(&["snapshot", "save", file], b"").status.success());
     check_advice(&cluster, file, "an etcd snapshot");

@@ -206,7 +206,7 @@ fn a_frozen_client_resumes_and_does_not_affect_others() {
     for number in 0..LINES {
         writeln!(commands, "append frozen {number};").unwrap();
     }
-    let file = cluster.folder().join("commands");
+    let file = cluster.dir().join("commands");
     std::fs::write(&file, &commands).unwrap();
     let mut client = cluster.cli();
     client.stdin(std::fs::File::open(&file).unwrap());

@@ -16,8 +16,8 @@ fn run(command: &mut Command) -> Output {
 #[test]
 #[ignore = "needs dpkg-shlibdeps"]
 fn the_debian_package_installs_the_service_settings_and_monitoring_files() {
-    let folder = tempfile::tempdir().unwrap();
-    let (programs, tree) = (folder.path().join("bin"), folder.path().join("tree"));
+    let dir = tempfile::tempdir().unwrap();
+    let (programs, tree) = (dir.path().join("bin"), dir.path().join("tree"));
     fs::create_dir(&programs).unwrap();
     for name in ["kvnode", "kvcli"] {
         fs::copy("/bin/true", programs.join(name)).unwrap();
@@ -32,7 +32,7 @@ fn the_debian_package_installs_the_service_settings_and_monitoring_files() {
             script.env_remove(&name);
         }
     }
-    let made = run(script.arg(folder.path()).env("RAFTKV_BIN_DIR", &programs));
+    let made = run(script.arg(dir.path()).env("RAFTKV_BIN_DIR", &programs));
     let package = text(&made.stdout).trim();
     let field = run(Command::new("dpkg-deb").args(["--field", package, "Depends"]));
     let depends = text(&field.stdout);
@@ -58,10 +58,10 @@ fn the_debian_package_installs_the_service_settings_and_monitoring_files() {
         assert!(tree.join(file).exists(), "{file}");
     }
 
-    let in_folder = |line: &str| run(Command::new("sh").args(["-c", line]).current_dir(&folder));
-    let checked = in_folder("sha256sum --check SHA256SUMS");
+    let in_dir = |line: &str| run(Command::new("sh").args(["-c", line]).current_dir(&dir));
+    let checked = in_dir("sha256sum --check SHA256SUMS");
     assert_eq!(text(&checked.stdout).lines().count(), 2);
-    in_folder("mkdir archive && tar -xzf raftkv-*.tar.gz -C archive --strip-components 1");
+    in_dir("mkdir archive && tar -xzf raftkv-*.tar.gz -C archive --strip-components 1");
     for file in [
         "bin/kvnode",
         "bin/kvcli",
@@ -70,6 +70,6 @@ fn the_debian_package_installs_the_service_settings_and_monitoring_files() {
         "share/raftkv/raftkv.service",
         "share/doc/raftkv/LICENSE-MIT",
     ] {
-        assert!(folder.path().join("archive").join(file).exists(), "{file}");
+        assert!(dir.path().join("archive").join(file).exists(), "{file}");
     }
 }

@@ -28,7 +28,7 @@ fn find(cluster: &Cluster, command: &str) -> (String, String) {
 }
 
 fn backup(cluster: &Cluster, point: [&str; 2]) -> Result<PathBuf, String> {
-    let file = cluster.folder().join("backup");
+    let file = cluster.dir().join("backup");
     let _ = fs::remove_file(&file);
     let words = [file.to_str().unwrap(), point[0], point[1]];
     let output = offline("backup", &cluster.data(1), &words);

@@ -53,8 +53,7 @@ fn make_leader(cluster: &Cluster, id: NodeId) {
 }
 
 fn await_rebuilt(cluster: &Cluster, id: NodeId, former: Option<u128>) {
-    cluster
-        .await_members(id % 3 + 1, |now| now.voters().any(|it| it.id == id && it.folder != former));
+    cluster.await_members(id % 3 + 1, |now| now.voters().any(|it| it.id == id && it.dir != former));
 }
 
 fn copy_data(cluster: &Cluster, id: NodeId, to: &Path) {
@@ -78,7 +77,7 @@ fn verify(cluster: &Cluster, code: i32, verdict: &str) {
 #[test]
 fn verify_finds_a_diverged_leader_which_is_rebuilt_only_once_a_majority_agrees() {
     let mut cluster = Cluster::start_settled(3);
-    let former = cluster.folder_of(3, 1);
+    let former = cluster.dir_of(3, 1);
     verify(&cluster, 0, "equal");
     corrupt(&mut cluster, 3);
     make_leader(&cluster, 3);
@@ -87,7 +86,7 @@ fn verify_finds_a_diverged_leader_which_is_rebuilt_only_once_a_majority_agrees()
     cluster.kill([2]).unwrap();
     verify(&cluster, 1, "different");
     cluster.await_that("doctor reports it", || cluster.doctor().contains("had different data"));
-    assert_eq!(cluster.folder_of(3, 1), former);
+    assert_eq!(cluster.dir_of(3, 1), former);
     cluster.clerk().put("both", "still serve").unwrap();
 
     cluster.restart([2]).unwrap();
@@ -101,7 +100,7 @@ fn verify_finds_a_diverged_leader_which_is_rebuilt_only_once_a_majority_agrees()
 #[test]
 fn a_diverged_leader_and_a_copy_of_its_snapshot_do_not_outvote_the_correct_replica() {
     let mut cluster = Cluster::start_settled(3);
-    let correct = cluster.folder_of(1, 3);
+    let correct = cluster.dir_of(1, 3);
     cluster.kill([2]).unwrap();
     corrupt(&mut cluster, 3);
     make_leader(&cluster, 3);
@@ -122,7 +121,7 @@ fn a_diverged_leader_and_a_copy_of_its_snapshot_do_not_outvote_the_correct_repli
                 && gauge_of(1, gauge::VERIFY_DIFFERING) == Some(2)
         });
     }
-    assert_eq!(cluster.folder_of(1, 3), correct);
+    assert_eq!(cluster.dir_of(1, 3), correct);
     make_leader(&cluster, 1);
     assert_eq!(clerk.get("k").unwrap().unwrap(), "right");
 }
@@ -131,7 +130,7 @@ fn a_diverged_leader_and_a_copy_of_its_snapshot_do_not_outvote_the_correct_repli
 fn the_periodic_comparison_finds_a_diverged_replica_which_is_rebuilt() {
     let mut cluster = Cluster::start_with(3, &["--verify-interval", "2"]);
     cluster.settle();
-    let former = cluster.folder_of(3, 1);
+    let former = cluster.dir_of(3, 1);
     corrupt(&mut cluster, 3);
     let said = cluster.node(3).line("is set aside");
     assert!(said.contains("keeps nothing"), "the wrong snapshot is kept: {said}");
@@ -151,7 +150,7 @@ fn a_diverged_bank_is_reported_and_restored_from_a_chosen_replica() {
     assert!(said.contains("correct the program"), "{said}");
     verify(&cluster, 1, "different");
     assert_eq!(cluster.client().get("k").unwrap().unwrap(), "wrong");
-    let file = cluster.folder().join("backup");
+    let file = cluster.dir().join("backup");
     let output = cluster.run(&["backup", file.to_str().unwrap(), "--node", "1"]);
     assert!(output.status.success(), "{output:?}");
     cluster.kill(1..=3).unwrap();
@@ -168,7 +167,7 @@ fn a_rolled_back_directory_never_votes_again<S: Subject>() {
     let mut cluster = Cluster::of::<S>(3, &["--election-ms", &election]);
     let leader = cluster.leader();
     let id = leader % 3 + 1;
-    let (former, copy) = (cluster.folder_of(id, leader), cluster.folder().join("copy"));
+    let (former, copy) = (cluster.dir_of(id, leader), cluster.dir().join("copy"));
     cluster.kill([id]).unwrap();
     copy_data(&cluster, id, &copy);
     cluster.restart([id]).unwrap();
@@ -195,7 +194,7 @@ fn a_sole_founder_that_lost_its_directory_does_not_stay_a_second_cluster<S: Subj
     let mut cluster = Cluster::of::<S>(1, &[]);
     cluster.client().put("k", "v").unwrap();
     grow_to_three(&mut cluster);
-    let former = cluster.folder_of(1, 2);
+    let former = cluster.dir_of(1, 2);
     cluster.kill([1]).unwrap();
     cluster.lose_data(1).unwrap();
     cluster.launch([1]).unwrap();
@@ -216,7 +215,7 @@ on_store_and_bank!(a_sole_founder_that_lost_its_directory_does_not_stay_a_second
 
 fn a_sole_voter_on_an_older_copy_does_not_merge_with_the_cluster_that_grew_from_it<S: Subject>() {
     let mut cluster = Cluster::of::<S>(1, &[]);
-    let copy = cluster.folder().join("copy");
+    let copy = cluster.dir().join("copy");
     cluster.kill([1]).unwrap();
     copy_data(&cluster, 1, &copy);
     cluster.restart([1]).unwrap();
@@ -240,7 +239,7 @@ fn a_sole_voter_on_an_older_copy_does_not_merge_with_the_cluster_that_grew_from_
     cluster.node(1).line("save them with kvnode backup");
     assert_eq!(cluster.end(1).unwrap().status.code(), Some(4));
 
-    let (data, file) = (cluster.data(1), cluster.folder().join("backup"));
+    let (data, file) = (cluster.data(1), cluster.dir().join("backup"));
     let output = kvnode().arg("backup").args([&data, &file]).output().unwrap();
     if S::IS_BANK {
         // kvnode cannot execute the bank's log, so the errors must lead the user to the library.

@@ -328,7 +328,7 @@ fn a_gzip_file_or_pipe_is_imported_only_if_it_is_whole() {
     check(&import(&cluster, &[], &packed[..packed.len() - 1]), 2, "", &["cannot read"]);
     assert_eq!(cluster.redis(1).ask("DBSIZE"), ":0\r\n");
     check(&import(&cluster, &[], &packed), 0, "imported=1 skipped=0", &[]);
-    let file = cluster.folder().join("dump.rdb.gz");
+    let file = cluster.dir().join("dump.rdb.gz");
     fs::write(&file, packed).unwrap();
     check(&cluster.run(&["import", file.to_str().unwrap()]), 0, "imported=1 skipped=0", &[]);
 }

@@ -49,7 +49,7 @@ fn replicate(cluster: &Cluster, key: &str) {
 
 /// Writes a node's settings file, with these further lines.
 fn settings(cluster: &Cluster, id: NodeId, more: &str) -> PathBuf {
-    let file = cluster.folder().join(format!("{id}.toml"));
+    let file = cluster.dir().join(format!("{id}.toml"));
     let data = cluster.data(id);
     fs::write(&file, format!("id = {id}\ndata = {data:?}\nelection-ms = 900\n{more}\n")).unwrap();
     file
@@ -97,8 +97,8 @@ fn a_recovery_is_refused_beside_a_newer_log_unless_it_stops_before_the_differenc
 
 #[test]
 fn with_tls_the_members_are_asked_with_the_settings_or_else_by_their_readiness() {
-    let (mut cluster, folder) = tls::start(3, &[]);
-    let clerk = tls::clerk(&cluster, &folder);
+    let (mut cluster, dir) = tls::start(3, &[]);
+    let clerk = tls::clerk(&cluster, &dir);
     clerk.put("key", "value").unwrap();
     cluster.await_that("node 3 has applied it", || {
         clerk.status_of(&cluster.address(3).to_string()).is_ok_and(|status| status.applied > 2)
@@ -109,7 +109,7 @@ fn with_tls_the_members_are_asked_with_the_settings_or_else_by_their_readiness()
 
     cluster.kill([1]).unwrap();
     let files = [("ca", "ca"), ("cert", "node"), ("key", "node-key")]
-        .map(|(key, name)| format!("tls-{key} = {:?}", folder.join(format!("{name}.pem"))));
+        .map(|(key, name)| format!("tls-{key} = {:?}", dir.join(format!("{name}.pem"))));
     let file = settings(&cluster, 3, &files.join("\n"));
     unchanged(&cluster.data(3), 1, &["node 2", "would make a second cluster"], || {
         kvnode().args(["recover", "--yes", "--config"]).arg(file).output().unwrap()
@@ -209,7 +209,7 @@ fn a_restore_replaces_the_files_of_a_stopped_node_once() {
     assert_eq!(cluster.clerk().get("key"), Ok(Some("replaced".into())));
 
     cluster.stop(1).unwrap();
-    let damaged = cluster.folder().join("damaged");
+    let damaged = cluster.dir().join("damaged");
     let mut bytes = fs::read(&backup).unwrap();
     let place = bytes.windows(5).rposition(|window| window == b"saved").unwrap();
     bytes[place] ^= 1;
@@ -256,7 +256,7 @@ fn a_backup_of_a_stopped_node_knows_how_far_its_log_is_committed() {
     (0..20).for_each(|key| replicate(&cluster, &format!("key{key}")));
     let applied = cluster.status(3).applied;
     cluster.stop(3).unwrap();
-    let file = cluster.folder().join("backup");
+    let file = cluster.dir().join("backup");
     let said = all_of(&offline("backup", &cluster.data(3), &[file.to_str().unwrap()]));
     let (_, known) = said.split_once("known to be committed: up to entry ").expect(&said);
     assert!(known.lines().next().unwrap().parse::<u64>().unwrap() >= applied, "{said}");

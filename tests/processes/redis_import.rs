@@ -93,7 +93,7 @@ pub struct Follower(Child, PathBuf);
 impl Follower {
     /// Returns once the copy is compared.
     pub fn start(cluster: &Cluster, url: &str) -> Self {
-        let (mut command, log) = (cluster.cli(), cluster.folder().join("import.log"));
+        let (mut command, log) = (cluster.cli(), cluster.dir().join("import.log"));
         command.args(["import", url, "--follow"]).stdout(Stdio::piped());
         let child = command.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
         let follower = Self(child, log);

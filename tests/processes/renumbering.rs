@@ -26,7 +26,7 @@ struct Site {
     /// Nodes with higher ids have `--join`, so no other node's settings name them.
     founders: NodeId,
     authority: Option<Authority>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 /// A free address on one of two loopback hosts.
@@ -46,12 +46,12 @@ impl Site {
             addresses: (1..=3).map(|id| (id, new_address(false))).collect(),
             founders,
             authority: None,
-            folder: TempDir::new().unwrap(),
+            dir: TempDir::new().unwrap(),
         }
     }
 
     fn data(&self, id: NodeId) -> PathBuf {
-        self.folder.path().join(id.to_string())
+        self.dir.path().join(id.to_string())
     }
 
     fn kill(&mut self, ids: &[NodeId]) {
@@ -70,7 +70,7 @@ impl Site {
 
     fn command(&self, id: NodeId) -> Command {
         let mut command = kvnode();
-        command.current_dir(self.folder.path());
+        command.current_dir(self.dir.path());
         command.args([format!("--id={id}"), format!("--data={id}")]);
         if id <= self.founders {
             let founders = self.addresses.range(..=self.founders);
@@ -83,7 +83,7 @@ impl Site {
         if let Some(authority) = &self.authority {
             let pair = authority.node(&[self.addresses[&id].ip().to_string()]).unwrap();
             for (kind, pem) in [("cert", pair.certificate), ("key", pair.key)] {
-                fs::write(self.folder.path().join(format!("{id}.{kind}")), pem).unwrap();
+                fs::write(self.dir.path().join(format!("{id}.{kind}")), pem).unwrap();
                 command.arg(format!("--tls-{kind}={id}.{kind}"));
             }
             command.arg("--tls-ca=ca.pem");
@@ -115,10 +115,10 @@ impl Site {
 
     /// A client that knows only one node.
     fn clerk(&self, id: NodeId) -> Clerk {
-        let settings = self.authority.as_ref().map(|_| Settings {
-            authority: self.folder.path().join("ca.pem"),
-            ..Settings::default()
-        });
+        let settings = self
+            .authority
+            .as_ref()
+            .map(|_| Settings { authority: self.dir.path().join("ca.pem"), ..Settings::default() });
         let options = Options {
             deadline: PATIENCE,
             tls: settings.map(|it| Credentials::read(it).unwrap()),
@@ -130,7 +130,7 @@ impl Site {
     /// `doctor` also reads through each node, which checks where the node forwards requests.
     fn await_health(&self) {
         let mut doctor = kvcli();
-        doctor.current_dir(self.folder.path());
+        doctor.current_dir(self.dir.path());
         doctor.args(self.authority.as_ref().map(|_| "--tls-ca=ca.pem"));
         doctor.args(["--cluster", &self.addresses[&1].to_string(), "doctor"]);
         wait_for(|| {
@@ -151,7 +151,7 @@ fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
         site.authority = seed.is_multiple_of(2).then(|| Authority::make().unwrap());
         if let Some(authority) = &site.authority {
             let pem = authority.pair().unwrap().certificate;
-            fs::write(site.folder.path().join("ca.pem"), pem).unwrap();
+            fs::write(site.dir.path().join("ca.pem"), pem).unwrap();
         }
         site.restart(&[1, 2, 3]);
         for round in 0..scaled(2, 4) {
@@ -239,7 +239,7 @@ fn a_follower_that_missed_the_move_of_its_leader_gets_the_address_from_a_peer() 
     // The settings of node 3 do not name the leader.
     let address = address.to_string();
     let mut command = kvnode();
-    command.current_dir(cluster.folder());
+    command.current_dir(cluster.dir());
     command.args(["--id=3", "--data=learner", "--learner", "--listen", &address]);
     command.arg(format!("--join={}", cluster.address(2)));
     let clerk = cluster.clerk();

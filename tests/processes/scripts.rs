@@ -46,7 +46,7 @@ fn scripts_that_exhaust_the_compiler_are_refused_without_harming_the_node() {
 #[test]
 fn scripts_compile_in_a_child_process_after_the_executable_was_replaced() {
     let mut cluster = Cluster::not_started(1);
-    let program = cluster.folder().join("kvnode");
+    let program = cluster.dir().join("kvnode");
     // A file that this process had written could still be open in another test's child.
     let mut copy = std::process::Command::new("cp");
     copy.arg(env!("CARGO_BIN_EXE_kvnode")).arg(&program);

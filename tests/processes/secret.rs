@@ -17,7 +17,7 @@ const SECRET: &str = "kM0xJbO4Zr5dQm1cY7s0Wv3u8nTf2hLq";
 
 /// Writes a secret into the directory of the cluster. Returns the setting that names the file.
 fn secret(cluster: &Cluster, name: &str, text: &str) -> String {
-    let path = cluster.folder().join(name);
+    let path = cluster.dir().join(name);
     fs::write(&path, text).unwrap();
     fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     format!("cluster-secret-file = \"{}\"\n", path.display())
@@ -35,7 +35,7 @@ fn with_files(size: u64) -> Cluster {
 }
 
 fn settings_of(cluster: &Cluster, id: NodeId) -> PathBuf {
-    cluster.folder().join(format!("{id}.toml"))
+    cluster.dir().join(format!("{id}.toml"))
 }
 
 /// Sets what a node reads from its next start on.

@@ -48,12 +48,12 @@ fn assert_all(cluster: &Cluster, keys: u32) {
 }
 
 /// Flips a bit of the first file whose name begins so. Returns the file's name.
-fn flip(folder: &Path, (prefix, offset): &Place, bit: u8) -> String {
-    let names = contents(folder).into_keys();
+fn flip(dir: &Path, (prefix, offset): &Place, bit: u8) -> String {
+    let names = contents(dir).into_keys();
     let name = names.into_iter().find(|name| name.starts_with(prefix)).unwrap();
-    let mut bytes = fs::read(folder.join(&name)).unwrap();
+    let mut bytes = fs::read(dir.join(&name)).unwrap();
     bytes[*offset] ^= 1 << bit;
-    fs::write(folder.join(&name), bytes).unwrap();
+    fs::write(dir.join(&name), bytes).unwrap();
     name
 }
 
@@ -75,13 +75,13 @@ fn set_aside(cluster: &Cluster, id: NodeId) -> BTreeMap<PathBuf, BTreeMap<String
 fn votes(cluster: &Cluster, id: NodeId) {
     let inspected = kvnode().arg("inspect").arg(cluster.data(id)).output().unwrap();
     let lines = text(&inspected.stdout).lines();
-    let folder = lines.filter_map(|line| line.strip_prefix("folder     ")).next().unwrap();
+    let dir = lines.filter_map(|line| line.strip_prefix("folder     ")).next().unwrap();
     wait_for(|| {
         let output = cluster.run(&["-o", "raw", "member", "list"]);
         let listed = text(&output.stdout);
         // While a change of voters is in progress, the former directory is listed, too.
         let is_stable = !listed.contains("becomes=");
-        if is_stable && listed.contains(folder) && listed.matches("role=voter").count() == 3 {
+        if is_stable && listed.contains(dir) && listed.matches("role=voter").count() == 3 {
             return Ok(());
         }
         Err(format!("{output:?}"))

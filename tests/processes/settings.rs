@@ -26,8 +26,8 @@ pub fn sentence(end: &End) -> &str {
 
 #[test]
 fn an_invalid_cluster_list_is_refused_and_no_directory_is_created() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let cases = [
         ("2=h:1,3=h:2", "lists the nodes 2, 3 but not this one, --id 1"),
         ("1=h:1,2=h:2,1=h:3", "node 1 is listed twice"),
@@ -49,8 +49,8 @@ fn an_invalid_cluster_list_is_refused_and_no_directory_is_created() {
 
 #[test]
 fn a_non_loopback_listen_address_requires_authentication() {
-    let folder = tempfile::tempdir().unwrap();
-    let secret = folder.path().join("secret");
+    let dir = tempfile::tempdir().unwrap();
+    let secret = dir.path().join("secret");
     std::fs::write(&secret, "a secret that is long enough").unwrap();
     let own = std::fs::Permissions::from_mode(0o600);
     std::fs::set_permissions(&secret, own).unwrap();
@@ -81,8 +81,8 @@ fn a_non_loopback_listen_address_requires_authentication() {
 
 #[test]
 fn conflicting_settings_are_refused_with_the_option_names() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let list = format!("1={}", free_addresses(1).unwrap()[0]);
     let cases = [
         (["--heartbeat-ms", "500"], "election timeout of 250ms"),
@@ -121,8 +121,8 @@ fn unknown_and_missing_options_are_named() {
 /// A node that is neither told to found a cluster nor to join one does not make up its mind.
 #[test]
 fn a_new_directory_is_not_created_until_its_purpose_is_given() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let cases: [(&[&str], &str); 5] = [
         (&["--listen", "127.0.0.1:7"], "with --cluster, or name nodes"),
         (&[], "with --cluster, or name nodes"),
@@ -186,7 +186,7 @@ fn kvcli_takes_urls_and_names_its_equivalent_of_other_stores_commands() {
     let url = format!(" http://{}/ ,", cluster.address(1));
     let run = |url: &str, words: &[&str]| {
         let mut command = kvcli();
-        command.current_dir(cluster.folder()).args(["--endpoints", url]);
+        command.current_dir(cluster.dir()).args(["--endpoints", url]);
         command.args(words).output().unwrap()
     };
     let scanned = run(&url, &["scan", "--prefix", "a/"]);

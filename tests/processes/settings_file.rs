@@ -77,8 +77,8 @@ fn an_invalid_setting_is_refused_with_its_line() {
 
 #[test]
 fn settings_are_checked_without_a_node() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let check = |text: &str| {
         let text = format!("id = 1\ndata = {data:?}\n{text}");
         let file = written(&text);
@@ -136,8 +136,8 @@ fn sizes_durations_and_booleans_accept_common_notations() {
 
 #[test]
 fn the_config_check_refuses_what_startup_would_refuse() {
-    let folder = tempfile::tempdir().unwrap();
-    let utf_16 = folder.path().join("password");
+    let dir = tempfile::tempdir().unwrap();
+    let utf_16 = dir.path().join("password");
     fs::write(&utf_16, b"\xff\xfea\0b\0").unwrap();
     for (options, expected) in [
         (["--admin-password-file", "missing"], "cannot read the file of --admin-password-file"),
@@ -148,17 +148,17 @@ fn the_config_check_refuses_what_startup_would_refuse() {
     ] {
         let mut command = kvnode();
         command.args(["--check-config", "--id", "1", "--cluster", "1=http://127.0.0.1:7001,"]);
-        let end = refusal(command.args(options).arg("--data").arg(folder.path().join("data")));
+        let end = refusal(command.args(options).arg("--data").arg(dir.path().join("data")));
         assert_eq!(end.status.code(), Some(2), "{end:#?}");
         assert!(sentence(&end).contains(expected), "{end:#?}");
     }
 }
 
 /// Runs `--check-config` in a directory, with these settings besides an id.
-fn check_in(folder: &Path, settings: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
+fn check_in(dir: &Path, settings: &str, variables: &[(&str, &str)]) -> (Option<i32>, String) {
     let file = written(&format!("id = 1\n{settings}\n"));
     let mut command = kvnode();
-    command.current_dir(folder).envs(variables.iter().copied());
+    command.current_dir(dir).envs(variables.iter().copied());
     let output = command.args(["--check-config", "--config"]).arg(file.path()).output().unwrap();
     (output.status.code(), text(&output.stderr).into())
 }
@@ -167,9 +167,9 @@ const FOUNDER: &str = "cluster = '1=127.0.0.1:7001'";
 
 #[test]
 fn a_path_that_a_shell_should_have_expanded_is_refused_unless_it_exists() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let check = |settings: &str, variables: &[(&str, &str)]| {
-        check_in(folder.path(), &format!("{FOUNDER}\n{settings}"), variables)
+        check_in(dir.path(), &format!("{FOUNDER}\n{settings}"), variables)
     };
     for path in ["~/store", "~ann/store", "$HOME/store", "${HOME}/store"] {
         let mut checks = vec![check("", &[("RAFTKV_DATA", path)])];
@@ -183,9 +183,9 @@ fn a_path_that_a_shell_should_have_expanded_is_refused_unless_it_exists() {
 
         let mut restore = kvnode();
         restore.args(["restore", "file", "--id=1", "--cluster=1=127.0.0.1:7001", "--data", path]);
-        assert!(sentence(&refusal(restore.current_dir(folder.path()))).contains("absolute path"));
+        assert!(sentence(&refusal(restore.current_dir(dir.path()))).contains("absolute path"));
 
-        fs::create_dir_all(folder.path().join(path)).unwrap();
+        fs::create_dir_all(dir.path().join(path)).unwrap();
         assert_eq!(check(&format!("data = '{path}'"), &[]).0, Some(0), "{path}");
     }
     assert_eq!(check("data = 'a~/$b'\nbackup-dir = '/missing/mount'", &[]).0, Some(0));
@@ -202,7 +202,7 @@ fn a_bootstrap_setting_that_cannot_work_is_refused_only_at_the_first_start() {
         (FOUNDER.into(), &[("RAFTKV_ADMIN_PASSWORD", "")], "give it a password"),
     ] {
         let check = |data: &Path| {
-            check_in(cluster.folder(), &format!("data = {data:?}\n{settings}"), variables)
+            check_in(cluster.dir(), &format!("data = {data:?}\n{settings}"), variables)
         };
         let (code, said) = check(Path::new("new"));
         assert!(code == Some(2) && said.contains(advice), "{settings}: {said}");
@@ -213,7 +213,7 @@ fn a_bootstrap_setting_that_cannot_work_is_refused_only_at_the_first_start() {
 
 #[test]
 fn no_error_and_no_help_quotes_a_misplaced_secret() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for line in [
         "admin-password = hidden",
         "admin-password = 'hidden'",
@@ -227,7 +227,7 @@ fn no_error_and_no_help_quotes_a_misplaced_secret() {
         "address = 'redis://ann:hidden@127.0.0.1:7001'",
         "reach = '2=redis://ann:hidden@127.0.0.1'",
     ] {
-        let (code, said) = check_in(folder.path(), &format!("data = 'a'\n{FOUNDER}\n{line}"), &[]);
+        let (code, said) = check_in(dir.path(), &format!("data = 'a'\n{FOUNDER}\n{line}"), &[]);
         assert_eq!(code, Some(2), "{line}: {said}");
         assert!(!said.contains("hidden") && !said.contains("999"), "a secret is quoted: {said}");
     }

@@ -30,8 +30,8 @@ fn check(cluster: &Cluster, keys: u32) {
 }
 
 /// Every file of a directory with all of its bytes.
-fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
-    let files = fs::read_dir(folder).unwrap().map(|file| file.unwrap());
+fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap());
     files
         .map(|file| {
             let name = file.file_name().into_string().unwrap();
@@ -67,10 +67,10 @@ fn restore(cluster: &Cluster, id: u64, file: &Path, data: &Path) -> Output {
 }
 
 /// The name of the first file in the directory that starts like this.
-fn file_named(folder: &Path, start: &str) -> std::path::PathBuf {
-    let names = contents(folder).into_keys();
+fn file_named(dir: &Path, start: &str) -> std::path::PathBuf {
+    let names = contents(dir).into_keys();
     let mut names = names.filter(|name| name.starts_with(start));
-    folder.join(names.next().expect("there is such a file"))
+    dir.join(names.next().expect("there is such a file"))
 }
 
 fn damage(file: &Path, offset: usize) {
@@ -136,7 +136,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_with_the_same_state() {
     let leader = old.leader();
     let id = leader.to_string();
     assert_eq!(old.run(&["snapshot", &id]).status.code(), Some(0));
-    let file = old.folder().join("backup");
+    let file = old.dir().join("backup");
     let output = offline("backup", &[&old.data(leader), &file]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert!(text(&output.stdout).contains("members 1, 2, 3"), "{output:?}");
@@ -158,8 +158,8 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_with_the_same_state() {
 #[test]
 fn neither_a_backup_nor_a_restore_replaces_anything() {
     let cluster = stopped();
-    let (data, folder) = (cluster.data(1), cluster.folder());
-    let (file, used) = (folder.join("backup"), folder.join("used"));
+    let (data, dir) = (cluster.data(1), cluster.dir());
+    let (file, used) = (dir.join("backup"), dir.join("used"));
     assert_eq!(offline("backup", &[&data, &file]).status.code(), Some(0));
     let copy = fs::read(&file).unwrap();
     let output = offline("backup", &[&data, &file]);
@@ -177,8 +177,8 @@ fn neither_a_backup_nor_a_restore_replaces_anything() {
 #[test]
 fn damaged_input_creates_neither_a_restored_directory_nor_a_backup() {
     let cluster = stopped();
-    let (data, folder) = (cluster.data(1), cluster.folder());
-    let (file, other) = (folder.join("backup"), folder.join("other"));
+    let (data, dir) = (cluster.data(1), cluster.dir());
+    let (file, other) = (dir.join("backup"), dir.join("other"));
     assert_eq!(offline("backup", &[&data, &file]).status.code(), Some(0));
     let sound = fs::read(&file).unwrap();
     for offset in [100, 4096 + 100, sound.len() - 4000] {
@@ -188,7 +188,7 @@ fn damaged_input_creates_neither_a_restored_directory_nor_a_backup() {
         assert_eq!(output.status.code(), Some(4), "{offset}: {output:?}");
         let error = text(&output.stderr);
         assert!(error.contains("backup is damaged") && error.contains("another backup"));
-        assert!(!other.exists() && !folder.join("other.new").exists());
+        assert!(!other.exists() && !dir.join("other.new").exists());
     }
     damage(&file_named(&data, "snapshot-"), 5000);
     // A sound log would stand in for the snapshot.
@@ -243,12 +243,10 @@ on_store_and_bank!(inspecting_a_damaged_directory_finds_all_damage_and_changes_n
 
 #[test]
 fn inspecting_something_that_is_not_a_data_directory_fails() {
-    let folder = tempfile::tempdir().unwrap();
-    let missing = folder.path().join("missing");
-    let cases = [
-        (folder.path(), 4, "identity: this is not a complete data"),
-        (&missing, 2, "there is no "),
-    ];
+    let dir = tempfile::tempdir().unwrap();
+    let missing = dir.path().join("missing");
+    let cases =
+        [(dir.path(), 4, "identity: this is not a complete data"), (&missing, 2, "there is no ")];
     for (path, code, expected) in cases {
         for words in [vec![path], vec![path, Path::new("file")]] {
             let command = ["inspect", "backup"][words.len() - 1];
@@ -265,13 +263,13 @@ fn inspecting_something_that_is_not_a_data_directory_fails() {
 
 #[test]
 fn a_node_that_has_applied_nothing_has_nothing_to_take_a_snapshot_of() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let addresses = free_addresses(3).unwrap();
     let members: Vec<_> =
         (1..).zip(&addresses).map(|(id, address)| format!("{id}={address}")).collect();
     let mut command = kvnode();
     command.args(["--id", "1", "--cluster", &members.join(","), "--data"]);
-    let node = Process::spawn(command.arg(folder.path())).unwrap();
+    let node = Process::spawn(command.arg(dir.path())).unwrap();
     // Logged once the node serves.
     node.line("only programs on this machine reach this node");
     let address = addresses[0].to_string();

@@ -23,15 +23,15 @@ fn await_line(socket: &UnixDatagram, line: &str) -> String {
 
 #[test]
 fn a_node_sends_ready_watchdog_and_stopping_notifications_to_its_supervisor() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("notify");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let address = &free_addresses(1).unwrap()[0];
     let mut command = kvnode();
     command
         .args(["--id", "1", "--cluster", &format!("1={address}"), "--data"])
-        .arg(folder.path().join("data"))
+        .arg(dir.path().join("data"))
         .env("NOTIFY_SOCKET", &path)
         .env("WATCHDOG_USEC", "200000");
     let node = Process::spawn(&mut command).unwrap();
@@ -58,7 +58,7 @@ fn a_node_sends_ready_watchdog_and_stopping_notifications_to_its_supervisor() {
 fn the_supervisors_socket_may_be_abstract() {
     use std::os::linux::net::SocketAddrExt;
 
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let address = &free_addresses(1).unwrap()[0];
     let name = format!("raftkv-test-{address}");
     let at = std::os::unix::net::SocketAddr::from_abstract_name(&name).unwrap();
@@ -67,7 +67,7 @@ fn the_supervisors_socket_may_be_abstract() {
     let mut command = kvnode();
     command
         .args(["--id", "1", "--cluster", &format!("1={address}"), "--data"])
-        .arg(folder.path().join("data"))
+        .arg(dir.path().join("data"))
         .env("NOTIFY_SOCKET", format!("@{name}"));
     let _node = Process::spawn(&mut command).unwrap();
     assert!(await_line(&socket, "READY=1").contains("STATUS=leads"));

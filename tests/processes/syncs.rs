@@ -13,7 +13,7 @@ use raftkv::raft::{Message, NodeId};
 
 /// Where the calls of a node are written down.
 fn calls(cluster: &Cluster, id: NodeId) -> PathBuf {
-    cluster.folder().join(format!("calls-{id}"))
+    cluster.dir().join(format!("calls-{id}"))
 }
 
 /// Has the calls of all nodes written down.
@@ -34,8 +34,8 @@ fn texts(cluster: &Cluster) -> Vec<String> {
 fn traces(cluster: &Cluster, texts: &[String]) -> Vec<Trace> {
     let ids = cluster.ids().into_iter().zip(texts);
     let traces = ids.map(|(id, text)| {
-        let folder = cluster.data(id).canonicalize().unwrap();
-        Trace::new(id, &folder, &strace::calls(text))
+        let dir = cluster.data(id).canonicalize().unwrap();
+        Trace::new(id, &dir, &strace::calls(text))
     });
     traces.collect()
 }

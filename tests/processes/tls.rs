@@ -20,21 +20,21 @@ use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 /// Makes the certificates for the nodes of a cluster, in its directory.
 fn certificates(cluster: &Cluster, name: &str) -> PathBuf {
-    let folder = cluster.folder().join(name);
+    let dir = cluster.dir().join(name);
     let host = cluster.address(1).ip().to_string();
     let made =
-        kvcli().args(["tls", "init", folder.to_str().unwrap(), "--hosts", &host]).output().unwrap();
+        kvcli().args(["tls", "init", dir.to_str().unwrap(), "--hosts", &host]).output().unwrap();
     assert!(made.status.success(), "{made:?}");
     for end in [".pem", "-key.pem"] {
-        let file = |name: &str| folder.join(format!("{name}{end}"));
+        let file = |name: &str| dir.join(format!("{name}{end}"));
         fs::rename(file(&host), file("node")).unwrap();
     }
-    folder
+    dir
 }
 
 /// The options of a node or of `kvcli` with these certificates.
-pub fn options(folder: &Path, name: &str) -> Vec<String> {
-    let file = |name: String| folder.join(name).display().to_string();
+pub fn options(dir: &Path, name: &str) -> Vec<String> {
+    let file = |name: String| dir.join(name).display().to_string();
     let files = [
         ("--tls-ca", "ca.pem".to_string()),
         ("--tls-cert", format!("{name}.pem")),
@@ -53,18 +53,18 @@ pub fn start(size: u64, more: &[&str]) -> (Cluster, PathBuf) {
 pub fn start_as(size: u64, more: &[&str], prepare: fn(&mut Cluster)) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::not_started(size);
     prepare(&mut cluster);
-    let folder = certificates(&cluster, "certs");
-    let mut options = options(&folder, "node");
+    let dir = certificates(&cluster, "certs");
+    let mut options = options(&dir, "node");
     options.extend(more.iter().map(|option| option.to_string()));
     let options: Vec<&str> = options.iter().map(|option| &**option).collect();
     (1..=size).for_each(|id| cluster.give(id, &options));
     cluster.restart(1..=size).unwrap();
-    (cluster, folder)
+    (cluster, dir)
 }
 
 /// A client of such a cluster.
-pub fn clerk(cluster: &Cluster, folder: &Path) -> Clerk {
-    let settings = Settings { authority: folder.join("ca.pem"), ..Settings::default() };
+pub fn clerk(cluster: &Cluster, dir: &Path) -> Clerk {
+    let settings = Settings { authority: dir.join("ca.pem"), ..Settings::default() };
     let options = Options {
         deadline: PATIENCE,
         tls: Some(Credentials::read(settings).unwrap()),
@@ -86,8 +86,8 @@ fn tool(words: &[&str], authority: &Path) -> Output {
 #[test]
 #[ignore = "needs redis-cli curl openssl"]
 fn a_cluster_with_generated_certificates_serves_only_tls_clients() {
-    let (cluster, folder) = start(3, &[]);
-    let authority = folder.join("ca.pem");
+    let (cluster, dir) = start(3, &[]);
+    let authority = dir.join("ca.pem");
     let put = run(cluster.cli().arg("--tls-ca").arg(&authority).args(["put", "k", "v"]));
     assert_eq!(text(&put.stdout), "ok\n", "{put:?}");
     // Whichever node is asked: those that do not lead ask the leader, in TLS, too.
@@ -122,12 +122,12 @@ fn a_cluster_with_generated_certificates_serves_only_tls_clients() {
 }
 
 /// Sends `bytes` over TLS 1.2 with the node's own certificate, and returns the first response.
-fn ask_in_tls12(cluster: &Cluster, folder: &Path, bytes: &[u8]) -> std::io::Result<String> {
+fn ask_in_tls12(cluster: &Cluster, dir: &Path, bytes: &[u8]) -> std::io::Result<String> {
     use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
     use std::io::{Read, Write};
 
-    let certificate = |name| CertificateDer::from_pem_file(folder.join(name)).unwrap();
-    let key = PrivateKeyDer::from_pem_file(folder.join("node-key.pem")).unwrap();
+    let certificate = |name| CertificateDer::from_pem_file(dir.join(name)).unwrap();
+    let key = PrivateKeyDer::from_pem_file(dir.join("node-key.pem")).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate("ca.pem")).unwrap();
     #[expect(deprecated, reason = "the provider that the nodes use")]
@@ -148,21 +148,21 @@ fn ask_in_tls12(cluster: &Cluster, folder: &Path, bytes: &[u8]) -> std::io::Resu
 
 #[test]
 fn tls_12_is_for_clients_only_and_off_by_default() {
-    let (cluster, folder) = start(1, &[]);
-    assert!(ask_in_tls12(&cluster, &folder, b"PING\r\n").is_err());
+    let (cluster, dir) = start(1, &[]);
+    assert!(ask_in_tls12(&cluster, &dir, b"PING\r\n").is_err());
 
-    let (cluster, folder) = start(1, &["--tls-min-version", "1.2"]);
-    assert_eq!(ask_in_tls12(&cluster, &folder, b"PING\r\n").unwrap(), "+PONG\r\n");
+    let (cluster, dir) = start(1, &["--tls-min-version", "1.2"]);
+    assert_eq!(ask_in_tls12(&cluster, &dir, b"PING\r\n").unwrap(), "+PONG\r\n");
     let address = cluster.address(1).to_string();
     let node = opening(&hello("raftkv", Caller::Node { address }));
-    let response = ask_in_tls12(&cluster, &folder, &node).unwrap();
+    let response = ask_in_tls12(&cluster, &dir, &node).unwrap();
     assert!(response.contains("TLS 1.2"), "a node may use TLS 1.2: {response:?}");
 }
 
 #[test]
 fn the_minimum_version_is_a_number_in_the_config_file_and_needs_certificates() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("kvnode.toml");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("kvnode.toml");
     let settings = "id = 1\ncluster = '1=127.0.0.1:1'\ndata = 'data'\ntls-min-version = 1.2\n";
     fs::write(&file, settings).unwrap();
     let checked = run(kvnode().arg("--check-config").arg("--config").arg(&file));
@@ -171,14 +171,14 @@ fn the_minimum_version_is_a_number_in_the_config_file_and_needs_certificates() {
 
 #[test]
 fn with_client_auth_a_client_needs_a_certificate() {
-    let (cluster, folder) = start(1, &["--tls-client-auth"]);
+    let (cluster, dir) = start(1, &["--tls-client-auth"]);
     let put = |options: &[String], timeout: &str| {
         let mut command = cluster.cli();
         run(command.env("RAFTKV_TIMEOUT", timeout).args(options).args(["put", "k", "v"]))
     };
-    let admin = put(&options(&folder, "admin"), "60s");
+    let admin = put(&options(&dir, "admin"), "60s");
     assert_eq!(text(&admin.stdout), "ok\n", "{admin:?}");
-    let nobody = put(&options(&folder, "admin")[..2], "3s");
+    let nobody = put(&options(&dir, "admin")[..2], "3s");
     assert_eq!(nobody.status.code(), Some(3), "{nobody:?}");
     let said = text(&nobody.stderr);
     assert!(said.contains("wants a certificate"), "{said}");
@@ -187,10 +187,10 @@ fn with_client_auth_a_client_needs_a_certificate() {
 
 #[test]
 fn a_user_without_a_password_logs_in_with_a_certificate_for_that_name() {
-    let (cluster, folder) = start(1, &[]);
+    let (cluster, dir) = start(1, &[]);
     let run = |user: &str, certificate: bool, words: &[&str]| {
         let mut command = cluster.cli();
-        let options = options(&folder, "admin");
+        let options = options(&dir, "admin");
         let shown = if certificate { 6 } else { 2 };
         command.args(&options[..shown]).env("RAFTKV_USER", user);
         run(command.env("RAFTKV_PASSWORD", "").args(words))
@@ -211,24 +211,24 @@ fn a_user_without_a_password_logs_in_with_a_certificate_for_that_name() {
 
 #[test]
 fn a_signal_reloads_certificates_and_invalid_ones_are_ignored() {
-    let (cluster, folder) = start(1, &[]);
-    let put = |folder: &Path| {
+    let (cluster, dir) = start(1, &[]);
+    let put = |dir: &Path| {
         let mut command = cluster.cli();
-        command.arg("--tls-ca").arg(folder.join("ca.pem"));
+        command.arg("--tls-ca").arg(dir.join("ca.pem"));
         run(command.args(["put", "k", "v"])).status.success()
     };
     let node = cluster.node(1);
-    let good = fs::read(folder.join("node.pem")).unwrap();
-    fs::write(folder.join("node.pem"), "nonsense").unwrap();
+    let good = fs::read(dir.join("node.pem")).unwrap();
+    fs::write(dir.join("node.pem"), "nonsense").unwrap();
     node.signal("HUP").unwrap();
     let line = node.line("remain in use");
     assert!(line.contains("node.pem"), "{line}");
-    fs::write(folder.join("node.pem"), good).unwrap();
-    assert!(put(&folder));
+    fs::write(dir.join("node.pem"), good).unwrap();
+    assert!(put(&dir));
     // All files are those of another authority now.
     let new = certificates(&cluster, "new");
     for name in ["ca.pem", "node.pem", "node-key.pem"] {
-        fs::copy(new.join(name), folder.join(name)).unwrap();
+        fs::copy(new.join(name), dir.join(name)).unwrap();
     }
     node.signal("HUP").unwrap();
     node.line("were reloaded");
@@ -237,10 +237,9 @@ fn a_signal_reloads_certificates_and_invalid_ones_are_ignored() {
 
 #[test]
 fn a_client_notices_that_a_node_has_closed_an_idle_connection() {
-    let (mut cluster, folder) = start(1, &[]);
+    let (mut cluster, dir) = start(1, &[]);
     // An attempt that times out on a busy machine would be in doubt too.
-    let options =
-        Options { attempt_timeout: PATIENCE, ..clerk(&cluster, &folder).options().clone() };
+    let options = Options { attempt_timeout: PATIENCE, ..clerk(&cluster, &dir).options().clone() };
     let clerk = Clerk::with_options(cluster.addresses(), options).unwrap();
     clerk.put("k", "1").unwrap();
     let used = Instant::now();
@@ -258,8 +257,8 @@ fn a_client_notices_that_a_node_has_closed_an_idle_connection() {
 #[test]
 fn a_running_cluster_switches_to_tls() {
     let mut cluster = Cluster::not_started(3);
-    let folder = certificates(&cluster, "certs");
-    let settings = |cluster: &Cluster, id: NodeId| cluster.folder().join(format!("{id}.toml"));
+    let dir = certificates(&cluster, "certs");
+    let settings = |cluster: &Cluster, id: NodeId| cluster.dir().join(format!("{id}.toml"));
     for id in 1..=3 {
         let path = settings(&cluster, id);
         fs::write(&path, "").unwrap();
@@ -267,7 +266,7 @@ fn a_running_cluster_switches_to_tls() {
     }
     cluster.restart(1..=3).unwrap();
     cluster.settle();
-    let file = |name: &str| folder.join(name).display().to_string();
+    let file = |name: &str| dir.join(name).display().to_string();
     let tls = format!(
         "tls-ca = \"{}\"\ntls-cert = \"{}\"\ntls-key = \"{}\"\n",
         file("ca.pem"),
@@ -296,8 +295,8 @@ fn a_running_cluster_switches_to_tls() {
 #[ignore = "needs curl"]
 fn a_separate_http_address_also_uses_tls() {
     let admin = free_addresses(1).unwrap()[0].to_string();
-    let (cluster, folder) = start(1, &["--admin-listen", &admin]);
-    let authority = folder.join("ca.pem");
+    let (cluster, dir) = start(1, &["--admin-listen", &admin]);
+    let authority = dir.join("ca.pem");
     let ask = |scheme: &str, address: &str| {
         let url = format!("{scheme}://{address}/livez");
         let words = ["curl", "-sS", "-w", "%{http_code}", &url, "--cacert"];
@@ -317,14 +316,14 @@ fn a_separate_http_address_also_uses_tls() {
 
 #[test]
 fn changed_files_are_loaded_without_a_signal_unless_peers_would_reject_them() {
-    let (cluster, folder) = start(1, &[]);
+    let (cluster, dir) = start(1, &[]);
     let (node, host) = (cluster.node(1), cluster.address(1).ip().to_string());
-    clerk(&cluster, &folder).put("k", "v").unwrap();
+    clerk(&cluster, &dir).put("k", "v").unwrap();
     let install = |authority: &Authority, pair: Pair| {
         // With byte-order marks, as an editor on Windows saves them.
         let ca = authority.pair().unwrap().certificate;
         for (name, text) in [("ca", ca), ("node", pair.certificate), ("node-key", pair.key)] {
-            fs::write(folder.join(format!("{name}.pem")), format!("\u{feff}{text}")).unwrap();
+            fs::write(dir.join(format!("{name}.pem")), format!("\u{feff}{text}")).unwrap();
         }
     };
     let authority = Authority::make().unwrap();
@@ -337,28 +336,27 @@ fn changed_files_are_loaded_without_a_signal_unless_peers_would_reject_them() {
     let check = || {
         let mut command = kvnode();
         command.args(["--check-config", "--id", "1", "--cluster", &list, "--data", "unused"]);
-        run(command.args(options(&folder, "node")))
+        run(command.args(options(&dir, "node")))
     };
     assert!(text(&check().stderr).contains("wrong key usage"));
     assert_eq!(check().status.code(), Some(2));
 
     install(&authority, authority.node(std::slice::from_ref(&host)).unwrap());
     node.line("were reloaded");
-    clerk(&cluster, &folder).put("k", "w").unwrap();
+    clerk(&cluster, &dir).put("k", "w").unwrap();
     assert!(check().status.success());
-    let key = fs::read_to_string(folder.join("node-key.pem")).unwrap();
+    let key = fs::read_to_string(dir.join("node-key.pem")).unwrap();
     let encrypted = key.replace("PRIVATE", "ENCRYPTED PRIVATE");
-    fs::write(folder.join("node-key.pem"), encrypted).unwrap();
+    fs::write(dir.join("node-key.pem"), encrypted).unwrap();
     assert!(text(&check().stderr).contains("the key is encrypted"));
 }
 
 #[test]
 fn init_fails_for_each_name_that_a_kept_certificate_lacks() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let warnings = |hosts| {
         let mut init = crate::common::processes::kvcli();
-        let output =
-            init.args(["tls", "init", "--hosts", hosts]).arg(folder.path()).output().unwrap();
+        let output = init.args(["tls", "init", "--hosts", hosts]).arg(dir.path()).output().unwrap();
         let code = i32::from(!output.stderr.is_empty());
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
@@ -372,7 +370,7 @@ fn init_fails_for_each_name_that_a_kept_certificate_lacks() {
         "{said}"
     );
     for file in ["db1.pem", "db1-key.pem"] {
-        std::fs::remove_file(folder.path().join(file)).unwrap();
+        std::fs::remove_file(dir.path().join(file)).unwrap();
     }
     assert_eq!(warnings(more), "");
 }

@@ -50,9 +50,9 @@ fn crashes(last: &Range<usize>) -> Vec<Crash> {
     ]
 }
 
-fn write_all(folder: &Path, files: &[Vec<u8>]) {
+fn write_all(dir: &Path, files: &[Vec<u8>]) {
     for (name, bytes) in FILES.iter().zip(files) {
-        fs::write(folder.join(name), bytes).unwrap();
+        fs::write(dir.join(name), bytes).unwrap();
     }
 }
 
@@ -86,14 +86,14 @@ fn a_write_torn_by_a_crash_is_truncated_with_a_warning<S: Subject>() {
     let new = vec![b'x'; 10 * SECTOR];
     let clerk = cluster.client();
     clerk.put("kept", "kept").unwrap();
-    let folder = cluster.data(1);
+    let dir = cluster.data(1);
     // A new leader logs entries of its own, and one of them may follow the write.
     let files = wait_for(|| {
         clerk.put("last", "old").unwrap();
         clerk.put("last", &new).unwrap();
         // The Clerk still lives: to close its session would be another write.
         cluster.kill([1]).unwrap();
-        let files = FILES.map(|name| fs::read(folder.join(name)).unwrap());
+        let files = FILES.map(|name| fs::read(dir.join(name)).unwrap());
         if last_record(&files[2]).len() > new.len() {
             return Ok(files);
         }
@@ -104,7 +104,7 @@ fn a_write_torn_by_a_crash_is_truncated_with_a_warning<S: Subject>() {
     for Crash { what, lost, cut_at } in crashes(&last) {
         let mut files = files.clone();
         files[2][lost].fill(0);
-        write_all(&folder, &files);
+        write_all(&dir, &files);
         let cut = cut_at.map(|at| format!("{SEGMENT}:{at}:"));
         recovers(&mut cluster, what, cut.as_deref(), b"old");
     }
@@ -112,8 +112,8 @@ fn a_write_torn_by_a_crash_is_truncated_with_a_warning<S: Subject>() {
     let mut files = files.clone();
     let sector = files[2][last.start + SECTOR..][..SECTOR].to_vec();
     files[2][last.end + SECTOR..][..SECTOR].copy_from_slice(&sector);
-    write_all(&folder, &files);
-    let cut = format!("cut a torn tail of 1024 bytes at {}", folder.join(SEGMENT).display());
+    write_all(&dir, &files);
+    let cut = format!("cut a torn tail of 1024 bytes at {}", dir.join(SEGMENT).display());
     recovers(&mut cluster, "a beginning", Some(&cut), &new);
 }
 on_store_and_bank!(a_write_torn_by_a_crash_is_truncated_with_a_warning);

@@ -33,7 +33,7 @@ fn any_one_node_is_enough_for_a_client() {
         assert!(clerk.get("large").unwrap().unwrap() == value);
         assert_eq!(watcher.next().unwrap().unwrap().changes.len(), 1);
         let run = |words: &[&str]| cluster.cli_by(&[id]).args(words).output().unwrap();
-        let backup = cluster.folder().join(format!("backup{id}"));
+        let backup = cluster.dir().join(format!("backup{id}"));
         let saved = run(&["backup", backup.to_str().unwrap()]);
         assert!(saved.status.success(), "{saved:?}");
         let status = run(&["-o", "json", "status"]).stdout;
@@ -108,10 +108,10 @@ fn an_open_client_uses_a_tunnel_only_while_it_cannot_dial_the_leader() {
 
 #[test]
 fn tls_passes_through_a_tunnel() {
-    let (cluster, folder) = tls::start_as(3, &[], hide);
+    let (cluster, dir) = tls::start_as(3, &[], hide);
     for id in 1..=3 {
         let mut kvcli = cluster.cli_by(&[id]);
-        kvcli.arg("--tls-ca").arg(folder.join("ca.pem"));
+        kvcli.arg("--tls-ca").arg(dir.join("ca.pem"));
         let output = kvcli.args(["incr", "n"]).output().unwrap();
         assert_eq!(text(&output.stdout), format!("{id}\n"), "{output:?}");
     }

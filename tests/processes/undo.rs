@@ -115,10 +115,10 @@ fn a_flush_is_undone_with_its_databases_types_and_ttls_and_only_after_confirmati
 
 #[test]
 fn only_an_administrator_may_undo_and_a_refused_deletion_is_not_offered() {
-    let (cluster, folder) = tls::start(3, &[]);
+    let (cluster, dir) = tls::start(3, &[]);
     let login = |user: &str| {
         let mut kvcli = cluster.cli();
-        kvcli.arg("--tls-ca").arg(folder.join("ca.pem"));
+        kvcli.arg("--tls-ca").arg(dir.join("ca.pem"));
         if !user.is_empty() {
             kvcli.args(["--user", user]).env("RAFTKV_PASSWORD", "the-password");
         }
@@ -137,7 +137,7 @@ fn only_an_administrator_may_undo_and_a_refused_deletion_is_not_offered() {
     assert_eq!(rows.len(), 1, "{rows:?}");
     assert_eq!((&*rows[0]["user"], &*rows[0]["start"]), ("ann", "a/"));
 
-    let (id, file) = (&*rows[0]["id"], cluster.folder().join("past"));
+    let (id, file) = (&*rows[0]["id"], cluster.dir().join("past"));
     let backup = ["backup", file.to_str().unwrap(), "--before-index", id];
     for words in [&["undo"][..], &["undo", id, "--yes"], &backup] {
         let refused = run("ann", words);
@@ -166,14 +166,14 @@ fn a_backup_holds_the_moment_before_an_index_or_a_time_and_takes_no_snapshot() {
     for (name, option, point) in
         [("index", "--before-index", &row["id"]), ("time", "--before-time", &row["time"])]
     {
-        let file = cluster.folder().join(name);
+        let file = cluster.dir().join(name);
         said(&cluster, &["backup", file.to_str().unwrap(), option, point]);
         let read = kvcli().arg("--backup").arg(&file).args(["get", "key"]).output().unwrap();
         assert_eq!(succeeded(read).trim(), "second");
     }
     assert_eq!(snapshots(), before);
 
-    let file = cluster.folder().join("wrong");
+    let file = cluster.dir().join("wrong");
     for point in [["--before-index", "99999"], ["--before-time", "2999-01-01T00:00Z"]] {
         let refused = cluster.run(&["backup", file.to_str().unwrap(), point[0], point[1]]);
         assert!(!refused.status.success() && !file.exists(), "{refused:?}");
@@ -198,7 +198,7 @@ fn delete_and_compact(cluster: &Cluster) -> String {
 fn a_point_that_is_gone_is_refused_with_what_is_left() {
     let cluster = Cluster::start_newest(1, &[]);
     let id = delete_and_compact(&cluster);
-    let file = cluster.folder().join("gone");
+    let file = cluster.dir().join("gone");
     let backup = ["backup", file.to_str().unwrap(), "--before-index", &id];
     for words in [&["undo", &id, "--yes"][..], &backup] {
         let refused = cluster.run(words);
@@ -213,11 +213,11 @@ fn a_point_that_is_gone_is_refused_with_what_is_left() {
 #[test]
 fn the_log_archive_reaches_further_than_the_log() {
     let cluster = Cluster::start_as(1, |cluster| {
-        let backups = cluster.folder().join("backups");
+        let backups = cluster.dir().join("backups");
         cluster.give(1, &["--backup-dir", backups.to_str().unwrap()]);
     });
     cluster.await_that("the first backup", || {
-        let backups = cluster.folder().join("backups");
+        let backups = cluster.dir().join("backups");
         text(&super::point_in_time::offline("inspect", &backups, &[]).stdout).contains("window")
     });
     let id = delete_and_compact(&cluster);

@@ -145,7 +145,7 @@ fn a_revoked_right_applies_to_open_connections() {
 #[test]
 fn users_change_their_own_passwords() {
     let cluster = start(3);
-    let file = cluster.folder().join("password");
+    let file = cluster.dir().join("password");
     fs::write(&file, "another one\n").unwrap();
     let file = file.to_str().unwrap();
     let change = format!("user passwd --new-password-file {file}");
@@ -173,7 +173,7 @@ fn users_change_their_own_passwords() {
 fn a_backup_of_a_cluster_with_users_is_read_and_restored() {
     let cluster = start(1);
     assert_done(&run(&cluster, "ann", "put a/1 x"));
-    let file = cluster.folder().join("backup");
+    let file = cluster.dir().join("backup");
     let file = file.to_str().unwrap();
     let denied = run(&cluster, "ann", &format!("backup {file}"));
     assert_no(&denied, "is no administrator");
@@ -280,7 +280,7 @@ fn a_dry_run_of_an_import_needs_the_right_to_write_and_changes_nothing() {
     let cluster = start(1);
     assert_done(&add(&cluster, "bob", &["--read", "a/"]));
     assert_done(&run(&cluster, "ann", "put a/1 old"));
-    let file = cluster.folder().join("keys.jsonl");
+    let file = cluster.dir().join("keys.jsonl");
     let lines = [1, 2].map(|number| format!("{{\"key\":\"a/{number}\",\"value\":\"new\"}}\n"));
     fs::write(&file, lines.concat()).unwrap();
     let before = run(&cluster, "root", "export").stdout;

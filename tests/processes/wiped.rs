@@ -25,7 +25,7 @@ fn acquainted<S: Subject>() -> Cluster {
 fn a_wiped_node_does_not_vote_until_it_is_readmitted<S: Subject>() {
     let mut cluster = Cluster::of::<S>(3, &[]);
     cluster.client().put("kept", "value").unwrap();
-    let lost = cluster.folder_of(2, 1);
+    let lost = cluster.dir_of(2, 1);
     cluster.kill([1, 2, 3]).unwrap();
     cluster.lose_data(2).unwrap();
 
@@ -34,12 +34,12 @@ fn a_wiped_node_does_not_vote_until_it_is_readmitted<S: Subject>() {
     let clerk = cluster.client_over(cluster.clerk_for(Duration::from_secs(2)));
     let error = clerk.put("lost", "value").unwrap_err();
     assert_eq!(error.kind(), Kind::Unavailable, "{error}");
-    assert_eq!(cluster.folder_of(2, 1), lost);
+    assert_eq!(cluster.dir_of(2, 1), lost);
 
     cluster.restart([3]).unwrap();
     let is_back = |now: &Configuration| {
         let back = now.contact(2).unwrap();
-        back.role == MemberRole::Voter && back.folder != lost
+        back.role == MemberRole::Voter && back.dir != lost
     };
     cluster.await_members(3, is_back);
     cluster.kill([1]).unwrap();
@@ -55,16 +55,16 @@ on_store_and_bank!(a_wiped_node_does_not_vote_until_it_is_readmitted);
 /// A node that is not to come back by itself says so, and the operator lets it in.
 fn a_wiped_node_that_may_not_rejoin_waits_for_the_operator<S: Subject>() {
     let mut cluster = Cluster::of::<S>(3, &[]);
-    let lost = cluster.folder_of(2, 1);
+    let lost = cluster.dir_of(2, 1);
     cluster.kill([2]).unwrap();
     cluster.await_silence(2);
     cluster.lose_data(2).unwrap();
     cluster.give(2, &["--no-rejoin"]);
     cluster.restart([2]).unwrap();
     cluster.node(2).line("kvcli member replace 2=");
-    assert_eq!(cluster.folder_of(2, 1), lost);
+    assert_eq!(cluster.dir_of(2, 1), lost);
     cluster.change(&["replace", "2"]);
-    cluster.await_members(1, |now| now.contact(2).unwrap().folder != lost);
+    cluster.await_members(1, |now| now.contact(2).unwrap().dir != lost);
     cluster.kill([3]).unwrap();
     cluster.client().put("k", "v").unwrap();
 }

@@ -21,12 +21,12 @@ use crate::common::{Nodes, PATIENCE, scaled, wait_for};
 pub struct Redis {
     process: Child,
     pub address: SocketAddr,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 impl Redis {
     pub fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let address = free_addresses(1).unwrap()[0];
         let process = installed::redis("server")
             .args(["--save", "", "--bind"])
@@ -34,11 +34,11 @@ impl Redis {
             .arg("--port")
             .arg(address.port().to_string())
             .arg("--dir")
-            .arg(folder.path())
+            .arg(dir.path())
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let redis = Self { process, address, _folder: folder };
+        let redis = Self { process, address, _dir: dir };
         wait_for(|| std::net::TcpStream::connect(address));
         redis
     }

@@ -135,7 +135,7 @@ fn a_long_string_survives_a_restart_and_is_no_value_for_other_protocols() {
     assert!(error.contains("wrong type"), "{error}");
 
     redis.ask("DEL bits");
-    let file = cluster.folder().join("keys.jsonl");
+    let file = cluster.dir().join("keys.jsonl");
     std::fs::write(&file, exported).unwrap();
     let output = cluster.run(&["import", file.to_str().unwrap()]);
     assert!(output.status.success(), "{output:?}");

@@ -18,7 +18,7 @@ use super::*;
 const LAST: EntryId = EntryId { term: 1, index: 5 };
 
 /// A directory of node 1 in term 1, empty or with a snapshot of five commands.
-fn folder(with_snapshot: bool) -> SimDisk {
+fn dir(with_snapshot: bool) -> SimDisk {
     let disk = SimDisk::new(1);
     let (mut storage, _) = open(&disk);
     let write = Write {
@@ -54,8 +54,8 @@ fn meta() -> SnapshotMeta {
     }
 }
 
-static EMPTY: LazyLock<SimDisk> = LazyLock::new(|| folder(false));
-static WITH_SNAPSHOT: LazyLock<SimDisk> = LazyLock::new(|| folder(true));
+static EMPTY: LazyLock<SimDisk> = LazyLock::new(|| dir(false));
+static WITH_SNAPSHOT: LazyLock<SimDisk> = LazyLock::new(|| dir(true));
 
 /// The file of the snapshot, as it travels.
 static FILE: LazyLock<Bytes> = LazyLock::new(|| {

@@ -108,9 +108,9 @@ fn banned_in(file: &File) -> Vec<(usize, &'static str, &'static str)> {
     for ban in BANS {
         let code = match ban.place {
             Where::Everywhere => &all,
-            Where::EverywhereBut(folders) if !file.is_in(folders) => &all,
-            Where::ShippedIn(folders) if file.is_in(folders) => &shipped,
-            Where::ShippedBut(folders) if !file.is_in(folders) => &shipped,
+            Where::EverywhereBut(dirs) if !file.is_in(dirs) => &all,
+            Where::ShippedIn(dirs) if file.is_in(dirs) => &shipped,
+            Where::ShippedBut(dirs) if !file.is_in(dirs) => &shipped,
             _ => continue,
         };
         for word in ban.words {
@@ -175,8 +175,8 @@ mod tests {
             let path = match ban.place {
                 Where::Everywhere | Where::EverywhereBut(_) => "tests/x.rs".to_string(),
                 Where::ShippedBut(_) => "src/node/x.rs".to_string(),
-                Where::ShippedIn(folders) => {
-                    format!("{}/x.rs", folders[0])
+                Where::ShippedIn(dirs) => {
+                    format!("{}/x.rs", dirs[0])
                 }
             };
             for word in ban.words {

@@ -8,21 +8,21 @@ use std::path::Path;
 
 use crate::source::{Finding, Tree};
 
-const FOLDER: &str = "verify/canaries";
+const DIR: &str = "verify/canaries";
 
 /// What stands above the change, in this order.
 const FIELDS: [&str; 4] = ["what: ", "check: ", "notices: ", "why: "];
 
 /// Every patch in `verify/canaries` has its fields and applies.
 pub fn fit(tree: &Tree, findings: &mut Vec<Finding>) {
-    let listing = fs::read_dir(tree.root.join(FOLDER)).expect("the folder of canaries is there");
+    let listing = fs::read_dir(tree.root.join(DIR)).expect("the folder of canaries is there");
     for item in listing {
         let path = item.expect("the folder can be read").path();
         let text = fs::read_to_string(&path).expect("a patch can be read");
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let read = |path: &str| fs::read_to_string(tree.root.join(path)).ok();
         if let Some((line, rule)) = problem(&text, read) {
-            let path = Path::new(FOLDER).join(&*name);
+            let path = Path::new(DIR).join(&*name);
             let path = path.to_string_lossy().into_owned();
             findings.push(Finding { path, line, rule });
         }

@@ -7,10 +7,10 @@ use crate::source::{File, Finding, Tree};
 /// Every relative link leads somewhere.
 pub fn links(tree: &Tree, findings: &mut Vec<Finding>) {
     for file in tree.files.iter().filter(|file| file.is_markdown()) {
-        let folder = file.path.rsplit_once('/').map_or("", |(folder, _)| folder);
+        let dir = file.path.rsplit_once('/').map_or("", |(dir, _)| dir);
         for (line, target) in targets(&file.text) {
             let (path, anchor) = target.split_once('#').unwrap_or((&target, ""));
-            let path = if path.is_empty() { file.path.clone() } else { resolve(folder, path) };
+            let path = if path.is_empty() { file.path.clone() } else { resolve(dir, path) };
             if !exists(&tree.root, &path) {
                 let rule = format!("the link to `{target}` is dead; {path} is not there");
                 findings.push(file.finding(line, rule));
@@ -76,8 +76,8 @@ fn targets(text: &str) -> Vec<(usize, String)> {
 }
 
 /// The path from the root of the repository that a link in the given directory means.
-fn resolve(folder: &str, target: &str) -> String {
-    let mut names: Vec<&str> = folder.split('/').filter(|name| !name.is_empty()).collect();
+fn resolve(dir: &str, target: &str) -> String {
+    let mut names: Vec<&str> = dir.split('/').filter(|name| !name.is_empty()).collect();
     for name in target.split('/') {
         match name {
             "" | "." => {}
@@ -130,14 +130,14 @@ mod tests {
 
     #[test]
     fn a_link_is_relative_to_its_page() {
-        for (folder, target, path) in [
+        for (dir, target, path) in [
             ("", "a.md", "a.md"),
             ("docs", "a.md", "docs/a.md"),
             ("docs", "../src/lib.rs", "src/lib.rs"),
             ("docs", "./x/", "docs/x"),
             ("", "../a.md", "../a.md"),
         ] {
-            assert_eq!(resolve(folder, target), path);
+            assert_eq!(resolve(dir, target), path);
         }
     }
 

@@ -119,8 +119,8 @@ fn spans(line: &str) -> impl Iterator<Item = (&str, &str)> {
 
 fn claim(span: &str, shows: bool) -> Option<Claim<'_>> {
     let word = span.split(' ').next().unwrap_or_default();
-    let folders = ["src/", "tests/", "scripts/", "docs/", "fuzz/", "examples/", "verify/"];
-    if folders.iter().any(|folder| word.starts_with(folder)) {
+    let dirs = ["src/", "tests/", "scripts/", "docs/", "fuzz/", "examples/", "verify/"];
+    if dirs.iter().any(|dir| word.starts_with(dir)) {
         return Some(Claim::Path(word));
     }
     if let Some((_, name)) = span.split_once("--test ") {

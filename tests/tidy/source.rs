@@ -48,12 +48,12 @@ impl Tree {
     }
 }
 
-fn collect(root: &Path, folder: &str, files: &mut Vec<File>) {
-    let listing = fs::read_dir(root.join(folder)).expect("the repository can be read");
+fn collect(root: &Path, dir: &str, files: &mut Vec<File>) {
+    let listing = fs::read_dir(root.join(dir)).expect("the repository can be read");
     for item in listing {
         let item = item.expect("the repository can be read");
         let name = item.file_name().to_string_lossy().into_owned();
-        let path = format!("{folder}{name}");
+        let path = format!("{dir}{name}");
         let hidden = name.starts_with('.') && name != ".ci";
         if hidden || path == "target" || path == "data" {
             continue;
@@ -105,18 +105,18 @@ impl File {
 
     /// Whether the whole file is test code.
     pub fn is_test(&self) -> bool {
-        let inner = |folder: &str| self.path.contains(&format!("/{folder}/"));
+        let inner = |dir: &str| self.path.contains(&format!("/{dir}/"));
         let named = ["/tests.rs", "_tests.rs"].iter().any(|end| self.path.ends_with(end));
         let outer = ["tests/", "bench/hot.rs"];
-        let outer = outer.iter().any(|folder| self.path.starts_with(folder));
+        let outer = outer.iter().any(|dir| self.path.starts_with(dir));
         named || outer || inner("tests")
     }
 
     /// Whether the file lies in one of the directories, or is the directory's own file: `src/kv`
     /// means `src/kv/…` and `src/kv.rs`.
-    pub fn is_in(&self, folders: &[&str]) -> bool {
-        folders.iter().any(|folder| {
-            let rest = self.path.strip_prefix(folder);
+    pub fn is_in(&self, dirs: &[&str]) -> bool {
+        dirs.iter().any(|dir| {
+            let rest = self.path.strip_prefix(dir);
             rest.is_some_and(|rest| rest.starts_with('/') || rest == ".rs")
         })
     }

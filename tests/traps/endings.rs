@@ -64,16 +64,16 @@ fn a_request_ends_when_its_node_steps_down() {
     let lost = start(&node, 20, PATIENCE);
     let term = node.status().term + 1;
     let from = others(&cluster, leader)[0];
-    let mut from_folder = 0;
+    let mut from_dir = 0;
     cluster.node(from).wait_until(Duration::ZERO, |raft| {
-        from_folder = raft.member().folder;
+        from_dir = raft.member().dir;
         true
     });
     node.deliver([Envelope {
         from,
-        from_folder,
+        from_dir,
         to: leader,
-        to_folder: None,
+        to_dir: None,
         term,
         message: Message::Outdated,
     }]);

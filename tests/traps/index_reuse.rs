@@ -113,9 +113,9 @@ fn leading_replica() -> Replica<&'static str> {
             let (from, to, term) = (message.to, 1, message.term);
             replica.step(Envelope {
                 from,
-                from_folder: from.into(),
+                from_dir: from.into(),
                 to,
-                to_folder: Some(to.into()),
+                to_dir: Some(to.into()),
                 term,
                 message: reply,
             });
@@ -149,9 +149,9 @@ fn a_waiter_is_not_answered_by_a_committed_entry_that_replaced_its_own() {
     };
     replica.step(Envelope {
         from: 3,
-        from_folder: 3,
+        from_dir: 3,
         to: 1,
-        to_folder: Some(1),
+        to_dir: Some(1),
         term,
         message: Message::Append { prev, entries: vec![other.clone()], commit: id.index },
     });

@@ -27,7 +27,7 @@ fn through_one_stream<T: Serialize + DeserializeOwned>(values: &[T]) -> Vec<T> {
 
 fn envelope(term: u64, message: Message) -> Envelope {
     let (from, to) = (1, 2);
-    Envelope { from, from_folder: from.into(), to, to_folder: None, term, message }
+    Envelope { from, from_dir: from.into(), to, to_dir: None, term, message }
 }
 
 #[test]
@@ -65,9 +65,9 @@ fn an_empty_answer_is_decoded_correctly_after_a_full_one() {
 
 #[test]
 fn missing_and_empty_values_are_read_correctly_after_a_long_one() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let members = BTreeMap::from([(1, "127.0.0.1:1".to_string())]);
-    let mut config = Config::new(1, members, folder.path().join("data"));
+    let mut config = Config::new(1, members, dir.path().join("data"));
     config.listen = Some("127.0.0.1:0".to_string());
     let node = Node::start(config, Kv::new(Limits::default())).unwrap();
     let address = node.address().unwrap().to_string();

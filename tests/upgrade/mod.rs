@@ -41,7 +41,7 @@ fn unpack(from: &Path, to: &Path) {
 }
 
 /// Unpacks the data directory of one node.
-fn unpack_folder(id: NodeId, to: &Path) {
+fn unpack_dir(id: NodeId, to: &Path) {
     unpack_directory(&kept().join(format!("node-{id}")), to);
 }
 
@@ -59,17 +59,17 @@ fn unpack_directory(from: &Path, to: &Path) {
     }
 }
 
-fn look(folder: &Path) -> Inspection {
-    inspect(Arc::new(ReadOnlyDisk::new(folder))).expect("the folder can be read")
+fn look(dir: &Path) -> Inspection {
+    inspect(Arc::new(ReadOnlyDisk::new(dir))).expect("the folder can be read")
 }
 
 /// A function that starts a node on the directory `1`, `2`, ..., and a client of all of them.
-fn cluster(folder: &Path, size: u64) -> (impl Fn(NodeId) -> Handle<Kv>, Clerk) {
+fn cluster(dir: &Path, size: u64) -> (impl Fn(NodeId) -> Handle<Kv>, Clerk) {
     let addresses = free_addresses(size as usize).expect("ports are free");
     let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     let members: Vec<(NodeId, String)> = (1..).zip(addresses.clone()).collect();
     let start = move |id: NodeId| {
-        let mut config = Config::new(id, members.clone(), folder.join(id.to_string()));
+        let mut config = Config::new(id, members.clone(), dir.join(id.to_string()));
         config.cluster = CLUSTER.into();
         let node = Node::start(config, Kv::new(Limits::default()));
         node.unwrap_or_else(|error| panic!("node {id} does not start: {error}"))
@@ -80,9 +80,9 @@ fn cluster(folder: &Path, size: u64) -> (impl Fn(NodeId) -> Handle<Kv>, Clerk) {
 #[test]
 fn the_directories_of_0_1_0_serve_with_all_members_and_with_one_down() {
     for running in [3, 2] {
-        let folder = TempDir::new().expect("a folder");
-        (1..=3).for_each(|id| unpack_folder(id, &folder.path().join(id.to_string())));
-        let (start, clerk) = cluster(folder.path(), 3);
+        let dir = TempDir::new().expect("a folder");
+        (1..=3).for_each(|id| unpack_dir(id, &dir.path().join(id.to_string())));
+        let (start, clerk) = cluster(dir.path(), 3);
         let mut nodes: Vec<_> = (1..=running).map(&start).collect();
         let found = contents::read_all(&clerk).expect("the cluster answers");
         assert_eq!(found, contents::in_the_end());
@@ -121,14 +121,14 @@ fn wait_for_members(nodes: &BTreeMap<NodeId, Handle<Kv>>, holds: impl Fn(&[Membe
 /// ids, and from then on members can change.
 #[test]
 fn a_cluster_with_the_directories_of_0_1_0_grows_and_gets_a_lost_directory_back() {
-    let folder = TempDir::new().expect("a folder");
-    (1..=3).for_each(|id| unpack_folder(id, &folder.path().join(id.to_string())));
+    let dir = TempDir::new().expect("a folder");
+    (1..=3).for_each(|id| unpack_dir(id, &dir.path().join(id.to_string())));
     let addresses = free_addresses(4).expect("ports are free");
     let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     let founders: Vec<(NodeId, String)> = (1..).zip(addresses[..3].to_vec()).collect();
     let start = |id: NodeId| {
         let listed = if id <= 3 { founders.clone() } else { Vec::new() };
-        let mut config = Config::new(id, listed, folder.path().join(id.to_string()));
+        let mut config = Config::new(id, listed, dir.path().join(id.to_string()));
         config.cluster = CLUSTER.into();
         if id > 3 {
             config.join = addresses[..3].to_vec();
@@ -137,7 +137,7 @@ fn a_cluster_with_the_directories_of_0_1_0_grows_and_gets_a_lost_directory_back(
         let node = Node::start(config, Kv::new(Limits::default()));
         (id, node.unwrap_or_else(|error| panic!("node {id} does not start: {error}")))
     };
-    let votes = |member: &Member| member.role == MemberRole::Voter && member.folder.is_some();
+    let votes = |member: &Member| member.role == MemberRole::Voter && member.dir.is_some();
     let mut nodes: BTreeMap<_, _> = (1..=3).map(start).collect();
     wait_for_members(&nodes, |members| members.iter().all(votes));
 
@@ -145,11 +145,11 @@ fn a_cluster_with_the_directories_of_0_1_0_grows_and_gets_a_lost_directory_back(
     wait_for_members(&nodes, |members| members.len() == 4 && members.iter().all(votes));
 
     nodes.remove(&2).expect("node 2 runs").shutdown();
-    let lost = look(&folder.path().join("2")).folder;
-    fs::remove_dir_all(folder.path().join("2")).expect("the folder can be removed");
+    let lost = look(&dir.path().join("2")).dir;
+    fs::remove_dir_all(dir.path().join("2")).expect("the folder can be removed");
     nodes.extend([start(2)]);
     let is_back = |members: &[Member]| {
-        let others = members.iter().all(|member| member.folder != Some(lost));
+        let others = members.iter().all(|member| member.dir != Some(lost));
         others && members.len() == 4 && members.iter().all(votes)
     };
     wait_for_members(&nodes, is_back);
@@ -174,11 +174,11 @@ fn format(file: &Path) -> u32 {
 
 #[test]
 fn a_start_upgrades_the_format_of_0_1_0_and_an_inspection_does_not() {
-    let folder = TempDir::new().expect("a folder");
-    let path = folder.path().join("1");
-    unpack_folder(1, &path);
+    let dir = TempDir::new().expect("a folder");
+    let path = dir.path().join("1");
+    unpack_dir(1, &path);
     let before = look(&path).hard_state.expect("the vote can be read");
-    assert_eq!(before.vote.map(|vote| vote.folder), Some(0));
+    assert_eq!(before.vote.map(|vote| vote.dir), Some(0));
     assert_eq!(format(&path.join("identity")), 2);
 
     let founders = (1..=3).map(|id| (id, "127.0.0.1:0".to_string()));
@@ -201,10 +201,10 @@ impl Transport for Nowhere {
 
 #[test]
 fn log_vote_peers_and_snapshot_of_0_1_0_are_read_in_full() {
-    let folder = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a folder");
     for id in 1..=3 {
-        let path = folder.path().join(id.to_string());
-        unpack_folder(id, &path);
+        let path = dir.path().join(id.to_string());
+        unpack_dir(id, &path);
         let found = look(&path);
         assert_eq!((found.identity.node, &*found.identity.cluster), (id, CLUSTER));
         let vote = found.hard_state.expect("the vote can be read");
@@ -224,13 +224,13 @@ fn log_vote_peers_and_snapshot_of_0_1_0_are_read_in_full() {
 
 #[test]
 fn a_backup_of_0_1_0_becomes_a_cluster() {
-    let folder = TempDir::new().expect("a folder");
-    let file = folder.path().join("backup");
+    let dir = TempDir::new().expect("a folder");
+    let file = dir.path().join("backup");
     unpack(&kept().join(BACKUP), &file);
     let members = Configuration::founding([(1, "127.0.0.1:1".into())]);
-    let restored = restore(&file, &folder.path().join("1"), CLUSTER, 1, members);
+    let restored = restore(&file, &dir.path().join("1"), CLUSTER, 1, members);
     restored.expect("the backup can be restored");
-    let (start, clerk) = cluster(folder.path(), 1);
+    let (start, clerk) = cluster(dir.path(), 1);
     let node = start(1);
     assert_eq!(
         contents::read_all(&clerk).expect("the cluster answers"),

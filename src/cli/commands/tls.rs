@@ -53,7 +53,7 @@ pub const SPEC: Spec = Spec {
 #[cfg_attr(test, derive(Debug, PartialEq))]
 pub enum Args {
     Init {
-        folder: PathBuf,
+        dir: PathBuf,
         /// Each node's host names and IP addresses.
         hosts: Vec<Vec<String>>,
         users: Vec<String>,
@@ -68,7 +68,7 @@ impl Args {
             b"renew" => true,
             _ => return Err("the tls subcommands are init and renew".into()),
         };
-        let folder = PathBuf::from(std::ffi::OsStr::from_bytes(&arguments.required("DIR")?));
+        let dir = PathBuf::from(std::ffi::OsStr::from_bytes(&arguments.required("DIR")?));
 
         let mut list = |option| match arguments.take(option) {
             Some(list) => text(&list, option).map(|list| split(list, ',')),
@@ -81,7 +81,7 @@ impl Args {
         if is_renewal && has_names {
             return Err("tls renew takes no names: it renews every certificate in DIR".into());
         } else if is_renewal {
-            return Ok(Self::Renew(folder));
+            return Ok(Self::Renew(dir));
         } else if !has_names {
             return Err("--hosts is missing".into());
         } else if let Err(why) = users.iter().try_for_each(|name| check_name(name)) {
@@ -89,13 +89,13 @@ impl Args {
         }
 
         let hosts = hosts.iter().map(|host| split(host, '+')).collect();
-        Ok(Self::Init { folder, hosts, users })
+        Ok(Self::Init { dir, hosts, users })
     }
 
     pub fn run(&self) -> Result<Certificates, Failure> {
         let done = match self {
-            Self::Init { folder, hosts, users } => make(folder, hosts, users),
-            Self::Renew(folder) => renew(folder),
+            Self::Init { dir, hosts, users } => make(dir, hosts, users),
+            Self::Renew(dir) => renew(dir),
         };
         done.map_err(Failure::Input)
     }
@@ -108,7 +108,7 @@ fn split(list: &str, separator: char) -> Vec<String> {
 /// The certificate files, new and existing.
 #[derive(Debug)]
 pub struct Certificates {
-    folder: PathBuf,
+    dir: PathBuf,
     files: Vec<File>,
     is_renewal: bool,
     /// Whether every certificate is as the command asked.
@@ -123,17 +123,13 @@ struct File {
 }
 
 /// Creates the missing files.
-fn make(folder: &Path, nodes: &[Vec<String>], users: &[String]) -> Result<Certificates, String> {
-    let created = DirBuilder::new().recursive(true).mode(0o755).create(folder);
-    created.map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
-    let mut certificates = Certificates {
-        folder: folder.into(),
-        files: Vec::new(),
-        is_renewal: false,
-        is_complete: true,
-    };
+fn make(dir: &Path, nodes: &[Vec<String>], users: &[String]) -> Result<Certificates, String> {
+    let created = DirBuilder::new().recursive(true).mode(0o755).create(dir);
+    created.map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+    let mut certificates =
+        Certificates { dir: dir.into(), files: Vec::new(), is_renewal: false, is_complete: true };
 
-    let key = folder.join("ca-key.pem");
+    let key = dir.join("ca-key.pem");
     let authority = match fs::read_to_string(&key) {
         Ok(key) => Authority::of(&key)?,
         Err(error) if error.kind() == ErrorKind::NotFound => Authority::make()?,
@@ -149,7 +145,7 @@ fn make(folder: &Path, nodes: &[Vec<String>], users: &[String]) -> Result<Certif
         let file = name.replace(':', "_");
         certificates.ensure(&file, &what, || Ok(pair))?;
 
-        let path = folder.join(format!("{file}.pem"));
+        let path = dir.join(format!("{file}.pem"));
         for host in hosts.iter().filter(|host| renewal::names_host(&path, host) == Some(false)) {
             let what = format!(
                 "is kept, and lacks the name {host}. To issue a new one, move it and its key away, \
@@ -173,23 +169,23 @@ fn make(folder: &Path, nodes: &[Vec<String>], users: &[String]) -> Result<Certif
     certificates.ensure("admin", "for an administrator", || authority.client("admin"))?;
 
     // Clients' certificates expire with the nodes', but this run may not have named them.
-    for (path, left_s) in lifetimes(folder).unwrap_or_default() {
+    for (path, left_s) in lifetimes(dir).unwrap_or_default() {
         if let Some(expiry) = left_s.and_then(near_expiry) {
-            warn(&path, &format!("{expiry}: run kvcli tls renew {}", folder.display()));
+            warn(&path, &format!("{expiry}: run kvcli tls renew {}", dir.display()));
         }
     }
     Ok(certificates)
 }
 
-fn renew(folder: &Path) -> Result<Certificates, String> {
-    let key = folder.join("ca-key.pem");
+fn renew(dir: &Path) -> Result<Certificates, String> {
+    let key = dir.join("ca-key.pem");
     let pem = fs::read_to_string(&key).map_err(|error| error.to_string());
     let authority = pem.and_then(|pem| Authority::of(&pem));
     let authority = authority
         .map_err(|why| format!("renewing needs the CA's key, {}: {why}", key.display()))?;
 
-    let found = lifetimes(folder);
-    let found = found.map_err(|error| format!("cannot list {}: {error}", folder.display()))?;
+    let found = lifetimes(dir);
+    let found = found.map_err(|error| format!("cannot list {}: {error}", dir.display()))?;
 
     let mut files = Vec::new();
     for (path, left_s) in found {
@@ -210,21 +206,18 @@ fn renew(folder: &Path) -> Result<Certificates, String> {
     }
 
     if files.is_empty() {
-        return Err(format!(
-            "{} has no certificate to renew: see kvcli help tls",
-            folder.display()
-        ));
+        return Err(format!("{} has no certificate to renew: see kvcli help tls", dir.display()));
     }
     let is_complete = files.iter().all(|file| file.is_new);
-    Ok(Certificates { folder: folder.to_path_buf(), files, is_renewal: true, is_complete })
+    Ok(Certificates { dir: dir.to_path_buf(), files, is_renewal: true, is_complete })
 }
 
 /// The certificate files in a directory, and the seconds until each expires. A file that
 /// cannot be read counts as a certificate if its key is beside it.
-fn lifetimes(folder: &Path) -> io::Result<BTreeMap<PathBuf, Option<u64>>> {
+fn lifetimes(dir: &Path) -> io::Result<BTreeMap<PathBuf, Option<u64>>> {
     let now = UnixTime::now().as_secs();
     let mut found = BTreeMap::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.extension().is_none_or(|extension| extension != "pem") || !path.is_file() {
             continue;
@@ -277,11 +270,11 @@ impl Certificates {
         what: &str,
         make: impl FnOnce() -> Result<Pair, String>,
     ) -> Result<(), String> {
-        let path = self.folder.join(format!("{name}.pem"));
+        let path = self.dir.join(format!("{name}.pem"));
         let is_new = !path.exists();
         if is_new {
             // Nobody would trust a certificate that a new key has signed.
-            let authority = self.folder.join("ca-key.pem");
+            let authority = self.dir.join("ca-key.pem");
             if name != "ca" && !authority.exists() {
                 return Err(format!(
                     "{} is missing: put it back to issue certificates, or use a new directory for \
@@ -291,7 +284,7 @@ impl Certificates {
             }
 
             let pair = make()?;
-            let key = self.folder.join(format!("{name}-key.pem"));
+            let key = self.dir.join(format!("{name}-key.pem"));
             write(&key, &pair.key, 0o600)?;
             write(&path, &pair.certificate, 0o644)?;
         }
@@ -346,13 +339,13 @@ impl Forms for Certificates {
             })
             .collect();
 
-        let folder = self.folder.display();
+        let dir = self.dir.display();
         let advice = if self.is_renewal {
             "Copy the renewed files to their nodes and clients."
         } else {
             "Each has its private key beside it."
         };
-        lines.push(format!("{advice} Keep {folder}/ca-key.pem away from the nodes."));
+        lines.push(format!("{advice} Keep {dir}/ca-key.pem away from the nodes."));
         lines.join("\n")
     }
 }
@@ -371,52 +364,52 @@ mod tests {
 
     #[test]
     fn each_user_gets_its_own_file_in_the_directory() {
-        let folder = tempfile::tempdir().unwrap();
-        make(folder.path(), &[], &["/../a", "a:b", "a%3ab", "Zoë B"].map(String::from)).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        make(dir.path(), &[], &["/../a", "a:b", "a%3ab", "Zoë B"].map(String::from)).unwrap();
         for file in ["%2f..%2fa", "a%3ab", "a%253ab", "Zoë%20B"] {
-            assert!(folder.path().join(format!("user-{file}.pem")).exists(), "{file}");
+            assert!(dir.path().join(format!("user-{file}.pem")).exists(), "{file}");
         }
     }
 
     #[test]
     fn private_keys_are_owner_only_and_existing_files_are_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = init(folder.path(), &["db1", "::1"]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let first = init(dir.path(), &["db1", "::1"]).unwrap();
         assert_eq!(first.raw().len(), 4);
-        let folder = folder.path().join("certs");
-        let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap();
-        let mode = |name: &str| fs::metadata(folder.join(name)).unwrap().permissions().mode();
+        let dir = dir.path().join("certs");
+        let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
+        let mode = |name: &str| fs::metadata(dir.join(name)).unwrap().permissions().mode();
         for name in ["ca-key.pem", "db1-key.pem", "__1-key.pem", "admin-key.pem"] {
             assert_eq!(mode(name) & 0o777, 0o600, "{name}");
         }
         let before = (read("ca.pem"), read("db1.pem"), read("db1-key.pem"));
-        let again = init(folder.parent().unwrap(), &["db1", "db4"]).unwrap();
-        assert_eq!(again.raw(), [folder.join("db4.pem").display().to_string()]);
+        let again = init(dir.parent().unwrap(), &["db1", "db4"]).unwrap();
+        assert_eq!(again.raw(), [dir.join("db4.pem").display().to_string()]);
         assert_eq!(before, (read("ca.pem"), read("db1.pem"), read("db1-key.pem")));
         // The later certificate is of the same authority.
-        let own = Some((folder.join("db4.pem"), folder.join("db4-key.pem")));
-        let settings = Settings { authority: folder.join("ca.pem"), own, ..Settings::default() };
+        let own = Some((dir.join("db4.pem"), dir.join("db4-key.pem")));
+        let settings = Settings { authority: dir.join("ca.pem"), own, ..Settings::default() };
         assert!(Credentials::read(settings).is_ok());
     }
 
     #[test]
     fn without_the_key_of_its_ca_init_keeps_certificates_but_issues_none() {
-        let folder = tempfile::tempdir().unwrap();
-        init(folder.path(), &["db1"]).unwrap();
-        fs::remove_file(folder.path().join("certs/ca-key.pem")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        init(dir.path(), &["db1"]).unwrap();
+        fs::remove_file(dir.path().join("certs/ca-key.pem")).unwrap();
 
-        assert_eq!(init(folder.path(), &["db1"]).unwrap().code(), exit::DONE);
-        let why = init(folder.path(), &["db1", "db2"]).unwrap_err();
+        assert_eq!(init(dir.path(), &["db1"]).unwrap().code(), exit::DONE);
+        let why = init(dir.path(), &["db1", "db2"]).unwrap_err();
         assert!(why.contains("ca-key.pem is missing: put it back"), "{why}");
-        assert!(!folder.path().join("certs/db2.pem").exists());
+        assert!(!dir.path().join("certs/db2.pem").exists());
     }
 
     #[test]
     fn a_certificate_names_exactly_the_hosts_that_it_was_issued_for() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let hosts = ["db1", "db1.example", "10.0.0.1", "::1"].map(String::from);
-        make(folder.path(), &[hosts.to_vec()], &[]).unwrap();
-        let names = |file: &str, host: &str| renewal::names_host(&folder.path().join(file), host);
+        make(dir.path(), &[hosts.to_vec()], &[]).unwrap();
+        let names = |file: &str, host: &str| renewal::names_host(&dir.path().join(file), host);
 
         for host in &hosts {
             assert_eq!(names("db1.pem", host), Some(true), "{host}");
@@ -431,11 +424,11 @@ mod tests {
 
     #[test]
     fn an_invalid_host_name_is_refused_and_writes_nothing_outside() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for host in ["", "../up", "a b"] {
-            let why = init(folder.path(), &[host]).unwrap_err();
+            let why = init(dir.path(), &[host]).unwrap_err();
             assert!(why.contains("names no host"), "{why}");
         }
-        assert!(!folder.path().join("up.pem").exists());
+        assert!(!dir.path().join("up.pem").exists());
     }
 }

@@ -129,8 +129,8 @@ mod tests {
     fn the_history_keeps_no_password_and_loses_those_of_earlier_releases() {
         const SECRET: &str = "import redis://:hunter2@host";
         for old in ["", "get old\n"] {
-            let folder = tempfile::tempdir().unwrap();
-            let path = folder.path().join("history");
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("history");
             fs::write(&path, format!("#V2\n{old}{SECRET}\n")).unwrap();
             let mut history = open(&path);
             assert!(!fs::read_to_string(&path).unwrap().contains("hunter2"));
@@ -143,8 +143,8 @@ mod tests {
 
     #[test]
     fn an_unwritable_history_file_warns_and_a_missing_one_is_created() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("new/folder/history");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("new/folder/history");
         let mut history = open(&path);
         history.add("get a");
         history.add("get a");
@@ -152,7 +152,7 @@ mod tests {
         let written = fs::read_to_string(&path).unwrap();
         assert_eq!(written.matches("get").count(), 2, "{written}");
 
-        history.path = Some(folder.path().into());
+        history.path = Some(dir.path().into());
         history.add("get c");
         assert_eq!(history.path, None);
     }

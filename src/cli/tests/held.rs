@@ -152,8 +152,8 @@ fn a_watch_can_start_with_the_current_values_without_repeating_them() {
 #[test]
 fn a_watch_runs_a_program_for_each_change_and_stops_if_it_fails() {
     let cluster = Arc::<StoreCluster>::default();
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("seen");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("seen");
     cluster.put(&[("k", "one"), ("k", "two")]);
     cluster.put_bytes(b"k", b"\0");
     text(&cluster, "delete k");
@@ -176,8 +176,8 @@ fn a_watch_runs_a_program_for_each_change_and_stops_if_it_fails() {
 #[test]
 fn a_program_runs_under_its_lock_and_its_exit_code_is_passed_on() {
     let cluster = Arc::<StoreCluster>::default();
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("token");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("token");
     let script = format!("echo $RAFTKV_LOCK $RAFTKV_TOKEN >> {}; exit 5", file.display());
     for _ in 0..2 {
         let (_, result) = single(&cluster, &format!("lock 'a b' -- sh -c '{script}'"));
@@ -197,8 +197,8 @@ fn a_program_runs_under_its_lock_and_its_exit_code_is_passed_on() {
 #[test]
 fn the_elected_leader_is_shown_and_a_late_candidate_gives_up() {
     let cluster = Arc::<StoreCluster>::default();
-    let folder = tempfile::tempdir().unwrap();
-    let end = folder.path().join("end");
+    let dir = tempfile::tempdir().unwrap();
+    let end = dir.path().join("end");
     let leader = {
         let script = format!("until test -e {}; do sleep 0.01; done", end.display());
         let (cluster, line) =
@@ -276,8 +276,8 @@ fn waiters_that_lose_their_keys_or_leases_never_share_the_lock() {
 #[test]
 fn a_program_is_terminated_when_its_lock_is_lost() {
     let cluster = Arc::<StoreCluster>::default();
-    let folder = tempfile::tempdir().unwrap();
-    let runs = folder.path().join("runs");
+    let dir = tempfile::tempdir().unwrap();
+    let runs = dir.path().join("runs");
     let holder = {
         let script = format!("echo > {}; exec sleep 20", runs.display());
         let line = format!("lock l --ttl 4s -- sh -c '{script}'");
@@ -298,8 +298,8 @@ fn a_program_is_terminated_when_its_lock_is_lost() {
 #[test]
 fn a_program_that_ignores_sigterm_is_killed_when_its_lock_is_gone() {
     let cluster = Arc::<StoreCluster>::default();
-    let folder = tempfile::tempdir().unwrap();
-    let runs = folder.path().join("runs");
+    let dir = tempfile::tempdir().unwrap();
+    let runs = dir.path().join("runs");
     let holder = {
         let runs = runs.display();
         let script = format!("trap : TERM; echo > {runs}; while :; do sleep 0.05; done");

@@ -55,7 +55,7 @@ fn the_leader_is_removed_by_a_client_that_knows_only_one_node() {
         let leader = cluster.leader()?;
         let report = cluster.node(leader).members();
         let members = report.configuration.configuration.members();
-        let have_answered = members.iter().all(|member| member.folder.is_some());
+        let have_answered = members.iter().all(|member| member.dir.is_some());
         have_answered.then_some(leader)
     });
     let removed = run(&cluster, &format!("member remove {leader}"));

@@ -16,7 +16,7 @@ use crate::cli::parse::invocation::Invocation;
 use crate::cli::parse::request::Format;
 use crate::client::{Answered, CallError, Canceller, Clerk, Options, Stop, Transport};
 use crate::raft::{
-    Change, ChangeError, Changed, Configuration, FolderId, Index, LoggedConfiguration, Member,
+    Change, ChangeError, Changed, Configuration, DirectoryId, Index, LoggedConfiguration, Member,
     MemberRole, NodeId, RoleName,
 };
 use crate::wire::client::{Answer, Ask, NotLeader};
@@ -67,14 +67,14 @@ fn address(id: NodeId) -> String {
 fn member(id: NodeId) -> Member {
     Member {
         id,
-        folder: Some(folder(id, &address(id), false)),
+        dir: Some(dir(id, &address(id), false)),
         address: address(id),
         role: MemberRole::Voter,
     }
 }
 
 /// The directory id of the node at an address, before or after it was replaced.
-fn folder(id: NodeId, at: &str, renewed: bool) -> FolderId {
+fn dir(id: NodeId, at: &str, renewed: bool) -> DirectoryId {
     u128::from(id) << 100 | at.len() as u128 | u128::from(renewed) << 50
 }
 
@@ -191,7 +191,7 @@ impl Inner {
         let all = self.now.configuration.contacts().cloned();
         let known = all.filter(|member| member.id != id).map(|member| MemberReport {
             id: member.id,
-            folder: member.folder,
+            dir: member.dir,
             matched: 500 - 100 * u64::from(3 - self.rounds),
             silent_ms: 5,
             snapshot: None,
@@ -219,7 +219,7 @@ impl Inner {
 fn change(request: &ChangeRequest, now: &Configuration) -> Change {
     match request.clone() {
         ChangeRequest::Add { id, address, role } => {
-            Change::Add(Member { id, folder: Some(folder(id, &address, false)), address, role })
+            Change::Add(Member { id, dir: Some(dir(id, &address, false)), address, role })
         }
         ChangeRequest::Promote(id) => Change::Promote(id),
         ChangeRequest::Demote(id) => Change::Demote(id),
@@ -227,13 +227,11 @@ fn change(request: &ChangeRequest, now: &Configuration) -> Change {
         ChangeRequest::Replace { id, address } => {
             let present = now.contact(id).map(|member| member.address.clone());
             let address = address.or(present).unwrap_or_default();
-            Change::Replace { id, folder: folder(id, &address, true), address }
+            Change::Replace { id, dir: dir(id, &address, true), address }
         }
-        ChangeRequest::Move { id, address } => Change::Move {
-            id,
-            folder: now.contact(id).and_then(|one| one.folder).unwrap_or(0),
-            address,
-        },
+        ChangeRequest::Move { id, address } => {
+            Change::Move { id, dir: now.contact(id).and_then(|one| one.dir).unwrap_or(0), address }
+        }
     }
 }
 

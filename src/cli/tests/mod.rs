@@ -489,8 +489,8 @@ fn a_deletion_is_called_not_executed_only_if_it_deleted_nothing() {
 
 #[test]
 fn a_value_can_be_read_from_a_file_but_not_from_the_command_pipe() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("value");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("value");
     std::fs::write(&path, b"\x00\n\xff").unwrap();
     let cluster = Arc::new(StoreCluster::default());
     let line = format!(

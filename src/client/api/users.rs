@@ -26,9 +26,9 @@ impl Clerk {
     /// ```
     /// use raftkv::client::{Clerk, Error, Login, Options};
     /// use raftkv::users::{Change, Grant, Right, hash};
-    /// # let folder = tempfile::tempdir()?;
+    /// # let dir = tempfile::tempdir()?;
     /// # let address = raftkv::testkit::free_addresses(1)?[0].to_string();
-    /// # let config = raftkv::node::Config::new(1, [(1, address.clone())], folder.path());
+    /// # let config = raftkv::node::Config::new(1, [(1, address.clone())], dir.path());
     /// # let store = raftkv::kv::Kv::new(raftkv::kv::Limits::default());
     /// # let node = raftkv::node::Node::start(config, store)?;
     ///

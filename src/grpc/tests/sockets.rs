@@ -10,7 +10,7 @@ use crossbeam::channel::{Receiver, Sender, bounded};
 use super::*;
 use crate::grpc::{Call, Head, Service, acceptor};
 use crate::net::{self, Net, ReplyTo, Stopper};
-use crate::raft::{Envelope, FolderId, NodeId};
+use crate::raft::{DirectoryId, Envelope, NodeId};
 use crate::wire::client::Request;
 use crate::wire::handshake::{Hello, PeerWelcome, Welcome};
 
@@ -62,7 +62,7 @@ fn config() -> net::Config {
         id: 1,
         cluster: String::new(),
         machine: String::new(),
-        folder: FolderId::default(),
+        dir: DirectoryId::default(),
         address: String::new(),
         founding: 0,
         peers: Vec::new(),

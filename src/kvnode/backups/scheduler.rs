@@ -35,14 +35,14 @@ enum Kind {
 
 /// Changes when another volume or directory takes the place of the backup directory.
 #[derive(PartialEq, Eq)]
-struct DirectoryId {
+struct MountedDirectory {
     device: u64,
     inode: u64,
     /// File systems reuse the two numbers.
     created: Option<Duration>,
 }
 
-impl DirectoryId {
+impl MountedDirectory {
     fn of(path: &Path) -> Option<Self> {
         let metadata = path.metadata().ok()?;
         let created = metadata.created().ok();
@@ -83,7 +83,7 @@ pub(super) struct Scheduler {
     node: Arc<Handle<Kv>>,
     link: Arc<Mutex<Link>>,
     started: Instant,
-    directory: Option<DirectoryId>,
+    directory: Option<MountedDirectory>,
     catalog: Catalog,
     inspected: Inspected,
     last_scheduled: Option<Written>,
@@ -182,7 +182,7 @@ impl Scheduler {
             log::warn!("a file does not count as a backup: {why}");
         }
 
-        let directory = DirectoryId::of(series.directory());
+        let directory = MountedDirectory::of(series.directory());
         if directory != self.directory {
             self.directory = directory;
             self.scheduled_age = None;

@@ -21,7 +21,7 @@ use crate::net::event_loop::client_bounds;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::advertised::Advertised;
 use crate::net::service::Service;
-use crate::raft::FolderId;
+use crate::raft::DirectoryId;
 
 /// A test client. Requests pass in memory; responses use a socket pair, which the writer needs.
 pub struct TestConnection {
@@ -118,7 +118,7 @@ fn local() -> io::Result<Local> {
         id: 1,
         cluster: String::new(),
         machine: String::new(),
-        folder: FolderId::default(),
+        dir: DirectoryId::default(),
         address: String::new(),
         limits: Limits::default(),
         announced: Arc::new(Advertised::new(0)),

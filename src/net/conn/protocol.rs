@@ -17,7 +17,7 @@ use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::advertised::Advertised;
 use crate::net::peer::directory::Directory;
 use crate::net::service::Service;
-use crate::raft::{FolderId, NodeId};
+use crate::raft::{DirectoryId, NodeId};
 use crate::tls::Credentials;
 use crate::users::ConnectionIdentity;
 use crate::wire::handshake::{PeerHello, Standing};
@@ -150,7 +150,7 @@ pub(crate) struct Local {
     pub(crate) id: NodeId,
     pub(crate) cluster: String,
     pub(crate) machine: String,
-    pub(crate) folder: FolderId,
+    pub(crate) dir: DirectoryId,
     /// The address advertised to peers.
     pub(crate) address: String,
     pub(crate) limits: Limits,

@@ -231,7 +231,7 @@ impl EventLoop {
         };
 
         dialer.dialled = Some(address);
-        let outbound = OutboundPeer::new(dialer.peer(), dialer.folder, dialer.address.clone());
+        let outbound = OutboundPeer::new(dialer.peer(), dialer.dir, dialer.address.clone());
         let mut protocol = Box::new(outbound);
         protocol.is_bulk = dialer.is_bulk;
         let mut connection = Connection::new(socket, address, dialer.writer.clone(), protocol);

@@ -34,10 +34,10 @@ impl EventLoop {
             for (id, mut target) in mem::take(&mut lists.contacts) {
                 match added.remove(&id) {
                     Some(contact) if target.is_reached_as(&contact) => {
-                        target.folder = contact.folder;
+                        target.dir = contact.dir;
                         for id in &target.dialers {
                             if let Some(dialer) = self.dialers.get_mut(id) {
-                                dialer.folder = contact.folder;
+                                dialer.dir = contact.dir;
                             }
                         }
                         lists.contacts.insert(id, target);
@@ -84,7 +84,7 @@ impl EventLoop {
             }
 
             for (who, address) in wanted {
-                let contact = Contact { id: who.id, folder: Some(who.folder), address };
+                let contact = Contact { id: who.id, dir: Some(who.dir), address };
                 let target = self.target(contact, true);
                 dialled.push((who, target.address.clone(), !target.dialers.is_empty()));
                 lists.unknown_peers.insert(who, target);
@@ -170,7 +170,7 @@ impl EventLoop {
     /// Makes the writers and dialers for a node. A node whose address cannot be dialled gets no
     /// dialer, and messages to it are dropped.
     fn target(&mut self, contact: Contact, is_unknown: bool) -> Target {
-        let Contact { id, folder, address } = contact;
+        let Contact { id, dir, address } = contact;
         let writer = peer_writer(&self.local.limits);
         let bulk = Arc::new(Bulk::new(peer_writer(&self.local.limits)));
 
@@ -178,7 +178,7 @@ impl EventLoop {
         for (writer, is_bulk) in [(&writer, false), (&bulk.writer, true)] {
             let number = self.next_dialer;
             self.next_dialer += 1;
-            if let Some(mut dialer) = Dialer::new(number, id, folder, &address, writer.clone()) {
+            if let Some(mut dialer) = Dialer::new(number, id, dir, &address, writer.clone()) {
                 dialer.is_unknown = is_unknown;
                 dialer.is_bulk = is_bulk;
                 dialer.bulk = Some(bulk.clone());
@@ -186,7 +186,7 @@ impl EventLoop {
                 dialers.push(number);
             }
         }
-        Target { folder, address, dialers, writer, bulk }
+        Target { dir, address, dialers, writer, bulk }
     }
 
     /// Drops the dialers of nodes that are not sent to any more, and closes their connections.

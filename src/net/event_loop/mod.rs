@@ -127,7 +127,7 @@ impl EventLoop {
                 id: config.id,
                 cluster: config.cluster,
                 machine: config.machine,
-                folder: config.folder,
+                dir: config.dir,
                 address: config.address,
                 limits: config.limits,
                 announced: Arc::new(Advertised::new(config.founding)),
@@ -688,7 +688,7 @@ fn first_contacts(config: &Config) -> Result<Vec<Contact>, NetError> {
         if !dial::is_valid(address) {
             return Err(NetError::PeerAddress { id: *id, address: address.clone() });
         }
-        let contact = Contact { id: *id, folder: None, address: address.clone() };
+        let contact = Contact { id: *id, dir: None, address: address.clone() };
         if contacts.insert(*id, contact).is_some() {
             return Err(NetError::PeerTwice { id: *id });
         }

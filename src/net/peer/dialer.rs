@@ -13,7 +13,7 @@ use crate::net::conn::protocol::Local;
 use crate::net::conn::writer::Writer;
 use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
-use crate::raft::{FolderId, NodeId};
+use crate::raft::{DirectoryId, NodeId};
 use crate::wire::frame;
 use crate::wire::handshake::{Caller, Hello, MAGIC, PeerHello, VERSION};
 
@@ -25,7 +25,7 @@ pub(crate) struct Dialer {
     id: DialerId,
     peer: NodeId,
     /// The peer's expected data directory, if the configuration has one.
-    pub(crate) folder: Option<FolderId>,
+    pub(crate) dir: Option<DirectoryId>,
     /// Whether the peer is dialled only because it connected to this node.
     pub(crate) is_unknown: bool,
     pub(crate) writer: Arc<Writer>,
@@ -62,14 +62,14 @@ impl Dialer {
     pub(crate) fn new(
         id: DialerId,
         peer: NodeId,
-        folder: Option<FolderId>,
+        dir: Option<DirectoryId>,
         address: &str,
         writer: Arc<Writer>,
     ) -> Option<Self> {
         dial::is_valid(address).then(|| Self {
             id,
             peer,
-            folder,
+            dir,
             is_unknown: false,
             bulk: None,
             is_bulk: false,
@@ -148,8 +148,8 @@ impl Dialer {
                 from: local.id,
                 to: self.peer,
                 machine: local.machine.clone(),
-                folder: local.folder,
-                to_folder: self.folder,
+                dir: local.dir,
+                to_dir: self.dir,
                 address: moved.unwrap_or_else(|| local.address.clone()),
                 lineage: list.lineage,
                 configuration: list.index,

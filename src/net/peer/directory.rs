@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 
 use super::bulk::Bulk;
 use crate::net::conn::writer::Writer;
-use crate::raft::{Contact, Envelope, FolderId, Index, MemberId, NodeId};
+use crate::raft::{Contact, DirectoryId, Envelope, Index, MemberId, NodeId};
 use crate::wire::handshake::PeerHello;
 
 /// The limit on connected peers outside the configuration. Usually there are one or two: a new
@@ -38,7 +38,7 @@ pub(crate) struct Lists {
 pub(crate) struct Target {
     /// The data directory that the messages to it are for; `None` if the configuration has none
     /// yet.
-    pub(crate) folder: Option<FolderId>,
+    pub(crate) dir: Option<DirectoryId>,
     /// Where it is dialled.
     pub(crate) address: String,
     /// The dialers of both connections; none if the address is invalid.
@@ -55,7 +55,7 @@ impl Directory {
             visit(target, &|envelope| {
                 // Messages for another data directory are stale, or meant for a replacement node.
                 envelope.to == id
-                    && fits(target.folder, envelope.to_folder)
+                    && fits(target.dir, envelope.to_dir)
                     && !lists.goes_to_unknown_peer(envelope)
             });
         }
@@ -94,10 +94,8 @@ impl Lists {
         self.contacts.get(&hello.from).is_some_and(|contact| {
             let has_override = self.reach.contains_key(&hello.from);
             let is_there = hello.address == contact.address || has_override;
-            match contact.folder {
-                Some(folder) => {
-                    folder == hello.folder && (hello.configuration <= newest || is_there)
-                }
+            match contact.dir {
+                Some(dir) => dir == hello.dir && (hello.configuration <= newest || is_there),
                 None => hello.configuration == 0 || is_there,
             }
         })
@@ -122,21 +120,21 @@ impl Target {
     /// Whether the connection can be kept for `contact`. Learning the data directory does not break
     /// it: a node with a different directory rejects the first message.
     pub(crate) fn is_reached_as(&self, contact: &Contact) -> bool {
-        self.address == contact.address && fits(self.folder, contact.folder)
+        self.address == contact.address && fits(self.dir, contact.dir)
     }
 }
 
 /// Whether two sides may mean the same data directory: both name the same one, or one names none.
-fn fits(one: Option<FolderId>, other: Option<FolderId>) -> bool {
+fn fits(one: Option<DirectoryId>, other: Option<DirectoryId>) -> bool {
     one.is_none() || other.is_none() || one == other
 }
 
 /// The recipient, if the message names a data directory.
 fn recipient(envelope: &Envelope) -> Option<MemberId> {
-    Some(MemberId { id: envelope.to, folder: envelope.to_folder? })
+    Some(MemberId { id: envelope.to, dir: envelope.to_dir? })
 }
 
 /// The sender of a hello.
 pub(crate) fn caller(hello: &PeerHello) -> MemberId {
-    MemberId { id: hello.from, folder: hello.folder }
+    MemberId { id: hello.from, dir: hello.dir }
 }

@@ -3,7 +3,7 @@
 use crate::net::conn::protocol::{AcceptedPeer, Next, Protocol, Stage, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
-use crate::raft::{Envelope, FolderId, NodeId};
+use crate::raft::{DirectoryId, Envelope, NodeId};
 use crate::wire::handshake::{MAX_HELLO, PeerWelcome, Welcome};
 use crate::wire::{codec, frame};
 
@@ -28,17 +28,17 @@ impl Protocol for InboundPeer {
 
             let (from, to) = (envelope.from, envelope.to);
             let peer = hello.from;
-            if from != peer || envelope.from_folder != hello.folder || to != turn.local.id {
+            if from != peer || envelope.from_dir != hello.dir || to != turn.local.id {
                 return Err(Close::Misrouted { peer, from, to });
             }
 
             turn.count_message();
             // The peer may learn or forget our data directory. Only a poll may address another.
             // The peer repeats polls, so closing would lose its later messages every time.
-            if envelope.to_folder.is_none_or(|folder| folder == turn.local.folder) {
+            if envelope.to_dir.is_none_or(|dir| dir == turn.local.dir) {
                 turn.service.peer(envelope);
             } else if !envelope.message.is_poll() {
-                return Err(Close::WrongFolder(peer));
+                return Err(Close::WrongDirectory(peer));
             }
         }
         Ok(Next::Yield)
@@ -57,7 +57,7 @@ impl Protocol for InboundPeer {
 pub(crate) struct OutboundPeer {
     peer: NodeId,
     /// The data directory that the configuration has for the peer, if it has one.
-    folder: Option<FolderId>,
+    dir: Option<DirectoryId>,
     /// Where the peer was dialled.
     address: String,
     welcomed: bool,
@@ -66,8 +66,8 @@ pub(crate) struct OutboundPeer {
 }
 
 impl OutboundPeer {
-    pub(crate) fn new(peer: NodeId, folder: Option<FolderId>, address: String) -> Self {
-        Self { peer, folder, address, welcomed: false, is_bulk: false }
+    pub(crate) fn new(peer: NodeId, dir: Option<DirectoryId>, address: String) -> Self {
+        Self { peer, dir, address, welcomed: false, is_bulk: false }
     }
 
     /// Whether the node that has responded is the one that was dialled.
@@ -83,8 +83,8 @@ impl OutboundPeer {
             let cluster = welcome.cluster;
             return Err(Close::Stranger { id, cluster });
         }
-        match self.folder {
-            Some(folder) if folder != welcome.folder => Err(Close::OtherFolder(id)),
+        match self.dir {
+            Some(dir) if dir != welcome.dir => Err(Close::OtherDirectory(id)),
             _ => Ok(welcome),
         }
     }

@@ -4,11 +4,11 @@
 use super::peers::{deliver, node_with, peer_hello};
 use super::*;
 use crate::net::peer::directory::MAX_UNKNOWN_PEERS;
-use crate::raft::{Contact, FolderId};
+use crate::raft::{Contact, DirectoryId};
 use crate::wire::members::MemberList;
 
-fn contact(id: NodeId, folder: Option<FolderId>, address: SocketAddr) -> Contact {
-    Contact { id, folder, address: address.to_string() }
+fn contact(id: NodeId, dir: Option<DirectoryId>, address: SocketAddr) -> Contact {
+    Contact { id, dir, address: address.to_string() }
 }
 
 /// Waits for the next node that dials a port, and takes its hello.
@@ -53,8 +53,8 @@ fn members(index: u64) -> MemberList {
 }
 
 /// An answer to a node with this directory.
-fn answer(to: NodeId, folder: FolderId) -> Envelope {
-    Envelope { to_folder: Some(folder), ..heartbeat(1, to, 9) }
+fn answer(to: NodeId, dir: DirectoryId) -> Envelope {
+    Envelope { to_dir: Some(dir), ..heartbeat(1, to, 9) }
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_contact_with_a_new_address_is_redialled_without_affecting_others() {
     let stays = contact(3, Some(3), third_address);
     first.peers.set(1, vec![moved, stays]);
     let (_at_new, hello) = called(&new);
-    assert_eq!((hello.to, hello.to_folder), (2, None));
+    assert_eq!((hello.to, hello.to_dir), (2, None));
     at_old.expect_closed();
     // The connection to node 3 has outlived the change, although its directory id is now known.
     first.peers.send(&[heartbeat(1, 3, 5)]);
@@ -82,14 +82,14 @@ fn a_contact_with_a_new_directory_is_redialled_and_gets_no_message_for_the_old_o
     let first = node_with(&[], Limits::default());
     first.peers.set(1, vec![contact(2, Some(20), address)]);
     let (mut former, hello) = called(&second);
-    assert_eq!(hello.to_folder, Some(20));
+    assert_eq!(hello.to_dir, Some(20));
     first.peers.send(&[answer(2, 21), answer(2, 20)]);
     let arrived: Envelope = former.read().unwrap();
     assert_eq!(arrived, answer(2, 20), "the one for folder 21 is left out");
     first.peers.set(2, vec![contact(2, Some(21), address)]);
     former.expect_closed();
     let (mut latter, hello) = called(&second);
-    assert_eq!(hello.to_folder, Some(21));
+    assert_eq!(hello.to_dir, Some(21));
     first.peers.send(&[answer(2, 20), answer(2, 21)]);
     let arrived: Envelope = latter.read().unwrap();
     assert_eq!(arrived, answer(2, 21));
@@ -154,7 +154,7 @@ fn a_non_member_is_answered_at_its_advertised_address_until_it_disconnects() {
     let node = node_with(&[], Limits::default());
     let caller = Remote::open(node.address, &stranger(7, address));
     let (mut back, hello) = called(&home);
-    assert_eq!((hello.from, hello.to, hello.to_folder), (1, 7, Some(7)));
+    assert_eq!((hello.from, hello.to, hello.to_dir), (1, 7, Some(7)));
     node.peers.send(&[answer(7, 8), answer(7, 7)]);
     assert_eq!(back.read::<Envelope>().unwrap(), answer(7, 7));
     drop(caller);
@@ -171,7 +171,7 @@ fn a_non_member_with_a_locally_configured_address_is_answered_there() {
     let node = Node::start(config, false);
     let _caller = Remote::open(node.address, &stranger(7, dead));
     let (mut back, hello) = called(&home);
-    assert_eq!((hello.to, hello.to_folder), (7, Some(7)));
+    assert_eq!((hello.to, hello.to_dir), (7, Some(7)));
     node.peers.send(&[answer(7, 7)]);
     assert_eq!(back.read::<Envelope>().unwrap(), answer(7, 7));
 }
@@ -187,7 +187,7 @@ fn a_contact_that_has_moved_is_answered_at_its_new_address() {
     node.peers.set(1, vec![contact(2, Some(2), old_address)]);
     let _caller = Remote::open(node.address, &later(5, new_address));
     let (mut at_new, hello) = called(&new);
-    assert_eq!((hello.to, hello.to_folder), (2, Some(2)));
+    assert_eq!((hello.to, hello.to_dir), (2, Some(2)));
     node.peers.send(&[answer(2, 2)]);
     assert_eq!(at_new.read::<Envelope>().unwrap(), answer(2, 2));
     // The entry comes.
@@ -226,7 +226,7 @@ fn a_non_member_with_the_id_of_a_contact_gets_its_own_answers() {
     let (mut at_old, _) = called(&old);
     let mut hello = stranger(2, new_address);
     if let Caller::Peer(peer) = &mut hello.caller {
-        peer.folder = 21;
+        peer.dir = 21;
     }
     let _caller = Remote::open(node.address, &hello);
     let (mut at_new, _) = called(&new);
@@ -238,7 +238,7 @@ fn a_non_member_with_the_id_of_a_contact_gets_its_own_answers() {
     at_old.expect_closed();
     at_new.expect_closed();
     let (_again, hello) = called(&new);
-    assert_eq!(hello.to_folder, Some(21));
+    assert_eq!(hello.to_dir, Some(21));
 }
 
 #[test]

@@ -76,8 +76,8 @@ fn the_handshake_identifies_the_calling_peer() {
     let (listener, address) = listener();
     let announcing = Config { address: dead_address().to_string(), founding: 9, ..config(1) };
     let first = Node::start(announcing, false);
-    let dial = |sequence, address: SocketAddr, folder| {
-        let contact = Contact { id: 2, folder, address: address.to_string() };
+    let dial = |sequence, address: SocketAddr, dir| {
+        let contact = Contact { id: 2, dir, address: address.to_string() };
         first.peers.set(sequence, vec![contact]);
     };
     dial(1, address, None);
@@ -86,8 +86,8 @@ fn the_handshake_identifies_the_calling_peer() {
         from: 1,
         to: 2,
         machine: "none".into(),
-        folder: 1,
-        to_folder: None,
+        dir: 1,
+        to_dir: None,
         address: dead_address().to_string(),
         lineage: 0,
         configuration: 0,
@@ -102,12 +102,12 @@ fn the_handshake_identifies_the_calling_peer() {
     drop(connection);
     let (_connection, logged) = called(&listener);
     let expected =
-        PeerHello { to_folder: Some(2), lineage: 77, configuration: 5, founding: 0, ..expected };
+        PeerHello { to_dir: Some(2), lineage: 77, configuration: 5, founding: 0, ..expected };
     assert_eq!(logged, expected);
     dial(3, second.address, Some(2));
     deliver(&first, &second, 2);
     let (welcome, address) = first.welcomes.recv_timeout(PATIENCE).unwrap();
-    assert_eq!((welcome.id, welcome.folder), (2, 2));
+    assert_eq!((welcome.id, welcome.dir), (2, 2));
     assert_eq!(address, second.address.to_string());
 }
 
@@ -115,11 +115,11 @@ fn the_handshake_identifies_the_calling_peer() {
 fn a_node_with_another_directory_than_expected_gets_no_message() {
     let second = Node::start(config(2), false);
     let first = Node::start(config(1), false);
-    let contact = Contact { id: 2, folder: Some(20), address: second.address.to_string() };
+    let contact = Contact { id: 2, dir: Some(20), address: second.address.to_string() };
     first.peers.set(1, vec![contact]);
     // A message may arrive before the caller knows which node answers, so it names its target
     // directory, as the core's messages do.
-    let envelope = Envelope { to_folder: Some(20), ..heartbeat(1, 2, 0) };
+    let envelope = Envelope { to_dir: Some(20), ..heartbeat(1, 2, 0) };
     for _ in 0..20 {
         first.peers.send(std::slice::from_ref(&envelope));
         let told = second.told.recv_timeout(Duration::from_millis(5));
@@ -131,15 +131,15 @@ fn a_node_with_another_directory_than_expected_gets_no_message() {
 #[test]
 fn a_message_with_other_directory_ids_than_the_handshake_ends_the_connection() {
     let node = Node::start(config(1), false);
-    let from_other = Envelope { from_folder: 3, ..heartbeat(2, 1, 0) };
-    let to_other = Envelope { to_folder: Some(7), ..heartbeat(2, 1, 0) };
+    let from_other = Envelope { from_dir: 3, ..heartbeat(2, 1, 0) };
+    let to_other = Envelope { to_dir: Some(7), ..heartbeat(2, 1, 0) };
     for wrong in [from_other, to_other] {
         let mut peer = Remote::open(node.address, &peer_hello(2));
         peer.write(&frame_of(&wrong));
         peer.expect_closed();
     }
     let mut good = Remote::open(node.address, &peer_hello(2));
-    let by_id = Envelope { to_folder: None, ..heartbeat(2, 1, 7) };
+    let by_id = Envelope { to_dir: None, ..heartbeat(2, 1, 7) };
     good.write(&frame_of(&by_id));
     match node.told.recv_timeout(PATIENCE) {
         Ok(Told::Peer(envelope)) => assert_eq!(envelope, by_id),
@@ -150,8 +150,8 @@ fn a_message_with_other_directory_ids_than_the_handshake_ends_the_connection() {
 #[test]
 fn a_poll_of_an_earlier_directory_is_dropped_and_the_next_one_is_delivered() {
     let node = Node::start(config(1), false);
-    let poll = |folder| Envelope {
-        to_folder: Some(folder),
+    let poll = |dir| Envelope {
+        to_dir: Some(dir),
         message: Message::PreVote { next_term: 0, last: EntryId::ZERO },
         ..heartbeat(2, 1, 0)
     };
@@ -169,7 +169,7 @@ fn a_probe_gets_the_node_identity_and_is_disconnected() {
     let mut probe = Remote::connect(node.address);
     probe.write(&opening(&hello(Caller::Probe { to: 1 })));
     match probe.read::<Welcome>().unwrap() {
-        Welcome::Peer(welcome) => assert_eq!((welcome.id, welcome.folder), (1, 1)),
+        Welcome::Peer(welcome) => assert_eq!((welcome.id, welcome.dir), (1, 1)),
         other => panic!("{other:?}"),
     }
     probe.expect_closed();

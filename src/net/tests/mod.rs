@@ -98,7 +98,7 @@ fn welcome(hello: &Hello, id: NodeId, standing: Standing) -> Welcome {
         id,
         machine: "none".into(),
         level: 1,
-        folder: id.into(),
+        dir: id.into(),
         lineage: 0,
         is_blank: false,
         standing,
@@ -127,7 +127,7 @@ fn config(id: NodeId) -> Config {
         id,
         cluster: "test".into(),
         machine: "none".into(),
-        folder: id.into(),
+        dir: id.into(),
         address: String::new(),
         founding: 0,
         peers: Vec::new(),
@@ -321,7 +321,7 @@ impl Remote {
 
 fn heartbeat(from: NodeId, to: NodeId, round: u64) -> Envelope {
     let message = Message::Heartbeat { commit: 0, matched_by_all: 0, round, time_ms: 0 };
-    Envelope { from, from_folder: from.into(), to, to_folder: Some(to.into()), term: 1, message }
+    Envelope { from, from_dir: from.into(), to, to_dir: Some(to.into()), term: 1, message }
 }
 
 /// An address that refuses connections. Its port stays bound, so no parallel test can take it.

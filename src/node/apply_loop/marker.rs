@@ -81,9 +81,9 @@ impl Marker {
                 }
                 let last = shared.with_raft(Raft::last).index;
                 let tracker = &shared.execution.tracker;
-                tracker.start(marker, last_mark, last, disk.folder());
+                tracker.start(marker, last_mark, last, disk.dir());
             }
-            Err(error) => warn_of_no_marker(disk.folder(), &error),
+            Err(error) => warn_of_no_marker(disk.dir(), &error),
         }
 
         let (nudger, nudged) = sync::nudges();

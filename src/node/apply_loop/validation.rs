@@ -41,11 +41,11 @@ pub struct InadmissibleFromLeader {
      {reason}. Nothing was changed. `kvnode inspect {}` with --from {} shows the entry. Run the \
      version that wrote it, on all nodes; if there is none, drop it and all later entries with \
      `kvnode recover {} --before-index {}`",
-    folder.display(), id.index, id.term, folder.display(), id.index, folder.display(), id.index
+    dir.display(), id.index, id.term, dir.display(), id.index, dir.display(), id.index
 )]
 pub struct InadmissibleInLog {
     /// The data directory that holds the log.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The entry that holds the command.
     pub id: EntryId,
     /// Why the state machine's gate refuses the command.
@@ -69,12 +69,12 @@ pub(crate) fn in_message(gate: &Gate, envelope: &Envelope) -> Option<Inadmissibl
 /// Checks every command of the log that was found in a data directory.
 pub(crate) fn in_log(
     check: impl Fn(&[u8]) -> Result<(), String>,
-    folder: &Path,
+    dir: &Path,
     entries: &[Entry],
 ) -> Result<(), InadmissibleInLog> {
     match first_refused(check, entries) {
         None => Ok(()),
-        Some((id, reason)) => Err(InadmissibleInLog { folder: folder.to_path_buf(), id, reason }),
+        Some((id, reason)) => Err(InadmissibleInLog { dir: dir.to_path_buf(), id, reason }),
     }
 }
 
@@ -142,9 +142,9 @@ mod tests {
     fn the_first_command_that_the_gate_refuses_is_reported_with_its_sender_or_index() {
         let append = |entries| Envelope {
             from: 2,
-            from_folder: 2,
+            from_dir: 2,
             to: 1,
-            to_folder: Some(1),
+            to_dir: Some(1),
             term: 7,
             message: Message::Append { prev: EntryId { term: 3, index: 3 }, entries, commit: 3 },
         };

@@ -38,7 +38,7 @@ fn is_outgrown(raft: &Raft, envelope: &Envelope) -> bool {
     let members = &raft.configuration().configuration;
     let me = raft.member();
     is_ahead
-        && (envelope.to, envelope.to_folder) == (me.id, Some(me.folder))
+        && (envelope.to, envelope.to_dir) == (me.id, Some(me.dir))
         && !members.is_founding()
         && !members.is_joint()
         && members.voters().all(|voter| members.seats(voter, me))
@@ -69,7 +69,7 @@ mod tests {
     }
 
     fn from_2(term: u64, message: Message) -> Envelope {
-        Envelope { from: 2, from_folder: 2, to: 1, to_folder: Some(1), term, message }
+        Envelope { from: 2, from_dir: 2, to: 1, to_dir: Some(1), term, message }
     }
 
     fn heartbeat(term: u64) -> Envelope {

@@ -9,7 +9,7 @@ use crate::machine::StateMachine;
 use crate::node::peers::handshake::HandshakeHandler;
 use crate::node::peers::handshake_rules::{HelloVerdict, other_lineage, short};
 use crate::node::shared::Shared;
-use crate::raft::{FolderId, NodeId, Raft};
+use crate::raft::{DirectoryId, NodeId, Raft};
 use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::handshake::{Caller, Founding, Hello, PeerHello, PeerWelcome, Welcome};
@@ -69,14 +69,14 @@ pub(super) fn check_claimant<S: StateMachine>(shared: &Shared<S>) {
         return note_old_cluster(shared, &report, &address);
     }
 
-    if let Some(folder) = shared.with_raft(|raft| seat_in_larger_cluster(&report, raft)) {
+    if let Some(dir) = shared.with_raft(|raft| seat_in_larger_cluster(&report, raft)) {
         let evidence = format!(
             "node {} founded a new cluster on it, but node {} at {address} has this node as a \
              member of a larger cluster ({}), with the data directory {}",
             shared.config.id,
             report.id,
             report.configuration.configuration,
-            short(folder),
+            short(dir),
         );
         shared.stop(history.quarantine(QuarantineCause::SecondCluster, &evidence));
     }
@@ -106,7 +106,7 @@ fn note_old_cluster<S: StateMachine>(shared: &Shared<S>, report: &MembersReport,
 impl History {
     fn note_hello(&self, peer: &PeerHello, raft: &Raft) {
         let call = Call {
-            folder: peer.folder,
+            dir: peer.dir,
             lineage: peer.lineage,
             is_founder: peer.admitted || Founding::unpack(peer.founding).founders != 0,
         };
@@ -118,14 +118,14 @@ impl History {
         if peer.lineage != 0 {
             self.origin_lineage.store(peer.lineage, Ordering::SeqCst);
         } else if raft.configuration().configuration.contact(peer.from).is_some() {
-            self.of_same_origin.lock().insert(peer.from, peer.folder);
+            self.of_same_origin.lock().insert(peer.from, peer.dir);
         }
     }
 
     /// Learns the lineage from a founder that called before it had one, and does not call again. A
     /// welcome has no origin, so its data directory identifies the founder.
     pub fn note_welcome(&self, welcome: &PeerWelcome) {
-        let is_same = self.of_same_origin.lock().get(&welcome.id) == Some(&welcome.folder);
+        let is_same = self.of_same_origin.lock().get(&welcome.id) == Some(&welcome.dir);
         if is_same && welcome.lineage != 0 {
             self.origin_lineage.store(welcome.lineage, Ordering::SeqCst);
         }
@@ -136,7 +136,7 @@ impl History {
     fn objection(
         &self,
         peer: &PeerHello,
-        witnessed: Option<FolderId>,
+        witnessed: Option<DirectoryId>,
         raft: &Raft,
     ) -> Option<String> {
         let id = raft.id();
@@ -149,7 +149,7 @@ impl History {
         // A configuration names a directory only after these checks. Nodes that joined later have
         // no origin, so founders must not be compared with them.
         let seated = seat(raft, from);
-        if seated == Some(peer.folder) || peer.lineage != 0 && peer.to_folder.is_some() {
+        if seated == Some(peer.dir) || peer.lineage != 0 && peer.to_dir.is_some() {
             return None;
         }
 
@@ -181,7 +181,7 @@ impl History {
             ));
         }
 
-        let is_replaced = seated.or(witnessed).is_some_and(|known| known != peer.folder);
+        let is_replaced = seated.or(witnessed).is_some_and(|known| known != peer.dir);
         ((is_peer_founding && theirs.origin != 0 || is_same_backup && peer.admitted) && is_replaced)
             .then(|| {
                 format!(
@@ -202,7 +202,7 @@ impl History {
 /// Whether the peer expects another data directory here, while this node has founded a cluster.
 fn is_claimed(peer: &PeerHello, raft: &Raft) -> bool {
     let me = raft.member();
-    let is_another = peer.to_folder.is_some_and(|folder| folder != me.folder);
+    let is_another = peer.to_dir.is_some_and(|dir| dir != me.dir);
     peer.to == me.id && is_another && raft.is_admitted()
 }
 
@@ -215,7 +215,7 @@ fn is_claimed(peer: &PeerHello, raft: &Raft) -> bool {
 fn may_be_another_restore(peer: &PeerHello, raft: &Raft) -> bool {
     let logged = raft.configuration();
     // The peer knows this directory from its log, or has accepted it by these rules.
-    if peer.to_folder.is_some() {
+    if peer.to_dir.is_some() {
         return false;
     }
 
@@ -228,21 +228,21 @@ fn may_be_another_restore(peer: &PeerHello, raft: &Raft) -> bool {
 }
 
 /// The data directory that the newest configuration has for a node.
-fn seat(raft: &Raft, id: NodeId) -> Option<FolderId> {
-    raft.configuration().configuration.contact(id)?.folder
+fn seat(raft: &Raft, id: NodeId) -> Option<DirectoryId> {
+    raft.configuration().configuration.contact(id)?.dir
 }
 
 /// The data directory that another, larger cluster has for this node.
 ///
 /// That cluster has to have a leader, unless this node is alone. Otherwise one forgotten node of a
 /// dismantled cluster could stop all nodes of its successor.
-fn seat_in_larger_cluster(report: &MembersReport, raft: &Raft) -> Option<FolderId> {
+fn seat_in_larger_cluster(report: &MembersReport, raft: &Raft) -> Option<DirectoryId> {
     let (theirs, ours) = (&report.configuration.configuration, &raft.configuration().configuration);
     let size = ours.contacts().count();
     let is_larger = theirs.lineage() != ours.lineage() && theirs.contacts().count() > size;
     let is_live = report.leader == Some(report.id);
-    let folder = theirs.contact(raft.id())?.folder?;
-    (is_larger && (size == 1 || is_live) && folder != raft.member().folder).then_some(folder)
+    let dir = theirs.contact(raft.id())?.dir?;
+    (is_larger && (size == 1 || is_live) && dir != raft.member().dir).then_some(dir)
 }
 
 #[cfg(test)]
@@ -274,8 +274,8 @@ mod tests {
             from: 5,
             to: 1,
             machine: "m".into(),
-            folder: 55,
-            to_folder: None,
+            dir: 55,
+            to_dir: None,
             address: "n5:1".into(),
             lineage: 0,
             configuration: 0,

@@ -29,7 +29,7 @@ use bytes::Bytes;
 use super::NodeError;
 use super::runtime::sync::{AtomicU64, Mutex};
 use crate::machine::StateMachine;
-use crate::raft::{Configuration, FolderId, Index, NodeId, Raft};
+use crate::raft::{Configuration, DirectoryId, Index, NodeId, Raft};
 use crate::storage::{Origin, Quarantine, QuarantineCause, Snapshots, Storage, StorageError};
 use crate::wire::replica::gauge;
 
@@ -52,7 +52,7 @@ pub(super) struct History {
     /// The lineage of a cluster that was founded on this directory's origin; 0 if none was met.
     origin_lineage: AtomicU64,
     /// The data directories of the members that have called with this directory's origin.
-    of_same_origin: Mutex<BTreeMap<NodeId, FolderId>>,
+    of_same_origin: Mutex<BTreeMap<NodeId, DirectoryId>>,
     /// A copy of [`StateMachine::index_offset`], which a status reads without the machine's lock.
     index_offset: AtomicU64,
     offsets: Mutex<offsets::Offsets>,

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use super::History;
 use crate::machine::StateMachine;
 use crate::node::shared::Shared;
-use crate::raft::{Configuration, Envelope, FolderId, MemberId, Message, NodeId, Raft};
+use crate::raft::{Configuration, DirectoryId, Envelope, MemberId, Message, NodeId, Raft};
 
 /// How many requests of an unverified leader are ignored before that is logged: about five seconds.
 const UNVERIFIED_REQUESTS: u64 = 200;
@@ -24,7 +24,7 @@ const UNVERIFIED_REQUESTS: u64 = 200;
 /// What a member has said in its handshake.
 #[derive(Clone, Copy)]
 pub(super) struct Call {
-    pub folder: FolderId,
+    pub dir: DirectoryId,
     pub lineage: u64,
     /// Whether that directory takes or took part in a bootstrap, rather than having joined.
     pub is_founder: bool,
@@ -35,7 +35,7 @@ pub(crate) fn is_from_second_cluster<S: StateMachine>(
     shared: &Shared<S>,
     envelope: &Envelope,
 ) -> bool {
-    if envelope.to_folder.is_some() || envelope.message.is_response() {
+    if envelope.to_dir.is_some() || envelope.message.is_response() {
         return false;
     }
 
@@ -106,8 +106,8 @@ impl History {
         let callers = self.callers.lock();
         let has_refounded = |id| {
             callers.get(&id).is_some_and(|call| {
-                let folder = call.folder;
-                call.is_founder && raft.knows_other_folder(MemberId { id, folder })
+                let dir = call.dir;
+                call.is_founder && raft.knows_other_dir(MemberId { id, dir })
             })
         };
         let members = &raft.configuration().configuration;
@@ -140,13 +140,12 @@ impl History {
     fn is_vouched_for(&self, raft: &Raft, envelope: &Envelope) -> bool {
         let newest = &raft.configuration().configuration;
         let callers = self.callers.lock();
-        let Some(&Call { folder, lineage, .. }) = callers.get(&envelope.from) else {
+        let Some(&Call { dir, lineage, .. }) = callers.get(&envelope.from) else {
             return false;
         };
 
-        let mut named =
-            callers.iter().filter(|(id, call)| folder_of(newest, **id) == Some(call.folder));
-        folder == envelope.from_folder
+        let mut named = callers.iter().filter(|(id, call)| dir_of(newest, **id) == Some(call.dir));
+        dir == envelope.from_dir
             && lineage != 0
             && (lineage == newest.lineage() || named.any(|(_, call)| call.lineage == lineage))
     }
@@ -167,19 +166,19 @@ fn is_foreign_to_log(raft: &Raft, envelope: &Envelope) -> bool {
     let before = newest.index.checked_sub(1);
     let former = before.and_then(|index| raft.configuration_at(index));
     former.is_some_and(|former| is_foreign_to(&former.configuration, me, envelope))
-        || folder_of(&newest.configuration, envelope.from).is_some()
+        || dir_of(&newest.configuration, envelope.from).is_some()
             && is_foreign_to(&newest.configuration, me, envelope)
 }
 
 /// Whether `committed` names this data directory, but not the sender's. A founder that merely lags
 /// is a member with the directory that it always had.
 fn is_foreign_to(committed: &Configuration, me: MemberId, envelope: &Envelope) -> bool {
-    folder_of(committed, me.id) == Some(me.folder)
-        && folder_of(committed, envelope.from) != Some(envelope.from_folder)
+    dir_of(committed, me.id) == Some(me.dir)
+        && dir_of(committed, envelope.from) != Some(envelope.from_dir)
 }
 
-fn folder_of(configuration: &Configuration, id: NodeId) -> Option<FolderId> {
-    configuration.contact(id)?.folder
+fn dir_of(configuration: &Configuration, id: NodeId) -> Option<DirectoryId> {
+    configuration.contact(id)?.dir
 }
 
 #[cfg(test)]
@@ -207,22 +206,15 @@ mod tests {
         (History::of(&storage).unwrap(), raft)
     }
 
-    fn request(from: NodeId, from_folder: FolderId) -> Envelope {
-        Envelope {
-            from,
-            from_folder,
-            to: 5,
-            to_folder: None,
-            term: 1,
-            message: Message::TimeoutNow,
-        }
+    fn request(from: NodeId, from_dir: DirectoryId) -> Envelope {
+        Envelope { from, from_dir, to: 5, to_dir: None, term: 1, message: Message::TimeoutNow }
     }
 
     #[test]
     fn the_log_identifies_a_second_cluster_without_the_members_file() {
-        let is_foreign = |logged: &[&[NodeId]], from, folder| {
+        let is_foreign = |logged: &[&[NodeId]], from, dir| {
             let (history, raft) = restarted(logged);
-            history.is_foreign(&raft, &request(from, folder))
+            history.is_foreign(&raft, &request(from, dir))
         };
         assert!(is_foreign(&[&[1, 2, 3, 4, 5]], 1, 11));
         assert!(is_foreign(&[&[3, 4, 5], &[4, 5]], 1, 11));
@@ -247,10 +239,10 @@ mod tests {
 
     #[test]
     fn a_rejoined_leader_may_replace_an_uncommitted_configuration() {
-        let is_foreign_after = |calls: &[(NodeId, FolderId, u64)]| {
+        let is_foreign_after = |calls: &[(NodeId, DirectoryId, u64)]| {
             let (history, raft) = restarted(&[&[1, 2, 3, 4, 5]]);
-            for &(id, folder, lineage) in calls {
-                let call = Call { folder, lineage, is_founder: false };
+            for &(id, dir, lineage) in calls {
+                let call = Call { dir, lineage, is_founder: false };
                 history.note_caller(id, call, &raft);
             }
             history.is_foreign(&raft, &request(1, 11))
@@ -266,9 +258,9 @@ mod tests {
     #[test]
     fn a_sender_is_foreign_if_it_was_removed_or_has_another_data_directory() {
         let committed = Configuration::of_voters([4, 5]);
-        let is_foreign = |own_folder, from, from_folder| {
-            let me = MemberId { id: 5, folder: own_folder };
-            is_foreign_to(&committed, me, &request(from, from_folder))
+        let is_foreign = |own_dir, from, from_dir| {
+            let me = MemberId { id: 5, dir: own_dir };
+            is_foreign_to(&committed, me, &request(from, from_dir))
         };
         assert!(is_foreign(5, 4, 44));
         assert!(is_foreign(5, 1, 11), "a removed founder counts as a member");

@@ -17,14 +17,14 @@ use crate::node::replica::cluster_version::TooOld;
 use crate::node::replica::output::End;
 use crate::node::shared::Shared;
 use crate::raft::{
-    Change, ChangeError, Changed, Configuration, FolderId, Member, MemberRole, NodeId, RoleName,
+    Change, ChangeError, Changed, Configuration, DirectoryId, Member, MemberRole, NodeId, RoleName,
 };
 use crate::wire::client::{Answer, Doubt};
 use crate::wire::handshake::PeerWelcome;
 use crate::wire::members::{ChangeRequest, JoinRequest};
 
 /// A placeholder until the probe answers; no data directory has this id.
-const NO_FOLDER: FolderId = 0;
+const NO_DIR: DirectoryId = 0;
 
 /// A change that names an address, which must be probed first.
 #[derive(Clone)]
@@ -34,7 +34,7 @@ struct Target {
     /// `None` keeps the member's address.
     address: Option<String>,
     /// The data directory that must answer; a join request names it.
-    folder: Option<FolderId>,
+    dir: Option<DirectoryId>,
     force: bool,
 }
 
@@ -51,15 +51,15 @@ enum Kind {
 }
 
 impl Target {
-    fn change(&self, folder: FolderId, address: &str) -> Change {
+    fn change(&self, dir: DirectoryId, address: &str) -> Change {
         let id = self.id;
         let address = address.to_string();
         match self.kind {
             Kind::Add(role) | Kind::Join { role, .. } => {
-                Change::Add(Member { id, folder: Some(folder), address, role })
+                Change::Add(Member { id, dir: Some(dir), address, role })
             }
-            Kind::Replace => Change::Replace { id, folder, address },
-            Kind::Move => Change::Move { id, folder, address },
+            Kind::Replace => Change::Replace { id, dir, address },
+            Kind::Move => Change::Move { id, dir, address },
         }
     }
 }
@@ -118,7 +118,7 @@ pub fn change<S: StateMachine>(
     force: bool,
     respond: AnswerCallback,
 ) {
-    let target_of = |id, kind, address| Target { id, kind, address, folder: None, force };
+    let target_of = |id, kind, address| Target { id, kind, address, dir: None, force };
     let target = match request {
         ChangeRequest::Promote(id) => return respond(make(shared, &Change::Promote(id), force)),
         ChangeRequest::Demote(id) => return respond(make(shared, &Change::Demote(id), force)),
@@ -144,7 +144,7 @@ pub fn join<S: StateMachine>(
         id: request.id,
         kind: Kind::Join { role: request.role, only_back: request.only_back },
         address: Some(request.address),
-        folder: Some(request.folder),
+        dir: Some(request.dir),
         force: false,
     };
     begin(shared, target, respond);
@@ -192,14 +192,14 @@ fn probe<S: StateMachine>(
         };
 
         let vetted = answered.and_then(|welcome| {
-            let folder = identity(&shared).vet(&target, &address, &welcome)?;
+            let dir = identity(&shared).vet(&target, &address, &welcome)?;
             if matches!(target.kind, Kind::Move) {
                 copies::check_runs_once(&shared, id, &address)?;
             }
-            Ok((folder, welcome.level))
+            Ok((dir, welcome.level))
         });
         respond(match vetted {
-            Ok((folder, level)) => admit(&shared, &target, folder, level, &address),
+            Ok((dir, level)) => admit(&shared, &target, dir, level, &address),
             Err(reason) => Answer::Invalid(refusal.unwrap_or(reason)),
         });
     };
@@ -245,12 +245,12 @@ fn identity<S: StateMachine>(shared: &Shared<S>) -> Identity<'_> {
 fn admit<S: StateMachine>(
     shared: &Shared<S>,
     target: &Target,
-    folder: FolderId,
+    dir: DirectoryId,
     level: u32,
     address: &str,
 ) -> Answer {
     shared.membership.allow_owner(target.id, address, shared.transport());
-    let change = target.change(folder, address);
+    let change = target.change(dir, address);
     let result = shared.update_and_send(|replica| {
         // Under one lock, so that this leader cannot raise the version in between.
         let checked = replica.check_new_member(level);
@@ -289,10 +289,10 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
 
     let current: Configuration = replica.raft().configuration().configuration.left();
     let member = current.contact(target.id);
-    let known_folder = member.and_then(|member| member.folder);
+    let known_dir = member.and_then(|member| member.dir);
 
     if let Kind::Join { role, only_back } = target.kind {
-        if known_folder.is_some() && known_folder == target.folder {
+        if known_dir.is_some() && known_dir == target.dir {
             // Already a member. Only a move changes its address.
             let index = replica.raft().configuration().index;
             let is_new = false;
@@ -314,9 +314,9 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
     // replacing node.
     let stand_in = match target.kind {
         Kind::Replace => None,
-        _ => known_folder,
+        _ => known_dir,
     };
-    let stand_in = target.folder.or(stand_in).unwrap_or(NO_FOLDER);
+    let stand_in = target.dir.or(stand_in).unwrap_or(NO_DIR);
     let change = target.change(stand_in, &address);
     let is_done = change.applied_to(&current).as_ref() == Ok(&current);
 
@@ -335,7 +335,7 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
         Ok(()) => None,
         // If the member's own directory answers, the request is a harmless retry.
         Err(error @ (ChangeError::StillAlive { .. } | ChangeError::UnderWay { .. }))
-            if stand_in == NO_FOLDER && known_folder.is_some() =>
+            if stand_in == NO_DIR && known_dir.is_some() =>
         {
             Some(error.to_string())
         }
@@ -358,7 +358,7 @@ impl Identity<'_> {
         target: &Target,
         address: &str,
         welcome: &PeerWelcome,
-    ) -> Result<FolderId, String> {
+    ) -> Result<DirectoryId, String> {
         let id = target.id;
         if welcome.cluster != self.cluster || welcome.id != id {
             return Err(format!(
@@ -391,8 +391,8 @@ impl Identity<'_> {
             ));
         }
 
-        if target.folder.is_none_or(|folder| folder == welcome.folder) {
-            Ok(welcome.folder)
+        if target.dir.is_none_or(|dir| dir == welcome.dir) {
+            Ok(welcome.dir)
         } else {
             Err(format!(
                 "at {address} node {id} answers with another data directory than the one that \
@@ -409,8 +409,8 @@ mod tests {
 
     const HERE: Identity<'static> = Identity { cluster: "blue", machine: "a machine", lineage: 7 };
 
-    fn target(kind: Kind, folder: Option<FolderId>) -> Target {
-        Target { id: 4, kind, address: None, folder, force: false }
+    fn target(kind: Kind, dir: Option<DirectoryId>) -> Target {
+        Target { id: 4, kind, address: None, dir, force: false }
     }
 
     fn blank() -> PeerWelcome {
@@ -419,7 +419,7 @@ mod tests {
             id: 4,
             machine: "a machine".into(),
             level: 1,
-            folder: 44,
+            dir: 44,
             lineage: 0,
             is_blank: true,
             standing: Standing::Member,

@@ -127,7 +127,7 @@ impl CopyCheck {
         let me = shared.with_raft(Raft::member);
         let original = known_at.into_iter().find(|address| {
             address != setting.address()
-                && tcp.directory_at(me.id, address) == Some(me.folder)
+                && tcp.directory_at(me.id, address) == Some(me.dir)
                 && tcp.process_at(address) != Some(tcp.process)
         });
 
@@ -185,7 +185,7 @@ pub(super) fn check_runs_once<S: StateMachine>(
 
 fn presence(tcp: &Tcp, member: &Member, listed: &str, is_own: bool) -> Presence {
     let answers_at =
-        |at: &str| member.folder.is_some() && tcp.directory_at(member.id, at) == member.folder;
+        |at: &str| member.dir.is_some() && tcp.directory_at(member.id, at) == member.dir;
     if !answers_at(&member.address) {
         return Presence::Left;
     }

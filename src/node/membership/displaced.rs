@@ -53,14 +53,14 @@ fn newer_address<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) -> Option<Strin
     reports
         .filter(|report| report.committed > ours.index)
         .filter_map(|report| report.configuration.configuration.contact(me.id).cloned())
-        .filter(|own| own.folder == Some(me.folder))
+        .filter(|own| own.dir == Some(me.dir))
         .map(|own| own.address)
         .find(|address| !address.is_empty() && address != recorded && *address != tcp.address)
 }
 
 fn error<S: StateMachine>(shared: &Shared<S>, address: &str) -> NodeError {
-    NodeError::Storage(StorageError::WrongFolder {
-        folder: shared.config.data.clone(),
+    NodeError::Storage(StorageError::WrongDirectory {
+        dir: shared.config.data.clone(),
         problem: format!(
             "a copy of it at {address} has taken its place as node {}",
             shared.config.id

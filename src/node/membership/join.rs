@@ -14,7 +14,7 @@ use crate::node::NodeError;
 use crate::node::config::Config;
 use crate::node::peers::handshake_rules::Exclusion;
 use crate::node::shared::Shared;
-use crate::raft::{FolderId, LoggedConfiguration, NodeId, Raft};
+use crate::raft::{DirectoryId, LoggedConfiguration, NodeId, Raft};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::JoinRequest;
 
@@ -78,7 +78,7 @@ impl Addresses {
 
 impl Joiner {
     /// For a directory without a logged configuration; `None` if the node waits for an operator.
-    pub fn of(config: &Config, folder: FolderId) -> Option<Self> {
+    pub fn of(config: &Config, dir: DirectoryId) -> Option<Self> {
         let address = config.advertised_address(None)?;
         let at_once = !config.join.is_empty();
         let others = config.dialled_members().into_iter();
@@ -92,7 +92,7 @@ impl Joiner {
         asks.then(|| Self {
             request: JoinRequest {
                 id: config.id,
-                folder,
+                dir,
                 address,
                 role: config.joins_as,
                 only_back: !at_once,
@@ -109,7 +109,7 @@ impl Joiner {
     /// waits for an operator. An id that `was_member` asks to be replaced, never to be added.
     pub fn rejoining(
         config: &Config,
-        folder: FolderId,
+        dir: DirectoryId,
         members: &LoggedConfiguration,
         was_member: bool,
     ) -> Option<Self> {
@@ -123,7 +123,7 @@ impl Joiner {
         let asks = config.rejoins && !addresses.is_empty();
         let request = JoinRequest {
             id: config.id,
-            folder,
+            dir,
             address: configured.or_else(|| config.advertised_address(own))?,
             role: config.joins_as,
             only_back: was_member || config.join.is_empty(),
@@ -279,7 +279,7 @@ pub fn estranged<S: StateMachine>(shared: &Shared<S>, exclusion: &Exclusion) {
     if exclusion.was_member {
         shared.lifecycle.note_removal(exclusion.configuration);
     }
-    let Some((folder, address)) = &exclusion.known else {
+    let Some((dir, address)) = &exclusion.known else {
         return;
     };
 
@@ -290,7 +290,7 @@ pub fn estranged<S: StateMachine>(shared: &Shared<S>, exclusion: &Exclusion) {
             explain_waiting(shared.config.id, &own);
         }
         shared.notify_changed();
-    } else if folder.is_some() {
+    } else if dir.is_some() {
         shared.stop(Some(NodeError::Replaced {
             id: shared.config.id,
             address: address.clone(),

@@ -16,7 +16,7 @@ use std::time::Duration;
 use crate::machine::StateMachine;
 use crate::node::Transport;
 use crate::node::shared::Shared;
-use crate::raft::{Contact, FolderId, NodeId, Raft, Term};
+use crate::raft::{Contact, DirectoryId, NodeId, Raft, Term};
 use crate::wire::client::{Answer, Ask};
 
 /// How long a peer may take to report its status.
@@ -31,7 +31,7 @@ pub trait Locate: Transport {
     fn is_connected(&self, peer: NodeId) -> bool;
 
     /// The data directory with which node `id` answers at `address`, if it does. Blocks.
-    fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId>;
+    fn directory_at(&self, id: NodeId, address: &str) -> Option<DirectoryId>;
 
     /// The term in which the process at `address` leads, if it does. Blocks.
     fn term_led_at(&self, address: &str) -> Option<Term>;
@@ -136,9 +136,9 @@ fn recorded_by_peers<S: StateMachine>(
 fn find<'a>(
     peer: &'a Contact,
     candidates: &'a BTreeSet<String>,
-    directory_at: impl Fn(&str) -> Option<FolderId>,
+    directory_at: impl Fn(&str) -> Option<DirectoryId>,
 ) -> Option<&'a String> {
-    let directory = peer.folder?;
+    let directory = peer.dir?;
     let mut addresses = std::iter::once(&peer.address).chain(candidates);
     addresses.find(|address| directory_at(address) == Some(directory))
 }
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_candidate_is_used_only_if_it_has_the_member_and_the_recorded_address_has_not() {
-        let peer = Contact { id: 2, folder: Some(7), address: "recorded:1".into() };
+        let peer = Contact { id: 2, dir: Some(7), address: "recorded:1".into() };
         let candidates = BTreeSet::from(["listed:1".to_string()]);
         for (recorded, listed, expected) in [
             (Some(7), Some(7), Some("recorded:1")),

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use super::own_address::AddressSetting;
 use crate::node::config::Config;
 use crate::node::peers::tcp::call;
-use crate::raft::{FolderId, LoggedConfiguration};
-use crate::storage::DamagedFolder;
+use crate::raft::{DirectoryId, LoggedConfiguration};
+use crate::storage::DamagedDir;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::handshake::Caller;
 use crate::wire::members::MembersReport;
@@ -33,7 +33,7 @@ const SILENT_MS: u128 = 2000;
 pub struct RejoinCheck {
     config: Config,
     /// The id of the damaged directory.
-    folder: FolderId,
+    dir: DirectoryId,
     /// The lineage of its cluster; 0 if that is not known.
     lineage: u64,
     /// The addresses to ask in the next round.
@@ -55,7 +55,7 @@ pub enum Verdict {
 ///
 /// # Errors
 /// Why it cannot.
-pub fn check_rejoin(config: &Config, damaged: &DamagedFolder) -> Result<(), String> {
+pub fn check_rejoin(config: &Config, damaged: &DamagedDir) -> Result<(), String> {
     let mut check = RejoinCheck::of(config, damaged);
     if check.addresses.is_empty() {
         return Err("no other node is known".into());
@@ -87,7 +87,7 @@ pub(crate) fn others_of(config: &Config, known: Option<&LoggedConfiguration>) ->
 
 impl RejoinCheck {
     /// Starts from the settings and the readable part of the directory.
-    pub fn of(config: &Config, damaged: &DamagedFolder) -> Self {
+    pub fn of(config: &Config, damaged: &DamagedDir) -> Self {
         let known = damaged.members().map(|known| {
             let own = known.configuration.contact(config.id);
             let setting =
@@ -100,7 +100,7 @@ impl RejoinCheck {
 
         Self {
             config: config.clone(),
-            folder: damaged.folder(),
+            dir: damaged.dir(),
             lineage: known.as_ref().map_or(0, |known| known.configuration.lineage()),
             addresses: others_of(config, known.as_ref()),
         }
@@ -195,7 +195,7 @@ impl RejoinCheck {
         let Some(member) = configuration.contact(id) else {
             return Verdict::Never(format!("node {id} is no longer a member, says node {leader}"));
         };
-        if member.folder.is_some_and(|folder| folder != self.folder) {
+        if member.dir.is_some_and(|dir| dir != self.dir) {
             return Verdict::Never(format!(
                 "node {id} now has another data directory, at {}, says node {leader}",
                 member.address

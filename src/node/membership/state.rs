@@ -332,7 +332,7 @@ fn own_address(committed: &LoggedConfiguration, me: MemberId) -> Option<&str> {
 pub(crate) fn replaced(raft: &Raft) -> Option<NodeError> {
     let committed = raft.committed_configuration();
     let member = committed.configuration.contact(raft.id())?;
-    let is_another = member.folder.is_some_and(|folder| folder != raft.member().folder);
+    let is_another = member.dir.is_some_and(|dir| dir != raft.member().dir);
     (raft.is_removed() && is_another).then(|| NodeError::Replaced {
         id: member.id,
         address: member.address.clone(),

@@ -174,7 +174,7 @@ mod tests {
     }
 
     fn envelope(from: NodeId, to: NodeId, term: Term, message: Message) -> Envelope {
-        Envelope { from, from_folder: from.into(), to, to_folder: Some(to.into()), term, message }
+        Envelope { from, from_dir: from.into(), to, to_dir: Some(to.into()), term, message }
     }
 
     fn accepted(from: NodeId, term: Term, matched: u64) -> Acknowledged {

@@ -126,7 +126,7 @@ pub fn introduction<S: StateMachine>(shared: &Shared<S>, standing: Standing) -> 
         id: shared.config.id,
         machine: shared.identity.clone(),
         level: raft.newest_level(),
-        folder: raft.member().folder,
+        dir: raft.member().dir,
         lineage: shared.history.lineage_to_join(raft),
         is_blank: is_empty && !raft.is_admitted(),
         standing,

@@ -10,7 +10,7 @@ use super::handshake_rules::{
 use super::registry::PeerRegistry;
 use crate::net::Advertised;
 use crate::node::runtime::sync::Mutex;
-use crate::raft::{FolderId, NodeId, Raft};
+use crate::raft::{DirectoryId, NodeId, Raft};
 use crate::wire::handshake::{Hello, PeerWelcome, Standing, Welcome};
 
 /// Handles a running node's incoming hellos and the welcomes from its peers.
@@ -22,7 +22,7 @@ pub struct HandshakeHandler {
     /// The verdicts that were logged already.
     logged: Mutex<Vec<WelcomeVerdict>>,
     /// The data directories of the founders that have answered as witnesses of this node's.
-    witnesses: Mutex<BTreeMap<NodeId, FolderId>>,
+    witnesses: Mutex<BTreeMap<NodeId, DirectoryId>>,
 }
 
 impl HandshakeHandler {
@@ -60,8 +60,8 @@ impl HandshakeHandler {
     }
 
     /// The data directory with which this node first met another founder, whichever of them called.
-    pub(crate) fn witnessed(&self, id: NodeId) -> Option<FolderId> {
-        let recorded = self.registry.folder_of(id);
+    pub(crate) fn witnessed(&self, id: NodeId) -> Option<DirectoryId> {
+        let recorded = self.registry.dir_of(id);
         recorded.or_else(|| self.witnesses.lock().get(&id).copied())
     }
 
@@ -80,9 +80,9 @@ impl HandshakeHandler {
                 if welcome.lineage != 0 {
                     self.registry.settled();
                 }
-                let witness_status = self.registry.meet(who.id, who.folder, greeted);
-                let recorded_folder = self.registry.folder_of(who.id);
-                let_in(witness_status, welcome, recorded_folder.zip(address))
+                let witness_status = self.registry.meet(who.id, who.dir, greeted);
+                let recorded_dir = self.registry.dir_of(who.id);
+                let_in(witness_status, welcome, recorded_dir.zip(address))
             }
         }
     }
@@ -104,17 +104,17 @@ impl HandshakeHandler {
         match verdict {
             WelcomeVerdict::Nothing => return,
             WelcomeVerdict::Witness => {
-                self.witnesses.lock().entry(welcome.id).or_insert(welcome.folder);
+                self.witnesses.lock().entry(welcome.id).or_insert(welcome.dir);
                 return self.registry.welcomed_by(welcome.id);
             }
-            WelcomeVerdict::OtherFolder | WelcomeVerdict::Outside | WelcomeVerdict::Removed => {}
+            WelcomeVerdict::OtherDirectory | WelcomeVerdict::Outside | WelcomeVerdict::Removed => {}
         }
 
         self.log_once(verdict, welcome, address);
         let Standing::Stranger { configuration, known } = &welcome.standing else {
             return;
         };
-        if verdict == WelcomeVerdict::OtherFolder {
+        if verdict == WelcomeVerdict::OtherDirectory {
             return;
         }
         self.note_exclusion(&Exclusion {
@@ -143,15 +143,15 @@ impl HandshakeHandler {
         let by = welcome.id;
         let own = &self.config.address;
         let how = match &welcome.standing {
-            Standing::Stranger { known: Some((Some(folder), at)), .. } => {
-                format!("with another data directory, {} at {at}", short(*folder))
+            Standing::Stranger { known: Some((Some(dir), at)), .. } => {
+                format!("with another data directory, {} at {at}", short(*dir))
             }
             _ => "as a non-member".to_string(),
         };
 
         match verdict {
             WelcomeVerdict::Nothing | WelcomeVerdict::Witness => {}
-            WelcomeVerdict::OtherFolder => log::warn!(
+            WelcomeVerdict::OtherDirectory => log::warn!(
                 "node {by} at {address} knows this node, at {own}, {how}. A node that lost its \
                  directory has lost its votes and acknowledged entries, so it can rejoin only \
                  through a majority of the others. Start them, or bring the old directory back"

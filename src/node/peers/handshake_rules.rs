@@ -12,7 +12,7 @@
 //! proves that a committed configuration lacks its directory.
 
 use super::registry::{HelloFacts, PeerRegistry, WitnessStatus};
-use crate::raft::{EntryId, FolderId, Index, LoggedConfiguration, MemberId, NodeId, Raft};
+use crate::raft::{DirectoryId, EntryId, Index, LoggedConfiguration, MemberId, NodeId, Raft};
 use crate::wire::handshake::{Caller, Founding, Hello, PeerHello, PeerWelcome, Standing, Welcome};
 
 /// The state of the node that receives a hello.
@@ -69,7 +69,7 @@ pub fn judge(hello: &Hello, view: &View<'_>) -> HelloVerdict {
         }
         Caller::Probe { .. } => HelloVerdict::Answered(Welcome::Peer(view.welcome(None))),
         Caller::Peer(peer) => {
-            let who = MemberId { id: peer.from, folder: peer.folder };
+            let who = MemberId { id: peer.from, dir: peer.dir };
             let greeted = HelloFacts {
                 logged_here: view.newest.index > 0,
                 same_founders: view.founding != 0 && founders(peer) == view.founding,
@@ -87,16 +87,16 @@ pub fn judge(hello: &Hello, view: &View<'_>) -> HelloVerdict {
 pub fn let_in(
     status: WitnessStatus,
     mut welcome: PeerWelcome,
-    known: Option<(FolderId, String)>,
+    known: Option<(DirectoryId, String)>,
 ) -> Option<Welcome> {
     match status {
         WitnessStatus::NotYet => return None,
         WitnessStatus::Known => welcome.standing = Standing::Witness,
         WitnessStatus::NoWitness => {}
-        WitnessStatus::OtherFolder => {
+        WitnessStatus::OtherDirectory => {
             welcome.standing = Standing::Stranger {
                 configuration: 0,
-                known: known.map(|(folder, address)| (Some(folder), address)),
+                known: known.map(|(dir, address)| (Some(dir), address)),
             };
         }
     }
@@ -148,10 +148,10 @@ fn peer_objection(peer: &PeerHello, view: &View<'_>) -> Option<String> {
             peer.machine, view.machine
         ));
     }
-    if let Some(folder) = peer.to_folder
-        && folder != view.own.folder
+    if let Some(dir) = peer.to_dir
+        && dir != view.own.dir
     {
-        let (meant, own) = (short(folder), short(view.own.folder));
+        let (meant, own) = (short(dir), short(view.own.dir));
         return Some(format!(
             "node {from} expects node {id} with the data directory {meant}, and this one has the \
              directory {own}: node {id} lost its directory, or runs twice"
@@ -196,8 +196,8 @@ pub(crate) fn other_lineage(peer: &PeerHello, id: NodeId, lineage: u64) -> Optio
 }
 
 /// A data directory's id, abbreviated for messages.
-pub(crate) fn short(folder: FolderId) -> String {
-    format!("{:08x}", (folder >> 96) as u32)
+pub(crate) fn short(dir: DirectoryId) -> String {
+    format!("{:08x}", (dir >> 96) as u32)
 }
 
 impl<'a> View<'a> {
@@ -223,7 +223,7 @@ impl<'a> View<'a> {
             id: self.own.id,
             machine: self.machine.to_string(),
             level: self.level,
-            folder: self.own.folder,
+            dir: self.own.dir,
             lineage: self.committed.configuration.lineage(),
             is_blank: self.is_blank,
             standing: self.standing(caller),
@@ -240,7 +240,7 @@ impl<'a> View<'a> {
         let named = caller.and_then(|who| self.newest.configuration.contact(who.id));
         Standing::Stranger {
             configuration: self.committed.index,
-            known: named.map(|member| (member.folder, member.address.clone())),
+            known: named.map(|member| (member.dir, member.address.clone())),
         }
     }
 }
@@ -301,7 +301,7 @@ pub enum WelcomeVerdict {
     /// The other node is a witness of its directory.
     Witness,
     /// The other node knows it with another directory, and does not know whether that is committed.
-    OtherFolder,
+    OtherDirectory,
     /// The cluster exists, and its directory never was a member: it can only join.
     Outside,
     /// Its directory was a member, and a later committed configuration lacks it. Never concluded
@@ -337,7 +337,7 @@ fn by_standing(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict
         let is_another = matches!(known, Some((Some(_), _)));
         let is_news = committed.index == 0 && !own.is_admitted && is_another;
         return if is_news && !(newest.index > 0 && is_member(newest, own.me)) {
-            WelcomeVerdict::OtherFolder
+            WelcomeVerdict::OtherDirectory
         } else {
             WelcomeVerdict::Nothing
         };
@@ -384,7 +384,7 @@ pub struct Exclusion {
     /// The log index of the peer's committed configuration.
     pub configuration: Index,
     /// The directory and the address that this node's id has there, if it has any.
-    pub known: Option<(Option<FolderId>, String)>,
+    pub known: Option<(Option<DirectoryId>, String)>,
     /// Whether this node's directory was a member before. If not, it can join.
     pub was_member: bool,
 }

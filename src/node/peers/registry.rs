@@ -55,7 +55,7 @@ pub enum WitnessStatus {
     /// Yes: the directory's id is on disk.
     Known,
     /// No: another directory of that node is on disk.
-    OtherFolder,
+    OtherDirectory,
     /// The id is being written. The event loop is woken afterwards.
     NotYet,
     /// No: the two nodes are not founding the same cluster. Nothing was recorded.
@@ -64,7 +64,7 @@ pub enum WitnessStatus {
 
 /// The next item for the peers file.
 enum Entry {
-    Folder(NodeId, u128),
+    DataDir(NodeId, u128),
     Admission,
     FoundsNoMore,
 }
@@ -120,13 +120,13 @@ impl PeerRegistry {
     }
 
     /// The directory id on disk for a node.
-    pub fn folder_of(&self, peer: NodeId) -> Option<u128> {
+    pub fn dir_of(&self, peer: NodeId) -> Option<u128> {
         self.state.lock().known.get(&peer).copied()
     }
 
     /// Looks up a caller, and queues its directory id if this node can witness it. The first
     /// directory that a node calls with wins.
-    pub fn meet(&self, peer: NodeId, folder: u128, greeted: HelloFacts) -> WitnessStatus {
+    pub fn meet(&self, peer: NodeId, dir: u128, greeted: HelloFacts) -> WitnessStatus {
         let mut state = self.state.lock();
         let is_witness = may_witness(WitnessFacts {
             logged_here: greeted.logged_here,
@@ -138,10 +138,10 @@ impl PeerRegistry {
         }
 
         match state.known.get(&peer) {
-            Some(known) if *known == folder => WitnessStatus::Known,
-            Some(_) => WitnessStatus::OtherFolder,
+            Some(known) if *known == dir => WitnessStatus::Known,
+            Some(_) => WitnessStatus::OtherDirectory,
             None => {
-                state.wanted.entry(peer).or_insert(folder);
+                state.wanted.entry(peer).or_insert(dir);
                 (self.nudge)();
                 WitnessStatus::NotYet
             }
@@ -188,8 +188,8 @@ impl PeerRegistry {
         if state.is_stranger && !state.admitted {
             return Some(Entry::FoundsNoMore);
         }
-        if let Some((peer, folder)) = state.wanted.first_key_value() {
-            return Some(Entry::Folder(*peer, *folder));
+        if let Some((peer, dir)) = state.wanted.first_key_value() {
+            return Some(Entry::DataDir(*peer, *dir));
         }
         let is_due = !state.admitted && state.welcomed_by.len() >= self.needed;
         is_due.then_some(Entry::Admission)
@@ -205,9 +205,9 @@ impl PeerRegistry {
     fn written(&self, entry: &Entry) {
         let mut state = self.state.lock();
         match entry {
-            Entry::Folder(peer, folder) => {
+            Entry::DataDir(peer, dir) => {
                 state.wanted.remove(peer);
-                state.known.insert(*peer, *folder);
+                state.known.insert(*peer, *dir);
             }
             Entry::Admission => {
                 state.admitted = true;
@@ -230,7 +230,7 @@ pub enum Written {
     /// There was nothing to write.
     Nothing,
     /// A peer's directory id. Callers that got [`WitnessStatus::NotYet`] can now be answered.
-    Folder,
+    DataDir,
     /// That this node's directory is admitted. The core has been told.
     Admission,
     /// That this node has stopped founding and must join. Nothing more will be written.
@@ -257,9 +257,9 @@ impl RegistryWriter {
         let written = self.write().map_err(NodeError::Storage)?;
         match written {
             Written::Nothing => {}
-            Written::Folder => {
-                for (&id, &folder) in self.peers.known() {
-                    shared.update(|replica| replica.founder_met(MemberId { id, folder }));
+            Written::DataDir => {
+                for (&id, &dir) in self.peers.known() {
+                    shared.update(|replica| replica.founder_met(MemberId { id, dir }));
                 }
             }
             Written::Admission => {
@@ -286,7 +286,7 @@ impl RegistryWriter {
             return Ok(Written::Nothing);
         };
         let written = match entry {
-            Entry::Folder(peer, folder) => self.peers.meet(peer, folder).map(|_| Written::Folder),
+            Entry::DataDir(peer, dir) => self.peers.meet(peer, dir).map(|_| Written::DataDir),
             Entry::Admission => self.peers.admit().map(|()| Written::Admission),
             Entry::FoundsNoMore => self.peers.found_no_more().map(|()| Written::FoundsNoMore),
         }?;
@@ -305,7 +305,7 @@ pub(crate) fn write<S: StateMachine>(
     while !writer.registry.is_complete() && !shared.is_stopping() {
         match writer.step(shared)? {
             Written::Nothing => nudged.wait(),
-            Written::Folder | Written::FoundsNoMore => wake(),
+            Written::DataDir | Written::FoundsNoMore => wake(),
             Written::Admission => {}
         }
     }

@@ -19,7 +19,7 @@ use crate::net::{Advertised, Peers};
 use crate::node::membership::locator::Locate;
 use crate::node::runtime::sync::{AtomicU64, thread};
 use crate::node::{ProbeCallback, Transport};
-use crate::raft::{Contact, Envelope, FolderId, NodeId, RoleName, Term};
+use crate::raft::{Contact, DirectoryId, Envelope, NodeId, RoleName, Term};
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{
@@ -112,9 +112,9 @@ impl Locate for Tcp {
         self.peers.is_connected(peer)
     }
 
-    fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId> {
+    fn directory_at(&self, id: NodeId, address: &str) -> Option<DirectoryId> {
         let welcome = probe(&self.cluster, self.tls.as_ref(), id, address, PROBE);
-        welcome.ok().map(|welcome| welcome.folder)
+        welcome.ok().map(|welcome| welcome.dir)
     }
 
     fn term_led_at(&self, address: &str) -> Option<Term> {
@@ -393,7 +393,7 @@ mod tests {
             id: 4,
             machine: "a machine".into(),
             level: 1,
-            folder: u128::MAX,
+            dir: u128::MAX,
             lineage: 7,
             is_blank: true,
             standing: Standing::Member,

@@ -228,7 +228,7 @@ impl<W> Replica<W> {
     /// back. Nor must one that fails before a restored cluster has forked: no client is served
     /// until then, and the handshake has refused releases that cannot fork.
     fn is_absent_founder(&self, member: &MemberProgress) -> bool {
-        let is_unknown = member.folder.is_none() && member.level.is_none();
+        let is_unknown = member.dir.is_none() && member.level.is_none();
         (is_unknown || self.is_forking()) && self.raft().is_silent(member)
     }
 

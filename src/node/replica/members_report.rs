@@ -16,7 +16,7 @@ impl<W> Replica<W> {
             let snapshot = sending.iter().find(|(to, ..)| *to == member.id);
             MemberReport {
                 id: member.id,
-                folder: member.folder,
+                dir: member.dir,
                 matched: member.matched,
                 silent_ms: member.silent_ms,
                 snapshot: snapshot.map(|(_, received, snapshot)| (*received, snapshot.bytes)),
@@ -74,12 +74,12 @@ fn behind(
     progress: &[MemberProgress],
 ) -> Vec<NodeId> {
     let voters = configuration.voters().chain(configuration.outgoing());
-    let has_it = |id: NodeId, folder| {
+    let has_it = |id: NodeId, dir| {
         let mut with_id = progress.iter().filter(|member| member.id == id);
-        with_id.any(|member| member.folder == folder && member.matched >= index)
+        with_id.any(|member| member.dir == dir && member.matched >= index)
     };
 
-    let missing = voters.filter(|voter| voter.id != me && !has_it(voter.id, voter.folder));
+    let missing = voters.filter(|voter| voter.id != me && !has_it(voter.id, voter.dir));
     let mut ids: Vec<NodeId> = missing.map(|voter| voter.id).collect();
     ids.sort_unstable();
     ids.dedup();

@@ -82,9 +82,9 @@ fn append(after: EntryId) -> Envelope {
     };
     Envelope {
         from: 2,
-        from_folder: 2,
+        from_dir: 2,
         to: 1,
-        to_folder: Some(1),
+        to_dir: Some(1),
         term: 1,
         message: Message::Append { prev: after, commit: entry.id.index, entries: vec![entry] },
     }

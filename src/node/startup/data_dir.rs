@@ -212,12 +212,12 @@ pub(crate) fn resolve(text: &str) -> Result<SocketAddr, StartError> {
 /// settings, but an unfinished join resumes, because its entry may have been rolled back.
 pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>, StartError> {
     if let Some(members) = &opened.rejoin {
-        let folder = opened.storage.own_folder();
+        let dir = opened.storage.own_dir();
         // Only committed members count: a joining node may be in its own uncommitted log.
         let was_member = members.configuration.contact(config.id).is_some();
         let newer = opened.logged.as_ref().filter(|logged| logged.index > members.index);
         let members = opened.allowed(newer.unwrap_or(members));
-        let joiner = Joiner::rejoining(config, folder, &members, was_member);
+        let joiner = Joiner::rejoining(config, dir, &members, was_member);
 
         if let (None, Some(address)) =
             (&joiner, config.advertised_address(opened.own_address(config)))
@@ -240,7 +240,7 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
                 logged.configuration
             );
         }
-        return Ok(Joiner::of(config, opened.storage.own_folder()).filter(|_| may_ask));
+        return Ok(Joiner::of(config, opened.storage.own_dir()).filter(|_| may_ask));
     }
 
     let recovered = &opened.recovered;
@@ -250,7 +250,7 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
     if let (false, Some(address)) = (is_configured, config.advertised_address(None)) {
         explain_waiting(config.id, &address);
     }
-    Ok(Joiner::of(config, opened.storage.own_folder()))
+    Ok(Joiner::of(config, opened.storage.own_dir()))
 }
 
 /// Requires bootstrap settings when the log names no members. `is_blank`: the directory is new.
@@ -287,13 +287,13 @@ mod tests {
         (config.address, config.join) = (Some("d:1".into()), vec!["a:1".into()]);
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         let mut opened = open(&config, &disk, &kv::Kv::new(kv::Limits::default())).unwrap();
-        let member = |id, folder| Member {
+        let member = |id, dir| Member {
             id,
-            folder: Some(folder),
+            dir: Some(dir),
             address: format!("host:{id}"),
             role: MemberRole::Voter,
         };
-        let members = [member(1, 11), member(4, opened.storage.own_folder())];
+        let members = [member(1, 11), member(4, opened.storage.own_dir())];
         let mut asks = |count: usize, seated| {
             opened.seated = seated;
             opened.logged = Some(LoggedConfiguration {

@@ -76,9 +76,7 @@ impl Node {
     /// [`StartError`]: nothing was started. Only crash recovery or that repair changes the disk.
     pub fn start<S: StateMachine>(config: Config, machine: S) -> Result<Handle<S>, StartError> {
         let max_clients = net::Limits::default().max_clients;
-        Self::start_embedded(config, machine, max_clients, |folder| {
-            Ok(Arc::new(RealDisk::open(folder)?))
-        })
+        Self::start_embedded(config, machine, max_clients, |dir| Ok(Arc::new(RealDisk::open(dir)?)))
     }
 
     /// Like [`start`](Self::start), with a custom disk, for fault injection. `open_disk` can be

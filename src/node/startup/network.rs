@@ -104,7 +104,7 @@ pub(super) fn bind(
         id: config.id,
         cluster: handshake.cluster.clone(),
         machine: handshake.machine.clone(),
-        folder: peers.file.own_folder(),
+        dir: peers.file.own_dir(),
         address: handshake.address.clone(),
         founding: Founding::pack(opened.origin(), handshake.founding),
         peers: opened.contacts(config),

@@ -78,10 +78,10 @@ pub fn assemble<S: StateMachine>(
     let logged = unapplied.last().map(|entry| (entry.id, users));
 
     let snapshot = recovered.snapshot.clone().map(stored_as);
-    let core = raft::Config { folder: storage.own_folder(), level: machine.newest_level(), ..core };
+    let core = raft::Config { dir: storage.own_dir(), level: machine.newest_level(), ..core };
     let mut raft = Raft::restore_abridged(core, recovered.hard_state, snapshot, recovered.entries);
-    for (&id, &folder) in storage.peers()?.known() {
-        raft.founder_met(MemberId { id, folder });
+    for (&id, &dir) in storage.peers()?.known() {
+        raft.founder_met(MemberId { id, dir });
     }
     raft.campaign_if_alone(0);
     log::info!(

@@ -8,7 +8,7 @@ use crate::machine::StateMachine;
 use crate::node::Config;
 use crate::node::membership::rejoin_check::check_rejoin;
 use crate::raft::Configuration;
-use crate::storage::{DamagedFolder, Disk, Identity, StorageError};
+use crate::storage::{DamagedDir, Disk, Identity, StorageError};
 
 type OpenedDisk = Result<Arc<dyn Disk>, StorageError>;
 
@@ -49,7 +49,7 @@ pub(crate) fn opening_once(
 fn set_aside(config: &Config, machine: &str, mut error: StorageError) -> Result<(), StorageError> {
     let identity =
         Identity { cluster: config.cluster.clone(), node: config.id, machine: machine.to_string() };
-    let damaged = match DamagedFolder::find(&config.data, &identity) {
+    let damaged = match DamagedDir::find(&config.data, &identity) {
         Ok(Some(damaged)) => damaged,
         Err(failure @ StorageError::Io { .. }) => return Err(failure),
         // A custom disk may still hold the lock, or keep other files at this path.
@@ -80,7 +80,7 @@ fn set_aside(config: &Config, machine: &str, mut error: StorageError) -> Result<
          directory id {:08x}. `kvnode inspect` shows what was wrong",
         done.aside.display(),
         config.id,
-        (done.folder >> 96) as u32,
+        (done.dir >> 96) as u32,
     );
     Ok(())
 }

@@ -258,7 +258,7 @@ fn a_peer_below_the_minimum_version_is_ignored_until_it_is_upgraded() {
             id: 2,
             machine: machine.clone(),
             level,
-            folder: 2,
+            dir: 2,
             lineage: 0,
             is_blank: false,
             standing: Standing::Witness,
@@ -269,9 +269,9 @@ fn a_peer_below_the_minimum_version_is_ignored_until_it_is_upgraded() {
     let heartbeat = |from: NodeId, term| {
         let hello = PeerHello { machine: machine.clone(), ..peer_hello(from, from.into()) };
         let mut link = Raw::open(&node, Caller::Peer(hello));
-        let to_folder = Some(node.with_raft(|raft| raft.member().folder));
+        let to_dir = Some(node.with_raft(|raft| raft.member().dir));
         let message = Message::Heartbeat { round: 0, commit: 0, time_ms: 0, matched_by_all: 0 };
-        let envelope = Envelope { from, from_folder: from.into(), to: 1, to_folder, term, message };
+        let envelope = Envelope { from, from_dir: from.into(), to: 1, to_dir, term, message };
         link.send(&envelope);
         link.send(&Envelope { to: 9, ..envelope });
         link.await_end();

@@ -97,17 +97,17 @@ pub(super) fn node_among(disk: &WatchedDisk, [second, third]: [u16; 2]) -> Handl
     Node::serve(config, machine, &disk.disk()).unwrap()
 }
 
-pub(super) fn peer(from: u64, folder: u128) -> Caller {
-    Caller::Peer(peer_hello(from, folder))
+pub(super) fn peer(from: u64, dir: u128) -> Caller {
+    Caller::Peer(peer_hello(from, dir))
 }
 
-pub(super) fn peer_hello(from: u64, folder: u128) -> PeerHello {
+pub(super) fn peer_hello(from: u64, dir: u128) -> PeerHello {
     PeerHello {
         from,
         to: 1,
         machine: "a test's machine".to_string(),
-        folder,
-        to_folder: None,
+        dir,
+        to_dir: None,
         address: String::new(),
         lineage: 0,
         configuration: 0,

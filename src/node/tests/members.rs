@@ -11,7 +11,7 @@ use crate::node::startup::data_dir::open;
 use crate::node::startup::launch;
 use crate::node::{Config, NodeError, Transport};
 use crate::raft::{
-    Configuration, Contact, Entry, EntryId, Envelope, FolderId, HardState, Index, Member,
+    Configuration, Contact, DirectoryId, Entry, EntryId, Envelope, HardState, Index, Member,
     MemberRole, MembershipUpdate, NodeId, Payload, RoleName, Write,
 };
 use crate::storage::{Disk, SimDisk};
@@ -122,22 +122,22 @@ fn a_node_that_lost_its_directory_rejoins_automatically() {
     clerk.put("key", "value").unwrap();
     let leader = cluster.wait_for_leader();
     let lost = (1..=3).find(|id| *id != leader).unwrap();
-    let before = cluster.node(lost).introduction().folder;
+    let before = cluster.node(lost).introduction().dir;
     // The founders' directories must be in the log: otherwise the former member is unknown.
     cluster.wait_for("the folders to be settled", |cluster| {
         let report = leader_report(cluster)?;
         let configuration = &report.configuration.configuration;
         let member = configuration.contact(lost)?;
-        (member.folder == Some(before)).then_some(())
+        (member.dir == Some(before)).then_some(())
     });
     cluster.wipe(lost);
-    let after = cluster.node(lost).introduction().folder;
+    let after = cluster.node(lost).introduction().dir;
     assert_ne!(before, after);
     cluster.wait_for_members(&[1, 2, 3], &[]);
     cluster.wait_for("the new folder to have the place", |cluster| {
         let report = leader_report(cluster)?;
         let member = report.configuration.configuration.contact(lost)?;
-        (member.folder == Some(after) && member.role == MemberRole::Voter).then_some(())
+        (member.dir == Some(after) && member.role == MemberRole::Voter).then_some(())
     });
     // It counts: with another one gone it is one of the two that are needed.
     let third = (1..=3).find(|id| ![leader, lost].contains(id)).unwrap();
@@ -153,7 +153,7 @@ fn a_node_that_answers_cannot_be_replaced() {
     let other = (1..=3).find(|id| *id != leader).unwrap();
     let request = JoinRequest {
         id: other,
-        folder: 12345,
+        dir: 12345,
         address: "elsewhere:1".to_string(),
         role: MemberRole::Joining,
         only_back: true,
@@ -177,7 +177,7 @@ fn a_removed_node_cannot_rejoin_automatically() {
     cluster.wait_for_members(&left, &[]);
     let request = JoinRequest {
         id: removed,
-        folder: cluster.node(removed).introduction().folder,
+        dir: cluster.node(removed).introduction().dir,
         address: address(removed),
         role: MemberRole::Joining,
         only_back: true,
@@ -297,7 +297,7 @@ fn the_report_shows_member_progress_and_what_blocks_a_change() {
 
 fn estranged(
     configuration: Index,
-    known: Option<(Option<FolderId>, String)>,
+    known: Option<(Option<DirectoryId>, String)>,
     was_member: bool,
 ) -> Exclusion {
     Exclusion { by: (2, address(2)), configuration, known, was_member }
@@ -315,8 +315,8 @@ fn a_node_whose_directory_was_replaced_stops_with_advice() {
     let cluster = Cluster::of_stores(3);
     let report = settled(&cluster);
     let node = cluster.node((1..=3).find(|id| *id != report.id).unwrap());
-    let own = node.introduction().folder;
-    let elsewhere = |folder| Some((folder, "elsewhere:1".to_string()));
+    let own = node.introduction().dir;
+    let elsewhere = |dir| Some((dir, "elsewhere:1".to_string()));
     // It continues if it was removed and not replaced, or only a seat without a directory is left.
     for known in [None, elsewhere(None)] {
         node.shared.estranged(&estranged(report.committed + 1, known, true));
@@ -355,24 +355,19 @@ fn a_founder_with_a_new_directory_asks_to_rejoin_once_it_knows_the_cluster_exist
     let machine = Machine(Box::new(|| {}), |_| Ok(()));
     let mut opened = open(&config, &disk, &machine).expect("a new folder opens");
     opened.admitted = false;
-    let folder = opened.storage.own_folder();
+    let dir = opened.storage.own_dir();
     let transport = Arc::new(Asked(sender));
     let node = launch(config, machine, opened, transport, Box::new(|| {}));
     let node = node.expect("the node starts");
     assert!(node.introduction().is_blank);
-    let known = Some((Some(folder + 1), address(1)));
+    let known = Some((Some(dir + 1), address(1)));
     node.shared.estranged(&estranged(7, known, false));
     assert!(asked.try_recv().is_err(), "it may still found the cluster");
     node.shared.stop_founding();
     let (whom, ask) = asked.recv_timeout(PATIENCE).expect("it asks");
     assert_eq!(whom, address(2));
-    let request = JoinRequest {
-        id: 1,
-        folder,
-        address: address(1),
-        role: MemberRole::Joining,
-        only_back: true,
-    };
+    let request =
+        JoinRequest { id: 1, dir, address: address(1), role: MemberRole::Joining, only_back: true };
     assert_eq!(ask, Ask::Join(request));
 }
 
@@ -394,7 +389,7 @@ fn a_joining_node_asks_again_after_a_restart_even_if_its_log_has_members() {
     let (node, asked) = start(&["node-9:1"]);
     let (whom, _) = asked.recv_timeout(PATIENCE).expect("it asks");
     assert_eq!(whom, "node-9:1");
-    let folder = node.introduction().folder;
+    let dir = node.introduction().dir;
     node.shutdown();
     node.wait().expect("it stops");
     drop(node);
@@ -403,12 +398,12 @@ fn a_joining_node_asks_again_after_a_restart_even_if_its_log_has_members() {
     let mut opened = open(&config, &disk, &machine()).expect("the folder opens");
     let voter = |id| Member {
         id,
-        folder: Some(FolderId::from(id)),
+        dir: Some(DirectoryId::from(id)),
         address: address(id),
         role: MemberRole::Voter,
     };
     let mut members: Vec<Member> = (1..=4).map(voter).collect();
-    members[3].folder = Some(folder);
+    members[3].dir = Some(dir);
     let configuration = Configuration::of(7, members, Vec::new());
     let written = opened.storage.write(&Write {
         id: 1,
@@ -433,7 +428,7 @@ fn a_late_membership_update_does_not_replace_a_newer_one() {
     let machine = Machine(Box::new(|| {}), |_| Ok(()));
     let node = super::leader(machine, Box::new(|| {}));
     let news = |number, address: &str| {
-        let contact = Contact { id: 2, folder: None, address: address.to_string() };
+        let contact = Contact { id: 2, dir: None, address: address.to_string() };
         let committed = node.shared.with_raft(|raft| raft.committed_configuration().clone());
         let contacts = vec![contact];
         node.shared.publish_membership(Some((number, MembershipUpdate { contacts, committed })));

@@ -11,7 +11,7 @@ use super::handshakes::{Raw, node, node_among, peer, peer_hello, standing};
 use super::*;
 use crate::health::gauges;
 use crate::node::peers::tcp::call;
-use crate::raft::{FolderId, Index, NodeId};
+use crate::raft::{DirectoryId, Index, NodeId};
 use crate::wire::client::Ask;
 use crate::wire::handshake::{Caller, PeerHello, PeerWelcome, Standing, Welcome};
 use crate::wire::members::ChangeRequest;
@@ -46,7 +46,7 @@ impl Other {
             id: self.id,
             machine: hello.machine.clone(),
             level: 1,
-            folder: self.id.into(),
+            dir: self.id.into(),
             lineage: 0,
             is_blank: false,
             standing,
@@ -55,10 +55,10 @@ impl Other {
     }
 }
 
-fn stranger(configuration: Index, known: Option<FolderId>) -> Standing {
+fn stranger(configuration: Index, known: Option<DirectoryId>) -> Standing {
     Standing::Stranger {
         configuration,
-        known: known.map(|folder| (Some(folder), "127.0.0.1:9".to_string())),
+        known: known.map(|dir| (Some(dir), "127.0.0.1:9".to_string())),
     }
 }
 
@@ -72,14 +72,14 @@ fn refusal(mut raw: Raw) -> String {
 #[test]
 fn a_caller_that_expects_another_directory_or_machine_is_refused() {
     let node = node(&WatchedDisk::new());
-    let folder = node.shared.with_raft(|raft| raft.member().folder);
-    let meant = |to_folder| PeerHello { to_folder: Some(to_folder), ..peer_hello(2, 7) };
-    let why = refusal(Raw::open(&node, Caller::Peer(meant(folder ^ 1))));
+    let dir = node.shared.with_raft(|raft| raft.member().dir);
+    let meant = |to_dir| PeerHello { to_dir: Some(to_dir), ..peer_hello(2, 7) };
+    let why = refusal(Raw::open(&node, Caller::Peer(meant(dir ^ 1))));
     assert!(why.contains("lost its directory, or runs twice"), "{why}");
-    let other = PeerHello { machine: "another one".to_string(), ..meant(folder) };
+    let other = PeerHello { machine: "another one".to_string(), ..meant(dir) };
     let why = refusal(Raw::open(&node, Caller::Peer(other)));
     assert!(why.contains("\"another one\""), "{why}");
-    let welcome = Raw::open(&node, Caller::Peer(meant(folder))).receive();
+    let welcome = Raw::open(&node, Caller::Peer(meant(dir))).receive();
     assert_eq!(*standing(&welcome), Standing::Witness);
 }
 
@@ -94,10 +94,10 @@ fn nodes_that_were_given_different_lists_refuse_each_other() {
 #[test]
 fn a_probe_gets_the_directory_id_and_whether_the_directory_is_empty() {
     let node = node(&WatchedDisk::new());
-    let folder = node.shared.with_raft(|raft| raft.member().folder);
+    let dir = node.shared.with_raft(|raft| raft.member().dir);
     match Raw::open(&node, Caller::Probe { to: 1 }).receive() {
         Welcome::Peer(welcome) => {
-            assert_eq!((welcome.id, welcome.folder), (1, folder));
+            assert_eq!((welcome.id, welcome.dir), (1, dir));
             assert_eq!(welcome.machine, "a test's machine");
             assert!(welcome.is_blank);
         }
@@ -116,8 +116,8 @@ fn only_witnesses_can_admit_a_node() {
     for standing in [Standing::Member, stranger(0, Some(9))] {
         let one = second.welcomes(standing.clone());
         let other = third.welcomes(standing);
-        let own = node.shared.with_raft(|raft| raft.member().folder);
-        assert_eq!((one.1.folder, other.1.folder), (own, own));
+        let own = node.shared.with_raft(|raft| raft.member().dir);
+        assert_eq!((one.1.dir, other.1.dir), (own, own));
     }
     // The node has dialled them again, so it has read what they said before.
     let _one = second.welcomes(Standing::Witness);

@@ -17,7 +17,7 @@ use crate::node::peers::tcp::Tcp;
 use crate::node::runtime::sync;
 use crate::node::steps::{Clock, Environment, Shared, assemble};
 use crate::raft::{
-    Configuration, Entry, EntryId, FolderId, HardState, Member, MemberRole, Message, NodeId,
+    Configuration, DirectoryId, Entry, EntryId, HardState, Member, MemberRole, Message, NodeId,
     Payload,
 };
 use crate::storage::address_setting;
@@ -149,7 +149,7 @@ impl Moved {
         let mut opened = open(&config, &disk, &machine).unwrap();
         let members = Vec::from_iter((1..).zip(&hosts).map(|(id, hosts)| Member {
             id,
-            folder: Some(if id == 1 { opened.storage.own_folder() } else { FolderId::from(id) }),
+            dir: Some(if id == 1 { opened.storage.own_dir() } else { DirectoryId::from(id) }),
             address: hosts.recorded.address(),
             role: MemberRole::Voter,
         }));
@@ -181,7 +181,7 @@ impl Moved {
             id,
             machine: self.shared.identity.clone(),
             level: 1,
-            folder: self.members[id as usize - 1].folder.unwrap(),
+            dir: self.members[id as usize - 1].dir.unwrap(),
             lineage: LINEAGE,
             is_blank: false,
             standing: Standing::Member,
@@ -189,7 +189,7 @@ impl Moved {
         let mut status =
             Status { id, members: Vec::new(), gauges: Vec::new(), ..self.shared.status() };
         match occupant {
-            Stranger => welcome.folder ^= 1 << 64,
+            Stranger => welcome.dir ^= 1 << 64,
             Process(number) => status.gauges.push((gauges::PROCESS.into(), number)),
             Nobody | OlderRelease => {}
         }
@@ -201,8 +201,8 @@ impl Moved {
         let prev = self.shared.with_raft(Raft::last);
         let entries = vec![configuration_entry(prev.index + 1, &self.members)];
         let message = Message::Append { prev, commit: prev.index, entries };
-        let to_folder = self.members[0].folder;
-        let envelope = Envelope { from: 3, from_folder: 3, to: 1, to_folder, term: 1, message };
+        let to_dir = self.members[0].dir;
+        let envelope = Envelope { from: 3, from_dir: 3, to: 1, to_dir, term: 1, message };
         self.shared.update(|replica| replica.step(envelope));
         assert_eq!(self.shared.with_raft(Raft::last).index, prev.index + 1);
     }
@@ -263,7 +263,7 @@ fn transport(config: &Config, opened: &Opened, address: &str) -> Tcp {
         id: config.id,
         cluster: config.cluster.clone(),
         machine: String::new(),
-        folder: opened.storage.own_folder(),
+        dir: opened.storage.own_dir(),
         address: address.to_string(),
         founding: 0,
         peers: Vec::new(),
@@ -409,7 +409,7 @@ fn a_node_stops_waiting_once_an_operator_has_moved_it() {
 #[test]
 fn a_founder_that_has_never_appeared_does_not_delay_a_move() {
     let mut node = Moved::new();
-    node.members[1].folder = None;
+    node.members[1].dir = None;
     node.log_members();
     assert_eq!(node.action(), Moves);
 }

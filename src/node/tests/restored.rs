@@ -209,7 +209,7 @@ impl Cluster {
         }
 
         let learner =
-            Member { id: 4, folder: Some(4), address: address(4), role: MemberRole::Learner };
+            Member { id: 4, dir: Some(4), address: address(4), role: MemberRole::Learner };
         let change = Change::Add(learner);
         self.node(FIRST_LEADER).update(|replica| replica.change(&change, true)).unwrap();
         self.pass(&ALL);

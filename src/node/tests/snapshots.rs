@@ -123,9 +123,9 @@ fn an_existing_snapshot_is_not_requested_again() {
 fn request(of: &SnapshotInfo, offset: u64, length: u64) -> ChunkRequest {
     ChunkRequest {
         from: 1,
-        from_folder: 1,
+        from_dir: 1,
         to: 2,
-        to_folder: Some(2),
+        to_dir: Some(2),
         term: 1,
         snapshot: stored_as(of.clone()),
         offset,

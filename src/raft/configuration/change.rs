@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use super::{Configuration, MAX_CONFIGURATION_WEIGHT, MAX_VOTERS, Member, MemberRole};
 use crate::raft::error::ChangeError;
-use crate::raft::types::{FolderId, Index, NodeId};
+use crate::raft::types::{DirectoryId, Index, NodeId};
 
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub enum Change {
         /// The member.
         id: NodeId,
         /// Its new data directory.
-        folder: FolderId,
+        dir: DirectoryId,
         /// The address of the replacement.
         address: String,
     },
@@ -38,7 +38,7 @@ pub enum Change {
         /// The member.
         id: NodeId,
         /// The data directory found at the new address; must be the member's own.
-        folder: FolderId,
+        dir: DirectoryId,
         /// The new address.
         address: String,
     },
@@ -48,7 +48,7 @@ pub enum Change {
     /// they have responded.
     Settle {
         /// The data directories.
-        folders: BTreeMap<NodeId, FolderId>,
+        dirs: BTreeMap<NodeId, DirectoryId>,
         /// The lineage, if the cluster has none yet; not 0.
         lineage: u64,
     },
@@ -145,19 +145,17 @@ impl Change {
                 }
             }
             Change::Demote(id) => find(members, *id)?.role = MemberRole::Learner,
-            Change::Replace { id, folder, address } => {
-                replace(find(members, *id)?, *folder, address)
-            }
-            Change::Move { id, folder, address } => {
+            Change::Replace { id, dir, address } => replace(find(members, *id)?, *dir, address),
+            Change::Move { id, dir, address } => {
                 let member = find(members, *id)?;
-                if member.folder.is_some_and(|known| known != *folder) {
-                    return Err(ChangeError::OtherFolder { id: *id, address: address.clone() });
+                if member.dir.is_some_and(|known| known != *dir) {
+                    return Err(ChangeError::OtherDirectory { id: *id, address: address.clone() });
                 }
                 member.address.clone_from(address);
             }
-            Change::Settle { folders, .. } => {
+            Change::Settle { dirs, .. } => {
                 for member in members {
-                    member.folder = member.folder.or(folders.get(&member.id).copied());
+                    member.dir = member.dir.or(dirs.get(&member.id).copied());
                 }
             }
         }
@@ -202,7 +200,7 @@ fn add(members: &mut Vec<Member>, new: &Member) -> Result<(), ChangeError> {
     let id = new.id;
     if let Ok(known) = find(members, id) {
         // A retry succeeds, even if the member has been promoted since.
-        let is_same = known.folder == new.folder
+        let is_same = known.dir == new.dir
             && known.address == new.address
             && known.is_to_vote() == new.is_to_vote();
         let address = known.address.clone();
@@ -218,12 +216,12 @@ fn add(members: &mut Vec<Member>, new: &Member) -> Result<(), ChangeError> {
     Ok(())
 }
 
-fn replace(member: &mut Member, folder: FolderId, address: &str) {
-    if member.folder == Some(folder) {
+fn replace(member: &mut Member, dir: DirectoryId, address: &str) {
+    if member.dir == Some(dir) {
         return;
     }
 
-    member.folder = Some(folder);
+    member.dir = Some(dir);
     member.address = address.to_string();
     if member.role == MemberRole::Voter {
         member.role = MemberRole::Joining;
@@ -248,7 +246,7 @@ fn check_addresses(
 /// The configuration with these members: joint if the voters differ.
 fn changed(current: &Configuration, members: Vec<Member>) -> Configuration {
     let next = Configuration::of(current.lineage(), members, Vec::new());
-    let named = |member: &Member| (member.id, member.folder);
+    let named = |member: &Member| (member.id, member.dir);
     if current.voters().map(named).eq(next.voters().map(named)) {
         next
     } else {

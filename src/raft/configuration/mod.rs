@@ -18,7 +18,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::types::{FolderId, Index, MemberId, NodeId};
+use super::types::{DirectoryId, Index, MemberId, NodeId};
 
 /// The limit on voters after a membership change. An initial cluster may have more.
 pub const MAX_VOTERS: usize = 9;
@@ -47,7 +47,7 @@ pub struct Member {
     pub id: NodeId,
     /// The data directory that counts for this id. In the initial configuration, `None` means any
     /// admitted directory. In a logged one it is an *empty seat*: a voter that never votes.
-    pub folder: Option<FolderId>,
+    pub dir: Option<DirectoryId>,
     /// The address for peers and clients, `host:port`.
     pub address: String,
     /// Whether it votes.
@@ -108,7 +108,7 @@ impl LoggedConfiguration {
 impl Configuration {
     /// An initial configuration of voters whose data directories are not known yet.
     pub fn founding(members: impl IntoIterator<Item = (NodeId, String)>) -> Self {
-        let voter = |(id, address)| Member { id, folder: None, address, role: MemberRole::Voter };
+        let voter = |(id, address)| Member { id, dir: None, address, role: MemberRole::Voter };
         Self::of(0, members.into_iter().map(voter).collect(), Vec::new())
     }
 
@@ -117,7 +117,7 @@ impl Configuration {
     pub fn of_voters(ids: impl IntoIterator<Item = NodeId>) -> Self {
         let voter = |id| Member {
             id,
-            folder: Some(MemberId::plain(id).folder),
+            dir: Some(MemberId::plain(id).dir),
             address: String::new(),
             role: MemberRole::Voter,
         };
@@ -180,16 +180,16 @@ impl Configuration {
 
     /// Whether `who` counts as `member` in this configuration.
     pub fn seats(&self, member: &Member, who: MemberId) -> bool {
-        let has_folder = match member.folder {
-            Some(folder) => folder == who.folder,
+        let has_dir = match member.dir {
+            Some(dir) => dir == who.dir,
             None => self.is_founding(),
         };
-        member.id == who.id && has_folder
+        member.id == who.id && has_dir
     }
 
     /// Whether `member` has no data directory after bootstrap, so that no node counts for it.
     pub fn is_empty_seat(&self, member: &Member) -> bool {
-        member.folder.is_none() && !self.is_founding()
+        member.dir.is_none() && !self.is_founding()
     }
 
     /// The member with this id, preferring `C_new`.
@@ -211,7 +211,7 @@ impl Configuration {
 
     /// Whether the member counts in either half.
     pub fn counts(&self, member: &Member) -> bool {
-        let is_same = |voter: &Member| voter.id == member.id && voter.folder == member.folder;
+        let is_same = |voter: &Member| voter.id == member.id && voter.dir == member.dir;
         self.sets().flatten().any(is_same)
     }
 

@@ -1,10 +1,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::raft::FolderId;
+use crate::raft::DirectoryId;
 
-fn member(id: NodeId, folder: Option<FolderId>, role: MemberRole) -> Member {
-    Member { id, folder, address: String::new(), role }
+fn member(id: NodeId, dir: Option<DirectoryId>, role: MemberRole) -> Member {
+    Member { id, dir, address: String::new(), role }
 }
 
 fn plain(id: NodeId, role: MemberRole) -> Member {
@@ -57,7 +57,7 @@ fn an_empty_configuration_has_no_quorum() {
 #[test]
 fn the_same_id_with_another_directory_does_not_count() {
     let configuration = Configuration::of_voters([1]);
-    let other = MemberId { id: 1, folder: 7 };
+    let other = MemberId { id: 1, dir: 7 };
     let yes = BTreeMap::from([(other, true)]);
     assert_eq!(configuration.vote_result(&yes), VoteResult::Pending);
     assert!(!configuration.is_voter(other));
@@ -69,7 +69,7 @@ fn both_directories_of_an_id_count_in_their_own_half() {
     let old = member(1, Some(10), MemberRole::Voter);
     let new = member(1, Some(11), MemberRole::Voter);
     let joint = Configuration::of(1, vec![new.clone()], vec![old]);
-    let [a, b] = [10, 11].map(|folder| MemberId { id: 1, folder });
+    let [a, b] = [10, 11].map(|dir| MemberId { id: 1, dir });
     assert_eq!(joint.vote_result(&BTreeMap::from([(a, true)])), VoteResult::Pending);
     assert_eq!(joint.vote_result(&BTreeMap::from([(a, true), (b, true)])), VoteResult::Won);
     assert_eq!(joint.contact(1), Some(&new));
@@ -79,7 +79,7 @@ fn both_directories_of_an_id_count_in_their_own_half() {
 #[test]
 fn an_empty_seat_does_not_count_towards_a_quorum() {
     let seat = member(1, None, MemberRole::Voter);
-    let who = MemberId { id: 1, folder: 5 };
+    let who = MemberId { id: 1, dir: 5 };
     let yes = BTreeMap::from([(who, true)]);
     let founding = Configuration::of(0, vec![seat.clone()], Vec::new());
     assert_eq!(founding.vote_result(&yes), VoteResult::Won);
@@ -90,7 +90,7 @@ fn an_empty_seat_does_not_count_towards_a_quorum() {
 #[test]
 fn a_member_counts_only_with_the_id_and_the_directory_of_a_voter_of_either_half() {
     let configuration = joint(&[1, 2], &[2, 3], &[4]);
-    let counts = |id, folder| configuration.counts(&member(id, Some(folder), MemberRole::Voter));
+    let counts = |id, dir| configuration.counts(&member(id, Some(dir), MemberRole::Voter));
 
     assert!(counts(1, 1) && counts(2, 2) && counts(3, 3));
     assert!(!counts(4, 4), "a learner");

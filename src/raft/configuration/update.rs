@@ -1,7 +1,7 @@
 //! Membership information that the core reports to its caller.
 
 use super::{LoggedConfiguration, Member};
-use crate::raft::types::{FolderId, Index, NodeId};
+use crate::raft::types::{DirectoryId, Index, NodeId};
 
 /// A peer and its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -9,7 +9,7 @@ pub struct Contact {
     /// The node.
     pub id: NodeId,
     /// The data directory that messages are for; `None` if the configuration has none for the node.
-    pub folder: Option<FolderId>,
+    pub dir: Option<DirectoryId>,
     /// `host:port`.
     pub address: String,
 }
@@ -29,7 +29,7 @@ pub struct MemberProgress {
     /// The member.
     pub id: NodeId,
     /// The data directory being replicated to.
-    pub folder: Option<FolderId>,
+    pub dir: Option<DirectoryId>,
     /// The last index known to be durable on the member.
     pub matched: Index,
     /// Milliseconds since its last response, counted at most from this leader's election.
@@ -73,6 +73,6 @@ impl Reported {
 
 impl From<&Member> for Contact {
     fn from(member: &Member) -> Self {
-        Self { id: member.id, folder: member.folder, address: member.address.clone() }
+        Self { id: member.id, dir: member.dir, address: member.address.clone() }
     }
 }

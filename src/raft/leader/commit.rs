@@ -41,7 +41,7 @@ impl Leader {
         }
 
         let progress = self.progress.get(&member.id);
-        let progress = progress.filter(|progress| progress.folder == member.folder);
+        let progress = progress.filter(|progress| progress.dir == member.dir);
         progress.map_or(0, of)
     }
 

@@ -130,7 +130,7 @@ impl Leader {
         let Change::Replace { id, address, .. } = change else {
             return Ok(());
         };
-        let Some(member) = current.contact(*id).filter(|member| member.folder.is_some()) else {
+        let Some(member) = current.contact(*id).filter(|member| member.dir.is_some()) else {
             return Ok(());
         };
 

@@ -233,7 +233,7 @@ impl Leader {
         let sender = from.member.id;
         if is_follower_response && let Some(progress) = self.progress.get_mut(&sender) {
             // Ignore other data directories of that node: nothing was requested from them.
-            if !progress.accepts_folder(from.member.folder) {
+            if !progress.accepts_dir(from.member.dir) {
                 return None;
             }
             progress.active = true;

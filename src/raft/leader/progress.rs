@@ -11,7 +11,7 @@ use std::ops::Range;
 use super::catch_up::CatchUp;
 use super::read_requests::ReadRequest;
 use crate::raft::snapshot::sender::{SnapshotSender, StoredSnapshot};
-use crate::raft::types::{EntryId, FolderId, Index};
+use crate::raft::types::{DirectoryId, EntryId, Index};
 
 /// How entries flow to a follower.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,9 +37,9 @@ pub(crate) enum ProgressState {
 #[derive(Debug)]
 pub(crate) struct Progress {
     /// The follower's data directory in the configuration, to which requests are addressed.
-    pub folder: Option<FolderId>,
-    /// If `folder` is `None`, the first directory to respond. This leader ignores all others.
-    pub answered: Option<FolderId>,
+    pub dir: Option<DirectoryId>,
+    /// If `dir` is `None`, the first directory to respond. This leader ignores all others.
+    pub answered: Option<DirectoryId>,
     /// Ticks since the last response, or since tracking began.
     pub silent_ticks: u32,
     /// The leader's last index at the last response, or 0.
@@ -79,9 +79,9 @@ pub(crate) struct Departing {
 
 impl Progress {
     /// Starts probing just after the leader's last entry (paper figure 2).
-    pub fn new(folder: Option<FolderId>, last: Index) -> Self {
+    pub fn new(dir: Option<DirectoryId>, last: Index) -> Self {
         Self {
-            folder,
+            dir,
             answered: None,
             silent_ticks: 0,
             heard_at: 0,
@@ -100,15 +100,15 @@ impl Progress {
         }
     }
 
-    /// Whether this progress still applies to a member that now has `folder`.
-    pub fn is_of(&self, folder: Option<FolderId>) -> bool {
-        self.folder == folder || self.folder.is_none() && self.answered == folder
+    /// Whether this progress still applies to a member that now has `dir`.
+    pub fn is_of(&self, dir: Option<DirectoryId>) -> bool {
+        self.dir == dir || self.dir.is_none() && self.answered == dir
     }
 
-    /// Whether responses from `folder` count. If none is configured, the first responder wins.
-    pub fn accepts_folder(&mut self, folder: FolderId) -> bool {
-        let expected = self.folder.unwrap_or(*self.answered.get_or_insert(folder));
-        expected == folder
+    /// Whether responses from `dir` count. If none is configured, the first responder wins.
+    pub fn accepts_dir(&mut self, dir: DirectoryId) -> bool {
+        let expected = self.dir.unwrap_or(*self.answered.get_or_insert(dir));
+        expected == dir
     }
 
     pub fn matched(&self) -> Index {

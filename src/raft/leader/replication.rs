@@ -213,8 +213,8 @@ impl Leader {
 
 /// The address of a follower.
 pub(crate) fn receiver(id: NodeId, progress: &Progress) -> Receiver {
-    let folder = progress.folder;
-    Receiver { id, folder }
+    let dir = progress.dir;
+    Receiver { id, dir }
 }
 
 /// Sends an empty append to test whether the logs match at `next - 1`.

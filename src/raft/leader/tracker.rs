@@ -11,7 +11,7 @@ use crate::raft::configuration::change::Change;
 use crate::raft::configuration::update::Contact;
 use crate::raft::configuration::{Member, MemberRole};
 use crate::raft::event::ConfigurationEvent;
-use crate::raft::types::{FolderId, MemberId, NodeId};
+use crate::raft::types::{DirectoryId, MemberId, NodeId};
 
 /// How many election timeouts the first leader waits for silent founders: 25 seconds by default.
 ///
@@ -40,12 +40,12 @@ impl Leader {
 
         for member in others {
             let progress = self.progress.remove(&member.id);
-            let mut progress = match progress.filter(|progress| progress.is_of(member.folder)) {
+            let mut progress = match progress.filter(|progress| progress.is_of(member.dir)) {
                 Some(progress) => progress,
-                None => Progress::new(member.folder, last),
+                None => Progress::new(member.dir, last),
             };
 
-            progress.folder = member.folder;
+            progress.dir = member.dir;
             progress.departing = None;
             match member.role {
                 MemberRole::Joining => {
@@ -96,20 +96,20 @@ impl Leader {
     pub(crate) fn record_founders(&self, common: &mut Common) -> Option<Change> {
         let configuration = common.configuration();
         let is_founding = configuration.is_founding();
-        let empty = |member: &&Member| member.folder.is_none();
+        let empty = |member: &&Member| member.dir.is_none();
         let seats: Vec<NodeId> =
             configuration.members().iter().filter(empty).map(|member| member.id).collect();
 
-        let folder_of = |id: &NodeId| {
+        let dir_of = |id: &NodeId| {
             if *id == common.id() {
                 // During bootstrap only an admitted node can have been elected.
-                is_founding.then_some(common.me().folder)
+                is_founding.then_some(common.me().dir)
             } else {
                 self.progress.get(id).and_then(|progress| progress.answered)
             }
         };
-        let answered = seats.iter().filter_map(|id| Some((*id, folder_of(id)?)));
-        let folders: BTreeMap<NodeId, FolderId> = answered.collect();
+        let answered = seats.iter().filter_map(|id| Some((*id, dir_of(id)?)));
+        let dirs: BTreeMap<NodeId, DirectoryId> = answered.collect();
 
         // No member is replaced during bootstrap, so `silent_ticks` counts from the election.
         let timeout = FOUNDER_WAIT.saturating_mul(common.config.election_ticks);
@@ -119,8 +119,8 @@ impl Leader {
         };
 
         let waits = is_founding && !self.skip_absent_founders && seats.iter().any(is_awaited);
-        let is_due = !folders.is_empty() && !waits;
-        is_due.then(|| Change::Settle { folders, lineage: common.generate_lineage() })
+        let is_due = !dirs.is_empty() && !waits;
+        is_due.then(|| Change::Settle { dirs, lineage: common.generate_lineage() })
     }
 
     /// A joining member that has caught up, if there is one.
@@ -161,15 +161,14 @@ impl Leader {
         let all = self.progress.iter();
         all.filter_map(|(id, progress)| {
             let departing = progress.departing.as_ref()?;
-            Some(Contact { id: *id, folder: progress.folder, address: departing.address.clone() })
+            Some(Contact { id: *id, dir: progress.dir, address: departing.address.clone() })
         })
     }
 
     /// Whether `who` was removed but still receives the log, so its responses are needed.
     pub(crate) fn is_departing(&self, who: MemberId) -> bool {
         let progress = self.progress.get(&who.id);
-        progress.is_some_and(|progress| {
-            progress.departing.is_some() && progress.folder == Some(who.folder)
-        })
+        progress
+            .is_some_and(|progress| progress.departing.is_some() && progress.dir == Some(who.dir))
     }
 }

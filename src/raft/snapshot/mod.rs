@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::entry::SnapshotMeta;
 use super::message::{Envelope, Message};
-use super::types::{EntryId, FolderId, Index, NodeId, Term};
+use super::types::{DirectoryId, EntryId, Index, NodeId, Term};
 use sender::StoredSnapshot;
 
 /// Snapshots past this index are dropped, so that `index + 1` cannot overflow. Entries need no such
@@ -29,11 +29,11 @@ pub struct ChunkRequest {
     /// The id of this node, which sends the chunk.
     pub from: NodeId,
     /// This node's data directory.
-    pub from_folder: FolderId,
+    pub from_dir: DirectoryId,
     /// The follower that needs the chunk.
     pub to: NodeId,
     /// The data directory that the configuration has for the follower.
-    pub to_folder: Option<FolderId>,
+    pub to_dir: Option<DirectoryId>,
     /// This node's term when it asked for the chunk; durable.
     pub term: Term,
     /// The snapshot to read.
@@ -53,9 +53,9 @@ impl ChunkRequest {
         assert_eq!(data.len() as u64, self.length, "the chunk has the wrong length");
         Envelope {
             from: self.from,
-            from_folder: self.from_folder,
+            from_dir: self.from_dir,
             to: self.to,
-            to_folder: self.to_folder,
+            to_dir: self.to_dir,
             term: self.term,
             message: Message::Snapshot {
                 meta: self.snapshot.meta,

@@ -147,10 +147,10 @@ impl Newcomer {
     fn hears(&mut self, term: Term, message: Message) {
         self.raft.step(Envelope {
             from: 2,
-            from_folder: 2,
+            from_dir: 2,
             to: 1,
             // No node knows its directory yet.
-            to_folder: None,
+            to_dir: None,
             term,
             message,
         });
@@ -274,9 +274,9 @@ fn an_outdated_reply_does_not_count_for_the_leaders_quorum_check() {
     for _ in 0..60 {
         cluster.node(leader).step(Envelope {
             from: new,
-            from_folder: new.into(),
+            from_dir: new.into(),
             to: leader,
-            to_folder: Some(leader.into()),
+            to_dir: Some(leader.into()),
             term,
             message: Message::Outdated,
         });

@@ -7,15 +7,15 @@ use crate::raft::{
 /// The members, each with what it is for, and behind a bar the voters that leave.
 fn describe_members(configuration: &Configuration) -> String {
     let name = |member: &Member| {
-        let MemberId { id, folder } = MemberId::plain(member.id);
-        let folder = match member.folder {
-            Some(other) if other != folder => format!(" with folder {other}"),
+        let MemberId { id, dir } = MemberId::plain(member.id);
+        let dir = match member.dir {
+            Some(other) if other != dir => format!(" with folder {other}"),
             _ => String::new(),
         };
         match member.role {
-            MemberRole::Voter => format!("{id}{folder}"),
-            MemberRole::Learner => format!("{id}{folder} learns"),
-            MemberRole::Joining => format!("{id}{folder} joins"),
+            MemberRole::Voter => format!("{id}{dir}"),
+            MemberRole::Learner => format!("{id}{dir} learns"),
+            MemberRole::Joining => format!("{id}{dir} joins"),
         }
     };
     let names = |half: &[Member]| half.iter().map(name).collect::<Vec<_>>().join(", ");

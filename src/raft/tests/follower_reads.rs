@@ -120,7 +120,7 @@ fn reads_fail_when_their_term_ends_even_if_the_next_leader_is_heard() {
 fn a_follower_that_may_not_respond_to_its_leader_refuses_reads() {
     let config = Config { admitted: false, ..Config::new(1, Configuration::of_voters(1..=3), 7) };
     let mut raft = Raft::new(config, HardState::default(), Vec::new());
-    raft.step(Envelope { to_folder: None, ..envelope(2, 1, 1, heartbeat(0)) });
+    raft.step(Envelope { to_dir: None, ..envelope(2, 1, 1, heartbeat(0)) });
 
     assert!(raft.hears_leader());
     assert_eq!(raft.read_at_follower(1), Err(ReadError::NotLeader));

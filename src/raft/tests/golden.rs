@@ -107,15 +107,13 @@ impl Story {
     }
 
     fn change(&mut self, at: NodeId, what: &str, id: NodeId) {
-        let (folder, address) = (self.cluster.folder(id), format!("node-{id}"));
+        let (dir, address) = (self.cluster.dir(id), format!("node-{id}"));
         let change = match what {
-            "add" => {
-                Change::Add(Member { id, folder: Some(folder), address, role: MemberRole::Joining })
-            }
+            "add" => Change::Add(Member { id, dir: Some(dir), address, role: MemberRole::Joining }),
             "promote" => Change::Promote(id),
             "demote" => Change::Demote(id),
             "remove" => Change::Remove(id),
-            "replace" => Change::Replace { id, folder, address },
+            "replace" => Change::Replace { id, dir, address },
             other => panic!("no such change: {other}"),
         };
         match self.cluster.node(at).change(&change, false) {
@@ -240,8 +238,8 @@ fn play(script: &str) -> String {
 
 #[test]
 fn every_golden_script_matches_its_expected_output() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/raft/tests/golden");
-    let files = std::fs::read_dir(&folder).expect("the stories");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/raft/tests/golden");
+    let files = std::fs::read_dir(&dir).expect("the stories");
     let mut paths: Vec<_> = files.map(|file| file.expect("a story").path()).collect();
     paths.sort();
     assert!(paths.len() >= 8, "only {} stories", paths.len());

@@ -415,7 +415,7 @@ impl Cluster {
     pub fn wipe(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
         node.config.admitted = false;
-        node.config.folder += 1000;
+        node.config.dir += 1000;
         node.met.clear();
         node.snapshot = None;
         self.restart_with(id, HardState::default(), Vec::new());

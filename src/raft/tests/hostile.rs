@@ -137,9 +137,9 @@ fn input() -> impl Strategy<Value = Input> {
 fn handle(raft: &mut Raft, input: Input, written: &mut Option<u64>, reads: &mut u64) {
     let envelope = |from, term, message| Envelope {
         from,
-        from_folder: from.into(),
+        from_dir: from.into(),
         to: ME,
-        to_folder: Some(ME.into()),
+        to_dir: Some(ME.into()),
         term,
         message,
     };

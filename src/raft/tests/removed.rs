@@ -48,7 +48,7 @@ fn follower() -> Raft {
 }
 
 fn hear(raft: &mut Raft, term: Term, message: Message) {
-    raft.step(Envelope { from: 2, from_folder: 2, to: 1, to_folder: Some(1), term, message });
+    raft.step(Envelope { from: 2, from_dir: 2, to: 1, to_dir: Some(1), term, message });
 }
 
 fn heartbeat(commit: Index, matched_by_all: Index) -> Message {

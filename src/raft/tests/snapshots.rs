@@ -118,9 +118,9 @@ fn an_outdated_snapshot_is_refused_before_its_data_is_stored() {
     let last = meta.last.index;
     cluster.node(follower).step(Envelope {
         from: leader,
-        from_folder: leader.into(),
+        from_dir: leader.into(),
         to: follower,
-        to_folder: Some(follower.into()),
+        to_dir: Some(follower.into()),
         term: leader_term,
         message: Message::Snapshot { meta, bytes, offset: 0, data: vec![0; 100].into() },
     });
@@ -195,9 +195,9 @@ fn an_append_from_below_the_snapshot_counts_as_matching_and_drops_nothing() {
     let append = Message::Append { prev, entries, commit: 1 };
     cluster.node(follower).step(Envelope {
         from: leader,
-        from_folder: leader.into(),
+        from_dir: leader.into(),
         to: follower,
-        to_folder: Some(follower.into()),
+        to_dir: Some(follower.into()),
         term,
         message: append,
     });
@@ -243,9 +243,9 @@ fn log_entries_after_a_matching_snapshot_are_kept() {
     let entries = (own.index + 1..=last.index + 1).map(entry).collect();
     cluster.node(behind).step(Envelope {
         from: leader,
-        from_folder: leader.into(),
+        from_dir: leader.into(),
         to: behind,
-        to_folder: Some(behind.into()),
+        to_dir: Some(behind.into()),
         term,
         message: Message::Append { prev: own, entries, commit: 0 },
     });
@@ -279,9 +279,9 @@ fn applied_entries_are_kept_until_they_are_handed_to_the_disk() {
     let raft = cluster.node(follower);
     raft.step(Envelope {
         from: leader,
-        from_folder: leader.into(),
+        from_dir: leader.into(),
         to: follower,
-        to_folder: Some(follower.into()),
+        to_dir: Some(follower.into()),
         term: prev.term,
         message: Message::Append {
             prev,
@@ -340,9 +340,9 @@ fn a_snapshot_is_acknowledged_once_the_log_on_disk_reaches_it() {
         };
         let append = |length| Envelope {
             from: leader,
-            from_folder: leader.into(),
+            from_dir: leader.into(),
             to: behind,
-            to_folder: Some(behind.into()),
+            to_dir: Some(behind.into()),
             term: last.term,
             message: Message::Append {
                 prev,
@@ -410,9 +410,9 @@ fn nothing_of_a_term_is_executed_or_stored_before_the_term_is_durable() {
     for message in [append, snapshot] {
         raft.step(Envelope {
             from: leader,
-            from_folder: leader.into(),
+            from_dir: leader.into(),
             to: follower,
-            to_folder: Some(follower.into()),
+            to_dir: Some(follower.into()),
             term,
             message,
         });
@@ -443,9 +443,9 @@ fn chunk_reads_for_a_slow_disk_are_queued_once_and_dropped_when_obsolete() {
         let to = leader;
         raft.step(Envelope {
             from,
-            from_folder: from.into(),
+            from_dir: from.into(),
             to,
-            to_folder: Some(to.into()),
+            to_dir: Some(to.into()),
             term,
             message,
         });
@@ -484,9 +484,9 @@ fn a_repeated_chunk_is_not_stored_twice_while_the_disk_is_slow() {
         let (meta, data) = (meta.clone(), vec![0; 100].into());
         raft.step(Envelope {
             from: leader,
-            from_folder: leader.into(),
+            from_dir: leader.into(),
             to: behind,
-            to_folder: Some(behind.into()),
+            to_dir: Some(behind.into()),
             term,
             message: Message::Snapshot { meta, bytes, offset, data },
         });

@@ -83,7 +83,7 @@ fn a_new_leader_of_an_idle_cluster_continues_the_time_of_the_last_heartbeat() {
 #[test]
 fn a_follower_adopts_the_leaders_time_only_if_their_logs_match() {
     let from_leader =
-        |message| Envelope { from: 2, from_folder: 2, to: 1, to_folder: Some(1), term: 1, message };
+        |message| Envelope { from: 2, from_dir: 2, to: 1, to_dir: Some(1), term: 1, message };
     for (commit, expected) in [(0, 100), (1, 5000)] {
         let config = Config::new(1, Configuration::of_voters(1..=3), 7);
         let mut raft = Raft::new(config, HardState::default(), Vec::new());

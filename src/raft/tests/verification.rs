@@ -21,7 +21,7 @@ fn founder(size: u64, met: &[NodeId], log: Vec<Payload>) -> Raft {
 /// A heartbeat from a leader that does not know the node's data directory.
 fn heartbeat(from: NodeId) -> Envelope {
     let message = Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 };
-    Envelope { to_folder: None, ..envelope(from, 1, 1, message) }
+    Envelope { to_dir: None, ..envelope(from, 1, 1, message) }
 }
 
 fn answer_poll(raft: &mut Raft, from: NodeId) {
@@ -106,17 +106,17 @@ fn a_peer_whose_directory_is_in_the_log_needs_no_verification() {
     let raft = founder(5, &[2, 3], vec![logged]);
 
     assert!(!raft.is_unverified(&heartbeat(5)));
-    assert!(raft.is_unverified(&Envelope { from_folder: 1005, ..heartbeat(5) }));
+    assert!(raft.is_unverified(&Envelope { from_dir: 1005, ..heartbeat(5) }));
 }
 
 #[test]
 fn a_founder_is_known_by_the_directory_with_which_it_was_first_met() {
     let mut raft = founder(5, &[2], Vec::new());
-    let wiped = MemberId { id: 2, folder: 1002 };
+    let wiped = MemberId { id: 2, dir: 1002 };
 
     raft.founder_met(wiped);
 
-    assert!(raft.knows_other_folder(wiped));
-    assert!(!raft.knows_other_folder(MemberId::plain(2)));
-    assert!(!raft.knows_other_folder(MemberId::plain(3)), "it was never met");
+    assert!(raft.knows_other_dir(wiped));
+    assert!(!raft.knows_other_dir(MemberId::plain(2)));
+    assert!(!raft.knows_other_dir(MemberId::plain(3)), "it was never met");
 }

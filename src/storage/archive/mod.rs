@@ -35,7 +35,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::block::{self, BLOCK, Body};
-use super::disk::{Disk, Folder, Owner, RealDisk};
+use super::disk::{DataDir, Disk, Owner, RealDisk};
 use super::error::{StorageError, at};
 use super::layout::ARCHIVE;
 use super::log::{decode_entries, encode_entries};
@@ -185,7 +185,7 @@ pub(crate) fn shared_disk(path: &Path) -> Result<Arc<dyn Disk>, StorageError> {
 pub(crate) fn note_location(data: &Path, archive: &Path) -> Result<(), StorageError> {
     if location(data).as_deref() != Some(archive) {
         let path = archive.as_os_str().as_bytes();
-        Folder::new(shared_disk(data)?).create(ARCHIVE, |file| file.write(path, 0))?;
+        DataDir::new(shared_disk(data)?).create(ARCHIVE, |file| file.write(path, 0))?;
     }
     Ok(())
 }

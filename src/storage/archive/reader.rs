@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::{Span, file_name, frames, last_after_damage, merged, parse_name};
 use crate::raft::{Entry, Index, SnapshotMeta};
-use crate::storage::disk::{Disk, Folder, NamedFile, Owner};
+use crate::storage::disk::{DataDir, Disk, NamedFile, Owner};
 use crate::storage::error::StorageError;
 use crate::storage::{Identity, SnapshotInfo, SnapshotReader, backup};
 
@@ -66,7 +66,7 @@ impl Base {
 }
 
 struct LogFile {
-    folder: Folder,
+    dir: DataDir,
     span: Span,
     /// An incomplete file is kept open, because its node may rename it.
     open: Option<NamedFile>,
@@ -95,9 +95,9 @@ impl Archive {
         }
         archive.bases.sort_by_key(Base::index);
 
-        for folder in logs.into_iter().map(Folder::new) {
+        for dir in logs.into_iter().map(DataDir::new) {
             // A running node renames and deletes files.
-            let found = archive.list(&folder).or_else(|_| archive.list(&folder));
+            let found = archive.list(&dir).or_else(|_| archive.list(&dir));
             match found {
                 Ok(files) => archive.files.extend(files),
                 Err(error) => {
@@ -110,14 +110,14 @@ impl Archive {
         archive
     }
 
-    fn list(&self, folder: &Folder) -> Result<Vec<LogFile>, StorageError> {
+    fn list(&self, dir: &DataDir) -> Result<Vec<LogFile>, StorageError> {
         let mut files = Vec::new();
-        for name in folder.list()? {
+        for name in dir.list()? {
             let Some((first, mut last)) = parse_name(&name) else {
                 continue;
             };
 
-            let open = last.is_none().then(|| folder.open(&name)).transpose()?;
+            let open = last.is_none().then(|| dir.open(&name)).transpose()?;
             if let Some(file) = &open {
                 let mut bytes = Vec::new();
                 file.read_all(&mut bytes)?;
@@ -136,11 +136,7 @@ impl Archive {
                 }
             }
 
-            files.extend(last.map(|last| LogFile {
-                folder: folder.clone(),
-                span: first..=last,
-                open,
-            }));
+            files.extend(last.map(|last| LogFile { dir: dir.clone(), span: first..=last, open }));
         }
         Ok(files)
     }
@@ -204,7 +200,7 @@ impl Archive {
         let name = file_name(first, file.open.is_none().then_some(last));
         let read = match &file.open {
             Some(open) => open.read_all(&mut bytes),
-            None => file.folder.open(&name).and_then(|opened| opened.read_all(&mut bytes)),
+            None => file.dir.open(&name).and_then(|opened| opened.read_all(&mut bytes)),
         };
         read.map_err(|error| error.to_string())?;
 
@@ -225,7 +221,7 @@ impl Archive {
         }
 
         if valid < last {
-            let path = file.folder.path().join(name);
+            let path = file.dir.path().join(name);
             let from = valid + 1;
             let path = path.display();
             return Err(format!("{path}: entries {from} to {last} cannot be read"));

@@ -144,8 +144,8 @@ fn a_file_without_one_of_its_frames_is_reported_and_read_up_to_there() {
         let others = (1..=3).filter(|index| *index != missing);
         let mut bytes = header.to_vec();
         bytes.extend(others.flat_map(|index| Frame::encode(&entries(index..=index))));
-        let folder = Folder::new(disk.clone());
-        folder.create(&file_name(1, Some(3)), |file| file.write(&bytes, 0)).unwrap();
+        let dir = DataDir::new(disk.clone());
+        dir.create(&file_name(1, Some(3)), |file| file.write(&bytes, 0)).unwrap();
         let (found, damage) = read(&[&disk], 1);
         assert_eq!(found, entries(1..=missing - 1));
         assert_eq!(damage.len(), 1);
@@ -176,7 +176,7 @@ fn an_unsynced_frame_that_the_next_writer_accepts_survives_a_power_failure() {
     for seed in 0..8 {
         let disk = Arc::new(SimDisk::new(seed));
         archive(&disk, 1..=1, &mut 0).unwrap();
-        let file = Folder::new(disk.clone()).open(&file_name(1, None)).unwrap();
+        let file = DataDir::new(disk.clone()).open(&file_name(1, None)).unwrap();
         let frame = Frame::encode(&entries(2..=4));
         file.write(&frame, file.len().unwrap()).unwrap();
         assert_eq!(ArchiveWriter::open(disk.clone()).unwrap().last(), 4);

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use super::{Frame, Header, MAGIC, Span, file_name, frames, parse_name};
 use crate::raft::{Entry, Index};
 use crate::storage::block::{self, BLOCK};
-use crate::storage::disk::{Disk, Folder, NamedFile};
+use crate::storage::disk::{DataDir, Disk, NamedFile};
 use crate::storage::error::StorageError;
 
 /// After an error, drop this and open the archive again.
 pub(crate) struct ArchiveWriter {
-    folder: Folder,
+    dir: DataDir,
     /// The entries and the bytes of each file, oldest first.
     files: VecDeque<(Span, u64)>,
     /// The last of `files`, unless that is complete.
@@ -24,12 +24,12 @@ pub(crate) struct ArchiveWriter {
 impl ArchiveWriter {
     /// Completes the file that an earlier writer has left, up to its last valid frame.
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
-        let folder = Folder::new(disk);
-        for name in folder.list()? {
+        let dir = DataDir::new(disk);
+        for name in dir.list()? {
             if name.strip_suffix(".new").and_then(parse_name).is_some() {
-                folder.remove(&name)?;
+                dir.remove(&name)?;
             } else if let Some((first, None)) = parse_name(&name) {
-                let file = folder.open(&name)?;
+                let file = dir.open(&name)?;
                 let mut bytes = Vec::new();
                 // The name must not promise frames that only the page cache has.
                 file.sync()?;
@@ -37,21 +37,19 @@ impl ArchiveWriter {
                 file.read_all(&mut bytes)?;
                 let (valid_frames, _) = frames(&bytes, first);
                 match valid_frames.last() {
-                    Some(frame) => {
-                        folder.rename(&name, &file_name(first, Some(*frame.span.end())))?
-                    }
-                    None => folder.remove(&name)?,
+                    Some(frame) => dir.rename(&name, &file_name(first, Some(*frame.span.end())))?,
+                    None => dir.remove(&name)?,
                 }
             }
         }
 
         let mut files = VecDeque::<(Span, u64)>::new();
-        for (first, last) in list(&folder)? {
-            let bytes = folder.open(&file_name(first, last))?.len()?;
+        for (first, last) in list(&dir)? {
+            let bytes = dir.open(&file_name(first, last))?.len()?;
             files.extend(last.map(|last| (first..=last, bytes)));
         }
         let last = files.iter().map(|(span, _)| *span.end()).max().unwrap_or(0);
-        Ok(Self { folder, files, open: None, last })
+        Ok(Self { dir, files, open: None, last })
     }
 
     /// Whether the directory has exactly the files that this writer knows. The operator may have
@@ -61,12 +59,12 @@ impl ArchiveWriter {
             Vec::from_iter(self.spans().map(|span| (*span.start(), Some(*span.end()))));
         if let Some((first, last)) = expected.last_mut().filter(|_| self.open.is_some()) {
             *last = None;
-            let bytes = self.folder.open(&file_name(*first, None)).and_then(|file| file.len());
+            let bytes = self.dir.open(&file_name(*first, None)).and_then(|file| file.len());
             if bytes.ok() != self.files.back().map(|(_, bytes)| *bytes) {
                 return false;
             }
         }
-        list(&self.folder).is_ok_and(|found| found == expected)
+        list(&self.dir).is_ok_and(|found| found == expected)
     }
 
     /// 0 if the archive was empty.
@@ -81,13 +79,13 @@ impl ArchiveWriter {
     /// Newest first.
     pub fn complete_files(&self) -> impl Iterator<Item = PathBuf> {
         let files = self.files.iter().rev().skip(usize::from(self.open.is_some()));
-        files.map(|(span, _)| self.folder.path().join(file_name(*span.start(), Some(*span.end()))))
+        files.map(|(span, _)| self.dir.path().join(file_name(*span.start(), Some(*span.end()))))
     }
 
     /// Returns the last entry of the complete log file for `span`. Reads the whole file, and
     /// returns `None` if a frame is damaged, because a restore could not get past that frame.
     pub fn read_last(&self, span: &Span) -> Result<Option<Entry>, StorageError> {
-        let file = self.folder.open(&file_name(*span.start(), Some(*span.end())))?;
+        let file = self.dir.open(&file_name(*span.start(), Some(*span.end())))?;
         let mut bytes = Vec::new();
         file.read_all(&mut bytes)?;
         file.forget(0, bytes.len() as u64);
@@ -104,7 +102,7 @@ impl ArchiveWriter {
     }
 
     pub fn free_bytes(&self) -> Option<u64> {
-        self.folder.free_bytes()
+        self.dir.free_bytes()
     }
 
     /// Writes consecutive entries after [`last`](Self::last), syncs them, and reads them back.
@@ -121,7 +119,7 @@ impl ArchiveWriter {
         if self.open.is_none() {
             let header = block::seal(MAGIC, &Header { first });
             let fill = |file: &NamedFile| file.write(&header, 0);
-            self.open = Some(self.folder.create(&file_name(first, None), fill)?);
+            self.open = Some(self.dir.create(&file_name(first, None), fill)?);
             self.files.push_back((first..=last, BLOCK as u64));
         }
 
@@ -132,7 +130,7 @@ impl ArchiveWriter {
         file.sync()?;
 
         // By name, because writes to a file that was deleted still succeed.
-        let reopened = self.folder.open(&file_name(*span.start(), None))?;
+        let reopened = self.dir.open(&file_name(*span.start(), None))?;
         let mut read = vec![0; frame.len()];
         reopened.forget(0, *bytes + frame.len() as u64);
         reopened.read(&mut read, *bytes)?;
@@ -158,7 +156,7 @@ impl ArchiveWriter {
     pub fn complete_file(&mut self) -> Result<(), StorageError> {
         if let Some((_, (span, _))) = self.open.take().zip(self.files.back()) {
             let [from, to] = [None, Some(*span.end())].map(|last| file_name(*span.start(), last));
-            self.folder.rename(&from, &to)?;
+            self.dir.rename(&from, &to)?;
         }
         Ok(())
     }
@@ -169,15 +167,15 @@ impl ArchiveWriter {
             self.complete_file()?;
         }
         while let Some((span, _)) = self.files.pop_front_if(|(span, _)| *span.end() < index) {
-            self.folder.remove(&file_name(*span.start(), Some(*span.end())))?;
+            self.dir.remove(&file_name(*span.start(), Some(*span.end())))?;
         }
         Ok(())
     }
 }
 
 /// The first entry of each file, ascending, and the last one if the file is complete.
-fn list(folder: &Folder) -> Result<Vec<(Index, Option<Index>)>, StorageError> {
-    let mut files = Vec::from_iter(folder.list()?.iter().filter_map(|name| parse_name(name)));
+fn list(dir: &DataDir) -> Result<Vec<(Index, Option<Index>)>, StorageError> {
+    let mut files = Vec::from_iter(dir.list()?.iter().filter_map(|name| parse_name(name)));
     files.sort_unstable();
     Ok(files)
 }

@@ -6,7 +6,7 @@
 //! | [`real_disk`], [`real_file`] | the machine's file system, with the file `lock` in the directory |
 //! | [`read_only_disk`] | a directory that can be read but not changed |
 //! | [`sim`] | an in-memory disk with fault injection |
-//! | [`folder`] | adds the file's name to errors, and creates files as a whole |
+//! | [`dir`] | adds the file's name to errors, and creates files as a whole |
 //! | [`ownership`] | the owners and modes of real files |
 //! | [`prefixed`] | a second set of files in one directory |
 //! | [`temporary`] | a file without a name, for data from or to a pipe |
@@ -29,7 +29,7 @@
 //! `SimDisk` is for tests. It is here, and not in `testkit`, because it is this list as a program:
 //! the two must change together. Tests of the storage alone need no other module.
 
-mod folder;
+mod dir;
 mod ownership;
 mod parent;
 mod prefixed;
@@ -48,7 +48,7 @@ pub use real_disk::RealDisk;
 pub use sim::crash::Outcome;
 pub use sim::{SimDisk, Unreadable};
 
-pub(super) use folder::{Folder, NamedFile, is_unfinished, unfinished};
+pub(super) use dir::{DataDir, NamedFile, is_unfinished, unfinished};
 pub(super) use ownership::Owner;
 pub(super) use parent::RealParent;
 pub(super) use prefixed::Prefixed;
@@ -59,7 +59,7 @@ pub(super) const SECTOR: usize = 512;
 /// The directory of one node. File names contain no path.
 pub trait Disk: Send + Sync {
     /// The directory's path, for error messages.
-    fn folder(&self) -> &Path;
+    fn dir(&self) -> &Path;
 
     /// The names of the files in the directory, in no particular order.
     ///

@@ -26,16 +26,16 @@ pub(in crate::storage) struct Owner(Option<(u32, u32)>);
 impl Owner {
     /// For a root process, the unprivileged user whose directory this is. The file `identity`
     /// counts first, because a volume may belong to root and be writable through its group.
-    pub(in crate::storage) fn of(folder: &Path) -> Self {
-        let file = fs::symlink_metadata(folder.join(identity::NAME));
-        Self::first_unprivileged([file, fs::metadata(folder)].into_iter().flatten())
+    pub(in crate::storage) fn of(dir: &Path) -> Self {
+        let file = fs::symlink_metadata(dir.join(identity::NAME));
+        Self::first_unprivileged([file, fs::metadata(dir)].into_iter().flatten())
     }
 
     /// For a new data directory: its owner, or else the owner of the closest directory above it.
-    pub(in crate::storage) fn of_new(folder: &Path) -> Self {
-        let folder = std::path::absolute(folder).unwrap_or_default();
-        let above = folder.ancestors().skip(1).find(|path| path.is_dir());
-        let paths = [folder.as_path()].into_iter().chain(above);
+    pub(in crate::storage) fn of_new(dir: &Path) -> Self {
+        let dir = std::path::absolute(dir).unwrap_or_default();
+        let above = dir.ancestors().skip(1).find(|path| path.is_dir());
+        let paths = [dir.as_path()].into_iter().chain(above);
         Self::first_unprivileged(paths.flat_map(fs::metadata))
     }
 
@@ -55,27 +55,27 @@ impl Owner {
 
     /// Creates a directory and its missing parents. The parent of each new directory is synced, so
     /// that no crash removes it.
-    pub(super) fn create_dir(self, folder: &Path, mode: u32) -> io::Result<()> {
-        if folder.is_dir() {
+    pub(super) fn create_dir(self, dir: &Path, mode: u32) -> io::Result<()> {
+        if dir.is_dir() {
             return Ok(());
         }
 
-        let parent = match folder.parent() {
+        let parent = match dir.parent() {
             Some(parent) if parent != Path::new("") => parent,
             _ => Path::new("."),
         };
         self.create_dir(parent, 0o777)?;
 
-        match DirBuilder::new().mode(mode).create(folder) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => {}
+        match DirBuilder::new().mode(mode).create(dir) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
             result => result?,
         }
-        self.give_dir(folder);
+        self.give_dir(dir);
         File::open(parent)?.sync_all()
     }
 
-    pub(in crate::storage) fn give_dir(self, folder: &Path) {
-        if let Ok(handle) = without_links().open(folder) {
+    pub(in crate::storage) fn give_dir(self, dir: &Path) {
+        if let Ok(handle) = without_links().open(dir) {
             self.give(&handle);
         }
     }
@@ -92,7 +92,7 @@ impl Owner {
 
     /// Removes the access of group and others from the node's files, which earlier versions
     /// created with the umask, and from the directory unless it has another use or owner.
-    pub(super) fn make_private(self, folder: &Path) {
+    pub(super) fn make_private(self, dir: &Path) {
         let user = self.0.map_or(geteuid().as_raw(), |(user, _)| user);
         let restrict = |file: io::Result<File>| {
             if let Ok(file) = file
@@ -104,17 +104,17 @@ impl Owner {
             }
         };
 
-        let Ok(names) = names_in(folder) else {
+        let Ok(names) = names_in(dir) else {
             return;
         };
         for name in names.iter().filter(|name| is_node_file(name)) {
-            restrict(without_links().open(folder.join(name)));
+            restrict(without_links().open(dir.join(name)));
         }
 
         // An empty shared directory, such as a fresh tmpfs, keeps its mode.
-        let is_shared = fs::metadata(folder).is_ok_and(|metadata| metadata.mode() & STICKY != 0);
+        let is_shared = fs::metadata(dir).is_ok_and(|metadata| metadata.mode() & STICKY != 0);
         if !is_shared && names.iter().all(|name| is_node_file(name) || is_set_aside(name)) {
-            restrict(File::open(folder));
+            restrict(File::open(dir));
         }
     }
 }

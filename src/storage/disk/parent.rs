@@ -86,26 +86,26 @@ pub trait Parent: Send + Sync {
 
 /// A directory in the machine's file system.
 pub(in crate::storage) struct RealParent {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl RealParent {
     /// The directory at this path; an empty path is the working directory.
-    pub(in crate::storage) fn new(folder: &Path) -> Self {
-        let folder = if folder == Path::new("") { Path::new(".") } else { folder };
-        let folder = folder.to_path_buf();
-        Self { folder }
+    pub(in crate::storage) fn new(dir: &Path) -> Self {
+        let dir = if dir == Path::new("") { Path::new(".") } else { dir };
+        let dir = dir.to_path_buf();
+        Self { dir }
     }
 }
 
 impl Parent for RealParent {
     fn path(&self) -> &Path {
-        &self.folder
+        &self.dir
     }
 
     fn has(&self, name: &str) -> io::Result<bool> {
         // Not `exists`, which follows a link, and takes an error for "it is not there".
-        match fs::symlink_metadata(self.folder.join(name)) {
+        match fs::symlink_metadata(self.dir.join(name)) {
             Ok(_) => Ok(true),
             Err(error) => match error.kind() {
                 io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => Ok(false),
@@ -115,30 +115,30 @@ impl Parent for RealParent {
     }
 
     fn open(&self, name: &str) -> Result<Arc<dyn Disk>, StorageError> {
-        Ok(Arc::new(RealDisk::open(self.folder.join(name))?))
+        Ok(Arc::new(RealDisk::open(self.dir.join(name))?))
     }
 
     fn look(&self, name: &str) -> Result<Arc<dyn Disk>, StorageError> {
-        Ok(Arc::new(ReadOnlyDisk::locked(self.folder.join(name))?))
+        Ok(Arc::new(ReadOnlyDisk::locked(self.dir.join(name))?))
     }
 
     fn open_successor(&self, name: &str, old: &str) -> Result<Arc<dyn Disk>, StorageError> {
-        let old = self.folder.join(old);
+        let old = self.dir.join(old);
         let owner = Owner::of(&old);
         owner.make_private(&old);
-        Ok(Arc::new(RealDisk::open_for(self.folder.join(name), owner)?))
+        Ok(Arc::new(RealDisk::open_for(self.dir.join(name), owner)?))
     }
 
     fn reopen(&self, name: &str) -> Result<Arc<dyn Disk>, StorageError> {
-        Ok(Arc::new(RealDisk::reopen(self.folder.join(name))?))
+        Ok(Arc::new(RealDisk::reopen(self.dir.join(name))?))
     }
 
     fn is_pinned(&self, name: &str) -> bool {
-        let folder = self.folder.join(name);
+        let dir = self.dir.join(name);
         let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-        device(&folder) != device(&self.folder)
-            || folder.join(LOST_AND_FOUND).exists()
-            || access(&self.folder, Access::READ_OK | Access::WRITE_OK).is_err()
+        device(&dir) != device(&self.dir)
+            || dir.join(LOST_AND_FOUND).exists()
+            || access(&self.dir, Access::READ_OK | Access::WRITE_OK).is_err()
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -146,25 +146,25 @@ impl Parent for RealParent {
         if self.has(to)? {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        fs::rename(self.folder.join(from), self.folder.join(to))
+        fs::rename(self.dir.join(from), self.dir.join(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_dir_all(self.folder.join(name))
+        fs::remove_dir_all(self.dir.join(name))
     }
 
     fn sync(&self) -> io::Result<()> {
-        File::open(&self.folder)?.sync_all()
+        File::open(&self.dir)?.sync_all()
     }
 }
 
 impl Parent for SimDisk {
     fn path(&self) -> &Path {
-        Disk::folder(self)
+        Disk::dir(self)
     }
 
     fn has(&self, name: &str) -> io::Result<bool> {
-        Ok(self.state().lock().folder_names.now.contains_key(name))
+        Ok(self.state().lock().dir_names.now.contains_key(name))
     }
 
     fn open(&self, name: &str) -> Result<Arc<dyn Disk>, StorageError> {
@@ -175,53 +175,53 @@ impl Parent for SimDisk {
         };
 
         repair::finish_interrupted_in(Arc::new(self.clone()), name)?;
-        let known = self.folder_named(name);
-        let folder = match known {
-            Some(folder) => folder,
-            None => self.make_folder(name).map_err(failed)?,
+        let known = self.dir_named(name);
+        let dir = match known {
+            Some(dir) => dir,
+            None => self.make_dir(name).map_err(failed)?,
         };
-        Ok(Arc::new(folder))
+        Ok(Arc::new(dir))
     }
 
     fn look(&self, name: &str) -> Result<Arc<dyn Disk>, StorageError> {
-        let found = self.folder_named(name);
-        let folder = found.ok_or_else(|| StorageError::Io {
+        let found = self.dir_named(name);
+        let dir = found.ok_or_else(|| StorageError::Io {
             path: self.path().join(name),
             operation: "open the data directory",
             source: io::ErrorKind::NotFound.into(),
         })?;
-        Ok(Arc::new(folder))
+        Ok(Arc::new(dir))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state().lock();
-        if state.folder_names.now.contains_key(to) {
+        if state.dir_names.now.contains_key(to) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let id = state.folder_names.id(from)?;
+        let id = state.dir_names.id(from)?;
 
         if state.operate()? {
             return Err(failure());
         }
         let renaming = vec![(from.into(), None), (to.into(), Some(id))];
-        state.folder_names.change(renaming);
+        state.dir_names.change(renaming);
         Ok(())
     }
 
     /// Removes the files one by one, so that a crash may come between any two of them.
     fn remove(&self, name: &str) -> io::Result<()> {
-        if let Some(folder) = self.folder_named(name) {
-            for file in folder.list()? {
-                Disk::remove(&folder, &file)?;
+        if let Some(dir) = self.dir_named(name) {
+            for file in dir.list()? {
+                Disk::remove(&dir, &file)?;
             }
         }
 
         let mut state = self.state().lock();
-        state.folder_names.id(name)?;
+        state.dir_names.id(name)?;
         if state.operate()? {
             return Err(failure());
         }
-        state.folder_names.change(vec![(name.into(), None)]);
+        state.dir_names.change(vec![(name.into(), None)]);
         Ok(())
     }
 
@@ -230,29 +230,29 @@ impl Parent for SimDisk {
         if state.operate()? {
             return Err(failure());
         }
-        state.folder_names.sync();
+        state.dir_names.sync();
         Ok(())
     }
 }
 
 impl SimDisk {
     /// The data directory of this name that lies in this directory, if there is one.
-    pub fn folder_named(&self, name: &str) -> Option<SimDisk> {
-        let at = *self.state().lock().folder_names.now.get(name)?;
-        Some(self.folder_at(at, name))
+    pub fn dir_named(&self, name: &str) -> Option<SimDisk> {
+        let at = *self.state().lock().dir_names.now.get(name)?;
+        Some(self.dir_at(at, name))
     }
 
-    fn make_folder(&self, name: &str) -> io::Result<SimDisk> {
+    fn make_dir(&self, name: &str) -> io::Result<SimDisk> {
         let mut state = self.state().lock();
         if state.operate()? {
             return Err(failure());
         }
 
-        let at = state.folders.len();
-        state.folders.push(Names::default());
-        state.folder_names.change(vec![(name.into(), Some(at))]);
+        let at = state.dirs.len();
+        state.dirs.push(Names::default());
+        state.dir_names.change(vec![(name.into(), Some(at))]);
         drop(state);
         self.sync()?;
-        Ok(self.folder_at(at, name))
+        Ok(self.dir_at(at, name))
     }
 }

@@ -18,8 +18,8 @@ impl Prefixed {
 }
 
 impl Disk for Prefixed {
-    fn folder(&self) -> &Path {
-        self.disk.folder()
+    fn dir(&self) -> &Path {
+        self.disk.dir()
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

@@ -18,14 +18,14 @@ use super::{Disk, DiskFile};
 /// file that is read while the node writes it may look damaged.
 #[derive(Debug)]
 pub struct ReadOnlyDisk {
-    folder: PathBuf,
+    dir: PathBuf,
     _lock: Option<File>,
 }
 
 impl ReadOnlyDisk {
     /// Wraps the directory at this path, which need not exist.
-    pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Self { folder: folder.into(), _lock: None }
+    pub fn new(dir: impl Into<PathBuf>) -> Self {
+        Self { dir: dir.into(), _lock: None }
     }
 
     /// Like [`new`](Self::new), but no other process opens the directory meanwhile. If the
@@ -33,9 +33,9 @@ impl ReadOnlyDisk {
     ///
     /// # Errors
     /// [`StorageError::Locked`] if another process has it open; [`StorageError::Io`].
-    pub(in crate::storage) fn locked(folder: PathBuf) -> Result<Self, StorageError> {
-        let _lock = real_disk::lock_existing(&folder)?;
-        Ok(Self { folder, _lock })
+    pub(in crate::storage) fn locked(dir: PathBuf) -> Result<Self, StorageError> {
+        let _lock = real_disk::lock_existing(&dir)?;
+        Ok(Self { dir, _lock })
     }
 }
 
@@ -45,12 +45,12 @@ fn refused<T>() -> io::Result<T> {
 }
 
 impl Disk for ReadOnlyDisk {
-    fn folder(&self) -> &Path {
-        &self.folder
+    fn dir(&self) -> &Path {
+        &self.dir
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        names_in(&self.folder)
+        names_in(&self.dir)
     }
 
     fn create(&self, _: &str) -> io::Result<Box<dyn DiskFile>> {
@@ -58,7 +58,7 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        let file = File::open(self.folder.join(name))?;
+        let file = File::open(self.dir.join(name))?;
         Ok(Box::new(RealFile::new(file)))
     }
 

@@ -17,7 +17,7 @@ use crate::storage::repair::{self, in_place};
 
 use super::ownership::{Owner, PRIVATE};
 use super::real_file::RealFile;
-use super::{Disk, DiskFile, Folder};
+use super::{DataDir, Disk, DiskFile};
 
 /// How long to wait for another process's lock, and the retry interval.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 ///
 /// The operating system releases the lock when the process ends, however that happens.
 pub struct RealDisk {
-    folder: PathBuf,
+    dir: PathBuf,
     /// A handle of the directory, for syncing it. `None` after a sync has failed: the kernel
     /// reports a failure only once, but every thread that syncs the directory later must get an
     /// error, too.
@@ -38,17 +38,17 @@ pub struct RealDisk {
 
 impl fmt::Debug for RealDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RealDisk").field("folder", &self.folder).finish_non_exhaustive()
+        f.debug_struct("RealDisk").field("folder", &self.dir).finish_non_exhaustive()
     }
 }
 
 impl RealDisk {
     /// Opens a directory without a lock, because it is not a data directory or the caller has the
     /// lock.
-    pub(in crate::storage) fn unlocked(folder: &Path, owner: Owner) -> io::Result<Self> {
+    pub(in crate::storage) fn unlocked(dir: &Path, owner: Owner) -> io::Result<Self> {
         Ok(Self {
-            handle: Mutex::new(Some(File::open(folder)?)),
-            folder: folder.to_path_buf(),
+            handle: Mutex::new(Some(File::open(dir)?)),
+            dir: dir.to_path_buf(),
             owner,
             _lock: None,
         })
@@ -61,80 +61,77 @@ impl RealDisk {
     /// [`StorageError::Locked`] if another process has it open; [`StorageError::Unusable`] if
     /// restoring or recovering it was interrupted, or if it is new and inside another data
     /// directory; [`StorageError::Io`] if it cannot be created, read or written.
-    pub fn open(folder: impl Into<PathBuf>) -> Result<Self, StorageError> {
-        let folder = folder.into();
-        Self::prepare(&folder)?;
-        let owner = Owner::of(&folder);
-        Self::open_for(folder, owner)
+    pub fn open(dir: impl Into<PathBuf>) -> Result<Self, StorageError> {
+        let dir = dir.into();
+        Self::prepare(&dir)?;
+        let owner = Owner::of(&dir);
+        Self::open_for(dir, owner)
     }
 
     /// Finishes an interrupted self-repair, and refuses a path at which a node would wrongly start
     /// empty.
-    pub(in crate::storage) fn prepare(folder: &Path) -> Result<(), StorageError> {
-        repair::finish_interrupted(folder)?;
-        layout::check_not_half_restored(folder)?;
-        layout::check_not_nested(folder)
+    pub(in crate::storage) fn prepare(dir: &Path) -> Result<(), StorageError> {
+        repair::finish_interrupted(dir)?;
+        layout::check_not_half_restored(dir)?;
+        layout::check_not_nested(dir)
     }
 
     /// Opens a data directory for writing while the caller holds its lock, if it has a lock file.
-    pub(super) fn reopen(folder: PathBuf) -> Result<Self, StorageError> {
-        let owner = Owner::of(&folder);
-        if !folder.join(LOCK).exists() {
-            return Self::open_for(folder, owner);
+    pub(super) fn reopen(dir: PathBuf) -> Result<Self, StorageError> {
+        let owner = Owner::of(&dir);
+        if !dir.join(LOCK).exists() {
+            return Self::open_for(dir, owner);
         }
-        owner.make_private(&folder);
-        Self::unlocked(&folder, owner).map_err(at(&folder, "open the data directory"))
+        owner.make_private(&dir);
+        Self::unlocked(&dir, owner).map_err(at(&dir, "open the data directory"))
     }
 
     /// As [`open`](Self::open) without [`prepare`](Self::prepare). New files belong to `owner`.
-    pub(in crate::storage) fn open_for(
-        folder: PathBuf,
-        owner: Owner,
-    ) -> Result<Self, StorageError> {
-        let failed = |operation| at(&folder, operation);
-        owner.create_dir(&folder, PRIVATE).map_err(failed("create the data directory"))?;
+    pub(in crate::storage) fn open_for(dir: PathBuf, owner: Owner) -> Result<Self, StorageError> {
+        let failed = |operation| at(&dir, operation);
+        owner.create_dir(&dir, PRIVATE).map_err(failed("create the data directory"))?;
 
         let mut lock = owner
-            .create(&folder.join(LOCK), false)
+            .create(&dir.join(LOCK), false)
             .map_err(failed("open the lock file in the data directory"))?;
-        acquire(&folder, &mut lock)?;
+        acquire(&dir, &mut lock)?;
         lock.set_len(0)
             .and_then(|()| write!(lock, "{}", std::process::id()))
             .map_err(failed("write the lock file in the data directory"))?;
 
-        let unlocked = || Self::unlocked(&folder, owner).map_err(failed("open the data directory"));
+        let unlocked = || Self::unlocked(&dir, owner).map_err(failed("open the data directory"));
         // Not left to `Storage::open`: a disk that wraps this one may lack `move_into`.
-        in_place::finish(&Folder::new(Arc::new(unlocked()?)))?;
-        owner.make_private(&folder);
+        in_place::finish(&DataDir::new(Arc::new(unlocked()?)))?;
+        owner.make_private(&dir);
         Ok(Self { _lock: Some(lock), ..unlocked()? })
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.dir.join(name)
     }
 }
 
 /// Locks a data directory without changing it; `None` if it has no lock file.
-pub(super) fn lock_existing(folder: &Path) -> Result<Option<File>, StorageError> {
-    let failed = |operation| at(folder, operation);
-    File::open(folder).map_err(failed("open the data directory"))?;
-    let mut lock = match File::open(folder.join(LOCK)) {
+pub(super) fn lock_existing(dir: &Path) -> Result<Option<File>, StorageError> {
+    let failed = |operation| at(dir, operation);
+    File::open(dir).map_err(failed("open the data directory"))?;
+    let mut lock = match File::open(dir.join(LOCK)) {
         Ok(lock) => lock,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed("open the lock file in the data directory")(error)),
     };
-    acquire(folder, &mut lock)?;
+    acquire(dir, &mut lock)?;
     Ok(Some(lock))
 }
 
 /// Takes the lock, or reports the process that holds it.
-fn acquire(folder: &Path, lock: &mut File) -> Result<(), StorageError> {
+fn acquire(dir: &Path, lock: &mut File) -> Result<(), StorageError> {
     match lock_with_retry(lock) {
         Ok(()) => Ok(()),
         Err(TryLockError::WouldBlock) => {
-            Err(StorageError::Locked { folder: folder.to_path_buf(), owner: process_id(lock) })
+            Err(StorageError::Locked { dir: dir.to_path_buf(), owner: process_id(lock) })
         }
-        Err(TryLockError::Error(error)) => Err(at(folder, "lock the data directory")(error)),
+        Err(TryLockError::Error(error)) => Err(at(dir, "lock the data directory")(error)),
     }
 }
 
@@ -159,12 +156,12 @@ fn process_id(lock: &mut File) -> Option<String> {
 }
 
 impl Disk for RealDisk {
-    fn folder(&self) -> &Path {
-        &self.folder
+    fn dir(&self) -> &Path {
+        &self.dir
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        names_in(&self.folder)
+        names_in(&self.dir)
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
@@ -219,7 +216,7 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        let system = rustix::fs::statvfs(&self.folder).ok()?;
+        let system = rustix::fs::statvfs(&self.dir).ok()?;
         // ramfs, an unlimited tmpfs and some FUSE file systems report no size.
         let has_size = system.f_blocks > 0 && system.f_frsize > 0;
         has_size.then(|| system.f_bavail.saturating_mul(system.f_frsize))
@@ -232,10 +229,10 @@ mod tests {
 
     #[test]
     fn a_locked_directory_is_refused_only_after_the_lock_timeout() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let _owner = RealDisk::open(folder.path()).expect("it is nobody's");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let _owner = RealDisk::open(dir.path()).expect("it is nobody's");
         let asked = Instant::now();
-        let refused = RealDisk::open(folder.path());
+        let refused = RealDisk::open(dir.path());
         assert!(matches!(refused, Err(StorageError::Locked { .. })));
         assert!(asked.elapsed() >= LOCK_TIMEOUT, "{:?}", asked.elapsed());
     }

@@ -48,7 +48,7 @@ fn unsaved(error: io::Error) -> io::Error {
 }
 
 impl Disk for Temporary {
-    fn folder(&self) -> &Path {
+    fn dir(&self) -> &Path {
         Path::new("")
     }
 
@@ -82,7 +82,7 @@ impl Disk for Temporary {
     }
 
     fn now_ms(&self) -> u64 {
-        ReadOnlyDisk::new(self.folder()).now_ms()
+        ReadOnlyDisk::new(self.dir()).now_ms()
     }
 }
 

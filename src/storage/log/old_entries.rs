@@ -12,9 +12,9 @@ use super::replay;
 use super::segment::{self, SegmentHeader};
 use crate::raft::{Entry, EntryId, Index, LogRead, NodeId};
 use crate::storage::block::BLOCK;
-use crate::storage::disk::{Folder, NamedFile};
+use crate::storage::disk::{DataDir, NamedFile};
 use crate::storage::error::{StorageError, at};
-use crate::storage::voter::owner::FolderOwner;
+use crate::storage::voter::owner::DirOwner;
 
 /// How many bytes of a segment are read at a time, if no record is longer.
 const CHUNK: u64 = 256 << 10;
@@ -25,8 +25,8 @@ const MAX_CURSORS: usize = 8;
 const GONE: &str = "the log on disk no longer has them";
 
 pub(crate) struct OldEntries {
-    folder: Folder,
-    owner: FolderOwner,
+    dir: DataDir,
+    owner: DirOwner,
     files: Arc<LogFiles>,
     cursors: BTreeMap<NodeId, Cursor>,
 }
@@ -43,12 +43,8 @@ struct Cursor {
 }
 
 impl OldEntries {
-    pub(in crate::storage) fn new(
-        folder: &Folder,
-        owner: &FolderOwner,
-        files: Arc<LogFiles>,
-    ) -> Self {
-        Self { folder: folder.clone(), owner: owner.clone(), files, cursors: BTreeMap::new() }
+    pub(in crate::storage) fn new(dir: &DataDir, owner: &DirOwner, files: Arc<LogFiles>) -> Self {
+        Self { dir: dir.clone(), owner: owner.clone(), files, cursors: BTreeMap::new() }
     }
 
     /// Returns at least one entry, or why the first cannot be read.
@@ -93,12 +89,12 @@ impl OldEntries {
 
     /// The error that stops a node whose replay cannot [`read`](Self::read) its next entries.
     pub fn replay_error(&self, why: String) -> StorageError {
-        at(self.folder.path(), "replay the log in")(std::io::Error::other(why))
+        at(self.dir.path(), "replay the log in")(std::io::Error::other(why))
     }
 
     /// Another reader of the same log.
     pub fn another(&self) -> Self {
-        Self::new(&self.folder, &self.owner, self.files.clone())
+        Self::new(&self.dir, &self.owner, self.files.clone())
     }
 
     /// Reads committed entries up to `last`, beginning with `from` or else with the first that the
@@ -156,7 +152,7 @@ impl OldEntries {
 
     fn open(&self, number: u64) -> Result<(NamedFile, SegmentHeader), String> {
         let open = || -> Result<_, StorageError> {
-            let file = self.folder.open(&segment::name(number))?;
+            let file = self.dir.open(&segment::name(number))?;
             let mut block = vec![0; BLOCK];
             file.read(&mut block, 0)?;
             let header = replay::read_header(&file, &block, number, &self.owner)?;

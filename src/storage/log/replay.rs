@@ -12,9 +12,9 @@ use std::collections::VecDeque;
 
 use crate::raft::{Entry, EntryId, Index};
 use crate::storage::block::{self, BLOCK};
-use crate::storage::disk::{Folder, NamedFile};
+use crate::storage::disk::{DataDir, NamedFile};
 use crate::storage::error::{Damage, LOG_ADVICE, StorageError};
-use crate::storage::voter::owner::FolderOwner;
+use crate::storage::voter::owner::DirOwner;
 
 use super::abridger::Abridger;
 use super::outline::Outline;
@@ -54,8 +54,8 @@ pub(in crate::storage) struct LastSegment {
 }
 
 /// The numbers of the segments in the directory, in ascending order.
-fn numbers(folder: &Folder) -> Result<Vec<u64>, StorageError> {
-    let names = folder.list()?;
+fn numbers(dir: &DataDir) -> Result<Vec<u64>, StorageError> {
+    let names = dir.list()?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number(name)).collect();
     numbers.sort_unstable();
     Ok(numbers)
@@ -65,12 +65,12 @@ fn numbers(folder: &Folder) -> Result<Vec<u64>, StorageError> {
 /// the node starts. Recovery must have verified this snapshot before, because the entries that it
 /// covers are dropped here. Changes nothing on disk.
 pub(in crate::storage) fn read(
-    folder: &Folder,
-    owner: &FolderOwner,
+    dir: &DataDir,
+    owner: &DirOwner,
     abridger: Abridger,
     covered: Index,
 ) -> Result<(Replay, LastSegment), StorageError> {
-    let numbers = numbers(folder)?;
+    let numbers = numbers(dir)?;
     let mut replay = Replay::new(abridger, covered);
     // The oldest segments are removed first. So the first segment may have any number, but if a
     // later number is missing, that is damage. `recovery.rs` checks whether the log starts early
@@ -82,10 +82,10 @@ pub(in crate::storage) fn read(
     let mut start_of_last = BLOCK;
     for (number, expected) in numbers.into_iter().zip(first..) {
         if number != expected {
-            return Err(missing(folder, expected));
+            return Err(missing(dir, expected));
         }
 
-        let file = folder.open(&segment::name(number))?;
+        let file = dir.open(&segment::name(number))?;
         file.read_all(&mut bytes)?;
         let header = read_header(&file, &bytes, number, owner)?;
 
@@ -104,7 +104,7 @@ pub(in crate::storage) fn read(
         start_of_last = start;
     }
 
-    let mut last = last.ok_or_else(|| missing(folder, 1))?;
+    let mut last = last.ok_or_else(|| missing(dir, 1))?;
     last.record = bytes[start_of_last..last.end].to_vec();
     last.torn = torn_bytes(&last, &bytes, replay.sequence)?;
     Ok((replay, last))
@@ -121,16 +121,16 @@ fn torn_bytes(last: &LastSegment, bytes: &[u8], sequence: u64) -> Result<usize, 
 /// Reading starts again at the next segment after each damage, so damage in a segment that the
 /// snapshot covers costs nothing.
 pub(in crate::storage) fn salvage(
-    folder: &Folder,
-    owner: &FolderOwner,
+    dir: &DataDir,
+    owner: &DirOwner,
     base: EntryId,
     log_memory: usize,
 ) -> Result<Option<Replay>, StorageError> {
     let fits = |run: &Replay| run.outline.agrees(base);
     let mut runs: Vec<Replay> = Vec::new();
     let mut bytes = Vec::new();
-    for number in numbers(folder)? {
-        let header = folder.open(&segment::name(number)).and_then(|file| {
+    for number in numbers(dir)? {
+        let header = dir.open(&segment::name(number)).and_then(|file| {
             file.read_all(&mut bytes)?;
             read_header(&file, &bytes, number, owner)
         });
@@ -292,7 +292,7 @@ pub(in crate::storage) fn read_header(
     file: &NamedFile,
     bytes: &[u8],
     number: u64,
-    owner: &FolderOwner,
+    owner: &DirOwner,
 ) -> Result<SegmentHeader, StorageError> {
     let damaged = |problem: String| damaged_in(file)(Damage { offset: 0, problem });
     let header: SegmentHeader = block::unseal(segment::MAGIC, bytes)
@@ -310,9 +310,9 @@ pub(in crate::storage) fn read_header(
     Ok(header)
 }
 
-pub(in crate::storage) fn missing(folder: &Folder, number: u64) -> StorageError {
+pub(in crate::storage) fn missing(dir: &DataDir, number: u64) -> StorageError {
     StorageError::Damaged {
-        path: folder.path().join(segment::name(number)),
+        path: dir.path().join(segment::name(number)),
         offset: 0,
         problem: "this part of the log is missing".into(),
         advice: LOG_ADVICE,

@@ -35,9 +35,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::{Entry, EntryId, Index};
 use crate::storage::block::{self, BLOCK, Body};
-use crate::storage::disk::{Folder, SECTOR};
+use crate::storage::disk::{DataDir, SECTOR};
 use crate::storage::error::Damage;
-use crate::storage::voter::owner::FolderOwner;
+use crate::storage::voter::owner::DirOwner;
 
 use super::record;
 use super::sectors::{Marks, SectorState};
@@ -53,7 +53,7 @@ impl Body for SegmentHeader {}
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::storage) struct SegmentHeader {
     /// The cluster, node and directory that the segment belongs to.
-    pub(in crate::storage) owner: FolderOwner,
+    pub(in crate::storage) owner: DirOwner,
     /// The number of the segment, which is also in the file's name.
     pub(in crate::storage) number: u64,
     /// The marks of the sectors of this file. Recovery knows by them which sectors were written
@@ -110,9 +110,9 @@ pub(in crate::storage) fn name(number: u64) -> String {
 }
 
 /// The owner that the segment's file of this name has in its header; `None` if that cannot be read.
-pub(in crate::storage) fn owner(folder: &Folder, name: &str) -> Option<FolderOwner> {
+pub(in crate::storage) fn owner(dir: &DataDir, name: &str) -> Option<DirOwner> {
     let mut bytes = vec![0; BLOCK];
-    folder.open(name).ok()?.read(&mut bytes, 0).ok()?;
+    dir.open(name).ok()?.read(&mut bytes, 0).ok()?;
     let header: SegmentHeader = block::unseal(MAGIC, &bytes).ok()?;
     Some(header.owner)
 }

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::storage::block::BLOCK;
-use crate::storage::disk::{Folder, NamedFile, unfinished};
+use crate::storage::disk::{DataDir, NamedFile, unfinished};
 use crate::storage::error::StorageError;
 
 use super::sectors::Marks;
@@ -43,7 +43,7 @@ const KEPT: usize = 16;
 /// Prepares the files of the log's next segments, on any thread. Clones prepare the same files.
 #[derive(Clone)]
 pub struct Spares {
-    folder: Folder,
+    dir: DataDir,
     bytes: u64,
     files: Arc<SpareFiles>,
 }
@@ -99,8 +99,8 @@ pub(super) struct ReadyFile {
 }
 
 impl Spares {
-    pub(super) fn new(folder: &Folder, bytes: u64) -> Self {
-        Self { folder: folder.clone(), bytes, files: Arc::default() }
+    pub(super) fn new(dir: &DataDir, bytes: u64) -> Self {
+        Self { dir: dir.clone(), bytes, files: Arc::default() }
     }
 
     /// Whether zeros have to be written to the next segment's file, so that [`make`](Self::make)
@@ -170,7 +170,7 @@ impl Spares {
                 self.files.done.store(done, Ordering::SeqCst);
                 // If removing fails as well, the next start removes the file.
                 *spare = None;
-                let _ = self.folder.remove(&name);
+                let _ = self.dir.remove(&name);
                 Err(error)
             }
         }
@@ -187,7 +187,7 @@ impl Spares {
         let spare = match spare {
             Some(spare) => spare,
             None => {
-                let created = self.folder.create_unfinished(name);
+                let created = self.dir.create_unfinished(name);
                 let mut file = created.map_err(StorageError::or_no_space)?;
                 file.expect_whole_sectors();
                 spare.insert(NewFile { number, file, filled: 0 })
@@ -247,7 +247,7 @@ impl Spares {
         let begin = spare.number * self.bytes;
         self.files.done.fetch_min(begin, Ordering::SeqCst);
         let name = unfinished(&segment::name(spare.number));
-        self.folder.remove(&name).is_ok()
+        self.dir.remove(&name).is_ok()
     }
 
     /// Removes the file of an old segment, unless it is the last. Returns whether it did.
@@ -261,13 +261,13 @@ impl Spares {
     /// Deletes the file of an old segment. Returns whether that succeeded.
     fn remove(&self, used: &Extent) -> bool {
         let name = unfinished(&segment::name(used.number));
-        self.folder.remove(&name).is_ok()
+        self.dir.remove(&name).is_ok()
     }
 
     /// Opens the file of an old segment. If that fails, the log creates a new file.
     fn reuse(&self) -> Option<ReadyFile> {
         let used = self.files.used.lock().pop()?;
-        let Ok(file) = self.folder.open(&unfinished(&segment::name(used.number))) else {
+        let Ok(file) = self.dir.open(&unfinished(&segment::name(used.number))) else {
             self.remove(&used);
             return None;
         };
@@ -311,7 +311,7 @@ impl Spares {
         let filled = spare.map(|spare| ReadyFile {
             file: spare.file,
             len: spare.filled,
-            marks: Marks::of_new_file(self.folder.unique_id()),
+            marks: Marks::of_new_file(self.dir.unique_id()),
         });
         filled.or_else(|| self.reuse())
     }
@@ -332,8 +332,8 @@ impl Spares {
         }
 
         let name = segment::name(segment.number);
-        self.folder.rename(&name, &unfinished(&name))?;
-        self.folder.sync()?;
+        self.dir.rename(&name, &unfinished(&name))?;
+        self.dir.sync()?;
         self.files.used.lock().push(segment.clone());
         self.end_shortage_if_files_are_kept();
         Ok(true)

@@ -50,9 +50,9 @@ use crate::raft::{Entry, EntryId, Index};
 use crate::storage::Options;
 use crate::storage::block::{self, BLOCK};
 use crate::storage::disk::SECTOR;
-use crate::storage::disk::{Folder, NamedFile};
+use crate::storage::disk::{DataDir, NamedFile};
 use crate::storage::error::StorageError;
-use crate::storage::voter::owner::FolderOwner;
+use crate::storage::voter::owner::DirOwner;
 
 use super::files::LogFiles;
 use super::outline::Outline;
@@ -67,7 +67,7 @@ const KEPT_BUFFER: usize = 20 << 20;
 
 /// The log of a running node, open for writing: appends records, and begins new segments.
 pub(in crate::storage) struct LogWriter {
-    folder: Folder,
+    dir: DataDir,
     options: Options,
     /// The size of a segment before `options` was adapted to the disk.
     configured_segment_bytes: u64,
@@ -99,7 +99,7 @@ pub(in crate::storage) struct LogWriter {
 /// start reads them as the start of the log. That is safe, because the later segments still
 /// continue the log in these files.
 pub struct ObsoleteSegments {
-    folder: Folder,
+    dir: DataDir,
     spares: Spares,
     segments: Vec<Extent>,
 }
@@ -121,8 +121,8 @@ impl ObsoleteSegments {
         let mut bytes = 0;
         for segment in &self.segments {
             if !self.spares.keep(segment, self.segments.len())? {
-                self.folder.remove(&segment::name(segment.number))?;
-                self.folder.sync()?;
+                self.dir.remove(&segment::name(segment.number))?;
+                self.dir.sync()?;
             }
             bytes += segment.file_bytes;
         }
@@ -135,7 +135,7 @@ impl LogWriter {
     /// "Taking over at a start" at the head of this file. `space` is the disk space that the node
     /// has, used or free, in bytes.
     pub(in crate::storage) fn settle(
-        folder: &Folder,
+        dir: &DataDir,
         options: Options,
         space: u64,
         replay: Replay,
@@ -150,7 +150,7 @@ impl LogWriter {
 
         let configured_segment_bytes = options.segment_bytes;
         let options = options.within(space);
-        let spares = Spares::new(folder, options.segment_bytes.max(BLOCK as u64));
+        let spares = Spares::new(dir, options.segment_bytes.max(BLOCK as u64));
 
         let files = Arc::<LogFiles>::default();
         files.outline.lock().copy_from(&replay.outline);
@@ -159,7 +159,7 @@ impl LogWriter {
         }
 
         Ok(Self {
-            folder: folder.clone(),
+            dir: dir.clone(),
             spares,
             options,
             configured_segment_bytes,
@@ -246,7 +246,7 @@ impl LogWriter {
             self.files.remove(oldest.number);
             segments.extend(self.extents.pop_front());
         }
-        ObsoleteSegments { folder: self.folder.clone(), spares: self.spares.clone(), segments }
+        ObsoleteSegments { dir: self.dir.clone(), spares: self.spares.clone(), segments }
     }
 
     /// Makes sure that there is space for a record of `len` bytes: begins the next segment if the
@@ -292,7 +292,7 @@ impl LogWriter {
         let ready = self.spares.take(number);
         let marks = match &ready {
             Some(ready) => ready.marks,
-            None => Marks::of_new_file(self.folder.unique_id()),
+            None => Marks::of_new_file(self.dir.unique_id()),
         };
         let header = SegmentHeader {
             owner: self.header.owner.clone(),
@@ -303,11 +303,9 @@ impl LogWriter {
         };
 
         let (file, allocated) = match ready {
-            Some(ReadyFile { file, len, .. }) => {
-                (activate_spare(&self.folder, file, &header)?, len)
-            }
+            Some(ReadyFile { file, len, .. }) => (activate_spare(&self.dir, file, &header)?, len),
             None => (
-                create_segment(&self.folder, &header, &self.options)?,
+                create_segment(&self.dir, &header, &self.options)?,
                 first_allocation(&self.options),
             ),
         };
@@ -371,26 +369,26 @@ impl LogWriter {
 
 /// Creates the first segment of a new log.
 pub(in crate::storage) fn create(
-    folder: &Folder,
-    owner: &FolderOwner,
+    dir: &DataDir,
+    owner: &DirOwner,
     options: &Options,
 ) -> Result<(), StorageError> {
     let header = SegmentHeader {
         owner: owner.clone(),
         number: 1,
-        marks: Marks::of_new_file(folder.unique_id()),
+        marks: Marks::of_new_file(dir.unique_id()),
         first_sequence: 1,
         previous: EntryId::ZERO,
     };
-    create_segment(folder, &header, options).map(drop)
+    create_segment(dir, &header, options).map(drop)
 }
 
 fn create_segment(
-    folder: &Folder,
+    dir: &DataDir,
     header: &SegmentHeader,
     options: &Options,
 ) -> Result<NamedFile, StorageError> {
-    folder.create(&segment::name(header.number), |file| {
+    dir.create(&segment::name(header.number), |file| {
         file.write(&block::seal(segment::MAGIC, header), 0)?;
         file.allocate(BLOCK as u64, first_allocation(options))
     })
@@ -399,7 +397,7 @@ fn create_segment(
 /// Makes a prepared file the log's next segment, with this header. The header is durable before the
 /// file gets the segment's name.
 fn activate_spare(
-    folder: &Folder,
+    dir: &DataDir,
     file: NamedFile,
     header: &SegmentHeader,
 ) -> Result<NamedFile, StorageError> {
@@ -407,11 +405,11 @@ fn activate_spare(
     let written = file.write(&block, 0);
     if let (Err(_), Some(name)) = (&written, file.path().file_name()) {
         // The file is no longer tracked. If this fails too, the next start removes it.
-        let _ = folder.remove(&name.to_string_lossy());
+        let _ = dir.remove(&name.to_string_lossy());
     }
     written?;
     file.sync()?;
-    folder.finish_file(file, &segment::name(header.number))
+    dir.finish_file(file, &segment::name(header.number))
 }
 
 /// The length of a new segment's file, in bytes.

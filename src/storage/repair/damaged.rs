@@ -25,13 +25,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::raft::{Configuration, FolderId, HardState, LoggedConfiguration, Write};
+use crate::raft::{Configuration, DirectoryId, HardState, LoggedConfiguration, Write};
 use crate::storage::address_setting;
-use crate::storage::disk::{Disk, Folder};
+use crate::storage::disk::{DataDir, Disk};
 use crate::storage::error::StorageError;
 use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner};
 use crate::storage::voter::identity;
-use crate::storage::voter::owner::{FolderOwner, Identity};
+use crate::storage::voter::owner::{DirOwner, Identity};
 use crate::storage::voter::{members, quarantine};
 use crate::storage::{Abridger, Options, Storage, backup, recovery};
 
@@ -39,12 +39,12 @@ use super::in_place;
 use super::replacing::{Place, Purpose};
 
 /// A data directory that is damaged, locked against other processes.
-pub struct DamagedFolder {
+pub struct DamagedDir {
     place: Place,
     disk: Arc<dyn Disk>,
     identity: Identity,
     options: Options,
-    owner: FolderOwner,
+    owner: DirOwner,
     problem: StorageError,
     founders: Option<Configuration>,
 }
@@ -55,12 +55,12 @@ pub struct SetAside {
     /// Where the damaged directory is now.
     pub aside: PathBuf,
     /// The id of the new directory.
-    pub folder: FolderId,
+    pub dir: DirectoryId,
     /// The snapshot that the new directory took over, if one was intact.
     pub snapshot: Option<SnapshotInfo>,
 }
 
-impl DamagedFolder {
+impl DamagedDir {
     /// Checks whether the data directory at this path, which must be there, is damaged. `None` if
     /// it is intact. Nothing is changed, except that an interrupted replacement is finished.
     ///
@@ -92,8 +92,8 @@ impl DamagedFolder {
         options: Options,
     ) -> Result<Option<Self>, StorageError> {
         let disk = place.parent.open(&place.name)?;
-        let folder = Folder::new(disk.clone());
-        let Some((owner, problem)) = problem_of(&folder, identity)? else {
+        let dir = DataDir::new(disk.clone());
+        let Some((owner, problem)) = problem_of(&dir, identity)? else {
             return Ok(None);
         };
         Ok(Some(Self {
@@ -120,13 +120,13 @@ impl DamagedFolder {
     }
 
     /// The id of the damaged directory.
-    pub fn folder(&self) -> FolderId {
-        self.owner.folder
+    pub fn dir(&self) -> DirectoryId {
+        self.owner.dir
     }
 
     /// The members that the directory's address book names.
     pub fn members(&self) -> Option<LoggedConfiguration> {
-        members::members(&Folder::new(self.disk.clone()), &self.owner).ok()
+        members::members(&DataDir::new(self.disk.clone()), &self.owner).ok()
     }
 
     pub(crate) fn disk(&self) -> Arc<dyn Disk> {
@@ -142,14 +142,17 @@ impl DamagedFolder {
     /// # Errors
     /// [`StorageError::Io`]; then the directory is as it was, or the next start finishes the work.
     pub fn set_aside(self) -> Result<SetAside, StorageError> {
-        let (aside, (folder, snapshot)) =
+        let (aside, (dir, snapshot)) =
             self.place.replace(Purpose::Healing, |new| self.renew(new))?;
-        Ok(SetAside { aside, folder, snapshot })
+        Ok(SetAside { aside, dir, snapshot })
     }
 
     /// Fills the new directory; all of it is durable when this returns.
-    fn renew(&self, new: Arc<dyn Disk>) -> Result<(FolderId, Option<SnapshotInfo>), StorageError> {
-        let old = Folder::new(self.disk.clone());
+    fn renew(
+        &self,
+        new: Arc<dyn Disk>,
+    ) -> Result<(DirectoryId, Option<SnapshotInfo>), StorageError> {
+        let old = DataDir::new(self.disk.clone());
         let options = self.options.clone();
         let (mut storage, _) = Storage::open(new.clone(), &self.identity, options)?;
         storage.peers()?.found_no_more()?;
@@ -169,7 +172,7 @@ impl DamagedFolder {
         // The snapshots of a diverged replica may hold the wrong state under valid checksums.
         let is_trusted = quarantine::read(&old)?.is_none();
         let Some(info) = intact.filter(|info| is_trusted && is_ours(info)) else {
-            return Ok((storage.own_folder(), None));
+            return Ok((storage.own_dir(), None));
         };
 
         let last = info.meta.last;
@@ -180,24 +183,24 @@ impl DamagedFolder {
             restart: None,
         })?;
         let name = snapshot::name(last);
-        backup::copy_into(&old.open(&name)?, &Folder::new(new), &name)?;
-        Ok((storage.own_folder(), Some(info)))
+        backup::copy_into(&old.open(&name)?, &DataDir::new(new), &name)?;
+        Ok((storage.own_dir(), Some(info)))
     }
 }
 
 /// What is wrong with the directory, and whose directory it is; `None` if it is intact.
 fn problem_of(
-    folder: &Folder,
+    dir: &DataDir,
     wanted: &Identity,
-) -> Result<Option<(FolderOwner, StorageError)>, StorageError> {
-    let names = in_place::finish(folder)?;
-    let owner = match identity::read(folder, &names, wanted) {
+) -> Result<Option<(DirOwner, StorageError)>, StorageError> {
+    let names = in_place::finish(dir)?;
+    let owner = match identity::read(dir, &names, wanted) {
         Ok(Some(owner)) => owner,
         // An empty directory, or one whose creation was interrupted.
         Ok(None) => return Ok(None),
         Err(error @ StorageError::Damaged { .. }) => {
             // If no other file names the owner, the directory is left alone.
-            return match identity::owner_elsewhere(folder, &names, wanted)? {
+            return match identity::owner_elsewhere(dir, &names, wanted)? {
                 Some(owner) => Ok(Some((owner, error))),
                 None => Err(error),
             };
@@ -206,7 +209,7 @@ fn problem_of(
     };
 
     let snapshot_owner = SnapshotOwner::from(wanted);
-    match recovery::read(folder, &owner, &snapshot_owner, Abridger::after(0)) {
+    match recovery::read(dir, &owner, &snapshot_owner, Abridger::after(0)) {
         Ok(_) => Ok(None),
         Err(error @ StorageError::Damaged { .. }) => Ok(Some((owner, error))),
         Err(error) => Err(error),
@@ -215,9 +218,9 @@ fn problem_of(
 
 /// The newest snapshot of which every byte verifies.
 fn newest_intact(
-    folder: &Folder,
+    dir: &DataDir,
     owner: &SnapshotOwner,
 ) -> Result<Option<SnapshotInfo>, StorageError> {
-    let mut candidates = snapshot::newest_first(folder)?.into_iter();
-    Ok(candidates.find_map(|last| snapshot::verify(folder, owner, last).ok()))
+    let mut candidates = snapshot::newest_first(dir)?.into_iter();
+    Ok(candidates.find_map(|last| snapshot::verify(dir, owner, last).ok()))
 }

@@ -23,7 +23,7 @@
 
 use std::sync::Arc;
 
-use crate::storage::disk::{Disk, Folder, Prefixed};
+use crate::storage::disk::{DataDir, Disk, Prefixed};
 use crate::storage::error::StorageError;
 use crate::storage::layout::{BEFORE_RECOVER, is_node_file, is_set_aside};
 
@@ -38,64 +38,64 @@ pub(in crate::storage) fn replace<T>(
     aside: Option<&str>,
     make: impl FnOnce(Arc<dyn Disk>) -> Result<T, StorageError>,
 ) -> Result<T, StorageError> {
-    let folder = Folder::new(disk.clone());
-    remove_staged(&folder, &folder.list()?)?;
-    folder.sync()?;
+    let dir = DataDir::new(disk.clone());
+    remove_staged(&dir, &dir.list()?)?;
+    dir.sync()?;
 
     let prefix = STAGED;
     let made = make(Arc::new(Prefixed { disk, prefix })).inspect_err(|_| {
         // Frees the space. If this fails too, the next attempt removes the files.
-        let _ = folder.list().and_then(|names| remove_staged(&folder, &names));
+        let _ = dir.list().and_then(|names| remove_staged(&dir, &names));
     })?;
 
     let aside = aside.unwrap_or_default();
-    folder.create(REPLACING, |file| file.write(aside.as_bytes(), 0))?;
-    finish(&folder)?;
+    dir.create(REPLACING, |file| file.write(aside.as_bytes(), 0))?;
+    finish(&dir)?;
     Ok(made)
 }
 
 /// Takes the remaining steps of a committed replacement, if there is one. Returns the names in the
 /// directory afterwards.
-pub(in crate::storage) fn finish(folder: &Folder) -> Result<Vec<String>, StorageError> {
-    let names = folder.list()?;
+pub(in crate::storage) fn finish(dir: &DataDir) -> Result<Vec<String>, StorageError> {
+    let names = dir.list()?;
     if !is_committed(&names) {
         return Ok(names);
     }
 
     // A process that was killed may not have synced its last step.
-    folder.sync()?;
+    dir.sync()?;
 
     // Steps 4 and 5.
-    if let Some(aside) = folder.read_if_present(REPLACING)? {
+    if let Some(aside) = dir.read_if_present(REPLACING)? {
         let aside = String::from_utf8_lossy(&aside);
         if is_set_aside(&aside) {
             let mut old = names.clone();
             old.retain(|name| is_node_file(name) && staged(name).is_none());
-            folder.move_into(&aside, &old)?;
-            folder.sync()?;
+            dir.move_into(&aside, &old)?;
+            dir.sync()?;
         } else if !aside.is_empty() {
             return Err(StorageError::Unusable {
-                path: folder.path().join(REPLACING),
+                path: dir.path().join(REPLACING),
                 problem: "it does not name a subdirectory for the old files".into(),
                 advice: "Check the disk, and give the node an empty data directory",
             });
         }
-        folder.rename(REPLACING, INSTALLING)?;
-        folder.sync()?;
+        dir.rename(REPLACING, INSTALLING)?;
+        dir.sync()?;
     }
 
     // Step 6.
     for name in &names {
         if let Some(final_name) = staged(name) {
-            folder.rename(name, final_name)?;
+            dir.rename(name, final_name)?;
         }
     }
-    folder.sync()?;
+    dir.sync()?;
 
     // Step 7.
-    folder.remove(INSTALLING)?;
-    folder.sync()?;
-    folder.list()
+    dir.remove(INSTALLING)?;
+    dir.sync()?;
+    dir.list()
 }
 
 fn is_committed(names: &[String]) -> bool {
@@ -103,9 +103,9 @@ fn is_committed(names: &[String]) -> bool {
 }
 
 /// Whether a recovery was interrupted after its commit point.
-pub(super) fn is_recovering(folder: &Folder) -> Result<bool, StorageError> {
-    let aside = folder.read_if_present(REPLACING)?;
-    let aside = aside.or(folder.read_if_present(INSTALLING)?);
+pub(super) fn is_recovering(dir: &DataDir) -> Result<bool, StorageError> {
+    let aside = dir.read_if_present(REPLACING)?;
+    let aside = aside.or(dir.read_if_present(INSTALLING)?);
     Ok(aside.is_some_and(|aside| aside.starts_with(BEFORE_RECOVER.as_bytes())))
 }
 
@@ -121,23 +121,23 @@ pub(in crate::storage) fn is_leftover(name: &str) -> bool {
 
 /// Removes the leftovers among `names`. The directory has to be synced afterwards.
 pub(in crate::storage) fn remove_staged(
-    folder: &Folder,
+    dir: &DataDir,
     names: &[String],
 ) -> Result<(), StorageError> {
     let mut leftovers = names.iter().filter(|name| is_leftover(name));
-    leftovers.try_for_each(|name| folder.remove(name))
+    leftovers.try_for_each(|name| dir.remove(name))
 }
 
 /// Refuses to read a directory whose files are partly replaced.
 pub(in crate::storage) fn check_complete(
-    folder: &Folder,
+    dir: &DataDir,
     names: &[String],
 ) -> Result<(), StorageError> {
     if !is_committed(names) {
         return Ok(());
     }
     Err(StorageError::Unusable {
-        path: folder.path().to_path_buf(),
+        path: dir.path().to_path_buf(),
         problem: "a restore, recovery or self-repair has not finished renaming its files".into(),
         advice: "Start the node, which finishes it",
     })
@@ -145,14 +145,14 @@ pub(in crate::storage) fn check_complete(
 
 /// Refuses to start empty in a directory that a restore was filling.
 pub(in crate::storage) fn check_nothing_staged(
-    folder: &Folder,
+    dir: &DataDir,
     names: &[String],
 ) -> Result<(), StorageError> {
     if names.iter().all(|name| staged(name).is_none()) {
         return Ok(());
     }
     Err(StorageError::Unusable {
-        path: folder.path().to_path_buf(),
+        path: dir.path().to_path_buf(),
         problem: "a restore into it was interrupted".into(),
         advice: "Repeat `kvnode restore`, or remove the files staged.* to start without the backup",
     })

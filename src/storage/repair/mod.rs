@@ -17,7 +17,7 @@ pub(crate) mod overwriting;
 mod replacing;
 mod survivor;
 
-pub use damaged::DamagedFolder;
+pub use damaged::DamagedDir;
 pub use replacing::{finish_interrupted, finish_recovery, interrupted_recovery};
 pub use survivor::{Recovery, Survivor};
 #[cfg(test)]

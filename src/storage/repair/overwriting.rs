@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::in_place;
 use super::replacing::free_name;
 use crate::storage::backup::{Source, check_restorable, restore_state};
-use crate::storage::disk::{Disk, Folder, Owner, ReadOnlyDisk, RealDisk};
+use crate::storage::disk::{DataDir, Disk, Owner, ReadOnlyDisk, RealDisk};
 use crate::storage::error::StorageError;
 use crate::storage::layout::{BEFORE_RECOVER, BEFORE_RESTORE, is_node_file};
 use crate::storage::voter::origin::Origin;
@@ -25,14 +25,14 @@ pub(crate) enum Replaced {
 
 /// Whether a node has written files there.
 pub(crate) fn has_node_files(path: &Path) -> Result<bool, StorageError> {
-    let names = || Folder::new(Arc::new(ReadOnlyDisk::new(path))).list();
+    let names = || DataDir::new(Arc::new(ReadOnlyDisk::new(path))).list();
     Ok(path.exists() && names()?.iter().any(|name| is_node_file(name)))
 }
 
 /// Locks the directory. Also returns a free name for its files.
 fn open(path: &Path, stem: &str) -> Result<(Arc<dyn Disk>, String), StorageError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open_for(path.into(), Owner::of_new(path))?);
-    let names = in_place::finish(&Folder::new(disk.clone()))?;
+    let names = in_place::finish(&DataDir::new(disk.clone()))?;
     let aside = free_name(stem, |name| Ok(names.iter().any(|taken| taken == name)))?;
     Ok((disk, aside))
 }

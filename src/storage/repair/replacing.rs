@@ -29,7 +29,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::storage::disk::{Disk, Folder, Parent, RealParent};
+use crate::storage::disk::{DataDir, Disk, Parent, RealParent};
 use crate::storage::error::{StorageError, at};
 use crate::storage::layout::{BEFORE_RECOVER, DAMAGED};
 
@@ -152,7 +152,7 @@ impl Place {
             // the same number.
             self.rename(&complete, &making)?;
             let copy =
-                |new| copy_files(&Folder::new(self.parent.look(&making)?), &Folder::new(new));
+                |new| copy_files(&DataDir::new(self.parent.look(&making)?), &DataDir::new(new));
             let (aside, ()) = self.replace_in_place(purpose, copy)?;
             self.remove(&making)?;
             return Ok((aside, made));
@@ -169,7 +169,7 @@ impl Place {
         make: impl FnOnce(Arc<dyn Disk>) -> Result<T, StorageError>,
     ) -> Result<(PathBuf, T), StorageError> {
         let disk = self.parent.reopen(&self.name)?;
-        let names = Folder::new(disk.clone()).list()?;
+        let names = DataDir::new(disk.clone()).list()?;
         let aside = free_name(purpose.stem(), |name| Ok(names.iter().any(|taken| taken == name)))?;
         let made = in_place::replace(disk, Some(&aside), make)?;
         Ok((self.path().join(aside), made))
@@ -184,12 +184,12 @@ impl Place {
         let locked = match self.parent.look(&self.name) {
             // A node runs on it, so nothing is left to finish.
             Err(StorageError::Locked { .. }) => return Ok(false),
-            disk => Folder::new(disk?),
+            disk => DataDir::new(disk?),
         };
 
         let is_recovering = in_place::is_recovering(&locked)?;
         if is_recovering {
-            in_place::finish(&Folder::new(self.parent.reopen(&self.name)?))?;
+            in_place::finish(&DataDir::new(self.parent.reopen(&self.name)?))?;
         }
         Ok(is_recovering)
     }
@@ -243,7 +243,7 @@ impl Place {
 }
 
 /// Copies all files, durably.
-fn copy_files(from: &Folder, to: &Folder) -> Result<(), StorageError> {
+fn copy_files(from: &DataDir, to: &DataDir) -> Result<(), StorageError> {
     const CHUNK: usize = 1 << 20;
     for name in from.list()? {
         let source = from.open(&name)?;
@@ -264,9 +264,9 @@ fn copy_files(from: &Folder, to: &Folder) -> Result<(), StorageError> {
 ///
 /// # Errors
 /// [`StorageError::Unusable`] if a recovery of the directory was interrupted; [`StorageError::Io`].
-pub fn finish_interrupted(folder: &Path) -> Result<(), StorageError> {
+pub fn finish_interrupted(dir: &Path) -> Result<(), StorageError> {
     // A directory without a name of its own, such as `/`, is never replaced.
-    match Place::named(&linked(folder)) {
+    match Place::named(&linked(dir)) {
         Ok(place) => place.finish_interrupted(),
         Err(_) => Ok(()),
     }
@@ -292,8 +292,8 @@ fn linked(path: &Path) -> PathBuf {
 impl Place {
     fn finish_interrupted(&self) -> Result<(), StorageError> {
         if self.finish(Purpose::Healing)? {
-            let folder = self.path();
-            log::info!("{} was set aside, and replaced by a new directory", folder.display());
+            let dir = self.path();
+            log::info!("{} was set aside, and replaced by a new directory", dir.display());
         }
 
         let (_, recovered) = self.names(Purpose::Recovering);
@@ -316,8 +316,8 @@ impl Place {
 ///
 /// # Errors
 /// [`StorageError::Io`].
-pub fn interrupted_recovery(folder: &Path) -> Result<Option<PathBuf>, StorageError> {
-    let Ok(place) = Place::named(&linked(folder)) else {
+pub fn interrupted_recovery(dir: &Path) -> Result<Option<PathBuf>, StorageError> {
+    let Ok(place) = Place::named(&linked(dir)) else {
         return Ok(None);
     };
     let (_, complete) = place.names(Purpose::Recovering);
@@ -330,8 +330,8 @@ pub fn interrupted_recovery(folder: &Path) -> Result<Option<PathBuf>, StorageErr
 ///
 /// # Errors
 /// [`StorageError::Io`].
-pub fn finish_recovery(folder: &Path) -> Result<bool, StorageError> {
-    match Place::named(&linked(folder)) {
+pub fn finish_recovery(dir: &Path) -> Result<bool, StorageError> {
+    match Place::named(&linked(dir)) {
         Ok(place) => place.finish_recovery(),
         Err(_) => Ok(false),
     }

@@ -20,10 +20,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::raft::{
-    Configuration, Entry, EntryId, FolderId, HardState, LoggedConfiguration, Member, MemberRole,
+    Configuration, DirectoryId, Entry, EntryId, HardState, LoggedConfiguration, Member, MemberRole,
     Payload, SnapshotMeta, Term, Write,
 };
-use crate::storage::disk::{Disk, Folder};
+use crate::storage::disk::{DataDir, Disk};
 use crate::storage::error::{StorageError, at};
 use crate::storage::log::replay;
 use crate::storage::recovery::{self, Fit};
@@ -64,7 +64,7 @@ pub struct Recovery {
     /// Where the old files are now.
     pub aside: PathBuf,
     /// The id of the new directory.
-    pub folder: FolderId,
+    pub dir: DirectoryId,
 }
 
 impl Survivor {
@@ -72,7 +72,7 @@ impl Survivor {
     ///
     /// # Errors
     /// [`StorageError::Locked`] if a node runs on it; [`StorageError::Damaged`] if a part of its
-    /// log is; [`StorageError::Unusable`] if it holds no entry; [`StorageError::WrongFolder`] if it
+    /// log is; [`StorageError::Unusable`] if it holds no entry; [`StorageError::WrongDirectory`] if it
     /// is quarantined as diverged; as for a node's start.
     pub fn find(path: &Path) -> Result<Self, StorageError> {
         Self::find_abridged(path, usize::MAX)
@@ -100,27 +100,26 @@ impl Survivor {
 
     fn look(place: Place, options: Options, log_memory: usize) -> Result<Self, StorageError> {
         let disk = place.parent.look(&place.name)?;
-        let folder = Folder::new(disk.clone());
-        in_place::check_complete(&folder, &folder.list()?)?;
-        let (owner, identity) = identity::look(&folder)?;
-        let quarantined = quarantine::check_not_diverged(&folder)?;
+        let dir = DataDir::new(disk.clone());
+        in_place::check_complete(&dir, &dir.list()?)?;
+        let (owner, identity) = identity::look(&dir)?;
+        let quarantined = quarantine::check_not_diverged(&dir)?;
 
-        let origin = match origin::read(&folder, &owner) {
+        let origin = match origin::read(&dir, &owner) {
             // The new directory gets an origin of its own.
             Err(StorageError::Damaged { .. }) => None,
             found => found?,
         };
-        let term = match vote::read(&folder, &owner) {
+        let term = match vote::read(&dir, &owner) {
             Ok(found) => Some(found.state().term),
             Err(StorageError::Damaged { .. }) => None,
             Err(error) => return Err(error),
         };
 
-        let mut snapshots = recovery::find(&folder, &SnapshotOwner::from(&identity))?;
+        let mut snapshots = recovery::find(&dir, &SnapshotOwner::from(&identity))?;
         let base = snapshots.last();
-        let (mut replay, _) =
-            replay::read(&folder, &owner, Abridger::after(log_memory), base.index)?;
-        let (last, entries) = match snapshots.fit(&folder, &mut replay)? {
+        let (mut replay, _) = replay::read(&dir, &owner, Abridger::after(log_memory), base.index)?;
+        let (last, entries) = match snapshots.fit(&dir, &mut replay)? {
             Fit::Continues => (replay.outline.last(), replay.entries),
             Fit::Reset => (base, Vec::new()),
         };
@@ -149,9 +148,9 @@ impl Survivor {
 
     /// Leaves out the entry `index` and all later ones. The directory is not changed.
     pub(crate) fn stop_before(&mut self, index: u64) -> Result<(), StorageError> {
-        let folder = Folder::new(self.disk.clone());
+        let dir = DataDir::new(self.disk.clone());
         crate::storage::log_reader::rewind(
-            &folder,
+            &dir,
             &mut self.snapshot,
             &mut self.entries,
             index,
@@ -188,8 +187,8 @@ impl Survivor {
         &self,
         visit: impl FnMut(&Entry) -> Result<(), E>,
     ) -> Result<Result<(), E>, StorageError> {
-        let folder = Folder::new(self.disk.clone());
-        crate::storage::log_reader::visit_all(&folder, self.snapshot.as_ref(), &self.entries, visit)
+        let dir = DataDir::new(self.disk.clone());
+        crate::storage::log_reader::visit_all(&dir, self.snapshot.as_ref(), &self.entries, visit)
     }
 
     /// The last entry of the log, or of the snapshot if there is none after it.
@@ -205,16 +204,16 @@ impl Survivor {
 
     /// The index up to which the log is known to be committed. Call before choosing a stop point.
     pub(crate) fn committed(&self) -> u64 {
-        let stopped = clean_stop::committed(&Folder::new(self.disk.clone()), self.last);
+        let stopped = clean_stop::committed(&DataDir::new(self.disk.clone()), self.last);
         self.snapshot.as_ref().map_or(0, |info| info.meta.last.index).max(stopped)
     }
 
     /// Whether a node could start on the directory and vote.
     pub(crate) fn can_vote(&self) -> bool {
-        let folder = Folder::new(self.disk.clone());
+        let dir = DataDir::new(self.disk.clone());
         self.term.is_some()
             && self.quarantined.is_none()
-            && clean_stop::check(&folder, self.last, self.last).is_ok()
+            && clean_stop::check(&dir, self.last, self.last).is_ok()
     }
 
     /// Whether a recovery has made this directory, and another with these options would only
@@ -242,7 +241,7 @@ impl Survivor {
     /// committed entry that any of the others has. A longer log may be a deposed leader's.
     ///
     /// # Errors
-    /// [`StorageError::WrongFolder`] if two of them are not of one cluster, so that their terms
+    /// [`StorageError::WrongDirectory`] if two of them are not of one cluster, so that their terms
     /// cannot be compared.
     ///
     /// # Panics
@@ -252,8 +251,8 @@ impl Survivor {
             for other in &survivors[..at] {
                 if let Some(what) = one.difference(other) {
                     let other = other.place.path();
-                    return Err(StorageError::WrongFolder {
-                        folder: one.place.path(),
+                    return Err(StorageError::WrongDirectory {
+                        dir: one.place.path(),
                         problem: format!(
                             "it is not of the same cluster as {}: {what}",
                             other.display()
@@ -298,9 +297,9 @@ impl Survivor {
     /// As [`Snapshots::open`](crate::storage::Snapshots::open).
     pub fn open_snapshot(&self) -> Result<Option<SnapshotReader>, StorageError> {
         let owner = SnapshotOwner::from(&self.identity);
-        let folder = Folder::new(self.disk.clone());
+        let dir = DataDir::new(self.disk.clone());
         let last = self.snapshot.as_ref().map(|info| info.meta.last);
-        last.map(|last| snapshot::open(&folder, &owner, last)).transpose()
+        last.map(|last| snapshot::open(&dir, &owner, last)).transpose()
     }
 
     /// Makes the directory of a cluster that consists of this node alone, reached at `address`, and
@@ -318,8 +317,8 @@ impl Survivor {
     ) -> Result<Recovery, StorageError> {
         let made =
             self.place.replace(Purpose::Recovering, |new| self.fill(new, address, write_state));
-        let (aside, folder) = made?;
-        Ok(Recovery { aside, folder })
+        let (aside, dir) = made?;
+        Ok(Recovery { aside, dir })
     }
 
     /// Fills the new directory; all of it is durable when this returns.
@@ -328,10 +327,10 @@ impl Survivor {
         new: Arc<dyn Disk>,
         address: &str,
         write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
-    ) -> Result<FolderId, StorageError> {
-        let path = new.folder().to_path_buf();
+    ) -> Result<DirectoryId, StorageError> {
+        let path = new.dir().to_path_buf();
         let (storage, configuration) = self.found(new, address, self.last.index)?;
-        let folder = storage.own_folder();
+        let dir = storage.own_dir();
 
         let writer = storage.snapshots().create(SnapshotMeta {
             last: self.last,
@@ -346,9 +345,9 @@ impl Survivor {
             Err(error) => at(&path, "write the state to")(error),
         })?;
 
-        let writer = writer.finish(&storage.folder, &storage.owner)?;
+        let writer = writer.finish(&storage.dir, &storage.owner)?;
         writer.finish()?;
-        Ok(folder)
+        Ok(dir)
     }
 
     /// The cluster time of the last entry.
@@ -381,12 +380,12 @@ impl Survivor {
         let lineage = Configuration::lineage_made_anew(new.unique_id());
         let (mut storage, _) = Storage::open(new.clone(), &self.identity, self.options.clone())?;
         self.copy_address_setting(&new)?;
-        let folder = storage.own_folder();
+        let dir = storage.own_dir();
         storage.peers()?.found_no_more()?;
 
         let member = Member {
             id: self.identity.node,
-            folder: Some(folder),
+            dir: Some(dir),
             address: address.into(),
             role: MemberRole::Voter,
         };
@@ -416,9 +415,9 @@ impl Survivor {
     pub(crate) fn recover_unexecuted(
         &self,
         address: &str,
-    ) -> Result<(PathBuf, FolderId), StorageError> {
+    ) -> Result<(PathBuf, DirectoryId), StorageError> {
         self.place.replace(Purpose::Recovering, |new| {
-            let path = new.folder().to_path_buf();
+            let path = new.dir().to_path_buf();
             let base = self.snapshot.as_ref().map(|info| info.meta.last);
             let (mut storage, members) =
                 self.found(new, address, base.map_or(1, |last| last.index))?;
@@ -438,8 +437,8 @@ impl Survivor {
             let mut origin = OriginWriter::new(io::sink(), last);
             let lineage = members.configuration.lineage().to_le_bytes();
             origin.write_all(&lineage).map_err(at(&path, "write to"))?;
-            origin.finish(&storage.folder, &storage.owner)?;
-            Ok(storage.own_folder())
+            origin.finish(&storage.dir, &storage.owner)?;
+            Ok(storage.own_dir())
         })
     }
 

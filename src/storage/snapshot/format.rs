@@ -273,8 +273,8 @@ fn read_block<T: Body>(
     let mut bytes = vec![0; BLOCK];
     file.read(&mut bytes, offset)?;
     let body = block::unseal(magic, &bytes).map_err(|error| match error {
-        BlockError::Format(_) => StorageError::WrongFolder {
-            folder: file.path().to_path_buf(),
+        BlockError::Format(_) => StorageError::WrongDirectory {
+            dir: file.path().to_path_buf(),
             problem: error.to_string(),
             advice: "Run the version of kvnode that wrote it",
         },

@@ -39,7 +39,7 @@ impl Incoming {
         let before = snapshots.shared.receiving.lock().replace((number, name));
         if let Some((_, before)) = before {
             // If this fails, the file is already gone, or the next start removes it.
-            let _ = snapshots.shared.folder.remove(&before);
+            let _ = snapshots.shared.dir.remove(&before);
         }
         Ok(Self { snapshots: snapshots.clone(), number, temp, meta, bytes, next: 0 })
     }
@@ -108,8 +108,8 @@ impl Incoming {
         }
 
         self.temp.file.sync()?;
-        let folder = &self.snapshots.shared.folder;
-        let file = folder.open(self.temp.name())?;
+        let dir = &self.snapshots.shared.dir;
+        let file = dir.open(self.temp.name())?;
         let verified = SnapshotReader::new(file, &self.snapshots.shared.owner)
             .and_then(SnapshotReader::verify)
             .map_err(|error| self.refused(&error))?;
@@ -147,7 +147,7 @@ impl Incoming {
             StorageError::Damaged { problem, offset, .. } => {
                 self.failed(format!("{problem}, at offset {offset}"))
             }
-            StorageError::WrongFolder { problem, .. } => self.failed(problem.clone()),
+            StorageError::WrongDirectory { problem, .. } => self.failed(problem.clone()),
             other => self.failed(other.to_string()),
         }
     }

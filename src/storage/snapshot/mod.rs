@@ -47,7 +47,7 @@ use parking_lot::Mutex;
 use crate::raft::{EntryId, Index, SnapshotMeta, StoredSnapshot};
 
 use crate::storage::block::BLOCK;
-use crate::storage::disk::{Folder, NamedFile, unfinished};
+use crate::storage::disk::{DataDir, NamedFile, unfinished};
 use crate::storage::error::StorageError;
 use crate::storage::options::{Options, PIECE};
 
@@ -87,11 +87,11 @@ impl From<&Options> for SnapshotOptions {
 /// not stop the log, because no log record depends on it.
 #[derive(Clone)]
 pub struct Snapshots {
-    shared: Arc<SnapshotFolder>,
+    shared: Arc<SnapshotDir>,
 }
 
-struct SnapshotFolder {
-    folder: Folder,
+struct SnapshotDir {
+    dir: DataDir,
     owner: SnapshotOwner,
     writing: SnapshotOptions,
     /// The valid snapshots, oldest first. No thread keeps this lock while it waits for the disk.
@@ -123,7 +123,7 @@ impl Snapshots {
     /// Makes the handle of a directory's snapshots after recovery has read them. `kept` are the
     /// valid snapshots, oldest first.
     pub(super) fn new(
-        folder: &Folder,
+        dir: &DataDir,
         owner: SnapshotOwner,
         kept: Vec<SnapshotInfo>,
         writing: SnapshotOptions,
@@ -131,8 +131,8 @@ impl Snapshots {
         let piece = writing.piece;
         assert!((1..=PIECE).contains(&piece), "invalid snapshot piece size");
         Self {
-            shared: Arc::new(SnapshotFolder {
-                folder: folder.clone(),
+            shared: Arc::new(SnapshotDir {
+                dir: dir.clone(),
                 owner,
                 writing,
                 kept: Mutex::new(kept),
@@ -161,26 +161,26 @@ impl Snapshots {
 
     /// How many bytes are free on the disk; `None` if that is unknown.
     pub fn free_bytes(&self) -> Option<u64> {
-        self.shared.folder.free_bytes()
+        self.shared.dir.free_bytes()
     }
 
-    pub(super) fn folder(&self) -> &Folder {
-        &self.shared.folder
+    pub(super) fn dir(&self) -> &DataDir {
+        &self.shared.dir
     }
 
     /// Fails if the node's files have left its data directory.
     pub(crate) fn check_data_dir(&self, held: &super::HeldIdentity) -> Result<(), StorageError> {
-        super::layout::check_present(&self.shared.folder, held)
+        super::layout::check_present(&self.shared.dir, held)
     }
 
     /// The wall clock, in Unix milliseconds; see [`Disk::now_ms`](super::Disk::now_ms).
     pub(crate) fn now_ms(&self) -> u64 {
-        self.shared.folder.now_ms()
+        self.shared.dir.now_ms()
     }
 
     /// A snapshot's age by the wall clock, for display; 0 if the clock was set back.
     pub fn age_ms(&self, info: &SnapshotInfo) -> u64 {
-        self.shared.folder.now_ms().saturating_sub(info.created_ms)
+        self.shared.dir.now_ms().saturating_sub(info.created_ms)
     }
 
     /// How many bytes the most recent [`SnapshotWriter`] has written, to show progress to the
@@ -263,7 +263,7 @@ impl Snapshots {
     /// [`StorageError::NoSnapshot`] if the snapshot does not exist or was removed;
     /// [`StorageError::Damaged`]; [`StorageError::Io`].
     pub fn open(&self, last: EntryId) -> Result<SnapshotReader, StorageError> {
-        open(&self.shared.folder, &self.shared.owner, last)
+        open(&self.shared.dir, &self.shared.owner, last)
     }
 
     /// Reads a whole snapshot and verifies all of its checksums.
@@ -283,8 +283,8 @@ impl Snapshots {
         // The lock is released before the disk is used, because other threads ask for the newest
         // snapshot and must not wait for the disk.
         self.pass_over(last);
-        set_aside(&self.shared.folder, last)?;
-        self.shared.folder.sync()
+        set_aside(&self.shared.dir, last)?;
+        self.shared.dir.sync()
     }
 
     /// Takes a snapshot whose file the disk refuses to read out of use, until the next start. The
@@ -316,7 +316,7 @@ impl Snapshots {
         offset: u64,
         max: usize,
     ) -> Result<Bytes, StorageError> {
-        let file = open_file(&self.shared.folder, last)?;
+        let file = open_file(&self.shared.dir, last)?;
         let rest = file.len()?.saturating_sub(offset);
         let mut bytes = vec![0; rest.min(max as u64) as usize];
         file.read(&mut bytes, offset)?;
@@ -343,7 +343,7 @@ impl Snapshots {
         let lent = self.shared.loans.lock().backup_of(index, now_ms);
         let Some(info) = lent.or(kept) else {
             let last = EntryId { index, term: 0 };
-            let path = self.shared.folder.path().to_path_buf();
+            let path = self.shared.dir.path().to_path_buf();
             return Err(StorageError::NoSnapshot { path, last });
         };
 
@@ -366,7 +366,7 @@ impl Snapshots {
         offset: u64,
         length: u64,
     ) -> Result<Bytes, StorageError> {
-        let file = open_file(&self.shared.folder, of.meta.last)?;
+        let file = open_file(&self.shared.dir, of.meta.last)?;
         let file_bytes = file.len()?;
         if file_bytes != of.bytes
             || offset.checked_add(length).is_none_or(|wanted| wanted > file_bytes)
@@ -408,10 +408,10 @@ impl Snapshots {
         in_use.extend(*self.shared.pinned.lock());
         let is_old = |last: EntryId| last.index < oldest_kept.index && !in_use.contains(&last);
 
-        let folder = &self.shared.folder;
-        let mut old = folder.list()?;
+        let dir = &self.shared.dir;
+        let mut old = dir.list()?;
         old.retain(|name| last_of(name).is_some_and(is_old));
-        old.iter().try_for_each(|name| folder.remove(name))?;
+        old.iter().try_for_each(|name| dir.remove(name))?;
         Ok(!old.is_empty())
     }
 
@@ -430,25 +430,25 @@ pub(super) const SET_ASIDE: &str = ".damaged";
 
 /// Renames a damaged snapshot, so that it is not used any more. The directory has to be synced
 /// afterwards. After a crash before that, the next start finds the snapshot damaged again.
-pub(super) fn set_aside(folder: &Folder, last: EntryId) -> Result<(), StorageError> {
+pub(super) fn set_aside(dir: &DataDir, last: EntryId) -> Result<(), StorageError> {
     let name = name(last);
-    folder.rename(&name, &format!("{name}{SET_ASIDE}"))
+    dir.rename(&name, &format!("{name}{SET_ASIDE}"))
 }
 
 /// The last entries of the snapshot files in a directory, newest first.
-pub(super) fn newest_first(folder: &Folder) -> Result<Vec<EntryId>, StorageError> {
-    let mut ids: Vec<_> = folder.list()?.iter().filter_map(|name| last_of(name)).collect();
+pub(super) fn newest_first(dir: &DataDir) -> Result<Vec<EntryId>, StorageError> {
+    let mut ids: Vec<_> = dir.list()?.iter().filter_map(|name| last_of(name)).collect();
     ids.sort_unstable_by_key(|id| std::cmp::Reverse((id.index, id.term)));
     Ok(ids)
 }
 
 /// Opens the snapshot that ends with the entry `last`, and checks that its contents fit its name.
 pub(super) fn open(
-    folder: &Folder,
+    dir: &DataDir,
     owner: &SnapshotOwner,
     last: EntryId,
 ) -> Result<SnapshotReader, StorageError> {
-    let file = open_file(folder, last)?;
+    let file = open_file(dir, last)?;
     let path = file.path().to_path_buf();
     let reader = SnapshotReader::new(file, owner)?;
 
@@ -478,35 +478,35 @@ pub(super) fn open_any(file: NamedFile) -> Result<(SnapshotOwner, SnapshotReader
 
 /// Reads the whole snapshot that ends with the entry `last`, and verifies all of its checksums.
 pub(super) fn verify(
-    folder: &Folder,
+    dir: &DataDir,
     owner: &SnapshotOwner,
     last: EntryId,
 ) -> Result<SnapshotInfo, StorageError> {
-    open(folder, owner, last)?.verify()
+    open(dir, owner, last)?.verify()
 }
 
 /// Writes a snapshot as the file `name` outside of any data directory. Until the file is synced and
 /// verified, its name ends in `.new`.
 pub(super) fn export(
-    folder: &Folder,
+    dir: &DataDir,
     name: &str,
     owner: SnapshotOwner,
     meta: SnapshotMeta,
     fill: impl FnOnce(&mut SnapshotWriter) -> Result<(), StorageError>,
 ) -> Result<SnapshotInfo, StorageError> {
-    let snapshots = Snapshots::new(folder, owner, Vec::new(), (&Options::default()).into());
+    let snapshots = Snapshots::new(dir, owner, Vec::new(), (&Options::default()).into());
     let mut writer = SnapshotWriter::new(&snapshots, meta, unfinished(name))?;
     fill(&mut writer)?;
 
     let temp = writer.seal()?.temp;
-    let info = open_any(folder.open(temp.name())?)?.1.verify()?;
+    let info = open_any(dir.open(temp.name())?)?.1.verify()?;
     temp.keep(name)?;
-    folder.sync()?;
+    dir.sync()?;
     Ok(info)
 }
 
-fn open_file(folder: &Folder, last: EntryId) -> Result<NamedFile, StorageError> {
-    folder.open(&name(last)).map_err(|error| match error {
+fn open_file(dir: &DataDir, last: EntryId) -> Result<NamedFile, StorageError> {
+    dir.open(&name(last)).map_err(|error| match error {
         StorageError::Io { path, source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
             StorageError::NoSnapshot { path, last }
         }

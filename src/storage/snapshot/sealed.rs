@@ -20,7 +20,7 @@ impl Sealed {
     /// Reads the snapshot before it takes effect.
     pub(crate) fn open(&self) -> Result<SnapshotReader, StorageError> {
         let shared = &self.snapshots.shared;
-        SnapshotReader::new(shared.folder.open(self.temp.name())?, &shared.owner)
+        SnapshotReader::new(shared.dir.open(self.temp.name())?, &shared.owner)
     }
 
     /// Renames the file to its final name and syncs the directory. Then removes all snapshots but
@@ -41,7 +41,7 @@ impl Sealed {
         snapshots.check_new(info.meta.last)?;
 
         temp.keep(&name(info.meta.last))?;
-        shared.folder.sync()?;
+        shared.dir.sync()?;
 
         // The directory is synced, so no crash can undo the rename, and the log may be cut up to
         // this snapshot.
@@ -85,9 +85,9 @@ pub(super) struct UnfinishedFile {
 
 impl UnfinishedFile {
     pub(super) fn create(snapshots: &Snapshots, name: String) -> Result<Self, StorageError> {
-        let folder = &snapshots.shared.folder;
+        let dir = &snapshots.shared.dir;
         Ok(Self {
-            file: folder.create_unfinished(&name)?,
+            file: dir.create_unfinished(&name)?,
             snapshots: snapshots.clone(),
             len: 0,
             name,
@@ -121,7 +121,7 @@ impl UnfinishedFile {
     /// Renames the file to its final name. The directory has to be synced afterwards, because a
     /// crash before that may undo the rename.
     pub(super) fn keep(mut self, name: &str) -> Result<(), StorageError> {
-        self.snapshots.shared.folder.rename(&self.name, name)?;
+        self.snapshots.shared.dir.rename(&self.name, name)?;
         self.kept = true;
         Ok(())
     }
@@ -132,7 +132,7 @@ impl Drop for UnfinishedFile {
         self.snapshots.shared.unfinished.fetch_sub(self.len, Ordering::Relaxed);
         if !self.kept {
             // If the file cannot be removed now, the next start removes it.
-            let _ = self.snapshots.shared.folder.remove(&self.name);
+            let _ = self.snapshots.shared.dir.remove(&self.name);
         }
     }
 }

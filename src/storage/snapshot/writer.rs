@@ -45,8 +45,8 @@ impl SnapshotWriter {
         let header = SnapshotHeader {
             owner: shared.owner.clone(),
             meta,
-            created_ms: shared.folder.now_ms(),
-            salt: shared.folder.unique_id(),
+            created_ms: shared.dir.now_ms(),
+            salt: shared.dir.unique_id(),
             compression: Compression::Lz4,
         };
 

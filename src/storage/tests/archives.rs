@@ -4,7 +4,7 @@ use std::io::Read;
 
 use crate::raft::Configuration;
 use crate::storage::backup::{Source, copy_into};
-use crate::storage::disk::Folder;
+use crate::storage::disk::DataDir;
 use crate::storage::snapshot::{self, SnapshotReader};
 use crate::storage::{Disk, RealDisk, restore, restore_in};
 
@@ -34,12 +34,12 @@ pub(super) fn backup() -> (SimDisk, Vec<u8>) {
     (backup, state)
 }
 
-fn folder(disk: &SimDisk) -> Folder {
-    Folder::new(Arc::new(disk.clone()))
+fn dir(disk: &SimDisk) -> DataDir {
+    DataDir::new(Arc::new(disk.clone()))
 }
 
 fn reader(backup: &SimDisk) -> SnapshotReader {
-    let file = folder(backup).open(NAME).expect("it is there");
+    let file = dir(backup).open(NAME).expect("it is there");
     snapshot::open_any(file).expect("it is whole").1
 }
 
@@ -151,8 +151,8 @@ fn a_backup_is_atomic_under_a_crash_at_any_step() {
     let (source, state) = backup();
     let bytes = source.contents(NAME);
     let copy = |disk: &SimDisk| {
-        let source = folder(&source).open(NAME)?;
-        copy_into(&source, &folder(disk), NAME)
+        let source = dir(&source).open(NAME)?;
+        copy_into(&source, &dir(disk), NAME)
     };
     let whole = |disk: &SimDisk| {
         let mut found = Vec::new();

@@ -18,7 +18,7 @@ fn refused(change: impl Fn(&mut Identity)) -> String {
 #[track_caller]
 fn refusal(result: Result<(Storage, Recovered), StorageError>) -> String {
     let error = result.err().expect("the folder is refused");
-    assert!(matches!(error, StorageError::WrongFolder { .. }), "{error}");
+    assert!(matches!(error, StorageError::WrongDirectory { .. }), "{error}");
     error.to_string()
 }
 
@@ -111,28 +111,26 @@ fn unfinished_files_are_removed_and_foreign_files_are_kept() {
 #[test]
 fn a_directory_in_use_by_another_node_is_refused_by_name() {
     let parent = tempfile::tempdir().expect("a temporary folder");
-    let folder = parent.path().join("data");
-    let first = RealDisk::open(&folder).expect("nobody has it");
-    let error = RealDisk::open(&folder).expect_err("it is locked");
+    let dir = parent.path().join("data");
+    let first = RealDisk::open(&dir).expect("nobody has it");
+    let error = RealDisk::open(&dir).expect_err("it is locked");
     assert!(matches!(error, StorageError::Locked { .. }), "{error}");
     let message = error.to_string();
-    for part in [
-        folder.to_str().expect("a path in UTF-8"),
-        "another kvnode",
-        &std::process::id().to_string(),
-    ] {
+    for part in
+        [dir.to_str().expect("a path in UTF-8"), "another kvnode", &std::process::id().to_string()]
+    {
         assert!(message.contains(part), "{part:?} is not in {message:?}");
     }
     drop(first);
-    RealDisk::open(&folder).expect("the lock is gone with its owner");
+    RealDisk::open(&dir).expect("the lock is gone with its owner");
 }
 
 #[test]
 fn a_directory_is_created_with_its_parents_and_a_file_in_its_place_is_an_error() {
     let parent = tempfile::tempdir().expect("a temporary folder");
-    let folder = parent.path().join("a/b/c");
-    RealDisk::open(&folder).expect("the folders are made");
-    assert!(folder.join("lock").is_file());
+    let dir = parent.path().join("a/b/c");
+    RealDisk::open(&dir).expect("the folders are made");
+    assert!(dir.join("lock").is_file());
 
     let file = parent.path().join("file");
     std::fs::write(&file, "not a folder").expect("a file can be written");

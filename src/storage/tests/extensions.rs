@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use crate::storage::Snapshots;
 use crate::storage::block::{self, BLOCK};
-use crate::storage::disk::Folder;
+use crate::storage::disk::DataDir;
 use crate::storage::snapshot;
 use crate::wire::codec::extension::{self, MAX_BODY};
 
@@ -44,7 +44,7 @@ fn disk_with(file: &[u8]) -> SimDisk {
 }
 
 fn read(file: &[u8]) -> Result<Vec<u8>, StorageError> {
-    let file = Folder::new(Arc::new(disk_with(file))).open("backup")?;
+    let file = DataDir::new(Arc::new(disk_with(file))).open("backup")?;
     let mut state = Vec::new();
     snapshot::open_any(file)?.1.read_to_end(&mut state).unwrap();
     Ok(state)

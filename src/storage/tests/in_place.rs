@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 
 use crate::storage::repair::finish_recovery_in;
-use crate::storage::{DamagedFolder, Disk, Parent, StoredState, Survivor};
+use crate::storage::{DamagedDir, Disk, Parent, StoredState, Survivor};
 
 use super::archives::{backup, is_whole, restore_from};
 use super::crashes::stop_everywhere;
@@ -69,8 +69,8 @@ fn damage(disk: &SimDisk) {
 }
 
 fn heal(disk: &SimDisk, is_bind: bool) -> Result<(), StorageError> {
-    let found = DamagedFolder::find_in(mounted(disk, is_bind), NAME, &identity(), small())?;
-    found.map(DamagedFolder::set_aside).transpose().map(drop)
+    let found = DamagedDir::find_in(mounted(disk, is_bind), NAME, &identity(), small())?;
+    found.map(DamagedDir::set_aside).transpose().map(drop)
 }
 
 fn recover(disk: &SimDisk) -> Result<(), StorageError> {
@@ -142,7 +142,7 @@ fn recovery_of_a_mount_point_survives_a_crash_at_any_step() {
         // Either the node starts,
         let started = disk.fork();
         let (storage, found) = try_open(&of(&started, NAME)).expect("the directory is a mixture");
-        if storage.own_folder() == former {
+        if storage.own_dir() == former {
             assert_eq!(Memory::from(&found), old);
             let names = of(&started, NAME).list().unwrap();
             assert!(names.iter().all(|name| before.contains_key(name)), "{names:?}");

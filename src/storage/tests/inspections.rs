@@ -140,17 +140,17 @@ fn a_torn_tail_and_unused_data_are_not_damage() {
 
 #[test]
 fn a_directory_in_use_can_be_inspected_and_an_invalid_one_is_an_error() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let disk = RealDisk::open(folder.path()).expect("nobody has it");
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let disk = RealDisk::open(dir.path()).expect("nobody has it");
     let (mut storage, _) =
         Storage::open(Arc::new(disk), &identity(), small()).expect("it is a new folder");
     storage.write(&write(2, 1, 4, 100)).expect("there is space");
-    let disk = ReadOnlyDisk::new(folder.path());
+    let disk = ReadOnlyDisk::new(dir.path());
     assert!(disk.create("new").is_err() && disk.remove("vote").is_err());
     let inspection = inspect(Arc::new(disk)).expect("it is there");
     assert_eq!(inspection.start, Some((EntryId::ZERO, id(2, 4))));
 
-    let none = folder.path().join("none");
+    let none = dir.path().join("none");
     let error = inspect(Arc::new(ReadOnlyDisk::new(&none))).expect_err("there is none");
     assert!(error.to_string().contains("none"), "{error}");
     assert!(!none.exists());

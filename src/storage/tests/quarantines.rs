@@ -1,7 +1,7 @@
 //! The file `quarantine`.
 
 use crate::storage::QuarantineCause::{self, Conflict, Diverged, RolledBack, SecondCluster};
-use crate::storage::{DamagedFolder, Outcome, StoredState, Survivor, inspect, quarantine_of};
+use crate::storage::{DamagedDir, Outcome, StoredState, Survivor, inspect, quarantine_of};
 
 use super::repairs::{NAME, assert_begins_anew, lived, number, of};
 use super::*;
@@ -36,14 +36,14 @@ fn an_unreadable_cause_counts_as_diverged() {
 #[test]
 fn self_repair_keeps_no_quarantined_snapshot_and_leaves_a_second_cluster_alone() {
     let find =
-        |disk: &SimDisk| DamagedFolder::find_in(Arc::new(disk.clone()), NAME, &identity(), small());
+        |disk: &SimDisk| DamagedDir::find_in(Arc::new(disk.clone()), NAME, &identity(), small());
     for disk in [RolledBack, Diverged].map(quarantined) {
         let former = number(&of(&disk, NAME)).unwrap();
         find(&disk).unwrap().unwrap().set_aside().unwrap();
         assert_begins_anew(&disk, former, None);
     }
     for disk in [SecondCluster, Conflict].map(quarantined) {
-        assert!(matches!(find(&disk), Err(StorageError::WrongFolder { .. })));
+        assert!(matches!(find(&disk), Err(StorageError::WrongDirectory { .. })));
     }
 }
 

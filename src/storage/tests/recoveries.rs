@@ -4,7 +4,7 @@ use std::io;
 
 use crate::raft::{LoggedConfiguration, Member, MemberRole};
 use crate::storage::repair::finish_recovery_in;
-use crate::storage::{DamagedFolder, Parent, RealDisk, Recovery, Survivor, finish_recovery};
+use crate::storage::{DamagedDir, Parent, RealDisk, Recovery, Survivor, finish_recovery};
 
 use super::crashes::stop_everywhere;
 use super::repairs::{NAME, contents, lived, number, of};
@@ -36,15 +36,14 @@ fn recover(disk: &SimDisk) -> Result<Option<Recovery>, StorageError> {
 pub(super) fn assert_alone(disk: &SimDisk, former: u128) {
     let (storage, recovered) = open(&of(disk, NAME));
     let last = id(4, 8);
-    let folder = storage.own_folder();
-    assert_ne!(folder, former);
+    let dir = storage.own_dir();
+    assert_ne!(dir, former);
     assert_eq!((recovered.base, recovered.entries), (last, vec![]));
     let (term, vote) = (5, None);
     assert_eq!(recovered.hard_state, HardState { term, vote });
     let info = recovered.snapshot.expect("it has the state");
     let LoggedConfiguration { index, configuration } = info.meta.configuration;
-    let alone =
-        Member { id: 1, folder: Some(folder), address: ADDRESS.into(), role: MemberRole::Voter };
+    let alone = Member { id: 1, dir: Some(dir), address: ADDRESS.into(), role: MemberRole::Voter };
     assert_eq!((index, configuration.members()), (8, &[alone][..]));
     assert!(!configuration.is_founding() && configuration.lineage() != 1);
     assert_eq!(info.meta.time_ms, 80, "the cluster's time goes back");
@@ -79,7 +78,7 @@ fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
     use crate::raft::{Configuration, Entry, Payload, Write};
     let disk = lived();
     let (mut storage, old) = open(&of(&disk, NAME));
-    let lost = Member { id: 2, folder: Some(22), address: ADDRESS.into(), role: MemberRole::Voter };
+    let lost = Member { id: 2, dir: Some(22), address: ADDRESS.into(), role: MemberRole::Voter };
     let entry = Entry {
         id: id(4, 9),
         time_ms: 90,
@@ -88,12 +87,12 @@ fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
     let write = Write { id: 1, hard_state: None, entries: vec![entry], restart: None };
     storage.write(&write).unwrap();
     drop(storage);
-    let (_, folder) = find(&disk).unwrap().recover_unexecuted(ADDRESS).unwrap();
+    let (_, dir) = find(&disk).unwrap().recover_unexecuted(ADDRESS).unwrap();
 
     let disk = disk.crash();
     let members = find(&disk).unwrap().members().unwrap().configuration;
-    let voters: Vec<_> = members.voters().map(|it| it.folder).collect();
-    assert_eq!(voters, [Some(folder)]);
+    let voters: Vec<_> = members.voters().map(|it| it.dir).collect();
+    assert_eq!(voters, [Some(dir)]);
     let (storage, new) = open(&of(&disk, NAME));
     assert_eq!((new.base, &new.entries[..3]), (old.base, &old.entries[..]));
     assert_eq!(new.entries[3].payload, Payload::Empty, "the lost members are back");
@@ -113,7 +112,7 @@ fn a_recovery_keeps_the_address_settings_or_else_takes_the_recorded_address() {
         let disk = lived();
         let members = [1, 2].into_iter().filter(|id| *id != 1 || is_member).map(|id| Member {
             id,
-            folder: Some(id.into()),
+            dir: Some(id.into()),
             address: format!("recorded:{id}"),
             role: MemberRole::Voter,
         });
@@ -188,15 +187,15 @@ fn a_crash_during_recovery_leaves_the_node_unchanged_waiting_or_recovered() {
     let disk = lived();
     let former = number(&of(&disk, NAME)).expect("it is sound");
     let before = contents(&of(&disk, NAME));
-    let there = |disk: &SimDisk| disk.folder_named(NAME);
+    let there = |disk: &SimDisk| disk.dir_named(NAME);
     stop_everywhere(
         &disk,
         40,
         |disk| recover(disk).map(drop),
         |disk| {
             match there(disk) {
-                Some(folder) if number(&folder) == Some(former) => {
-                    assert!(contents(&folder) == before, "it is no longer what it was");
+                Some(dir) if number(&dir) == Some(former) => {
+                    assert!(contents(&dir) == before, "it is no longer what it was");
                 }
                 Some(_) => assert_alone(disk, former),
                 None => {
@@ -217,7 +216,7 @@ fn a_crash_during_recovery_leaves_the_node_unchanged_waiting_or_recovered() {
                 repeat(&disk, former);
                 assert_alone(&disk, former);
                 assert!(contents(&of(&disk, ASIDE)) == before, "it was not kept");
-                assert!(disk.folder_named("1.before-recover-2").is_none());
+                assert!(disk.dir_named("1.before-recover-2").is_none());
             }
         },
     );
@@ -244,8 +243,8 @@ fn a_crash_during_an_unexecuted_recovery_loses_no_entry() {
 /// The command again, if the directory is still the former one, or is not there.
 #[track_caller]
 fn repeat(disk: &SimDisk, former: u128) {
-    let folder = disk.folder_named(NAME);
-    if folder.is_none_or(|folder| number(&folder) == Some(former)) {
+    let dir = disk.dir_named(NAME);
+    if dir.is_none_or(|dir| number(&dir) == Some(former)) {
         recover(disk).expect("this disk does not fail");
     }
 }
@@ -269,7 +268,7 @@ fn a_state_that_cannot_be_written_leaves_the_directory_as_it_is() {
     let sentence = failed.expect_err("it failed").to_string();
     assert!(sentence.contains("no state"), "{sentence}");
     assert!(contents(&of(&disk, NAME)) == before);
-    assert!(disk.folder_named(ASIDE).is_none());
+    assert!(disk.dir_named(ASIDE).is_none());
 }
 
 #[test]
@@ -303,7 +302,7 @@ fn a_node_does_not_start_empty_after_an_interrupted_recovery() {
     std::fs::create_dir(&half).expect("it can be made");
     let refused = RealDisk::open(&path).expect_err("it would begin with nothing").to_string();
     assert!(refused.contains("1.recovered cannot be used"), "{refused}");
-    assert!(DamagedFolder::find(&path, &identity()).is_err());
+    assert!(DamagedDir::find(&path, &identity()).is_err());
     assert!(finish_recovery(&path).expect("it can be renamed"));
     assert!(path.is_dir() && !half.exists());
     assert!(!finish_recovery(&path).expect("nothing is to be done"));

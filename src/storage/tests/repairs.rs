@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use crate::raft::{Configuration, LoggedConfiguration, SnapshotMeta};
-use crate::storage::disk::Folder;
+use crate::storage::disk::DataDir;
 use crate::storage::repair::SetAside;
 use crate::storage::voter::identity;
-use crate::storage::{DamagedFolder, Disk, Parent, RealDisk, Unreadable, block, snapshot};
+use crate::storage::{DamagedDir, Disk, Parent, RealDisk, Unreadable, block, snapshot};
 
 use super::crashes::stop_everywhere;
 use super::story::*;
@@ -56,7 +56,7 @@ pub(super) fn lived() -> SimDisk {
 
 /// The data directory of this name.
 pub(super) fn of(disk: &SimDisk, name: &str) -> SimDisk {
-    disk.folder_named(name).expect("the folder is there")
+    disk.dir_named(name).expect("the folder is there")
 }
 
 pub(super) fn contents(disk: &SimDisk) -> BTreeMap<String, Vec<u8>> {
@@ -64,27 +64,27 @@ pub(super) fn contents(disk: &SimDisk) -> BTreeMap<String, Vec<u8>> {
     names.map(|name| (name.clone(), disk.contents(&name).expect("it is listed"))).collect()
 }
 
-fn find(disk: &SimDisk) -> Result<Option<DamagedFolder>, StorageError> {
-    DamagedFolder::find_in(Arc::new(disk.clone()), NAME, &identity(), small())
+fn find(disk: &SimDisk) -> Result<Option<DamagedDir>, StorageError> {
+    DamagedDir::find_in(Arc::new(disk.clone()), NAME, &identity(), small())
 }
 
 /// What a node does at its start.
 fn heal(disk: &SimDisk) -> Result<Option<SetAside>, StorageError> {
-    find(disk)?.map(DamagedFolder::set_aside).transpose()
+    find(disk)?.map(DamagedDir::set_aside).transpose()
 }
 
 pub(super) fn number(disk: &SimDisk) -> Option<u128> {
-    let folder = Folder::new(Arc::new(disk.clone()));
-    identity::look(&folder).ok().map(|(owner, _)| owner.folder)
+    let dir = DataDir::new(Arc::new(disk.clone()));
+    identity::look(&dir).ok().map(|(owner, _)| owner.dir)
 }
 
 /// Checks that the node is rebuilt: as another member, which knows that its cluster exists, with
 /// this snapshot and nothing else.
 #[track_caller]
 pub(super) fn assert_begins_anew(disk: &SimDisk, former: u128, kept: Option<EntryId>) {
-    let folder = of(disk, NAME);
-    let (storage, recovered) = open(&folder);
-    assert_ne!(storage.own_folder(), former, "it goes on as the same member");
+    let dir = of(disk, NAME);
+    let (storage, recovered) = open(&dir);
+    assert_ne!(storage.own_dir(), former, "it goes on as the same member");
     assert_eq!(recovered.base, kept.unwrap_or_default());
     assert_eq!(recovered.entries, []);
     let begun = HardState { term: kept.map_or(0, |last| last.term), vote: None };
@@ -107,23 +107,23 @@ fn a_damaged_directory_is_set_aside_and_rebuilt_from_the_newest_valid_snapshot()
         ("identity", 20, Some(id(2, 5))),
     ] {
         let disk = lived();
-        let folder = of(&disk, NAME);
-        let former = number(&folder).expect("it is sound");
-        folder.flip_bit(name, offset, 3);
+        let dir = of(&disk, NAME);
+        let former = number(&dir).expect("it is sound");
+        dir.flip_bit(name, offset, 3);
         if name.starts_with("snapshot") {
             // The log cannot take its place: it starts behind the other one.
-            folder.take_away("log-00000000000000000001");
+            dir.take_away("log-00000000000000000001");
         }
-        let before = contents(&folder);
-        assert!(try_open(&folder).is_err(), "{name}");
-        assert!(contents(&folder) == before, "the failed start has changed it");
+        let before = contents(&dir);
+        assert!(try_open(&dir).is_err(), "{name}");
+        assert!(contents(&dir) == before, "the failed start has changed it");
         let damaged = find(&disk).expect("it is damage").expect("it is damage");
         let problem = damaged.problem().to_string();
-        assert_eq!((damaged.folder(), damaged.members()), (former, Some(members())));
+        assert_eq!((damaged.dir(), damaged.members()), (former, Some(members())));
         let done = damaged.set_aside().expect("a good disk");
         assert!(done.aside.ends_with("1.damaged-1"), "{:?}: {problem}", done.aside);
         assert_eq!(done.snapshot.map(|info| info.meta.last), kept, "{problem}");
-        assert_eq!(Some(done.folder), number(&of(&disk, NAME)));
+        assert_eq!(Some(done.dir), number(&of(&disk, NAME)));
         assert!(contents(&of(&disk, "1.damaged-1")) == before, "{name}");
         assert_begins_anew(&disk, former, kept);
         let (storage, _) = open(&of(&disk, NAME));
@@ -137,21 +137,21 @@ fn a_damaged_directory_is_set_aside_and_rebuilt_from_the_newest_valid_snapshot()
 fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_directory() {
     let old_vote = of(&lived(), NAME).contents("vote");
     let cases: [Case<'_>; 5] = [
-        ("both copies", &|folder| {
-            folder.flip_bit("vote", 20, 1);
-            folder.flip_bit("vote", 4096 + 20, 1);
+        ("both copies", &|dir| {
+            dir.flip_bit("vote", 20, 1);
+            dir.flip_bit("vote", 4096 + 20, 1);
         }),
-        ("the file is missing", &|folder| folder.take_away("vote")),
-        ("the file is missing", &|folder| folder.take_away("identity")),
-        ("a vote has been lost", &|folder| {
+        ("the file is missing", &|dir| dir.take_away("vote")),
+        ("the file is missing", &|dir| dir.take_away("identity")),
+        ("a vote has been lost", &|dir| {
             let fresh = SimDisk::new(1);
-            let (owner, _) = identity::look(&Folder::new(Arc::new(folder.clone()))).unwrap();
-            crate::storage::voter::vote::create(&Folder::new(Arc::new(fresh.clone())), &owner)
+            let (owner, _) = identity::look(&DataDir::new(Arc::new(dir.clone()))).unwrap();
+            crate::storage::voter::vote::create(&DataDir::new(Arc::new(fresh.clone())), &owner)
                 .unwrap();
-            folder.set_contents("vote", &fresh.contents("vote").unwrap());
+            dir.set_contents("vote", &fresh.contents("vote").unwrap());
         }),
-        ("is missing", &|folder| {
-            segments(folder).iter().for_each(|name| folder.take_away(name));
+        ("is missing", &|dir| {
+            segments(dir).iter().for_each(|name| dir.take_away(name));
         }),
     ];
     for (problem, damage) in cases {
@@ -244,7 +244,7 @@ fn a_crash_at_any_step_leaves_the_damaged_directory_or_a_complete_new_one() {
                 let done = heal(&disk).expect("this disk does not fail");
                 assert_begins_anew(&disk, former, Some(id(2, 5)));
                 let once = done.is_none_or(|done| done.aside.ends_with("1.damaged-1"));
-                assert!(once && disk.folder_named("1.damaged-2").is_none());
+                assert!(once && disk.dir_named("1.damaged-2").is_none());
                 // After a kill the last name may not be durable yet: the next start gives it again.
                 let disk = disk.crash();
                 assert!(heal(&disk).expect("it is sound").is_none());
@@ -261,14 +261,14 @@ fn leftovers_of_an_earlier_repair_are_neither_used_nor_block_it() {
     let disk = lived();
     of(&disk, NAME).flip_bit("peers", 20, 1);
     for left in ["1.healing", "1.healed", "1.recovering", "1.recovered"] {
-        let folder = Parent::open(&disk, left).expect("a good disk");
-        folder.create("rest").expect("a good disk");
+        let dir = Parent::open(&disk, left).expect("a good disk");
+        dir.create("rest").expect("a good disk");
     }
     heal(&disk).expect("a good disk").expect("it is damaged");
     let names = contents(&of(&disk, NAME));
     assert!(!names.contains_key("rest"), "{:?}", names.keys());
     for left in ["1.healing", "1.healed", "1.recovering", "1.recovered"] {
-        assert!(disk.folder_named(left).is_none(), "{left}");
+        assert!(disk.dir_named(left).is_none(), "{left}");
     }
 }
 
@@ -288,7 +288,7 @@ fn a_staged_directory_stays_complete_as_long_as_it_has_its_name() {
         40,
         |disk| heal(disk).map(drop),
         |disk| {
-            if let Some(left) = disk.folder_named("1.healed") {
+            if let Some(left) = disk.dir_named("1.healed") {
                 let is_new = number(&left).is_some();
                 assert!(is_new || contents(&left) == whole, "a part of it is gone");
             }
@@ -299,39 +299,39 @@ fn a_staged_directory_stays_complete_as_long_as_it_has_its_name() {
 #[test]
 fn a_foreign_newer_or_unreadable_directory_is_left_alone() {
     let cases: [Case<'_>; 5] = [
-        ("belongs to node 9", &|folder| {
+        ("belongs to node 9", &|dir| {
             let other = SimDisk::new(4);
             let mut stranger = identity();
             stranger.node = 9;
             drop(Storage::open(Arc::new(other.clone()), &stranger, small()));
             for (name, bytes) in contents(&other) {
-                folder.set_contents(&name, &bytes);
+                dir.set_contents(&name, &bytes);
             }
         }),
-        ("its files are of node 9", &|folder| {
+        ("its files are of node 9", &|dir| {
             let other = SimDisk::new(4);
             let mut stranger = identity();
             stranger.node = 9;
             drop(Storage::open(Arc::new(other.clone()), &stranger, small()));
-            folder.set_contents("vote", &other.contents("vote").expect("it is there"));
-            folder.flip_bit("identity", 20, 1);
+            dir.set_contents("vote", &other.contents("vote").expect("it is there"));
+            dir.flip_bit("identity", 20, 1);
         }),
-        ("but no \"identity\"", &|folder| {
-            for name in folder.list().expect("a good disk") {
+        ("but no \"identity\"", &|dir| {
+            for name in dir.list().expect("a good disk") {
                 if !name.starts_with("snapshot") {
-                    folder.take_away(&name);
+                    dir.take_away(&name);
                 }
             }
         }),
-        ("has the format", &|folder| {
-            let bytes = folder.contents("identity").expect("it is there");
-            folder.set_contents("identity", &block::with_format(bytes, block::FORMAT + 1));
+        ("has the format", &|dir| {
+            let bytes = dir.contents("identity").expect("it is there");
+            dir.set_contents("identity", &block::with_format(bytes, block::FORMAT + 1));
         }),
-        ("cannot read this", &|folder| {
+        ("cannot read this", &|dir| {
             let last = snapshot::name(id(2, 5));
-            folder.fail_reads(Unreadable::File(last));
-            folder.take_away("log-00000000000000000001");
-            folder.fail_reads(Unreadable::Everything);
+            dir.fail_reads(Unreadable::File(last));
+            dir.take_away("log-00000000000000000001");
+            dir.fail_reads(Unreadable::Everything);
         }),
     ];
     for (problem, change) in cases {
@@ -351,12 +351,12 @@ fn a_directory_in_use_or_without_a_name_is_not_set_aside() {
     let path = above.path().join("1");
     let disk = Arc::new(RealDisk::open(&path).expect("it is nobody's"));
     drop(Storage::open(disk.clone(), &identity(), small()).expect("a good disk"));
-    let refused = DamagedFolder::find(&path, &identity()).err();
+    let refused = DamagedDir::find(&path, &identity()).err();
     assert!(matches!(refused, Some(StorageError::Locked { .. })), "{refused:?}");
     drop(disk);
-    let sound = DamagedFolder::find(&path, &identity()).expect("it is sound");
+    let sound = DamagedDir::find(&path, &identity()).expect("it is sound");
     assert!(sound.is_none());
-    let refused = DamagedFolder::find(std::path::Path::new("/"), &identity()).err();
+    let refused = DamagedDir::find(std::path::Path::new("/"), &identity()).err();
     assert!(matches!(refused, Some(StorageError::Unusable { .. })), "{refused:?}");
 }
 
@@ -368,7 +368,7 @@ fn a_real_directory_is_set_aside_in_place_even_through_a_symlink() {
     drop(Storage::open(disk, &identity(), small()).expect("a good disk"));
     std::os::unix::fs::symlink(&path, &link).expect("a link can be made");
     std::fs::remove_file(path.join("vote")).expect("it is there");
-    let damaged = DamagedFolder::find(&link, &identity()).expect("it is damage");
+    let damaged = DamagedDir::find(&link, &identity()).expect("it is damage");
     let done = damaged.expect("it is damage").set_aside().expect("it can be renamed");
     assert!(done.aside.ends_with("big/1.damaged-1"), "{:?}", done.aside);
     assert!(done.aside.join("identity").is_file() && path.join("vote").is_file());
@@ -390,12 +390,12 @@ proptest! {
         bit in 0..8_u8,
     ) {
         let disk = lived();
-        let folder = of(&disk, NAME);
-        let former = number(&folder).expect("it is sound");
-        let files: Vec<(String, Vec<u8>)> = contents(&folder).into_iter().collect();
+        let dir = of(&disk, NAME);
+        let former = number(&dir).expect("it is sound");
+        let files: Vec<(String, Vec<u8>)> = contents(&dir).into_iter().collect();
         let (name, bytes) = &files[which.index(files.len())];
-        folder.flip_bit(name, place.index(bytes.len()), bit);
-        let is_damaged = try_open(&folder.fork()).is_err();
+        dir.flip_bit(name, place.index(bytes.len()), bit);
+        let is_damaged = try_open(&dir.fork()).is_err();
         let done = heal(&disk).expect("it is damage, or sound");
         prop_assert_eq!(done.is_some(), is_damaged);
         if let Some(done) = done {

@@ -3,7 +3,7 @@
 use crate::raft::tests::dice::Dice;
 use crate::raft::{Capacity, Config, Configuration, Envelope, Message, Raft, StoredSnapshot};
 use crate::storage::Abridger;
-use crate::storage::disk::Folder;
+use crate::storage::disk::DataDir;
 use crate::storage::log::replay::{self, Replay};
 use crate::storage::log::segment;
 use crate::storage::voter::identity;
@@ -14,15 +14,15 @@ use super::*;
 /// Reads the log segment by segment, as a start does. Returns the largest number of entries that
 /// were in memory at a time, and the replay.
 fn most_held(disk: &SimDisk, covered: Index) -> (usize, Replay) {
-    let folder = Folder::new(Arc::new(disk.clone()));
-    let names = folder.list().expect("a simulated folder can be listed");
-    let owner = identity::read(&folder, &names, &identity()).expect("nothing is damaged");
+    let dir = DataDir::new(Arc::new(disk.clone()));
+    let names = dir.list().expect("a simulated folder can be listed");
+    let owner = identity::read(&dir, &names, &identity()).expect("nothing is damaged");
     let owner = owner.expect("the folder is complete");
     let mut replay = Replay::new(Abridger::after(usize::MAX), covered);
     let (mut bytes, mut most) = (Vec::new(), 0);
     for name in segments(disk) {
         let number = segment::number(&name).expect("it is a segment's name");
-        let file = folder.open(&name).expect("it is there");
+        let file = dir.open(&name).expect("it is there");
         file.read_all(&mut bytes).expect("this disk does not fail");
         let header = replay::read_header(&file, &bytes, number, &owner).expect("it is valid");
         let read = replay.records(number, &bytes, header.marks);
@@ -131,9 +131,9 @@ fn a_follower_that_replays_from_disk_behaves_like_one_that_has_loaded_its_log() 
                 let prev = loaded.commit() + dice.below(last - loaded.commit() + 1);
                 let append = Envelope {
                     from: 2,
-                    from_folder: MemberId::plain(2).folder,
+                    from_dir: MemberId::plain(2).dir,
                     to: 1,
-                    to_folder: Some(MemberId::plain(1).folder),
+                    to_dir: Some(MemberId::plain(1).dir),
                     term: log.hard_state.term,
                     message: Message::Append {
                         prev: log.id_at(prev),

@@ -19,7 +19,7 @@ fn pass(scrub: &mut Scrub) -> (u64, Vec<(DamagedPart, StorageError)>) {
 }
 
 /// A directory with several segments, and with two snapshots.
-fn folder() -> (SimDisk, Storage) {
+fn dir() -> (SimDisk, Storage) {
     let disk = SimDisk::new(1);
     let (mut storage, _) = open(&disk);
     let snapshots = storage.snapshots();
@@ -35,7 +35,7 @@ fn folder() -> (SimDisk, Storage) {
 
 #[test]
 fn intact_files_are_read_to_the_last_record_and_pass() {
-    let (_, storage) = folder();
+    let (_, storage) = dir();
     let mut scrub = storage.scrub();
     let all = scrub.bytes();
     for _ in 0..3 {
@@ -47,7 +47,7 @@ fn intact_files_are_read_to_the_last_record_and_pass() {
 
 #[test]
 fn one_scrub_pass_finds_any_flipped_bit_and_names_its_file() {
-    let (disk, storage) = folder();
+    let (disk, storage) = dir();
     let mut scrub = storage.scrub();
     let names = segments(&disk);
     let snapshots = storage.snapshots().list();
@@ -95,7 +95,7 @@ fn is_behind_the_log(disk: &SimDisk, name: &str, offset: usize) -> bool {
 
 #[test]
 fn a_missing_or_truncated_file_is_damage_and_a_read_error_is_not() {
-    let (disk, storage) = folder();
+    let (disk, storage) = dir();
     let name = segments(&disk)[1].clone();
     let bytes = disk.contents(&name).expect("it is there");
     disk.take_away(&name);
@@ -172,8 +172,8 @@ fn an_abandoned_segment_gets_no_more_writes_and_can_be_compacted() {
 fn the_scrub_works_on_a_real_disk() {
     use std::os::unix::fs::FileExt;
 
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let disk = Arc::new(RealDisk::open(folder.path()).expect("it is nobody's"));
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let disk = Arc::new(RealDisk::open(dir.path()).expect("it is nobody's"));
     let opened = Storage::open(disk, &identity(), Options::default());
     let (mut storage, _) = opened.expect("it is empty");
     for index in 1..=100 {
@@ -183,7 +183,7 @@ fn the_scrub_works_on_a_real_disk() {
     let mut scrub = storage.scrub();
     let (whole, damaged) = pass(&mut scrub);
     assert!(damaged.is_empty() && whole == scrub.bytes(), "{damaged:?}");
-    let path = folder.path().join("log-00000000000000000001");
+    let path = dir.path().join("log-00000000000000000001");
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path);
     let file = file.expect("it is there");
     let mut byte = [0];

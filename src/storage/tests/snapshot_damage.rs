@@ -323,7 +323,7 @@ fn a_directory_with_a_snapshot_but_no_identity_is_refused() {
     let disk = SimDisk::new(1);
     disk.set_contents(NEWEST, &file_of(id(1, 7), 200));
     let error = try_open(&disk).err().expect("it is refused");
-    assert!(matches!(error, StorageError::WrongFolder { .. }), "{error}");
+    assert!(matches!(error, StorageError::WrongDirectory { .. }), "{error}");
     assert_eq!(disk.list().expect("a list"), [NEWEST]);
 }
 

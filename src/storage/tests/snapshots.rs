@@ -396,9 +396,9 @@ fn an_open_reader_survives_the_removal_of_its_snapshot_and_a_later_open_fails() 
 
 #[test]
 fn snapshots_work_on_a_real_disk() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary folder");
     let open = || {
-        let disk = RealDisk::open(folder.path()).expect("nobody has it");
+        let disk = RealDisk::open(dir.path()).expect("nobody has it");
         Storage::open(Arc::new(disk), &identity(), small()).expect("it is intact")
     };
     let (mut storage, _) = open();

@@ -13,8 +13,8 @@ use super::*;
 /// that goes on behind it.
 fn kept() -> SimDisk {
     let disk = SimDisk::new(7);
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/upgrade/0.1.0/node-1");
-    for entry in std::fs::read_dir(folder).expect("the folder is kept") {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/upgrade/0.1.0/node-1");
+    for entry in std::fs::read_dir(dir).expect("the folder is kept") {
         let path = entry.expect("the folder can be listed").path();
         let packed = std::fs::read(&path).expect("the kept file can be read");
         let bytes = lz4_flex::block::decompress_size_prepended(&packed);
@@ -147,7 +147,7 @@ fn a_crash_while_a_directory_of_0_1_0_is_upgraded_loses_nothing() {
         assert!(*entries == behind(log) || *entries == behind(&longer) && is_new);
         assert!(found.admitted && found.founding);
         let mut known = found.known;
-        assert!(known.remove(&4).is_none_or(|folder| folder == 44));
+        assert!(known.remove(&4).is_none_or(|dir| dir == 44));
         assert_eq!(known, before.known);
         // What it goes on with is on the disk.
         let again = try_open_kept(&disk.crash(), &identity);

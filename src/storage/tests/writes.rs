@@ -87,9 +87,9 @@ fn a_write_larger_than_a_segment_gets_a_larger_segment() {
 
 #[test]
 fn the_real_disk_keeps_what_was_written() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let open = || {
-        let disk = RealDisk::open(folder.path()).unwrap();
+        let disk = RealDisk::open(dir.path()).unwrap();
         Storage::open(Arc::new(disk), &identity(), small()).unwrap()
     };
     let mut expected = Memory::default();

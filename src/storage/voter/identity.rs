@@ -27,12 +27,12 @@
 use serde::{Deserialize, Serialize};
 
 use crate::storage::block::{self, BLOCK, BlockError};
-use crate::storage::disk::{Folder, unfinished};
+use crate::storage::disk::{DataDir, unfinished};
 use crate::storage::error::{LOG_ADVICE, StorageError};
 use crate::storage::log::segment;
 use crate::storage::snapshot;
 
-use super::owner::{FolderOwner, Identity};
+use super::owner::{DirOwner, Identity};
 use super::{peers, vote};
 
 pub(in crate::storage) const NAME: &str = "identity";
@@ -45,7 +45,7 @@ const MAX_NAMES: usize = 2048;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Body {
-    owner: FolderOwner,
+    owner: DirOwner,
     /// The identity of the state machine that the directory's node runs.
     machine: String,
 }
@@ -58,12 +58,12 @@ impl block::Body for Body {}
 /// # Errors
 /// If the directory belongs to something else, or holds files of a node but no `identity`.
 pub(in crate::storage) fn read(
-    folder: &Folder,
+    dir: &DataDir,
     names: &[String],
     wanted: &Identity,
-) -> Result<Option<FolderOwner>, StorageError> {
-    let wrong = |problem, advice| StorageError::WrongFolder {
-        folder: folder.path().to_path_buf(),
+) -> Result<Option<DirOwner>, StorageError> {
+    let wrong = |problem, advice| StorageError::WrongDirectory {
+        dir: dir.path().to_path_buf(),
         problem,
         advice,
     };
@@ -78,9 +78,9 @@ pub(in crate::storage) fn read(
             return Ok(None);
         };
         // Another file may say who owns the directory. If it is this node's, the identity was lost.
-        return Err(match named_elsewhere(folder, names) {
+        return Err(match named_elsewhere(dir, names) {
             Some(owner) if owner.is_of(wanted) => StorageError::Damaged {
-                path: folder.path().join(NAME),
+                path: dir.path().join(NAME),
                 offset: 0,
                 problem: format!("the file is missing, and {stray:?} is there"),
                 advice: LOG_ADVICE,
@@ -92,7 +92,7 @@ pub(in crate::storage) fn read(
         });
     }
 
-    let (body, _) = load(folder)?;
+    let (body, _) = load(dir)?;
     match body.difference(wanted) {
         Some((problem, advice)) => Err(wrong(problem, advice)),
         None => Ok(Some(body.owner)),
@@ -103,30 +103,30 @@ pub(in crate::storage) fn read(
 ///
 /// # Errors
 /// If the file `identity` is missing, damaged, or of another format.
-pub(in crate::storage) fn look(folder: &Folder) -> Result<(FolderOwner, Identity), StorageError> {
-    let (Body { owner, machine }, _) = load(folder)?;
+pub(in crate::storage) fn look(dir: &DataDir) -> Result<(DirOwner, Identity), StorageError> {
+    let (Body { owner, machine }, _) = load(dir)?;
     let identity = Identity { cluster: owner.cluster.clone(), node: owner.node, machine };
     Ok((owner, identity))
 }
 
 /// Durably raises the directory's format to the one that this release writes.
-pub(in crate::storage) fn upgrade(folder: &Folder) -> Result<(), StorageError> {
-    let (body, format) = load(folder)?;
+pub(in crate::storage) fn upgrade(dir: &DataDir) -> Result<(), StorageError> {
+    let (body, format) = load(dir)?;
     if format < block::FORMAT {
-        folder.create(NAME, |file| file.write(&block::seal(MAGIC, &body), 0))?;
+        dir.create(NAME, |file| file.write(&block::seal(MAGIC, &body), 0))?;
         log::info!("the data directory was upgraded from format {format} to {}", block::FORMAT);
     }
     Ok(())
 }
 
-fn load(folder: &Folder) -> Result<(Body, u32), StorageError> {
-    let file = folder.open(NAME)?;
+fn load(dir: &DataDir) -> Result<(Body, u32), StorageError> {
+    let file = dir.open(NAME)?;
     let mut bytes = Vec::new();
     file.read_all(&mut bytes)?;
 
     let body = block::unseal(MAGIC, &bytes).map_err(|error| match error {
-        BlockError::Format(_) => StorageError::WrongFolder {
-            folder: folder.path().to_path_buf(),
+        BlockError::Format(_) => StorageError::WrongDirectory {
+            dir: dir.path().to_path_buf(),
             problem: error.to_string(),
             advice: "Run the version of kvnode that wrote it",
         },
@@ -144,15 +144,15 @@ fn load(folder: &Folder) -> Result<(Body, u32), StorageError> {
 /// `None` if none of them can be read.
 ///
 /// # Errors
-/// [`StorageError::WrongFolder`] if that is another node than `wanted`.
+/// [`StorageError::WrongDirectory`] if that is another node than `wanted`.
 pub(in crate::storage) fn owner_elsewhere(
-    folder: &Folder,
+    dir: &DataDir,
     names: &[String],
     wanted: &Identity,
-) -> Result<Option<FolderOwner>, StorageError> {
-    match named_elsewhere(folder, names) {
-        Some(owner) if !owner.is_of(wanted) => Err(StorageError::WrongFolder {
-            folder: folder.path().to_path_buf(),
+) -> Result<Option<DirOwner>, StorageError> {
+    match named_elsewhere(dir, names) {
+        Some(owner) if !owner.is_of(wanted) => Err(StorageError::WrongDirectory {
+            dir: dir.path().to_path_buf(),
             problem: format!("its files are of {owner}, and this is node {}", wanted.node),
             advice: "Name the right node id and cluster, or another directory",
         }),
@@ -160,11 +160,11 @@ pub(in crate::storage) fn owner_elsewhere(
     }
 }
 
-fn named_elsewhere(folder: &Folder, names: &[String]) -> Option<FolderOwner> {
+fn named_elsewhere(dir: &DataDir, names: &[String]) -> Option<DirOwner> {
     let segments = names.iter().filter(|name| segment::number(name).is_some());
-    vote::owner(folder)
-        .or_else(|| peers::owner(folder))
-        .or_else(|| segments.into_iter().find_map(|name| segment::owner(folder, name)))
+    vote::owner(dir)
+        .or_else(|| peers::owner(dir))
+        .or_else(|| segments.into_iter().find_map(|name| segment::owner(dir, name)))
 }
 
 /// Whether a file may be in a directory that has no `identity`. The vote file and the first segment
@@ -182,26 +182,26 @@ fn may_precede(name: &str, names: &[String]) -> bool {
 
 /// The first step of making a directory: writes `identity.new`, which is durable when this returns.
 pub(in crate::storage) fn begin(
-    folder: &Folder,
+    dir: &DataDir,
     identity: &Identity,
-) -> Result<FolderOwner, StorageError> {
-    let id = u128::from(folder.unique_id()) << 64 | u128::from(folder.unique_id());
+) -> Result<DirOwner, StorageError> {
+    let id = u128::from(dir.unique_id()) << 64 | u128::from(dir.unique_id());
     let body = Body {
-        owner: FolderOwner { cluster: identity.cluster.clone(), node: identity.node, folder: id },
+        owner: DirOwner { cluster: identity.cluster.clone(), node: identity.node, dir: id },
         machine: identity.machine.clone(),
     };
 
     let block = block::seal(MAGIC, &body);
     debug_assert_eq!(block.len(), BLOCK);
-    folder.begin(NAME, |file| file.write(&block, 0))?;
-    folder.sync()?;
+    dir.begin(NAME, |file| file.write(&block, 0))?;
+    dir.sync()?;
     Ok(body.owner)
 }
 
 /// The last step of making a directory: `identity.new` becomes `identity`, durably when this
 /// returns.
-pub(in crate::storage) fn finish(folder: &Folder) -> Result<(), StorageError> {
-    folder.finish(NAME)
+pub(in crate::storage) fn finish(dir: &DataDir) -> Result<(), StorageError> {
+    dir.finish(NAME)
 }
 
 /// The words of `text` that `other` lacks, or all of `text` if `other` lacks none. They show the
@@ -217,7 +217,7 @@ impl Body {
     /// How the identity in the directory differs from that of the node which is to use the
     /// directory, and what the operator can do about it; `None` if the two are equal.
     fn difference(&self, wanted: &Identity) -> Option<(String, &'static str)> {
-        let FolderOwner { cluster, node, .. } = &self.owner;
+        let DirOwner { cluster, node, .. } = &self.owner;
         if *cluster != wanted.cluster {
             let problem = format!(
                 "it belongs to cluster {cluster:?}, and this node is of cluster {:?}",

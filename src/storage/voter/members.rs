@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::{Index, LoggedConfiguration, MemberId};
 use crate::storage::block::{self, Body};
-use crate::storage::disk::{Folder, NamedFile};
+use crate::storage::disk::{DataDir, NamedFile};
 use crate::storage::error::StorageError;
 use crate::wire::codec::{self, DecodeError};
 
-use super::owner::FolderOwner;
+use super::owner::DirOwner;
 
 pub(in crate::storage) const NAME: &str = "members";
 
@@ -28,7 +28,7 @@ const MAGIC: &[u8; 8] = b"rkvmemb\n";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct MembersFile {
-    owner: FolderOwner,
+    owner: DirOwner,
     members: LoggedConfiguration,
     begins_anew: bool,
 }
@@ -46,8 +46,8 @@ impl Body for MembersFile {
 
 /// The members that a data directory names for a node that cannot read its log any more.
 pub struct AddressBook {
-    folder: Folder,
-    owner: FolderOwner,
+    dir: DataDir,
+    owner: DirOwner,
     written: Option<MembersFile>,
 }
 
@@ -56,17 +56,14 @@ impl AddressBook {
     ///
     /// # Errors
     /// [`StorageError::Io`] if the file cannot be read.
-    pub(in crate::storage) fn open(
-        folder: &Folder,
-        owner: &FolderOwner,
-    ) -> Result<Self, StorageError> {
-        let written = match read(folder, owner) {
+    pub(in crate::storage) fn open(dir: &DataDir, owner: &DirOwner) -> Result<Self, StorageError> {
+        let written = match read(dir, owner) {
             Ok(contents) => Some(contents),
             Err(StorageError::Damaged { .. }) => None,
             Err(error) if error.is_not_found() => None,
             Err(error) => return Err(error),
         };
-        Ok(Self { written, folder: folder.clone(), owner: owner.clone() })
+        Ok(Self { written, dir: dir.clone(), owner: owner.clone() })
     }
 
     /// The configuration that the book holds.
@@ -84,7 +81,7 @@ impl AddressBook {
     /// The index of the committed configuration in the book, if that has this directory; 0 if not.
     pub fn seated(&self) -> Index {
         let members = self.members().filter(|_| !self.begins_anew());
-        let members = members.filter(|members| self.has_this_folder(members));
+        let members = members.filter(|members| self.has_this_dir(members));
         members.map_or(0, |members| members.index)
     }
 
@@ -101,7 +98,7 @@ impl AddressBook {
     /// # Errors
     /// [`StorageError::Io`]; then the book is as it was, or holds the new configuration.
     pub fn write(&mut self, members: &LoggedConfiguration) -> Result<(), StorageError> {
-        let begins_anew = self.begins_anew() && !self.has_this_folder(members);
+        let begins_anew = self.begins_anew() && !self.has_this_dir(members);
         if members.index == 0 {
             return Ok(());
         }
@@ -127,7 +124,7 @@ impl AddressBook {
     /// As [`write`](Self::write).
     pub fn ask(&mut self) -> Result<(), StorageError> {
         let members = self.members().cloned().unwrap_or_default();
-        if self.begins_anew() || self.has_this_folder(&members) {
+        if self.begins_anew() || self.has_this_dir(&members) {
             Ok(())
         } else {
             self.replace(members, true)
@@ -142,8 +139,8 @@ impl AddressBook {
         self.replace(members, true)
     }
 
-    fn has_this_folder(&self, members: &LoggedConfiguration) -> bool {
-        let me = MemberId { id: self.owner.node, folder: self.owner.folder };
+    fn has_this_dir(&self, members: &LoggedConfiguration) -> bool {
+        let me = MemberId { id: self.owner.node, dir: self.owner.dir };
         let configuration = &members.configuration;
         let mut all = configuration.contacts();
         all.any(|member| configuration.seats(member, me))
@@ -156,7 +153,7 @@ impl AddressBook {
     ) -> Result<(), StorageError> {
         let contents = MembersFile { owner: self.owner.clone(), members, begins_anew };
         let block = block::seal(MAGIC, &contents);
-        self.folder.create(NAME, |file: &NamedFile| file.write(&block, 0))?;
+        self.dir.create(NAME, |file: &NamedFile| file.write(&block, 0))?;
         self.written = Some(contents);
         Ok(())
     }
@@ -167,15 +164,15 @@ impl AddressBook {
 /// # Errors
 /// [`StorageError::Damaged`] if it is not valid; [`StorageError::Io`], also if it is missing.
 pub(in crate::storage) fn members(
-    folder: &Folder,
-    owner: &FolderOwner,
+    dir: &DataDir,
+    owner: &DirOwner,
 ) -> Result<LoggedConfiguration, StorageError> {
-    let members = read(folder, owner)?.members;
+    let members = read(dir, owner)?.members;
     if has_members(&members) {
         Ok(members)
     } else {
         Err(StorageError::Damaged {
-            path: folder.path().join(NAME),
+            path: dir.path().join(NAME),
             offset: 0,
             problem: "it names no member: this node never joined".to_string(),
             advice: "Start it with --join on an empty directory",
@@ -187,8 +184,8 @@ fn has_members(members: &LoggedConfiguration) -> bool {
     members.configuration.contacts().next().is_some()
 }
 
-fn read(folder: &Folder, owner: &FolderOwner) -> Result<MembersFile, StorageError> {
-    let file = folder.open(NAME)?;
+fn read(dir: &DataDir, owner: &DirOwner) -> Result<MembersFile, StorageError> {
+    let file = dir.open(NAME)?;
     let mut bytes = Vec::new();
     file.read_all(&mut bytes)?;
 
@@ -216,8 +213,8 @@ mod tests {
     use crate::storage::{Outcome, SimDisk, Unreadable};
 
     fn book(disk: &SimDisk) -> AddressBook {
-        let owner = FolderOwner { cluster: "test".into(), node: 1, folder: 77 };
-        AddressBook::open(&Folder::new(Arc::new(disk.clone())), &owner).expect("a good disk")
+        let owner = DirOwner { cluster: "test".into(), node: 1, dir: 77 };
+        AddressBook::open(&DataDir::new(Arc::new(disk.clone())), &owner).expect("a good disk")
     }
 
     fn logged(index: u64) -> LoggedConfiguration {
@@ -266,7 +263,7 @@ mod tests {
         book(&disk).write(&logged(4)).unwrap();
         assert!(book(&disk.crash()).begins_anew());
         let mut let_in = logged(4);
-        let member = Member { folder: Some(77), ..let_in.configuration.members()[0].clone() };
+        let member = Member { dir: Some(77), ..let_in.configuration.members()[0].clone() };
         let_in.configuration = Configuration::of(1, vec![member], Vec::new());
         book(&disk).write(&let_in).unwrap();
         assert!(!book(&disk.crash()).begins_anew());
@@ -286,7 +283,7 @@ mod tests {
         book(&disk).write(&logged(4)).unwrap();
         assert!(book(&disk).begins_anew());
         let mut let_in = logged(5);
-        let member = Member { folder: Some(77), ..let_in.configuration.members()[0].clone() };
+        let member = Member { dir: Some(77), ..let_in.configuration.members()[0].clone() };
         let_in.configuration = Configuration::of(1, vec![member], Vec::new());
         book(&disk).write(&let_in).unwrap();
         // The thread that asks may come a little later than the one that records this.
@@ -299,9 +296,9 @@ mod tests {
         let disk = SimDisk::new(1);
         book(&disk).ask().unwrap();
         let owner = book(&disk).owner;
-        let folder = Folder::new(Arc::new(disk.clone()));
+        let dir = DataDir::new(Arc::new(disk.clone()));
         disk.fail_reads(Unreadable::File(NAME.to_string()));
-        let opened = AddressBook::open(&folder, &owner);
+        let opened = AddressBook::open(&dir, &owner);
         assert!(opened.is_err(), "the node would forget that it has to ask");
         disk.fail_reads(Unreadable::Nothing);
         assert!(book(&disk).begins_anew());

@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::{EntryId, Index};
 use crate::storage::block::{self, Body};
-use crate::storage::disk::Folder;
+use crate::storage::disk::DataDir;
 use crate::storage::error::{LOG_ADVICE, StorageError};
 
-use super::owner::FolderOwner;
+use super::owner::DirOwner;
 
 pub(in crate::storage) const NAME: &str = "origin";
 
@@ -33,7 +33,7 @@ pub struct Origin {
     pub checksum: u32,
 }
 
-impl Body for (FolderOwner, Origin) {}
+impl Body for (DirOwner, Origin) {}
 
 /// Passes a state through to `out` and computes its [`Origin`].
 pub(in crate::storage) struct OriginWriter<W> {
@@ -59,11 +59,11 @@ impl<W: io::Write> OriginWriter<W> {
     /// Writes the file `origin` durably, and returns `out`.
     pub(in crate::storage) fn finish(
         self,
-        folder: &Folder,
-        owner: &FolderOwner,
+        dir: &DataDir,
+        owner: &DirOwner,
     ) -> Result<W, StorageError> {
         let block = block::seal(MAGIC, &(owner.clone(), self.origin()));
-        folder.create(NAME, |file| file.write(&block, 0))?;
+        dir.create(NAME, |file| file.write(&block, 0))?;
         Ok(self.out)
     }
 }
@@ -82,19 +82,19 @@ impl<W: io::Write> io::Write for OriginWriter<W> {
 
 /// The origin of a directory; `None` if it started empty.
 pub(in crate::storage) fn read(
-    folder: &Folder,
-    owner: &FolderOwner,
+    dir: &DataDir,
+    owner: &DirOwner,
 ) -> Result<Option<Origin>, StorageError> {
-    let Some(bytes) = folder.read_if_present(NAME)? else {
+    let Some(bytes) = dir.read_if_present(NAME)? else {
         return Ok(None);
     };
-    let problem = match block::unseal::<(FolderOwner, Origin)>(MAGIC, &bytes) {
+    let problem = match block::unseal::<(DirOwner, Origin)>(MAGIC, &bytes) {
         Ok((found, origin)) if found == *owner => return Ok(Some(origin)),
         Ok((found, _)) => format!("it belongs to {found}, not to {owner}"),
         Err(error) => error.to_string(),
     };
     Err(StorageError::Damaged {
-        path: folder.path().join(NAME),
+        path: dir.path().join(NAME),
         offset: 0,
         problem,
         advice: LOG_ADVICE,

@@ -21,27 +21,27 @@ pub struct Identity {
 /// The owner of a directory. Every file except snapshots repeats the owner, so that a file which
 /// was copied from another directory is noticed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::storage) struct FolderOwner {
+pub(in crate::storage) struct DirOwner {
     /// The name of the cluster that the directory's node is a member of.
     pub(in crate::storage) cluster: String,
     /// The id of the directory's node.
     pub(in crate::storage) node: NodeId,
     /// A random number, drawn when the directory was made, by which other nodes recognise the
     /// directory.
-    pub(in crate::storage) folder: u128,
+    pub(in crate::storage) dir: u128,
 }
 
-impl FolderOwner {
+impl DirOwner {
     /// Whether this is a directory of that node; it may run another state machine.
     pub(super) fn is_of(&self, wanted: &Identity) -> bool {
         self.cluster == wanted.cluster && self.node == wanted.node
     }
 }
 
-impl fmt::Display for FolderOwner {
+impl fmt::Display for DirOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { cluster, node, folder } = self;
-        let short = (folder >> 96) as u32;
+        let Self { cluster, node, dir } = self;
+        let short = (dir >> 96) as u32;
         write!(f, "node {node} of cluster {cluster:?} (directory {short:08x})")
     }
 }

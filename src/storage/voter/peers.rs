@@ -119,11 +119,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::NodeId;
 use crate::storage::block::{self, Body};
-use crate::storage::disk::{Folder, NamedFile};
+use crate::storage::disk::{DataDir, NamedFile};
 use crate::storage::error::StorageError;
 use crate::wire::codec::{self, DecodeError};
 
-use super::owner::FolderOwner;
+use super::owner::DirOwner;
 
 pub(in crate::storage) const NAME: &str = "peers";
 
@@ -135,24 +135,24 @@ const ADVICE: &str = "Check the disk, and start the node again once the other no
 /// What a node knows about the data directories of its cluster. All of it is durable, in the file
 /// `peers`.
 pub struct Peers {
-    folder: Folder,
+    dir: DataDir,
     book: PeersFile,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct PeersFile {
-    owner: FolderOwner,
+    owner: DirOwner,
     admitted: bool,
-    folders: BTreeMap<NodeId, u128>,
+    dirs: BTreeMap<NodeId, u128>,
     founding: bool,
 }
 
 /// The file's body in format 2.
 #[derive(Deserialize)]
 struct PeersFileV2 {
-    owner: FolderOwner,
+    owner: DirOwner,
     admitted: bool,
-    folders: BTreeMap<NodeId, u128>,
+    dirs: BTreeMap<NodeId, u128>,
 }
 
 impl Body for PeersFile {
@@ -161,7 +161,7 @@ impl Body for PeersFile {
             return codec::decode(bytes);
         }
         let old: PeersFileV2 = codec::decode(bytes)?;
-        Ok(Self { owner: old.owner, admitted: old.admitted, folders: old.folders, founding: true })
+        Ok(Self { owner: old.owner, admitted: old.admitted, dirs: old.dirs, founding: true })
     }
 }
 
@@ -174,26 +174,23 @@ pub enum PeerMatch {
     Known,
     /// The peer has another directory, so it may have forgotten votes and entries. This node is no
     /// witness of the new directory.
-    OtherFolder,
+    OtherDirectory,
 }
 
 impl Peers {
     /// Reads the file `peers` of a data directory. If the file does not exist, no peer is known.
-    pub(in crate::storage) fn open(
-        folder: &Folder,
-        owner: &FolderOwner,
-    ) -> Result<Self, StorageError> {
-        let book = if folder.list()?.iter().any(|name| name == NAME) {
-            read(folder, owner)?
+    pub(in crate::storage) fn open(dir: &DataDir, owner: &DirOwner) -> Result<Self, StorageError> {
+        let book = if dir.list()?.iter().any(|name| name == NAME) {
+            read(dir, owner)?
         } else {
             PeersFile {
                 owner: owner.clone(),
                 admitted: false,
-                folders: BTreeMap::new(),
+                dirs: BTreeMap::new(),
                 founding: true,
             }
         };
-        Ok(Self { folder: folder.clone(), book })
+        Ok(Self { dir: dir.clone(), book })
     }
 
     /// The node that the directory belongs to.
@@ -202,8 +199,8 @@ impl Peers {
     }
 
     /// The random id of this node's own directory.
-    pub fn own_folder(&self) -> u128 {
-        self.book.owner.folder
+    pub fn own_dir(&self) -> u128 {
+        self.book.owner.dir
     }
 
     /// Whether this directory has enough witnesses to count for peers that know only the node id.
@@ -227,7 +224,7 @@ impl Peers {
 
     /// The directories of the nodes that this node has met.
     pub fn known(&self) -> &BTreeMap<NodeId, u128> {
-        &self.book.folders
+        &self.book.dirs
     }
 
     /// Records that enough other nodes have welcomed this node; durable when this returns.
@@ -243,13 +240,13 @@ impl Peers {
     ///
     /// # Errors
     /// [`StorageError`] if the file cannot be written; then nothing has changed.
-    pub fn meet(&mut self, peer: NodeId, folder: u128) -> Result<PeerMatch, StorageError> {
-        match self.book.folders.get(&peer) {
-            Some(known) if *known == folder => Ok(PeerMatch::Known),
-            Some(_) => Ok(PeerMatch::OtherFolder),
+    pub fn meet(&mut self, peer: NodeId, dir: u128) -> Result<PeerMatch, StorageError> {
+        match self.book.dirs.get(&peer) {
+            Some(known) if *known == dir => Ok(PeerMatch::Known),
+            Some(_) => Ok(PeerMatch::OtherDirectory),
             None => {
                 self.change(|book| {
-                    book.folders.insert(peer, folder);
+                    book.dirs.insert(peer, dir);
                 })?;
                 Ok(PeerMatch::Known)
             }
@@ -260,30 +257,30 @@ impl Peers {
         let mut book = self.book.clone();
         change(&mut book);
         let block = block::seal(MAGIC, &book);
-        self.folder.create(NAME, |file: &NamedFile| file.write(&block, 0))?;
+        self.dir.create(NAME, |file: &NamedFile| file.write(&block, 0))?;
         self.book = book;
         Ok(())
     }
 }
 
 /// The owner that the file names; `None` if it cannot be read.
-pub(in crate::storage) fn owner(folder: &Folder) -> Option<FolderOwner> {
+pub(in crate::storage) fn owner(dir: &DataDir) -> Option<DirOwner> {
     let mut bytes = Vec::new();
-    folder.open(NAME).ok()?.read_all(&mut bytes).ok()?;
+    dir.open(NAME).ok()?.read_all(&mut bytes).ok()?;
     let book: PeersFile = block::unseal(MAGIC, &bytes).ok()?;
     Some(book.owner)
 }
 
-fn read(folder: &Folder, owner: &FolderOwner) -> Result<PeersFile, StorageError> {
+fn read(dir: &DataDir, owner: &DirOwner) -> Result<PeersFile, StorageError> {
     let damaged = |problem| StorageError::Damaged {
-        path: folder.path().join(NAME),
+        path: dir.path().join(NAME),
         offset: 0,
         problem,
         advice: ADVICE,
     };
 
     let mut bytes = Vec::new();
-    folder.open(NAME)?.read_all(&mut bytes)?;
+    dir.open(NAME)?.read_all(&mut bytes)?;
     let book: PeersFile =
         block::unseal(MAGIC, &bytes).map_err(|error| damaged(error.to_string()))?;
     if book.owner == *owner {
@@ -337,12 +334,12 @@ mod tests {
     use super::*;
     use crate::storage::SimDisk;
 
-    fn owner() -> FolderOwner {
-        FolderOwner { cluster: "test".into(), node: 1, folder: 77 }
+    fn owner() -> DirOwner {
+        DirOwner { cluster: "test".into(), node: 1, dir: 77 }
     }
 
     fn open(disk: &SimDisk) -> Result<Peers, StorageError> {
-        Peers::open(&Folder::new(Arc::new(disk.clone())), &owner())
+        Peers::open(&DataDir::new(Arc::new(disk.clone())), &owner())
     }
 
     #[test]
@@ -352,7 +349,7 @@ mod tests {
         assert_eq!(peers.meet(2, 5).unwrap(), PeerMatch::Known);
         let mut peers = open(&disk.crash()).unwrap();
         assert_eq!(peers.meet(2, 5).unwrap(), PeerMatch::Known);
-        assert_eq!(peers.meet(2, 6).unwrap(), PeerMatch::OtherFolder);
+        assert_eq!(peers.meet(2, 6).unwrap(), PeerMatch::OtherDirectory);
         assert_eq!(peers.meet(3, 6).unwrap(), PeerMatch::Known);
     }
 

@@ -8,7 +8,7 @@
 
 use std::fmt;
 
-use crate::storage::disk::Folder;
+use crate::storage::disk::DataDir;
 use crate::storage::error::{QUARANTINED, StorageError};
 
 pub(in crate::storage) const NAME: &str = "quarantine";
@@ -58,7 +58,7 @@ impl fmt::Display for Quarantined {
 
 /// Quarantines the data directory of a running node. Any thread may use it.
 #[derive(Clone)]
-pub struct Quarantine(pub(in crate::storage) Folder);
+pub struct Quarantine(pub(in crate::storage) DataDir);
 
 impl Quarantine {
     /// Writes the file durably, and returns the error with which the directory is refused from now
@@ -76,9 +76,9 @@ impl Quarantine {
 }
 
 /// The cause and the evidence; `None` if the directory is not quarantined.
-pub(in crate::storage) fn read(folder: &Folder) -> Result<Option<Quarantined>, StorageError> {
+pub(in crate::storage) fn read(dir: &DataDir) -> Result<Option<Quarantined>, StorageError> {
     use QuarantineCause::{Conflict, Diverged, RolledBack, SecondCluster};
-    Ok(folder.read_if_present(NAME)?.map(|bytes| {
+    Ok(dir.read_if_present(NAME)?.map(|bytes| {
         let text = String::from_utf8_lossy(&bytes);
         let (name, evidence) = text.split_once('\n').unwrap_or((&text, ""));
         let mut causes = [RolledBack, SecondCluster, Conflict].into_iter();
@@ -88,9 +88,9 @@ pub(in crate::storage) fn read(folder: &Folder) -> Result<Option<Quarantined>, S
 }
 
 /// Refuses a quarantined directory.
-pub(in crate::storage) fn check(folder: &Folder) -> Result<(), StorageError> {
-    match read(folder)? {
-        Some(Quarantined { cause, evidence }) => Err(refusal(folder, cause, &evidence)),
+pub(in crate::storage) fn check(dir: &DataDir) -> Result<(), StorageError> {
+    match read(dir)? {
+        Some(Quarantined { cause, evidence }) => Err(refusal(dir, cause, &evidence)),
         None => Ok(()),
     }
 }
@@ -98,34 +98,36 @@ pub(in crate::storage) fn check(folder: &Folder) -> Result<(), StorageError> {
 /// Refuses to copy the state of a diverged replica. Returns any other quarantine: that state is one
 /// that a cluster had.
 pub(in crate::storage) fn check_not_diverged(
-    folder: &Folder,
+    dir: &DataDir,
 ) -> Result<Option<Quarantined>, StorageError> {
-    match read(folder)? {
-        Some(found) if found.cause == QuarantineCause::Diverged => Err(StorageError::WrongFolder {
-            folder: folder.path().to_path_buf(),
-            problem: format!("{QUARANTINED} (diverged): {}", found.evidence),
-            advice: "Its data may be wrong: use another node's directory or a backup. If there is \
+    match read(dir)? {
+        Some(found) if found.cause == QuarantineCause::Diverged => {
+            Err(StorageError::WrongDirectory {
+                dir: dir.path().to_path_buf(),
+                problem: format!("{QUARANTINED} (diverged): {}", found.evidence),
+                advice: "Its data may be wrong: use another node's directory or a backup. If there is \
                      neither, copy the directory and delete the file `quarantine` in the copy",
-        }),
+            })
+        }
         found => Ok(found),
     }
 }
 
-fn refusal(folder: &Folder, cause: QuarantineCause, evidence: &str) -> StorageError {
+fn refusal(dir: &DataDir, cause: QuarantineCause, evidence: &str) -> StorageError {
     let problem = format!("{QUARANTINED} ({}): {evidence}", cause.name());
     match cause {
         // Not reported as damage, which is repaired automatically: the second cluster may have
         // acknowledged writes, and only the operator knows which cluster is wanted.
-        QuarantineCause::SecondCluster => StorageError::WrongFolder {
-            folder: folder.path().to_path_buf(),
+        QuarantineCause::SecondCluster => StorageError::WrongDirectory {
+            dir: dir.path().to_path_buf(),
             problem,
             advice: "Move the directory away, and start the node with --join and the address of \
                      that node in place of --cluster. Writes that clients made here remain only \
                      in this directory (kvnode backup). If the other cluster is obsolete, stop its \
                      nodes and delete the file `quarantine` instead",
         },
-        QuarantineCause::Conflict => StorageError::WrongFolder {
-            folder: folder.path().to_path_buf(),
+        QuarantineCause::Conflict => StorageError::WrongDirectory {
+            dir: dir.path().to_path_buf(),
             problem,
             advice: "A data directory of this cluster was replaced by an older copy. This one may \
                      hold acknowledged writes that the others lack: save them with kvnode backup. \
@@ -133,7 +135,7 @@ fn refusal(folder: &Folder, cause: QuarantineCause, evidence: &str) -> StorageEr
                      of another node in place of --cluster",
         },
         QuarantineCause::RolledBack | QuarantineCause::Diverged => StorageError::Damaged {
-            path: folder.path().to_path_buf(),
+            path: dir.path().to_path_buf(),
             offset: 0,
             problem,
             advice: "The node no longer votes or serves from this directory. When it starts while \

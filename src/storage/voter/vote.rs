@@ -23,11 +23,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::{HardState, MemberId, NodeId, Term};
 use crate::storage::block::{self, BLOCK, Body};
-use crate::storage::disk::{Folder, NamedFile};
+use crate::storage::disk::{DataDir, NamedFile};
 use crate::storage::error::{StorageError, VOTE_ADVICE};
 use crate::wire::codec::{self, DecodeError};
 
-use super::owner::FolderOwner;
+use super::owner::DirOwner;
 
 pub(in crate::storage) const NAME: &str = "vote";
 
@@ -40,7 +40,7 @@ const COPIES: [u64; 2] = [0, BLOCK as u64];
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Ballot {
     /// The node and the data directory that this vote file belongs to.
-    owner: FolderOwner,
+    owner: DirOwner,
     /// A number that goes up by one with each change, so that recovery knows which copy is newer.
     sequence: u64,
     /// The node's term, and its vote in that term.
@@ -50,7 +50,7 @@ struct Ballot {
 /// A copy as format 2 has it.
 #[derive(Deserialize)]
 struct BallotV2 {
-    owner: FolderOwner,
+    owner: DirOwner,
     sequence: u64,
     term: Term,
     vote: Option<NodeId>,
@@ -65,10 +65,7 @@ impl Body for Ballot {
         Ok(Self {
             owner: old.owner,
             sequence: old.sequence,
-            state: HardState {
-                term: old.term,
-                vote: old.vote.map(|id| MemberId { id, folder: 0 }),
-            },
+            state: HardState { term: old.term, vote: old.vote.map(|id| MemberId { id, dir: 0 }) },
         })
     }
 }
@@ -89,30 +86,27 @@ pub(in crate::storage) struct FoundVote {
 }
 
 /// Creates the vote file of a new directory, with term 0 and no vote.
-pub(in crate::storage) fn create(folder: &Folder, owner: &FolderOwner) -> Result<(), StorageError> {
+pub(in crate::storage) fn create(dir: &DataDir, owner: &DirOwner) -> Result<(), StorageError> {
     let copy = Ballot { owner: owner.clone(), sequence: 1, state: HardState::default() };
     let block = block::seal(MAGIC, &copy);
     let fill = |file: &NamedFile| COPIES.iter().try_for_each(|at| file.write(&block, *at));
-    folder.create(NAME, fill).map(drop)
+    dir.create(NAME, fill).map(drop)
 }
 
 /// Reads the vote file, and changes nothing in it.
-pub(in crate::storage) fn read(
-    folder: &Folder,
-    owner: &FolderOwner,
-) -> Result<FoundVote, StorageError> {
-    let path = folder.path().join(NAME);
+pub(in crate::storage) fn read(dir: &DataDir, owner: &DirOwner) -> Result<FoundVote, StorageError> {
+    let path = dir.path().join(NAME);
     let damaged = |problem| StorageError::Damaged {
         path: path.clone(),
         offset: 0,
         problem,
         advice: VOTE_ADVICE,
     };
-    if !folder.list()?.iter().any(|name| name == NAME) {
+    if !dir.list()?.iter().any(|name| name == NAME) {
         return Err(damaged("the file is missing".into()));
     }
 
-    let file = folder.open(NAME)?;
+    let file = dir.open(NAME)?;
     let mut bytes = Vec::new();
     file.read_all(&mut bytes)?;
     let [first, second] = COPIES.map(|at| read_copy(&bytes, at, owner));
@@ -143,16 +137,16 @@ pub(in crate::storage) fn read(
 }
 
 /// The owner that the vote file names; `None` if no copy in it can be read.
-pub(in crate::storage) fn owner(folder: &Folder) -> Option<FolderOwner> {
+pub(in crate::storage) fn owner(dir: &DataDir) -> Option<DirOwner> {
     let mut bytes = Vec::new();
-    folder.open(NAME).ok()?.read_all(&mut bytes).ok()?;
+    dir.open(NAME).ok()?.read_all(&mut bytes).ok()?;
     COPIES.iter().find_map(|at| {
         let copy: Result<Ballot, _> = block::unseal(MAGIC, bytes.get(*at as usize..)?);
         Some(copy.ok()?.owner)
     })
 }
 
-fn read_copy(bytes: &[u8], at: u64, owner: &FolderOwner) -> Result<Ballot, String> {
+fn read_copy(bytes: &[u8], at: u64, owner: &DirOwner) -> Result<Ballot, String> {
     let bytes = bytes.get(at as usize..).unwrap_or_default();
     let copy: Ballot = block::unseal(MAGIC, bytes).map_err(|error| error.to_string())?;
     if copy.owner != *owner {

@@ -36,7 +36,7 @@ pub struct ProcessCluster {
     links: BTreeMap<(NodeId, NodeId), Proxy>,
     /// The last field: if this removes the directory when it is dropped, the nodes have ended by
     /// then.
-    folder: Box<dyn AsRef<Path> + Send + Sync>,
+    dir: Box<dyn AsRef<Path> + Send + Sync>,
 }
 
 impl fmt::Debug for ProcessCluster {
@@ -81,13 +81,13 @@ impl Member {
 
 impl ProcessCluster {
     /// Prepares `size` nodes without starting them. `program` must accept the options of `kvnode`.
-    /// The cluster owns `folder`, which may be a temporary directory.
+    /// The cluster owns `dir`, which may be a temporary directory.
     ///
     /// # Errors
     /// If the directory cannot be written to, or no port is free.
     pub fn new(
         program: impl Into<PathBuf>,
-        folder: impl AsRef<Path> + Send + Sync + 'static,
+        dir: impl AsRef<Path> + Send + Sync + 'static,
         size: u64,
     ) -> io::Result<Self> {
         let mut nodes = BTreeMap::new();
@@ -102,7 +102,7 @@ impl ProcessCluster {
             nodes,
             founders,
             links: BTreeMap::new(),
-            folder: Box::new(folder),
+            dir: Box::new(dir),
         };
 
         for id in cluster.ids() {
@@ -358,8 +358,8 @@ impl ProcessCluster {
     }
 
     /// The directory of the cluster, where a test may put files of its own.
-    pub fn folder(&self) -> &Path {
-        (*self.folder).as_ref()
+    pub fn dir(&self) -> &Path {
+        (*self.dir).as_ref()
     }
 
     /// A node's data directory, which the node creates: `node-ID/data` in the directory of the
@@ -374,7 +374,7 @@ impl ProcessCluster {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder().join(name)
+        self.dir().join(name)
     }
 
     fn member(&self, id: NodeId) -> &Member {

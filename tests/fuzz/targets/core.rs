@@ -329,9 +329,9 @@ impl Node {
             };
             self.raft.step(Envelope {
                 from: sent.to,
-                from_folder: sent.to.into(),
+                from_dir: sent.to.into(),
                 to: ID,
-                to_folder: Some(ID.into()),
+                to_dir: Some(ID.into()),
                 term,
                 message,
             });

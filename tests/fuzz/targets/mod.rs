@@ -10,8 +10,8 @@ mod bits;
 mod budget;
 mod core;
 pub mod depth;
+mod dir;
 mod etcd;
-mod folder;
 mod rdb;
 mod redis;
 mod redis_commands;
@@ -91,15 +91,15 @@ pub const TARGETS: &[Target] = &[
     ),
     target(
         "damaged",
-        folder::damaged,
-        folder::seeds,
+        dir::damaged,
+        dir::seeds,
         1_500,
         &["a damaged folder starts", "a torn tail is cut", "damage is found"],
     ),
     target(
         "forged",
-        folder::forged,
-        folder::forged_seeds,
+        dir::forged,
+        dir::forged_seeds,
         1_500,
         &["a forged log is replayed", "a forged vote is believed", "a forged file is refused"],
     ),

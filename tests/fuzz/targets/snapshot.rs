@@ -80,7 +80,7 @@ fn meta() -> SnapshotMeta {
 
 /// A valid file with whatever state.
 fn file_of(state: &[u8]) -> Vec<u8> {
-    let (_, storage) = folder();
+    let (_, storage) = dir();
     let snapshots = storage.snapshots();
     let mut writer = snapshots.create(meta()).expect("it is the first one");
     writer.write_all(state).expect("a good disk");
@@ -90,7 +90,7 @@ fn file_of(state: &[u8]) -> Vec<u8> {
 }
 
 /// The directory of a node in the snapshot's term, and without a log.
-fn folder() -> (SimDisk, Storage) {
+fn dir() -> (SimDisk, Storage) {
     static BASE: LazyLock<SimDisk> = LazyLock::new(|| {
         let disk = SimDisk::new(1);
         let (mut storage, _) = open(&disk).expect("a new folder opens");
@@ -154,7 +154,7 @@ pub fn files(data: &[u8]) {
         255 => input.near(file.len() as u64),
         _ => file.len() as u64,
     };
-    let (disk, storage) = folder();
+    let (disk, storage) = dir();
     let accepted = receive(&storage.snapshots(), &announced, bytes, &file, &mut input);
     check_accepted(&kind, accepted, bytes == file.len() as u64);
     if accepted {

@@ -84,7 +84,7 @@ pub fn handshake(data: &[u8]) {
 fn greeted(hello: &Hello) {
     let members = [1, 3].map(|id| (id, "a:1".to_string()));
     let newest = LoggedConfiguration::founding(Configuration::founding(members));
-    let own = MemberId { id: 2, folder: 1 };
+    let own = MemberId { id: 2, dir: 1 };
     let view = View {
         cluster: "raftkv",
         machine: "raftkv store, version 1",
@@ -99,8 +99,8 @@ fn greeted(hello: &Hello) {
         let Caller::Peer(peer) = &hello.caller else {
             panic!("{hello:?} is no node's");
         };
-        assert!(peer.to == own.id && peer.to_folder.is_none_or(|folder| folder == own.folder));
-        assert_eq!((who.id, who.folder), (peer.from, peer.folder));
+        assert!(peer.to == own.id && peer.to_dir.is_none_or(|dir| dir == own.dir));
+        assert_eq!((who.id, who.dir), (peer.from, peer.dir));
         let is_member = newest.configuration.contact(who.id).is_some();
         assert_eq!(welcome.standing == Standing::Member, is_member);
         reached("a node is let in");
@@ -113,8 +113,8 @@ pub fn handshake_seeds() -> Vec<Vec<u8>> {
         from: 1,
         to: 2,
         machine: "raftkv store, version 1".into(),
-        folder: u128::MAX,
-        to_folder: Some(1),
+        dir: u128::MAX,
+        to_dir: Some(1),
         address: "a:1".into(),
         lineage: 7,
         configuration: 300,
@@ -144,7 +144,7 @@ fn peer_welcome(standing: Standing) -> PeerWelcome {
         id: 2,
         machine: "raftkv store, version 1".into(),
         level: 1,
-        folder: 1,
+        dir: 1,
         lineage: 7,
         is_blank: false,
         standing,
@@ -173,7 +173,7 @@ pub fn client_seeds() -> Vec<Vec<u8>> {
         Ask::Members,
         Ask::Join(JoinRequest {
             id: 4,
-            folder: u128::MAX,
+            dir: u128::MAX,
             address: "d:1".into(),
             role: MemberRole::Learner,
             only_back: true,
@@ -217,7 +217,7 @@ fn members_report() -> MembersReport {
         blocker: Some("node 2 is silent".into()),
         members: vec![MemberReport {
             id: 2,
-            folder: Some(u128::MAX),
+            dir: Some(u128::MAX),
             matched: 900,
             silent_ms: 70,
             snapshot: Some((10, 1 << 32)),
@@ -320,7 +320,7 @@ pub fn peer_seeds() -> Vec<Vec<u8>> {
 
 /// A joint one, with every role, an empty seat and a directory id that needs all of its bytes.
 fn configuration() -> Configuration {
-    let member = |id, folder, role| Member { id, folder, address: format!("host-{id}:7000"), role };
+    let member = |id, dir, role| Member { id, dir, address: format!("host-{id}:7000"), role };
     let members = vec![
         member(1, Some(u128::MAX - 5), MemberRole::Voter),
         member(2, None, MemberRole::Voter),
@@ -332,7 +332,7 @@ fn configuration() -> Configuration {
 }
 
 fn envelope(message: Message) -> Envelope {
-    Envelope { from: 1, from_folder: 1, to: 2, to_folder: Some(2), term: 300, message }
+    Envelope { from: 1, from_dir: 1, to: 2, to_dir: Some(2), term: 300, message }
 }
 
 fn messages() -> [Message; 13] {

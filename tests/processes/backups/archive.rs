@@ -70,8 +70,8 @@ fn compact_past(cluster: &Cluster, key: &str, mut pace: impl FnMut()) {
 
 /// The keys before a point, or what the command has printed if it failed.
 fn keys_before(from: &Path, point: &[&str]) -> Result<String, Output> {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("backup");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup");
     let output = kvnode().arg("backup").arg(from).arg(&file).args(point).output().unwrap();
     if !output.status.success() {
         assert!(!file.exists());
@@ -168,7 +168,7 @@ fn a_point_before_the_log_of_a_data_directory_comes_from_its_archive() {
     for point in [["--before-index", &index], ["--before-time", &time]] {
         assert_eq!(keys_before(&cluster.data(1), &point).unwrap(), "k1 ");
     }
-    fs::rename(&directory, cluster.folder().join("moved")).unwrap();
+    fs::rename(&directory, cluster.dir().join("moved")).unwrap();
     let lost = keys_before(&cluster.data(1), &["--before-index", &index]);
     refused(&lost.unwrap_err(), 2, "it does not have the state");
 }
@@ -196,7 +196,7 @@ fn an_entry_has_the_same_time_on_every_member_and_in_the_archive() {
 fn an_archive_that_cannot_be_written_stops_no_write_and_gets_a_gap() {
     let (cluster, directory) = started(1, &SHORT_LOG);
     let (before, _) = archived_put(&cluster, &directory, "k1");
-    let (archive, aside) = (archive_of(&directory, 1), cluster.folder().join("aside"));
+    let (archive, aside) = (archive_of(&directory, 1), cluster.dir().join("aside"));
     cluster.freeze(1);
     fs::rename(&archive, &aside).unwrap();
     fs::write(&archive, "not a directory").unwrap();
@@ -307,7 +307,7 @@ fn small_disk(directory: &Path) -> impl Sized {
 #[ignore = "needs mount"]
 fn the_archive_gives_its_space_to_a_backup_that_needs_it() {
     let mut cluster = Cluster::not_started(1);
-    let directory = cluster.folder().join("backups");
+    let directory = cluster.dir().join("backups");
     let _disk = small_disk(&directory);
     cluster.give(1, &["--backup-dir", directory.to_str().unwrap()]);
     cluster.restart([1]).unwrap();
@@ -327,7 +327,7 @@ fn the_archive_gives_its_space_to_a_backup_that_needs_it() {
 #[ignore = "needs mount"]
 fn a_disk_that_is_full_for_a_moment_costs_the_archive_nothing() {
     let mut cluster = Cluster::not_started(1);
-    let directory = cluster.folder().join("backups");
+    let directory = cluster.dir().join("backups");
     let _disk = small_disk(&directory);
     cluster.restart([1]).unwrap();
     write_much(&cluster);
@@ -364,7 +364,7 @@ fn backups_without_their_archive_are_restored_with_a_warning() {
     cluster.kill([1]).unwrap();
     fs::remove_dir_all(archive_of(&directory, 1)).unwrap();
     let mut backup = kvnode();
-    backup.arg("backup").arg(&directory).arg(cluster.folder().join("last"));
+    backup.arg("backup").arg(&directory).arg(cluster.dir().join("last"));
     refused(&backup.output().unwrap(), 0, "all later writes are missing");
 }
 

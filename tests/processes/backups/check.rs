@@ -116,8 +116,8 @@ fn archive_of(cluster: &Cluster, directory: &Path) -> PathBuf {
 
 /// The journal that the files restore.
 fn restored(from: &Path, point: &[&str]) -> Result<String, Output> {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("backup");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup");
     let output = kvnode().arg("backup").arg(from).arg(&file).args(point).output().unwrap();
     if !output.status.success() {
         return Err(output);

@@ -23,7 +23,7 @@ fn get(file: &Path, key: &str) -> String {
 #[test]
 fn a_backup_of_a_busy_directory_has_every_write_acknowledged_before_it() {
     let cluster = Cluster::start_with(1, &["--snapshot-log-bytes", "20000"]);
-    let (clerk, file) = (cluster.clerk(), cluster.folder().join("backup"));
+    let (clerk, file) = (cluster.clerk(), cluster.dir().join("backup"));
     clerk.add("count", 1).unwrap();
     thread::scope(|scope| {
         let backups = scope.spawn(|| {
@@ -43,7 +43,7 @@ fn a_backup_of_a_busy_directory_has_every_write_acknowledged_before_it() {
 #[test]
 fn a_backup_needs_no_snapshot_and_reports_quarantine_and_damage() {
     let cluster = stopped();
-    let (data, file) = (cluster.data(1), cluster.folder().join("backup"));
+    let (data, file) = (cluster.data(1), cluster.dir().join("backup"));
     let shown = said(&mut backup(&cluster, &file));
     assert!(shown.contains("known to be committed: up to entry"), "{shown}");
     assert_eq!(get(&file, "key-9"), "value", "the log is left out");
@@ -92,7 +92,7 @@ fn data_and_backups_are_private_also_in_an_older_installation() {
     }
     cluster.restart([1]).unwrap();
     paths.retain(|path| !path.ends_with("stopped"));
-    let backups = ["online", "offline"].map(|name| cluster.folder().join(name));
+    let backups = ["online", "offline"].map(|name| cluster.dir().join(name));
     said(cluster.cli().arg("backup").arg(&backups[0]));
     said(&mut backup(&cluster, &backups[1]));
     paths.iter().chain(&backups).for_each(|path| check(path));

@@ -20,7 +20,7 @@ const READERS: [&str; 4] = [
 fn started() -> Cluster {
     let cluster = Cluster::start_newest(1, &[]);
     cluster.clerk().put("colour", "green").unwrap();
-    fs::create_dir(cluster.folder().join("tmp")).unwrap();
+    fs::create_dir(cluster.dir().join("tmp")).unwrap();
     cluster.back_up("sound");
     cluster
 }
@@ -30,12 +30,12 @@ pub(super) fn shell(cluster: &Cluster, line: &str) -> Command {
     let programs = r#"kvcli() { "$KVCLI" -c "$NODE" -t 60s "$@"; }; kvnode() { "$KVNODE" "$@"; }"#;
     let mut command = Command::new("bash");
     command.args(["-o", "pipefail", "-c", &format!("{programs}; {line}")]);
-    command.current_dir(cluster.folder());
+    command.current_dir(cluster.dir());
     command.env("KVCLI", kvcli().get_program());
     command.env("KVNODE", kvnode().get_program());
     command.env("NODE", cluster.address(1).to_string());
     command.env("DATA", cluster.data(1));
-    command.env("TMPDIR", cluster.folder().join("tmp"));
+    command.env("TMPDIR", cluster.dir().join("tmp"));
     command
 }
 
@@ -56,8 +56,8 @@ fn every_command_writes_and_reads_a_backup_through_every_kind_of_pipe() {
         }
     }
     check("TMPDIR=missing kvcli --backup /dev/stdin get colour <sound".into());
-    assert!(!cluster.folder().join("-").exists());
-    assert_eq!(fs::read_dir(cluster.folder().join("tmp")).unwrap().count(), 0);
+    assert!(!cluster.dir().join("-").exists());
+    assert_eq!(fs::read_dir(cluster.dir().join("tmp")).unwrap().count(), 0);
 }
 
 #[test]
@@ -84,5 +84,5 @@ fn a_pipe_without_a_whole_backup_is_an_error_and_changes_nothing() {
         fails(line.into(), "cannot share standard input");
     }
     assert_eq!(cluster.clerk().get("colour"), Ok(None));
-    assert!(!cluster.folder().join("new").exists());
+    assert!(!cluster.dir().join("new").exists());
 }

@@ -16,7 +16,7 @@ const OFTEN: [&str; 4] = ["--backup-interval", "1s", "--backup-keep", "2"];
 /// Starts nodes that share a backup directory.
 pub fn start(size: u64, directory: &str, options: &[&str]) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::not_started(size);
-    let directory = cluster.folder().join(directory);
+    let directory = cluster.dir().join(directory);
     for id in 1..=size {
         cluster.give(id, &["--backup-dir", directory.to_str().unwrap()]);
         cluster.give(id, options);
@@ -204,7 +204,7 @@ fn a_missing_backup_volume_is_reported_while_the_node_serves() {
 #[test]
 fn a_backup_directory_that_links_into_the_data_fails_the_backups_but_not_the_start() {
     let mut cluster = Cluster::not_started(1);
-    let link = cluster.folder().join("backups");
+    let link = cluster.dir().join("backups");
     fs::create_dir_all(cluster.data(1)).unwrap();
     symlink(cluster.data(1), &link).unwrap();
     cluster.give(1, &["--backup-dir", link.to_str().unwrap()]);

@@ -83,7 +83,7 @@ fn each_pasted_line_is_a_command_and_an_entry_of_the_history() {
     assert_eq!(terminal.exit_code(), DONE);
     let keys = fed(&cluster, &[], b"scan");
     assert_eq!(text(&keys.stdout), "b 2 c 4 d hunter2\n");
-    let history = fs::read_to_string(cluster.folder().join("history")).unwrap();
+    let history = fs::read_to_string(cluster.dir().join("history")).unwrap();
     assert!(history.contains("\nget b\n# note\nput c 4\n"), "{history}");
 }
 

@@ -15,7 +15,7 @@ fn restore_names_a_key_beyond_the_limits_and_restores_the_others() {
     txn.commit().unwrap();
     clerk.put("5 large", [b'x'; 2000]).unwrap();
     clerk.put_with("longest ttl", "v", Life::For(u64::MAX)).unwrap();
-    let file = source.folder().join("backup");
+    let file = source.dir().join("backup");
     let file = file.to_str().unwrap();
     assert_eq!(source.run(&["backup", file]).status.code(), DONE);
 

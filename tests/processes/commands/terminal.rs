@@ -19,7 +19,7 @@ impl Terminal {
     /// Runs a shell command line in which `$KVCLI` is kvcli for this cluster.
     pub fn run(cluster: &Cluster, line: &str) -> Self {
         let mut command = program("script");
-        command.args(["-qec", line, "/dev/null"]).current_dir(cluster.folder());
+        command.args(["-qec", line, "/dev/null"]).current_dir(cluster.dir());
         command.env("RAFTKV_CLUSTER", cluster.addresses().join(",")).envs([
             ("KVCLI", env!("CARGO_BIN_EXE_kvcli")),
             ("RAFTKV_HISTORY", "history"),

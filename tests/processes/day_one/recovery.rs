@@ -265,10 +265,10 @@ fn run_after_day_one(layout: &str, later: Vec<Example>) {
         step.command = here(&step.command);
     }
 
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let pages = PAGES.map(page).concat() + &day_one;
     for section in pages.split("\n## ") {
-        let directory = folder.path().join("blocks").join(section.lines().next().unwrap());
+        let directory = dir.path().join("blocks").join(section.lines().next().unwrap());
         for (number, block) in (1..).zip(blocks(section)) {
             let commands = String::from_iter(block.iter().map(|step| here(&step.command)));
             fs::create_dir_all(&directory).unwrap();
@@ -277,7 +277,7 @@ fn run_after_day_one(layout: &str, later: Vec<Example>) {
     }
 
     check("bash", &here(MACHINES), &steps, |shell| {
-        shell.current_dir(folder.path()).env("LAYOUT", layout);
+        shell.current_dir(dir.path()).env("LAYOUT", layout);
         shell.env("PACKAGING", concat!(env!("CARGO_MANIFEST_DIR"), "/packaging"));
     });
 }

@@ -82,9 +82,8 @@ pub fn is_log(path: &str) -> bool {
 
 impl Files {
     /// Takes a call into account that has to do with a file of the directory.
-    pub fn note(&mut self, folder: &str, call: &Call) {
-        let within =
-            |path: &str| path.starts_with(&format!("{folder}/")) && !path.ends_with("lock");
+    pub fn note(&mut self, dir: &str, call: &Call) {
+        let within = |path: &str| path.starts_with(&format!("{dir}/")) && !path.ends_with("lock");
         match &*call.name {
             _ if call.result < 0 => {}
             "openat" | "open" | "creat" => {
@@ -107,11 +106,11 @@ impl Files {
                     self.change(call, &path, None);
                 }
             }
-            "mkdir" | "mkdirat" if call.strings() == [folder] => self.made = call.end,
-            "fsync" | "fdatasync" if call.target() == Some(folder) => {
+            "mkdir" | "mkdirat" if call.strings() == [dir] => self.made = call.end,
+            "fsync" | "fdatasync" if call.target() == Some(dir) => {
                 self.syncs.push((call.begin, call.end));
             }
-            "fsync" | "fdatasync" if call.target() == folder.rsplit_once('/').map(|at| at.0) => {
+            "fsync" | "fdatasync" if call.target() == dir.rsplit_once('/').map(|at| at.0) => {
                 self.outer_syncs.push((call.begin, call.end));
             }
             "fsync" | "fdatasync" => {
@@ -208,11 +207,11 @@ impl Files {
 
     /// Enters when each was durable and findable, now that all syncs are known.
     pub fn settle<T>(&self, stored: &mut [Stored<T>]) {
-        let folder = synced(&self.outer_syncs, self.made);
+        let dir = synced(&self.outer_syncs, self.made);
         for stored in stored {
             stored.durable = synced(&self.files[stored.file].syncs, stored.written);
             let name = stored.findable.and_then(|named| synced(&self.syncs, named));
-            stored.findable = folder.zip(name).map(|(folder, name)| folder.max(name));
+            stored.findable = dir.zip(name).map(|(dir, name)| dir.max(name));
         }
     }
 }

@@ -23,7 +23,7 @@ const PROGRAM: &str = "echo $PPID > parent; echo $$ > pids
 fn start(cluster: &Cluster, name: &str, ttl: &str) -> Child {
     let mut command = cluster.cli();
     command.args(["lock", name, "--ttl", ttl, "--", "sh", "-c", PROGRAM]);
-    command.current_dir(cluster.folder()).process_group(0);
+    command.current_dir(cluster.dir()).process_group(0);
     command.stdin(Stdio::null()).stderr(Stdio::null());
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
     child.stdout.as_mut().unwrap().read_exact(&mut [0; 7]).unwrap();
@@ -32,7 +32,7 @@ fn start(cluster: &Cluster, name: &str, ttl: &str) -> Child {
 }
 
 fn pids(cluster: &Cluster, file: &str) -> Vec<u32> {
-    let text = fs::read_to_string(cluster.folder().join(file)).unwrap();
+    let text = fs::read_to_string(cluster.dir().join(file)).unwrap();
     text.lines().map(|pid| pid.parse().unwrap()).collect()
 }
 
@@ -97,7 +97,7 @@ fn the_program_ends_when_its_guard_is_killed() {
 fn a_program_reads_the_terminal_and_ends_with_its_descendants_on_ctrl_c() {
     let cluster = Cluster::start(1);
     let script = format!("echo name:; read name; echo hello $name; {PROGRAM}");
-    fs::write(cluster.folder().join("program"), script).unwrap();
+    fs::write(cluster.dir().join("program"), script).unwrap();
     let mut terminal = Terminal::run(&cluster, "exec \"$KVCLI\" lock l --ttl 1h -- sh program");
     terminal.answer("name:", "ann\n");
     terminal.answer("hello ann\r\nbegins", "\x03");
@@ -113,7 +113,7 @@ fn an_undisturbed_program_keeps_its_input_its_exit_code_and_its_daemon() {
     let script = "sleep 200 >/dev/null & echo $! > pids; sleep 13; cat; exit 7";
     let mut command = cluster.cli();
     command.args(["lock", "l", "--ttl", "12s", "--", "sh", "-c", script]);
-    command.current_dir(cluster.folder()).stdin(Stdio::piped());
+    command.current_dir(cluster.dir()).stdin(Stdio::piped());
     let mut kvcli = command.stdout(Stdio::piped()).spawn().unwrap();
     kvcli.stdin.take().unwrap().write_all(b"input").unwrap();
     let output = kvcli.wait_with_output().unwrap();

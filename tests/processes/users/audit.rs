@@ -249,9 +249,9 @@ fn a_flood_of_failed_logins_is_counted_and_leaves_few_audit_records() {
 
 #[test]
 fn a_refused_client_certificate_is_a_failed_login_in_the_audit_log() {
-    let (cluster, folder) = crate::processes::tls::start(1, &["--tls-client-auth"]);
+    let (cluster, dir) = crate::processes::tls::start(1, &["--tls-client-auth"]);
     let mut command = cluster.cli();
-    command.arg("--tls-ca").arg(folder.join("ca.pem"));
+    command.arg("--tls-ca").arg(dir.join("ca.pem"));
     command.args(["--timeout", "1s", "get", "k"]);
     cluster.await_that("a record", || {
         assert!(!command.output().unwrap().status.success());
@@ -267,7 +267,7 @@ fn the_backup_permission_allows_backups_and_nothing_else() {
     let listed = run(&cluster, "cron", "user list");
     assert_eq!(text(&listed.stdout), "name=cron login=password backup\n");
     let backup = |cluster: &Cluster, user: &str, name: &str| {
-        let file = cluster.folder().join(name);
+        let file = cluster.dir().join(name);
         run(cluster, user, &format!("backup {}", file.display()))
     };
     assert_done(&backup(&cluster, "cron", "first"));
@@ -317,7 +317,7 @@ fn control_characters_from_a_client_are_escaped_in_the_log() {
 fn a_lost_password_is_reset_from_the_nodes_settings() {
     let mut cluster = start(1);
     cluster.kill([1]).unwrap();
-    let file = cluster.folder().join("password");
+    let file = cluster.dir().join("password");
     std::fs::write(&file, "admin's").unwrap();
     let path = file.to_str().unwrap();
     cluster.give(1, &["--reset-admin-password", "--admin-password-file", path]);
@@ -342,7 +342,7 @@ fn a_flush_names_its_first_entry_and_range_deletions_and_transfers_are_recorded(
     assert_eq!(client.ask("FLUSHALL"), "+OK\r\n");
     assert_recorded(&cluster, 1, "event=flush index=");
     let record = records(&cluster, "event=flush outcome=ok").remove(0);
-    let file = cluster.folder().join("earlier.backup");
+    let file = cluster.dir().join("earlier.backup");
     let mut backup = crate::common::processes::kvnode();
     backup.arg("backup").arg(cluster.data(1)).arg(&file);
     backup.args(["--before-index", record.rsplit_once("index=").unwrap().1]);
@@ -359,7 +359,7 @@ fn a_flush_names_its_first_entry_and_range_deletions_and_transfers_are_recorded(
 fn followers_stop_waiting_to_reset_a_password_once_its_user_changes() {
     let mut cluster = start(3);
     cluster.kill(1..=3).unwrap();
-    let file = cluster.folder().join("password");
+    let file = cluster.dir().join("password");
     std::fs::write(&file, "admin's").unwrap();
     let path = file.to_str().unwrap();
     (1..=3).for_each(|id| {

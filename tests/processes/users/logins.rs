@@ -92,7 +92,7 @@ fn wrong_passwords_do_not_keep_a_connection_open() {
 #[test]
 fn a_login_before_the_first_administrator_exists_works() {
     let mut cluster = Cluster::not_started(3);
-    let file = cluster.folder().join("password");
+    let file = cluster.dir().join("password");
     fs::write(&file, "admin's").unwrap();
     for id in 1..=3 {
         // Node 1 must not lead. The leader then creates the administrator with its own salt, and a

@@ -88,7 +88,7 @@ fn a_leader_at_its_client_limit_serves_members_operators_and_probes() {
 fn a_full_leader_with_users_and_a_secret_serves_members_and_administrators() {
     let cluster = Cluster::start_as(3, |cluster| {
         limit_files(cluster);
-        let file = cluster.folder().join("secret");
+        let file = cluster.dir().join("secret");
         fs::write(&file, "kM0xJbO4Zr5dQm1cY7s0Wv3u8nTf2hLq").unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
         (1..=3).for_each(|id| cluster.give(id, &["--cluster-secret-file", file.to_str().unwrap()]));
@@ -124,12 +124,12 @@ fn clients_that_log_in_late_or_are_no_administrators_get_no_reserved_connection(
 
 #[test]
 fn the_reserved_connections_of_a_tls_node_cannot_be_monopolized() {
-    let (cluster, folder) = tls::start(1, &["--max-clients", "2"]);
-    let clerks = [(); 2].map(|()| tls::clerk(&cluster, &folder));
+    let (cluster, dir) = tls::start(1, &["--max-clients", "2"]);
+    let clerks = [(); 2].map(|()| tls::clerk(&cluster, &dir));
     clerks.iter().for_each(|it| it.put("k", "v").unwrap());
     let kvcli = |words: &[&str]| {
         let mut command = cluster.cli();
-        command.arg("--tls-ca").arg(folder.join("ca.pem"));
+        command.arg("--tls-ca").arg(dir.join("ca.pem"));
         command.args(words).output().unwrap()
     };
     let refused = kvcli(&["--timeout", "3s", "get", "k"]);

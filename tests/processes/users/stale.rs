@@ -195,7 +195,7 @@ fn a_node_that_missed_the_first_user_gives_anonymous_clients_no_data() {
 
 /// Starts a cluster of one from a backup, at the address of a stopped node.
 fn restore_alone(cluster: &Cluster, id: NodeId, backup: &Path) -> Process {
-    let (address, data) = (cluster.address(id), cluster.folder().join("restored"));
+    let (address, data) = (cluster.address(id), cluster.dir().join("restored"));
     let options = [
         format!("--id={id}"),
         format!("--cluster={id}={address}"),

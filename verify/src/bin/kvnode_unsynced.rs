@@ -6,5 +6,5 @@ use std::sync::Arc;
 use raftkv_verify::soak::UnsyncedDisk;
 
 fn main() -> ExitCode {
-    raftkv::kvnode::main(|folder| Ok(Arc::new(UnsyncedDisk::open(folder)?)))
+    raftkv::kvnode::main(|dir| Ok(Arc::new(UnsyncedDisk::open(dir)?)))
 }

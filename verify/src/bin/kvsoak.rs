@@ -27,7 +27,7 @@ struct Args {
     seed: u64,
     /// The output directory; must be new or empty.
     #[arg(long, value_name = "DIR", default_value = "soak")]
-    folder: PathBuf,
+    dir: PathBuf,
     /// The directory with the node program and kvcli; defaults to this program's directory.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
         }
     }
     let done = match &args.check {
-        Some(folder) => check(folder),
+        Some(dir) => check(dir),
         None => run(&args, &interrupted),
     };
     match done {
@@ -64,8 +64,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn check(folder: &std::path::Path) -> Result<(), String> {
-    let operations = soak::check(folder)?;
+fn check(dir: &std::path::Path) -> Result<(), String> {
+    let operations = soak::check(dir)?;
     println!("{operations} operations: all checks passed");
     Ok(())
 }
@@ -79,10 +79,10 @@ fn run(args: &Args, interrupted: &AtomicBool) -> Result<(), String> {
         older: args
             .older
             .as_ref()
-            .map(|folder| Programs { kvnode: folder.join("kvnode"), kvcli: folder.join("kvcli") }),
+            .map(|dir| Programs { kvnode: dir.join("kvnode"), kvcli: dir.join("kvcli") }),
         seed: args.seed,
         seconds: args.seconds,
-        folder: args.folder.clone(),
+        dir: args.dir.clone(),
     };
     let ended = soak::run(&options, interrupted)?;
     print!("{}", ended.report);

@@ -11,7 +11,9 @@ use super::node::{Packet, address};
 use super::world::trace::trace;
 use super::world::{Event, World};
 use raftkv::node::ProbeCallback;
-use raftkv::raft::{Change, Configuration, FolderId, Member, MemberRole, NodeId, Raft, RoleName};
+use raftkv::raft::{
+    Change, Configuration, DirectoryId, Member, MemberRole, NodeId, Raft, RoleName,
+};
 use raftkv::wire::handshake::{PeerWelcome, Standing};
 use raftkv::wire::members::{ChangeRequest, JoinRequest, MembersReport};
 
@@ -68,12 +70,12 @@ pub(super) enum Joining {
 
 impl MemberRequest {
     /// The change that the leader will propose if the directory `found` answers the probe.
-    fn change(&self, found: FolderId, now: &Configuration) -> Option<Change> {
+    fn change(&self, found: DirectoryId, now: &Configuration) -> Option<Change> {
         let known = |id| now.contact(id).map(|member| member.address.clone());
         let add = |id, role, address: &String| {
-            Change::Add(Member { id, folder: Some(found), address: address.clone(), role })
+            Change::Add(Member { id, dir: Some(found), address: address.clone(), role })
         };
-        let replace = |id, address| Change::Replace { id, folder: found, address };
+        let replace = |id, address| Change::Replace { id, dir: found, address };
         Some(match self {
             MemberRequest::Change(ChangeRequest::Add { id, address, role }, _) => {
                 add(*id, *role, address)
@@ -85,7 +87,7 @@ impl MemberRequest {
                 replace(*id, address.clone().or_else(|| known(*id))?)
             }
             MemberRequest::Change(ChangeRequest::Move { id, address }, _) => {
-                Change::Move { id: *id, folder: found, address: address.clone() }
+                Change::Move { id: *id, dir: found, address: address.clone() }
             }
             MemberRequest::Join(join) => match known(join.id) {
                 Some(_) => replace(join.id, join.address.clone()),
@@ -214,12 +216,12 @@ impl World {
     pub(super) fn ask_to_join(&mut self, n: usize) {
         let running = self.running(n);
         let can_only_join = running.handshakes.as_ref().is_some_and(|g| g.can_only_join());
-        let (is_member, folder) = running.shared.with_raft(|raft| {
+        let (is_member, dir) = running.shared.with_raft(|raft| {
             let (committed, me) = (raft.committed_configuration(), raft.member());
             let configuration = &committed.configuration;
             let its = |member: &Member| configuration.seats(member, me);
             let is_member = committed.index > 0 && configuration.members().iter().any(its);
-            (is_member, me.folder)
+            (is_member, me.dir)
         });
         match running.joining {
             Joining::Not => return,
@@ -239,7 +241,7 @@ impl World {
         let to = self.find_leader().filter(|_| !self.in_fault_phase).unwrap_or(any);
         if self.random.chance(ASKS) && to != n {
             let request =
-                JoinRequest { id: n as NodeId + 1, folder, address: address(n), role, only_back };
+                JoinRequest { id: n as NodeId + 1, dir, address: address(n), role, only_back };
             self.send_membership(n, to, MembershipPacket::Request(MemberRequest::Join(request)));
         }
     }
@@ -272,7 +274,7 @@ impl World {
                 let Some(probe) = self.pending_probes.remove(&number) else {
                     return;
                 };
-                let found = welcome.folder;
+                let found = welcome.dir;
                 if probe.by == (n, incarnation) && self.may_change(n, &probe.intent, found) {
                     (probe.then)(Ok(*welcome));
                 }
@@ -317,7 +319,7 @@ impl World {
     /// Whether to let a leader make a change if the directory `found` answers the probe (0 before
     /// the probe). Not if too many of the new voters have lost their data: the leader may not know
     /// yet, and the change could never complete.
-    fn may_change(&mut self, n: usize, intent: &MemberRequest, found: FolderId) -> bool {
+    fn may_change(&mut self, n: usize, intent: &MemberRequest, found: DirectoryId) -> bool {
         let (now, index) = self.running(n).shared.with_raft(|raft| {
             let newest = raft.configuration();
             (newest.configuration.left(), newest.index)

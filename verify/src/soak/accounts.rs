@@ -35,7 +35,7 @@ pub struct Accounts {
 impl Accounts {
     /// Configures nodes that have not started yet.
     pub fn prepare(kvcli: &Path, nodes: &mut ProcessCluster) -> io::Result<Self> {
-        let directory = nodes.folder().join(DIRECTORY);
+        let directory = nodes.dir().join(DIRECTORY);
         let host = nodes.address(1).ip().to_string();
         run_script(kvcli, "settings", &directory, &host)?;
         let config = directory.join("kvnode.toml").display().to_string();
@@ -52,7 +52,7 @@ impl Accounts {
 
     /// Adds the users to the running cluster.
     pub fn add(kvcli: &Path, nodes: &ProcessCluster) -> io::Result<()> {
-        let directory = nodes.folder().join(DIRECTORY);
+        let directory = nodes.dir().join(DIRECTORY);
         run_script(kvcli, "users", &directory, &nodes.addresses().join(","))
     }
 }

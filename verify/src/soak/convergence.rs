@@ -22,15 +22,15 @@ pub fn applied_index(statuses: &[Status], nodes: usize) -> Option<Index> {
 /// Computes the digest of the state at `index`, including sessions, from the data directory of a
 /// stopped node. Returns `None` if its log ends earlier: a node may apply committed entries before
 /// its own disk has synced them.
-pub fn digest(folder: &Path, index: Index) -> Result<Option<u64>, String> {
-    let with_path = |error: &dyn ToString| format!("{}: {}", folder.display(), error.to_string());
+pub fn digest(dir: &Path, index: Index) -> Result<Option<u64>, String> {
+    let with_path = |error: &dyn ToString| format!("{}: {}", dir.display(), error.to_string());
     let inspection =
-        inspect(Arc::new(ReadOnlyDisk::new(folder))).map_err(|error| with_path(&error))?;
+        inspect(Arc::new(ReadOnlyDisk::new(dir))).map_err(|error| with_path(&error))?;
     if let Some(damage) = inspection.damage.first() {
         return Err(with_path(damage));
     }
     let identity: Identity = inspection.identity;
-    let disk = RealDisk::open(folder).map_err(|error| with_path(&error))?;
+    let disk = RealDisk::open(dir).map_err(|error| with_path(&error))?;
     let opened = Storage::open(Arc::new(disk), &identity, Options::default());
     let (storage, recovered) = opened.map_err(|error| with_path(&error))?;
     let last = recovered.entries.last().map_or(recovered.base, |entry| entry.id);

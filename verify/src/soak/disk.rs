@@ -5,24 +5,24 @@ use std::process::{Command, Stdio};
 
 /// A mounted tmpfs. Dropping it unmounts it and discards its contents.
 pub struct SmallDisk {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl SmallDisk {
     /// Mounts a tmpfs on an existing directory. Returns `None` if mounting is not permitted.
-    pub fn mount(folder: &Path, megabytes: u64) -> Option<Self> {
+    pub fn mount(dir: &Path, megabytes: u64) -> Option<Self> {
         let size = format!("size={megabytes}m");
         let mut command = Command::new("mount");
-        command.args(["-t", "tmpfs", "-o", &size, "raftkv-soak"]).arg(folder);
+        command.args(["-t", "tmpfs", "-o", &size, "raftkv-soak"]).arg(dir);
         let streams = command.stdin(Stdio::null()).stdout(Stdio::null());
         let status = streams.stderr(Stdio::null()).status().ok()?;
-        status.success().then(|| Self { folder: folder.to_path_buf() })
+        status.success().then(|| Self { dir: dir.to_path_buf() })
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // A lazy unmount also works while files are still open.
-        let _ = Command::new("umount").arg("-l").arg(&self.folder).status();
+        let _ = Command::new("umount").arg("-l").arg(&self.dir).status();
     }
 }

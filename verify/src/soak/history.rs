@@ -282,8 +282,8 @@ mod tests {
 
     #[test]
     fn a_history_file_round_trips() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("history");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("history");
         let line = Line {
             client: 3,
             called_us: 5,

@@ -76,7 +76,7 @@ pub struct Options {
     /// The duration of fault injection. The run lasts longer, because the final checks follow.
     pub seconds: u64,
     /// The output directory. It must be empty, and is created if it is missing.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
 }
 
 /// The result of a run.
@@ -97,23 +97,23 @@ pub fn run(options: &Options, interrupted: &AtomicBool) -> Result<RunResult, Str
         None => Plan::draw(options.seed, options.seconds),
         Some(_) => Plan::upgrade(options.seed, options.seconds),
     };
-    let at = |error: std::io::Error| format!("{}: {error}", options.folder.display());
-    fs::create_dir_all(&options.folder).map_err(at)?;
-    if fs::read_dir(&options.folder).map_err(at)?.next().is_some() {
-        return Err(format!("{} is not empty", options.folder.display()));
+    let at = |error: std::io::Error| format!("{}: {error}", options.dir.display());
+    fs::create_dir_all(&options.dir).map_err(at)?;
+    if fs::read_dir(&options.dir).map_err(at)?.next().is_some() {
+        return Err(format!("{} is not empty", options.dir.display()));
     }
-    let history = History::new(Writer::create(&options.folder.join(HISTORY)).map_err(at)?);
+    let history = History::new(Writer::create(&options.dir.join(HISTORY)).map_err(at)?);
     // Declared before the testbed, so that it is unmounted after the nodes have exited.
     let small = 1 + options.seed % plan.nodes;
-    let mount = options.folder.join(format!("node-{small}"));
+    let mount = options.dir.join(format!("node-{small}"));
     fs::create_dir_all(&mount).map_err(at)?;
     let has_faults = options.older.is_none();
     let disk = has_faults.then(|| SmallDisk::mount(&mount, 200 + options.seconds));
     let disk = disk.flatten();
     let (size, bytes) = (plan.nodes, plan.snapshot_log_bytes);
     let testbed = match &options.older {
-        None => Testbed::new(&options.programs, &options.folder, size, bytes),
-        Some(older) => Testbed::with_older_release(older, &options.folder, size, bytes),
+        None => Testbed::new(&options.programs, &options.dir, size, bytes),
+        Some(older) => Testbed::with_older_release(older, &options.dir, size, bytes),
     };
     let mut run = Run {
         options,
@@ -139,11 +139,11 @@ pub fn run(options: &Options, interrupted: &AtomicBool) -> Result<RunResult, Str
 ///
 /// # Errors
 /// A check failed, or the history could not be read.
-pub fn check(folder: &Path) -> Result<usize, String> {
-    let lines = history::read(&folder.join(HISTORY)).map_err(|error| error.to_string())?;
-    let notes = transactions::read(folder).map_err(|error| error.to_string())?;
+pub fn check(dir: &Path) -> Result<usize, String> {
+    let lines = history::read(&dir.join(HISTORY)).map_err(|error| error.to_string())?;
+    let notes = transactions::read(dir).map_err(|error| error.to_string())?;
     notes.map_or(Ok(()), |notes| transactions::judge(&notes))?;
-    let events = redis::read(folder).map_err(|error| error.to_string())?;
+    let events = redis::read(dir).map_err(|error| error.to_string())?;
     events.map_or(Ok(()), |events| redis::judge(&events))?;
     judge::judge(&lines).map(|()| lines.len())
 }
@@ -312,9 +312,9 @@ impl Run<'_> {
         let mut logged = logs.iter().flat_map(|log| log.lines());
         let panicked = logged.find(|line| line.contains("panicked at"));
         let notes = self.notes.into_inner();
-        transactions::write(&self.options.folder, &notes).map_err(|error| error.to_string())?;
+        transactions::write(&self.options.dir, &notes).map_err(|error| error.to_string())?;
         let redis = self.redis.into_inner();
-        redis::write(&self.options.folder, &redis).map_err(|error| error.to_string())?;
+        redis::write(&self.options.dir, &redis).map_err(|error| error.to_string())?;
         let etcd = etcd::answers(&lines, &self.etcd_clients);
         let verdict = result
             .and_then(|()| panicked.map_or(Ok(()), |line| Err(line.to_string())))
@@ -338,7 +338,7 @@ impl Run<'_> {
             verdict: &verdict,
         };
         let report = report.to_string();
-        let path = self.options.folder.join(REPORT);
+        let path = self.options.dir.join(REPORT);
         fs::write(&path, &report).map_err(|error| format!("{}: {error}", path.display()))?;
         Ok(RunResult { verdict, report })
     }

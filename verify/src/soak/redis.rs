@@ -246,18 +246,18 @@ pub fn summary(events: &[Event]) -> String {
 }
 
 /// Writes the events to the output directory.
-pub fn write(folder: &Path, events: &[Event]) -> io::Result<()> {
+pub fn write(dir: &Path, events: &[Event]) -> io::Result<()> {
     let mut lines = Vec::new();
     for event in events {
         serde_json::to_writer(&mut lines, event)?;
         lines.push(b'\n');
     }
-    fs::write(folder.join(EVENTS), lines)
+    fs::write(dir.join(EVENTS), lines)
 }
 
 /// Reads the events of an earlier run. Older runs may have none.
-pub fn read(folder: &Path) -> io::Result<Option<Vec<Event>>> {
-    let text = match fs::read_to_string(folder.join(EVENTS)) {
+pub fn read(dir: &Path) -> io::Result<Option<Vec<Event>>> {
+    let text = match fs::read_to_string(dir.join(EVENTS)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text?,
     };

@@ -66,7 +66,7 @@ impl Report<'_> {
         writeln!(
             f,
             "- to check the history again: `scripts/soak.sh --check {}`\n",
-            options.folder.display()
+            options.dir.display()
         )
     }
 

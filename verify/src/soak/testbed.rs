@@ -33,11 +33,11 @@ impl Testbed {
     /// release may lack settings of today's manual.
     pub fn with_older_release(
         older: &Programs,
-        folder: &Path,
+        dir: &Path,
         size: u64,
         snapshot_log_bytes: u64,
     ) -> io::Result<Self> {
-        let mut nodes = ProcessCluster::new(&older.kvnode, folder.to_path_buf(), size)?;
+        let mut nodes = ProcessCluster::new(&older.kvnode, dir.to_path_buf(), size)?;
         let bytes = snapshot_log_bytes.to_string();
         for id in nodes.ids() {
             nodes.give(id, &["--snapshot-log-bytes", &bytes]);
@@ -48,11 +48,11 @@ impl Testbed {
     /// Sets up nodes and proxies, without starting the nodes.
     pub fn new(
         programs: &Programs,
-        folder: &Path,
+        dir: &Path,
         size: u64,
         snapshot_log_bytes: u64,
     ) -> io::Result<Self> {
-        let mut nodes = ProcessCluster::new(&programs.kvnode, folder.to_path_buf(), size)?;
+        let mut nodes = ProcessCluster::new(&programs.kvnode, dir.to_path_buf(), size)?;
         let accounts = Accounts::prepare(&programs.kvcli, &mut nodes)?;
         let cables = nodes.link_all()?;
         let mut client_cables = BTreeMap::new();

@@ -66,11 +66,11 @@ impl UnsyncedDisk {
     ///
     /// # Errors
     /// As [`RealDisk::open`].
-    pub fn open(folder: &Path) -> Result<Self, StorageError> {
-        let real = RealDisk::open(folder)?;
-        let mut staging_path = OsString::from(folder.file_name().unwrap_or_default());
+    pub fn open(dir: &Path) -> Result<Self, StorageError> {
+        let real = RealDisk::open(dir)?;
+        let mut staging_path = OsString::from(dir.file_name().unwrap_or_default());
         staging_path.push(".unsynced");
-        let staging_path = folder.with_file_name(staging_path);
+        let staging_path = dir.with_file_name(staging_path);
         let staging = RealDisk::open(&staging_path)?;
         let at = |path: &Path, operation| {
             let path = path.to_path_buf();
@@ -83,11 +83,11 @@ impl UnsyncedDisk {
         }
         let mut rng = Rng(real.unique_id());
         let mut files = BTreeMap::new();
-        for name in real.list().map_err(at(folder, "list the directory"))? {
+        for name in real.list().map_err(at(dir, "list the directory"))? {
             let buffered = real
                 .open(&name)
-                .and_then(|file| BufferedFile::new(file, &folder.join(&name), &mut rng));
-            let buffered = buffered.map_err(at(&folder.join(&name), "open"))?;
+                .and_then(|file| BufferedFile::new(file, &dir.join(&name), &mut rng));
+            let buffered = buffered.map_err(at(&dir.join(&name), "open"))?;
             files.insert(name, buffered);
         }
         let names =
@@ -117,8 +117,8 @@ impl UnsyncedDisk {
         };
         let done = match &change {
             Change::Create(number, name) => {
-                let from = self.staging.folder().join(number.to_string());
-                fs::rename(from, self.real.folder().join(name))
+                let from = self.staging.dir().join(number.to_string());
+                fs::rename(from, self.real.dir().join(name))
             }
             Change::Rename(from, to) => self.real.rename(from, to),
             Change::Remove(name) => self.real.remove(name),
@@ -140,8 +140,8 @@ impl Change {
 }
 
 impl Disk for UnsyncedDisk {
-    fn folder(&self) -> &Path {
-        self.real.folder()
+    fn dir(&self) -> &Path {
+        self.real.dir()
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

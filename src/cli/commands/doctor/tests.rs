@@ -524,7 +524,7 @@ fn a_voter_lags_by_one_entry_unless_it_gets_a_snapshot_or_the_term_has_changed()
         blocker: None,
         members: vec![crate::wire::members::MemberReport {
             id: 1,
-            folder: None,
+            dir: None,
             matched,
             silent_ms: 0,
             snapshot,

@@ -24,7 +24,7 @@ pub struct Listing {
 struct Row {
     id: NodeId,
     address: String,
-    folder: Option<String>,
+    dir: Option<String>,
     /// Its role; in a joint configuration, the role before the change.
     role: &'static str,
     /// In a joint configuration, the new role if it differs.
@@ -294,7 +294,7 @@ impl Row {
         Row {
             id: member.id,
             address: member.address.clone(),
-            folder: member.folder.map(|folder| format!("{folder:032x}")),
+            dir: member.dir.map(|dir| format!("{dir:032x}")),
             role: name(before),
             becomes: (before != member.role).then(|| name(member.role)),
             behind: if leads { Some(0) } else { behind },
@@ -311,7 +311,7 @@ impl Row {
         Row {
             id: progress.id,
             address: "-".into(),
-            folder: progress.folder.map(|folder| format!("{folder:032x}")),
+            dir: progress.dir.map(|dir| format!("{dir:032x}")),
             role: GONE,
             becomes: None,
             behind: None,
@@ -339,7 +339,7 @@ impl Row {
         vec![
             number(self.id.to_string()),
             Cell::new(format!("{role}{}", if leads { " *" } else { "" })),
-            Cell::new(self.folder.as_ref().map_or("-", |folder| &folder[..8])),
+            Cell::new(self.dir.as_ref().map_or("-", |dir| &dir[..8])),
             Cell::new(escape::message(&self.address)),
             number(self.behind.map_or_else(unknown, grouped)),
             number(self.silent_ms.map_or_else(unknown, heard)),
@@ -359,7 +359,7 @@ impl Row {
         let note = self.note.as_ref().map(|note| lexer::word(note.as_bytes()).into_owned());
         let more = [
             ("becomes", becomes),
-            ("folder", self.folder.clone()),
+            ("folder", self.dir.clone()),
             ("behind", self.behind.map(|count| count.to_string())),
             ("silent_ms", self.silent_ms.map(|ms| ms.to_string())),
             ("note", note),
@@ -374,7 +374,7 @@ impl Row {
             "id": self.id,
             "role": self.role,
             "becomes": self.becomes,
-            "folder": self.folder,
+            "folder": self.dir,
             "address": self.address,
             "behind": self.behind,
             "silent_ms": self.silent_ms,
@@ -403,7 +403,7 @@ fn is_paused(progress: &MemberReport) -> bool {
 }
 
 fn is_same(one: &Member, other: &Member) -> bool {
-    one.id == other.id && one.folder == other.folder
+    one.id == other.id && one.dir == other.dir
 }
 
 /// A member's role before the current change. A new voter was joining: none enters as a voter.

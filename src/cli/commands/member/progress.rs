@@ -220,8 +220,8 @@ fn step(report: &MembersReport, progress: Option<&MemberReport>, text: String) -
 /// A member's replication progress. Ignores other data directories with the same node ID.
 pub fn progress_of<'a>(report: &'a MembersReport, member: &Member) -> Option<&'a MemberReport> {
     let is_this_member = |progress: &&MemberReport| {
-        let same_folder = member.folder.is_none() || progress.folder == member.folder;
-        progress.id == member.id && same_folder && !progress.is_departing
+        let same_dir = member.dir.is_none() || progress.dir == member.dir;
+        progress.id == member.id && same_dir && !progress.is_departing
     };
     report.members.iter().find(is_this_member)
 }

@@ -351,17 +351,17 @@ impl Export<'_> {
     }
 
     fn snapshot(&self) -> Result<Source<'_>, Failure> {
-        let folder = std::env::temp_dir().join(random_name());
-        DirBuilder::new().mode(0o700).create(&folder).map_err(|error| {
-            let folder = folder.display();
-            Failure::Input(format!("cannot create {folder}: {error}. Set TMPDIR"))
+        let dir = std::env::temp_dir().join(random_name());
+        DirBuilder::new().mode(0o700).create(&dir).map_err(|error| {
+            let dir = dir.display();
+            Failure::Input(format!("cannot create {dir}: {error}. Set TMPDIR"))
         })?;
 
-        let file = folder.join("snapshot");
+        let file = dir.join("snapshot");
         let downloaded = download(self.clerk, &file, None, None, self.interrupt);
         let opened = downloaded.and_then(|_| Ok(vec![open_backup(&file)?, open_backup(&file)?]));
         // The open file stays readable, and cannot be left behind.
-        let _ = fs::remove_dir_all(&folder);
+        let _ = fs::remove_dir_all(&dir);
 
         opened.map(Source::Snapshot).map_err(|failure| match failure {
             Failure::Unfinished { sentence, code } => {

@@ -6,12 +6,12 @@ use crate::wire::members::MemberReport;
 
 /// The lineage of the cluster, and the number of the damaged directory, which is that of node 3.
 const LINEAGE: u64 = 7;
-const DAMAGED: FolderId = 33;
+const DAMAGED: DirectoryId = 33;
 
 fn voters(size: u64) -> Configuration {
     let voter = |id: NodeId| Member {
         id,
-        folder: Some(FolderId::from(11 * id)),
+        dir: Some(DirectoryId::from(11 * id)),
         address: format!("host:{id}"),
         role: MemberRole::Voter,
     };
@@ -23,7 +23,7 @@ fn led(configuration: Configuration, term: u64, heard: &[NodeId]) -> Box<Members
     let others = configuration.contacts().filter(|member| member.id != 1);
     let report = |member: &Member| MemberReport {
         id: member.id,
-        folder: member.folder,
+        dir: member.dir,
         matched: 5,
         silent_ms: if heard.contains(&member.id) { 20 } else { 9000 },
         snapshot: None,
@@ -46,7 +46,7 @@ fn led(configuration: Configuration, term: u64, heard: &[NodeId]) -> Box<Members
 fn asking() -> RejoinCheck {
     RejoinCheck {
         config: Config::new(3, [], "in memory"),
-        folder: DAMAGED,
+        dir: DAMAGED,
         lineage: LINEAGE,
         addresses: BTreeSet::new(),
     }
@@ -140,7 +140,7 @@ fn the_leader_of_the_highest_term_decides() {
 fn a_node_never_rejoins_after_removal_replacement_or_recreation_of_its_cluster() {
     let without = Configuration::of(LINEAGE, voters(5).members()[3..].to_vec(), Vec::new());
     let mut other = voters(5).members().to_vec();
-    other[2].folder = Some(99);
+    other[2].dir = Some(99);
     let other = Configuration::of(LINEAGE, other, Vec::new());
     let rejoin = Configuration::of(8, voters(5).members().to_vec(), Vec::new());
     for (configuration, says) in [

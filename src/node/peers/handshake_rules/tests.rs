@@ -4,8 +4,8 @@ use crate::wire::handshake::VERSION;
 
 const MACHINE: &str = "a machine";
 
-fn who(id: NodeId, folder: FolderId) -> MemberId {
-    MemberId { id, folder }
+fn who(id: NodeId, dir: DirectoryId) -> MemberId {
+    MemberId { id, dir }
 }
 
 fn founding() -> LoggedConfiguration {
@@ -14,10 +14,10 @@ fn founding() -> LoggedConfiguration {
 }
 
 /// A configuration of the log with these members; a directory 0 stands for an empty seat.
-fn logged(index: Index, members: &[(NodeId, FolderId)]) -> LoggedConfiguration {
-    let member = |&(id, folder): &(NodeId, FolderId)| Member {
+fn logged(index: Index, members: &[(NodeId, DirectoryId)]) -> LoggedConfiguration {
+    let member = |&(id, dir): &(NodeId, DirectoryId)| Member {
         id,
-        folder: (folder != 0).then_some(folder),
+        dir: (dir != 0).then_some(dir),
         address: format!("host{id}:1"),
         role: MemberRole::Voter,
     };
@@ -47,8 +47,8 @@ fn peer() -> PeerHello {
         from: 2,
         to: 1,
         machine: MACHINE.into(),
-        folder: 20,
-        to_folder: None,
+        dir: 20,
+        to_dir: None,
         address: "host2:1".into(),
         lineage: 0,
         configuration: 0,
@@ -98,7 +98,7 @@ fn a_caller_that_expects_another_cluster_node_directory_or_machine_is_refused() 
         (changed(&|peer| peer.from = 1), &runs, "an id of its own"),
         (changed(&|peer| peer.from = 0), &runs, "an id of its own"),
         (changed(&|peer| peer.machine.push('2')), &runs, "same limits"),
-        (changed(&|peer| peer.to_folder = Some(11)), &runs, "lost its directory"),
+        (changed(&|peer| peer.to_dir = Some(11)), &runs, "lost its directory"),
         (changed(&|peer| peer.lineage = 8), &runs, "another cluster"),
         (changed(&|peer| peer.founding = 9), &founds, "the same list"),
     ];
@@ -145,8 +145,7 @@ fn a_node_that_does_not_know_the_configuration_yet_is_accepted() {
     assert!(is_in(joins.clone(), &view(&log, &log)));
     assert!(is_in(joins, &view(&founds, &founds)));
     assert!(is_in(peer(), &view(&log, &log)));
-    let leads =
-        PeerHello { lineage: 7, configuration: 5, founding: 0, to_folder: Some(10), ..peer() };
+    let leads = PeerHello { lineage: 7, configuration: 5, founding: 0, to_dir: Some(10), ..peer() };
     assert!(is_in(leads.clone(), &view(&log, &log)));
     assert!(is_in(leads, &view(&founds, &founds)));
 }
@@ -172,8 +171,8 @@ fn only_a_founder_with_the_same_founder_list_is_recorded() {
 fn a_caller_is_a_member_only_with_the_directory_in_the_configuration() {
     let log = logged(5, &[(1, 10), (2, 20), (3, 0)]);
     let view = view(&log, &log);
-    let stands = |id, folder| {
-        let caller = PeerHello { from: id, folder, ..peer() };
+    let stands = |id, dir| {
+        let caller = PeerHello { from: id, dir, ..peer() };
         told(caller, &view, WitnessStatus::NoWitness)
     };
     let stranger = |known| Standing::Stranger { configuration: 5, known };
@@ -188,7 +187,7 @@ fn a_caller_is_a_member_only_with_the_directory_in_the_configuration() {
 fn a_caller_excluded_only_by_an_uncommitted_configuration_is_told_index_0() {
     let (old, new) = (logged(5, &[(1, 10), (2, 20)]), logged(9, &[(1, 10), (2, 21)]));
     let pending = view(&new, &old);
-    let with = |folder| PeerHello { folder, ..peer() };
+    let with = |dir| PeerHello { dir, ..peer() };
     let no_witness = WitnessStatus::NoWitness;
     assert_eq!(told(with(20), &pending, no_witness), Standing::Member);
     assert_eq!(told(with(21), &pending, no_witness), Standing::Member);
@@ -210,7 +209,7 @@ fn during_bootstrap_the_peer_registry_decides_a_callers_standing() {
     let stranger =
         Standing::Stranger { configuration: 0, known: Some((Some(20), "host2:1".into())) };
     assert_eq!(told(peer(), &view, WitnessStatus::Known), Standing::Witness);
-    assert_eq!(told(peer(), &view, WitnessStatus::OtherFolder), stranger);
+    assert_eq!(told(peer(), &view, WitnessStatus::OtherDirectory), stranger);
     assert_eq!(told(peer(), &view, WitnessStatus::NoWitness), Standing::Member);
     let HelloVerdict::Peer { welcome, .. } = judged(peer(), &view) else {
         panic!("it is not let in");
@@ -224,7 +223,7 @@ fn a_probe_gets_the_node_identity_and_a_client_needs_no_cluster_name() {
     let view = view(&log, &log);
     match judge(&hello(Caller::Probe { to: 1 }), &view) {
         HelloVerdict::Answered(Welcome::Peer(welcome)) => {
-            assert_eq!((welcome.id, welcome.folder, welcome.lineage), (1, 10, 7));
+            assert_eq!((welcome.id, welcome.dir, welcome.lineage), (1, 10, 7));
             assert_eq!((welcome.machine.as_str(), welcome.is_blank), (MACHINE, false));
         }
         other => panic!("{other:?}"),
@@ -260,7 +259,7 @@ fn learned_with(
         id: 1,
         machine: MACHINE.into(),
         level: 1,
-        folder: 10,
+        dir: 10,
         lineage: 7,
         is_blank: false,
         standing,
@@ -272,15 +271,15 @@ fn learned_with(
 fn a_node_trusts_only_a_committed_configuration_newer_than_its_own() {
     use WelcomeVerdict::*;
     let (founds, log) = (founding(), logged(5, &[(1, 10), (2, 20)]));
-    let stranger = |configuration, known: Option<FolderId>| Standing::Stranger {
+    let stranger = |configuration, known: Option<DirectoryId>| Standing::Stranger {
         configuration,
-        known: known.map(|folder| (Some(folder), "host2:1".into())),
+        known: known.map(|dir| (Some(dir), "host2:1".into())),
     };
     assert_eq!(learned(Standing::Witness, &founds, false), Witness);
     assert_eq!(learned(Standing::Member, &founds, false), Nothing);
     // It founds, and the other one knows another directory of it, or has the log already.
     assert_eq!(learned(stranger(0, None), &founds, false), Nothing);
-    assert_eq!(learned(stranger(0, Some(21)), &founds, false), OtherFolder);
+    assert_eq!(learned(stranger(0, Some(21)), &founds, false), OtherDirectory);
     assert_eq!(learned(stranger(0, Some(21)), &founds, true), Nothing);
     assert_eq!(learned(stranger(5, None), &founds, false), Outside);
     assert_eq!(learned(stranger(5, Some(21)), &founds, false), Outside);
@@ -328,9 +327,9 @@ fn a_node_of_another_lineage_cannot_say_that_this_one_was_replaced() {
 /// A leader that knows the node's id alone has sent it the log.
 #[test]
 fn a_founder_with_a_new_directory_that_has_read_the_log_learns_it_is_not_a_member() {
-    for folder in [0, 21] {
-        let log = logged(5, &[(1, 10), (2, folder), (3, 30)]);
-        let known = (folder > 0).then_some(folder);
+    for dir in [0, 21] {
+        let log = logged(5, &[(1, 10), (2, dir), (3, 30)]);
+        let known = (dir > 0).then_some(dir);
         let stranger = |configuration| Standing::Stranger {
             configuration,
             known: Some((known, "host2:1".into())),
@@ -359,7 +358,7 @@ fn a_joining_node_ignores_what_a_founder_says_about_its_directory() {
         is_admitted: false,
     };
     let founds = founding();
-    let caller = PeerHello { from: 4, folder: 40, founding: 0, ..peer() };
+    let caller = PeerHello { from: 4, dir: 40, founding: 0, ..peer() };
     let HelloVerdict::Peer { welcome, .. } = judged(caller, &view(&founds, &founds)) else {
         panic!("it is not let in");
     };

@@ -37,9 +37,9 @@ fn a_founder_witnesses_the_first_directory_it_meets_once_that_is_written() {
     let registry = node.registry.clone();
     assert_eq!(registry.meet(2, 20, FOUNDING), WitnessStatus::NotYet);
     assert_eq!(registry.meet(2, 21, FOUNDING), WitnessStatus::NotYet);
-    assert_eq!(writes(&mut node), [Written::Folder]);
+    assert_eq!(writes(&mut node), [Written::DataDir]);
     assert_eq!(registry.meet(2, 20, FOUNDING), WitnessStatus::Known);
-    assert_eq!(registry.meet(2, 21, FOUNDING), WitnessStatus::OtherFolder);
+    assert_eq!(registry.meet(2, 21, FOUNDING), WitnessStatus::OtherDirectory);
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_node_not_founding_with_the_caller_is_no_witness_even_of_a_known_directory()
     let mut node = node(&SimDisk::new(1), 1..=3);
     let registry = node.registry.clone();
     registry.meet(2, 20, FOUNDING);
-    assert_eq!(writes(&mut node), [Written::Folder]);
+    assert_eq!(writes(&mut node), [Written::DataDir]);
     let logged = HelloFacts { logged_here: true, ..FOUNDING };
     let other_list = HelloFacts { same_founders: false, ..FOUNDING };
     for (peer, greeted) in

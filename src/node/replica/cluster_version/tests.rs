@@ -12,7 +12,7 @@ use crate::raft::{
 fn members() -> Configuration {
     let member = |id| Member {
         id,
-        folder: Some(MemberId::plain(id).folder),
+        dir: Some(MemberId::plain(id).dir),
         address: String::new(),
         role: match id {
             4 => MemberRole::Learner,
@@ -85,9 +85,9 @@ impl Leader {
     fn says(&mut self, from: NodeId, term: Term, message: Message) {
         self.0.step(Envelope {
             from,
-            from_folder: MemberId::plain(from).folder,
+            from_dir: MemberId::plain(from).dir,
             to: 1,
-            to_folder: Some(MemberId::plain(1).folder),
+            to_dir: Some(MemberId::plain(1).dir),
             term,
             message,
         });

@@ -174,7 +174,7 @@ fn a_round_is_as_evaluated_only_if_all_its_results_directly_follow_its_start() {
 }
 
 fn hear(replica: &mut Leader, term: Term, message: Message) {
-    replica.step(Envelope { from: 2, from_folder: 2, to: 1, to_folder: Some(1), term, message });
+    replica.step(Envelope { from: 2, from_dir: 2, to: 1, to_dir: Some(1), term, message });
     while let Some(write) = replica.output(ReadyFilter::WRITE).write {
         replica.durable(write.id);
     }

@@ -55,9 +55,9 @@ impl Leader {
     fn hears(&mut self, from: NodeId, term: Term, message: Message) {
         self.replica.step(Envelope {
             from,
-            from_folder: MemberId::plain(from).folder,
+            from_dir: MemberId::plain(from).dir,
             to: 1,
-            to_folder: Some(MemberId::plain(1).folder),
+            to_dir: Some(MemberId::plain(1).dir),
             term,
             message,
         });
@@ -137,9 +137,9 @@ fn nothing_is_reported_to_a_leader_that_may_run_an_older_release() {
         kv.apply(At { index, time_ms }, &Command::Raise { level }.to_bytes());
         let mut messages = [Envelope {
             from: 2,
-            from_folder: MemberId::plain(2).folder,
+            from_dir: MemberId::plain(2).dir,
             to: 1,
-            to_folder: None,
+            to_dir: None,
             term: 1,
             message: Message::HeartbeatReply { round: 0, level: 4 },
         }];

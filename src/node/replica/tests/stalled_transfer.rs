@@ -35,9 +35,9 @@ impl Leader {
     fn hears(&mut self, from: NodeId, term: u64, message: Message) {
         self.0.step(Envelope {
             from,
-            from_folder: MemberId::plain(from).folder,
+            from_dir: MemberId::plain(from).dir,
             to: 1,
-            to_folder: Some(MemberId::plain(1).folder),
+            to_dir: Some(MemberId::plain(1).dir),
             term,
             message,
         });

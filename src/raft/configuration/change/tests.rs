@@ -6,12 +6,7 @@ use super::*;
 use crate::raft::MemberId;
 
 fn member(id: NodeId, role: MemberRole) -> Member {
-    Member {
-        id,
-        folder: Some(MemberId::plain(id).folder),
-        address: format!("host-{id}:7000"),
-        role,
-    }
+    Member { id, dir: Some(MemberId::plain(id).dir), address: format!("host-{id}:7000"), role }
 }
 
 fn of(members: &[(NodeId, MemberRole)]) -> Configuration {
@@ -48,11 +43,11 @@ fn a_voter_change_creates_a_joint_configuration_with_the_previous_voters() {
 
 #[test]
 fn a_replaced_member_joins_with_its_new_directory_and_loses_its_old_one() {
-    let change = Change::Replace { id: 2, folder: 77, address: "there:1".into() };
+    let change = Change::Replace { id: 2, dir: 77, address: "there:1".into() };
     let next = change.applied_to(&three()).expect("it may");
     let new = next.contact(2).expect("it is a member").clone();
-    assert_eq!((new.folder, new.role), (Some(77), MemberRole::Joining));
-    assert_eq!(next.outgoing()[1].folder, Some(2));
+    assert_eq!((new.dir, new.role), (Some(77), MemberRole::Joining));
+    assert_eq!(next.outgoing()[1].dir, Some(2));
     let after = next.left();
     assert_eq!(change.applied_to(&after), Ok(after.clone()), "repeated");
 }
@@ -60,22 +55,22 @@ fn a_replaced_member_joins_with_its_new_directory_and_loses_its_old_one() {
 #[test]
 fn settling_fills_empty_seats_only_and_changes_no_quorum() {
     let founding = Configuration::founding((1..=3).map(|id| (id, format!("host-{id}:1"))));
-    let record_founders = |folders: &[(NodeId, FolderId)]| Change::Settle {
-        folders: folders.iter().copied().collect(),
+    let record_founders = |dirs: &[(NodeId, DirectoryId)]| Change::Settle {
+        dirs: dirs.iter().copied().collect(),
         lineage: 9,
     };
     let first = record_founders(&[(1, 10), (2, 20)]).applied_to(&founding).expect("it may");
     assert_eq!((first.lineage(), first.is_joint()), (9, false));
-    assert_eq!(first.contact(3).map(|m| m.folder), Some(None));
+    assert_eq!(first.contact(3).map(|m| m.dir), Some(None));
     let then = record_founders(&[(2, 21), (3, 30)]).applied_to(&first).expect("it may");
-    let folders: Vec<_> = then.members().iter().map(|m| m.folder).collect();
-    assert_eq!(folders, [Some(10), Some(20), Some(30)]);
+    let dirs: Vec<_> = then.members().iter().map(|m| m.dir).collect();
+    assert_eq!(dirs, [Some(10), Some(20), Some(30)]);
     assert!(!then.is_joint());
 }
 
 #[test]
 fn settling_gives_a_lineage_only_to_a_cluster_without_one() {
-    let settle = |lineage| Change::Settle { folders: BTreeMap::new(), lineage };
+    let settle = |lineage| Change::Settle { dirs: BTreeMap::new(), lineage };
     let founding = Configuration::of(0, three().members().to_vec(), Vec::new());
 
     let first = settle(8).applied_to(&founding).expect("it may");
@@ -89,7 +84,7 @@ fn an_invalid_change_is_refused_with_its_reason() {
     let now = three();
     let there = |id, address: &str| Change::Move {
         id,
-        folder: MemberId::plain(id).folder,
+        dir: MemberId::plain(id).dir,
         address: address.into(),
     };
     let known = Change::Add(member(2, MemberRole::Learner));
@@ -100,8 +95,8 @@ fn an_invalid_change_is_refused_with_its_reason() {
     assert_eq!(refused(&Change::Demote(1), &one), ChangeError::LastVoter(1));
     let taken = refused(&there(1, "host-3:7000"), &now);
     assert!(matches!(taken, ChangeError::AddressTaken { by: 3, .. }), "{taken}");
-    let other = Change::Move { id: 1, folder: 5, address: "x:1".into() };
-    assert!(matches!(refused(&other, &now), ChangeError::OtherFolder { id: 1, .. }));
+    let other = Change::Move { id: 1, dir: 5, address: "x:1".into() };
+    assert!(matches!(refused(&other, &now), ChangeError::OtherDirectory { id: 1, .. }));
     // If a founder's directory is not in the log, no directory can be known to differ from it.
     let founding = Configuration::founding([(1, "host-1:1".to_string())]);
     let moved = other.applied_to(&founding).map(|next| next.members()[0].address.clone());
@@ -144,7 +139,7 @@ fn configuration() -> impl Strategy<Value = Configuration> {
 
 fn a_change() -> impl Strategy<Value = Change> {
     let id = || 1..11u64;
-    let folder = || prop_oneof![id().prop_map(FolderId::from), 1000..1003u128];
+    let dir = || prop_oneof![id().prop_map(DirectoryId::from), 1000..1003u128];
     let address = || id().prop_map(|id| format!("host-{id}:7000"));
     prop_oneof![
         (id(), role()).prop_map(|(id, role)| Change::Add(member(id, role))),
@@ -152,16 +147,12 @@ fn a_change() -> impl Strategy<Value = Change> {
         id().prop_map(Change::Demote),
         id().prop_map(Change::Remove),
         id().prop_map(Change::Seat),
-        (id(), folder(), address()).prop_map(|(id, folder, address)| Change::Replace {
+        (id(), dir(), address()).prop_map(|(id, dir, address)| Change::Replace {
             id,
-            folder,
+            dir,
             address
         }),
-        (id(), folder(), address()).prop_map(|(id, folder, address)| Change::Move {
-            id,
-            folder,
-            address
-        }),
+        (id(), dir(), address()).prop_map(|(id, dir, address)| Change::Move { id, dir, address }),
     ]
 }
 
@@ -169,10 +160,8 @@ fn a_change() -> impl Strategy<Value = Change> {
 fn quorums(configuration: &Configuration) -> Vec<BTreeSet<MemberId>> {
     let both =
         [configuration.voters().collect::<Vec<_>>(), configuration.outgoing().iter().collect()];
-    let named = |member: &Member| MemberId {
-        id: member.id,
-        folder: member.folder.expect("no empty seats here"),
-    };
+    let named =
+        |member: &Member| MemberId { id: member.id, dir: member.dir.expect("no empty seats here") };
     let all: BTreeSet<MemberId> = both.iter().flatten().map(|m| named(m)).collect();
     let all: Vec<MemberId> = all.into_iter().collect();
     let sets = (0..1u32 << all.len()).map(|bits| {
@@ -207,11 +196,11 @@ proptest! {
         }
         for voter in next.voters() {
             let before = now.contact(voter.id);
-            prop_assert_eq!(before.map(|member| member.folder), Some(voter.folder));
+            prop_assert_eq!(before.map(|member| member.dir), Some(voter.dir));
         }
         prop_assert_eq!(next.lineage(), now.lineage());
         if !next.is_joint() {
-            let named = |member: &Member| (member.id, member.folder);
+            let named = |member: &Member| (member.id, member.dir);
             prop_assert!(next.voters().map(named).eq(now.voters().map(named)));
         } else {
             prop_assert!(next.outgoing().iter().eq(now.voters()));

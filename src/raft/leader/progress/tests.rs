@@ -23,7 +23,7 @@ fn progress_applies_only_to_the_data_directory_that_made_it() {
     // The first is configured. The second is a founder's, and known only from its response.
     for configured in [Some(7), None] {
         let mut progress = Progress::new(configured, 5);
-        assert!(progress.accepts_folder(7));
+        assert!(progress.accepts_dir(7));
         assert!(progress.is_of(Some(7)));
         assert!(!progress.is_of(Some(8)));
     }

@@ -14,10 +14,7 @@ fn leader(configuration: &Configuration, voters: &[NodeId]) -> Raft {
 
 fn has(raft: &mut Raft, who: MemberId, matched: Index) {
     let (to, term) = (raft.id(), raft.term());
-    raft.step(Envelope {
-        from_folder: who.folder,
-        ..envelope(who.id, to, term, accepted(matched))
-    });
+    raft.step(Envelope { from_dir: who.dir, ..envelope(who.id, to, term, accepted(matched)) });
 }
 
 #[test]
@@ -50,11 +47,11 @@ fn a_learner_does_not_count_but_receives_the_log() {
 fn a_directory_whose_progress_is_not_tracked_does_not_count() {
     // Node 3 is in the old half with a directory that the leader does not track: it tracks the new
     // one.
-    let new = with_folder(&three(), 3, Some(1003));
+    let new = with_dir(&three(), 3, Some(1003));
     let outgoing = three().members().to_vec();
     let joint = Configuration::of(1, new.members().to_vec(), outgoing);
     let mut raft = leader(&joint, &[2]);
-    let [old, new] = [3, 1003].map(|folder| MemberId { id: 3, folder });
+    let [old, new] = [3, 1003].map(|dir| MemberId { id: 3, dir });
     has(&mut raft, old, 3);
     assert_eq!(raft.commit(), 0);
     has(&mut raft, new, 3);
@@ -65,7 +62,7 @@ fn a_directory_whose_progress_is_not_tracked_does_not_count() {
 
 #[test]
 fn an_empty_seat_does_not_count_towards_a_quorum() {
-    let empty_seat = with_folder(&three(), 3, None);
+    let empty_seat = with_dir(&three(), 3, None);
     let mut raft = leader(&empty_seat, &[2]);
     has(&mut raft, MemberId::plain(3), 3);
     assert_eq!(raft.commit(), 0);

@@ -75,7 +75,7 @@ fn a_vote_is_not_given_again_to_the_same_node_with_another_directory() {
     give(&mut raft, 2, 2, vote(id(1, 1)));
     sync(&mut raft);
     assert_eq!(said(&mut raft), [(2, Message::VoteReply { granted: true })]);
-    let other = Envelope { from_folder: 1002, ..envelope(2, 1, 2, vote(id(1, 1))) };
+    let other = Envelope { from_dir: 1002, ..envelope(2, 1, 2, vote(id(1, 1))) };
     raft.step(other);
     assert_eq!(said(&mut raft), [(2, Message::VoteReply { granted: false })]);
     assert_eq!(raft.hard_state().vote, Some(MemberId::plain(2)));
@@ -120,7 +120,7 @@ fn a_new_directory_that_replays_old_configurations_stays_quiet() {
     give_to(&mut raft, Some(1003), 1, Message::TimeoutNow);
     assert_eq!(raft.role(), RoleName::Follower);
     // The one that seats it.
-    let seated = with_folder(&three(), 3, Some(1003));
+    let seated = with_dir(&three(), 3, Some(1003));
     give_to(&mut raft, Some(1003), 1, append(id(2, 1), vec![change(3, 1, &seated)], 2));
     assert!(campaigns(&mut raft));
 }

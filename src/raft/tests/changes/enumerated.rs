@@ -59,9 +59,8 @@ fn prepare(story: Story, size: u64, order: Order) -> (World, NodeId, Change) {
         // The others notice that the old directory is gone.
         assert!(!world.until(30, |_| false));
     }
-    let (folder, address) = (world.folder(id), format!("node-{id}"));
-    let add =
-        |role| Change::Add(Member { id, folder: Some(folder), address: address.clone(), role });
+    let (dir, address) = (world.dir(id), format!("node-{id}"));
+    let add = |role| Change::Add(Member { id, dir: Some(dir), address: address.clone(), role });
     if story == Story::Promote {
         world.want(add(MemberRole::Learner));
         let learns = |world: &World| {
@@ -75,7 +74,7 @@ fn prepare(story: Story, size: u64, order: Order) -> (World, NodeId, Change) {
         Story::Promote => Change::Promote(id),
         Story::Remove | Story::RemoveLeader => Change::Remove(id),
         Story::Demote => Change::Demote(id),
-        Story::Replace => Change::Replace { id, folder, address },
+        Story::Replace => Change::Replace { id, dir, address },
     };
     (world, id, change)
 }
@@ -87,7 +86,7 @@ fn is_made(story: Story, id: NodeId, world: &World, known: &Configuration) -> bo
         Story::Remove | Story::RemoveLeader => member.is_none(),
         Story::Demote => member.is_some_and(|member| member.role == MemberRole::Learner),
         Story::Add | Story::Promote | Story::Replace => member.is_some_and(|member| {
-            member.role == MemberRole::Voter && member.folder == Some(world.folder(id))
+            member.role == MemberRole::Voter && member.dir == Some(world.dir(id))
         }),
     }
 }

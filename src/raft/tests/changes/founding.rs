@@ -3,7 +3,7 @@
 use super::*;
 
 /// The members' directory ids, as the leader has committed them; nothing before the first commit.
-fn folders(cluster: &Cluster) -> Vec<Option<FolderId>> {
+fn dirs(cluster: &Cluster) -> Vec<Option<DirectoryId>> {
     let leader = cluster.leader().map(|id| &cluster.nodes[&id].raft);
     let Some(logged) = leader.map(Raft::committed_configuration) else {
         return Vec::new();
@@ -11,7 +11,7 @@ fn folders(cluster: &Cluster) -> Vec<Option<FolderId>> {
     let members = logged.configuration.members().iter();
     match logged.configuration.is_founding() {
         true => Vec::new(),
-        false => members.map(|member| member.folder).collect(),
+        false => members.map(|member| member.dir).collect(),
     }
 }
 
@@ -20,8 +20,8 @@ fn the_first_leader_logs_the_directory_ids_of_all_founders() {
     for size in [1, 2, 3, 5] {
         let mut cluster = Cluster::founded(size, |_| {});
         let leader = cluster.elect();
-        let all: Vec<_> = (1..=size).map(|id| Some(FolderId::from(id))).collect();
-        cluster.until("the folders are in the log", |cluster| folders(cluster) == all);
+        let all: Vec<_> = (1..=size).map(|id| Some(DirectoryId::from(id))).collect();
+        cluster.until("the folders are in the log", |cluster| dirs(cluster) == all);
         let raft = cluster.node(leader);
         assert_eq!(raft.committed_configuration().index, 2, "one entry of {size}");
         let configuration = raft.committed_configuration().configuration.clone();
@@ -42,16 +42,16 @@ fn a_late_founders_seat_is_left_empty_only_if_a_membership_change_was_requested(
     cluster.crash(3);
     cluster.elect();
     (0..200).for_each(|_| cluster.tick());
-    let none: [Option<FolderId>; 0] = [];
-    assert_eq!(folders(&cluster), none, "one more failure would stop it");
+    let none: [Option<DirectoryId>; 0] = [];
+    assert_eq!(dirs(&cluster), none, "one more failure would stop it");
     cluster.add(9);
     let change = newcomer(&cluster, 9, MemberRole::Learner);
     cluster.change(&change);
     let without = [Some(1), Some(2), None, Some(9)];
-    cluster.until("the others are there", |all| folders(all) == without);
+    cluster.until("the others are there", |all| dirs(all) == without);
     cluster.restart(3);
     let with = [Some(1), Some(2), Some(3), Some(9)];
-    cluster.until("it is there too", |all| folders(all) == with);
+    cluster.until("it is there too", |all| dirs(all) == with);
 }
 
 #[test]
@@ -63,14 +63,14 @@ fn a_change_that_needs_a_late_founder_is_refused_only_after_an_election_timeout(
     let attempt = |cluster: &mut Cluster| cluster.node(leader).change(&change, false);
     assert_eq!(attempt(&mut cluster), Err(ChangeError::Busy));
     let without = [Some(1), Some(2), None];
-    cluster.until("the others are logged", |all| folders(all) == without);
+    cluster.until("the others are logged", |all| dirs(all) == without);
     assert_eq!(attempt(&mut cluster), Err(ChangeError::Busy));
     (0..40).for_each(|_| cluster.tick());
     let refused = ChangeError::NoLiveMajority { voters: 2, live: 1 };
     assert_eq!(attempt(&mut cluster), Err(refused));
     cluster.restart(3);
     let with = [Some(1), Some(2), Some(3)];
-    cluster.until("it is logged too", |all| folders(all) == with);
+    cluster.until("it is logged too", |all| dirs(all) == with);
     cluster.change(&change);
     cluster.until_voters(&[leader, 3]);
 }
@@ -83,19 +83,19 @@ fn the_first_leader_waits_a_bounded_time_for_the_founders() {
         let present = size - absent;
         (present + 1..=size).for_each(|id| cluster.crash(id));
         cluster.elect();
-        let seat = |id: NodeId| (id <= present).then_some(FolderId::from(id));
+        let seat = |id: NodeId| (id <= present).then_some(DirectoryId::from(id));
         let without: Vec<_> = (1..=size).map(seat).collect();
         let mut ticks = 0;
-        while folders(&cluster).is_empty() && ticks < 4000 {
+        while dirs(&cluster).is_empty() && ticks < 4000 {
             cluster.tick();
             ticks += 1;
         }
-        assert_eq!(folders(&cluster), without, "{size} founders");
+        assert_eq!(dirs(&cluster), without, "{size} founders");
         assert!(ticks > 2000, "after {ticks} ticks");
         // One comes with its old directory, and another one would be let in with a new one.
         cluster.restart(size);
         cluster.until("its seat is taken", |all| {
-            folders(all).last() == Some(&Some(FolderId::from(size)))
+            dirs(all).last() == Some(&Some(DirectoryId::from(size)))
         });
         cluster.wipe(present + 1);
         let change = replacement(&cluster, present + 1);
@@ -104,7 +104,7 @@ fn the_first_leader_waits_a_bounded_time_for_the_founders() {
             let all: Vec<NodeId> = (1..=size).collect();
             cluster.until("it has the empty seat", |cluster| {
                 cluster.voters().is_some_and(|voters| voters == all)
-                    && folders(cluster)[present as usize].is_some()
+                    && dirs(cluster)[present as usize].is_some()
             });
         }
     }
@@ -119,12 +119,12 @@ fn an_unadmitted_directory_takes_an_empty_seat_only_by_a_membership_change() {
     let refused = cluster.node(leader).change(&change, false);
     assert_eq!(refused, Err(ChangeError::Busy));
     let without = [Some(1), Some(2), None];
-    cluster.until("the others are there", |all| folders(all) == without);
+    cluster.until("the others are there", |all| dirs(all) == without);
     (0..100).for_each(|_| cluster.tick());
-    assert_eq!(folders(&cluster), without);
+    assert_eq!(dirs(&cluster), without);
     cluster.change(&change);
     cluster.until_voters(&[1, 2, 3]);
-    assert_eq!(folders(&cluster), [Some(1), Some(2), Some(1003)]);
+    assert_eq!(dirs(&cluster), [Some(1), Some(2), Some(1003)]);
 }
 
 #[test]
@@ -148,21 +148,22 @@ fn uncommitted_directory_ids_may_be_logged_differently_by_the_next_leader() {
         cluster.settle_for(holds);
     }
     let first = entered(&cluster).expect("just seen");
-    assert_eq!(folders(&cluster), []);
+    assert_eq!(dirs(&cluster), []);
     cluster.isolate(first);
     cluster.until("another one leads", |cluster| {
         let leader = cluster.leader().filter(|leader| *leader != first);
         if let Some(leader) = leader
-            && folders(cluster).is_empty()
+            && dirs(cluster).is_empty()
         {
             let refused = cluster.node(leader).change(&Change::Demote(first), false);
             assert!(refused.is_err(), "{refused:?}");
         }
-        leader.is_some() && !folders(cluster).is_empty()
+        leader.is_some() && !dirs(cluster).is_empty()
     });
-    let expected: Vec<_> = (1..=3).map(|id| (id != first).then_some(FolderId::from(id))).collect();
-    assert_eq!(folders(&cluster), expected);
+    let expected: Vec<_> =
+        (1..=3).map(|id| (id != first).then_some(DirectoryId::from(id))).collect();
+    assert_eq!(dirs(&cluster), expected);
     cluster.heal();
     let all = [Some(1), Some(2), Some(3)];
-    cluster.until("the former leader is entered", |cluster| folders(cluster) == all);
+    cluster.until("the former leader is entered", |cluster| dirs(cluster) == all);
 }

@@ -149,7 +149,7 @@ fn changes_are_made_one_at_a_time_and_only_after_a_commit_in_the_leaders_term() 
     sync(&mut raft);
     let four = Change::Add(Member {
         id: 4,
-        folder: Some(4),
+        dir: Some(4),
         address: "four".into(),
         role: MemberRole::Learner,
     });

@@ -169,8 +169,8 @@ fn a_replaced_directory_that_returns_does_not_disrupt_the_cluster() {
     let lost = others(leader)[0];
     cluster.crash(lost);
     (0..60).for_each(|_| cluster.tick());
-    let other = MemberId { id: lost, folder: 1234 };
-    let change = Change::Replace { id: lost, folder: other.folder, address: "elsewhere".into() };
+    let other = MemberId { id: lost, dir: 1234 };
+    let change = Change::Replace { id: lost, dir: other.dir, address: "elsewhere".into() };
     cluster.change(&change);
     cluster.until("the old folder is out", |cluster| {
         let committed = cluster.node(leader).committed_configuration();
@@ -184,10 +184,9 @@ fn a_replaced_directory_that_returns_does_not_disrupt_the_cluster() {
 }
 
 /// Node 3, which founds its cluster with this directory.
-fn founder(folder: FolderId, admitted: bool) -> Raft {
+fn founder(dir: DirectoryId, admitted: bool) -> Raft {
     let founders = (1..=3).map(|id| (id, format!("node-{id}")));
-    let config =
-        Config { folder, admitted, ..Config::new(3, Configuration::founding(founders), 3) };
+    let config = Config { dir, admitted, ..Config::new(3, Configuration::founding(founders), 3) };
     let mut raft = Raft::new(config, HardState::default(), Vec::new());
     sync(&mut raft);
     raft
@@ -200,9 +199,9 @@ fn hear(raft: &mut Raft, index: Index, now: &Configuration) -> bool {
         1 => EntryId::ZERO,
         _ => id(index - 1, 1),
     };
-    let folder = raft.common.me().folder;
+    let dir = raft.common.me().dir;
     let message = append(prev, vec![change(index, 1, now)], index);
-    give_to(raft, Some(folder), 1, message);
+    give_to(raft, Some(dir), 1, message);
     sync(raft);
     assert_eq!(raft.committed_configuration().index, index);
     raft.is_removed()
@@ -215,7 +214,7 @@ fn a_founder_with_a_new_directory_is_not_a_member_until_the_log_says_so() {
     let mut raft = founder(1003, false);
     let former = hear(&mut raft, 1, &three());
     assert!(!former, "the former folder is a member");
-    let new = with_folder(&three(), 3, Some(1003));
+    let new = with_dir(&three(), 3, Some(1003));
     assert!(!hear(&mut raft, 2, &new));
     assert!(hear(&mut raft, 3, &members([1, 2], [], [])));
 }
@@ -223,13 +222,13 @@ fn a_founder_with_a_new_directory_is_not_a_member_until_the_log_says_so() {
 /// The first leader did not hear it, and entered the others without it. Its seat waits for it.
 #[test]
 fn an_admitted_founder_whose_seat_is_empty_is_not_removed() {
-    let empty = with_folder(&three(), 3, None);
+    let empty = with_dir(&three(), 3, None);
     let mut raft = founder(3, true);
     assert!(!hear(&mut raft, 1, &empty), "its seat is empty");
     assert!(!hear(&mut raft, 2, &three()), "it is seated");
     assert!(hear(&mut raft, 3, &members([1, 2], [], [])));
     let mut raft = founder(3, true);
     assert!(!hear(&mut raft, 1, &empty));
-    let another = with_folder(&three(), 3, Some(1003));
+    let another = with_dir(&three(), 3, Some(1003));
     assert!(hear(&mut raft, 2, &another), "another folder is there");
 }

@@ -14,7 +14,7 @@ mod tracking;
 
 use super::harness::{Cluster, envelope, members, take_messages, take_write};
 use crate::raft::{
-    Change, ChangeError, Config, Configuration, Entry, EntryId, Envelope, FolderId, HardState,
+    Change, ChangeError, Config, Configuration, DirectoryId, Entry, EntryId, Envelope, HardState,
     Index, LoggedConfiguration, Member, MemberId, MemberRole, Message, NodeId, Payload, Raft,
     RoleName, SnapshotMeta, StoredSnapshot, Term,
 };
@@ -47,9 +47,8 @@ fn node(me: NodeId, term: Term, log: Vec<Entry>) -> Raft {
 }
 
 /// A node with this directory that is to join, and knows no members.
-fn joiner(me: NodeId, folder: FolderId) -> Raft {
-    let config =
-        Config { folder, admitted: false, ..Config::new(me, Configuration::default(), me) };
+fn joiner(me: NodeId, dir: DirectoryId) -> Raft {
+    let config = Config { dir, admitted: false, ..Config::new(me, Configuration::default(), me) };
     Raft::new(config, HardState::default(), Vec::new())
 }
 
@@ -59,9 +58,9 @@ fn give(raft: &mut Raft, from: NodeId, term: Term, message: Message) {
 }
 
 /// Delivers a message whose sender has this directory for the node.
-fn give_to(raft: &mut Raft, to_folder: Option<FolderId>, term: Term, message: Message) {
+fn give_to(raft: &mut Raft, to_dir: Option<DirectoryId>, term: Term, message: Message) {
     let named = envelope(2, raft.id(), term, message);
-    raft.step(Envelope { to_folder, ..named });
+    raft.step(Envelope { to_dir, ..named });
 }
 
 fn append(prev: EntryId, entries: Vec<Entry>, commit: Index) -> Message {
@@ -120,23 +119,18 @@ fn yes(raft: &mut Raft, from: NodeId) {
 
 /// Node `id` with its present directory, to be added.
 fn newcomer(cluster: &Cluster, id: NodeId, role: MemberRole) -> Change {
-    Change::Add(Member {
-        id,
-        folder: Some(cluster.folder(id)),
-        address: format!("node-{id}"),
-        role,
-    })
+    Change::Add(Member { id, dir: Some(cluster.dir(id)), address: format!("node-{id}"), role })
 }
 
 /// Asks the others to accept the node's current directory.
 fn replacement(cluster: &Cluster, id: NodeId) -> Change {
-    Change::Replace { id, folder: cluster.folder(id), address: format!("new-{id}") }
+    Change::Replace { id, dir: cluster.dir(id), address: format!("new-{id}") }
 }
 
 /// A configuration of which the member with this id has another directory.
-fn with_folder(of: &Configuration, id: NodeId, folder: Option<FolderId>) -> Configuration {
+fn with_dir(of: &Configuration, id: NodeId, dir: Option<DirectoryId>) -> Configuration {
     let change = |member: &Member| match member.id == id {
-        true => Member { folder, ..member.clone() },
+        true => Member { dir, ..member.clone() },
         false => member.clone(),
     };
     let members = of.members().iter().map(change).collect();

@@ -15,7 +15,7 @@ fn a_message_for_a_former_directory_is_not_answered_and_is_reported_once() {
     }
     let output = raft.output(Capacity::EVERYTHING);
     assert_eq!((raft.term(), output.messages), (0, vec![]));
-    let told = ConfigurationEvent::WrongFolder { from: 2 };
+    let told = ConfigurationEvent::WrongDirectory { from: 2 };
     assert_eq!(output.configuration_events, [told]);
 }
 
@@ -49,7 +49,7 @@ fn a_non_members_term_deposes_no_leader() {
         give(&mut raft, 9, term + 7, message);
     }
     // A member, but with a directory that the configuration does not have.
-    raft.step(Envelope { from_folder: 1002, ..envelope(2, 1, term + 7, Message::Outdated) });
+    raft.step(Envelope { from_dir: 1002, ..envelope(2, 1, term + 7, Message::Outdated) });
     assert_eq!((raft.role(), raft.term()), (RoleName::Leader, term));
     give(&mut raft, 2, term + 7, Message::Outdated);
     assert_eq!((raft.role(), raft.term()), (RoleName::Follower, term + 7));
@@ -108,7 +108,7 @@ fn while_directories_are_unknown_the_first_one_that_answers_counts() {
     sync(&mut raft);
     let (term, last) = (raft.term(), raft.last().index);
     give(&mut raft, 3, term, Message::HeartbeatReply { round: 0, level: 1 });
-    raft.step(Envelope { from_folder: 1003, ..envelope(3, 1, term, accepted(last)) });
+    raft.step(Envelope { from_dir: 1003, ..envelope(3, 1, term, accepted(last)) });
     assert_eq!(raft.commit(), 0, "a second folder of node 3 counts");
     give(&mut raft, 3, term, accepted(last));
     assert_eq!(raft.commit(), last);
@@ -119,11 +119,11 @@ fn while_directories_are_unknown_the_first_one_that_answers_counts() {
 #[test]
 fn a_founder_with_a_new_directory_is_not_a_member_until_the_log_says_so() {
     let founding = Configuration::founding((1..=3).map(|id| (id, format!("node-{id}:1"))));
-    let config = Config { folder: 1003, admitted: false, ..Config::new(3, founding, 3) };
+    let config = Config { dir: 1003, admitted: false, ..Config::new(3, founding, 3) };
     let mut raft = Raft::new(config, HardState::default(), Vec::new());
-    let with = |folder, role| {
+    let with = |dir, role| {
         let mut members = three().members().to_vec();
-        (members[2].folder, members[2].role) = (Some(folder), role);
+        (members[2].dir, members[2].role) = (Some(dir), role);
         Configuration::of(1, members, Vec::new())
     };
     // It tells whom it speaks to, as each node does that starts.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::raft::tests::swarm::checker::Checker;
 use crate::raft::tests::swarm::disk::Disk;
 use crate::raft::{
-    Capacity, Change, Config, Configuration, Entry, Envelope, FolderId, HardState, Member,
+    Capacity, Change, Config, Configuration, DirectoryId, Entry, Envelope, HardState, Member,
     MemberId, MemberRole, NodeId, Payload, Raft, RoleName,
 };
 
@@ -196,8 +196,8 @@ impl World {
         Some((configuration, is_committed && is_settled))
     }
 
-    pub fn folder(&self, id: NodeId) -> FolderId {
-        self.nodes[&id].config.folder
+    pub fn dir(&self, id: NodeId) -> DirectoryId {
+        self.nodes[&id].config.dir
     }
 
     /// The node stops. Its next write is either `written` but not reported, or lost with the other
@@ -236,10 +236,10 @@ impl World {
         self.crash(id, false);
         self.lose_messages(id);
         let node = self.node(id);
-        let folder = node.config.folder;
+        let dir = node.config.dir;
         let disk = std::mem::take(&mut node.disk);
-        (node.config.folder, node.config.admitted) = (folder + 1000, false);
-        self.lost.insert(MemberId { id, folder }, disk);
+        (node.config.dir, node.config.admitted) = (dir + 1000, false);
+        self.lost.insert(MemberId { id, dir }, disk);
         self.restart(id);
     }
 
@@ -275,8 +275,7 @@ impl World {
             // There is nothing to judge.
             return self.carry(id);
         }
-        let member =
-            |(id, node): (&NodeId, &Node)| MemberId { id: *id, folder: node.config.folder };
+        let member = |(id, node): (&NodeId, &Node)| MemberId { id: *id, dir: node.config.dir };
         let present = self.nodes.iter().map(|all| (member(all), &all.1.disk));
         let lost = self.lost.iter().map(|(member, disk)| (*member, disk));
         let disks = present.chain(lost).collect();

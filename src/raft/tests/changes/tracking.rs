@@ -32,7 +32,7 @@ fn tick(raft: &mut Raft, responders: &[NodeId]) {
 }
 
 fn add(id: NodeId, role: MemberRole) -> Change {
-    Change::Add(Member { id, folder: Some(id.into()), address: format!("node-{id}"), role })
+    Change::Add(Member { id, dir: Some(id.into()), address: format!("node-{id}"), role })
 }
 
 /// Commits and applies a change that takes one entry.
@@ -68,7 +68,7 @@ fn a_voter_counts_as_reachable_until_it_is_silent_for_an_election_timeout() {
 #[test]
 fn a_member_is_replaced_only_after_silence_for_the_longest_election_timeout() {
     let mut raft = leader(three());
-    let replace = Change::Replace { id: 3, folder: 1003, address: "new".into() };
+    let replace = Change::Replace { id: 3, dir: 1003, address: "new".into() };
 
     for ticks in 0..2 * raft.election_ticks() {
         let refused = ChangeError::StillAlive {
@@ -94,8 +94,8 @@ fn a_leader_that_stops_awaiting_founders_logs_those_that_responded() {
     tick(&mut raft, &[2]);
 
     let logged = raft.configuration().configuration.members();
-    let folders: Vec<_> = logged.iter().map(|member| member.folder).collect();
-    assert_eq!(folders, [Some(1), Some(2), None]);
+    let dirs: Vec<_> = logged.iter().map(|member| member.dir).collect();
+    assert_eq!(dirs, [Some(1), Some(2), None]);
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn a_leader_accepts_acknowledgements_from_the_removed_directory_only() {
     let removed = raft.member_progress().into_iter().find(|member| member.id == 4);
     assert_eq!(removed.map(|member| member.matched), Some(raft.last().index));
     let Role::Leader(leader) = &raft.role else { panic!("it stepped down") };
-    assert!(!leader.is_departing(MemberId { id: 4, folder: 1004 }));
+    assert!(!leader.is_departing(MemberId { id: 4, dir: 1004 }));
     assert!(!leader.is_departing(MemberId::plain(2)));
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Cluster, Node};
 use crate::raft::{
-    Change, ChangeError, Config, Configuration, Envelope, FolderId, Index, Member, MemberId,
+    Change, ChangeError, Config, Configuration, DirectoryId, Envelope, Index, Member, MemberId,
     MemberRole, Message, NodeId, Term,
 };
 
@@ -10,9 +10,9 @@ use crate::raft::{
 pub fn envelope(from: NodeId, to: NodeId, term: Term, message: Message) -> Envelope {
     Envelope {
         from,
-        from_folder: MemberId::plain(from).folder,
+        from_dir: MemberId::plain(from).dir,
         to,
-        to_folder: Some(MemberId::plain(to).folder),
+        to_dir: Some(MemberId::plain(to).dir),
         term,
         message,
     }
@@ -26,7 +26,7 @@ pub fn members<const V: usize, const O: usize, const L: usize>(
 ) -> Configuration {
     let member = |id: NodeId, role| Member {
         id,
-        folder: Some(MemberId::plain(id).folder),
+        dir: Some(MemberId::plain(id).dir),
         address: String::new(),
         role,
     };
@@ -44,7 +44,7 @@ impl Cluster {
             founding: Configuration::default(),
             admitted: false,
             id,
-            folder: MemberId::plain(id).folder,
+            dir: MemberId::plain(id).dir,
             seed: id,
             ..any.config.clone()
         };
@@ -52,8 +52,8 @@ impl Cluster {
     }
 
     /// The node's current directory id.
-    pub fn folder(&self, id: NodeId) -> FolderId {
-        self.nodes[&id].config.folder
+    pub fn dir(&self, id: NodeId) -> DirectoryId {
+        self.nodes[&id].config.dir
     }
 
     /// Asks the current leader to change the members, and retries until it accepts.

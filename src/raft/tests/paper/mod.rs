@@ -81,14 +81,7 @@ fn time_out(raft: &mut Raft) {
 
 fn give(raft: &mut Raft, from: NodeId, term: Term, message: Message) {
     let to = raft.id();
-    raft.step(Envelope {
-        from,
-        from_folder: from.into(),
-        to,
-        to_folder: Some(to.into()),
-        term,
-        message,
-    });
+    raft.step(Envelope { from, from_dir: from.into(), to, to_dir: Some(to.into()), term, message });
 }
 
 /// The messages that the core sends now: to whom, in which term, and what.

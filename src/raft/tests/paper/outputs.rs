@@ -22,13 +22,13 @@ fn after_a_fault_an_output_has_the_fault_and_the_events_but_no_work() {
     give(&mut raft, 2, 1, first.clone());
     // The rejection of this append waits for no write.
     give(&mut raft, 2, 1, append(id(5, 1), vec![], 1));
-    raft.step(Envelope { to_folder: Some(1001), ..envelope(3, 1, 1, first.clone()) });
+    raft.step(Envelope { to_dir: Some(1001), ..envelope(3, 1, 1, first.clone()) });
 
     give(&mut raft, 3, 1, first);
 
     let output = raft.output(Capacity::EVERYTHING);
     assert_eq!(output.fault, Some(Fault::TwoLeaders { known: 2, other: 3, term: 1 }));
     assert_eq!(output.events.last().map(|event| event.leader), Some(Some(2)));
-    assert!(output.configuration_events.contains(&ConfigurationEvent::WrongFolder { from: 3 }));
+    assert!(output.configuration_events.contains(&ConfigurationEvent::WrongDirectory { from: 3 }));
     assert!(output.messages.is_empty() && output.write.is_none() && output.entries.is_empty());
 }

@@ -52,7 +52,7 @@ fn a_message_for_another_node_or_a_response_from_a_non_member_is_ignored() {
     let mut raft = follower(3, 5, &[]);
     give(&mut raft, 9, 7, Message::Outdated);
     let (message, term) = (vote(id(9, 6)), 7);
-    raft.step(Envelope { from: 2, from_folder: 2, to: 3, to_folder: Some(3), term, message });
+    raft.step(Envelope { from: 2, from_dir: 2, to: 3, to_dir: Some(3), term, message });
     assert_eq!((raft.term(), said(&mut raft)), (5, vec![]));
 }
 

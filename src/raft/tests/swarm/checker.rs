@@ -48,9 +48,9 @@ struct Seen {
 /// independently, because the product's own count is under test.
 fn decide(configuration: &Configuration, these: &BTreeSet<MemberId>) -> bool {
     let is_one = |member: &&&Member| {
-        let folder = member.folder.expect("no empty seats here");
+        let dir = member.dir.expect("no empty seats here");
         let id = member.id;
-        these.contains(&MemberId { id, folder })
+        these.contains(&MemberId { id, dir })
     };
     [configuration.members(), configuration.outgoing()].into_iter().all(|half| {
         let voters = half.iter().filter(|member| member.role == MemberRole::Voter);
@@ -76,23 +76,21 @@ impl Checker {
     fn stand(&mut self, configuration: &Configuration) {
         let members = configuration.members().iter();
         self.standing.extend(members.filter_map(|member| {
-            let (id, folder) = (member.id, member.folder?);
-            Some(MemberId { id, folder })
+            let (id, dir) = (member.id, member.dir?);
+            Some(MemberId { id, dir })
         }));
     }
 
     /// A message leaves: the term, vote or entries that it speaks of must be on disk by now (paper
     /// figure 2, "updated on stable storage before responding").
     pub fn leaves(&mut self, envelope: &Envelope, raft: &Raft, disk: &Disk) {
-        let Envelope { from, from_folder, to, to_folder, term, .. } = *envelope;
-        let me = MemberId { id: from, folder: from_folder };
+        let Envelope { from, from_dir, to, to_dir, term, .. } = *envelope;
+        let me = MemberId { id: from, dir: from_dir };
         let on_disk = disk.hard_state;
         assert!(on_disk.term >= term, "a term left before it was durable");
         let vote = match envelope.message {
             Message::Vote { .. } => Some(me),
-            Message::VoteReply { granted: true } => {
-                to_folder.map(|folder| MemberId { id: to, folder })
-            }
+            Message::VoteReply { granted: true } => to_dir.map(|dir| MemberId { id: to, dir }),
             _ => None,
         };
         if let Some(vote) = vote {
@@ -196,9 +194,9 @@ impl Checker {
         let committed = self.canonical.len() as Index;
         assert!(before <= committed, "two changes at once: {before} and {}", entry.id);
         for voter in configuration.voters() {
-            let folder = voter.folder.expect("no empty seats here");
+            let dir = voter.dir.expect("no empty seats here");
             let id = voter.id;
-            let stands = self.standing.contains(&MemberId { id, folder });
+            let stands = self.standing.contains(&MemberId { id, dir });
             assert!(stands, "node {id} votes at {} and never learnt", entry.id);
         }
     }

@@ -7,11 +7,11 @@ impl World {
     /// Any change of any node, sensible or not.
     pub fn draw_change(&mut self) -> Change {
         let id = self.dice.below(self.plan.nodes) + 1;
-        let folder = self.peers[&id].config.folder;
+        let dir = self.peers[&id].config.dir;
         let address = format!("node-{id}-{}", self.dice.below(3));
         let add = |role| {
-            let (folder, address) = (Some(folder), address.clone());
-            Change::Add(Member { id, folder, address, role })
+            let (dir, address) = (Some(dir), address.clone());
+            Change::Add(Member { id, dir, address, role })
         };
         match self.dice.below(8) {
             0 | 1 => add(MemberRole::Joining),
@@ -19,8 +19,8 @@ impl World {
             3 => Change::Promote(id),
             4 => Change::Demote(id),
             5 => Change::Remove(id),
-            6 => Change::Replace { id, folder, address },
-            _ => Change::Move { id, folder, address },
+            6 => Change::Replace { id, dir, address },
+            _ => Change::Move { id, dir, address },
         }
     }
 
@@ -50,8 +50,8 @@ impl World {
     fn survives(&self, configuration: &Configuration, losing: Option<NodeId>) -> bool {
         let lives = |member: &&Member| {
             self.peers.values().any(|peer| {
-                let MemberId { id, folder } = peer.member();
-                Some(id) != losing && id == member.id && Some(folder) == member.folder
+                let MemberId { id, dir } = peer.member();
+                Some(id) != losing && id == member.id && Some(dir) == member.dir
             })
         };
         let halves = [configuration.members(), configuration.outgoing()];
@@ -73,7 +73,7 @@ impl World {
         self.network.clear();
         let peer = self.peer(id);
         let (member, disk) = (peer.member(), std::mem::take(&mut peer.disk));
-        peer.config.folder += 1000;
+        peer.config.dir += 1000;
         peer.config.admitted = false;
         self.lost.insert(member, disk);
         self.wipes += 1;
@@ -116,13 +116,13 @@ impl World {
         let is_committed = logged.index <= raft.commit();
         let members = logged.configuration.members();
         let lost = members.iter().find(|member| {
-            let present = self.peers[&member.id].config.folder;
-            member.folder != Some(present)
+            let present = self.peers[&member.id].config.dir;
+            member.dir != Some(present)
         });
         if let Some(lost) = lost {
-            let (id, folder) = (lost.id, self.peers[&lost.id].config.folder);
+            let (id, dir) = (lost.id, self.peers[&lost.id].config.dir);
             let address = format!("new-{id}");
-            let change = Change::Replace { id, folder, address };
+            let change = Change::Replace { id, dir, address };
             self.change(leader, &change);
             return None;
         }

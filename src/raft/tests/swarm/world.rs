@@ -47,7 +47,7 @@ pub struct World {
 
 impl Peer {
     pub fn member(&self) -> MemberId {
-        MemberId { id: self.config.id, folder: self.config.folder }
+        MemberId { id: self.config.id, dir: self.config.dir }
     }
 }
 

@@ -31,8 +31,8 @@ use names::{Names, Renaming};
 /// other data directories, each of which is a `SimDisk`, too: they crash together.
 #[derive(Clone)]
 pub struct SimDisk {
-    folder: Arc<PathBuf>,
-    /// Which of the disk's directories this is, as an index into [`DiskState::folders`].
+    dir: Arc<PathBuf>,
+    /// Which of the disk's directories this is, as an index into [`DiskState::dirs`].
     at: usize,
     state: Arc<Mutex<DiskState>>,
 }
@@ -40,7 +40,7 @@ pub struct SimDisk {
 /// Omits the files, which are behind a lock and may hold password hashes.
 impl fmt::Debug for SimDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SimDisk").field("folder", &self.folder).finish_non_exhaustive()
+        f.debug_struct("SimDisk").field("folder", &self.dir).finish_non_exhaustive()
     }
 }
 
@@ -63,9 +63,9 @@ pub(super) struct DiskState {
     random: u64,
     files: Vec<Contents>,
     /// The names of the files in each directory. The first is the one that the disk is made with.
-    pub(super) folders: Vec<Names>,
+    pub(super) dirs: Vec<Names>,
     /// The names of directories; the first directory has none.
-    pub(super) folder_names: Names,
+    pub(super) dir_names: Names,
     /// How many operations have changed the disk or tried to, since it was made.
     operations: u64,
     stop_at: Option<u64>,
@@ -84,8 +84,8 @@ impl SimDisk {
         let state = DiskState {
             random: seed,
             files: Vec::new(),
-            folders: vec![Names::default()],
-            folder_names: Names::default(),
+            dirs: vec![Names::default()],
+            dir_names: Names::default(),
             operations: 0,
             stop_at: None,
             fail_at: None,
@@ -96,7 +96,7 @@ impl SimDisk {
             failed_reads: BTreeSet::new(),
         };
         Self {
-            folder: Arc::new(PathBuf::from("/simulated")),
+            dir: Arc::new(PathBuf::from("/simulated")),
             at: 0,
             state: Arc::new(Mutex::new(state)),
         }
@@ -104,12 +104,12 @@ impl SimDisk {
 
     /// The same directory on a disk in this state.
     fn with(&self, state: DiskState) -> Self {
-        Self { folder: self.folder.clone(), at: self.at, state: Arc::new(Mutex::new(state)) }
+        Self { dir: self.dir.clone(), at: self.at, state: Arc::new(Mutex::new(state)) }
     }
 
     /// The directory of this number, called `name`, on the same disk.
-    pub(super) fn folder_at(&self, at: usize, name: &str) -> Self {
-        Self { folder: Arc::new(self.folder.join(name)), at, state: self.state.clone() }
+    pub(super) fn dir_at(&self, at: usize, name: &str) -> Self {
+        Self { dir: Arc::new(self.dir.join(name)), at, state: self.state.clone() }
     }
 
     pub(super) fn state(&self) -> &Mutex<DiskState> {
@@ -129,18 +129,18 @@ impl SimDisk {
         let mut state = self.state.lock();
         let mut random = next(&mut state.random);
 
-        let folders = state.folders.iter();
-        let folders = folders.map(|names| names.after_crash(outcome, &mut random));
-        let folders = folders.collect();
-        let folder_names = state.folder_names.after_crash(outcome, &mut random);
+        let dirs = state.dirs.iter();
+        let dirs = dirs.map(|names| names.after_crash(outcome, &mut random));
+        let dirs = dirs.collect();
+        let dir_names = state.dir_names.after_crash(outcome, &mut random);
         let files = state.files.iter();
         let files = files.map(|file| file.after_crash(outcome, &mut random));
         let files = files.collect();
 
         self.with(DiskState {
             files,
-            folders,
-            folder_names,
+            dirs,
+            dir_names,
             random,
             operations: 0,
             stop_at: None,
@@ -220,7 +220,7 @@ impl SimDisk {
     /// If there is no such file, or the file ends before the offset.
     pub fn flip_bit(&self, name: &str, offset: usize, bit: u8) {
         let mut state = self.state.lock();
-        let id = state.folders[self.at].now[name];
+        let id = state.dirs[self.at].now[name];
         let file = &mut state.files[id];
         file.flip(offset, bit);
     }
@@ -229,7 +229,7 @@ impl SimDisk {
     /// one's byte, and its place in the byte. None if the file is not there.
     pub fn flipped_bits(&self, name: &str) -> Vec<(usize, u8)> {
         let state = self.state.lock();
-        let id = state.folders[self.at].now.get(name);
+        let id = state.dirs[self.at].now.get(name);
         let file = id.map(|id| &state.files[*id]);
         file.map_or(Vec::new(), |file| file.flipped.iter().copied().collect())
     }
@@ -237,7 +237,7 @@ impl SimDisk {
     /// Returns all bytes of a file, durable or not; `None` if there is no such file.
     pub fn contents(&self, name: &str) -> Option<Vec<u8>> {
         let state = self.state.lock();
-        let id = *state.folders[self.at].now.get(name)?;
+        let id = *state.dirs[self.at].now.get(name)?;
         Some(state.files[id].written.clone())
     }
 
@@ -246,13 +246,13 @@ impl SimDisk {
         let mut state = self.state.lock();
         let id = state.files.len();
         state.files.push(Contents::durable(bytes));
-        state.folders[self.at].change_durably(vec![(name.into(), Some(id))]);
+        state.dirs[self.at].change_durably(vec![(name.into(), Some(id))]);
     }
 
     /// Removes a file, durably.
     pub fn take_away(&self, name: &str) {
         let mut state = self.state.lock();
-        state.folders[self.at].change_durably(vec![(name.into(), None)]);
+        state.dirs[self.at].change_durably(vec![(name.into(), None)]);
     }
 
     /// Returns a copy of this disk, with the same contents, durable and not. Later changes to one
@@ -280,7 +280,7 @@ impl DiskState {
             Unreadable::Nothing => false,
             Unreadable::File(name) => {
                 let has_file = |names: &Names| names.now.get(name) == file.as_ref();
-                file.is_some() && self.folders.iter().any(has_file)
+                file.is_some() && self.dirs.iter().any(has_file)
             }
             Unreadable::Everything => true,
             Unreadable::Once(after) => match after.checked_sub(1) {
@@ -298,7 +298,7 @@ impl DiskState {
             return Ok(());
         }
 
-        let mut names = self.folders.iter().flat_map(|names| &names.now);
+        let mut names = self.dirs.iter().flat_map(|names| &names.now);
         let name = names.find(|(_, id)| Some(**id) == file);
         let name = name.map(|(name, _)| name.clone()).unwrap_or_default();
         self.failed_reads.insert(name);
@@ -309,12 +309,12 @@ impl DiskState {
         if self.operate()? {
             return Err(failure());
         }
-        self.folders[at].change(renaming);
+        self.dirs[at].change(renaming);
         Ok(())
     }
 
     fn used(&self) -> u64 {
-        let names = self.folders.iter().flat_map(|names| names.now.values());
+        let names = self.dirs.iter().flat_map(|names| names.now.values());
         let files = names.map(|id| &self.files[*id]);
         files.map(|file| file.written.len() as u64).sum()
     }
@@ -331,14 +331,14 @@ struct SimFile {
 }
 
 impl Disk for SimDisk {
-    fn folder(&self) -> &Path {
-        &self.folder
+    fn dir(&self) -> &Path {
+        &self.dir
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
         let mut state = self.state.lock();
         state.read(None)?;
-        let paths = state.folders[self.at].now.keys();
+        let paths = state.dirs[self.at].now.keys();
         let names = paths.filter_map(|path| path.split('/').next());
         let mut names: Vec<String> = names.map(String::from).collect();
         names.dedup();
@@ -362,7 +362,7 @@ impl Disk for SimDisk {
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         let mut state = self.state.lock();
-        let id = state.folders[self.at].id(name)?;
+        let id = state.dirs[self.at].id(name)?;
         state.read(Some(id))?;
         let state = self.state.clone();
         Ok(Box::new(SimFile { state, id }))
@@ -370,14 +370,14 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        let id = state.folders[self.at].id(from)?;
+        let id = state.dirs[self.at].id(from)?;
         let renaming = vec![(from.into(), None), (to.into(), Some(id))];
         state.rename(self.at, renaming)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.folders[self.at].id(name)?;
+        state.dirs[self.at].id(name)?;
         state.rename(self.at, vec![(name.into(), None)])
     }
 
@@ -386,7 +386,7 @@ impl Disk for SimDisk {
         if state.operate()? {
             return Err(failure());
         }
-        state.folders[self.at].sync();
+        state.dirs[self.at].sync();
         Ok(())
     }
 

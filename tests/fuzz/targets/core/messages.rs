@@ -17,9 +17,9 @@ impl Node {
         let term = input.near(self.raft.term());
         Envelope {
             from,
-            from_folder: from.into(),
+            from_dir: from.into(),
             to,
-            to_folder: Some(to.into()),
+            to_dir: Some(to.into()),
             term,
             message: self.message(input),
         }

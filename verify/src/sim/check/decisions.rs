@@ -36,8 +36,8 @@ pub struct NodeView<'a> {
 impl<'a> Directories<'a> {
     fn all(self) -> impl Iterator<Item = (MemberId, &'a Durable)> {
         let present = self.nodes.iter().zip(1..).filter_map(|(node, id)| {
-            let folder = node.folder?;
-            Some((MemberId { id, folder }, &node.durable))
+            let dir = node.dir?;
+            Some((MemberId { id, dir }, &node.durable))
         });
         let lost = self.lost.iter().map(|(who, durable)| (*who, durable));
         present.chain(lost)
@@ -143,5 +143,5 @@ impl Checks {
 /// The id of node `n` with its current data directory.
 pub fn member(n: usize, node: &Node) -> Option<MemberId> {
     let id = n as NodeId + 1;
-    node.folder.map(|folder| MemberId { id, folder })
+    node.dir.map(|dir| MemberId { id, dir })
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sim::Failure;
 use raftkv::raft::{
-    Configuration, Entry, EntryId, Envelope, FolderId, Index, LoggedConfiguration, Member,
+    Configuration, DirectoryId, Entry, EntryId, Envelope, Index, LoggedConfiguration, Member,
     MemberId, MemberRole, Message, NodeId, Payload, Term,
 };
 
@@ -40,7 +40,7 @@ pub struct Members {
     admitted: BTreeSet<MemberId>,
     /// The directory of each founder that counted towards a quorum before a configuration was
     /// logged.
-    founders: BTreeMap<NodeId, FolderId>,
+    founders: BTreeMap<NodeId, DirectoryId>,
     /// The configurations that leaders have appended and that may still be committed.
     made: BTreeMap<EntryId, Configuration>,
     /// The entries of all configurations that were ever in `made`.
@@ -84,9 +84,9 @@ pub struct AppendedConfiguration<'a> {
 pub fn is_quorum(configuration: &Configuration, these: &BTreeSet<MemberId>) -> bool {
     let founding = configuration.lineage() == 0;
     let is_one = |voter: &&&Member| {
-        these.iter().any(|who| {
-            who.id == voter.id && voter.folder.map_or(founding, |folder| folder == who.folder)
-        })
+        these
+            .iter()
+            .any(|who| who.id == voter.id && voter.dir.map_or(founding, |dir| dir == who.dir))
     };
     let majority = |half: &[Member]| {
         let voters = half.iter().filter(|m| m.role == MemberRole::Voter);
@@ -98,9 +98,9 @@ pub fn is_quorum(configuration: &Configuration, these: &BTreeSet<MemberId>) -> b
 }
 
 /// The voters in one half of a configuration, with their directory ids.
-fn voters(half: &[Member]) -> BTreeMap<NodeId, Option<FolderId>> {
+fn voters(half: &[Member]) -> BTreeMap<NodeId, Option<DirectoryId>> {
     let voters = half.iter().filter(|m| m.role == MemberRole::Voter);
-    voters.map(|voter| (voter.id, voter.folder)).collect()
+    voters.map(|voter| (voter.id, voter.dir)).collect()
 }
 
 fn fail<T>(check: &'static str, detail: String) -> Result<T, Failure> {
@@ -110,12 +110,12 @@ fn fail<T>(check: &'static str, detail: String) -> Result<T, Failure> {
 impl Members {
     /// Records the vote in an outgoing message, if it grants one.
     pub fn record_message(&mut self, envelope: &Envelope) {
-        let from = MemberId { id: envelope.from, folder: envelope.from_folder };
+        let from = MemberId { id: envelope.from, dir: envelope.from_dir };
         if let Message::VoteReply { granted: true } = &envelope.message
-            && let Some(folder) = envelope.to_folder
+            && let Some(dir) = envelope.to_dir
         {
             let id = envelope.to;
-            self.voted(from, envelope.term, MemberId { id, folder });
+            self.voted(from, envelope.term, MemberId { id, dir });
         }
     }
 
@@ -192,7 +192,7 @@ impl Members {
         holds: impl Fn(MemberId, EntryId) -> bool,
     ) -> Result<(), Failure> {
         let (who, term) = (elected.who, elected.term);
-        let none = MemberId { id: 0, folder: 0 };
+        let none = MemberId { id: 0, dir: 0 };
         let votes = self.votes.range((term, none)..(term + 1, none));
         let votes = votes.filter(|(_, candidate)| **candidate == who);
         let these: BTreeSet<MemberId> = votes.map(|((_, voter), _)| *voter).collect();
@@ -234,8 +234,8 @@ impl Members {
             return Ok(());
         }
         for who in these {
-            let first = *self.founders.entry(who.id).or_insert(who.folder);
-            if first != who.folder {
+            let first = *self.founders.entry(who.id).or_insert(who.dir);
+            if first != who.dir {
                 let detail =
                     format!("{who} counted in a quorum after another directory of that node");
                 return fail(FIRST_COMMITTED, detail);
@@ -282,14 +282,14 @@ impl Members {
             let detail = format!("{id} goes from {former} to {next}");
             return fail(ONE, detail);
         }
-        for (id, folder) in voters(next.members()) {
-            let Some(folder) = folder else {
+        for (id, dir) in voters(next.members()) {
+            let Some(dir) = dir else {
                 continue;
             };
-            let who = MemberId { id, folder };
+            let who = MemberId { id, dir };
             let was_empty = former.is_none_or(|former| {
                 let before = former.members().iter().find(|member| member.id == id);
-                before.is_some_and(|member| member.folder.is_none())
+                before.is_some_and(|member| member.dir.is_none())
             });
             let may_enter = was_empty && self.admitted.contains(&who);
             if !self.standing.contains(&who) && !may_enter {
@@ -365,8 +365,8 @@ impl Members {
 /// The members of a configuration whose directories are known.
 fn directories(configuration: &Configuration) -> impl Iterator<Item = MemberId> {
     configuration.members().iter().filter_map(|member| {
-        let (id, folder) = (member.id, member.folder?);
-        Some(MemberId { id, folder })
+        let (id, dir) = (member.id, member.dir?);
+        Some(MemberId { id, dir })
     })
 }
 
@@ -387,9 +387,9 @@ fn follows(former: Option<&Configuration>, next: &Configuration) -> bool {
         return voters(next.outgoing()) == before;
     }
     // The voters are unchanged, except that unknown directory ids may be filled in.
-    let stays = |(id, folder): (&NodeId, &Option<FolderId>)| {
+    let stays = |(id, dir): (&NodeId, &Option<DirectoryId>)| {
         let known = before.get(id);
-        known.is_some_and(|known| known.is_none() || known == folder)
+        known.is_some_and(|known| known.is_none() || known == dir)
     };
     after.len() == before.len() && after.iter().all(stays)
 }

@@ -24,8 +24,7 @@ impl Promises {
         match &envelope.message {
             Message::VoteReply { granted: true } => {
                 // The vote is for the candidate's specific data directory.
-                let candidate =
-                    envelope.to_folder.map(|folder| MemberId { id: envelope.to, folder });
+                let candidate = envelope.to_dir.map(|dir| MemberId { id: envelope.to, dir });
                 self.vote = candidate.map(|candidate| (envelope.term, candidate));
             }
             Message::Accepted { matched } if *matched > self.acknowledged.index => {

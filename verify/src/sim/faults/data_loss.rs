@@ -23,8 +23,8 @@ impl World {
     fn has_directory(&self, voter: &Member) -> bool {
         let n = voter.id as usize - 1;
         let node = &self.nodes[n];
-        let its = match voter.folder {
-            Some(_) => voter.folder == node.folder,
+        let its = match voter.dir {
+            Some(_) => voter.dir == node.dir,
             None => node.has_original_directory,
         };
         its && !node.damaged && !node.at_risk
@@ -38,7 +38,7 @@ impl World {
         holds: impl Fn(&Member) -> bool,
     ) -> bool {
         let founding = configuration.is_founding();
-        let holds = |voter: &Member| (founding || voter.folder.is_some()) && holds(voter);
+        let holds = |voter: &Member| (founding || voter.dir.is_some()) && holds(voter);
         let majority = |half: &[Member], promotes: bool| {
             let votes = |m: &&Member| match m.role {
                 MemberRole::Voter => true,
@@ -161,7 +161,7 @@ impl World {
         let durable = std::mem::replace(&mut node.durable, Durable::new());
         let lost: Option<MemberId> = member(n, node);
         self.lost.extend(lost.map(|who| (who, durable)));
-        node.folder = None;
+        node.dir = None;
         node.promises = Promises::default();
         node.was_up = false;
         node.has_one_vote = false;

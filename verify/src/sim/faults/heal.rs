@@ -149,7 +149,7 @@ impl World {
         let counts = if founding {
             node.has_original_directory && (node.admitted || !self.plan.has_handshakes)
         } else {
-            node.folder.is_some()
+            node.dir.is_some()
         };
         counts && !node.damaged && !self.may_still_stop(n)
     }
@@ -165,7 +165,7 @@ impl World {
         let counts = |voter: &Member| {
             let n = voter.id as usize - 1;
             let node = &self.nodes[n];
-            let its = voter.folder.is_none_or(|folder| node.folder == Some(folder));
+            let its = voter.dir.is_none_or(|dir| node.dir == Some(dir));
             its && these.contains(&n) && self.is_intact(n)
         };
         let possible = self.possible_configurations();
@@ -183,7 +183,7 @@ impl World {
                     let its = if configuration.is_founding() {
                         self.must_progress.contains(n)
                     } else {
-                        member.folder == self.nodes[*n].folder
+                        member.dir == self.nodes[*n].dir
                     };
                     member.id == *n as NodeId + 1 && its
                 })

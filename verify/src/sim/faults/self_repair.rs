@@ -2,7 +2,7 @@
 //!
 //! As in `kvnode`, a node that finds damage at startup asks its peers whether it could rejoin. If
 //! so, it sets the directory aside, keeps the newest valid snapshot and joins as a new member. This
-//! is production code ([`RejoinCheck`], [`DamagedFolder`]), and may crash at any operation.
+//! is production code ([`RejoinCheck`], [`DamagedDir`]), and may crash at any operation.
 //!
 //! Without automatic rejoin, the node stays down until it gets an empty directory (`data_loss.rs`).
 
@@ -19,7 +19,7 @@ use crate::sim::world::{Event, World};
 use crate::sim::{Failure, Time};
 use raftkv::node::steps::{RejoinCheck, Verdict};
 use raftkv::raft::{Configuration, EntryId, HardState, Member};
-use raftkv::storage::{DamagedFolder, Recovered, Storage, StorageError};
+use raftkv::storage::{DamagedDir, Recovered, Storage, StorageError};
 use raftkv::wire::members::MembersReport;
 
 /// As in `kvnode`: how long a node keeps asking, its timeout per round, and its pause between
@@ -34,7 +34,7 @@ type Report = Box<MembersReport>;
 
 /// The state of a stopped node that asks its peers whether it may replace its damaged directory.
 pub(crate) struct SelfRepair {
-    damaged: DamagedFolder,
+    damaged: DamagedDir,
     asking: RejoinCheck,
     since: Time,
     /// The id of the current round.
@@ -54,8 +54,7 @@ impl World {
             return Ok(());
         }
         let machine = Arc::new(self.nodes[n].machine.clone());
-        let found =
-            DamagedFolder::find_in(machine, DATA, &self.identity(n), self.storage_options());
+        let found = DamagedDir::find_in(machine, DATA, &self.identity(n), self.storage_options());
         let damaged = match found {
             Ok(Some(damaged)) => damaged,
             Ok(None) => {

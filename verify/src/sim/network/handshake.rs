@@ -16,7 +16,7 @@ use raftkv::node::steps::{
     self, Exclusion, HandshakeConfig, HelloVerdict, PeerRegistry, RegistryWriter, Shared, Written,
     founding_digest,
 };
-use raftkv::raft::{FolderId, NodeId};
+use raftkv::raft::{DirectoryId, NodeId};
 use raftkv::storage::{AddressBook, Origin, Peers};
 use raftkv::wire::handshake::{
     Caller, Founding, Hello, PeerHello, PeerWelcome, Standing, VERSION, Welcome,
@@ -72,14 +72,14 @@ pub(crate) struct Handshakes {
     registry: Arc<PeerRegistry>,
     pub registry_writer: RegistryWriter,
     announced: Arc<Advertised>,
-    folder: FolderId,
+    dir: DirectoryId,
     machine: String,
     /// Hellos that are answered once the caller's directory id is on disk.
     waiting: Vec<HelloPacket>,
     /// Outgoing connections: the incarnation of each peer that has accepted this process.
     pub connections: BTreeMap<usize, u64>,
     /// Incoming connections: the incarnation and directory id of each accepted peer.
-    callers: BTreeMap<usize, (u64, FolderId)>,
+    callers: BTreeMap<usize, (u64, DirectoryId)>,
     /// Whether the registry writer has a step scheduled.
     pub writes: bool,
     /// Whether the node started after a self-repair, and so must ask to rejoin.
@@ -125,7 +125,7 @@ impl Handshakes {
             steps::HandshakeHandler::new(given, registry.clone(), announced.clone(), on_exclusion);
         Self {
             judge,
-            folder: peers.own_folder(),
+            dir: peers.own_dir(),
             machine: machine.into(),
             registry_writer: RegistryWriter::new(registry.clone(), peers),
             registry,
@@ -163,23 +163,23 @@ impl Handshakes {
         n: usize,
         outbox: &Outbox,
         is_current: impl Fn(usize, u64) -> bool,
-    ) -> BTreeMap<usize, Option<FolderId>> {
+    ) -> BTreeMap<usize, Option<DirectoryId>> {
         let mut targets = BTreeMap::new();
         outbox.with_contacts(|contacts| {
             for contact in contacts {
                 let to = place_of(&contact.address).filter(|to| *to != n);
-                targets.extend(to.map(|to| (to, contact.folder)));
+                targets.extend(to.map(|to| (to, contact.dir)));
             }
         });
         // A caller is dialled back even if its directory differs from the configured one.
         let callers = self.callers.iter();
         let live = callers.filter(|(from, (incarnation, _))| is_current(**from, *incarnation));
-        targets.extend(live.map(|(from, (_, folder))| (*from, Some(*folder))));
+        targets.extend(live.map(|(from, (_, dir))| (*from, Some(*dir))));
         targets
     }
 
     /// Closes the connections to all but `targets`; see [`REDIALS`] for `redials`.
-    pub fn hang_up(&mut self, targets: &BTreeMap<usize, Option<FolderId>>, redials: bool) {
+    pub fn hang_up(&mut self, targets: &BTreeMap<usize, Option<DirectoryId>>, redials: bool) {
         self.connections.retain(|to, _| targets.contains_key(to));
         if redials && std::mem::take(&mut self.is_unsure) {
             self.connections.clear();
@@ -195,7 +195,7 @@ impl Handshakes {
     ) -> Option<Welcome> {
         let welcome = self.judge.answer(shared.judge_hello(&self.judge, hello))?;
         if let (Welcome::Peer(_), Caller::Peer(peer)) = (&welcome, &hello.caller) {
-            self.callers.insert(from, (incarnation, peer.folder));
+            self.callers.insert(from, (incarnation, peer.dir));
         }
         Some(welcome)
     }
@@ -220,7 +220,7 @@ impl Handshakes {
         Some(exclusion)
     }
 
-    pub fn hello(&self, from: usize, to: usize, to_folder: Option<FolderId>) -> Hello {
+    pub fn hello(&self, from: usize, to: usize, to_dir: Option<DirectoryId>) -> Hello {
         let (list, founding) = (self.announced.list(), self.announced.founding());
         Hello {
             version: VERSION,
@@ -229,8 +229,8 @@ impl Handshakes {
                 from: from as NodeId + 1,
                 to: to as NodeId + 1,
                 machine: self.machine.clone(),
-                folder: self.folder,
-                to_folder,
+                dir: self.dir,
+                to_dir,
                 address: address(from),
                 lineage: list.lineage,
                 configuration: list.index,
@@ -276,7 +276,7 @@ impl World {
         if let Some(handshakes) = self.handshakes(n) {
             handshakes.hang_up(&targets, redials);
         }
-        for (to, to_folder) in targets {
+        for (to, to_dir) in targets {
             if redials
                 && self.has_outdated_exclusion(n, to)
                 && let Some(handshakes) = self.handshakes(n)
@@ -287,7 +287,7 @@ impl World {
                 continue;
             }
             if let Some(handshakes) = self.handshakes(n) {
-                let hello = Arc::new(handshakes.hello(n, to, to_folder));
+                let hello = Arc::new(handshakes.hello(n, to, to_dir));
                 let from = n;
                 self.send_handshake(n, to, Packet::Hello(HelloPacket { from, incarnation, hello }));
             }
@@ -384,7 +384,7 @@ impl World {
         self.nodes[n].disk.heal();
         match written? {
             Written::Nothing => return Ok(()),
-            Written::Folder | Written::FoundsNoMore => self.wake_rpc(n),
+            Written::DataDir | Written::FoundsNoMore => self.wake_rpc(n),
             Written::Admission => {
                 trace!(self, "node {} is admitted", n + 1);
                 self.stats.admitted += 1;

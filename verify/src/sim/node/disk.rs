@@ -56,7 +56,7 @@ impl Node {
         Self {
             disk: data_directory(&machine),
             machine,
-            folder: None,
+            dir: None,
             incarnation: 0,
             running: None,
             heard_until: 0,
@@ -94,8 +94,8 @@ impl Node {
 pub(crate) fn data_directory(machine: &SimDisk) -> SimDisk {
     let opened = Parent::open(machine, DATA);
     opened.expect("a restarted disk has no faults");
-    let folder = machine.folder_named(DATA);
-    folder.expect("it was opened")
+    let dir = machine.dir_named(DATA);
+    dir.expect("it was opened")
 }
 
 impl World {
@@ -188,7 +188,7 @@ impl World {
         unread: &BTreeSet<String>,
     ) -> Result<(), Failure> {
         let unread: Vec<EntryId> = unread.iter().filter_map(|name| snapshot_of(name)).collect();
-        let has_another = self.nodes[n].folder.is_some_and(|it| it != storage.own_folder());
+        let has_another = self.nodes[n].dir.is_some_and(|it| it != storage.own_dir());
         if has_another {
             self.check_self_repair(n, &storage, &recovered, &unread)?;
         }
@@ -210,7 +210,7 @@ impl World {
         node.was_up = true;
         node.has_one_vote = false;
         node.at_risk = false;
-        node.folder = Some(storage.own_folder());
+        node.dir = Some(storage.own_dir());
         if let Some(snapshot) = &recovered.snapshot {
             let meta = &snapshot.meta;
             let members = &self.checks.members;

@@ -22,7 +22,7 @@ use raftkv::node::steps::{
 };
 use raftkv::node::{NodeError, Outcome, steps};
 use raftkv::raft::{
-    Envelope, FolderId, Index, LoggedConfiguration, MemberRole, NodeId, RoleName, Term,
+    DirectoryId, Envelope, Index, LoggedConfiguration, MemberRole, NodeId, RoleName, Term,
 };
 use raftkv::storage::SimDisk;
 use raftkv::wire::client::Ask;
@@ -87,7 +87,7 @@ pub(super) struct Node {
     /// Its data directory.
     pub disk: SimDisk,
     /// The id of its data directory; `None` until the directory is initialized.
-    pub folder: Option<FolderId>,
+    pub dir: Option<DirectoryId>,
     /// Increases at each start and stop. Steps of an earlier incarnation are dropped.
     pub incarnation: u64,
     pub running: Option<Running>,

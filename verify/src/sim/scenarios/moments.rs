@@ -242,7 +242,7 @@ impl World {
             return false;
         };
         let member = now.contact(n as NodeId + 1);
-        let votes = |it: &Member| it.role == MemberRole::Voter && it.folder == self.nodes[n].folder;
+        let votes = |it: &Member| it.role == MemberRole::Voter && it.dir == self.nodes[n].dir;
         let is_right = match changed {
             Changed::Removed => member.is_none(),
             Changed::Replaced | Changed::Added => member.is_some_and(votes),

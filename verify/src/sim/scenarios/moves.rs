@@ -13,7 +13,7 @@ use raftkv::kv::{Command, Kv, Limits, Reply};
 use raftkv::machine::StateMachine;
 use raftkv::node::steps::{self, Intake, Locate, Parts, Task};
 use raftkv::node::{ApplyBudgets, Config, Outcome, Transport};
-use raftkv::raft::{Contact, Envelope, FolderId, Index, NodeId, Raft, RoleName, Term};
+use raftkv::raft::{Contact, DirectoryId, Envelope, Index, NodeId, Raft, RoleName, Term};
 use raftkv::storage::{Identity, SimDisk, Storage};
 use raftkv::testkit::address;
 use raftkv::wire::members::{ChangeRequest, MemberList};
@@ -72,7 +72,7 @@ impl Process {
 struct View {
     outbox: Arc<Outbox>,
     own: String,
-    listeners: BTreeMap<String, (NodeId, FolderId)>,
+    listeners: BTreeMap<String, (NodeId, DirectoryId)>,
     leaders: BTreeMap<String, Term>,
     connected: Vec<NodeId>,
 }
@@ -96,8 +96,8 @@ impl Locate for View {
         self.connected.contains(&peer)
     }
 
-    fn directory_at(&self, id: NodeId, address: &str) -> Option<FolderId> {
-        self.listeners.get(address).filter(|(there, _)| *there == id).map(|(_, folder)| *folder)
+    fn directory_at(&self, id: NodeId, address: &str) -> Option<DirectoryId> {
+        self.listeners.get(address).filter(|(there, _)| *there == id).map(|(_, dir)| *dir)
     }
 
     fn term_led_at(&self, address: &str) -> Option<Term> {
@@ -207,7 +207,7 @@ impl Site {
         let view = View {
             outbox: process.outbox.clone(),
             own: at.into(),
-            listeners: listeners.map(|(at, member)| (at, (member.id, member.folder))).collect(),
+            listeners: listeners.map(|(at, member)| (at, (member.id, member.dir))).collect(),
             leaders: leaders.collect(),
             connected: (1..=self.size).filter(|id| self.reached(process, *id).is_some()).collect(),
         };

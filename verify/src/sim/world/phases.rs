@@ -176,7 +176,7 @@ impl World {
 
     /// Whether the node is a voter or a learner with its current data directory.
     fn has_joined(&self, n: usize, member: &Member) -> bool {
-        member.folder == self.nodes[n].folder && member.role != MemberRole::Joining
+        member.dir == self.nodes[n].dir && member.role != MemberRole::Joining
     }
 
     /// Describes every node and client, for the message of a liveness failure.

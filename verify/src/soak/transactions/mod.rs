@@ -78,21 +78,21 @@ const MAX_EXPIRY_DELAY_US: u64 = 40_000_000;
 ///
 /// # Errors
 /// An I/O error.
-pub fn write(folder: &Path, notes: &[Note]) -> io::Result<()> {
+pub fn write(dir: &Path, notes: &[Note]) -> io::Result<()> {
     let mut lines = Vec::new();
     for note in notes {
         serde_json::to_writer(&mut lines, note)?;
         lines.write_all(b"\n")?;
     }
-    fs::write(folder.join(NOTES), lines)
+    fs::write(dir.join(NOTES), lines)
 }
 
 /// Reads the observations of an earlier run. `None` if it has not recorded any.
 ///
 /// # Errors
 /// An I/O error, or an invalid line.
-pub fn read(folder: &Path) -> io::Result<Option<Vec<Note>>> {
-    let text = match fs::read_to_string(folder.join(NOTES)) {
+pub fn read(dir: &Path) -> io::Result<Option<Vec<Note>>> {
+    let text = match fs::read_to_string(dir.join(NOTES)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text?,
     };

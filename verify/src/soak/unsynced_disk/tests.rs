@@ -12,18 +12,18 @@ use super::*;
 const LEN: usize = 128 * SECTOR as usize;
 
 /// Dropping the disk discards its unsynced changes, as killing the process would.
-fn open(folder: &Path) -> UnsyncedDisk {
-    UnsyncedDisk::open(folder).expect("the directory is not locked")
+fn open(dir: &Path) -> UnsyncedDisk {
+    UnsyncedDisk::open(dir).expect("the directory is not locked")
 }
 
 fn data() -> (tempfile::TempDir, PathBuf) {
     let temp = tempfile::tempdir().expect("a temporary directory");
-    let folder = temp.path().join("data");
-    (temp, folder)
+    let dir = temp.path().join("data");
+    (temp, dir)
 }
 
-fn found(folder: &Path) -> BTreeSet<String> {
-    let names = open(folder).list().unwrap();
+fn found(dir: &Path) -> BTreeSet<String> {
+    let names = open(dir).list().unwrap();
     names.into_iter().collect()
 }
 
@@ -33,23 +33,23 @@ fn set(names: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn a_write_takes_its_space_before_the_sync() {
-    let (_temp, folder) = data();
-    let disk = open(&folder);
+    let (_temp, dir) = data();
+    let disk = open(&dir);
     let file = disk.create("file").unwrap();
     disk.sync_dir().unwrap();
     for offset in (0..10 * LEN as u64).step_by(LEN) {
         file.write_at(&[1; LEN], offset).unwrap();
-        let blocks = fs::metadata(folder.join("file")).unwrap().blocks();
+        let blocks = fs::metadata(dir.join("file")).unwrap().blocks();
         assert!(blocks * 512 >= offset + LEN as u64);
     }
 }
 
 #[test]
 fn a_write_without_a_sync_is_lost_kept_or_torn_by_sectors() {
-    let (_temp, folder) = data();
+    let (_temp, dir) = data();
     let mut seen = BTreeSet::new();
     for round in 0..200 {
-        let disk = open(&folder);
+        let disk = open(&dir);
         let file = disk.create("file").unwrap();
         file.write_at(&[1; LEN], 0).unwrap();
         file.sync_data().unwrap();
@@ -59,7 +59,7 @@ fn a_write_without_a_sync_is_lost_kept_or_torn_by_sectors() {
         file.read_at(&mut bytes, 0).unwrap();
         assert_eq!(bytes, [2; LEN], "the process sees what it wrote");
         drop((file, disk));
-        let bytes = fs::read(folder.join("file")).expect("its name was synced");
+        let bytes = fs::read(dir.join("file")).expect("its name was synced");
         assert_eq!(bytes.len(), LEN, "round {round}");
         let sectors = bytes.chunks(SECTOR as usize).map(|sector| {
             assert!(sector.iter().all(|byte| *byte == sector[0]), "{round}");
@@ -75,9 +75,9 @@ fn a_write_without_a_sync_is_lost_kept_or_torn_by_sectors() {
 
 #[test]
 fn synced_data_survives_a_crash_despite_later_writes() {
-    let (_temp, folder) = data();
+    let (_temp, dir) = data();
     for round in 0..50 {
-        let disk = open(&folder);
+        let disk = open(&dir);
         let file = disk.create("file").unwrap();
         file.write_at(&[1; 1000], 300).unwrap();
         file.write_at(&[2; 10], 1295).unwrap();
@@ -85,7 +85,7 @@ fn synced_data_survives_a_crash_despite_later_writes() {
         disk.sync_dir().unwrap();
         file.write_at(&[3; 600], 1024 + 512).unwrap();
         drop((file, disk));
-        let bytes = fs::read(folder.join("file")).expect("its name was synced");
+        let bytes = fs::read(dir.join("file")).expect("its name was synced");
         let expected = [&[0; 300][..], &[1; 995], &[2; 10]].concat();
         assert_eq!(&bytes[..expected.len()], expected, "round {round}");
         let mut untouched = bytes[expected.len()..].iter().take(1536 - expected.len());
@@ -95,10 +95,10 @@ fn synced_data_survives_a_crash_despite_later_writes() {
 
 #[test]
 fn each_unsynced_directory_change_is_either_lost_or_kept() {
-    let (_temp, folder) = data();
+    let (_temp, dir) = data();
     let mut seen = BTreeSet::new();
     for _ in 0..200 {
-        let disk = open(&folder);
+        let disk = open(&dir);
         for name in disk.list().unwrap() {
             disk.remove(&name).unwrap();
         }
@@ -114,7 +114,7 @@ fn each_unsynced_directory_change_is_either_lost_or_kept() {
         let names = disk.list().unwrap().into_iter().collect();
         assert_eq!(set(&["new", "other"]), names, "what the process sees");
         drop(disk);
-        seen.insert(found(&folder));
+        seen.insert(found(&dir));
     }
     let mut possible = BTreeSet::new();
     for renamed in ["old", "other"] {
@@ -130,8 +130,8 @@ fn each_unsynced_directory_change_is_either_lost_or_kept() {
 
 #[test]
 fn reads_and_lengths_match_a_plain_file_regardless_of_syncs() {
-    let (_temp, folder) = data();
-    let disk = open(&folder);
+    let (_temp, dir) = data();
+    let disk = open(&dir);
     let file = disk.create("file").unwrap();
     let mut rng = Rng(7);
     let mut model: Vec<u8> = Vec::new();
@@ -157,21 +157,21 @@ fn reads_and_lengths_match_a_plain_file_regardless_of_syncs() {
     file.sync_data().unwrap();
     disk.sync_dir().unwrap();
     drop((file, disk));
-    let bytes = fs::read(folder.join("file")).expect("its name was synced");
+    let bytes = fs::read(dir.join("file")).expect("its name was synced");
     assert!(bytes == model);
 }
 
 #[test]
 fn a_file_that_never_had_its_name_synced_leaves_nothing_behind() {
-    let (_temp, folder) = data();
-    let staging_path = folder.with_file_name("data.unsynced");
+    let (_temp, dir) = data();
+    let staging_path = dir.with_file_name("data.unsynced");
     for _ in 0..20 {
-        let disk = open(&folder);
+        let disk = open(&dir);
         let file = disk.create("file").unwrap();
         file.write_at(&[1; LEN], 0).unwrap();
         file.sync_data().unwrap();
         drop((file, disk));
-        drop(open(&folder));
+        drop(open(&dir));
         let left = fs::read_dir(&staging_path).unwrap().count();
         assert_eq!(left, 1, "only the lock file remains");
     }

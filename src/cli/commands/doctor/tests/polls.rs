@@ -37,7 +37,7 @@ impl Nodes {
         let member = |id| {
             Some(MemberReport {
                 id,
-                folder: None,
+                dir: None,
                 matched: last_index.saturating_sub((self.lag)(id, number)?),
                 silent_ms: 0,
                 snapshot: None,

@@ -4,7 +4,7 @@ use crate::raft::LoggedConfiguration;
 fn member(id: NodeId, role: MemberRole) -> Member {
     Member {
         id,
-        folder: Some((0x1111_1111 * u128::from(id)) << 96),
+        dir: Some((0x1111_1111 * u128::from(id)) << 96),
         address: format!("10.0.0.{id}:7000"),
         role,
     }
@@ -21,7 +21,7 @@ fn report(members: Vec<Member>, outgoing: Vec<Member>) -> MembersReport {
     let others = configuration.contacts().filter(|member| member.id != 1);
     let known = others.map(|member| MemberReport {
         id: member.id,
-        folder: member.folder,
+        dir: member.dir,
         matched: 20_000,
         silent_ms: 12,
         snapshot: None,
@@ -100,7 +100,7 @@ fn a_joint_configuration_shows_the_old_and_new_role_of_each_member() {
 #[test]
 fn a_replaced_member_is_listed_with_both_directories_until_the_old_one_is_removed() {
     let mut renewed = member(3, MemberRole::Joining);
-    renewed.folder = Some(0xabcd_ef01 << 96);
+    renewed.dir = Some(0xabcd_ef01 << 96);
     let mut now = voters(&[1, 2]);
     now.push(renewed);
     let report = report(now, voters(&[1, 2, 3]));
@@ -157,7 +157,7 @@ fn a_joining_member_is_listed_with_its_progress() {
 #[test]
 fn an_empty_seat_does_not_count_and_replacement_is_advised() {
     let mut members = voters(&[1, 2]);
-    members.push(Member { folder: None, ..member(3, MemberRole::Voter) });
+    members.push(Member { dir: None, ..member(3, MemberRole::Voter) });
     let sentences = below(report(members, vec![]));
     assert_eq!(sentences[1], "2 of 3 voters answer, a quorum needs 2: none may fail now");
     assert!(sentences[2].contains("kvcli member replace 3"), "{sentences:?}");
@@ -216,7 +216,7 @@ fn a_removed_member_is_listed_until_it_has_been_notified() {
     let mut report = report(voters(&[1, 2]), vec![]);
     report.members.push(MemberReport {
         id: 3,
-        folder: Some(3),
+        dir: Some(3),
         matched: 0,
         silent_ms: 0,
         snapshot: None,

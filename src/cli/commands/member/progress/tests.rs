@@ -4,7 +4,7 @@ use crate::raft::{Configuration, LoggedConfiguration};
 const ADD: Goal = Goal::Votes(4);
 
 fn member(id: NodeId, role: MemberRole) -> Member {
-    Member { id, folder: Some(u128::from(id) << 100), address: format!("h{id}:7000"), role }
+    Member { id, dir: Some(u128::from(id) << 100), address: format!("h{id}:7000"), role }
 }
 
 /// What leader 1 reports of a cluster whose configuration is the entry 20: voters 1 to 3, and node
@@ -14,7 +14,7 @@ fn report(role: Option<MemberRole>) -> MembersReport {
     members.extend(role.map(|role| member(4, role)));
     let known = members.iter().skip(1).map(|member| MemberReport {
         id: member.id,
-        folder: member.folder,
+        dir: member.dir,
         matched: 10_000,
         silent_ms: 10,
         snapshot: None,
@@ -120,7 +120,7 @@ fn a_slow_member_is_named_with_advice() {
 #[test]
 fn progress_of_the_old_directory_is_not_credited_to_the_new_one() {
     let mut joining = report(Some(MemberRole::Joining));
-    joining.members[2].folder = Some(7);
+    joining.members[2].dir = Some(7);
     assert!(text(now(&joining, &ADD, 20)).contains("reports no progress for it"));
 }
 

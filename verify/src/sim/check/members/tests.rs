@@ -2,21 +2,21 @@
 
 use super::*;
 
-fn folder(id: NodeId) -> MemberId {
-    MemberId { id, folder: FolderId::from(id) * 100 }
+fn dir(id: NodeId) -> MemberId {
+    MemberId { id, dir: DirectoryId::from(id) * 100 }
 }
 
 /// The next directory of the same node.
 fn later(id: NodeId) -> MemberId {
-    MemberId { id, folder: FolderId::from(id) * 100 + 1 }
+    MemberId { id, dir: DirectoryId::from(id) * 100 + 1 }
 }
 
 fn member(who: MemberId, role: MemberRole) -> Member {
-    Member { id: who.id, folder: Some(who.folder), address: format!("node{}:7000", who.id), role }
+    Member { id: who.id, dir: Some(who.dir), address: format!("node{}:7000", who.id), role }
 }
 
 fn all(ids: &[NodeId]) -> Vec<Member> {
-    let voter = |id: &NodeId| member(folder(*id), MemberRole::Voter);
+    let voter = |id: &NodeId| member(dir(*id), MemberRole::Voter);
     ids.iter().map(voter).collect()
 }
 
@@ -41,7 +41,7 @@ fn entry(term: Term, index: Index, configuration: &Configuration) -> Entry {
 }
 
 fn these(ids: &[NodeId]) -> BTreeSet<MemberId> {
-    ids.iter().map(|id| folder(*id)).collect()
+    ids.iter().map(|id| dir(*id)).collect()
 }
 
 /// Entry 2 of term 1 has the voters 1 to 3, and entry 3 adds node 4 as a learner.
@@ -54,14 +54,14 @@ fn of_three() -> Members {
 
 fn learning() -> Configuration {
     let mut members = all(&[1, 2, 3]);
-    members.push(member(folder(4), MemberRole::Joining));
+    members.push(member(dir(4), MemberRole::Joining));
     Configuration::of(7, members, Vec::new())
 }
 
 /// Node 1 is elected in term 2 with these votes, and with this configuration at entry 3.
 fn election(votes: &[MemberId], configuration: Configuration) -> Result<(), Failure> {
     let mut members = of_three();
-    let who = folder(1);
+    let who = dir(1);
     votes.iter().for_each(|voter| members.voted(*voter, 2, who));
     let elected = Elected { who, term: 2, newest: &logged(3, configuration), last: None };
     members.elected(&elected, |_, _| true)
@@ -75,22 +75,22 @@ fn assert_fails(check: &str, result: Result<(), Failure>) {
 
 #[test]
 fn a_leader_has_the_votes_of_a_majority_of_each_half() {
-    election(&[folder(1), folder(2)], learning()).expect("two of three");
-    assert_fails(QUORUM, election(&[folder(1), folder(4)], learning()));
-    assert_fails(QUORUM, election(&[folder(1), later(2)], learning()));
+    election(&[dir(1), dir(2)], learning()).expect("two of three");
+    assert_fails(QUORUM, election(&[dir(1), dir(4)], learning()));
+    assert_fails(QUORUM, election(&[dir(1), later(2)], learning()));
     let both = joint(&[1, 4, 5], &[1, 2, 3]);
-    election(&[folder(1), folder(2), folder(4)], both.clone()).expect("two of each three");
-    assert_fails(QUORUM, election(&[folder(1), folder(4)], both.clone()));
-    assert_fails(QUORUM, election(&[folder(1), folder(2)], both));
+    election(&[dir(1), dir(2), dir(4)], both.clone()).expect("two of each three");
+    assert_fails(QUORUM, election(&[dir(1), dir(4)], both.clone()));
+    assert_fails(QUORUM, election(&[dir(1), dir(2)], both));
 }
 
 #[test]
 fn a_vote_for_another_directory_or_in_another_term_does_not_count() {
     let mut members = of_three();
-    members.voted(folder(1), 2, folder(1));
-    members.voted(folder(2), 2, later(1));
-    members.voted(folder(3), 1, folder(1));
-    let elected = Elected { who: folder(1), term: 2, newest: &logged(3, learning()), last: None };
+    members.voted(dir(1), 2, dir(1));
+    members.voted(dir(2), 2, later(1));
+    members.voted(dir(3), 1, dir(1));
+    let elected = Elected { who: dir(1), term: 2, newest: &logged(3, learning()), last: None };
     assert_fails(QUORUM, members.elected(&elected, |_, _| true));
 }
 
@@ -98,7 +98,7 @@ fn a_vote_for_another_directory_or_in_another_term_does_not_count() {
 fn committed_entries_are_on_the_disks_of_a_majority_of_each_half() {
     let commit = |configuration: &Configuration, holders: &[NodeId]| {
         let commit = Commit {
-            who: folder(1),
+            who: dir(1),
             entry: EntryId { term: 2, index: 9 },
             before: configuration,
             after: configuration,
@@ -117,25 +117,25 @@ fn committed_entries_are_on_the_disks_of_a_majority_of_each_half() {
 #[test]
 fn an_election_quorum_includes_a_holder_of_the_last_committed_entry() {
     let mut members = of_three();
-    let who = folder(1);
-    [1, 2].iter().for_each(|id| members.voted(folder(*id), 2, who));
+    let who = dir(1);
+    [1, 2].iter().for_each(|id| members.voted(dir(*id), 2, who));
     let elected = Elected {
         who,
         term: 2,
         newest: &logged(3, learning()),
         last: Some(EntryId { term: 1, index: 8 }),
     };
-    let second = |voter, _| voter == folder(2);
+    let second = |voter, _| voter == dir(2);
     members.elected(&elected, second).expect("node 2 has it");
-    let third = |voter, _| voter == folder(3);
+    let third = |voter, _| voter == dir(3);
     assert_fails(DISJOINT, members.elected(&elected, third));
 }
 
 #[test]
 fn a_leader_uses_the_configuration_committed_in_earlier_terms() {
     let mut members = of_three();
-    let who = folder(1);
-    [1, 2].iter().for_each(|id| members.voted(folder(*id), 2, who));
+    let who = dir(1);
+    [1, 2].iter().for_each(|id| members.voted(dir(*id), 2, who));
     let mut elected = Elected { who, term: 2, newest: &logged(2, stable(&[1, 2, 3])), last: None };
     assert_fails(FOLLOWED, members.elected(&elected, |_, _| true));
     let newest = logged(3, learning());
@@ -168,9 +168,9 @@ fn only_an_existing_member_becomes_a_voter() {
 fn founders_vote_if_they_were_admitted() {
     let founders = stable(&[1, 2, 3]);
     let mut members = Members::default();
-    [1, 2].iter().for_each(|id| members.admitted(folder(*id)));
+    [1, 2].iter().for_each(|id| members.admitted(dir(*id)));
     assert_fails(FIRST_COMMITTED, change(&mut members, &founders));
-    members.admitted(folder(3));
+    members.admitted(dir(3));
     change(&mut members, &founders).expect("all are admitted");
 }
 
@@ -180,16 +180,16 @@ fn only_one_directory_per_node_counts_during_bootstrap() {
     let mut members = Members::default();
     let commit = |members: &mut Members, holders: [MemberId; 2]| {
         let commit = Commit {
-            who: folder(1),
+            who: dir(1),
             entry: EntryId { term: 2, index: 9 },
             before: &founding,
             after: &founding,
         };
         members.commits(&commit, &BTreeSet::from(holders))
     };
-    commit(&mut members, [folder(1), folder(2)]).expect("two of three");
-    commit(&mut members, [folder(1), folder(3)]).expect("another two");
-    assert_fails(FIRST_COMMITTED, commit(&mut members, [folder(1), later(2)]));
+    commit(&mut members, [dir(1), dir(2)]).expect("two of three");
+    commit(&mut members, [dir(1), dir(3)]).expect("another two");
+    assert_fails(FIRST_COMMITTED, commit(&mut members, [dir(1), later(2)]));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftkv::node::NodeError;
 use raftkv::node::steps::{RejoinCheck, Shared, Verdict};
 use raftkv::raft::{Configuration, MemberRole, Raft};
-use raftkv::storage::DamagedFolder;
+use raftkv::storage::DamagedDir;
 use raftkv::wire::handshake::{Standing, Welcome};
 use raftkv::wire::members::JoinRequest;
 
@@ -28,7 +28,7 @@ const ROUND: Time = 200 * MS;
 /// The role of a node's data directory in the committed configuration, if it has one.
 pub(super) fn committed_role(raft: &Raft) -> Option<MemberRole> {
     let member = raft.committed_configuration().configuration.contact(raft.id())?;
-    (member.folder == Some(raft.member().folder)).then_some(member.role)
+    (member.dir == Some(raft.member().dir)).then_some(member.role)
 }
 
 impl Site {
@@ -54,11 +54,11 @@ impl Site {
         let targets = process.handshakes.targets(n, &process.outbox, is_current);
         let redials = self.random.chance(REDIALS / DIALS);
         self.process(n).handshakes.hang_up(&targets, redials);
-        for (to, folder) in targets {
+        for (to, dir) in targets {
             let Some(other) = self.reach(n, to).filter(|_| !self.is_connected(n, to)) else {
                 continue;
             };
-            let hello = self.process(n).handshakes.hello(n, to, folder);
+            let hello = self.process(n).handshakes.hello(n, to, dir);
             let (caller, callee) =
                 ((n, self.servers[n].incarnation), (to, self.servers[to].incarnation));
             match self.process(to).handshakes.answer(&other, caller, &hello) {
@@ -99,7 +99,7 @@ impl Site {
         let me = shared.with_raft(Raft::member);
         let request = JoinRequest {
             id: me.id,
-            folder: me.folder,
+            dir: me.dir,
             address: address(n),
             role: MemberRole::Joining,
             only_back: !joins,
@@ -126,7 +126,7 @@ impl Site {
             Failure::new("a quarantined node is rebuilt", format!("node {}: {why}", n + 1))
         };
         let disk = Arc::new(self.servers[n].disk.clone());
-        let damaged = DamagedFolder::find_in(disk, DATA, &identity(n), STORAGE)
+        let damaged = DamagedDir::find_in(disk, DATA, &identity(n), STORAGE)
             .map_err(|error| failed(error.to_string()))?
             .ok_or_else(|| failed("its data directory is reported as intact".into()))?;
         let config = self.config(n);

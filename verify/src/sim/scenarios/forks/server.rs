@@ -263,7 +263,7 @@ impl Site {
         let (from, term) = (envelope.from, envelope.term);
         let is_heartbeat = matches!(envelope.message, Message::Heartbeat { .. });
         let is_for_us =
-            envelope.to_folder.is_none_or(|it| it == shared.with_raft(|raft| raft.member().folder));
+            envelope.to_dir.is_none_or(|it| it == shared.with_raft(|raft| raft.member().dir));
         let mut intake = Intake::new(shared.clone());
         intake.message(envelope);
         intake.flush();

@@ -19,7 +19,7 @@ const UNFINISHED: &str = ".new";
 
 /// The data directory of a node: creates, reads, replaces and removes files in it by name.
 #[derive(Clone)]
-pub(in crate::storage) struct Folder {
+pub(in crate::storage) struct DataDir {
     disk: Arc<dyn Disk>,
 }
 
@@ -31,7 +31,7 @@ pub(in crate::storage) struct NamedFile {
     end: Option<u64>,
 }
 
-impl Folder {
+impl DataDir {
     pub(in crate::storage) fn new(disk: Arc<dyn Disk>) -> Self {
         Self { disk }
     }
@@ -41,7 +41,7 @@ impl Folder {
     }
 
     pub(in crate::storage) fn path(&self) -> &Path {
-        self.disk.folder()
+        self.disk.dir()
     }
 
     pub(in crate::storage) fn list(&self) -> Result<Vec<String>, StorageError> {
