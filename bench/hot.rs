@@ -91,7 +91,7 @@ fn checksum(bencher: Bencher, size: usize) {
 fn store() -> (Kv, u64) {
     let mut kv = Kv::new(Limits::default());
     kv.apply(at(1), &Command::OpenSession.to_bytes());
-    kv.apply(at(2), &Command::Raise { level: 2 }.to_bytes());
+    kv.apply(at(2), &Command::Raise { cluster_version: 2 }.to_bytes());
     for key in 0..KEYS {
         let reply = kv.apply(at(key + 3), &put(key + 1, key, 128));
         assert_eq!(reply, Reply::Done);

@@ -145,7 +145,7 @@ pub trait StateMachine: Send + 'static {
 
     // Optional: rolling upgrades.
 
-    /// The highest cluster version (*level*) that this machine supports.
+    /// The highest cluster version that this machine supports.
     ///
     /// A release that adds or changes commands must increase it. A mixed cluster stays at the lower
     /// version until all members support the higher one; the leader then proposes
@@ -168,37 +168,41 @@ pub trait StateMachine: Send + 'static {
         1
     }
 
-    /// The command that raises the cluster version to `level`, and never lowers it. The gate must
+    /// The command that raises the cluster version to `cluster_version`, and never lowers it. The gate must
     /// refuse [unsupported](Self::newest_level) versions. `None` for an unversioned machine.
-    fn raise(level: u32) -> Option<Bytes> {
-        let _ = level;
+    fn raise(cluster_version: u32) -> Option<Bytes> {
+        let _ = cluster_version;
         None
     }
 
     // Optional: refusing stored data that would be misread.
 
     /// As [`restore`](Self::restore), for the data directory's snapshot at a start, a recovery or a
-    /// backup. `level` is the highest cluster version in that directory's log. `input` can only
+    /// backup. `cluster_version` is the highest cluster version in that directory's log. `input` can only
     /// [rewind](io::Seek::rewind).
     ///
     /// # Errors
     /// As [`restore`](Self::restore), and also if a part of the snapshot would be lost.
-    fn restore_stored(&self, input: &mut (impl io::Read + io::Seek), level: u32) -> io::Result<Self>
+    fn restore_stored(
+        &self,
+        input: &mut (impl io::Read + io::Seek),
+        cluster_version: u32,
+    ) -> io::Result<Self>
     where
         Self: Sized,
     {
-        let _ = level;
+        let _ = cluster_version;
         self.restore(input)
     }
 
     /// Checks a command that has passed the [`gate`](Self::gate), from a client or from the log in
-    /// the data directory. `level` is that directory's cluster version, or [`u32::MAX`] for a
+    /// the data directory. `cluster_version` is that directory's cluster version, or [`u32::MAX`] for a
     /// client's command. The leader's entries are not checked, because a refusal would stop the node.
     ///
     /// # Errors
     /// A message, if a part of the command would be lost.
-    fn check_command(command: &[u8], level: u32) -> Result<(), String> {
-        let _ = (command, level);
+    fn check_command(command: &[u8], cluster_version: u32) -> Result<(), String> {
+        let _ = (command, cluster_version);
         Ok(())
     }
 
@@ -263,10 +267,10 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Whether this command may be logged during a long [evaluation](Self::evaluate), at cluster
-    /// version `level`. The evaluation's result then follows it in the log, with a later index and
+    /// version `cluster_version`. The evaluation's result then follows it in the log, with a later index and
     /// time, and must still have the effect for which it was computed.
-    fn commutes_with_evaluation(command: &[u8], level: u32) -> bool {
-        let _ = (command, level);
+    fn commutes_with_evaluation(command: &[u8], cluster_version: u32) -> bool {
+        let _ = (command, cluster_version);
         false
     }
 

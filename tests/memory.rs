@@ -76,7 +76,7 @@ fn measure_clients() {
 /// A store to be filled: its level, how many keys it gets, and how long they and their values are.
 #[derive(Clone, Copy)]
 struct Fill {
-    level: u32,
+    cluster_version: u32,
     keys: u64,
     key: usize,
     value: usize,
@@ -88,11 +88,11 @@ impl Fill {
     /// Fills the store in a process of its own, which runs this test: memory that was used before
     /// would be used again. Returns how many bytes each key takes.
     fn measure(self, test: &str) -> u64 {
-        let Self { level, keys, key, value } = self;
+        let Self { cluster_version, keys, key, value } = self;
         let mut process = process::Command::new(env::current_exe().unwrap());
         let process = process
             .args(["--exact", test, "--nocapture"])
-            .env(Self::VARIABLE, format!("{level} {keys} {key} {value}"));
+            .env(Self::VARIABLE, format!("{cluster_version} {keys} {key} {value}"));
         let output = String::from_utf8(process.output().unwrap().stdout).unwrap();
         let (_, told) = output.split_once("each takes ").expect("the process tells it");
         told.split_whitespace().next().unwrap().parse().unwrap()
@@ -103,7 +103,7 @@ impl Fill {
         let text = env::var(Self::VARIABLE).ok()?;
         let numbers: Vec<u64> = text.split(' ').map(|word| word.parse().unwrap()).collect();
         Some(Self {
-            level: numbers[0] as u32,
+            cluster_version: numbers[0] as u32,
             keys: numbers[1],
             key: numbers[2] as usize,
             value: numbers[3] as usize,
@@ -120,7 +120,7 @@ impl Fill {
             index += 1;
             store.apply(At { index, time_ms: 0 }, &command.to_bytes())
         };
-        apply(&Command::Raise { level: self.level });
+        apply(&Command::Raise { cluster_version: self.cluster_version });
         let Reply::Opened(session) = apply(&Command::OpenSession) else {
             panic!("a session must open");
         };
@@ -148,8 +148,8 @@ fn a_version_and_revisions_add_little_memory_per_key() {
     if let Some(fill) = Fill::of_this_process() {
         return fill.run();
     }
-    let each = [1, 2].map(|level| {
-        let fill = Fill { level, keys: KEYS, key: 16, value: 128 };
+    let each = [1, 2].map(|cluster_version| {
+        let fill = Fill { cluster_version, keys: KEYS, key: 16, value: 128 };
         fill.measure(NAME)
     });
     println!("{} bytes for each key without a stamp, {} with one", each[0], each[1]);
@@ -166,7 +166,7 @@ fn a_key_needs_its_size_plus_a_bounded_overhead() {
     println!("| key | value | in memory |\n| --- | --- | --- |");
     for (key, value) in [(16, 16), (16, 100), (64, 100), (16, 1000), (16, 10_000)] {
         let keys = KEYS / 5;
-        let fill = Fill { level: 2, keys, key, value };
+        let fill = Fill { cluster_version: 2, keys, key, value };
         let takes = fill.measure(NAME);
         println!("| {key} | {value} | {takes} |");
         let size = (key + value) as u64;

@@ -24,8 +24,8 @@ fn ask(cluster: &Cluster<Kv>, id: NodeId, from: Position, timeout: Duration) -> 
 /// Waits until new commands may be used, and returns the revision from which on all is told.
 fn first_revision(cluster: &Cluster<Kv>) -> Revision {
     cluster.wait_for("the history to begin", |cluster| {
-        let levels = cluster.ids().map(|id| cluster.node(id).status().level);
-        let is_raised = levels.min() >= Some(2);
+        let versions = cluster.ids().map(|id| cluster.node(id).status().cluster_version);
+        let is_raised = versions.min() >= Some(2);
         is_raised.then(|| cluster.wait_for_agreement() + 1)
     })
 }

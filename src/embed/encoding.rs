@@ -77,8 +77,8 @@ where
 }
 
 /// Refuses a valid command that has a value in a field which this program lacks, unless a newer
-/// program may have sent it at cluster version `level`.
-pub fn check_fields<S: State>(command: &[u8], level: u32) -> Result<(), String> {
+/// program may have sent it at cluster version `cluster_version`.
+pub fn check_fields<S: State>(command: &[u8], cluster_version: u32) -> Result<(), String> {
     let typed = split_version(command).1.strip_prefix(&header::<S>()[..]);
     let Some(value) = typed.and_then(|rest| rest.get(TICKET_BYTES..)) else {
         return Ok(());
@@ -94,7 +94,7 @@ pub fn check_fields<S: State>(command: &[u8], level: u32) -> Result<(), String> 
             rmp_serde::encode::write_named(&mut out, command).map_err(invalid)
         },
     };
-    let decode = || codec.decode_all(&mut Cursor::new(value), |_| S::VERSION > level);
+    let decode = || codec.decode_all(&mut Cursor::new(value), |_| S::VERSION > cluster_version);
     contain("command", decode)?.map(drop).map_err(|error| error.to_string())
 }
 

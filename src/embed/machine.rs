@@ -139,20 +139,20 @@ impl<S: State> StateMachine for Machine<S> {
         encoding::split_version(command).0
     }
 
-    fn raise(level: u32) -> Option<Bytes> {
-        Some(encoding::raise(level))
+    fn raise(cluster_version: u32) -> Option<Bytes> {
+        Some(encoding::raise(cluster_version))
     }
 
     fn restore_stored(
         &self,
         input: &mut (impl io::Read + io::Seek),
-        level: u32,
+        cluster_version: u32,
     ) -> io::Result<Self> {
-        Ok(snapshot::read_all(input, level)?.with_verify_interval(self.verify_interval))
+        Ok(snapshot::read_all(input, cluster_version)?.with_verify_interval(self.verify_interval))
     }
 
-    fn check_command(command: &[u8], level: u32) -> Result<(), String> {
-        encoding::check_fields::<S>(command, level)
+    fn check_command(command: &[u8], cluster_version: u32) -> Result<(), String> {
+        encoding::check_fields::<S>(command, cluster_version)
     }
 
     fn snapshot_trial() -> Option<fn(&mut (dyn io::Read + Send)) -> io::Result<()>> {

@@ -107,10 +107,13 @@ pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
     }
 }
 
-/// As [`read`], but fails if a stored value would be lost. The log reaches cluster version `level`.
-pub fn read_all<S: State>(input: &mut (impl Read + Seek), level: u32) -> io::Result<Machine<S>> {
+/// As [`read`], but fails if a stored value would be lost. The log reaches cluster version `cluster_version`.
+pub fn read_all<S: State>(
+    input: &mut (impl Read + Seek),
+    cluster_version: u32,
+) -> io::Result<Machine<S>> {
     let codec = Codec { decode: read::<S>, encode: write::<S> };
-    codec.decode_all(input, |machine| S::VERSION > level.max(machine.version))
+    codec.decode_all(input, |machine| S::VERSION > cluster_version.max(machine.version))
 }
 
 /// Checks that [`read`] accepts `input`.

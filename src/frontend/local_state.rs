@@ -118,7 +118,7 @@ pub(crate) mod tests {
         let mut kv = Kv::new(Limits::default());
         for index in 1..=applied {
             let command = match index {
-                1 => Command::Raise { level: kv.newest_level() }.to_bytes(),
+                1 => Command::Raise { cluster_version: kv.newest_level() }.to_bytes(),
                 FORK => kv.fork(FORK - 1, 1_800_000_000_000).unwrap(),
                 _ => Command::OpenSession.to_bytes(),
             };

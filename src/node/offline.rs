@@ -279,19 +279,19 @@ fn replay<S: StateMachine>(
     snapshot: Option<SnapshotReader>,
     visit_entries: impl Fn(Visit<'_>) -> Result<(), Error>,
 ) -> Result<S::Snapshot, Error> {
-    let mut level = 1;
+    let mut cluster_version = 1;
     // The store skips no part of its data, so its long log is read only once.
     if store::of(&empty).is_none() {
         let gate = empty.gate();
         visit_entries(&mut |entry| {
-            level = level.max(validation::level_of::<S>(&gate, entry));
+            cluster_version = cluster_version.max(validation::required_version::<S>(&gate, entry));
             Ok(())
         })?;
     }
 
-    let mut state = load(empty, snapshot, level)?;
-    let level = level.max(state.level());
-    visit_entries(&mut executor(&mut state, level))?;
+    let mut state = load(empty, snapshot, cluster_version)?;
+    let cluster_version = cluster_version.max(state.level());
+    visit_entries(&mut executor(&mut state, cluster_version))?;
     Ok(state.snapshot())
 }
 
@@ -312,31 +312,31 @@ pub(crate) fn address_of(survivor: &Survivor, given: Option<&str>) -> Result<Str
     })
 }
 
-/// The state that a snapshot holds, or the empty one. The log reaches cluster version `level`.
+/// The state that a snapshot holds, or the empty one. The log reaches cluster version `cluster_version`.
 pub(crate) fn load<S: StateMachine>(
     empty: S,
     snapshot: Option<SnapshotReader>,
-    level: u32,
+    cluster_version: u32,
 ) -> Result<S, Error> {
     match snapshot {
         Some(mut reader) => empty
-            .restore_stored(&mut reader, level)
+            .restore_stored(&mut reader, cluster_version)
             .map_err(|error| error.downcast().map_or_else(Error::Snapshot, Error::Storage)),
         None => Ok(empty),
     }
 }
 
-/// A function that applies the next entry to `state`. The log reaches cluster version `level`.
+/// A function that applies the next entry to `state`. The log reaches cluster version `cluster_version`.
 pub(crate) fn executor<S: StateMachine>(
     state: &mut S,
-    level: u32,
+    cluster_version: u32,
 ) -> impl FnMut(&Entry) -> Result<(), Error> {
     let gate = state.gate();
     move |entry| {
         if let Payload::Command(command) = &entry.payload {
             let index = entry.id.index;
             let time_ms = entry.time_ms;
-            let checked = gate(command).and_then(|()| S::check_command(command, level));
+            let checked = gate(command).and_then(|()| S::check_command(command, cluster_version));
             checked.map_err(|reason| Error::Entry { index, reason })?;
             state.apply(At { index, time_ms }, command);
         }

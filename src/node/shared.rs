@@ -349,8 +349,8 @@ impl<S: StateMachine> Shared<S> {
     }
 
     pub(super) fn answer_to_end(&self, end: End) -> Answer {
-        if let End::NotYet { level } = end {
-            let sentence = self.replica().lacking(level).sentence();
+        if let End::NotYet { cluster_version } = end {
+            let sentence = self.replica().lacking(cluster_version).sentence();
             return sentence.map_or(Answer::Busy, Answer::Invalid);
         }
 

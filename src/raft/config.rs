@@ -19,7 +19,7 @@ pub struct Config {
     pub admitted: bool,
     /// The highest cluster version that the state machine supports, from 1. The core only reports
     /// it to the leader's [`MemberProgress`](super::MemberProgress).
-    pub level: u32,
+    pub max_version: u32,
     /// The minimum election timeout; timeouts are randomized up to twice this (paper 5.2). A node
     /// refuses votes for this long after hearing from a leader (thesis 4.2.3).
     pub election_ticks: u32,
@@ -62,7 +62,7 @@ impl Config {
             dir: dir.unwrap_or(MemberId::plain(id).dir),
             founding,
             admitted: true,
-            level: 1,
+            max_version: 1,
             election_ticks: 25,
             heartbeat_ticks: 5,
             tick_ms: 10,

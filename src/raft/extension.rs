@@ -8,7 +8,7 @@
 //! | [read index reply](Extension::ReadIndexReply) | leader | `Heartbeat` | bit 62 of `round` | that id, and the read index in `matched_by_all` |
 //! | [clock report](Extension::ClockReport) | follower | `HeartbeatReply` | bit 63 of `round` | the Unix time in microseconds in `round` |
 //! | [founders' poll](super::founders) | a node that verifies a peer | `PreVote`, answered by `PreVoteReply` | `next_term` is [`POLL_TERM`] | none; the envelope names the data directories |
-//! | resource report | follower | any `HeartbeatReply` | bit 8 of `level` | disk space and memory in the upper bits of `level` |
+//! | resource report | follower | any `HeartbeatReply` | bit 8 of `max_version` | disk space and memory in the upper bits of `max_version` |
 //!
 //! Only this file knows the marks in `round`. The resource report belongs to
 //! `node/replica/resources.rs`, which adds it to outgoing messages and removes it before the core
@@ -73,15 +73,15 @@ impl Extension {
     }
 
     /// Encodes the extension as the heartbeat or heartbeat response that released nodes can parse.
-    /// A heartbeat response has a field for the sender's highest cluster version, which is `level`.
-    pub fn into_message(self, level: u32) -> Message {
+    /// A heartbeat response has a field for the sender's highest cluster version, which is `max_version`.
+    pub fn into_message(self, max_version: u32) -> Message {
         match self {
-            Self::ReadIndexRequest { id } => Message::HeartbeatReply { round: id.0, level },
+            Self::ReadIndexRequest { id } => Message::HeartbeatReply { round: id.0, max_version },
             Self::ReadIndexReply { id, index, commit, time_ms } => {
                 Message::Heartbeat { commit, matched_by_all: index, round: id.0, time_ms }
             }
             Self::ClockReport { unix_us } => {
-                Message::HeartbeatReply { round: CLOCK | unix_us, level }
+                Message::HeartbeatReply { round: CLOCK | unix_us, max_version }
             }
         }
     }
@@ -94,17 +94,17 @@ mod tests {
     #[test]
     fn extensions_have_the_form_of_release_0_4_0() {
         let id = RequestId::new(u64::MAX - 1);
-        let (round, level) = ((1 << 63) - 2, 6);
+        let (round, max_version) = ((1 << 63) - 2, 6);
         let reply = Extension::ReadIndexReply { id, index: 8, commit: 7, time_ms: 9 };
         let heartbeat = Message::Heartbeat { commit: 7, matched_by_all: 8, round, time_ms: 9 };
-        let response = |round| Message::HeartbeatReply { round, level };
+        let response = |round| Message::HeartbeatReply { round, max_version };
         for (extension, message) in [
             (Extension::ReadIndexRequest { id }, response(round)),
             (Extension::ClockReport { unix_us: 5 }, response((1 << 63) + 5)),
             (reply, heartbeat),
         ] {
             assert_eq!(Extension::of(&message), Some(extension));
-            assert_eq!(extension.into_message(level), message);
+            assert_eq!(extension.into_message(max_version), message);
         }
         assert_eq!(Extension::of(&response((1 << 62) - 1)), None);
     }

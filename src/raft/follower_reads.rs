@@ -74,7 +74,7 @@ impl Common {
         if request.resend_in == 0 {
             request.resend_in = self.config.heartbeat_ticks;
             let message = Extension::ReadIndexRequest { id: request.id };
-            self.respond(leader, message.into_message(self.config.level));
+            self.respond(leader, message.into_message(self.config.max_version));
         }
         self.follower_reads.request = Some(request);
     }

@@ -79,7 +79,7 @@ mod tests {
     /// The responses in which a higher number implies all lower ones.
     const CUMULATIVE: [fn(u64) -> Message; 2] = [
         |matched| Message::Accepted { matched },
-        |round| Message::HeartbeatReply { round, level: 1 },
+        |round| Message::HeartbeatReply { round, max_version: 1 },
     ];
 
     fn envelope(to: NodeId, term: Term, message: Message) -> Envelope {

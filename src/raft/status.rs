@@ -25,9 +25,9 @@ impl Raft {
         self.common.me()
     }
 
-    /// The highest [cluster version](super::Config::level) that this node supports.
-    pub fn newest_level(&self) -> u32 {
-        self.common.config.level
+    /// The highest [cluster version](super::Config::max_version) that this node supports.
+    pub fn max_version(&self) -> u32 {
+        self.common.config.max_version
     }
 
     /// Whether this node's data directory is [admitted](super::Config::admitted).
@@ -196,7 +196,7 @@ impl Raft {
             matched: progress.matched(),
             silent_ms: u64::from(progress.silent_ticks) * tick_ms,
             round: progress.catch_up.as_ref().and_then(|catch_up| catch_up.round()),
-            level: progress.level,
+            max_version: progress.max_version,
             is_departing: progress.departing.is_some(),
         });
         reports.collect()

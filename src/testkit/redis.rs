@@ -177,14 +177,14 @@ impl RedisNode {
 impl Leader {
     fn new(limits: Limits) -> Self {
         let kv = Kv::new(limits);
-        let level = kv.newest_level();
-        Self::raised(kv, level)
+        let cluster_version = kv.newest_level();
+        Self::raised(kv, cluster_version)
     }
 
-    fn raised(kv: Kv, level: u32) -> Self {
+    fn raised(kv: Kv, cluster_version: u32) -> Self {
         let mut leader = Self { gate: kv.gate(), kv, now_ms: 0, log: Vec::new(), asked: 0 };
 
-        leader.execute(Command::Raise { level }.to_bytes());
+        leader.execute(Command::Raise { cluster_version }.to_bytes());
         leader
     }
 
@@ -250,8 +250,8 @@ impl Leader {
             snapshot_bytes: 0,
             snapshot_age_ms: 0,
             sending: Vec::new(),
-            level: self.kv.level(),
-            newest_level: self.kv.newest_level(),
+            cluster_version: self.kv.level(),
+            max_version: self.kv.newest_level(),
             uptime_ms: self.now_ms,
             gauges: gauges.map(|(name, value)| (name.into(), value)).collect(),
             snapshot_pending: false,

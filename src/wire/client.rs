@@ -206,9 +206,9 @@ pub struct Status {
     /// bytes have arrived there, and how many bytes the snapshot has.
     pub sending: Vec<(NodeId, u64, u64)>,
     /// The [cluster version](crate::machine::StateMachine::level) at `applied`.
-    pub level: u32,
+    pub cluster_version: u32,
     /// The highest cluster version that this node supports.
-    pub newest_level: u32,
+    pub max_version: u32,
     /// How long the node has been running, in milliseconds.
     pub uptime_ms: u64,
     /// Numbers that the state machine reports about itself, such as how many keys and sessions it

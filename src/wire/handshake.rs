@@ -223,7 +223,7 @@ pub struct PeerWelcome {
     /// The identity of its state machine.
     pub machine: String,
     /// The [highest cluster version](crate::machine::StateMachine::newest_level) it supports.
-    pub level: u32,
+    pub max_version: u32,
     /// The random id of its data directory.
     pub dir: DirectoryId,
     /// The lineage of its newest committed configuration; 0 if it knows none.

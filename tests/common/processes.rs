@@ -167,7 +167,7 @@ impl Cluster {
     /// version after it starts, so a test that does not wait races with that change.
     pub fn await_newest_version(&self) {
         let newest = Kv::new(Limits::default()).newest_level();
-        let is_newest = |id| self.status(id).level == newest;
+        let is_newest = |id| self.status(id).cluster_version == newest;
         self.await_that("the newest version", || self.ids().into_iter().all(is_newest));
     }
 

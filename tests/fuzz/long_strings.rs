@@ -23,8 +23,8 @@ fn execute(kv: &mut Kv, index: u64, line: &str) -> Vec<u8> {
 #[test]
 fn no_command_copies_a_long_string_beyond_its_budget() {
     let mut kv = Kv::new(Limits::default());
-    let level = kv.newest_level();
-    kv.apply(at(1), &Command::Raise { level }.to_bytes());
+    let cluster_version = kv.newest_level();
+    kv.apply(at(1), &Command::Raise { cluster_version }.to_bytes());
     kv.apply(at(SESSION), &Command::OpenSession.to_bytes());
     for index in 3..7 {
         execute(&mut kv, index, &format!("append s {}", "x".repeat(PART)));

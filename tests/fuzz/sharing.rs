@@ -55,8 +55,8 @@ impl Store {
             log: Vec::new(),
             steps: format!("seed {seed}, database {database}"),
         };
-        let level = store.kv.newest_level();
-        store.apply(Command::Raise { level }.to_bytes());
+        let cluster_version = store.kv.newest_level();
+        store.apply(Command::Raise { cluster_version }.to_bytes());
         store.apply(Command::OpenSession.to_bytes());
         let mut recipe = build;
         for _ in 0..2 + random.below(3) {

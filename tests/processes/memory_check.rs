@@ -69,7 +69,7 @@ impl Nodes {
         });
         cluster.await_that("the automatic quota of the newest version", || {
             let status = cluster.status(1);
-            status.level == status.newest_level && status.gauge("quota_bytes") > Some(0)
+            status.cluster_version == status.max_version && status.gauge("quota_bytes") > Some(0)
         });
         Self { cluster, limit_mib }
     }

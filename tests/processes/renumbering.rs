@@ -103,7 +103,7 @@ impl Site {
                 Ok(it)
                     if it.members == expected
                         && it.learners.is_empty()
-                        && it.level > 1
+                        && it.cluster_version > 1
                         && !self.data(*id).join("moving").exists() =>
                 {
                     Ok(())

@@ -16,9 +16,9 @@ pub struct Store {
 }
 
 impl Store {
-    pub fn at_cluster_version(limits: Limits, level: u32) -> Self {
+    pub fn at_cluster_version(limits: Limits, cluster_version: u32) -> Self {
         let mut store = Self { kv: Kv::new(limits), database: 0, session: 0 };
-        store.apply(Command::Raise { level }.to_bytes());
+        store.apply(Command::Raise { cluster_version }.to_bytes());
         let Reply::Opened(session) = store.apply(Command::OpenSession.to_bytes()) else {
             panic!("a session must open");
         };

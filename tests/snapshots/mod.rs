@@ -159,7 +159,7 @@ fn alone(disk: &SimDisk) -> Handle<Kv> {
     assert!(leads, "alone it is elected");
     // Later nothing comes into the log but what the test writes.
     wait_until("the newest cluster version is not in force", || {
-        node.status().level == node.status().newest_level
+        node.status().cluster_version == node.status().max_version
     });
     node
 }

@@ -102,7 +102,7 @@ fn wait_for_status(node: &Handle<Kv>, holds: impl Fn(&Status) -> bool) {
 }
 
 fn wait_for_newest_version(node: &Handle<Kv>) {
-    wait_for_status(node, |status| status.level == status.newest_level);
+    wait_for_status(node, |status| status.cluster_version == status.max_version);
 }
 
 /// Waits until each node knows that the log has members for which this holds.

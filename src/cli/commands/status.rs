@@ -395,14 +395,14 @@ impl Report {
 
     /// The cluster version and each node's maximum. Omitted if all are equal, unless `verbose`.
     fn version_line(&self, verbose: bool) -> Option<String> {
-        let active = self.statuses().map(|status| status.level).max()?;
-        let is_same = |status: &Status| status.newest_level == active;
+        let active = self.statuses().map(|status| status.cluster_version).max()?;
+        let is_same = |status: &Status| status.max_version == active;
         if !verbose && self.statuses().all(is_same) {
             return None;
         }
 
         let newest = self.statuses();
-        let newest = newest.map(|status| format!("node {}: {}", status.id, status.newest_level));
+        let newest = newest.map(|status| format!("node {}: {}", status.id, status.max_version));
         let newest: Vec<String> = newest.collect();
         Some(format!("cluster version {active}; highest supported: {}\n", newest.join(", ")))
     }

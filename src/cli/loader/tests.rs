@@ -54,8 +54,8 @@ fn at(index: Index) -> At {
 /// The client of a new store, which has [`run`] these commands.
 pub fn store(commands: &str) -> Clerk {
     let mut kv = Kv::new(Limits::default());
-    let level = kv.newest_level();
-    kv.apply(at(1), &Command::Raise { level }.to_bytes());
+    let cluster_version = kv.newest_level();
+    kv.apply(at(1), &Command::Raise { cluster_version }.to_bytes());
     let options = Options { deadline: Duration::from_secs(60), ..Options::default() };
     let store: Arc<dyn Transport> = Arc::new(Store(Mutex::new((kv, 1))));
     let clerk = Clerk::over(store, ["127.0.0.1:1"], options).unwrap();

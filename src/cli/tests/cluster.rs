@@ -170,8 +170,8 @@ impl StoreCluster {
             snapshot_bytes: 2048,
             snapshot_age_ms: 0,
             sending: Vec::new(),
-            level: 1,
-            newest_level: 1,
+            cluster_version: 1,
+            max_version: 1,
             uptime_ms: 1000,
             gauges: vec![],
             snapshot_pending: left > 1,
@@ -262,7 +262,7 @@ impl Default for StoreCluster {
     fn default() -> Self {
         let limits = Limits { max_scan_items: PAGE, ..Limits::default() };
         let mut store = Store { kv: Kv::new(limits), index: 0, time_ms: 0 };
-        store.apply(&Command::Raise { level: store.kv.newest_level() });
+        store.apply(&Command::Raise { cluster_version: store.kv.newest_level() });
         Self {
             store: Mutex::new(store),
             timeout: Mutex::new(Duration::from_secs(30)),

@@ -66,7 +66,7 @@ fn debug_omits_password_hashes() {
     assert_omits(&begin, &hash);
 
     let mut kv = Kv::new(Limits::default());
-    for (index, command) in (1..).zip([Command::Raise { level: 2 }, begin]) {
+    for (index, command) in (1..).zip([Command::Raise { cluster_version: 2 }, begin]) {
         kv.apply(At { index, time_ms: 0 }, &codec::to_bytes(&command));
     }
     assert_omits(&kv, &hash);

@@ -47,7 +47,7 @@ struct Program<T>(PhantomData<T>);
 impl<T: Stored> Program<T> {
     /// Why it refuses `value` at a cluster version. Snapshots and commands must agree.
     #[track_caller]
-    fn refusal(value: &Value, level: u32) -> Option<String> {
+    fn refusal(value: &Value, cluster_version: u32) -> Option<String> {
         let written =
             Machine::<Last<Value, 2>> { state: Last(value.clone()).into(), ..Machine::default() };
         let snapshot = written.stored();
@@ -58,8 +58,8 @@ impl<T: Stored> Program<T> {
         assert!(machine.restore(&mut &snapshot[..]).is_ok(), "a follower stops at {value}");
         assert_eq!(machine.gate()(&command), Ok(()), "a follower stops at {value}");
 
-        let restored = machine.restore_stored(&mut Cursor::new(snapshot), level);
-        let refusal = Machine::<Last<T, 2>>::check_command(&command, level).err();
+        let restored = machine.restore_stored(&mut Cursor::new(snapshot), cluster_version);
+        let refusal = Machine::<Last<T, 2>>::check_command(&command, cluster_version).err();
         assert_eq!(restored.err().map(|error| error.to_string()), refusal, "{value}");
         refusal
     }

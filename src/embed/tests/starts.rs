@@ -71,7 +71,7 @@ fn a_program_starts_on_fields_of_its_successor_although_only_the_log_has_its_ver
     write(&config, Extended { balance: 7, fee: 1 }, true);
 
     let (node, client) = start::<Last<Extended, 2>>(&config).unwrap();
-    while node.status().level < 2 {
+    while node.status().cluster_version < 2 {
         client.apply(&Extended { balance: 8, fee: 1 }).unwrap();
     }
     client.apply(&Extended { balance: 9, fee: 1 }).unwrap();

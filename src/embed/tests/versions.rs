@@ -187,7 +187,7 @@ fn upgrade(seed: u64) {
         let is_upgraded = is_new == [true; 3];
         let is_raised = || {
             let mut statuses = addresses.iter().flat_map(|it| client.clerk().status_of(it));
-            statuses.any(|status| status.level == 3)
+            statuses.any(|status| status.cluster_version == 3)
         };
         let began = Instant::now();
         while is_upgraded && !is_raised() {

@@ -62,7 +62,7 @@ pub enum CommandOf<B> {
     /// the new one.
     Raise {
         /// The new cluster version.
-        level: u32,
+        cluster_version: u32,
     },
     /// Deletes expired keys and leases. The leader proposes it when there are any.
     Expire,
@@ -96,7 +96,9 @@ impl<B: fmt::Debug> fmt::Debug for CommandOf<B> {
                 .field("lowest_unanswered", lowest_unanswered)
                 .field("op", op)
                 .finish(),
-            Self::Raise { level } => f.debug_struct("Raise").field("level", level).finish(),
+            Self::Raise { cluster_version } => {
+                f.debug_struct("Raise").field("level", cluster_version).finish()
+            }
             Self::Expire => f.write_str("Expire"),
             Self::Begin { name, password: _ } => {
                 f.debug_struct("Begin").field("name", name).finish_non_exhaustive()
@@ -275,7 +277,7 @@ impl<'a> CommandOf<&'a [u8]> {
 
 impl Query {
     /// Whether the query needs cluster version 2.
-    pub(in crate::kv) fn needs_level_2(&self) -> bool {
+    pub(in crate::kv) fn needs_version_2(&self) -> bool {
         !matches!(self, Self::Get { .. } | Self::Scan(_))
     }
 
@@ -372,7 +374,7 @@ mod tests {
         let bytes = execute(Op::Transact(transaction)).to_bytes();
         let head = [3, 7, 251, 44, 1, 2];
         assert_eq!(bytes, [&head[..], &tail.concat()].concat());
-        assert_eq!(&Command::Raise { level: 2 }.to_bytes()[..], [4, 2]);
+        assert_eq!(&Command::Raise { cluster_version: 2 }.to_bytes()[..], [4, 2]);
         assert_eq!(&Command::Expire.to_bytes()[..], [5]);
     }
 

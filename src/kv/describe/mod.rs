@@ -71,7 +71,9 @@ pub(crate) fn command(bytes: &[u8]) -> String {
         Ok(CommandOf::OpenSession) => "the opening of a session".into(),
         Ok(CommandOf::Expire) => "the expiry of keys and leases".into(),
         Ok(CommandOf::CloseSession { .. }) => "the closing of a session".into(),
-        Ok(CommandOf::Raise { level }) => format!("the raise to cluster version {level}"),
+        Ok(CommandOf::Raise { cluster_version }) => {
+            format!("the raise to cluster version {cluster_version}")
+        }
         Ok(CommandOf::Begin { .. }) => "a change of the users".into(),
         _ => "a command without a key".into(),
     }

@@ -1,4 +1,4 @@
-//! Cluster versions (*levels* in the API): which commands all replicas can execute.
+//! Cluster versions: which commands all replicas can execute.
 
 /// Keys and values.
 pub(in crate::kv) const V1_PLAIN: u32 = 1;

@@ -248,9 +248,9 @@ impl Limits {
                 let password = password.clone();
                 Change::Password { name, password }.check()?;
             }
-            CommandOf::Raise { level } if *level > cluster_version::NEWEST => {
+            CommandOf::Raise { cluster_version } if *cluster_version > cluster_version::NEWEST => {
                 return Err(format!(
-                    "the command sets cluster version {level}; this program supports up to {}",
+                    "the command sets cluster version {cluster_version}; this program supports up to {}",
                     cluster_version::NEWEST
                 ));
             }

@@ -42,7 +42,8 @@ fn of_anonymous(command: &[u8]) -> u32 {
                 _ => V2_DETAILED,
             }
         }
-        Ok(RAISE) => codec::decode_prefix::<(u32, u32)>(command).map_or(NEWEST, |(_, level)| level),
+        Ok(RAISE) => codec::decode_prefix::<(u32, u32)>(command)
+            .map_or(NEWEST, |(_, cluster_version)| cluster_version),
         Ok(variant) if variant == u32::from(request::PREFIX) => match Envelope::open(command) {
             Some(envelope) if envelope.traits.are(SINCE_V7) => V7_DATABASES,
             Some(envelope) if envelope.traits.is_costly() || envelope.traits.are(SINCE_V6) => {
@@ -159,6 +160,6 @@ mod tests {
         assert_eq!(of(Command::KeepAlive { session: 1, lowest_unanswered: 1 }), V1_PLAIN);
         assert_eq!(of(execute(Op::Transact(Transaction::default()))), V2_DETAILED);
         assert_eq!(of(Command::Expire), V2_DETAILED);
-        assert_eq!(of(Command::Raise { level: 2 }), 2);
+        assert_eq!(of(Command::Raise { cluster_version: 2 }), 2);
     }
 }

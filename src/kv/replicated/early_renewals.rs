@@ -228,7 +228,9 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
             }
             Ok(Ok(CommandOf::Execute { op, .. })) => effect_of_op(&op),
             // Any user can send a `Raise` that changes nothing, which must not delay renewals.
-            Ok(Ok(CommandOf::Raise { level })) if level > kv.version => Effect::Unknown,
+            Ok(Ok(CommandOf::Raise { cluster_version })) if cluster_version > kv.version => {
+                Effect::Unknown
+            }
             _ => Effect::Nothing,
         },
     }

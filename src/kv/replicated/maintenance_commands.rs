@@ -15,37 +15,37 @@ use crate::machine::StateMachine;
 use crate::users::Principal;
 
 impl Kv {
-    pub(super) fn raise_to(&mut self, level: u32) -> Reply {
+    pub(super) fn raise_to(&mut self, cluster_version: u32) -> Reply {
         if self.version < cluster_version::V10_OUTAGES
-            && level >= cluster_version::V10_OUTAGES
+            && cluster_version >= cluster_version::V10_OUTAGES
             && let Some(offset_ms) = self.keyspace.clock.offset_ms
         {
             // Earlier outages have extended the TTLs, and stay uncounted.
             self.keyspace.outages.note_offset(offset_ms);
         }
 
-        self.version = self.version.max(level);
-        if level >= cluster_version::V8_ISOLATION {
+        self.version = self.version.max(cluster_version);
+        if cluster_version >= cluster_version::V8_ISOLATION {
             self.users.raise_to_v8();
         }
-        if level >= cluster_version::V2_DETAILED {
+        if cluster_version >= cluster_version::V2_DETAILED {
             self.keyspace.db0.raise(self.last);
         }
 
-        if level >= cluster_version::V3_MAINTENANCE {
+        if cluster_version >= cluster_version::V3_MAINTENANCE {
             let state = self.maintenance.get_or_insert(MaintenanceState {
                 checkpoint_ms: self.last.time_ms,
                 ..MaintenanceState::default()
             });
-            if level >= cluster_version::V4_QUOTA {
+            if cluster_version >= cluster_version::V4_QUOTA {
                 state.quota.get_or_insert_default();
             }
         }
-        if level >= cluster_version::V6_BUDGET {
+        if cluster_version >= cluster_version::V6_BUDGET {
             self.etcd.get_or_insert(etcd::State::new(self.last.index));
         }
 
-        if level >= cluster_version::V7_DATABASES {
+        if cluster_version >= cluster_version::V7_DATABASES {
             self.keyspace.raise(self.version);
             let is_forked = self.index_offset() > 0;
             let etcd_since = self.etcd.map_or(0, |state| state.since);
@@ -54,7 +54,7 @@ impl Kv {
             // No change has a revision before the history's first, so none of them can be missed.
             let is_whole = known_after == details.since && !is_forked;
             details.history.raise(self.last.time_ms, if is_whole { 0 } else { known_after });
-            if level >= cluster_version::V8_ISOLATION {
+            if cluster_version >= cluster_version::V8_ISOLATION {
                 details.history.require_earning(self.last.time_ms, self.limits.history_bytes);
             }
         }

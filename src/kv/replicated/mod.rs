@@ -366,8 +366,8 @@ impl StateMachine for Kv {
         required_version::of(command)
     }
 
-    fn raise(level: u32) -> Option<Bytes> {
-        Some(Command::Raise { level }.to_bytes())
+    fn raise(cluster_version: u32) -> Option<Bytes> {
+        Some(Command::Raise { cluster_version }.to_bytes())
     }
 
     fn identity(&self) -> String {
@@ -462,8 +462,9 @@ impl StateMachine for Kv {
         self.evaluate_redis(at, command, true).unwrap_or_else(|| vec![command.clone()])
     }
 
-    fn commutes_with_evaluation(command: &[u8], level: u32) -> bool {
-        level >= cluster_version::V7_DATABASES && renewals::only_renews(command, level)
+    fn commutes_with_evaluation(command: &[u8], cluster_version: u32) -> bool {
+        cluster_version >= cluster_version::V7_DATABASES
+            && renewals::only_renews(command, cluster_version)
     }
 
     fn early_replies(&self) -> Option<EarlyReplies<Reply>> {

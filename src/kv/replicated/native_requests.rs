@@ -72,7 +72,7 @@ impl Kv {
                 self.extend_history();
                 reply
             }
-            CommandOf::Raise { level } => self.raise_to(level),
+            CommandOf::Raise { cluster_version } => self.raise_to(cluster_version),
             CommandOf::Expire => self.expire(at),
             CommandOf::Begin { name, password } => {
                 let is_first = self.users.is_empty();
@@ -123,7 +123,7 @@ impl Kv {
         if let Err(why) = (Authorizer { users, principal, store }).query(&query) {
             return Some(Reply::Denied(why));
         }
-        if query.needs_level_2() && self.keyspace.db0.details().is_none() {
+        if query.needs_version_2() && self.keyspace.db0.details().is_none() {
             return Some(Reply::NotYet);
         }
 
@@ -311,7 +311,9 @@ impl<'a> LoggedUsers<'a> {
             }
 
             let _ = match self.kv.limits.admit(command) {
-                Ok((_, CommandOf::Raise { level })) if level >= cluster_version::V8_ISOLATION => {
+                Ok((_, CommandOf::Raise { cluster_version }))
+                    if cluster_version >= cluster_version::V8_ISOLATION =>
+                {
                     users.raise_to_v8();
                     Ok(())
                 }

@@ -97,7 +97,7 @@ fn welcome(hello: &Hello, id: NodeId, standing: Standing) -> Welcome {
         cluster,
         id,
         machine: "none".into(),
-        level: 1,
+        max_version: 1,
         dir: id.into(),
         lineage: 0,
         is_blank: false,

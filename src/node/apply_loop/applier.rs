@@ -73,8 +73,8 @@ impl Applier {
         replica: &mut Replica<W>,
     ) -> Option<SnapshotMeta> {
         if self.has_moved() {
-            let is_raised = machine.level() > replica.level();
-            replica.has_level(machine.level());
+            let is_raised = machine.level() > replica.cluster_version();
+            replica.set_cluster_version(machine.level());
             replica.applied(self.last.index, next);
             replica.note_resources(machine.resources());
             if is_raised {

@@ -270,12 +270,12 @@ fn report<S: StateMachine>(
     let next = if has_moved { machine.next_command(fork) } else { None };
 
     let (snapshot, old_version, version) = shared.update(|replica| {
-        let old_version = replica.level();
+        let old_version = replica.cluster_version();
         replica.awaits_fork = awaits_fork;
         replica.give_back(unanswered);
         replica.note_apply_time(std::mem::take(&mut machine.apply_time));
         let snapshot = machine.applier.report(&machine.state, next, replica);
-        (snapshot, old_version, replica.level())
+        (snapshot, old_version, replica.cluster_version())
     });
 
     if old_version != version {

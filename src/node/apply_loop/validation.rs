@@ -79,7 +79,7 @@ pub(crate) fn in_log(
 }
 
 /// The cluster version that an entry proves, if its command passes the gate.
-pub(crate) fn level_of<S: StateMachine>(gate: &Gate, entry: &Entry) -> u32 {
+pub(crate) fn required_version<S: StateMachine>(gate: &Gate, entry: &Entry) -> u32 {
     match &entry.payload {
         Payload::Command(command) if gate(command).is_ok() => S::level_of(command),
         _ => 1,

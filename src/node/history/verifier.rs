@@ -279,16 +279,23 @@ mod tests {
     #[test]
     fn the_digest_is_sha_256_before_cluster_version_8() {
         let mut store = kv::Kv::new(kv::Limits::default());
-        for level in 2..=8 {
-            let index = u64::from(level);
-            store.apply(At { index, time_ms: 0 }, &kv::Command::Raise { level }.to_bytes());
+        for cluster_version in 2..=8 {
+            let index = u64::from(cluster_version);
+            store.apply(
+                At { index, time_ms: 0 },
+                &kv::Command::Raise { cluster_version }.to_bytes(),
+            );
             let mut hasher = Hasher::of(Some(&store.snapshot()));
             io::Write::write_all(&mut hasher, b"abc").unwrap();
-            let expected = match level {
+            let expected = match cluster_version {
                 8 => xxhash_rust::xxh3::xxh3_64(b"abc"),
                 _ => 0xba78_16bf_8f01_cfea,
             };
-            assert_eq!(hasher.finish().unwrap().0, gauge::shorten(expected), "at {level}");
+            assert_eq!(
+                hasher.finish().unwrap().0,
+                gauge::shorten(expected),
+                "at {cluster_version}"
+            );
         }
     }
 

@@ -81,12 +81,12 @@ impl Refused {
         ))
     }
 
-    fn older(id: NodeId, level: u32, too_old: TooOld) -> Self {
+    fn older(id: NodeId, max_version: u32, too_old: TooOld) -> Self {
         match too_old {
             TooOld::NotKnownYet => Self::Ended(End::Busy),
             TooOld::Older { needed } => Self::Reason(format!(
                 "node {id} runs an older version than this cluster: it supports cluster version \
-                 {level}, and {needed} is required. Start it with the version that the other nodes \
+                 {max_version}, and {needed} is required. Start it with the version that the other nodes \
                  run"
             )),
         }
@@ -196,10 +196,10 @@ fn probe<S: StateMachine>(
             if matches!(target.kind, Kind::Move) {
                 copies::check_runs_once(&shared, id, &address)?;
             }
-            Ok((dir, welcome.level))
+            Ok((dir, welcome.max_version))
         });
         respond(match vetted {
-            Ok((dir, level)) => admit(&shared, &target, dir, level, &address),
+            Ok((dir, max_version)) => admit(&shared, &target, dir, max_version, &address),
             Err(reason) => Answer::Invalid(refusal.unwrap_or(reason)),
         });
     };
@@ -241,20 +241,20 @@ fn identity<S: StateMachine>(shared: &Shared<S>) -> Identity<'_> {
     Identity { cluster: &shared.config.cluster, machine: &shared.identity, lineage }
 }
 
-/// Makes the change for a probed node that supports cluster versions up to `level`.
+/// Makes the change for a probed node that supports cluster versions up to `max_version`.
 fn admit<S: StateMachine>(
     shared: &Shared<S>,
     target: &Target,
     dir: DirectoryId,
-    level: u32,
+    max_version: u32,
     address: &str,
 ) -> Answer {
     shared.membership.allow_owner(target.id, address, shared.transport());
     let change = target.change(dir, address);
     let result = shared.update_and_send(|replica| {
         // Under one lock, so that this leader cannot raise the version in between.
-        let checked = replica.check_new_member(level);
-        checked.map_err(|too_old| Refused::older(target.id, level, too_old))?;
+        let checked = replica.check_new_member(max_version);
+        checked.map_err(|too_old| Refused::older(target.id, max_version, too_old))?;
         let changed = replica.change(&change, target.force);
         changed.map_err(|error| Refused::by(replica, &error))
     });
@@ -418,7 +418,7 @@ mod tests {
             cluster: "blue".into(),
             id: 4,
             machine: "a machine".into(),
-            level: 1,
+            max_version: 1,
             dir: 44,
             lineage: 0,
             is_blank: true,

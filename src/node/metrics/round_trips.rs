@@ -229,7 +229,7 @@ mod tests {
     }
 
     fn answered(round: u64) -> Acknowledged {
-        let reply = envelope(2, 1, 5, Message::HeartbeatReply { round, level: 1 });
+        let reply = envelope(2, 1, 5, Message::HeartbeatReply { round, max_version: 1 });
         Acknowledged::by(&reply).expect("it acknowledges")
     }
 

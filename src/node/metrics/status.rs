@@ -63,8 +63,8 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
         snapshot_bytes: newest.as_ref().map_or(0, |info| info.bytes),
         snapshot_age_ms: newest.as_ref().map_or(0, |info| shared.files.snapshots.age_ms(info)),
         sending: sending.collect(),
-        level: replica.level(),
-        newest_level: raft.newest_level(),
+        cluster_version: replica.cluster_version(),
+        max_version: raft.max_version(),
         uptime_ms: u64::try_from(shared.uptime().as_millis()).unwrap_or(u64::MAX),
         gauges: gauges
             .into_iter()
@@ -125,7 +125,7 @@ pub fn introduction<S: StateMachine>(shared: &Shared<S>, standing: Standing) -> 
         cluster: shared.config.cluster.clone(),
         id: shared.config.id,
         machine: shared.identity.clone(),
-        level: raft.newest_level(),
+        max_version: raft.max_version(),
         dir: raft.member().dir,
         lineage: shared.history.lineage_to_join(raft),
         is_blank: is_empty && !raft.is_admitted(),

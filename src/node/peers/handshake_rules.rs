@@ -23,7 +23,7 @@ pub struct View<'a> {
     /// The identity of its state machine.
     pub machine: &'a str,
     /// The highest cluster version that it supports.
-    pub level: u32,
+    pub max_version: u32,
     /// Its id and its directory.
     pub own: MemberId,
     /// Its newest configuration, committed or not.
@@ -208,7 +208,7 @@ impl<'a> View<'a> {
         Self {
             cluster: &config.cluster,
             machine: &config.machine,
-            level: raft.newest_level(),
+            max_version: raft.max_version(),
             own: raft.member(),
             newest,
             committed: raft.committed_configuration(),
@@ -222,7 +222,7 @@ impl<'a> View<'a> {
             cluster: self.cluster.to_string(),
             id: self.own.id,
             machine: self.machine.to_string(),
-            level: self.level,
+            max_version: self.max_version,
             dir: self.own.dir,
             lineage: self.committed.configuration.lineage(),
             is_blank: self.is_blank,

@@ -392,7 +392,7 @@ mod tests {
             cluster: "blue".into(),
             id: 4,
             machine: "a machine".into(),
-            level: 1,
+            max_version: 1,
             dir: u128::MAX,
             lineage: 7,
             is_blank: true,

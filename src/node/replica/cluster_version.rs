@@ -1,4 +1,4 @@
-//! The cluster version (`level` in the API), which gates new commands during a rolling upgrade.
+//! The cluster version, which gates new commands during a rolling upgrade.
 //!
 //! A command's effect must not depend on the binary that applies it. So the cluster version is
 //! replicated state, [raised](crate::machine::StateMachine::raise) by a log entry.
@@ -40,7 +40,7 @@ pub struct ClusterVersion {
     /// The lowest version at which clients are served.
     min: u32,
     revision_query: fn() -> Option<Bytes>,
-    level_of: fn(&[u8]) -> u32,
+    required_version: fn(&[u8]) -> u32,
     raise: fn(u32) -> Option<Bytes>,
     /// The version at the applied index.
     in_force: u32,
@@ -55,7 +55,7 @@ impl Default for ClusterVersion {
             newest: 1,
             min: 0,
             revision_query: || None,
-            level_of: |_| 1,
+            required_version: |_| 1,
             raise: |_| None,
             in_force: 1,
             raising: None,
@@ -72,7 +72,7 @@ impl ClusterVersion {
             // A wrapper of the store may support fewer versions than the store.
             min: machine.resources().map_or(0, |own| own.min_cluster_version.min(newest)),
             revision_query: S::revision_query,
-            level_of: S::level_of,
+            required_version: S::level_of,
             raise: S::raise,
             in_force: machine.level(),
             raising: None,
@@ -119,24 +119,24 @@ impl VersionBlockers {
 
 impl<W> Replica<W> {
     /// The cluster version at the applied index.
-    pub fn level(&self) -> u32 {
+    pub fn cluster_version(&self) -> u32 {
         self.cluster_version.in_force
     }
 
     /// Sets the cluster version at the applied index.
-    pub fn has_level(&mut self, level: u32) {
-        self.cluster_version.in_force = level;
+    pub fn set_cluster_version(&mut self, cluster_version: u32) {
+        self.cluster_version.in_force = cluster_version;
     }
 
     /// Whether this node leads and knows the current cluster version.
-    pub(super) fn knows_level(&self) -> bool {
+    pub(super) fn knows_cluster_version(&self) -> bool {
         let first = self.raft().leads_since();
         first.is_some_and(|first| self.raft().applied_index() >= first)
     }
 
     /// Whether this leader's log may hold a raise that it has not applied yet.
     pub(super) fn may_have_unapplied_raise(&self) -> bool {
-        self.level() < self.cluster_version.newest && !self.knows_level()
+        self.cluster_version() < self.cluster_version.newest && !self.knows_cluster_version()
     }
 
     pub(super) fn has_raised_in_term(&self) -> bool {
@@ -152,12 +152,12 @@ impl<W> Replica<W> {
             return Ok(());
         }
 
-        let level = (self.cluster_version.level_of)(command);
-        if level <= in_force {
+        let cluster_version = (self.cluster_version.required_version)(command);
+        if cluster_version <= in_force {
             return Ok(());
         }
-        if self.knows_level() && self.lacking(level).is_known() {
-            Err(End::NotYet { level })
+        if self.knows_cluster_version() && self.lacking(cluster_version).is_known() {
+            Err(End::NotYet { cluster_version })
         } else {
             // The version is not known yet, or is being raised.
             Err(End::Busy)
@@ -180,19 +180,19 @@ impl<W> Replica<W> {
         self.awaits_raise_to(self.cluster_version.min)
     }
 
-    fn awaits_raise_to(&self, level: u32) -> bool {
+    fn awaits_raise_to(&self, cluster_version: u32) -> bool {
         let version = &self.cluster_version;
         let raft = self.raft();
-        if version.in_force >= level {
+        if version.in_force >= cluster_version {
             return false;
         }
 
         let is_full = raft.role() == RoleName::Leader && self.disk_health.is_full();
-        // A wrapper that does not forward `level` or `raise` would wait forever.
+        // A wrapper that does not forward `cluster_version` or `raise` would wait forever.
         let was_ignored = version.raising.is_some_and(|(id, target)| {
-            target >= level && id.term == raft.term() && id.index <= raft.applied_index()
+            target >= cluster_version && id.term == raft.term() && id.index <= raft.applied_index()
         });
-        !is_full && !was_ignored && (version.raise)(level).is_some()
+        !is_full && !was_ignored && (version.raise)(cluster_version).is_some()
     }
 
     /// Which confirmed queries may be answered. Logins need the revision at any time.
@@ -207,11 +207,11 @@ impl<W> Replica<W> {
     }
 
     /// The members that are not known to support this cluster version.
-    pub fn lacking(&self, level: u32) -> VersionBlockers {
+    pub fn lacking(&self, cluster_version: u32) -> VersionBlockers {
         let mut lacking = VersionBlockers::default();
         for member in self.others() {
-            match member.level {
-                Some(supported) if supported < level => lacking.older.push(member.id),
+            match member.max_version {
+                Some(supported) if supported < cluster_version => lacking.older.push(member.id),
                 _ if self.raft().is_silent(&member) => lacking.silent.push(member.id),
                 _ => {}
             }
@@ -228,7 +228,7 @@ impl<W> Replica<W> {
     /// back. Nor must one that fails before a restored cluster has forked: no client is served
     /// until then, and the handshake has refused releases that cannot fork.
     fn is_absent_founder(&self, member: &MemberProgress) -> bool {
-        let is_unknown = member.dir.is_none() && member.level.is_none();
+        let is_unknown = member.dir.is_none() && member.max_version.is_none();
         (is_unknown || self.is_forking()) && self.raft().is_silent(member)
     }
 
@@ -249,7 +249,8 @@ impl<W> Replica<W> {
     pub(crate) fn check_new_member(&self, newest: u32) -> Result<(), TooOld> {
         let term = self.raft().term();
         let raising = self.cluster_version.raising.filter(|(id, _)| id.term == term);
-        let needed = raising.map_or(0, |(_, level)| level).max(self.level());
+        let needed =
+            raising.map_or(0, |(_, cluster_version)| cluster_version).max(self.cluster_version());
         let needed = needed.max(self.cluster_version.min);
         if newest < needed {
             return Err(TooOld::Older { needed });
@@ -257,19 +258,24 @@ impl<W> Replica<W> {
 
         // A new member has no origin, so as leader it would not propose a pending fork. And an
         // earlier leader may have raised the version further.
-        if self.is_forking() || !self.knows_level() && newest < self.cluster_version.newest {
+        if self.is_forking()
+            || !self.knows_cluster_version() && newest < self.cluster_version.newest
+        {
             return Err(TooOld::NotKnownYet);
         }
         Ok(())
     }
 
-    /// Whether a member lets the leader raise the cluster version to `level`.
-    fn allows(&self, member: &MemberProgress, level: u32) -> bool {
+    /// Whether a member lets the leader raise the cluster version to `cluster_version`.
+    fn allows(&self, member: &MemberProgress, cluster_version: u32) -> bool {
         let ClusterVersion { min, newest, .. } = self.cluster_version;
-        match member.level.filter(|_| !self.raft().is_silent(member)) {
-            Some(supported) => supported >= level,
+        match member.max_version.filter(|_| !self.raft().is_silent(member)) {
+            Some(supported) => supported >= cluster_version,
             // A short wait for its report lets a new cluster rise once.
-            None => level == min && (min == newest || self.raft().has_missed_heartbeat(member)),
+            None => {
+                cluster_version == min
+                    && (min == newest || self.raft().has_missed_heartbeat(member))
+            }
         }
     }
 
@@ -280,8 +286,9 @@ impl<W> Replica<W> {
         let raft = self.raft();
         let term = raft.term();
         let raising = self.cluster_version.raising;
-        let is_pending = raising.is_some_and(|(id, level)| id.term == term && level > in_force);
-        if in_force >= newest || is_pending || !self.knows_level() {
+        let is_pending = raising
+            .is_some_and(|(id, cluster_version)| id.term == term && cluster_version > in_force);
+        if in_force >= newest || is_pending || !self.knows_cluster_version() {
             return;
         }
 
@@ -293,14 +300,14 @@ impl<W> Replica<W> {
         }
 
         let mut higher = (self.cluster_version.min.max(in_force + 1)..=newest).rev();
-        let Some(level) =
-            higher.find(|level| self.others().all(|member| self.allows(&member, *level)))
-        else {
+        let Some(cluster_version) = higher.find(|cluster_version| {
+            self.others().all(|member| self.allows(&member, *cluster_version))
+        }) else {
             return;
         };
-        let command = (self.cluster_version.raise)(level);
+        let command = (self.cluster_version.raise)(cluster_version);
         let id = command.and_then(|command| self.propose_internal(command));
-        self.cluster_version.raising = id.map(|id| (id, level));
+        self.cluster_version.raising = id.map(|id| (id, cluster_version));
     }
 }
 

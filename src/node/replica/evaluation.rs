@@ -173,7 +173,8 @@ impl<W> Replica<W> {
     pub(super) fn awaits_round(&self, command: &[u8]) -> bool {
         let evaluations = &self.evaluations;
         let is_long = self.elapsed_ms() >= evaluations.round_began_ms + LONG_ROUND_MS;
-        evaluations.is_reserved() && !(is_long && (evaluations.commutes)(command, self.level()))
+        evaluations.is_reserved()
+            && !(is_long && (evaluations.commutes)(command, self.cluster_version()))
     }
 
     /// Notes that a command which did not [wait](Self::awaits_round) was logged after `previous`.

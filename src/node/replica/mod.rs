@@ -160,8 +160,8 @@ impl<W> Replica<W> {
     }
 
     /// Sets the cluster version. The default is for a state machine with a single version.
-    pub fn with_levels(self, levels: ClusterVersion) -> Self {
-        Self { cluster_version: levels, ..self }
+    pub fn with_cluster_version(self, versions: ClusterVersion) -> Self {
+        Self { cluster_version: versions, ..self }
     }
 
     /// Enables the policies that depend on a state machine at the applied index.
@@ -362,7 +362,7 @@ impl<W> Replica<W> {
     /// one election timeout only.
     fn establish_lineage(&mut self) {
         let is_decided =
-            |member: &MemberProgress| member.level.is_some() || self.raft.is_silent(member);
+            |member: &MemberProgress| member.max_version.is_some() || self.raft.is_silent(member);
         if self.awaits_lineage() && self.raft.member_progress().iter().all(is_decided) {
             self.raft.stop_awaiting_founders();
         }

@@ -113,7 +113,7 @@ pub enum End {
     /// version](crate::machine::StateMachine::newest_level).
     NotYet {
         /// The cluster version that the command needs.
-        level: u32,
+        cluster_version: u32,
     },
     /// Not known: a write may still be executed; a read has no answer.
     Unknown(Doubt),

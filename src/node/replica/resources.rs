@@ -1,6 +1,6 @@
 //! The members' memory and disk space, as the leader knows them.
 //!
-//! Followers report both in the upper bits of a heartbeat response's `level`, because released
+//! Followers report both in the upper bits of a heartbeat response's `max_version`, because released
 //! messages cannot get new fields. The core never sees those bits. The leader logs the smallest
 //! memory limit, and refuses growing commands while it or a quorum is short of either.
 //! It also moves the eviction threshold by the members' [headroom](super::headroom).
@@ -68,21 +68,21 @@ impl Report {
         headroom | Self::MARK | space << Self::SPACE_AT | self.memory_mib << Self::MEMORY_AT
     }
 
-    fn unpack(level: u32) -> Option<Self> {
-        let space = match level >> Self::SPACE_AT & 3 {
+    fn unpack(max_version: u32) -> Option<Self> {
+        let space = match max_version >> Self::SPACE_AT & 3 {
             0 => Space::Enough,
             1 => Space::Compacting,
             2 => Space::Low,
             _ => Space::NoMemory,
         };
-        let memory_mib = level >> Self::MEMORY_AT;
+        let memory_mib = max_version >> Self::MEMORY_AT;
         // The numbers are the discriminants of `Headroom`, which `pack` writes.
-        let headroom = match level >> Self::HEADROOM_AT & 3 {
+        let headroom = match max_version >> Self::HEADROOM_AT & 3 {
             1 => Headroom::Short,
             2 => Headroom::Ample,
             _ => Headroom::Adequate,
         };
-        (level & Self::MARK != 0).then_some(Self { space, memory_mib, headroom })
+        (max_version & Self::MARK != 0).then_some(Self { space, memory_mib, headroom })
     }
 
     fn memory(self) -> Option<u64> {
@@ -205,20 +205,20 @@ impl MemberResources {
             return;
         };
         for envelope in messages {
-            if let Message::HeartbeatReply { level, .. } = &mut envelope.message {
-                *level |= report.pack();
+            if let Message::HeartbeatReply { max_version, .. } = &mut envelope.message {
+                *max_version |= report.pack();
             }
         }
     }
 
     pub fn take_report(&mut self, envelope: &mut Envelope) {
         if self.limit_memory.is_some()
-            && let Message::HeartbeatReply { level, .. } = &mut envelope.message
-            && let Some(report) = Report::unpack(*level)
+            && let Message::HeartbeatReply { max_version, .. } = &mut envelope.message
+            && let Some(report) = Report::unpack(*max_version)
         {
-            *level &= Report::MARK - 1;
+            *max_version &= Report::MARK - 1;
             if self.own.is_some_and(|own| own.caches.is_some()) {
-                *level &= (1 << Report::HEADROOM_AT) - 1;
+                *max_version &= (1 << Report::HEADROOM_AT) - 1;
             }
             self.reports.insert(envelope.from, report);
         }
@@ -370,7 +370,7 @@ impl<W> Replica<W> {
         let proposed = resources.proposed;
         let is_pending =
             proposed.term == self.raft.term() && proposed.index > self.raft.applied_index();
-        if is_pending || !self.knows_level() || self.awaits_lineage() {
+        if is_pending || !self.knows_cluster_version() || self.awaits_lineage() {
             return;
         }
 

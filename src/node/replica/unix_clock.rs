@@ -44,7 +44,7 @@ pub(super) struct UnixClock {
     /// `None` if the state machine has no Unix clock.
     command: Option<fn(i64, bool) -> Option<Bytes>>,
     /// The cluster version that the command needs.
-    level: u32,
+    cluster_version: u32,
     /// Whether this node starts the clock of a cluster that has none.
     may_start: bool,
     uptime_us: i64,
@@ -65,7 +65,7 @@ impl UnixClock {
         let sample = S::set_unix_clock(0, false);
         Self {
             command: sample.as_ref().map(|_| S::set_unix_clock as _),
-            level: sample.map_or(0, |command| S::level_of(&command)),
+            cluster_version: sample.map_or(0, |command| S::level_of(&command)),
             ..Self::default()
         }
     }
@@ -101,7 +101,8 @@ impl<W> Replica<W> {
     fn own_unix_us(&self) -> Option<u64> {
         let clock = &self.unix_clock;
         let is_wanted = clock.may_start || self.resources.unix_offset_ms().is_some();
-        let is_allowed = is_wanted && clock.command.is_some() && self.level() >= clock.level;
+        let is_allowed =
+            is_wanted && clock.command.is_some() && self.cluster_version() >= clock.cluster_version;
         is_allowed.then(|| clock.time_of(self.raft.id()))?
     }
 
@@ -121,8 +122,8 @@ impl<W> Replica<W> {
             && let Some(unix_us) = self.own_unix_us()
         {
             let mut report = messages[position].clone();
-            if let Message::HeartbeatReply { level, .. } = report.message {
-                report.message = Extension::ClockReport { unix_us }.into_message(level);
+            if let Message::HeartbeatReply { max_version, .. } = report.message {
+                report.message = Extension::ClockReport { unix_us }.into_message(max_version);
             }
             messages.insert(position, report);
             self.unix_clock.reported = Some((term, now));
@@ -190,7 +191,8 @@ impl<W> Replica<W> {
     /// Whether reads must wait for this term's first offset, which may expire keys, if the entries
     /// up to `readable` precede them.
     pub(super) fn reads_await_unix_offset(&self, readable: Index) -> bool {
-        let may_have_clock = self.resources.unix_offset_ms().is_some() || !self.knows_level();
+        let may_have_clock =
+            self.resources.unix_offset_ms().is_some() || !self.knows_cluster_version();
         readable < self.unix_offset_index() || may_have_clock && self.awaits_unix_offset()
     }
 

@@ -156,7 +156,7 @@ impl<S: StateMachine> Service for NodeService<S> {
     }
 
     fn check_peer(&mut self, welcome: &PeerWelcome) -> Result<(), String> {
-        let checked = self.shared.replica().check_peer(welcome.level);
+        let checked = self.shared.replica().check_peer(welcome.max_version);
         match checked {
             Ok(()) => self.too_old.remove(&welcome.id),
             Err(_) => self.too_old.insert(welcome.id),

@@ -64,12 +64,16 @@ pub fn assemble<S: StateMachine>(
 
     // The store skips no part of its data, so its long log is spared these passes.
     let to_check = if store::of(&machine).is_some() { &[] } else { &recovered.entries[..] };
-    let levels = to_check.iter().map(|entry| validation::level_of::<S>(&gate, entry));
-    let level = levels.max().unwrap_or(1);
+    let versions = to_check.iter().map(|entry| validation::required_version::<S>(&gate, entry));
+    let cluster_version = versions.max().unwrap_or(1);
     let snapshot = recovered.snapshot.as_ref();
-    let (machine, meta) = restore_newest(machine, &files.snapshots, snapshot, level)?;
-    let level = level.max(machine.level());
-    validation::in_log(|command| S::check_command(command, level), &config.data, to_check)?;
+    let (machine, meta) = restore_newest(machine, &files.snapshots, snapshot, cluster_version)?;
+    let cluster_version = cluster_version.max(machine.level());
+    validation::in_log(
+        |command| S::check_command(command, cluster_version),
+        &config.data,
+        to_check,
+    )?;
 
     let applier = Applier::after(meta);
     let log = &recovered.entries;
@@ -78,7 +82,7 @@ pub fn assemble<S: StateMachine>(
     let logged = unapplied.last().map(|entry| (entry.id, users));
 
     let snapshot = recovered.snapshot.clone().map(stored_as);
-    let core = raft::Config { dir: storage.own_dir(), level: machine.newest_level(), ..core };
+    let core = raft::Config { dir: storage.own_dir(), max_version: machine.newest_level(), ..core };
     let mut raft = Raft::restore_abridged(core, recovered.hard_state, snapshot, recovered.entries);
     for (&id, &dir) in storage.peers()?.known() {
         raft.founder_met(MemberId { id, dir });
@@ -93,7 +97,7 @@ pub fn assemble<S: StateMachine>(
     );
 
     let mut replica = Replica::new(raft, config.max_waiting, config.snapshot_log_bytes)
-        .with_levels(ClusterVersion::of(&machine))
+        .with_cluster_version(ClusterVersion::of(&machine))
         .with_machine(&machine);
     history.note_index_offset(0, machine.index_offset());
     replica.awaits_fork = history.pending_fork(&machine, &files.snapshots).is_some();
@@ -120,19 +124,20 @@ pub fn assemble<S: StateMachine>(
     })
 }
 
-/// Restores the machine from `snapshot`, if there is one. The log reaches cluster version `level`.
+/// Restores the machine from `snapshot`, if there is one. The log reaches cluster version `cluster_version`.
 fn restore_newest<'a, S: StateMachine>(
     machine: S,
     files: &Snapshots,
     snapshot: Option<&'a SnapshotInfo>,
-    level: u32,
+    cluster_version: u32,
 ) -> Result<(S, Option<&'a SnapshotMeta>), StartError> {
     let Some(SnapshotInfo { meta, .. }) = snapshot else {
         return Ok((machine, None));
     };
-    let restored = machine.restore_stored(&mut files.open(meta.last)?, level).map_err(|error| {
-        let reason = error.to_string();
-        StartError::Restore(NodeError::Restore { index: meta.last.index, reason })
-    })?;
+    let restored =
+        machine.restore_stored(&mut files.open(meta.last)?, cluster_version).map_err(|error| {
+            let reason = error.to_string();
+            StartError::Restore(NodeError::Restore { index: meta.last.index, reason })
+        })?;
     Ok((restored, Some(meta)))
 }

@@ -27,7 +27,7 @@ use crate::wire::members::ChangeRequest;
 #[derive(Clone)]
 struct Sum {
     newest: u32,
-    level: u32,
+    cluster_version: u32,
     sum: u64,
 }
 
@@ -41,7 +41,7 @@ impl StateMachine for Sum {
     }
 
     fn level(&self) -> u32 {
-        self.level
+        self.cluster_version
     }
 
     fn level_of(command: &[u8]) -> u32 {
@@ -51,8 +51,8 @@ impl StateMachine for Sum {
         }
     }
 
-    fn raise(level: u32) -> Option<Bytes> {
-        (level == 2).then(|| "second".into())
+    fn raise(cluster_version: u32) -> Option<Bytes> {
+        (cluster_version == 2).then(|| "second".into())
     }
 
     fn identity(&self) -> String {
@@ -70,7 +70,7 @@ impl StateMachine for Sum {
         match &command[..] {
             b"add" => self.sum += 1,
             b"double" => self.sum *= 2,
-            _ => self.level = 2,
+            _ => self.cluster_version = 2,
         }
         self.sum
     }
@@ -84,23 +84,26 @@ impl StateMachine for Sum {
     }
 
     fn snapshot(&self) -> (u32, u64) {
-        (self.level, self.sum)
+        (self.cluster_version, self.sum)
     }
 
     fn events(&self) {}
 
-    fn write_snapshot((level, sum): &(u32, u64), out: &mut dyn io::Write) -> io::Result<()> {
-        out.write_all(&level.to_le_bytes())?;
+    fn write_snapshot(
+        (cluster_version, sum): &(u32, u64),
+        out: &mut dyn io::Write,
+    ) -> io::Result<()> {
+        out.write_all(&cluster_version.to_le_bytes())?;
         out.write_all(&sum.to_le_bytes())
     }
 
     fn restore(&self, input: &mut dyn io::Read) -> io::Result<Self> {
-        let (mut level, mut sum) = ([0; 4], [0; 8]);
-        input.read_exact(&mut level)?;
+        let (mut cluster_version, mut sum) = ([0; 4], [0; 8]);
+        input.read_exact(&mut cluster_version)?;
         input.read_exact(&mut sum)?;
         Ok(Self {
             newest: self.newest,
-            level: u32::from_le_bytes(level),
+            cluster_version: u32::from_le_bytes(cluster_version),
             sum: u64::from_le_bytes(sum),
         })
     }
@@ -140,8 +143,11 @@ fn lead(cluster: &Cluster<Sum>, id: NodeId) {
 fn new_commands_wait_for_the_last_upgrade_and_older_nodes_are_then_refused() {
     let newest = Arc::new(AtomicU32::new(1));
     let version = newest.clone();
-    let cluster =
-        Cluster::start(3, move || Sum { newest: version.load(Ordering::SeqCst), level: 1, sum: 0 });
+    let cluster = Cluster::start(3, move || Sum {
+        newest: version.load(Ordering::SeqCst),
+        cluster_version: 1,
+        sum: 0,
+    });
     assert_eq!(submit(&cluster, "add"), sum(1));
     newest.store(2, Ordering::SeqCst);
     for id in [1, 2] {
@@ -159,8 +165,8 @@ fn new_commands_wait_for_the_last_upgrade_and_older_nodes_are_then_refused() {
     cluster.crash(3);
     cluster.restart(3);
     cluster.wait_for("the level to be raised", |cluster| {
-        let level = |id| cluster.node(id).status().level;
-        cluster.ids().all(|id| level(id) == 2).then_some(())
+        let cluster_version = |id| cluster.node(id).status().cluster_version;
+        cluster.ids().all(|id| cluster_version(id) == 2).then_some(())
     });
     assert_eq!(submit(&cluster, "double"), sum(4));
 
@@ -227,7 +233,12 @@ fn a_new_cluster_serves_redis_reads_if_a_founder_dies_just_before_the_raise() {
     let founder = cluster.wait_for_leader();
     assert!(cluster.node(founder).wait_until_bootstrapped(PATIENCE));
     cluster.crash(founder);
-    assert!(cluster.ids().filter_map(|id| cluster.node_if_up(id)).all(|up| up.status().level == 1));
+    assert!(
+        cluster
+            .ids()
+            .filter_map(|id| cluster.node_if_up(id))
+            .all(|up| up.status().cluster_version == 1)
+    );
     cluster.network().clear_filter();
 
     let request = RedisRequest::new(0, &["LLEN", "jobs"]).unwrap();
@@ -250,14 +261,14 @@ fn a_peer_below_the_minimum_version_is_ignored_until_it_is_upgraded() {
     let machine = store.identity();
     let node = Node::serve(config, store, &WatchedDisk::new().disk()).unwrap();
 
-    let welcome = |level| {
+    let welcome = |cluster_version| {
         let mut link = Raw::on(old.accept().unwrap().0);
         link.called();
         link.send(&Welcome::Peer(PeerWelcome {
             cluster: "raftkv".into(),
             id: 2,
             machine: machine.clone(),
-            level,
+            max_version: cluster_version,
             dir: 2,
             lineage: 0,
             is_blank: false,

@@ -45,7 +45,7 @@ impl Other {
             cluster: "raftkv".to_string(),
             id: self.id,
             machine: hello.machine.clone(),
-            level: 1,
+            max_version: 1,
             dir: self.id.into(),
             lineage: 0,
             is_blank: false,

@@ -180,7 +180,7 @@ impl Moved {
             cluster: self.shared.config.cluster.clone(),
             id,
             machine: self.shared.identity.clone(),
-            level: 1,
+            max_version: 1,
             dir: self.members[id as usize - 1].dir.unwrap(),
             lineage: LINEAGE,
             is_blank: false,

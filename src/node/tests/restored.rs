@@ -186,7 +186,7 @@ impl Cluster {
         let node = self.node(id);
         let members_at = |index| node.with_raft(|raft| raft.configuration_at(index).cloned());
         let meta = node.execution.copy(members_at).expect("it knows its members").meta;
-        let cluster_version = node.replica().level();
+        let cluster_version = node.replica().cluster_version();
         Derived {
             meta,
             members: node.with_raft(|raft| raft.configuration().clone()),

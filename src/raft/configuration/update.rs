@@ -37,7 +37,7 @@ pub struct MemberProgress {
     /// The catch-up round of a joining member; `None` while paused for being too slow.
     pub round: Option<u32>,
     /// The highest cluster version that it supports, once reported to this leader.
-    pub level: Option<u32>,
+    pub max_version: Option<u32>,
     /// Whether it was removed, and receives the log only to learn that.
     pub is_departing: bool,
 }

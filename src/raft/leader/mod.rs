@@ -257,8 +257,8 @@ impl Leader {
             }
             // The follower had not voted in a later term. If that holds for a quorum, no later
             // leader existed when the round began.
-            Message::HeartbeatReply { round, level } => {
-                self.heartbeat_answered(common, sender, round, level);
+            Message::HeartbeatReply { round, max_version } => {
+                self.heartbeat_answered(common, sender, round, max_version);
             }
             // A wrong offset only costs retransmissions: the follower verifies the whole file.
             Message::SnapshotReply { last, received } => {
@@ -283,7 +283,13 @@ impl Leader {
         change.flatten()
     }
 
-    fn heartbeat_answered(&mut self, common: &mut Common, from: NodeId, round: u64, level: u32) {
+    fn heartbeat_answered(
+        &mut self,
+        common: &mut Common,
+        from: NodeId,
+        round: u64,
+        max_version: u32,
+    ) {
         // A response to a future round is bogus, and would confirm reads that have not arrived.
         if round > self.reads.number() {
             return;
@@ -292,7 +298,7 @@ impl Leader {
             return;
         };
 
-        progress.level = Some(level);
+        progress.max_version = Some(max_version);
         // Ignore delayed responses to older rounds.
         if round > progress.round {
             progress.round = round;

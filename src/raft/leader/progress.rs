@@ -59,7 +59,7 @@ pub(crate) struct Progress {
     /// Inactive followers get heartbeats but no snapshot chunks, which cost disk reads.
     pub active: bool,
     /// The highest cluster version that it supports, once reported.
-    pub level: Option<u32>,
+    pub max_version: Option<u32>,
     /// The highest ReadIndex round acknowledged, or 0. Never above the last round started.
     pub round: u64,
     /// The commit index in the last heartbeat to it.
@@ -92,7 +92,7 @@ impl Progress {
             next: last + 1,
             flow: ProgressState::Probe { probe_sent: false },
             active: true,
-            level: None,
+            max_version: None,
             round: 0,
             announced: 0,
             read_request: None,

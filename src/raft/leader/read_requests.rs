@@ -71,7 +71,10 @@ impl Leader {
                 id: request.id,
                 time_ms: common.time.ms(),
             };
-            common.send_request(receiver(id, progress), response.into_message(common.config.level));
+            common.send_request(
+                receiver(id, progress),
+                response.into_message(common.config.max_version),
+            );
         }
     }
 }

@@ -94,8 +94,8 @@ impl Follower {
         if let Some(leader) = self.leader()
             && self.hears_leader(common)
         {
-            let level = common.config.level;
-            common.respond(leader, Message::HeartbeatReply { round: 0, level });
+            let max_version = common.config.max_version;
+            common.respond(leader, Message::HeartbeatReply { round: 0, max_version });
         }
     }
 
@@ -370,8 +370,8 @@ fn heartbeat(common: &mut Common, from: Sender, commit: Index, matched_by_all: I
 
     common.log.commit_to(commit);
     common.log.set_matched_by_all(matched_by_all);
-    let level = common.config.level;
-    common.respond(from, Message::HeartbeatReply { round, level });
+    let max_version = common.config.max_version;
+    common.respond(from, Message::HeartbeatReply { round, max_version });
 }
 
 /// InstallSnapshot: handles one chunk from the leader (paper figure 13).

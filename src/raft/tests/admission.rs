@@ -261,7 +261,7 @@ fn an_acknowledgement_waits_for_the_disk_across_the_admission() {
     new.sync();
     assert_eq!(new.says(), [Message::Accepted { matched: 1 }]);
     new.hears(4, heartbeat());
-    assert_eq!(new.says(), [Message::HeartbeatReply { round: 3, level: 1 }]);
+    assert_eq!(new.says(), [Message::HeartbeatReply { round: 3, max_version: 1 }]);
 }
 
 /// A leader counts only nodes as active that have answered it. `Outdated` of a node that is not

@@ -107,7 +107,7 @@ fn message() -> impl Strategy<Value = Message> {
            1 => (number(), number(), number(), number())
                .prop_map(|(commit, matched_by_all, round, time_ms)| {
     Message::Heartbeat { commit, matched_by_all, round, time_ms }}),
-           1 => number().prop_map(|round| Message::HeartbeatReply { round, level: 1 }),
+           1 => number().prop_map(|round| Message::HeartbeatReply { round, max_version: 1 }),
            1 => Just(Message::TimeoutNow),
            1 => Just(Message::Outdated),
        ]

@@ -58,9 +58,9 @@ impl Replica {
 /// Two replicas with the same data in different shapes.
 fn replicas() -> [Replica; 2] {
     let kv = Kv::new(Limits::default()).with_script_time_limit(Some(Duration::from_millis(50)));
-    let level = kv.newest_level();
+    let cluster_version = kv.newest_level();
     let mut first = Replica { kv, index: 0 };
-    first.apply(&Command::Raise { level }.to_bytes());
+    first.apply(&Command::Raise { cluster_version }.to_bytes());
     first.apply(&Command::OpenSession.to_bytes());
     let data = transaction(DATA.as_bytes(), usize::MAX).expect("the commands exist");
     first.apply(&data.command(SESSION, 1));

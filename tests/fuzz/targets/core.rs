@@ -312,7 +312,9 @@ impl Node {
                 Message::Append { prev, entries, .. } => {
                     Message::Accepted { matched: prev.index + entries.len() as Index }
                 }
-                Message::Heartbeat { round, .. } => Message::HeartbeatReply { round, level: 1 },
+                Message::Heartbeat { round, .. } => {
+                    Message::HeartbeatReply { round, max_version: 1 }
+                }
                 Message::Snapshot { meta, bytes, offset, data } => match offset + data.len() as u64
                 {
                     received if received < bytes => {

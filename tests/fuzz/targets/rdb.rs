@@ -21,8 +21,8 @@ struct Store(Kv, u64);
 impl Store {
     fn new() -> Self {
         let mut store = Self(Kv::new(Limits::default()), 0);
-        let level = store.0.newest_level();
-        store.apply(&Command::Raise { level }.to_bytes());
+        let cluster_version = store.0.newest_level();
+        store.apply(&Command::Raise { cluster_version }.to_bytes());
         store.apply(&Command::OpenSession.to_bytes());
         Self(with_max_work(store.0, WORK), store.1)
     }

@@ -40,7 +40,7 @@ fn tell(watch: Watch) {
     static EVENTS: LazyLock<Events> = LazyLock::new(|| {
         let mut machine = Kv::new(Limits::default());
         let mut all = commands();
-        all.insert(1, Command::Raise { level: 2 });
+        all.insert(1, Command::Raise { cluster_version: 2 });
         for (index, command) in (1..).zip(all) {
             let at = At { index, time_ms: 1 };
             machine.apply(at, &encoded(&command).into());
@@ -183,7 +183,7 @@ pub fn sequence_seeds() -> Vec<Vec<u8>> {
 fn detailed_seed() -> Vec<u8> {
     let mut input = Vec::new();
     put(&mut input, 8, &encoded(&Command::OpenSession));
-    put(&mut input, 8, &encoded(&Command::Raise { level: 2 }));
+    put(&mut input, 8, &encoded(&Command::Raise { cluster_version: 2 }));
     for (seq, transaction) in (1..).zip(transactions()) {
         let op = Op::Transact(transaction);
         let command = Command::Execute { session: 1, seq, lowest_unanswered: seq, op };

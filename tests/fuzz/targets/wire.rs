@@ -88,7 +88,7 @@ fn greeted(hello: &Hello) {
     let view = View {
         cluster: "raftkv",
         machine: "raftkv store, version 1",
-        level: 1,
+        max_version: 1,
         own,
         newest: &newest,
         committed: &newest,
@@ -143,7 +143,7 @@ fn peer_welcome(standing: Standing) -> PeerWelcome {
         cluster: "raftkv".into(),
         id: 2,
         machine: "raftkv store, version 1".into(),
-        level: 1,
+        max_version: 1,
         dir: 1,
         lineage: 7,
         is_blank: false,
@@ -274,8 +274,8 @@ fn answers() -> [Answer; 13] {
         snapshot_pending: true,
         snapshot_written: 1 << 20,
         sending: vec![(2, 10, 1 << 32)],
-        level: 1,
-        newest_level: 1,
+        cluster_version: 1,
+        max_version: 1,
         uptime_ms: 5,
         gauges: vec![("keys".into(), 7)],
         stages: vec![stage()],
@@ -349,7 +349,7 @@ fn messages() -> [Message; 13] {
         Message::Accepted { matched: 11 },
         Message::Rejected { prev: 9, conflict },
         Message::Heartbeat { commit: 9, matched_by_all: 7, round: 1 << 20, time_ms: 1 << 40 },
-        Message::HeartbeatReply { round: 1, level: 1 },
+        Message::HeartbeatReply { round: 1, max_version: 1 },
         Message::Snapshot {
             meta: SnapshotMeta {
                 last,

@@ -83,7 +83,7 @@ impl Cluster {
             assert!(replayed, "{:?}", node.status());
             wait_for_status(node, |status| {
                 let is_complete = ids.len() == 1 || ids == MEMBERS;
-                status.level >= if is_complete { status.newest_level } else { MIN_VERSION }
+                status.cluster_version >= if is_complete { status.max_version } else { MIN_VERSION }
             });
         }
         Self { nodes, listening }

@@ -53,7 +53,7 @@ fn is_redis(request: &[u8]) -> bool {
 }
 
 /// Returns the `Debug` form of the enum that names the frame.
-fn decode(name: &str, kind: &str, payload: &[u8], level: u32) -> String {
+fn decode(name: &str, kind: &str, payload: &[u8], cluster_version: u32) -> String {
     match kind {
         "Caller" => {
             let hello: Hello = round_trip(name, payload);
@@ -67,12 +67,12 @@ fn decode(name: &str, kind: &str, payload: &[u8], level: u32) -> String {
             match &ask {
                 Ask::Submit(command) => {
                     Kv::new(Limits::default()).gate()(command).expect(name);
-                    assert!(Kv::level_of(command) <= level, "{name}");
+                    assert!(Kv::level_of(command) <= cluster_version, "{name}");
                 }
                 // Since 0.4.0, a client waits for a new leader with an empty query.
-                Ask::Query(query) if query.is_empty() => assert!(level >= 6, "{name}"),
+                Ask::Query(query) if query.is_empty() => assert!(cluster_version >= 6, "{name}"),
                 Ask::Query(query) if is_redis(query) => {
-                    let reply = store_at(level).query(0, query);
+                    let reply = store_at(cluster_version).query(0, query);
                     assert!(matches!(reply, Reply::Value(Some(_))), "{name}: {reply:?}");
                 }
                 Ask::Watch(feed) if is_redis(feed) => {}
@@ -127,13 +127,13 @@ fn frames_of_0_7_0_decode_to_the_same_variants_and_encode_to_the_same_bytes() {
     assert_frames("0.7.0", 9);
 }
 
-fn assert_frames(release: &str, level: u32) {
+fn assert_frames(release: &str, cluster_version: u32) {
     let mut names = BTreeSet::new();
     for (name, bytes) in recorded(&fixture(release).join("frames.lz4")) {
         let (payload, _) = frame::split(&bytes, frame::MAX_PAYLOAD).unwrap().unwrap();
         assert_eq!(framed(payload), bytes, "{name}");
         let (kind, variant) = name.split_once(' ').unwrap();
-        let decoded = decode(&name, kind, payload, level);
+        let decoded = decode(&name, kind, payload, cluster_version);
         assert_eq!(decoded.split(['(', ' ']).next(), Some(variant));
         names.insert(name);
     }

@@ -66,9 +66,9 @@ fn apply_next(store: &mut Kv, command: &Bytes) {
 }
 
 /// An empty store at this cluster version.
-pub fn store_at(level: u32) -> Kv {
+pub fn store_at(cluster_version: u32) -> Kv {
     let mut store = Kv::new(Limits::default());
-    apply_next(&mut store, &Kv::raise(level).unwrap());
+    apply_next(&mut store, &Kv::raise(cluster_version).unwrap());
     store
 }
 
@@ -149,20 +149,20 @@ fn the_logs_of_releases_replay_to_the_same_snapshot_bytes() {
 fn states_of_cluster_versions_3_to_5_have_the_bytes_that_0_3_0_wrote() {
     let (_, state) = backup("0.2.0/users/backup.lz4");
     let mut lines = String::new();
-    for level in 3..=5 {
+    for cluster_version in 3..=5 {
         let mut store = Kv::new(Limits::default()).restore(&mut &state[..]).unwrap();
-        apply_next(&mut store, &Kv::raise(level).unwrap());
+        apply_next(&mut store, &Kv::raise(cluster_version).unwrap());
         let fork = store.fork(store.last().index, 1_800_000_000_000).unwrap();
         apply_next(&mut store, &fork);
-        if level > 3 {
+        if cluster_version > 3 {
             apply_next(&mut store, &Kv::limit_memory(Some(1 << 30)).unwrap());
         }
         let (state, digest) = (state_of(&store), store.digest());
-        assert_eq!(state[8..12], u32::to_le_bytes(level + 1));
+        assert_eq!(state[8..12], u32::to_le_bytes(cluster_version + 1));
         let restored = store.restore(&mut &state[..]).unwrap();
-        assert_eq!((restored.level(), restored.digest()), (level, digest));
+        assert_eq!((restored.level(), restored.digest()), (cluster_version, digest));
         let state = fingerprint(&state);
-        writeln!(lines, "version {level}: {state}, digest {digest:016x}").unwrap();
+        writeln!(lines, "version {cluster_version}: {state}, digest {digest:016x}").unwrap();
     }
     assert_recorded("0.3.0/states.txt", &lines);
 }

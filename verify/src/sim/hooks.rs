@@ -123,8 +123,8 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         self.restore(input)
     }
 
-    fn check_command(command: &[u8], level: u32) -> Result<(), String> {
-        Kv::check_command(command, level)
+    fn check_command(command: &[u8], cluster_version: u32) -> Result<(), String> {
+        Kv::check_command(command, cluster_version)
     }
 
     fn snapshot_trial() -> Option<fn(&mut (dyn io::Read + Send)) -> io::Result<()>> {
@@ -139,8 +139,8 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         Kv::level_of(command)
     }
 
-    fn raise(level: u32) -> Option<Bytes> {
-        Kv::raise(level)
+    fn raise(cluster_version: u32) -> Option<Bytes> {
+        Kv::raise(cluster_version)
     }
 
     fn identity(&self) -> String {
@@ -159,8 +159,8 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         Kv::describe_query(query)
     }
 
-    fn commutes_with_evaluation(command: &[u8], level: u32) -> bool {
-        Kv::commutes_with_evaluation(command, level)
+    fn commutes_with_evaluation(command: &[u8], cluster_version: u32) -> bool {
+        Kv::commutes_with_evaluation(command, cluster_version)
     }
 
     fn is_slow(command: &[u8]) -> bool {

@@ -24,7 +24,7 @@ impl Nemesis<'_> {
         match fault.kind {
             Kind::Upgrade => {
                 if let Some(status) = self.testbed.status(id) {
-                    self.older_version.get_or_insert(status.newest_level);
+                    self.older_version.get_or_insert(status.max_version);
                 }
                 self.replace(id, &current.kvnode, fault)
             }
@@ -33,7 +33,9 @@ impl Nemesis<'_> {
                 self.until("the cluster version was not raised", &|this: &Self| {
                     let mut ids = this.testbed.nodes.ids().into_iter();
                     ids.all(|id| {
-                        this.testbed.status(id).is_some_and(|it| it.level == it.newest_level)
+                        this.testbed
+                            .status(id)
+                            .is_some_and(|it| it.cluster_version == it.max_version)
                     })
                 })?;
                 if self.older_version == Some(Kv::new(Limits::default()).newest_level()) {

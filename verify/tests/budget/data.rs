@@ -33,8 +33,8 @@ impl Store {
     pub fn new(cluster_version: u32) -> Self {
         let kv = Kv::new(Limits::default());
         let mut store = Self { kv, index: 0 };
-        let level = cluster_version;
-        store.apply(&Command::Raise { level }.to_bytes());
+        let cluster_version = cluster_version;
+        store.apply(&Command::Raise { cluster_version }.to_bytes());
         let opened = store.apply(&Command::OpenSession.to_bytes());
         assert_eq!(opened, Reply::Opened(SESSION));
         store.apply(&Principal::Node.with_header(&Maintenance::Quota(Quota::Unlimited).to_bytes()));

@@ -60,7 +60,7 @@ impl<'a> Past<'a> {
         for server in status::of_all(clerk)? {
             match server.result {
                 Ok(status) if wanted.is_some_and(|wanted| wanted != status.id) => {}
-                Ok(status) if status.newest_level < V10_OUTAGES => {
+                Ok(status) if status.max_version < V10_OUTAGES => {
                     past.problems.push(format!(
                         "node {} cannot send its log before it runs 0.10.0",
                         status.id

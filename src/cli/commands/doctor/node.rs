@@ -26,7 +26,7 @@ const MAX_CLOCK_SKEW_MS: u64 = 1000;
 pub(super) fn findings(report: &Report) -> Vec<Finding> {
     let of_this_history = report.statuses().filter(|status| !report.is_lost(status.id));
     let applied = of_this_history.map(applied_entries).max();
-    let newest_level = report.statuses().map(|status| status.newest_level).max();
+    let max_version = report.statuses().map(|status| status.max_version).max();
 
     let mut findings = Vec::new();
     for status in report.statuses() {
@@ -37,7 +37,7 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
         if report.leader.is_some() && !report.is_lost(status.id) {
             findings.extend(behind(status, applied.unwrap_or(0)));
         }
-        findings.extend(old_version(status, newest_level.unwrap_or(0)));
+        findings.extend(old_version(status, max_version.unwrap_or(0)));
         findings.extend(many_clients(status));
         findings.extend(clock_skew(status));
         findings.extend(insecure(status));
@@ -142,7 +142,7 @@ fn behind(status: &Status, applied: u64) -> Option<Finding> {
 }
 
 fn old_version(status: &Status, newest: u32) -> Option<Finding> {
-    (status.newest_level < newest).then(|| {
+    (status.max_version < newest).then(|| {
         finding(
             Severity::Warning,
             format!("node {} runs an older version than others", status.id),

@@ -265,7 +265,7 @@ fn a_lagging_or_older_node_is_reported() {
     }
     let sentence = "node 1 is 50000 entries behind, 1h 02m after its start";
     check(&found(answers), &[(Severity::Warning, sentence)]);
-    let old_version = with(|status| status.newest_level = 0);
+    let old_version = with(|status| status.max_version = 0);
     let sentence = "node 1 runs an older version than others";
     check(&old_version, &[(Severity::Warning, sentence)]);
 }

@@ -21,8 +21,8 @@ pub fn status(id: NodeId, role: RoleName, term: u64) -> Status {
         snapshot_bytes: 0,
         snapshot_age_ms: 0,
         sending: Vec::new(),
-        level: 1,
-        newest_level: 1,
+        cluster_version: 1,
+        max_version: 1,
         uptime_ms: 3_725_000,
         gauges: vec![("keys".into(), 7), ("sessions".into(), 2)],
         snapshot_pending: false,
@@ -148,7 +148,7 @@ fn lines_and_json_carry_exact_numbers() {
 #[test]
 fn mixed_releases_show_the_cluster_version_and_what_each_node_supports() {
     let mut newer = status(1, RoleName::Leader, 5);
-    newer.newest_level = 2;
+    newer.max_version = 2;
     let older = status(2, RoleName::Follower, 5);
     let table = asked([Ok(newer), Ok(older), Err("refused")]).table(false);
     let line = "\ncluster version 1; highest supported: node 1: 2, node 2: 1\n";

@@ -65,8 +65,8 @@ impl Bench {
             store: Kv::new(Limits::default()),
             now: Duration::ZERO,
         };
-        let level = bench.store.newest_level();
-        bench.execute(&Ask::Submit(Command::Raise { level }.to_bytes()));
+        let cluster_version = bench.store.newest_level();
+        bench.execute(&Ask::Submit(Command::Raise { cluster_version }.to_bytes()));
         bench.write(&["SET", "n", "0"]);
         bench.finish().unwrap();
         bench

@@ -117,7 +117,7 @@ impl Node {
         Self::with(Limits::default().history_bytes, 6)
     }
 
-    fn with(history_bytes: usize, level: u32) -> Self {
+    fn with(history_bytes: usize, cluster_version: u32) -> Self {
         let has_leader = Arc::new(AtomicBool::new(true));
         let is_led = has_leader.clone();
         let is_led = Arc::new(move || is_led.load(Ordering::SeqCst));
@@ -133,7 +133,7 @@ impl Node {
             asked: Vec::new(),
             confirmations: 0,
         };
-        node.apply(&Command::Raise { level }.to_bytes());
+        node.apply(&Command::Raise { cluster_version }.to_bytes());
         node.open_session();
         node
     }

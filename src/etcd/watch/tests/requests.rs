@@ -64,7 +64,7 @@ fn a_watch_waits_until_a_new_cluster_has_raised_its_version() {
     node.create(&peer, key("k", 0));
     assert!(peer.read().is_empty());
 
-    node.apply(&Command::Raise { level: node.kv.newest_level() }.to_bytes());
+    node.apply(&Command::Raise { cluster_version: node.kv.newest_level() }.to_bytes());
     node.settle();
     let response = peer.only();
     assert!(response.created && !response.canceled, "{response:?}");

@@ -21,7 +21,7 @@ impl Node {
 fn a_new_cluster_can_be_watched_from_revision_1() {
     let mut node = Node::new();
     node.kv = Kv::new(Limits::default());
-    node.apply(&Command::Raise { level: 7 }.to_bytes());
+    node.apply(&Command::Raise { cluster_version: 7 }.to_bytes());
     node.open_session();
     let written = node.put("k", "v");
     assert_eq!(node.watch(key("k", 1)).revisions(), [written]);

@@ -14,7 +14,7 @@ fn apply(jobs: Vec<Job>) -> (Vec<JobResult>, Value) {
         index += 1;
         kv.apply(At { index, time_ms: 0 }, &command)
     };
-    apply(Command::Raise { level: 6 }.to_bytes());
+    apply(Command::Raise { cluster_version: 6 }.to_bytes());
     apply(Command::OpenSession.to_bytes());
     let mut submit = |seq, jobs| {
         let numbers = SessionSeq { session: 2, seq, lowest_unanswered: seq };
@@ -70,7 +70,7 @@ fn overdue_fields_do_not_abort_a_transaction_that_watches_only_for_deletion() {
     for (revision, expected) in [(u64::MAX, End::Committed), (3, End::Aborted)] {
         let mut kv = Kv::new(Limits::default());
         let at = |index, time_ms| At { index, time_ms };
-        kv.apply(at(1, 0), &Command::Raise { level: 6 }.to_bytes());
+        kv.apply(at(1, 0), &Command::Raise { cluster_version: 6 }.to_bytes());
         kv.apply(at(2, 0), &Command::OpenSession.to_bytes());
         let mut submit = |seq: u64, time_ms, job| {
             let numbers = SessionSeq { session: 2, seq, lowest_unanswered: seq };

@@ -26,14 +26,14 @@ impl Client {
         Self::at_version(cluster_version::NEWEST)
     }
 
-    pub(super) fn at_version(level: u32) -> Self {
+    pub(super) fn at_version(cluster_version: u32) -> Self {
         let mut client = Self::new();
-        client.replica.apply(&Command::Raise { level });
+        client.replica.apply(&Command::Raise { cluster_version });
         client
     }
 
     pub(super) fn of(mut replica: Replica) -> Self {
-        replica.apply(&Command::Raise { level: 6 });
+        replica.apply(&Command::Raise { cluster_version: 6 });
         let open = Principal::Node.with_header(&Command::OpenSession.to_bytes());
         let Reply::Opened(session) = replica.apply_encoded(&open) else {
             panic!("a session must open");

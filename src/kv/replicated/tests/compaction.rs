@@ -155,7 +155,7 @@ fn only_a_compaction_for_all_users_at_cluster_version_10_erases() {
     let revision = client.revision();
 
     let mut tenant = client.clone();
-    tenant.replica.apply(&Command::Raise { level: V10_OUTAGES });
+    tenant.replica.apply(&Command::Raise { cluster_version: V10_OUTAGES });
     tenant.add_user(&[(Right::Admin, "")]);
     tenant.principal = tenant.add_user(&[(Right::Write, "a")]);
     tenant.send(Request::Compact(revision)).unwrap();
@@ -165,7 +165,7 @@ fn only_a_compaction_for_all_users_at_cluster_version_10_erases() {
     client.send(Request::Compact(revision)).unwrap();
     assert_eq!(client.send(Request::Erase(revision)), Err(Refusal::TooManyOps));
     assert!(contains(&client.replica.encoded(), "secret"));
-    client.replica.apply(&Command::Raise { level: V10_OUTAGES });
+    client.replica.apply(&Command::Raise { cluster_version: V10_OUTAGES });
     finish_erasing(&mut client);
     assert!(!contains(&client.replica.encoded(), "secret"));
 }

@@ -393,7 +393,7 @@ fn a_watch_from_before_the_upgrade_still_notices_a_deletion() {
     let mut client = Client::new();
     let revision = client.revision();
     client.redis("SET k v; DEL k");
-    client.replica.apply(&Command::Raise { level: 7 });
+    client.replica.apply(&Command::Raise { cluster_version: 7 });
     assert_eq!(client.execute(watching(0, "k", revision, false)), "*-1");
     assert_eq!(client.execute(watching(0, "other", revision, false)), "+OK");
 }
@@ -505,7 +505,7 @@ fn a_write_evicts_a_neighbours_keys_only_from_a_cache_in_the_same_share() {
 #[test]
 fn at_version_7_shares_shrink_with_the_clusters_quota_and_with_an_overfull_neighbour() {
     let mut client = Client::new();
-    client.replica.apply(&Command::Raise { level: 7 });
+    client.replica.apply(&Command::Raise { cluster_version: 7 });
     client.redis("SETRANGE k 10000 v");
     client.within(1, "SETRANGE k 70000 v");
     let shared = client.usage_of(0);

@@ -200,8 +200,8 @@ fn an_anonymous_renewal_is_early_until_its_lease_runs_out_or_a_user_exists() {
 /// A replica with a lease and a 200-byte value.
 fn with_lease(limits: Limits) -> (Replica, i64) {
     let mut client = Client::of(Replica::new(limits));
-    let level = cluster_version::NEWEST;
-    client.replica.apply(&Command::Raise { level });
+    let cluster_version = cluster_version::NEWEST;
+    client.replica.apply(&Command::Raise { cluster_version });
     let lease = client.grant(0).unwrap();
     let session = client.replica.open();
     let (key, value) = ("k".into(), vec![b'v'; 200].into());

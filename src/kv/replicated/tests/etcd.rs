@@ -126,7 +126,7 @@ fn a_repeated_command_gets_its_first_reply() {
 #[test]
 fn reads_below_a_compaction_or_the_raise_are_refused() {
     let mut replica = Replica::new(Limits::default());
-    replica.apply(&Command::Raise { level: 5 });
+    replica.apply(&Command::Raise { cluster_version: 5 });
     replica.take_steps(vec![crate::kv::Step::Delete { key: "k".into() }]);
     let mut client = Client::of(replica);
     let read_at = |client: &mut Client, at| client.run(Op::Range(everything(at))).map(drop);
@@ -373,7 +373,7 @@ fn the_description_of_a_request_shows_what_it_deletes() {
 #[test]
 fn a_large_transaction_needs_version_8_and_its_reply_survives_a_snapshot() {
     let mut client = Client::new();
-    client.replica.apply(&Command::Raise { level: 7 });
+    client.replica.apply(&Command::Raise { cluster_version: 7 });
     let mut states = Vec::new();
     for op in [put("a", "1"), put("b", "2"), delete(Keys::one("a")), put("b", "3")] {
         client.run(op).unwrap();
@@ -388,7 +388,7 @@ fn a_large_transaction_needs_version_8_and_its_reply_survives_a_snapshot() {
     let (ops, outcomes): (Vec<_>, Vec<_>) = steps.unzip();
     let request = Request::Op(all(ops));
     assert_eq!(client.send(request.clone()), Err(Refusal::TooManyOps));
-    client.replica.apply(&Command::Raise { level: 8 });
+    client.replica.apply(&Command::Raise { cluster_version: 8 });
     let command = client.command(&request.encode());
     let reply = client.replica.apply_encoded(&command);
     let outcome = response::decode(&reply).unwrap().unwrap().outcome;

@@ -231,7 +231,7 @@ fn only_an_administrator_gives_a_user_its_first_password() {
         let [is_v8, is_native, is_restored] = [1, 2, 4].map(|bit| case & bit != 0);
         let mut client = user();
         let before = client.replica.kv.clone();
-        let mut log = vec![Command::Raise { level: 7 + u32::from(is_v8) }.to_bytes()];
+        let mut log = vec![Command::Raise { cluster_version: 7 + u32::from(is_v8) }.to_bytes()];
         client.replica.apply_encoded(&log[0]);
         if is_restored {
             client.restart();
@@ -265,11 +265,11 @@ fn only_an_administrator_gives_a_user_its_first_password() {
 
 /// Whether each use of a random lease is allowed exactly if etcd's rule allows it: the user has the
 /// right on every key of the lease. Its owner may attach keys regardless.
-fn lease_follows_etcd(seed: u64, level: u32) -> bool {
+fn lease_follows_etcd(seed: u64, cluster_version: u32) -> bool {
     const NAMES: [&str; 6] = ["a", "a/", "a/1", "a0", "b", "b/1"];
     let mut dice = Dice::new(seed);
     let mut client = Client::new();
-    client.replica.apply(&Command::Raise { level });
+    client.replica.apply(&Command::Raise { cluster_version });
     let ownerless = client.grant(0).unwrap();
     client.add_user(&[(Right::Admin, "")]);
     let mut grants = vec![(Right::Write, "own/")];
@@ -309,7 +309,7 @@ fn lease_follows_etcd(seed: u64, level: u32) -> bool {
 
 #[test]
 fn a_lease_needs_the_right_to_all_its_keys_from_cluster_version_8() {
-    let fault = |level| (0..200).find(|seed| !lease_follows_etcd(*seed, level));
+    let fault = |cluster_version| (0..200).find(|seed| !lease_follows_etcd(*seed, cluster_version));
     assert_eq!(fault(8), None);
     assert!(fault(7).is_some(), "a released version has changed");
 }

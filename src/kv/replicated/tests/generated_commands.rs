@@ -43,7 +43,7 @@ struct Client {
 impl Client {
     fn new() -> Self {
         let mut replica = Replica::new(Limits::default());
-        replica.apply(&Command::Raise { level: cluster_version::V10_OUTAGES });
+        replica.apply(&Command::Raise { cluster_version: cluster_version::V10_OUTAGES });
         let mut client = Self { session: replica.open(), replica, seq: 0 };
         for line in SETUP.split(';') {
             let words: Vec<_> = line.split(' ').collect();

@@ -241,6 +241,6 @@ fn a_restore_keeps_revisions_short_and_keys_in_order() {
 fn revisions_of_16_digits_never_go_back() {
     const NOW_MS: u64 = 1_800_000_000_000;
     let mut old = Client::of(Client::new().replica.forked(NOW_MS));
-    old.replica.apply(&crate::kv::Command::Raise { level: 7 });
+    old.replica.apply(&crate::kv::Command::Raise { cluster_version: 7 });
     assert_eq!(old.replica.forked(NOW_MS + 1).kv.revision(), (NOW_MS + 1) * 1000);
 }

@@ -27,9 +27,9 @@ enum Write {
     RolledBack,
 }
 
-fn cluster(level: u32) -> Client {
+fn cluster(cluster_version: u32) -> Client {
     let mut client = Client::new();
-    client.replica.apply(&Command::Raise { level });
+    client.replica.apply(&Command::Raise { cluster_version });
     client.replica.apply_encoded(&Kv::limit_memory(Some(4 << 30)).unwrap());
     client.redis(&format!("SETRANGE page {PAGE} v"));
     client.redis("setmemory maxmemory-policy volatile-ttl");
@@ -87,10 +87,10 @@ fn apply(client: &mut Client, write: Write) -> usize {
 }
 
 /// Runs a Redis load beside other writes. Fails if the history outgrows what those have earned.
-fn run_mix(level: u32, seed: u64) -> Result<(), String> {
+fn run_mix(cluster_version: u32, seed: u64) -> Result<(), String> {
     use Write::*;
     let mut dice = Dice::new(seed);
-    let mut client = cluster(level);
+    let mut client = cluster(cluster_version);
     client.run(put("quiet", "v")).unwrap();
     let quiet_from = client.revision() + 1;
     let mut restored = client.clone();
@@ -154,7 +154,7 @@ fn kubernetes_keeps_five_minutes_across_the_raise_and_beside_redis_clients() {
     for second in (0..1500).step_by(10) {
         client.replica.at.time_ms = second * 1000;
         if second == 310 {
-            client.replica.apply(&Command::Raise { level: V8_ISOLATION });
+            client.replica.apply(&Command::Raise { cluster_version: V8_ISOLATION });
             client.restart();
         }
         apply(&mut client, Write::Etcd(800_000));

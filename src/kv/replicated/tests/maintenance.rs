@@ -10,9 +10,9 @@ use crate::machine::Events as _;
 const NOW_MS: u64 = 1_800_000_000_000;
 
 impl Replica {
-    fn at_level_3() -> Self {
+    fn at_version_3() -> Self {
         let mut replica = Self::new(Limits::default());
-        replica.apply(&Command::Raise { level: 3 });
+        replica.apply(&Command::Raise { cluster_version: 3 });
         replica
     }
 
@@ -77,7 +77,7 @@ fn put(life: Life) -> Step {
 
 #[test]
 fn revisions_rise_with_each_restore_of_one_backup_and_stay_exact_in_json() {
-    let backup = Replica::at_level_3();
+    let backup = Replica::at_version_3();
     let mut first = backup.forked(NOW_MS);
     first.at.index += 500_000;
     let last = first.open();
@@ -97,7 +97,7 @@ fn revisions_rise_with_each_restore_of_one_backup_and_stay_exact_in_json() {
 
 #[test]
 fn no_session_survives_a_fork() {
-    let mut old = Replica::at_level_3();
+    let mut old = Replica::at_version_3();
     let kept = old.open();
     let mut new = old.forked(NOW_MS);
     let lost = [old.open(), old.open()];
@@ -110,7 +110,7 @@ fn no_session_survives_a_fork() {
 
 #[test]
 fn no_revision_condition_from_before_a_fork_matches() {
-    let mut old = Replica::at_level_3();
+    let mut old = Replica::at_version_3();
     old.take_steps(vec![put(Life::For(5000))]);
     let (before, new) = (old.metadata(), old.forked(NOW_MS));
     for test in [Test::Modified(before.modified), Test::Created(before.created)] {
@@ -126,7 +126,7 @@ fn no_revision_condition_from_before_a_fork_matches() {
 
 #[test]
 fn a_lock_from_before_a_fork_excludes_others_for_one_ttl_and_grants_nothing() {
-    let mut old = Replica::at_level_3();
+    let mut old = Replica::at_version_3();
     old.take_steps(vec![Step::Grant { ttl_ms: 1000 }, put(Life::Granted)]);
     let lease = old.kv.revision();
     old.at.time_ms = 900;
@@ -152,7 +152,7 @@ fn a_lock_from_before_a_fork_excludes_others_for_one_ttl_and_grants_nothing() {
 
 #[test]
 fn a_watch_from_before_a_fork_ends_and_a_later_one_sees_changes() {
-    let mut new = Replica::at_level_3().forked(NOW_MS);
+    let mut new = Replica::at_version_3().forked(NOW_MS);
     let (fork, looked) = (new.kv.revision(), new.at.index);
     new.take_steps(vec![put(Life::UntilDeleted)]);
     let events = new.kv.events();
@@ -172,9 +172,9 @@ fn a_watch_from_before_a_fork_ends_and_a_later_one_sees_changes() {
 fn clients_can_neither_fork_nor_raise_the_cluster_version_early() {
     let fork = Maintenance::Fork { unix_ms: NOW_MS }.to_bytes();
     for by in [Principal::Nobody, Principal::User(1), Principal::NodeFor(1)] {
-        let reply = Replica::at_level_3().apply_encoded(&by.with_header(&fork));
+        let reply = Replica::at_version_3().apply_encoded(&by.with_header(&fork));
         assert!(matches!(reply, Reply::Denied(_)), "{reply:?}");
-        for command in [&fork, &Command::Raise { level: 3 }.to_bytes()] {
+        for command in [&fork, &Command::Raise { cluster_version: 3 }.to_bytes()] {
             assert_eq!(Kv::level_of(&by.with_header(command)), 3);
         }
     }
@@ -182,7 +182,7 @@ fn clients_can_neither_fork_nor_raise_the_cluster_version_early() {
 
 #[test]
 fn a_checkpoint_is_due_once_per_interval_and_captures_the_state_at_its_index() {
-    let mut replica = Replica::at_level_3();
+    let mut replica = Replica::at_version_3();
     let (due_ms, command) = replica.kv.due().unwrap();
     replica.at.time_ms = due_ms;
     replica.apply_encoded(&command);

@@ -77,7 +77,7 @@ fn the_first_offset_and_the_raise_expire_no_key() {
     let mut client = with_token(V9_CORRECTIONS);
     assert_eq!(client.end_outage(3_600_000), Reply::NotYet);
     client.correct_clock(3_600_000);
-    client.replica.apply(&Command::Raise { level: V10_OUTAGES });
+    client.replica.apply(&Command::Raise { cluster_version: V10_OUTAGES });
     assert_eq!(client.redis("PTTL token"), ":100000");
     client.end_outage(3_611_000);
     assert_eq!(client.redis("PTTL token"), ":90000");

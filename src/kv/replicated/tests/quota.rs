@@ -7,9 +7,9 @@ use super::*;
 use crate::kv::{Condition, Life, OVER_QUOTA, OnFailure, Quota, Step, Transaction};
 
 impl Replica {
-    fn at_level(level: u32) -> Self {
+    fn at_version(cluster_version: u32) -> Self {
         let mut replica = Self::new(Limits::default());
-        replica.apply(&Command::Raise { level });
+        replica.apply(&Command::Raise { cluster_version });
         replica
     }
 
@@ -39,8 +39,8 @@ impl Replica {
 
 #[test]
 fn the_automatic_quota_rises_only_with_cluster_version_7() {
-    let quota_mib = |level| {
-        let mut replica = Replica::at_level(level);
+    let quota_mib = |cluster_version| {
+        let mut replica = Replica::at_version(cluster_version);
         replica.apply_encoded(&Kv::limit_memory(Some(2 << 30)).unwrap());
         replica.kv.quota_bytes().unwrap() >> 20
     };
@@ -54,7 +54,7 @@ fn put(key: &str, len: usize, life: Life) -> Step {
 
 #[test]
 fn above_the_quota_only_what_does_not_grow_the_store_is_executed() {
-    let mut replica = Replica::at_level(4);
+    let mut replica = Replica::at_version(4);
     let granted = vec![Step::Grant { ttl_ms: 9000 }, put("a", 5000, Life::Granted)];
     assert!(!replica.is_refused(granted));
     let lease = replica.at.index;
@@ -113,7 +113,7 @@ proptest! {
     #[test]
     fn no_write_grows_the_store_past_the_quota(transactions in vec(vec(any_step(), 1..3), 1..40)) {
         const QUOTA: u64 = 5000;
-        let mut replica = Replica::at_level(4);
+        let mut replica = Replica::at_version(4);
         replica.set_quota(Quota::Bytes(QUOTA));
         for steps in transactions {
             replica.is_refused(steps);
@@ -128,11 +128,11 @@ proptest! {
 #[test]
 fn the_quota_follows_the_memory_limit_unless_it_is_set() {
     let limit = |bytes| Kv::limit_memory(Some(bytes)).unwrap();
-    let mut older = Replica::at_level(3);
+    let mut older = Replica::at_version(3);
     assert_eq!(older.set_quota(Quota::Bytes(1)), Reply::NotYet);
     assert_eq!(Kv::level_of(&limit(1)), 4);
 
-    let mut replica = Replica::at_level(4);
+    let mut replica = Replica::at_version(4);
     assert_eq!(replica.gauge("quota_bytes"), 0);
     let from_client = Maintenance::MemoryLimit { bytes: Some(1) }.to_bytes();
     assert!(matches!(replica.apply_encoded(&from_client), Reply::Denied(_)));
@@ -149,7 +149,7 @@ fn the_quota_follows_the_memory_limit_unless_it_is_set() {
 
 #[test]
 fn the_quota_bounds_the_replies_that_sessions_keep() {
-    let mut replica = Replica::at_level(4);
+    let mut replica = Replica::at_version(4);
     replica.set_quota(Quota::Bytes(64 << 20));
     assert!(!replica.is_refused(vec![put("k", 8 << 20, Life::UntilDeleted)]));
     for _ in 0..10 {
@@ -160,27 +160,27 @@ fn the_quota_bounds_the_replies_that_sessions_keep() {
 
 #[test]
 fn from_cluster_version_4_a_lease_does_not_wait_for_keys_that_expire_later() {
-    for (level, leases_left) in [(2, 1), (3, 1), (4, 0)] {
-        let mut replica = Replica::at_level(level);
+    for (cluster_version, leases_left) in [(2, 1), (3, 1), (4, 0)] {
+        let mut replica = Replica::at_version(cluster_version);
         replica.take_steps(vec![Step::Grant { ttl_ms: 10 }]);
         replica.put_expiring(0, 3000, 20);
         replica.at.time_ms = 100;
         replica.apply(&Command::Expire);
-        assert_eq!(replica.gauge("leases"), leases_left, "{level}");
+        assert_eq!(replica.gauge("leases"), leases_left, "{cluster_version}");
     }
 }
 
 #[test]
 fn from_cluster_version_8_a_lease_does_not_wait_for_keys_that_expire_earlier() {
-    for (level, leases_left) in [(7, 2), (8, 1)] {
-        let mut replica = Replica::at_level(level);
+    for (cluster_version, leases_left) in [(7, 2), (8, 1)] {
+        let mut replica = Replica::at_version(cluster_version);
         replica.put_expiring(0, 1100, 10);
         for ttl_ms in [99, 100] {
             replica.take_steps(vec![Step::Grant { ttl_ms }]);
         }
         replica.at.time_ms += 100;
         replica.apply(&Command::Expire);
-        assert_eq!(replica.gauge("leases"), leases_left, "{level}");
+        assert_eq!(replica.gauge("leases"), leases_left, "{cluster_version}");
     }
 }
 
@@ -194,33 +194,33 @@ fn from_cluster_version_8_a_lock_with_a_ttl_can_be_taken_during_a_mass_expiry() 
         on_failure: OnFailure::default(),
     });
     for op in [swap, transaction] {
-        for (level, ttl_ms, holder) in [(7, 99, "1"), (8, 99, "11"), (8, 100, "1")] {
-            let mut replica = Replica::at_level(level);
+        for (cluster_version, ttl_ms, holder) in [(7, 99, "1"), (8, 99, "11"), (8, 100, "1")] {
+            let mut replica = Replica::at_version(cluster_version);
             replica.put_expiring(0, 1100, 10);
             replica.take_steps(vec![put("lock", 1, Life::For(ttl_ms))]);
             replica.at.time_ms += 100;
             let session = replica.open();
             replica.apply(&numbered(session, 1, 1, op.clone()));
-            assert_eq!(replica.read("lock").unwrap(), holder, "{level}, {ttl_ms}");
+            assert_eq!(replica.read("lock").unwrap(), holder, "{cluster_version}, {ttl_ms}");
         }
     }
 }
 
 #[test]
 fn from_cluster_version_4_writes_cannot_outrun_expiry() {
-    for (level, keys_left) in [(3, 20_000), (4, 2000)] {
-        let mut replica = Replica::at_level(level);
+    for (cluster_version, keys_left) in [(3, 20_000), (4, 2000)] {
+        let mut replica = Replica::at_version(cluster_version);
         for round in 0..10 {
             replica.at.time_ms += 10;
             replica.put_expiring(round, 2000, 1);
         }
-        assert_eq!(replica.gauge("keys"), keys_left, "{level}");
+        assert_eq!(replica.gauge("keys"), keys_left, "{cluster_version}");
     }
 }
 
 #[test]
 fn while_anything_has_a_deadline_the_time_is_logged_every_second() {
-    let mut replica = Replica::at_level(2);
+    let mut replica = Replica::at_version(2);
     assert_eq!(replica.kv.due(), None);
     replica.put_expiring(0, 1, 2500);
     for due in [1000, 2000, 2501] {

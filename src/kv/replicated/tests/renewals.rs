@@ -121,7 +121,7 @@ fn a_renewal_is_answered_early_only_if_its_lease_will_exist() {
         check(&|_| checkpoint.clone(), true);
         check(&|it| etcd(&Request::Revoke(id), it), false);
         check(&|it| native(vec![revoke(id)], it), false);
-        check(&|_| Command::Raise { level: 7 }.to_bytes(), true);
+        check(&|_| Command::Raise { cluster_version: 7 }.to_bytes(), true);
         let fork = Maintenance::Fork { unix_ms: 0 }.to_bytes();
         check(&|_| fork.clone(), true);
         check(&|_| Principal::Node.with_header(&fork), false);

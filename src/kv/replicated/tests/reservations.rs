@@ -109,9 +109,9 @@ impl Action {
 }
 
 impl Client {
-    fn raised_to(level: u32) -> Self {
+    fn raised_to(cluster_version: u32) -> Self {
         let mut client = Self::new();
-        client.replica.apply(&Command::Raise { level });
+        client.replica.apply(&Command::Raise { cluster_version });
         client
     }
 
@@ -502,7 +502,7 @@ fn a_store_that_the_charges_of_version_8_put_above_its_quota_opens_whole() {
     }
     let from_backup = Client::of(old.replica.forked(1_800_000_000_000));
     for mut client in [old.clone(), from_backup] {
-        client.replica.apply(&Command::Raise { level: 8 });
+        client.replica.apply(&Command::Raise { cluster_version: 8 });
         let usage = old.usage() + 600 * 256;
         assert_eq!(client.usage(), usage);
         client.restart();
@@ -526,7 +526,7 @@ fn a_database_that_the_raise_puts_above_its_limit_lowers_no_reservation() {
         let streams = Vec::from_iter((0..450).map(|key| format!("XADD {key} 1 f v")));
         client.within(1, &streams.join(";"));
         client.fill(2, 50);
-        client.replica.apply(&Command::Raise { level: 8 });
+        client.replica.apply(&Command::Raise { cluster_version: 8 });
         client.replica.apply(&Command::Expire);
         assert!(client.usage_of(1) > 128 * KIB);
         assert_eq!(client.within(2, "DBSIZE"), ":50");

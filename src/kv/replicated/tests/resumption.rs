@@ -113,7 +113,7 @@ fn a_watch_from_any_position_gets_every_change_or_learns_of_the_loss() {
         let mut dice = Dice::new(seed);
         let mut client =
             Client::of(Replica::new(Limits { history_bytes: 64 << 10, ..Limits::default() }));
-        client.replica.apply(&Command::Raise { level: 7 });
+        client.replica.apply(&Command::Raise { cluster_version: 7 });
         let first = client.revision() + 1;
         let mut log = Vec::new();
         for _ in 0..4 {
@@ -134,7 +134,7 @@ fn no_watch_resumes_across_a_deletion_that_was_dropped_before_the_upgrade_or_a_r
     client.run(delete(Keys::one("k"))).unwrap();
     let deleted = client.revision();
     client.run(put("other", vec![0; 2000])).unwrap();
-    client.replica.apply(&Command::Raise { level: 7 });
+    client.replica.apply(&Command::Raise { cluster_version: 7 });
     client.restart();
     assert_eq!(follow(&client, Watch::key("k", deleted)), (vec![], true));
 

@@ -156,8 +156,8 @@ fn random_leader(seed: u64) -> Leader {
         ..Limits::default()
     }));
     client.replica.kv.local.script_time_limit = Some(Duration::from_secs(3600));
-    let level = cluster_version::NEWEST;
-    client.replica.apply(&Command::Raise { level });
+    let cluster_version = cluster_version::NEWEST;
+    client.replica.apply(&Command::Raise { cluster_version });
     let clock = Kv::set_unix_clock(1 << 40, false).unwrap();
     client.replica.apply_encoded(&clock);
     let policy = ["noeviction", "allkeys-lfu", "volatile-lru"][seed as usize % 3];

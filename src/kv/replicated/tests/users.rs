@@ -22,7 +22,7 @@ fn grant(right: Right, prefix: &'static str) -> Grant {
 impl Guarded {
     fn new() -> Self {
         let mut replica = Replica::new(Limits::default());
-        replica.apply(&Command::Raise { level: 2 });
+        replica.apply(&Command::Raise { cluster_version: 2 });
         let begin = Command::Begin { name: "admin".into(), password: "hash".into() };
         assert_eq!(replica.apply(&begin), Reply::Done);
         let admin = replica.at.index;

@@ -19,7 +19,7 @@ const START_MS: u64 = 1_000_000;
 
 fn command(index: Index) -> bytes::Bytes {
     match index {
-        1 => Command::Raise { level: 7 }.to_bytes(),
+        1 => Command::Raise { cluster_version: 7 }.to_bytes(),
         2 => Kv::set_unix_clock(START_MS as i64, false).unwrap(),
         _ => Command::OpenSession.to_bytes(),
     }

@@ -57,7 +57,7 @@ impl History {
         for index in 1..=LAST {
             let error_ms = self.error_ms * i64::from(self.wrong.contains(&index));
             let command = match index {
-                1 => Command::Raise { level: 7 }.to_bytes(),
+                1 => Command::Raise { cluster_version: 7 }.to_bytes(),
                 2 if self.is_restored => state.fork(1, self.start_ms).unwrap(),
                 _ => Kv::set_unix_clock(self.start_ms as i64 + error_ms, true).unwrap(),
             };

@@ -29,7 +29,7 @@ fn view<'a>(newest: &'a LoggedConfiguration, committed: &'a LoggedConfiguration)
     View {
         cluster: "test",
         machine: MACHINE,
-        level: 1,
+        max_version: 1,
         own: who(1, 10),
         newest,
         committed,
@@ -258,7 +258,7 @@ fn learned_with(
         cluster: "test".into(),
         id: 1,
         machine: MACHINE.into(),
-        level: 1,
+        max_version: 1,
         dir: 10,
         lineage: 7,
         is_blank: false,

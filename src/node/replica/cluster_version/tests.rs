@@ -26,11 +26,11 @@ const OTHERS: [NodeId; 3] = [2, 3, 4];
 
 /// The levels of a machine whose commands begin with their cluster version, and which knows this
 /// one.
-fn levels(newest: u32) -> ClusterVersion {
+fn versions(newest: u32) -> ClusterVersion {
     ClusterVersion {
         newest,
-        level_of: |command| command.first().map_or(1, |first| (*first).into()),
-        raise: |level| Some(vec![level as u8, b'!'].into()),
+        required_version: |command| command.first().map_or(1, |first| (*first).into()),
+        raise: |cluster_version| Some(vec![cluster_version as u8, b'!'].into()),
         revision_query: || Some("revision".into()),
         ..ClusterVersion::default()
     }
@@ -41,12 +41,12 @@ struct Leader(Replica<&'static str>);
 impl Leader {
     /// A leader whose first entry is not committed yet.
     fn new(newest: u32) -> Self {
-        Self::of(levels(newest))
+        Self::of(versions(newest))
     }
 
     /// A leader at version 1 that serves from version 3, and has applied its first entry.
     fn below_minimum(newest: u32) -> Self {
-        let mut leader = Self::of(ClusterVersion { min: 3, ..levels(newest) });
+        let mut leader = Self::of(ClusterVersion { min: 3, ..versions(newest) });
         leader.commit();
         leader
     }
@@ -54,7 +54,7 @@ impl Leader {
     fn of(version: ClusterVersion) -> Self {
         let config = Config { keeps_matched: true, ..Config::new(1, members(), 1) };
         let raft = Raft::new(config, HardState::default(), Vec::new());
-        let mut leader = Self(Replica::new(raft, 10, None).with_levels(version));
+        let mut leader = Self(Replica::new(raft, 10, None).with_cluster_version(version));
         while leader.0.raft().role() == RoleName::Follower {
             leader.0.tick();
         }
@@ -72,7 +72,7 @@ impl Leader {
         members.retain(|member| ids.contains(&member.id));
         let config = Config::new(1, Configuration::of(1, members, Vec::new()), 1);
         let raft = Raft::new(config, HardState::default(), Vec::new());
-        let mut leader = Self(Replica::new(raft, 10, None).with_levels(version));
+        let mut leader = Self(Replica::new(raft, 10, None).with_cluster_version(version));
         while leader.0.raft().role() != RoleName::Leader {
             assert!(!leader.0.awaits_own_version(), "only a leader raises it");
             leader.0.tick();
@@ -101,8 +101,8 @@ impl Leader {
 
     /// These nodes can execute the commands up to these levels.
     fn hears(&mut self, newest: &[(NodeId, u32)]) {
-        for &(from, level) in newest {
-            self.says(from, 1, Message::HeartbeatReply { round: 0, level });
+        for &(from, max_version) in newest {
+            self.says(from, 1, Message::HeartbeatReply { round: 0, max_version });
         }
     }
 
@@ -123,7 +123,7 @@ impl Leader {
             if let Payload::Command(command) = &entry.payload
                 && command.ends_with(b"!")
             {
-                self.0.has_level(command[0].into());
+                self.0.set_cluster_version(command[0].into());
             }
             self.0.applied(entry.id.index, None);
         }
@@ -147,7 +147,7 @@ impl Leader {
         self.0.query(query, 1000, "reader");
         for envelope in self.0.output(ReadyFilter::MESSAGES).messages {
             if let Message::Heartbeat { round, .. } = envelope.message {
-                self.says(envelope.to, 1, Message::HeartbeatReply { round, level: 3 });
+                self.says(envelope.to, 1, Message::HeartbeatReply { round, max_version: 3 });
             }
         }
         self.apply()
@@ -167,8 +167,8 @@ impl Leader {
     }
 
     /// How a client's command of this cluster version ends; `None` if it enters the log.
-    fn submit(&mut self, level: u8) -> Option<End> {
-        let entered = self.0.submit(vec![level].into(), 1000, "client");
+    fn submit(&mut self, cluster_version: u8) -> Option<End> {
+        let entered = self.0.submit(vec![cluster_version].into(), 1000, "client");
         let ended = self.0.output(ReadyFilter::NOTHING).ended.pop();
         assert_eq!(entered.is_none(), ended.is_some());
         ended.map(|(_, end)| end)
@@ -191,7 +191,7 @@ fn the_cluster_version_is_raised_once_when_all_members_support_it() {
     assert_eq!(leader.raises(), [(2, 2)], "as high as all can");
     assert_eq!(leader.submit(2), Some(End::Busy), "it is on its way");
     leader.commit();
-    assert_eq!((leader.0.level(), leader.submit(2)), (2, None));
+    assert_eq!((leader.0.cluster_version(), leader.submit(2)), (2, None));
     leader.0.tick();
     assert_eq!(leader.raises().len(), 1);
 }
@@ -205,7 +205,7 @@ fn a_silent_member_is_assumed_to_run_an_older_release() {
         leader.0.tick();
     }
     assert_eq!(leader.raises(), []);
-    assert_eq!(leader.submit(2), Some(End::NotYet { level: 2 }));
+    assert_eq!(leader.submit(2), Some(End::NotYet { cluster_version: 2 }));
     let lacking = leader.0.lacking(2);
     assert_eq!((&lacking.older[..], &lacking.silent[..]), (&[][..], &[3][..]));
     leader.hears(&[(3, 2)]);
@@ -232,7 +232,7 @@ fn an_early_request_is_told_which_nodes_are_awaited_or_is_retried() {
     assert_eq!(leader.submit(2), Some(End::Busy), "the level is not known");
     assert_eq!(leader.submit(1), None);
     leader.commit();
-    assert_eq!(leader.submit(2), Some(End::NotYet { level: 2 }));
+    assert_eq!(leader.submit(2), Some(End::NotYet { cluster_version: 2 }));
     let sentence = leader.0.lacking(2).sentence().expect("two are older");
     assert!(sentence.starts_with("not before all nodes run a version that"));
     assert!(sentence.ends_with(": nodes 2, 3 run an older one"), "{sentence}");
@@ -255,7 +255,7 @@ fn a_node_that_cannot_execute_the_log_may_not_join() {
 
 #[test]
 fn the_reads_of_a_sole_member_wait_until_it_has_applied_its_cluster_version() {
-    let mut leader = Leader::sole_voter(&[1], levels(2));
+    let mut leader = Leader::sole_voter(&[1], versions(2));
     assert!(!leader.answers_reads(), "the version is not proposed yet");
 
     leader.0.tick();
@@ -269,17 +269,17 @@ fn the_reads_of_a_sole_member_wait_until_it_has_applied_its_cluster_version() {
 
 #[test]
 fn reads_do_not_wait_for_a_cluster_version_that_may_never_come() {
-    assert!(Leader::sole_voter(&[1], levels(1)).answers_reads(), "it is the newest");
-    assert!(Leader::sole_voter(&[1, 4], levels(2)).answers_reads(), "the learner may be older");
+    assert!(Leader::sole_voter(&[1], versions(1)).answers_reads(), "it is the newest");
+    assert!(Leader::sole_voter(&[1, 4], versions(2)).answers_reads(), "the learner may be older");
 
-    let fixed = ClusterVersion { raise: |_| None, ..levels(2) };
+    let fixed = ClusterVersion { raise: |_| None, ..versions(2) };
     assert!(Leader::sole_voter(&[1], fixed).answers_reads(), "no command raises it");
 
-    let mut full = Leader::sole_voter(&[1], levels(2));
+    let mut full = Leader::sole_voter(&[1], versions(2));
     full.0.note_disk(DiskState { is_full: true, write: None });
     assert!(full.answers_reads(), "the disk is full");
 
-    let ineffective = ClusterVersion { raise: |_| Some("ignored".into()), ..levels(2) };
+    let ineffective = ClusterVersion { raise: |_| Some("ignored".into()), ..versions(2) };
     let mut ignored = Leader::sole_voter(&[1], ineffective);
     ignored.0.tick();
     ignored.commit();

@@ -203,7 +203,7 @@ fn reading_leader() -> (Leader, [Message; 2]) {
     assert!(replica.finish_round(&round, vec![verdict]));
     assert_eq!(replica.raft().last().index, matched);
     let _heartbeats = replica.output(ReadyFilter::MESSAGES);
-    let confirmation = Message::HeartbeatReply { round: 1, level: 1 };
+    let confirmation = Message::HeartbeatReply { round: 1, max_version: 1 };
     (replica, [Message::Accepted { matched }, confirmation])
 }
 

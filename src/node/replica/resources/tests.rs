@@ -25,8 +25,8 @@ impl Leader {
         let kv = Kv::new(Limits::default()).with_memory_limit(Some(8 * GIB));
         let config = Config::new(1, Configuration::of_voters([1, 2, 3]), 1);
         let raft = Raft::new(config, HardState::default(), Vec::new());
-        let levels = ClusterVersion::of(&kv);
-        let replica = Replica::new(raft, 10, None).with_levels(levels);
+        let versions = ClusterVersion::of(&kv);
+        let replica = Replica::new(raft, 10, None).with_cluster_version(versions);
         let replica = replica.with_machine(&kv);
         let mut leader = Self { replica, kv };
         while leader.replica.raft().role() == RoleName::Follower {
@@ -42,13 +42,13 @@ impl Leader {
     fn new() -> Self {
         let mut leader = Self::elected();
         leader.commit();
-        let level = leader.kv.newest_level();
+        let max_version = leader.kv.newest_level();
         for id in [2, 3] {
-            leader.hears(id, 1, Message::HeartbeatReply { round: 0, level });
+            leader.hears(id, 1, Message::HeartbeatReply { round: 0, max_version });
         }
         leader.replica.tick();
         leader.commit();
-        assert_eq!(leader.kv.level(), level);
+        assert_eq!(leader.kv.level(), max_version);
         leader
     }
 
@@ -64,8 +64,8 @@ impl Leader {
     }
 
     fn is_told(&mut self, from: NodeId, space: Space, gib: u64) {
-        let level = self.kv.newest_level() | Report::new(space, Some(gib * GIB)).pack();
-        self.hears(from, 1, Message::HeartbeatReply { round: 0, level });
+        let max_version = self.kv.newest_level() | Report::new(space, Some(gib * GIB)).pack();
+        self.hears(from, 1, Message::HeartbeatReply { round: 0, max_version });
         self.replica.tick();
     }
 
@@ -85,7 +85,7 @@ impl Leader {
             }
             answered.extend(waiter);
         }
-        self.replica.has_level(self.kv.level());
+        self.replica.set_cluster_version(self.kv.level());
         self.replica.applied(matched, None);
         self.replica.note_resources(self.kv.resources());
         answered
@@ -125,26 +125,26 @@ fn the_memory_limit_falls_at_once_and_rises_only_when_all_members_have_reported(
     let last = leader.replica.raft().last();
     leader.is_told(3, Space::Enough, 4);
     assert_eq!(leader.replica.raft().last(), last);
-    let levels = leader.replica.raft().member_progress();
-    assert!(levels.iter().all(|it| it.level == Some(leader.kv.level())));
+    let versions = leader.replica.raft().member_progress();
+    assert!(versions.iter().all(|it| it.max_version == Some(leader.kv.level())));
 }
 
 #[test]
 fn nothing_is_reported_to_a_leader_that_may_run_an_older_release() {
     let mut kv = Kv::new(Limits::default()).with_memory_limit(Some(GIB));
-    let mut reported_at = |level: u32| {
-        let (index, time_ms) = (level.into(), 0);
-        kv.apply(At { index, time_ms }, &Command::Raise { level }.to_bytes());
+    let mut reported_at = |cluster_version: u32| {
+        let (index, time_ms) = (cluster_version.into(), 0);
+        kv.apply(At { index, time_ms }, &Command::Raise { cluster_version }.to_bytes());
         let mut messages = [Envelope {
             from: 2,
             from_dir: MemberId::plain(2).dir,
             to: 1,
             to_dir: None,
             term: 1,
-            message: Message::HeartbeatReply { round: 0, level: 4 },
+            message: Message::HeartbeatReply { round: 0, max_version: 4 },
         }];
         MemberResources::of(&kv).add_reports(&mut messages);
-        messages[0].message != Message::HeartbeatReply { round: 0, level: 4 }
+        messages[0].message != Message::HeartbeatReply { round: 0, max_version: 4 }
     };
     assert_eq!([2, 3, 4].map(&mut reported_at), [false, false, true]);
 }
@@ -361,8 +361,8 @@ fn a_copy_that_retains_almost_nothing_is_under_no_pressure_on_a_full_node() {
 impl Leader {
     /// The answer to a follower's request for a read index.
     fn read_index(&mut self) -> Option<u64> {
-        let (id, level) = (1 << 62 | 7, self.kv.newest_level());
-        self.hears(2, 1, Message::HeartbeatReply { round: id, level });
+        let (id, max_version) = (1 << 62 | 7, self.kv.newest_level());
+        self.hears(2, 1, Message::HeartbeatReply { round: id, max_version });
         let messages = self.replica.output(ReadyFilter::MESSAGES).messages;
         messages.iter().find_map(|it| match it.message {
             Message::Heartbeat { round, matched_by_all, .. } if round == id => Some(matched_by_all),
@@ -392,8 +392,8 @@ fn a_leader_gives_no_read_index_before_its_fork_and_its_clock_or_after_it_has_st
     assert!(leader.read_index().is_some());
 
     leader.replica.note_wall_clock(1_000_000, true);
-    let (round, level) = (1 << 63 | 1_000_000_000, leader.kv.newest_level());
-    leader.hears(2, 1, Message::HeartbeatReply { round, level });
+    let (round, max_version) = (1 << 63 | 1_000_000_000, leader.kv.newest_level());
+    leader.hears(2, 1, Message::HeartbeatReply { round, max_version });
     assert_eq!(leader.read_index(), None, "before the clock is set");
     leader.commit();
     assert!(leader.read_index().is_some());
@@ -465,15 +465,15 @@ fn one_short_member_lowers_the_eviction_threshold_and_only_all_members_raise_it(
             for (id, headroom) in (2..).zip(headrooms) {
                 let mut report = Report::new(Space::Enough, Some(8 * GIB));
                 report.headroom = *headroom;
-                let level = leader.kv.level() | report.pack();
-                leader.hears(id, 1, Message::HeartbeatReply { round: 0, level });
+                let max_version = leader.kv.level() | report.pack();
+                leader.hears(id, 1, Message::HeartbeatReply { round: 0, max_version });
             }
             leader.replica.tick();
             leader.replica.resources.proposed != before
         });
         assert_eq!(leader.replica.raft().role(), RoleName::Leader);
-        let levels = leader.replica.raft().member_progress();
-        assert!(levels.iter().all(|it| it.level <= Some(leader.kv.level())));
+        let versions = leader.replica.raft().member_progress();
+        assert!(versions.iter().all(|it| it.max_version <= Some(leader.kv.level())));
         let lowers = leader.replica.threshold_command() == state.caches.map(|it| it.lower);
         ticks.map(|ticks| (ticks * tick_ms / 1000, lowers))
     };

@@ -63,7 +63,7 @@ impl Leader {
     fn wants_a_snapshot_after(&mut self, ticks: u32) -> bool {
         for _ in 0..ticks {
             for id in [2, 3] {
-                self.hears(id, 1, Message::HeartbeatReply { round: 0, level: 0 });
+                self.hears(id, 1, Message::HeartbeatReply { round: 0, max_version: 0 });
             }
             self.0.tick();
             let _ = self.0.output(ReadyFilter::MESSAGES);

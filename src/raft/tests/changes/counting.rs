@@ -98,7 +98,7 @@ fn a_leader_whose_new_half_is_silent_steps_down() {
     for tick in 0..60 {
         raft.tick();
         let term = raft.term();
-        let reply = Message::HeartbeatReply { round: 0, level: 1 };
+        let reply = Message::HeartbeatReply { round: 0, max_version: 1 };
         give(&mut raft, 2, term, reply.clone());
         give(&mut raft, 3, term, reply);
         if raft.role() == RoleName::Follower {

@@ -122,8 +122,8 @@ fn a_leader_outside_c_new_leads_uncounted_until_it_is_committed() {
     for _ in 0..60 {
         raft.tick();
         let round = 0;
-        give(&mut raft, 2, term, Message::HeartbeatReply { round, level: 1 });
-        give(&mut raft, 3, term, Message::HeartbeatReply { round, level: 1 });
+        give(&mut raft, 2, term, Message::HeartbeatReply { round, max_version: 1 });
+        give(&mut raft, 3, term, Message::HeartbeatReply { round, max_version: 1 });
     }
     assert_eq!(raft.role(), RoleName::Follower);
     assert!(!campaigns(&mut raft));

@@ -27,7 +27,7 @@ fn acknowledge(raft: &mut Raft, from: NodeId) {
 fn tick(raft: &mut Raft, responders: &[NodeId]) {
     raft.tick();
     for from in responders {
-        give(raft, *from, raft.term(), Message::HeartbeatReply { round: 0, level: 1 });
+        give(raft, *from, raft.term(), Message::HeartbeatReply { round: 0, max_version: 1 });
     }
 }
 

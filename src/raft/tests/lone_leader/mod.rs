@@ -95,7 +95,7 @@ fn pass(raft: &mut Raft, ticks: u32, responding: &[NodeId]) {
     for _ in 0..ticks {
         raft.tick();
         for follower in responding {
-            give(raft, *follower, Message::HeartbeatReply { round: 0, level: 1 });
+            give(raft, *follower, Message::HeartbeatReply { round: 0, max_version: 1 });
         }
     }
     assert_eq!(raft.role(), RoleName::Leader);

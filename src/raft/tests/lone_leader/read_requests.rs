@@ -20,7 +20,7 @@ fn started_round(raft: &mut Raft) -> Option<u64> {
 /// Two followers acknowledge a round, which with the leader makes a quorum of five.
 fn confirm(raft: &mut Raft, round: u64) {
     for follower in [3, 4] {
-        give(raft, follower, Message::HeartbeatReply { round, level: 1 });
+        give(raft, follower, Message::HeartbeatReply { round, max_version: 1 });
     }
 }
 

@@ -5,8 +5,9 @@ use crate::raft::{Capacity, Change};
 
 #[test]
 fn a_node_reports_its_settings_and_its_admission() {
-    let mut raft = follower(Config { level: 6, tick_ms: 7, admitted: false, ..config(3) }, &[]);
-    assert_eq!(raft.newest_level(), 6);
+    let mut raft =
+        follower(Config { max_version: 6, tick_ms: 7, admitted: false, ..config(3) }, &[]);
+    assert_eq!(raft.max_version(), 6);
     assert_eq!(raft.tick_ms(), 7);
     assert!(!raft.is_admitted());
 

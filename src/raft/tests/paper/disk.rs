@@ -178,7 +178,7 @@ fn duplicate_requests_during_a_slow_sync_are_answered_once() {
         );
     }
     sync(&mut raft);
-    let heartbeat = Message::HeartbeatReply { round: 1000, level: 1 };
+    let heartbeat = Message::HeartbeatReply { round: 1000, max_version: 1 };
     assert_eq!(said(&mut raft), [(2, 2, accepted(1)), (2, 2, heartbeat)]);
 }
 

@@ -185,9 +185,9 @@ fn a_read_is_confirmed_by_a_round_that_began_after_it_arrived() {
     assert_eq!(raft.read(7), Ok(()));
     let round = Message::Heartbeat { commit: 1, matched_by_all: 1, round: 1, time_ms: 0 };
     assert_eq!(said(&mut raft), [(2, 2, round.clone()), (3, 2, round)]);
-    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 0, level: 1 });
+    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 0, max_version: 1 });
     assert_eq!(raft.output(Capacity::NOTHING).reads, DecidedReads::default(), "an older round");
-    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 1, level: 1 });
+    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 1, max_version: 1 });
     assert_eq!(raft.output(Capacity::NOTHING).reads.ready, [(7, 1)]);
 }
 
@@ -195,7 +195,7 @@ fn a_read_is_confirmed_by_a_round_that_began_after_it_arrived() {
 fn a_reply_to_an_unknown_read_round_confirms_nothing() {
     let mut raft = established(&[], 1);
     assert_eq!(raft.read(7), Ok(()));
-    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 1, level: 1 });
+    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 1, max_version: 1 });
     assert_eq!(raft.output(Capacity::MESSAGES).reads.ready, []);
 }
 
@@ -206,7 +206,7 @@ fn reads_wait_until_an_entry_of_the_leaders_own_term_is_committed() {
     assert_eq!(said(&mut raft), []);
     give(&mut raft, 2, 2, accepted(3));
     said(&mut raft);
-    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 1, level: 1 });
+    give(&mut raft, 2, 2, Message::HeartbeatReply { round: 1, max_version: 1 });
     assert_eq!(raft.output(Capacity::NOTHING).reads.ready, [(7, 3)]);
 }
 
@@ -229,7 +229,7 @@ fn a_round_whose_heartbeats_were_lost_is_confirmed_by_the_next_heartbeat() {
     (0..5).for_each(|_| raft.tick());
     let again = Message::Heartbeat { commit: 1, matched_by_all: 1, round: 2, time_ms: 0 };
     assert!(said(&mut raft).contains(&(3, 2, again)));
-    give(&mut raft, 3, 2, Message::HeartbeatReply { round: 2, level: 1 });
+    give(&mut raft, 3, 2, Message::HeartbeatReply { round: 2, max_version: 1 });
     assert_eq!(raft.output(Capacity::NOTHING).reads.ready, [(7, 1)]);
 }
 
@@ -250,7 +250,7 @@ fn a_transfer_to_a_dead_node_is_abandoned_after_an_election_timeout() {
     let mut raft = established(&[], 0);
     assert_eq!(raft.transfer(Some(3)), Some(3));
     for _ in 0..25 {
-        give(&mut raft, 2, 2, Message::HeartbeatReply { round: 0, level: 1 });
+        give(&mut raft, 2, 2, Message::HeartbeatReply { round: 0, max_version: 1 });
         raft.tick();
     }
     assert_eq!(raft.role(), RoleName::Leader);

@@ -74,7 +74,7 @@ fn a_heartbeat_carries_the_commit_index_and_is_answered_without_the_disk() {
         9,
         Message::Heartbeat { commit: 2, matched_by_all: 0, round: 4, time_ms: 0 },
     );
-    assert_eq!(said(&mut raft), [(2, 9, Message::HeartbeatReply { round: 4, level: 1 })]);
+    assert_eq!(said(&mut raft), [(2, 9, Message::HeartbeatReply { round: 4, max_version: 1 })]);
     assert_eq!(raft.commit(), 2);
 }
 

@@ -95,7 +95,7 @@ fn a_leader_without_a_quorum_of_answers_steps_down_within_two_election_timeouts(
         let heard = size / 2 - 1;
         for _ in 0..50 {
             for follower in 2..2 + heard {
-                give(&mut raft, follower, 5, Message::HeartbeatReply { round: 0, level: 1 });
+                give(&mut raft, follower, 5, Message::HeartbeatReply { round: 0, max_version: 1 });
             }
             raft.tick();
         }
@@ -109,7 +109,7 @@ fn a_leader_with_a_bare_quorum_of_answers_stays() {
         let mut raft = leader_of(size);
         for _ in 0..200 {
             for follower in 2..2 + size / 2 {
-                give(&mut raft, follower, 5, Message::HeartbeatReply { round: 0, level: 1 });
+                give(&mut raft, follower, 5, Message::HeartbeatReply { round: 0, max_version: 1 });
             }
             raft.tick();
         }

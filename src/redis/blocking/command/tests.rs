@@ -22,7 +22,7 @@ impl Store {
 
     fn new() -> Self {
         let mut store = Self { kv: Kv::new(Limits::default()), at: At { index: 0, time_ms: 0 } };
-        store.apply(&Command::Raise { level: store.kv.newest_level() }.to_bytes());
+        store.apply(&Command::Raise { cluster_version: store.kv.newest_level() }.to_bytes());
         store.apply(&Command::OpenSession.to_bytes());
         store
     }

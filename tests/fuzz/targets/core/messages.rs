@@ -51,7 +51,7 @@ impl Node {
                 },
             },
             7 => self.heartbeat(input),
-            8 => Message::HeartbeatReply { round: input.near(0), level: 1 },
+            8 => Message::HeartbeatReply { round: input.near(0), max_version: 1 },
             9 => Message::TimeoutNow,
             10 => Message::Outdated,
             11 => self.snapshot_part(input),

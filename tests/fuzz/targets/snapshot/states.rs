@@ -54,7 +54,7 @@ pub fn detail(machine: &mut Kv) {
         lowest_unanswered: 1000,
         op: Op::Transact(Transaction { then: steps.into(), ..Transaction::default() }),
     };
-    for command in [Command::Raise { level: 2 }, transact] {
+    for command in [Command::Raise { cluster_version: 2 }, transact] {
         let last = machine.last();
         let at = At { index: last.index + 1, ..last };
         machine.apply(at, &encoded(&command).into());

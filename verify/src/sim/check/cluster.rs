@@ -262,8 +262,8 @@ impl Checks {
     }
 
     /// The first index with this cluster version; beyond the log if there is none.
-    pub fn raised_to(&self, level: u32) -> Index {
-        self.states.partition_point(|state| state.level() < level) as Index
+    pub fn raised_to(&self, cluster_version: u32) -> Index {
+        self.states.partition_point(|state| state.level() < cluster_version) as Index
     }
 
     /// The id of a committed entry.

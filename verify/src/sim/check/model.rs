@@ -118,8 +118,8 @@ impl<'a> ModelChecker<'a> {
         let quota = self.quota.bytes();
         self.model.set_usage_elsewhere(elsewhere);
         match decoded.expect("the store has executed it") {
-            Command::Raise { level } => {
-                self.version = self.version.max(level);
+            Command::Raise { cluster_version } => {
+                self.version = self.version.max(cluster_version);
                 self.model.raise(at);
                 self.model.set_cluster_version(self.version);
             }

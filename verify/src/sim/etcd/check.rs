@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::model::{Model, State};
 use super::watch::Claim;
-use super::{Clients, LEVEL};
+use super::{CLUSTER_VERSION, Clients};
 use crate::sim::Failure;
 use crate::sim::check::{self, Checks, MAX_LATE_MS, RESUMES_QUIET, Replay};
 use crate::sim::client::history::{Action, Record};
@@ -31,7 +31,10 @@ impl World {
         let mut checker = Checker {
             checks: &self.checks,
             clients: &mut self.etcd,
-            model: Model { states: vec![State::default()], since: self.checks.raised_to(LEVEL) },
+            model: Model {
+                states: vec![State::default()],
+                since: self.checks.raised_to(CLUSTER_VERSION),
+            },
             keeps_all: self.plan.limits.history_bytes == Limits::default().history_bytes,
         };
         checker.writes(&self.history, &replay)?;
@@ -214,7 +217,7 @@ impl Checker<'_> {
     }
 
     fn final_state(&self, machine: &Kv, now_ms: u64) -> Result<(), Failure> {
-        if machine.level() < LEVEL {
+        if machine.level() < CLUSTER_VERSION {
             return Ok(());
         }
         let request = Request::Op(Op::Range(Range { keys: Keys::prefix(""), ..Range::default() }));

@@ -17,7 +17,7 @@ use raftkv::machine::StateMachine;
 use raftkv::testkit::etcd::{self, Compare, Keys, Op, Put, Range, Request, Test, Txn};
 
 /// The cluster version that etcd requests need.
-pub(super) const LEVEL: u32 = 6;
+pub(super) const CLUSTER_VERSION: u32 = 6;
 /// One id that could be a revision, one that could not, and a negative one.
 const LEASES: [i64; 3] = [30, 1 << 60, -5];
 const KEYS: [&str; 7] = ["a", "b/1", "b/2", "b/3", "b/4", "c", "d"];
@@ -64,7 +64,7 @@ impl Clients {
 impl World {
     /// Draws an etcd request. Every written value is unique.
     pub(super) fn draw_etcd_action(&mut self) -> Action {
-        if self.checks.latest().level() < LEVEL {
+        if self.checks.latest().level() < CLUSTER_VERSION {
             return Action::Get(KEYS[0].into());
         }
         if self.draws_first_lease() {

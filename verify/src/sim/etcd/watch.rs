@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Clients, LEVEL, draw_keys};
+use super::{CLUSTER_VERSION, Clients, draw_keys};
 use crate::sim::world::random::Random;
 use crate::sim::world::trace::trace;
 use crate::sim::world::{Event, World};
@@ -61,7 +61,7 @@ impl World {
     pub(in crate::sim) fn watch_etcd(&mut self, w: usize) -> Result<(), Failure> {
         let next_turn = self.now + 1 + self.random.exponential(PAUSE);
         self.queue.add(next_turn, Event::EtcdWatcher(w));
-        if self.checks.latest().level() < LEVEL {
+        if self.checks.latest().level() < CLUSTER_VERSION {
             return Ok(());
         }
         let Some(n) = self.connect_watcher(w) else {

@@ -158,7 +158,7 @@ impl World {
         let interval = plan.verify_interval.map(Duration::from_micros);
         let machine = Kv::new(plan.limits.clone()).with_verify_interval(interval);
         let machine = machine.with_memory_limit(plan.capacity.memory_of(n));
-        Recorded::new(machine, plan.compare_every, plan.newest_level)
+        Recorded::new(machine, plan.compare_every, plan.max_version)
     }
 
     /// The identity that a node's data directory must have.

@@ -156,16 +156,16 @@ pub(crate) struct StateRecorder {
     /// A state is recorded at each index that is a multiple of this.
     every: u64,
     /// The highest cluster version that this node supports.
-    newest_level: u32,
+    max_version: u32,
 }
 
 impl Recorded {
-    pub fn new(kv: Kv, every: u64, newest_level: u32) -> Self {
+    pub fn new(kv: Kv, every: u64, max_version: u32) -> Self {
         let hooks = StateRecorder {
             states: Arc::default(),
             early_replies: Arc::default(),
             every,
-            newest_level,
+            max_version,
         };
         Self { kv, hooks }
     }
@@ -211,6 +211,6 @@ impl Hooks for StateRecorder {
     }
 
     fn newest_level(&self, _kv: &Kv) -> u32 {
-        self.newest_level
+        self.max_version
     }
 }

@@ -124,7 +124,7 @@ pub(crate) struct Plan {
     pub mixed_keys: u64,
     /// The highest cluster version that nodes support. From version 2 on clients send transactions,
     /// and from 5 on Redis commands.
-    pub newest_level: u32,
+    pub max_version: u32,
     /// Whether half of the clients forward as the front ends of a node do.
     pub has_front_ends: bool,
     /// Whether every node gets a read at each tick of the fault phase. The clients' own reads are
@@ -235,7 +235,7 @@ impl Plan {
             clocks_differ: random.chance(0.4),
             append_keys: random.between(1, 3),
             mixed_keys: random.between(1, 4),
-            newest_level: 1,
+            max_version: 1,
             has_front_ends: false,
             has_steady_reads: false,
             has_slow_commands: false,
@@ -302,7 +302,7 @@ impl Plan {
             mixed_keys: 1,
             // Raising the cluster version takes a log entry, which the course's limits do not allow
             // for.
-            newest_level: if clients > 0 { 5 } else { 1 },
+            max_version: if clients > 0 { 5 } else { 1 },
             is_etcd: false,
             has_front_ends: false,
             has_steady_reads: false,
@@ -383,16 +383,16 @@ impl Plan {
             self.watchers = random.below(4) as usize;
             let all = Limits::default().history_bytes;
             self.limits.history_bytes = *random.pick(&[all, all, all, 4000]);
-            self.newest_level = newest_level();
+            self.max_version = max_version();
             if random.chance(0.25) {
-                self.newest_level = random.between(2, u64::from(newest_level()) - 1) as u32;
+                self.max_version = random.between(2, u64::from(max_version()) - 1) as u32;
             }
             self.has_slow_commands = random.chance(0.6);
-            self.has_front_ends = self.newest_level >= 7;
+            self.has_front_ends = self.max_version >= 7;
             self.max_blocked = 4;
             self.verify_interval = *random.pick(&[None, Some(SECOND), Some(3 * SECOND)]);
         }
-        if self.newest_level >= 4 && random.chance(0.5) {
+        if self.max_version >= 4 && random.chance(0.5) {
             let limits = [None, Some(1 << 20), Some(2 << 20), Some(4 << 30)];
             self.capacity.memory = (0..MAX_NODES).map(|_| *random.pick(&limits)).collect();
             self.faults.push((Fault::SetQuota, 2 * SECOND));
@@ -402,8 +402,8 @@ impl Plan {
     /// Replaces the workload by etcd's, and keeps the faults.
     pub fn focus_on_etcd(&mut self) {
         self.is_etcd = true;
-        if self.newest_level < etcd::LEVEL {
-            self.newest_level = newest_level();
+        if self.max_version < etcd::CLUSTER_VERSION {
+            self.max_version = max_version();
         }
         self.watchers = 0;
     }
@@ -485,7 +485,7 @@ impl Plan {
 }
 
 /// The highest cluster version that the store supports.
-pub(crate) fn newest_level() -> u32 {
+pub(crate) fn max_version() -> u32 {
     Kv::new(Limits::default()).newest_level()
 }
 

@@ -98,7 +98,7 @@ fn an_explicitly_encoded_default_stamp_is_refused() {
     let session = replica.open();
     replica.apply(&numbered(session, 1, 1, append("old")));
     let raised = replica.at.index + 1;
-    replica.apply(&Command::Raise { level: 2 });
+    replica.apply(&Command::Raise { cluster_version: 2 });
     let mut bytes = written(&replica.kv);
     assert_eq!(bytes[60], 0, "the length of the key's stamp");
     bytes.splice(60..61, [4, 1, raised as u8, 0, 0]);

@@ -24,7 +24,7 @@ struct Store {
 impl Store {
     fn new(limits: Limits) -> Self {
         let mut replica = Replica::new(limits);
-        replica.apply(&Command::Raise { level: 2 });
+        replica.apply(&Command::Raise { cluster_version: 2 });
         let session = replica.open();
         Self { replica, session, seq: 0 }
     }
@@ -137,7 +137,7 @@ fn older_keys_get_the_revision_of_the_cluster_version_upgrade() {
     replica.apply(&numbered(session, 1, 1, append("old")));
     replica.apply(&numbered(session, 2, 2, append("er")));
     let raised = replica.at.index + 1;
-    replica.apply(&Command::Raise { level: 2 });
+    replica.apply(&Command::Raise { cluster_version: 2 });
     let seq = 2;
     let mut store = Store { replica, session, seq };
     let found = store.found("k").unwrap();
@@ -404,6 +404,6 @@ fn cluster_version_1_refuses_transactions_and_watches_and_keeps_its_snapshots() 
     let watch = Watch::key("k", 1);
     assert_eq!(replica.kv.events().answer(&(Principal::Nobody, watch), None), Some(Reply::NotYet));
     assert_eq!(super::snapshots::written(&replica.kv)[8], 1);
-    replica.apply(&Command::Raise { level: 2 });
+    replica.apply(&Command::Raise { cluster_version: 2 });
     assert_eq!(super::snapshots::written(&replica.kv)[8], 2);
 }

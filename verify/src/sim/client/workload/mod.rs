@@ -39,7 +39,7 @@ impl World {
         // Every third client rarely writes, so that it stays with a partitioned leader and can
         // expose stale reads.
         let reads_mostly = c % 3 == 2 && self.random.chance(0.95);
-        if self.checks.latest().level() >= redis::LEVEL && self.random.chance(0.5) {
+        if self.checks.latest().level() >= redis::CLUSTER_VERSION && self.random.chance(0.5) {
             let op = redis::draw(&mut self.random, reads_mostly, number.to_string());
             return Action::Redis(op);
         }
@@ -72,7 +72,7 @@ impl World {
     /// sends one anyway.
     fn has_transactions(&mut self) -> bool {
         let in_force = self.checks.latest().level() > 1;
-        in_force || (self.plan.newest_level > 1 && self.in_fault_phase && self.random.chance(0.05))
+        in_force || (self.plan.max_version > 1 && self.in_fault_phase && self.random.chance(0.05))
     }
 
     fn draw_scan(&mut self) -> Scan {

@@ -6,7 +6,7 @@ use crate::sim::world::random::Random;
 use raftkv::testkit::RedisRequest;
 
 /// The first cluster version with Redis requests.
-pub(crate) const LEVEL: u32 = 5;
+pub(crate) const CLUSTER_VERSION: u32 = 5;
 /// The first cluster version in which a script without writes needs no log entry.
 pub(crate) const SOLE_COPIES: u32 = 8;
 /// The first cluster version in which the store accepts a write within a query. Below that version

@@ -30,7 +30,7 @@ pub(crate) use snapshots::FRAME;
 pub(in crate::sim) use submissions::{DirectRequests, TEST_CLIENT};
 
 use crate::sim::world::World;
-use crate::sim::world::plan::{Plan, newest_level};
+use crate::sim::world::plan::{Plan, max_version};
 use crate::sim::world::random::Random;
 use crate::sim::{Options, Stats, Time, Trace};
 use raftkv::raft::Index;
@@ -93,7 +93,7 @@ impl Lab {
     /// arrive as late duplicates.
     pub fn with_duplicates(setup: Setup) -> Self {
         let mut plan = Plan::calm(setup.servers, setup.clients);
-        plan.newest_level = newest_level();
+        plan.max_version = max_version();
         plan.repeat = 0.6;
         Self::of(setup, plan, Vec::new())
     }

@@ -9,13 +9,13 @@ use raftkv::raft::Payload;
 
 use super::{Lab, Setup, T};
 use crate::sim::node::clock;
-use crate::sim::world::plan::{Plan, newest_level};
+use crate::sim::world::plan::{Plan, max_version};
 
 impl Lab {
     /// Starts a cluster of the newest version, and returns once it has a Unix clock.
     pub fn with_wall_clocks(setup: Setup) -> Self {
         let mut plan = Plan::calm(setup.servers, setup.clients);
-        plan.newest_level = newest_level();
+        plan.max_version = max_version();
         let mut lab = Self::unstarted(setup, plan, Vec::new());
         for server in 0..setup.servers {
             lab.world.nodes[server].wall_clock_error_ms = Some(Arc::default());

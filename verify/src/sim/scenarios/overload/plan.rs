@@ -21,7 +21,7 @@ pub(super) fn draw(random: &mut Random) -> Plan {
     let mut plan = Plan::calm(nodes, *random.pick(&[1, 4, 8, 16]));
     plan.value_bytes = *random.pick(&[128 * KIB, 512 * KIB, MIB]);
     plan.network = Quality::good();
-    plan.newest_level = Kv::new(Limits::default()).newest_level();
+    plan.max_version = Kv::new(Limits::default()).newest_level();
     plan.sync = *random.pick(&[200, 2000]);
     plan.segment_bytes = 256 * KIB;
     plan.compare_every = 16;
