@@ -45,7 +45,7 @@ pub fn ask_to(
     match answer.ok_or(Failure::Interrupted)?.trim() {
         "y" | "yes" => Ok(()),
         _ => Err(Failure::Unfinished {
-            sentence: format!("not confirmed; nothing was {done}"),
+            message: format!("not confirmed; nothing was {done}"),
             code: exit::NO,
         }),
     }

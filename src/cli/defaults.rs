@@ -30,9 +30,9 @@ pub fn add_hint(clerk: &Clerk, failure: Failure) -> Failure {
         && matches!(error, Error::Unavailable { asked, .. } if asked.iter().all(is_unreached))
         && are_used(clerk)
     {
-        let sentence = format!("{failure} (hint: {HINT})");
+        let message = format!("{failure} (hint: {HINT})");
         let code = exit::UNAVAILABLE;
-        return Failure::Unfinished { sentence, code };
+        return Failure::Unfinished { message, code };
     }
     failure
 }

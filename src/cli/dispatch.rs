@@ -203,9 +203,9 @@ impl Session {
                 backup::uses_stream(&args.file, io::stdin(), printer.is_single())?;
                 match backup::restore::run(&self.clerk, args, self.confirms, &self.interrupt) {
                     // Unlike other commands, a restore fails if no key matches.
-                    Err(Failure::Unfinished { sentence, code }) => {
-                        let sentence = with_hint(&sentence, globs::hint(&args.start));
-                        Err(Failure::Unfinished { sentence, code })
+                    Err(Failure::Unfinished { message, code }) => {
+                        let message = with_hint(&message, globs::hint(&args.start));
+                        Err(Failure::Unfinished { message, code })
                     }
                     restored => print(restored, printer),
                 }
@@ -514,11 +514,11 @@ impl Session {
 /// Cuts the `words` that a failure quotes. One that ends a script must keep its variant.
 fn shortened(failure: Failure, words: &[Vec<u8>]) -> Failure {
     let whole = failure.to_string();
-    let sentence = quote::shorten(&whole, words);
-    if sentence == whole || failure.is_final() {
+    let message = quote::shorten(&whole, words);
+    if message == whole || failure.is_final() {
         return failure;
     }
-    Failure::Unfinished { sentence, code: failure.code() }
+    Failure::Unfinished { message, code: failure.code() }
 }
 
 fn print(

@@ -63,10 +63,10 @@ pub enum Failure {
         error: Error,
     },
     /// A failure with its own exit code, such as a lock timeout or a stalled membership change.
-    #[error("{sentence}")]
+    #[error("{message}")]
     Unfinished {
         /// The error message.
-        sentence: String,
+        message: String,
         /// The exit code.
         code: u8,
     },
@@ -125,7 +125,7 @@ impl Failure {
     pub fn after(self, done: &str) -> Self {
         match self {
             Failure::Client(error) => error.after(done).into(),
-            _ => Failure::Unfinished { sentence: format!("{done}: {self}"), code: exit::UNKNOWN },
+            _ => Failure::Unfinished { message: format!("{done}: {self}"), code: exit::UNKNOWN },
         }
     }
 

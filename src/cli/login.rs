@@ -49,8 +49,8 @@ impl Identity {
 
         // The server would close the connection without an error message.
         if password.len() > MAX_PASSWORD {
-            let sentence = format!("a password has at most {MAX_PASSWORD} bytes");
-            return Err(Failure::Input(sentence));
+            let message = format!("a password has at most {MAX_PASSWORD} bytes");
+            return Err(Failure::Input(message));
         }
         Ok(Some(Login { user, password }))
     }

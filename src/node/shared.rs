@@ -343,15 +343,15 @@ impl<S: StateMachine> Shared<S> {
     pub fn answer(&self, outcome: Outcome<S::Reply>) -> Answer {
         match outcome {
             Outcome::Reply(reply) => encode::<S>(&reply),
-            Outcome::Invalid(sentence) => Answer::Invalid(sentence),
+            Outcome::Invalid(message) => Answer::Invalid(message),
             Outcome::Ended(end) => self.answer_to_end(end),
         }
     }
 
     pub(super) fn answer_to_end(&self, end: End) -> Answer {
         if let End::NotYet { cluster_version } = end {
-            let sentence = self.replica().lacking(cluster_version).sentence();
-            return sentence.map_or(Answer::Busy, Answer::Invalid);
+            let message = self.replica().lacking(cluster_version).message();
+            return message.map_or(Answer::Busy, Answer::Invalid);
         }
 
         let shortage = match end {

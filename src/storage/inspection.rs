@@ -205,9 +205,9 @@ impl Inspection {
         match result {
             Ok(value) => Some(value),
             Err(error) => {
-                let sentence = error.to_string();
-                if !self.damage.contains(&sentence) {
-                    self.damage.push(sentence);
+                let message = error.to_string();
+                if !self.damage.contains(&message) {
+                    self.damage.push(message);
                 }
                 None
             }

@@ -33,8 +33,8 @@ pub fn fields(status: &Status) -> Map<String, Value> {
     fields.insert("gauges".into(), gauges.into());
     fields.insert("stages".into(), stages(&status.stages));
 
-    for (name, sentence) in trouble(status) {
-        fields.insert(name.into(), json!(sentence));
+    for (name, message) in trouble(status) {
+        fields.insert(name.into(), json!(message));
     }
     fields
 }

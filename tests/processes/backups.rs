@@ -19,9 +19,9 @@ fn said(command: &mut Command) -> String {
     text(&output.stdout).to_string()
 }
 
-fn refused(output: &Output, code: i32, sentence: &str) {
+fn refused(output: &Output, code: i32, message: &str) {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
-    assert!(text(&output.stderr).contains(sentence), "{output:?}");
+    assert!(text(&output.stderr).contains(message), "{output:?}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::path::Path;
 use raftkv::kv::Kv;
 use raftkv::testkit::{End, free_addresses};
 
-use super::settings::{refusal, sentence};
+use super::settings::{message, refusal};
 use crate::common::processes::{Cluster, kvnode};
 use crate::common::subject::{Subject, on_store_and_bank};
 
@@ -88,7 +88,7 @@ fn a_foreign_directory_is_refused_and_left_as_it_is() {
         let end = refused_dir(&cluster, options);
         assert_eq!(end.status.code(), Some(4), "{options:?}: {end:#?}");
         for part in expected {
-            assert!(sentence(&end).contains(part), "{part}: {end:#?}");
+            assert!(message(&end).contains(part), "{part}: {end:#?}");
         }
     }
     assert!(contents(&cluster.data(1)) == before, "the folder has changed");
@@ -108,8 +108,8 @@ fn a_directory_of_another_format_is_refused_and_left_as_it_is() {
     let before = contents(&cluster.data(1));
     let end = refusal(&mut cluster.command(1));
     assert_eq!(end.status.code(), Some(4), "{end:#?}");
-    assert!(sentence(&end).contains("it has the format 4"), "{end:#?}");
-    assert!(sentence(&end).contains("Run the version of kvnode that wrote it"));
+    assert!(message(&end).contains("it has the format 4"), "{end:#?}");
+    assert!(message(&end).contains("Run the version of kvnode that wrote it"));
     assert!(contents(&cluster.data(1)) == before, "the folder has changed");
     fs::write(&path, original).unwrap();
     still_works(&mut cluster);
@@ -128,8 +128,8 @@ fn a_log_damaged_in_the_middle_is_neither_truncated_nor_used<S: Subject>() {
         let end = refusal(&mut cluster.command(1));
         assert_eq!(end.status.code(), Some(4), "{end:#?}");
         let expected = format!("{} is damaged at offset", path.display());
-        assert!(sentence(&end).contains(&expected), "{end:#?}");
-        assert!(sentence(&end).contains("restore the directory from a copy"));
+        assert!(message(&end).contains(&expected), "{end:#?}");
+        assert!(message(&end).contains("restore the directory from a copy"));
         assert!(contents(&cluster.data(1)) == before, "the folder has changed");
     }
     fs::write(&path, original).unwrap();
@@ -145,7 +145,7 @@ fn a_lost_vote_file_is_not_recreated<S: Subject>() {
     let before = contents(&cluster.data(1));
     let end = refusal(&mut cluster.command(1));
     assert_ne!(end.status.code(), Some(0), "{end:#?}");
-    assert!(sentence(&end).contains("vote"), "{end:#?}");
+    assert!(message(&end).contains("vote"), "{end:#?}");
     assert!(contents(&cluster.data(1)) == before, "the folder has changed");
     fs::write(&path, original).unwrap();
     still_works(&mut cluster);
@@ -161,7 +161,7 @@ fn a_directory_in_use_is_refused_and_its_node_does_not_notice() {
     let end = refused_dir(&cluster, &["--id", "1", "--cluster", &other]);
     assert_eq!(end.status.code(), Some(3), "{end:#?}");
     for part in ["is in use", "process ", "Stop that one first"] {
-        assert!(sentence(&end).contains(part), "{end:#?}");
+        assert!(message(&end).contains(part), "{end:#?}");
     }
     assert_eq!(clerk.get("key"), Ok(Some("value".into())));
 }
@@ -174,8 +174,8 @@ fn a_port_in_use_is_refused_and_the_directory_stays_usable() {
     let end = refusal(&mut cluster.command(1));
     assert_eq!(end.status.code(), Some(5), "{end:#?}");
     let expected = format!("cannot listen on {}", cluster.address(1));
-    assert!(sentence(&end).contains(&expected), "{end:#?}");
-    assert!(sentence(&end).contains("choose another port"));
+    assert!(message(&end).contains(&expected), "{end:#?}");
+    assert!(message(&end).contains("choose another port"));
     assert!(contents(&cluster.data(1)) == before, "the folder has changed");
     drop(listener);
     still_works(&mut cluster);
@@ -192,8 +192,8 @@ fn a_file_in_place_of_the_directory_is_refused_and_left_as_it_is() {
         command.args(["--id", "1", "--cluster", &list, "--data"]);
         let end = refusal(command.arg(&data));
         assert_eq!(end.status.code(), Some(1), "{end:#?}");
-        assert!(sentence(&end).contains("cannot create the data directory"));
-        assert!(sentence(&end).contains("choose another directory"), "{end:#?}");
+        assert!(message(&end).contains("cannot create the data directory"));
+        assert!(message(&end).contains("choose another directory"), "{end:#?}");
     }
     assert_eq!(fs::read(&file).unwrap(), b"something");
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 use raftkv::testkit::{Process, free_addresses, program};
 use tempfile::tempdir;
 
-use super::settings::{refusal, sentence};
+use super::settings::{message, refusal};
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 fn free() -> String {
@@ -67,7 +67,7 @@ fn dev_mode_refuses_a_taken_port_and_a_directory_in_use() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let end = refusal(&mut dev(directory.path(), &taken.local_addr().unwrap().to_string()));
     assert_eq!(end.status.code(), Some(5), "{end:#?}");
-    assert!(sentence(&end).contains("--listen"));
+    assert!(message(&end).contains("--listen"));
     assert!(contents(directory.path()).is_empty());
 
     let node = Process::spawn(&mut dev(directory.path(), &free())).unwrap();
@@ -90,7 +90,7 @@ fn dev_mode_leaves_real_data_and_other_files_untouched() {
         let before = contents(data);
         let end = refusal(dev(data, &free()).args(["--data", "."]));
         assert_eq!(end.status.code(), Some(4), "{end:#?}");
-        assert!(sentence(&end).contains(why), "{end:#?}");
+        assert!(message(&end).contains(why), "{end:#?}");
         assert!(contents(data) == before);
     }
 }

@@ -10,7 +10,7 @@ use raftkv::storage::{Inspection, Options, ReadOnlyDisk, RealDisk, Storage, insp
 use raftkv::wire::handshake::{Caller, PeerHello, Welcome};
 
 use super::data_dirs::{contents, stopped};
-use super::settings::{refusal, sentence};
+use super::settings::{message, refusal};
 use crate::common::native::{Raw, frame_of, hello, opening};
 use crate::common::processes::{Cluster, kvnode, text};
 
@@ -120,7 +120,7 @@ fn an_unexecutable_log_entry_is_named_at_startup_and_by_inspect() {
         "Run the version that wrote it",
         &format!("`kvnode inspect {}`", data.display()),
     ] {
-        assert!(sentence(&end).contains(part), "{part}: {end:#?}");
+        assert!(message(&end).contains(part), "{part}: {end:#?}");
     }
     assert!(contents(&data) == before, "the folder has changed");
 

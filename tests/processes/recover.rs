@@ -138,8 +138,8 @@ fn old_nodes_that_come_back_refuse_the_new_cluster_and_are_refused_by_it<S: Subj
     let own = cluster.address(1).to_string();
     let added = at(&cluster, 3, &["member", "add", &format!("1={own}")]);
     assert_eq!(added.status.code(), Some(1), "{added:?}");
-    let sentence = text(&added.stderr);
-    assert!(sentence.contains("give the node an empty directory"), "{sentence}");
+    let message = text(&added.stderr);
+    assert!(message.contains("give the node an empty directory"), "{message}");
     // The two are a majority of the old cluster, which does not hear of the new one.
     let old = cluster.client_over(clerk_at(vec![own], PATIENCE));
     assert_eq!(old.get("key"), Ok(Some("old".into())));
@@ -170,8 +170,8 @@ fn an_unrecoverable_directory_is_refused_with_the_reason_and_left_as_it_is<S: Su
     let before = contents(&cluster.data(1));
     let damaged = recover(&cluster, 1, &["--yes"], "");
     assert_eq!(damaged.status.code(), Some(4), "{damaged:?}");
-    let sentence = text(&damaged.stderr);
-    assert!(sentence.contains("choose another survivor's directory"), "{sentence}");
+    let message = text(&damaged.stderr);
+    assert!(message.contains("choose another survivor's directory"), "{message}");
     assert!(contents(&cluster.data(1)) == before, "the folder has changed");
 }
 on_store_and_bank!(an_unrecoverable_directory_is_refused_with_the_reason_and_left_as_it_is);

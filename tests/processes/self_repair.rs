@@ -166,9 +166,9 @@ fn two_damaged_nodes_of_three_stay_untouched_and_give_advice<S: Subject>() {
     for id in [1, 2] {
         let end = cluster.end(id).unwrap();
         assert_eq!(end.status.code(), Some(4), "{end:#?}");
-        let sentence = end.lines.last().unwrap();
+        let message = end.lines.last().unwrap();
         for part in ["is damaged", "kvnode recover", "It was not set aside: 1 of the others"] {
-            assert!(sentence.contains(part), "{part}: {end:#?}");
+            assert!(message.contains(part), "{part}: {end:#?}");
         }
         assert!(set_aside(&cluster, id).is_empty());
     }
@@ -213,18 +213,18 @@ fn self_repair_is_skipped_if_it_is_disabled_or_the_node_was_removed<S: Subject>(
     let before = contents(&cluster.data(3));
     let end = super::settings::refusal(cluster.command(3).arg("--no-rejoin"));
     assert_eq!(end.status.code(), Some(4), "{end:#?}");
-    let sentence = if S::IS_BANK {
+    let message = if S::IS_BANK {
         end.lines.last().unwrap().as_str()
     } else {
-        super::settings::sentence(&end)
+        super::settings::message(&end)
     };
-    assert!(sentence.contains("--no-rejoin is given"), "{end:#?}");
+    assert!(message.contains("--no-rejoin is given"), "{end:#?}");
     let output = cluster.run(&["member", "remove", "3"]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
     let end = super::settings::refusal(&mut cluster.command(3));
-    let sentence = end.lines.last().unwrap();
+    let message = end.lines.last().unwrap();
     assert_eq!(end.status.code(), Some(4), "{end:#?}");
-    assert!(sentence.contains("node 3 is no longer a member"), "{end:#?}");
+    assert!(message.contains("node 3 is no longer a member"), "{end:#?}");
     assert!(contents(&cluster.data(3)) == before, "the folder has changed");
     assert!(set_aside(&cluster, 3).is_empty());
 }

@@ -13,7 +13,7 @@ pub fn refusal(command: &mut Command) -> End {
 }
 
 /// The single sentence with which `kvnode` or the bank ended.
-pub fn sentence(end: &End) -> &str {
+pub fn message(end: &End) -> &str {
     // This warning describes the test machine.
     let is_about_files = |line: &&String| line.contains("files open, so the node serves at most");
     let lines: Vec<_> = end.lines.iter().skip_while(is_about_files).collect();
@@ -42,7 +42,7 @@ fn an_invalid_cluster_list_is_refused_and_no_directory_is_created() {
         let arguments = ["--id", "1", "--cluster", list, "--data"];
         let end = refusal(kvnode().args(arguments).arg(&data));
         assert_eq!(end.status.code(), Some(2), "{list}: {end:#?}");
-        assert!(sentence(&end).contains(expected), "{list}: {end:#?}");
+        assert!(message(&end).contains(expected), "{list}: {end:#?}");
     }
     assert!(!data.exists());
 }
@@ -97,7 +97,7 @@ fn conflicting_settings_are_refused_with_the_option_names() {
         let arguments = ["--id", "1", "--cluster", &list, "--data"];
         let end = refusal(kvnode().args(options).args(arguments).arg(&data));
         assert_eq!(end.status.code(), Some(2), "{options:?}: {end:#?}");
-        assert!(sentence(&end).contains(expected), "{end:#?}");
+        assert!(message(&end).contains(expected), "{end:#?}");
     }
     assert!(!data.exists());
 }
@@ -142,7 +142,7 @@ fn a_new_directory_is_not_created_until_its_purpose_is_given() {
                 .args(options),
         );
         assert_eq!(end.status.code(), Some(2), "{options:?}: {end:#?}");
-        assert!(sentence(&end).contains(expected), "{end:#?}");
+        assert!(message(&end).contains(expected), "{end:#?}");
     }
     assert!(!data.exists());
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use raftkv::testkit::End;
 
-use super::settings::{refusal, sentence};
+use super::settings::{message, refusal};
 use crate::common::processes::{Cluster, kvnode, text};
 
 /// What `kvnode` prints with the settings of this file, and these options and variables.
@@ -66,7 +66,7 @@ fn an_invalid_setting_is_refused_with_its_line() {
     ] {
         let end = end(text);
         assert_eq!(end.status.code(), Some(2), "{end:#?}");
-        assert!(sentence(&end).contains(expected), "{end:#?}");
+        assert!(message(&end).contains(expected), "{end:#?}");
     }
     let end = end("id = \n");
     assert!(end.lines[0].contains("is not valid TOML"), "{end:#?}");
@@ -88,9 +88,9 @@ fn settings_are_checked_without_a_node() {
     assert_eq!(good.status.code(), Some(0), "{good:#?}");
     let bad = check("cluster = \"1=127.0.0.1:7001\"\nheartbeat-ms = 500\n");
     assert_eq!(bad.status.code(), Some(2), "{bad:#?}");
-    assert!(sentence(&bad).contains("election timeout"), "{bad:#?}");
+    assert!(message(&bad).contains("election timeout"), "{bad:#?}");
     let both = check("cluster = \"1=127.0.0.1:7001\"\njoin = [\"127.0.0.1:7002\"]\n");
-    assert!(sentence(&both).contains("cannot be used together"), "{both:#?}");
+    assert!(message(&both).contains("cannot be used together"), "{both:#?}");
     assert!(!data.exists());
 }
 
@@ -150,7 +150,7 @@ fn the_config_check_refuses_what_startup_would_refuse() {
         command.args(["--check-config", "--id", "1", "--cluster", "1=http://127.0.0.1:7001,"]);
         let end = refusal(command.args(options).arg("--data").arg(dir.path().join("data")));
         assert_eq!(end.status.code(), Some(2), "{end:#?}");
-        assert!(sentence(&end).contains(expected), "{end:#?}");
+        assert!(message(&end).contains(expected), "{end:#?}");
     }
 }
 
@@ -183,7 +183,7 @@ fn a_path_that_a_shell_should_have_expanded_is_refused_unless_it_exists() {
 
         let mut restore = kvnode();
         restore.args(["restore", "file", "--id=1", "--cluster=1=127.0.0.1:7001", "--data", path]);
-        assert!(sentence(&refusal(restore.current_dir(dir.path()))).contains("absolute path"));
+        assert!(message(&refusal(restore.current_dir(dir.path()))).contains("absolute path"));
 
         fs::create_dir_all(dir.path().join(path)).unwrap();
         assert_eq!(check(&format!("data = '{path}'"), &[]).0, Some(0), "{path}");

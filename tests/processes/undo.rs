@@ -203,8 +203,8 @@ fn a_point_that_is_gone_is_refused_with_what_is_left() {
     for words in [&["undo", &id, "--yes"][..], &backup] {
         let refused = cluster.run(words);
         assert_eq!(refused.status.code(), Some(1), "{refused:?}");
-        let sentence = text(&refused.stderr);
-        assert!(sentence.contains("is gone") && sentence.contains("is before entry"), "{sentence}");
+        let message = text(&refused.stderr);
+        assert!(message.contains("is gone") && message.contains("is before entry"), "{message}");
     }
     assert!(listed(cluster.cli()).is_empty() && !file.exists());
     assert_eq!(cluster.clerk().get("app/key"), Ok(None));

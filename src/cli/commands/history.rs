@@ -83,7 +83,7 @@ fn read(clerk: &Clerk) -> Result<Usage, Failure> {
     // The leader publishes its gauges before it answers a later request.
     clerk.transact(Transaction::default())?;
     Usage::of(&Report::ask(clerk)?).ok_or_else(|| Failure::Unfinished {
-        sentence: "no node reports the history's size: see kvcli status".into(),
+        message: "no node reports the history's size: see kvcli status".into(),
         code: exit::UNAVAILABLE,
     })
 }

@@ -147,7 +147,7 @@ pub fn keep(clerk: &Clerk, lease: LeaseId, interrupt: &Interrupt) -> Failure {
     }
     kept.leave();
     Failure::Unfinished {
-        sentence: format!(
+        message: format!(
             "lease {lease} is lost: it expired, was revoked, or could not be renewed in time"
         ),
         code: exit::NO,

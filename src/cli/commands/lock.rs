@@ -157,7 +157,7 @@ pub fn hold(clerk: &Clerk, args: &LockArgs, interrupt: &Interrupt) -> Result<Out
         let name = lexer::excerpt(&args.name);
         let program = lexer::word(&args.program[0]);
         return Err(Failure::Unfinished {
-            sentence: format!("the lock {name} could not be renewed, so {program} was terminated"),
+            message: format!("the lock {name} could not be renewed, so {program} was terminated"),
             code: exit::UNKNOWN,
         });
     }
@@ -238,7 +238,7 @@ fn wait_timed_out(clerk: &Clerk, args: &LockArgs) -> Failure {
     let name = lexer::excerpt(&args.name);
     let wait = duration::shown(args.wait);
     Failure::Unfinished {
-        sentence: format!("the lock {name} was not acquired within {wait}{holder}"),
+        message: format!("the lock {name} was not acquired within {wait}{holder}"),
         code: exit::NO,
     }
 }

@@ -122,7 +122,7 @@ pub(crate) fn transfer(
 
     let who = to.map_or("no other node has".into(), |id| format!("node {id} has not"));
     Err(Failure::Unfinished {
-        sentence: format!("{who} become the leader in time: check the nodes with kvcli status"),
+        message: format!("{who} become the leader in time: check the nodes with kvcli status"),
         code: exit::UNKNOWN,
     })
 }

@@ -170,7 +170,7 @@ fn read(clerk: &Clerk, database: Option<u8>) -> Result<Usage, Failure> {
     let usage =
         database.map_or_else(|| Usage::of(&report), |number| Usage::of_database(&report, number));
     usage.ok_or_else(|| Failure::Unfinished {
-        sentence: "no node reports a quota: see kvcli status".into(),
+        message: "no node reports a quota: see kvcli status".into(),
         code: exit::UNAVAILABLE,
     })
 }

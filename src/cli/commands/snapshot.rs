@@ -216,7 +216,7 @@ impl SnapshotResult {
     }
 
     /// One node's result in a sentence, for people.
-    pub fn sentence(&self) -> String {
+    pub fn message(&self) -> String {
         let node = match self.id {
             Some(id) => format!("node {id}"),
             None => format!("the node at {}", self.address),

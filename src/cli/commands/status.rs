@@ -505,8 +505,8 @@ impl Report {
                     let release = Release::of(status).map(|release| release.to_string());
                     words.push(format!("release={}", release.as_deref().unwrap_or("unknown")));
                     let trouble = json::trouble(status).into_iter();
-                    words.extend(trouble.map(|(name, sentence)| {
-                        format!("{name}={}", lexer::word(sentence.as_bytes()))
+                    words.extend(trouble.map(|(name, message)| {
+                        format!("{name}={}", lexer::word(message.as_bytes()))
                     }));
                 }
             }

@@ -32,7 +32,7 @@ pub const SPEC: Spec = Spec {
         "txn -o json get a and get b and scan user/",
     ],
     options: &[DB],
-    operands: &[Operand::Sentence],
+    operands: &[Operand::Expression],
     required: 1,
     repeats: true,
     build: |arguments| transaction::read(&arguments.operands()).map(Command::Transact),

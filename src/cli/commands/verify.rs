@@ -50,7 +50,7 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> 
     let revision = clerk.checkpoint().map_err(|error| match error {
         // Scripts take the exit code 1 to mean that replicas differ.
         Error::No { reason, .. } => Failure::Unfinished {
-            sentence: format!("cannot compare the replicas: {reason}"),
+            message: format!("cannot compare the replicas: {reason}"),
             code: exit::UNAVAILABLE,
         },
         other => other.into(),

@@ -257,7 +257,7 @@ fn handle(clerk: &Clerk, words: &[Bytes], change: &Change) -> Result<(), Failure
     let program = lexer::word(&words[0]);
     let key = lexer::word(&change.key);
     Err(Failure::Unfinished {
-        sentence: format!(
+        message: format!(
             "{program} failed ({status}) for the change of {key} at revision {revision}; to \
              continue with this change: --from {revision}"
         ),

@@ -181,7 +181,7 @@ impl Share {
             )));
         }
         Err(Failure::Unfinished {
-            sentence: format!(
+            message: format!(
                 "{OVER_QUOTA}: {sizes}. Nothing was written. Raise the quota above {needed} \
                  (kvcli{option} quota), delete keys, or select fewer with --prefix"
             ),

@@ -54,7 +54,7 @@ impl Forms for KeyMetadata {
             return "(missing)".into();
         };
         let value = shown(Some(&found.value));
-        let stays = sentence(found.expiry);
+        let stays = message(found.expiry);
         format!(
             "{value}\nversion {}, created at revision {}, modified at revision {}, {stays}",
             found.version, found.created, found.modified
@@ -114,7 +114,7 @@ impl Forms for RemainingTtl {
     }
 
     fn table(&self) -> String {
-        self.0.map_or("(missing)".into(), sentence)
+        self.0.map_or("(missing)".into(), message)
     }
 }
 
@@ -165,7 +165,7 @@ fn expiry(expiry: Expiry) -> String {
     }
 }
 
-fn sentence(expiry: Expiry) -> String {
+fn message(expiry: Expiry) -> String {
     match expiry {
         Expiry::Never => "never expires".into(),
         Expiry::In(ms) => format!("expires in {}", duration::shown(Duration::from_millis(ms))),

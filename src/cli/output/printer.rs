@@ -317,11 +317,11 @@ fn to_table(answer: &Answer) -> String {
         }
         Answer::Status { report, verbose } => report.table(*verbose),
         Answer::Snapshots(all) => {
-            let lines: Vec<_> = all.iter().map(SnapshotResult::sentence).collect();
+            let lines: Vec<_> = all.iter().map(SnapshotResult::message).collect();
             lines.join("\n")
         }
         Answer::Members(listing) => listing.table(),
-        Answer::MembersChanged(done) => done.sentence.clone(),
+        Answer::MembersChanged(done) => done.message.clone(),
         Answer::Of(forms) => forms.table(),
         Answer::Help { long, .. } => long.clone(),
     }

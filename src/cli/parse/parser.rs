@@ -48,11 +48,11 @@ fn long_words(words: &[Word]) -> Vec<Vec<u8>> {
 fn padded_leases(words: &[Word]) -> Vec<(LeaseId, LeaseId)> {
     let name = catalog::find(&words[0].bytes).map(|spec| (spec.name, spec.operands));
     let is_lease = name.is_some_and(|(name, _)| name == "lease");
-    let is_sentence = name.is_some_and(|(_, operands)| operands == [Operand::Sentence]);
+    let is_expression = name.is_some_and(|(_, operands)| operands == [Operand::Expression]);
 
     let ids = words.windows(2).filter_map(|pair| {
         let (before, word) = (&pair[0].bytes[..], &pair[1].bytes[..]);
-        let follows = is_lease || before == b"--lease" || is_sentence && before == b"lease";
+        let follows = is_lease || before == b"--lease" || is_expression && before == b"lease";
         let id = word.strip_prefix(b"--lease=").or(follows.then_some(word))?;
         let id = str::from_utf8(id).ok().filter(|digits| digits.len() == 16)?;
         id.parse().ok().zip(LeaseId::from_str_radix(id, 16).ok())
@@ -93,7 +93,7 @@ pub fn goes_on(line: &[u8]) -> bool {
     };
 
     let spec = words.first().and_then(|name| catalog::find(&name.bytes));
-    let Some(spec) = spec.filter(|spec| spec.operands == [Operand::Sentence]) else {
+    let Some(spec) = spec.filter(|spec| spec.operands == [Operand::Expression]) else {
         return false;
     };
     let arguments = Arguments::collect(spec, &words[1..]);

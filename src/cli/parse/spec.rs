@@ -117,7 +117,7 @@ pub enum Operand {
     /// One word of a given list, which completion offers.
     OneOf(&'static [&'static str]),
     /// A transaction expression. Option parsing ends at its first word.
-    Sentence,
+    Expression,
     /// A local program and its arguments, after `--`. Read with [`Arguments::program`].
     Program,
 }
@@ -146,12 +146,12 @@ impl Arguments {
         let count = words.len();
         let mut words = words.iter();
         let mut options_end = false;
-        let is_sentence = spec.operands == [Operand::Sentence];
+        let is_expression = spec.operands == [Operand::Expression];
         while let Some(word) = words.next() {
             if options_end || word.quoted || !is_option(&word.bytes) {
                 let operand = Bytes::copy_from_slice(&word.bytes);
                 arguments.operands.push(operand);
-                options_end |= is_sentence;
+                options_end |= is_expression;
                 continue;
             }
 

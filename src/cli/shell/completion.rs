@@ -85,7 +85,7 @@ fn expected(words: &[Word], last: &Word) -> Expected {
         Some(Operand::OneOf(names)) => Expected::OneOf(names.to_vec()),
         Some(Operand::Command) => Expected::OneOf(COMMANDS.iter().map(|spec| spec.name).collect()),
         Some(Operand::Program) => Expected::Nothing,
-        Some(Operand::Sentence) => in_transaction(words),
+        Some(Operand::Expression) => in_transaction(words),
     }
 }
 
@@ -134,7 +134,7 @@ pub fn hint(line: &str) -> Option<String> {
         return None;
     }
 
-    if spec.operands == [Operand::Sentence] {
+    if spec.operands == [Operand::Expression] {
         let next = expected_tokens(operands.iter().copied());
         let names: Vec<_> = next.iter().map(|next| next.name()).collect();
         let blank = if typed_blank { "" } else { " " };

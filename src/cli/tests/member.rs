@@ -299,13 +299,13 @@ const WORDS: &[(&str, &str, &str)] = &[
 
 #[test]
 fn each_member_subcommand_waits_for_the_change_and_is_idempotent() {
-    for (words, members, sentence) in WORDS {
+    for (words, members, message) in WORDS {
         let model = Model::new(None);
         let line = format!("member {words}");
         for _ in 0..2 {
             let (out, result) = model.run(&line, Format::Table);
             assert_eq!(result.unwrap(), exit::DONE, "{words}");
-            assert_eq!(out.trim_end(), *sentence, "{words}");
+            assert_eq!(out.trim_end(), *message, "{words}");
             assert_eq!(model.members(), *members, "{words}");
         }
         assert_eq!(model.changes_asked.load(SeqCst), 2, "{words}");

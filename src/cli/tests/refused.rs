@@ -89,9 +89,9 @@ fn a_transaction_syntax_error_lists_the_expected_words() {
 }
 
 fn refuses(table: &[(&str, &str)]) {
-    for (line, sentence) in table {
+    for (line, message) in table {
         let error = Invocation::parse_line(line.as_bytes()).unwrap_err().to_string();
-        assert!(error.contains(sentence), "{line}: {error}");
+        assert!(error.contains(message), "{line}: {error}");
     }
 }
 
@@ -112,13 +112,13 @@ fn a_refused_command_changes_nothing_and_exits_with_1() {
         ("lease show 7", no_lease),
         ("txn put k v lease 7", no_lease),
     ];
-    for (line, sentence) in table {
+    for (line, message) in table {
         let (_, result) = single(&cluster, line);
         assert_eq!(code(&result), exit::NO, "{line}");
         let error = result.unwrap_err().to_string();
         // Not "rejected the request: step 1: ...".
-        let sentence = format!("rejected the request: {sentence}");
-        assert!(error.contains(&sentence), "{line}: {error}");
+        let message = format!("rejected the request: {message}");
+        assert!(error.contains(&message), "{line}: {error}");
     }
     assert_eq!(cluster.all(), before);
 }

@@ -95,7 +95,7 @@ impl VersionBlockers {
     }
 
     /// Why a command is refused; `None` if the cause is transient.
-    pub fn sentence(&self) -> Option<String> {
+    pub fn message(&self) -> Option<String> {
         let clause = |ids: &[NodeId], one: &str, many: &str| match ids {
             [] => None,
             [id] => Some(format!("node {id} {one}")),

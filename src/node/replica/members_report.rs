@@ -58,12 +58,12 @@ fn blocker(raft: &Raft) -> Option<String> {
 
     let members = newest.configuration.members().iter();
     let joining = members.filter(|member| member.role == MemberRole::Joining);
-    let sentences = joining.filter_map(|member| {
+    let messages = joining.filter_map(|member| {
         let joiner = progress.iter().find(|joiner| joiner.id == member.id)?;
         Some(describe_catch_up(joiner, raft.last().index))
     });
-    let sentences: Vec<String> = sentences.collect();
-    (!sentences.is_empty()).then(|| sentences.join("; "))
+    let messages: Vec<String> = messages.collect();
+    (!messages.is_empty()).then(|| messages.join("; "))
 }
 
 /// The incoming and outgoing voters that have not acknowledged `index`.

@@ -176,7 +176,7 @@ fn new_commands_wait_for_the_last_upgrade_and_older_nodes_are_then_refused() {
     let why = cluster.wait_for("the older node to be refused", |cluster| {
         let (change, force) = (change.clone(), false);
         match cluster.node(cluster.leader()?).ask(&Ask::Change { change, force }, PATIENCE) {
-            Answer::Invalid(sentence) => Some(sentence),
+            Answer::Invalid(message) => Some(message),
             _ => None,
         }
     });

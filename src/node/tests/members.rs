@@ -26,7 +26,7 @@ fn ask_leader(cluster: &Cluster, ask: &Ask) -> Answer {
         let is_for_now = match &answer {
             Answer::Busy | Answer::NotLeader(_) => true,
             // The directories of the founders are being entered into the log.
-            Answer::Invalid(sentence) => sentence.contains("is in progress since"),
+            Answer::Invalid(message) => message.contains("is in progress since"),
             _ => false,
         };
         (!is_for_now).then_some(answer)
@@ -41,7 +41,7 @@ fn asked(cluster: &Cluster, change: ChangeRequest) -> Answer {
 /// The message with which the leader refuses a change.
 fn refusal(cluster: &Cluster, change: ChangeRequest) -> String {
     match asked(cluster, change) {
-        Answer::Invalid(sentence) => sentence,
+        Answer::Invalid(message) => message,
         other => panic!("{other:?}"),
     }
 }
@@ -158,13 +158,13 @@ fn a_node_that_answers_cannot_be_replaced() {
         role: MemberRole::Joining,
         only_back: true,
     };
-    let Answer::Invalid(sentence) = ask_leader(&cluster, &Ask::Join(request)) else {
+    let Answer::Invalid(message) = ask_leader(&cluster, &Ask::Join(request)) else {
         panic!("it took the place");
     };
     for address in [address(other), "elsewhere:1".to_string()] {
-        assert!(sentence.contains(&address), "{sentence}");
+        assert!(message.contains(&address), "{message}");
     }
-    assert!(sentence.contains("stop one of the two"), "{sentence}");
+    assert!(message.contains("stop one of the two"), "{message}");
 }
 
 #[test]
@@ -183,12 +183,12 @@ fn a_removed_node_cannot_rejoin_automatically() {
         only_back: true,
     };
     let answer = ask_leader(&cluster, &Ask::Join(request));
-    let Answer::Invalid(sentence) = answer else {
+    let Answer::Invalid(message) = answer else {
         panic!("{answer:?}");
     };
     let advice = format!("kvcli member add {removed}={}", address(removed));
-    assert!(sentence.contains(&advice), "{sentence}");
-    assert!(sentence.contains("was removed"), "{sentence}");
+    assert!(message.contains(&advice), "{message}");
+    assert!(message.contains("was removed"), "{message}");
 }
 
 #[test]
@@ -223,8 +223,8 @@ fn an_address_with_the_wrong_node_or_no_node_is_refused() {
         (add(4, "node-4"), "\"node-4\" has no port"),
     ];
     for (change, says) in cases {
-        let sentence = refusal(&cluster, change);
-        assert!(sentence.contains(says), "{sentence}");
+        let message = refusal(&cluster, change);
+        assert!(message.contains(says), "{message}");
     }
     let report = cluster.wait_for("a leader", leader_report);
     assert_eq!(report.configuration.configuration.members().len(), 3);
@@ -328,9 +328,9 @@ fn a_node_whose_directory_was_replaced_stops_with_advice() {
     let Err(error @ NodeError::Replaced { .. }) = end else {
         panic!("{end:?}");
     };
-    let sentence = error.to_string();
-    assert!(sentence.contains("elsewhere:1"), "{sentence}");
-    assert!(sentence.contains("--join"), "{sentence}");
+    let message = error.to_string();
+    assert!(message.contains("elsewhere:1"), "{message}");
+    assert!(message.contains("--join"), "{message}");
 }
 
 /// A transport on which requests to an address come out at the other end of a channel.

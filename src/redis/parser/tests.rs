@@ -62,7 +62,7 @@ fn quotes_and_escapes_match_redis() {
 #[test]
 fn protocol_errors_match_the_redis_messages() {
     let long = |first: &[u8]| [first, &[b'1'; 70_000]].concat();
-    for (bytes, sentence) in [
+    for (bytes, message) in [
         (b"*x\r\n".to_vec(), "invalid multibulk length"),
         (b"*+1\r\n".to_vec(), "invalid multibulk length"),
         (b"*3145729\r\n".to_vec(), "invalid multibulk length"),
@@ -78,7 +78,7 @@ fn protocol_errors_match_the_redis_messages() {
         (long(b"*1\r\n$"), "too big bulk count string"),
         (long(b"a"), "too big inline request"),
     ] {
-        assert_eq!(error(&bytes), sentence, "{:?}", &bytes[..4]);
+        assert_eq!(error(&bytes), message, "{:?}", &bytes[..4]);
     }
 }
 

@@ -116,9 +116,9 @@ fn a_node_does_not_start_empty_after_an_interrupted_restore() {
             std::fs::create_dir_all(&data).expect("it can be made");
         }
         let error = RealDisk::open(&data).expect_err("what is beside it says why");
-        let sentence = error.to_string();
-        assert!(sentence.contains("data.new cannot be used"), "{sentence}");
-        assert!(sentence.contains("was interrupted"), "{sentence}");
+        let message = error.to_string();
+        assert!(message.contains("data.new cannot be used"), "{message}");
+        assert!(message.contains("was interrupted"), "{message}");
         assert_eq!(data.exists(), there_already, "it is as it was");
         std::fs::remove_dir_all(&half).expect("it can be removed");
     }

@@ -200,8 +200,8 @@ fn a_crash_during_recovery_leaves_the_node_unchanged_waiting_or_recovered() {
                 Some(_) => assert_alone(disk, former),
                 None => {
                     let refused = Parent::open(disk, NAME).err();
-                    let sentence = refused.expect("a node would begin with nothing").to_string();
-                    assert!(sentence.contains("Repeat `kvnode recover`"), "{sentence}");
+                    let message = refused.expect("a node would begin with nothing").to_string();
+                    assert!(message.contains("Repeat `kvnode recover`"), "{message}");
                 }
             }
             // The operator repeats the command, until the directory is another one.
@@ -265,8 +265,8 @@ fn a_state_that_cannot_be_written_leaves_the_directory_as_it_is() {
     let before = contents(&of(&disk, NAME));
     let survivor = find(&disk).expect("it is sound");
     let failed = survivor.recover(ADDRESS, |_| Err(io::Error::other("no state")));
-    let sentence = failed.expect_err("it failed").to_string();
-    assert!(sentence.contains("no state"), "{sentence}");
+    let message = failed.expect_err("it failed").to_string();
+    assert!(message.contains("no state"), "{message}");
     assert!(contents(&of(&disk, NAME)) == before);
     assert!(disk.dir_named(ASIDE).is_none());
 }

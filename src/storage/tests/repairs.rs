@@ -160,8 +160,8 @@ fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_directory() {
         let former = number(&of(&disk, NAME)).expect("it is sound");
         damage(&of(&disk, NAME));
         let damaged = find(&disk).expect("it is damage").expect("it is damage");
-        let sentence = damaged.problem().to_string();
-        assert!(sentence.contains(problem), "{sentence}");
+        let message = damaged.problem().to_string();
+        assert!(message.contains(problem), "{message}");
         damaged.set_aside().expect("a good disk");
         assert_begins_anew(&disk, former, Some(id(2, 5)));
     }

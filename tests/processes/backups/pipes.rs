@@ -63,17 +63,17 @@ fn every_command_writes_and_reads_a_backup_through_every_kind_of_pipe() {
 #[test]
 fn a_pipe_without_a_whole_backup_is_an_error_and_changes_nothing() {
     let cluster = started();
-    let fails = |line: String, sentence: &str| {
+    let fails = |line: String, message: &str| {
         let output = shell(&cluster, &format!("! ({line})")).output().unwrap();
-        refused(&output, 0, sentence);
+        refused(&output, 0, message);
     };
     for reader in READERS.map(|it| it.replace("FILE", "-")) {
-        for (source, sentence) in [
+        for (source, message) in [
             ("true", "it is empty"),
             ("head -c -1 sound", "standard input is damaged"),
             (r"printf '\37\213'", "it is compressed"),
         ] {
-            fails(format!("{source} | ({reader})"), sentence);
+            fails(format!("{source} | ({reader})"), message);
         }
     }
     for writer in WRITERS {

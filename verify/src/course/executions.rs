@@ -66,8 +66,8 @@ impl Executions {
         if let Some(last) = last
             && let Some((left_out, _)) = shared.by_index.range(last + 1..index).next()
         {
-            let sentence = format!("a replica skipped index {left_out} between {last} and {index}");
-            contradiction.get_or_insert(sentence);
+            let message = format!("a replica skipped index {left_out} between {last} and {index}");
+            contradiction.get_or_insert(message);
         }
         if shared.contradiction.is_none() {
             shared.contradiction = contradiction;

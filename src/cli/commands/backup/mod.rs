@@ -136,8 +136,8 @@ fn take_snapshot(clerk: &Clerk, node: NodeId, interrupt: &Interrupt) -> Result<A
     let taken = snapshot::take(clerk, Some(node), interrupt)?.remove(0);
     Ok(match taken.index() {
         Some(index) => Attempt::Taken(index),
-        None if taken.is_unanswered() => Attempt::Unanswered(taken.sentence()),
-        None => Attempt::Failed(taken.sentence()),
+        None if taken.is_unanswered() => Attempt::Unanswered(taken.message()),
+        None => Attempt::Failed(taken.message()),
     })
 }
 
@@ -232,9 +232,9 @@ fn fetch(
     }
 }
 
-fn unavailable(sentence: String) -> Failure {
+fn unavailable(message: String) -> Failure {
     let code = exit::UNAVAILABLE;
-    Failure::Unfinished { sentence, code }
+    Failure::Unfinished { message, code }
 }
 
 #[cfg(test)]

@@ -123,8 +123,8 @@ impl<'a> Past<'a> {
         }
         Ok(match self.clerk.ask_server(&source.address, &ask) {
             Err(NodeRequestError::Denied(why)) => {
-                let sentence = format!("only an administrator may read the log: {why}");
-                return Err(Failure::Unfinished { sentence, code: exit::NO });
+                let message = format!("only an administrator may read the log: {why}");
+                return Err(Failure::Unfinished { message, code: exit::NO });
             }
             Err(error) => Err(error.to_string()),
             Ok(Answer::Invalid(why)) => Err(why),
@@ -265,15 +265,15 @@ impl<'a> Past<'a> {
             Some(base) => format!("The next point that is left is before entry {}", base + 1),
             None => "No later point is left either".into(),
         };
-        let mut sentence = format!(
+        let mut message = format!(
             "that point is gone, so nothing was changed: no log or archive reaches it any \
              more. {left}. For an earlier one, restore keys from a backup"
         );
         if !self.problems.is_empty() {
-            sentence +=
+            message +=
                 &format!(", or repeat this when all nodes answer ({})", self.problems.join("; "));
         }
-        Ok(Failure::Unfinished { sentence, code: exit::NO })
+        Ok(Failure::Unfinished { message, code: exit::NO })
     }
 
     /// Why a listing may be incomplete.

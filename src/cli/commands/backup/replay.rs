@@ -46,12 +46,12 @@ impl MemoryGuard {
     }
 
     fn exceeded(self) -> Failure {
-        let sentence = format!(
+        let message = format!(
             "nothing was changed: the replay needs as much memory as the store had, and only {} are \
              to spare here. Run kvcli on a machine with more",
             size(self.limit)
         );
-        Failure::Unfinished { sentence, code: exit::NO }
+        Failure::Unfinished { message, code: exit::NO }
     }
 }
 
@@ -123,8 +123,8 @@ impl Replay {
 }
 
 fn unreadable(what: &str, why: &str) -> Failure {
-    let sentence = format!("{what} cannot be replayed: {why}. Use the kvcli of the nodes' release");
-    Failure::Unfinished { sentence, code: exit::NO }
+    let message = format!("{what} cannot be replayed: {why}. Use the kvcli of the nodes' release");
+    Failure::Unfinished { message, code: exit::NO }
 }
 
 /// Visits the entries after `index` up to `last`. Returns false at a gap.
@@ -257,7 +257,7 @@ fn first_at(past: &mut Past, time: UnixMs) -> Result<Index, Failure> {
         }
     };
     Err(Failure::Unfinished {
-        sentence: format!("the state at {time} was not saved: {problem}"),
+        message: format!("the state at {time} was not saved: {problem}"),
         code: exit::NO,
     })
 }

@@ -284,25 +284,25 @@ impl<'a> Restore<'a> {
 
     fn no_match(&self) -> Result<Failure, Failure> {
         let args = self.args;
-        let mut sentence = format!("nothing was restored: {} has no key", args.file.display());
+        let mut message = format!("nothing was restored: {} has no key", args.file.display());
         let start = lexer::excerpt(&args.start);
         if args.end.as_deref().and_then(|end| end.strip_suffix(b"\0")) == Some(&args.start[..]) {
-            sentence += &format!(" {start}");
+            message += &format!(" {start}");
         } else if !args.start.is_empty() {
-            sentence += &format!(" with the prefix {start}");
+            message += &format!(" with the prefix {start}");
         }
         if let Some(database) = args.database {
-            sentence += &format!(" in database {database}");
+            message += &format!(" in database {database}");
         }
 
         let elsewhere = self.select(None, |_, _, _| Ok(()))?.databases;
-        sentence += &if elsewhere.is_empty() {
+        message += &if elsewhere.is_empty() {
             ". List its keys with kvcli --backup FILE export".to_string()
         } else {
             format!(", only in {}", named(&elsewhere))
         };
         let code = exit::NO;
-        Ok(Failure::Unfinished { sentence, code })
+        Ok(Failure::Unfinished { message, code })
     }
 
     fn forecast(&self) -> Result<Effect, Failure> {

@@ -194,7 +194,7 @@ pub(crate) fn run(
     let mut past = Past::open(clerk, None, interrupt)?;
     let place = database.map_or(String::new(), |number| format!(" in database {number}"));
     let no_deletion = || Failure::Unfinished {
-        sentence: format!("no deletion has the id {id}{place}: kvcli undo lists them"),
+        message: format!("no deletion has the id {id}{place}: kvcli undo lists them"),
         code: exit::NO,
     };
     if !(2..=past.last).contains(&id) {

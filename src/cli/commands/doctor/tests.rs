@@ -223,23 +223,23 @@ fn no_voter_count_is_reported_if_no_node_answers() {
 fn disk_problems_are_reported_with_their_measurements() {
     let disk = |disk: DiskStatus| with(|status| status.disk = disk);
     let hangs = disk(DiskStatus { write_ms: 2100, ..DiskStatus::default() });
-    let sentence = "node 1 has a stalled disk: a write is pending for 2.1 s";
-    check(&hangs, &[(Severity::Danger, sentence)]);
+    let message = "node 1 has a stalled disk: a write is pending for 2.1 s";
+    check(&hangs, &[(Severity::Danger, message)]);
     let full = disk(DiskStatus {
         no_space: Some("cannot make a segment".into()),
         ..DiskStatus::default()
     });
-    let sentence = "node 1 has a full disk: cannot make a segment";
-    check(&full, &[(Severity::Danger, sentence)]);
+    let message = "node 1 has a full disk: cannot make a segment";
+    check(&full, &[(Severity::Danger, message)]);
     let damaged = disk(DiskStatus {
         damage: Some("log-3 is damaged at offset 9".into()),
         ..DiskStatus::default()
     });
-    let sentence = "node 1 detected corruption: log-3 is damaged at offset 9";
-    check(&damaged, &[(Severity::Danger, sentence)]);
+    let message = "node 1 detected corruption: log-3 is damaged at offset 9";
+    check(&damaged, &[(Severity::Danger, message)]);
     let nearly_full = disk(DiskStatus { free_bytes: Some(100 << 20), ..DiskStatus::default() });
-    let sentence = "node 1 is low on disk space: 100.0 MiB";
-    check(&nearly_full, &[(Severity::Warning, sentence)]);
+    let message = "node 1 is low on disk space: 100.0 MiB";
+    check(&nearly_full, &[(Severity::Warning, message)]);
 }
 
 #[test]
@@ -253,8 +253,8 @@ fn slow_disk_syncs_are_reported() {
             max_ns: 90_000_000,
         }];
     });
-    let sentence = "node 1 has a slow disk: p99 fsync latency is 80 ms";
-    check(&findings, &[(Severity::Warning, sentence)]);
+    let message = "node 1 has a slow disk: p99 fsync latency is 80 ms";
+    check(&findings, &[(Severity::Warning, message)]);
 }
 
 #[test]
@@ -263,18 +263,18 @@ fn a_lagging_or_older_node_is_reported() {
     for answer in &mut answers[1..] {
         answer.as_mut().expect("it answers").applied = 50_040;
     }
-    let sentence = "node 1 is 50000 entries behind, 1h 02m after its start";
-    check(&found(answers), &[(Severity::Warning, sentence)]);
+    let message = "node 1 is 50000 entries behind, 1h 02m after its start";
+    check(&found(answers), &[(Severity::Warning, message)]);
     let old_version = with(|status| status.max_version = 0);
-    let sentence = "node 1 runs an older version than others";
-    check(&old_version, &[(Severity::Warning, sentence)]);
+    let message = "node 1 runs an older version than others";
+    check(&old_version, &[(Severity::Warning, message)]);
 }
 
 #[test]
 fn a_node_without_authentication_is_reported() {
     let findings = with(|status| status.access.is_open = true);
-    let sentence = "node 1 allows unauthenticated access (--insecure)";
-    check(&findings, &[(Severity::Warning, sentence)]);
+    let message = "node 1 allows unauthenticated access (--insecure)";
+    check(&findings, &[(Severity::Warning, message)]);
 }
 
 #[test]
@@ -291,8 +291,8 @@ fn a_certificate_is_reported_a_month_before_it_expires() {
 #[test]
 fn a_node_with_a_different_member_list_is_reported() {
     let findings = with(|status| status.members[2].1 = "127.0.0.1:9".into());
-    let sentence = "node 1 has a different member list than the leader";
-    check(&findings, &[(Severity::Warning, sentence)]);
+    let message = "node 1 has a different member list than the leader";
+    check(&findings, &[(Severity::Warning, message)]);
 }
 
 #[test]
@@ -311,8 +311,8 @@ fn a_blocked_membership_change_is_reported_with_its_reason() {
         members: Vec::new(),
     };
     let findings = Findings::of(&Report::new(answers.collect()), Some(&members));
-    let sentence = "a membership change is blocked: node 4 catches up";
-    check(&findings, &[(Severity::Warning, sentence)]);
+    let message = "a membership change is blocked: node 4 catches up";
+    check(&findings, &[(Severity::Warning, message)]);
 }
 
 #[test]

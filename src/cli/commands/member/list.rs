@@ -118,10 +118,10 @@ impl Listing {
         }
 
         let mut text = format!("{table}\n");
-        let sentences = [self.state(), self.majority()];
-        for sentence in sentences.into_iter().chain(self.blocked()) {
-            let sentence = escape::message(&sentence);
-            writeln!(text, "{sentence}").expect("writing into a string does not fail");
+        let messages = [self.state(), self.majority()];
+        for message in messages.into_iter().chain(self.blocked()) {
+            let message = escape::message(&message);
+            writeln!(text, "{message}").expect("writing into a string does not fail");
         }
         match self.next() {
             Some(next) => text + "next: " + &escape::message(&next),

@@ -29,7 +29,7 @@ const START_TIME: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
     /// A description of the result.
-    pub sentence: String,
+    pub message: String,
     /// The log index of the current configuration.
     pub index: u64,
     /// False if the change was already complete or in progress.
@@ -69,12 +69,12 @@ pub fn change(
 
     let result = loop {
         let step = match poll(clerk, &goal, &changed) {
-            Ok(ChangeState::Done { sentence, index }) => {
+            Ok(ChangeState::Done { message, index }) => {
                 let is_new = changed.is_new;
-                break Ok(Done { sentence, index, is_new });
+                break Ok(Done { message, index, is_new });
             }
-            Ok(ChangeState::Undone(sentence)) => break Err((exit::NO, sentence)),
-            Ok(ChangeState::TooSlow(sentence)) => break Err((exit::UNKNOWN, sentence)),
+            Ok(ChangeState::Undone(message)) => break Err((exit::NO, message)),
+            Ok(ChangeState::TooSlow(message)) => break Err((exit::UNKNOWN, message)),
             Ok(ChangeState::Lost) => {
                 changed = submit(clerk, change, force)?;
                 None
@@ -91,9 +91,8 @@ pub fn change(
         let text = step.unwrap_or_else(|| "resubmitting the change".into());
 
         if interrupt.is_set() {
-            let sentence =
-                "stopped waiting; the change continues, and `kvcli member list` shows it";
-            break Err((exit::INTERRUPTED, sentence.into()));
+            let message = "stopped waiting; the change continues, and `kvcli member list` shows it";
+            break Err((exit::INTERRUPTED, message.into()));
         }
         if Instant::now() >= deadline {
             break Err((exit::UNKNOWN, no_progress(timeout, &text)));
@@ -106,7 +105,7 @@ pub fn change(
     };
 
     bar.finish_and_clear();
-    result.map_err(|(code, sentence)| Failure::Unfinished { sentence, code })
+    result.map_err(|(code, message)| Failure::Unfinished { message, code })
 }
 
 fn no_progress(timeout: Duration, text: &str) -> String {
@@ -122,7 +121,7 @@ fn submit(clerk: &Clerk, change: &ChangeRequest, force: bool) -> Result<MembersC
     let maybe = "The change may have begun: `kvcli member list` shows it, and the command is safe \
                  to repeat";
     let unfinished =
-        |code, what: String| Failure::Unfinished { sentence: format!("{what}. {maybe}"), code };
+        |code, what: String| Failure::Unfinished { message: format!("{what}. {maybe}"), code };
 
     clerk.change_members(change.clone(), force).map_err(|error| match error {
         Error::Cancelled { maybe_executed: true } => {

@@ -32,7 +32,7 @@ pub enum ChangeState {
     /// Complete.
     Done {
         /// A description of the result.
-        sentence: String,
+        message: String,
         /// The log index of the current configuration.
         index: Index,
     },
@@ -120,7 +120,7 @@ pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> ChangeState {
 
     match (goal.is_reached(member), member) {
         (Some(true), _) => {
-            ChangeState::Done { sentence: describe(goal.id(), member), index: newest.index }
+            ChangeState::Done { message: describe(goal.id(), member), index: newest.index }
         }
         (Some(false), _) | (None, None) => ChangeState::Undone(format!(
             "superseded by another change: {}; `kvcli member list` shows the members",

@@ -216,9 +216,9 @@ fn check_first_user(
     Ok(())
 }
 
-fn refusal(sentence: String) -> Failure {
+fn refusal(message: String) -> Failure {
     let code = exit::NO;
-    Failure::Unfinished { sentence, code }
+    Failure::Unfinished { message, code }
 }
 
 /// The password hash to store; empty for certificate authentication.

@@ -364,8 +364,8 @@ impl Export<'_> {
         let _ = fs::remove_dir_all(&dir);
 
         opened.map(Source::Snapshot).map_err(|failure| match failure {
-            Failure::Unfinished { sentence, code } => {
-                Failure::Unfinished { sentence: format!("{FROM_SNAPSHOT}: {sentence}"), code }
+            Failure::Unfinished { message, code } => {
+                Failure::Unfinished { message: format!("{FROM_SNAPSHOT}: {message}"), code }
             }
             Failure::Client(error) => Failure::Partly { done: FROM_SNAPSHOT.into(), error },
             other => other,

@@ -171,7 +171,7 @@ fn extra_key(key: &Key) -> Failure {
 
 fn loss_at_source(what: &str) -> Failure {
     Failure::Unfinished {
-        sentence: format!(
+        message: format!(
             "the source {what}. The copy is kept as it was, because it may be the only one: save \
              it before you import again"
         ),

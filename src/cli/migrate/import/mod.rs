@@ -464,7 +464,7 @@ impl Import<'_> {
         let written = sink.loader.as_ref().map(|loader| loader.written);
         if let (Err(Failure::Input(why)), Some(keys @ 1..)) = (&read, written) {
             return Err(Failure::Unfinished {
-                sentence: format!("{keys} keys were imported before the error: {why}"),
+                message: format!("{keys} keys were imported before the error: {why}"),
                 code: exit::NO,
             });
         }

@@ -120,11 +120,11 @@ fn contact_from_before_the_check_began_does_not_count() {
 fn without_a_leader_rejoin_waits_and_names_the_silent_nodes() {
     let mut report = led(voters(5), 4, &[2, 4, 5]);
     report.leader = None;
-    let Verdict::NotNow(sentence) = decided(&[report.clone(), report]) else {
+    let Verdict::NotNow(message) = decided(&[report.clone(), report]) else {
         panic!("nobody leads");
     };
-    assert!(sentence.contains("2 of the others answer"), "{sentence}");
-    assert!(sentence.contains("host:2"), "{sentence}");
+    assert!(message.contains("2 of the others answer"), "{message}");
+    assert!(message.contains("host:2"), "{message}");
 }
 
 #[test]
@@ -148,10 +148,10 @@ fn a_node_never_rejoins_after_removal_replacement_or_recreation_of_its_cluster()
         (other, "now has another data directory"),
         (rejoin, "another cluster of the same name"),
     ] {
-        let Verdict::Never(sentence) = decided(&[led(configuration, 4, &[2, 4, 5])]) else {
+        let Verdict::Never(message) = decided(&[led(configuration, 4, &[2, 4, 5])]) else {
             panic!("an operator has to decide: {says}");
         };
-        assert!(sentence.contains(says), "{sentence}");
+        assert!(message.contains(says), "{message}");
     }
 }
 

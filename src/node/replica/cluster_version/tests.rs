@@ -233,9 +233,9 @@ fn an_early_request_is_told_which_nodes_are_awaited_or_is_retried() {
     assert_eq!(leader.submit(1), None);
     leader.commit();
     assert_eq!(leader.submit(2), Some(End::NotYet { cluster_version: 2 }));
-    let sentence = leader.0.lacking(2).sentence().expect("two are older");
-    assert!(sentence.starts_with("not before all nodes run a version that"));
-    assert!(sentence.ends_with(": nodes 2, 3 run an older one"), "{sentence}");
+    let message = leader.0.lacking(2).message().expect("two are older");
+    assert!(message.starts_with("not before all nodes run a version that"));
+    assert!(message.ends_with(": nodes 2, 3 run an older one"), "{message}");
 }
 
 #[test]

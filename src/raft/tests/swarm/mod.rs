@@ -138,8 +138,8 @@ fn run_all(test: &str, run: impl Fn(u64) -> Totals) -> Option<(u64, Totals)> {
                 totals.changes += run.changes;
                 totals.wipes += run.wipes;
             }
-            Err(sentence) => panic!(
-                "seed {seed}: {sentence}\nrun it again: RAFT_SWARM_SEED={seed} cargo test --lib \
+            Err(message) => panic!(
+                "seed {seed}: {message}\nrun it again: RAFT_SWARM_SEED={seed} cargo test --lib \
                  raft::tests::swarm::{test}"
             ),
         }

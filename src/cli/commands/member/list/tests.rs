@@ -44,8 +44,8 @@ fn report(members: Vec<Member>, outgoing: Vec<Member>) -> MembersReport {
 /// The sentences below the table.
 fn below(report: MembersReport) -> Vec<String> {
     let table = Listing::new(report).table();
-    let sentences = table.lines().filter(|line| !line.starts_with(['┌', '│', '╞', '└']));
-    sentences.map(String::from).collect()
+    let messages = table.lines().filter(|line| !line.starts_with(['┌', '│', '╞', '└']));
+    messages.map(String::from).collect()
 }
 
 fn known(report: &mut MembersReport, id: NodeId) -> &mut MemberReport {
@@ -158,9 +158,9 @@ fn a_joining_member_is_listed_with_its_progress() {
 fn an_empty_seat_does_not_count_and_replacement_is_advised() {
     let mut members = voters(&[1, 2]);
     members.push(Member { dir: None, ..member(3, MemberRole::Voter) });
-    let sentences = below(report(members, vec![]));
-    assert_eq!(sentences[1], "2 of 3 voters answer, a quorum needs 2: none may fail now");
-    assert!(sentences[2].contains("kvcli member replace 3"), "{sentences:?}");
+    let messages = below(report(members, vec![]));
+    assert_eq!(messages[1], "2 of 3 voters answer, a quorum needs 2: none may fail now");
+    assert!(messages[2].contains("kvcli member replace 3"), "{messages:?}");
 }
 
 #[test]
