@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::cause::Cause;
 use crate::kv::{Revision, SessionId};
-use crate::wire::client::{Doubt, NotLeader};
+use crate::wire::client::{NotLeader, UnknownCause};
 
 /// Why a call failed. [`Error::kind`] tells whether a write may have been executed anyway.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -246,7 +246,7 @@ pub enum AttemptError {
     /// their replies were too large.
     TooManyInFlight,
     /// The server could not tell whether the command was, or will be, committed.
-    InDoubt(Doubt),
+    InDoubt(UnknownCause),
     /// The session does not exist, or no longer exists.
     NoSession,
     /// The session has already dropped the reply to this operation.
@@ -306,13 +306,13 @@ impl fmt::Display for AttemptError {
             AttemptError::TooManyInFlight => {
                 write!(f, "too many requests of this client are in flight")
             }
-            AttemptError::InDoubt(Doubt::LeadershipLost) => {
+            AttemptError::InDoubt(UnknownCause::LeadershipLost) => {
                 write!(f, "lost its leadership meanwhile")
             }
-            AttemptError::InDoubt(Doubt::Timeout) => {
+            AttemptError::InDoubt(UnknownCause::Timeout) => {
                 write!(f, "leads, but no quorum answered it in time")
             }
-            AttemptError::InDoubt(Doubt::ShuttingDown) => write!(f, "was shutting down"),
+            AttemptError::InDoubt(UnknownCause::ShuttingDown) => write!(f, "was shutting down"),
             AttemptError::NoSession => write!(f, "does not know the session"),
             AttemptError::AnswerDropped => write!(f, "no longer has the answer"),
             AttemptError::Invalid(why) => write!(f, "calls the request invalid: {why}"),

@@ -10,7 +10,7 @@ use crate::kv::keyspace::eviction::Policy;
 use crate::net::{NodeContext, Overview, Times};
 use crate::raft::NodeId;
 use crate::users::{ConnectionIdentity, Grant, Principal, Users};
-use crate::wire::client::{Answer, Doubt, Status};
+use crate::wire::client::{Answer, Status, UnknownCause};
 use crate::wire::json::fields;
 use crate::wire::members::{MemberReport, MembersReport};
 use crate::wire::replica::gauge;
@@ -101,7 +101,7 @@ pub fn checks(overview: &Overview, answer: Result<Answer, CallError>) -> [Check;
         Ok(Answer::Reply(_)) => Ok("confirmed by a quorum".to_string()),
         Ok(Answer::NotLeader(refusal)) => Err(format!("node {} is not the leader", refusal.id)),
         Ok(Answer::Busy) => Err("the leader is overloaded".to_string()),
-        Ok(Answer::Unknown(Doubt::Timeout)) | Err(CallError::Lost(_)) => {
+        Ok(Answer::Unknown(UnknownCause::Timeout)) | Err(CallError::Lost(_)) => {
             Err("timed out waiting for a quorum".to_string())
         }
         Ok(Answer::Unknown(_)) => Err("leadership was lost".to_string()),

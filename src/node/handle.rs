@@ -26,7 +26,7 @@ use crate::machine::StateMachine;
 use crate::raft::{Envelope, Index, Raft, RoleName};
 use crate::storage::QuarantineCause;
 use crate::users::Users;
-use crate::wire::client::{Answer, Ask, Doubt, Status};
+use crate::wire::client::{Answer, Ask, Status, UnknownCause};
 use crate::wire::handshake::{PeerWelcome, Standing};
 use crate::wire::members::{MemberList, MembersReport};
 
@@ -311,7 +311,7 @@ fn answer_channel() -> (AnswerCallback, Receiver<Answer>) {
 
 fn received(answer: &Receiver<Answer>, timeout: Duration) -> Answer {
     let answer = answer.recv_timeout(timeout);
-    answer.unwrap_or(Answer::Unknown(Doubt::Timeout))
+    answer.unwrap_or(Answer::Unknown(UnknownCause::Timeout))
 }
 
 impl<S: StateMachine> Drop for Handle<S> {

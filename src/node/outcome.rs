@@ -11,7 +11,7 @@ use crate::machine::StateMachine;
 use crate::net::{Replies, ReplyTo, RequestInfo};
 use crate::raft::EntryId;
 use crate::storage::Shortage;
-use crate::wire::client::{Answer, DISK_FULL, Doubt, NotLeader};
+use crate::wire::client::{Answer, DISK_FULL, NotLeader, UnknownCause};
 
 /// How a command or a query ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,9 +87,9 @@ pub(super) fn receive<R>(outcome: &Receiver<Outcome<R>>, timeout: Duration) -> O
     use crossbeam::channel::RecvTimeoutError::{Disconnected, Timeout};
     outcome.recv_timeout(timeout).unwrap_or_else(|error| {
         Outcome::Ended(End::Unknown(match error {
-            Timeout => Doubt::Timeout,
+            Timeout => UnknownCause::Timeout,
             // The waiter was dropped: the node stopped.
-            Disconnected => Doubt::ShuttingDown,
+            Disconnected => UnknownCause::ShuttingDown,
         }))
     })
 }
@@ -134,7 +134,7 @@ pub(super) fn answer(
             // Space has been freed since the refusal.
             None => format!("the disk of node {id} is no longer full: try again"),
         }),
-        End::Unknown(doubt) => Answer::Unknown(doubt),
+        End::Unknown(cause) => Answer::Unknown(cause),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::client::{Answered, CallError, Stop, Transport};
 use crate::machine::StateMachine;
 use crate::node::Handle;
 use crate::raft::{Index, NodeId};
-use crate::wire::client::{Answer, Ask, Doubt};
+use crate::wire::client::{Answer, Ask, UnknownCause};
 
 pub(super) type NodeMap<S> = BTreeMap<NodeId, Arc<Handle<S>>>;
 
@@ -50,7 +50,7 @@ impl<S: StateMachine> Transport for InProcess<S> {
 
         match node.ask(ask, timeout) {
             // A real client would see its connection break after the request was sent.
-            Answer::Unknown(Doubt::ShuttingDown) => {
+            Answer::Unknown(UnknownCause::ShuttingDown) => {
                 Err(CallError::Lost(format!("{server} went down")))
             }
             answer => Ok(Answered { answer, members: node.members_after(known) }),

@@ -101,7 +101,7 @@ pub enum Answer {
     /// The outcome of the request is unknown: a write may have been executed, may be executed
     /// later, or never; a read has no result. The client may repeat the request with the same
     /// sequence number.
-    Unknown(Doubt),
+    Unknown(UnknownCause),
     /// The answer to [`Ask::Status`].
     Status(Box<Status>),
     /// The answer to [`Ask::Transfer`]: the transfer has begun, or the wanted node leads already.
@@ -154,7 +154,7 @@ pub struct NotLeader {
 
 /// Why a node does not know the outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Doubt {
+pub enum UnknownCause {
     /// The node lost its leadership while the request was in flight.
     LeadershipLost,
     /// The time for the request ran out, because no quorum answered in time.

@@ -7,7 +7,7 @@ use crossbeam::channel::{after, bounded};
 use raftkv::kv::{Command, Kv, Limits, Op, Reply, SessionId};
 use raftkv::node::{End, Handle, Outcome};
 use raftkv::storage::SimDisk;
-use raftkv::wire::client::Doubt;
+use raftkv::wire::client::UnknownCause;
 
 use super::probe::{Probe, config, execute, leader, start};
 use crate::common::{PATIENCE, wait_until};
@@ -67,7 +67,7 @@ fn after_a_pause_at_most_one_heartbeat_of_ticks_is_replayed() {
     let waits = waits.unwrap_or_else(|end| panic!("refused: {end:?}"));
     // Under the lock that every thread of the node needs: none goes on before the pause is over.
     node.wait_until(PATIENCE, |_| after(pause).recv().is_ok());
-    let end = Outcome::Ended(End::Unknown(Doubt::Timeout));
+    let end = Outcome::Ended(End::Unknown(UnknownCause::Timeout));
     assert_eq!(waits.wait(PATIENCE), end);
     let ran = asked.elapsed() - pause;
     // The tick that waited for the lock, and the ones that are made up for. Rounded up at both
@@ -95,13 +95,13 @@ fn a_request_timeout_is_capped_at_the_nodes_maximum() {
     begun.recv_timeout(PATIENCE).expect("it is executed");
     let greedy = node.start("asks for an hour", Duration::from_secs(3600));
     let greedy = greedy.expect("it is accepted");
-    let ends_as = |doubt| Outcome::Ended(End::Unknown(doubt));
+    let ends_as = |cause| Outcome::Ended(End::Unknown(cause));
     // What is asked for after it, and for no longer than the node allows, ends no earlier; and
     // when the second of two such has ended, the end of the first has been told for certain.
     for _ in 0..2 {
         let modest = node.start("asks for little", Duration::from_millis(100));
         let modest = modest.expect("it is accepted");
-        assert_eq!(modest.wait(PATIENCE), ends_as(Doubt::Timeout));
+        assert_eq!(modest.wait(PATIENCE), ends_as(UnknownCause::Timeout));
     }
     drop(go);
     node.shutdown();
@@ -109,6 +109,6 @@ fn a_request_timeout_is_capped_at_the_nodes_maximum() {
     // Had it still been in flight, the shutdown would have ended it, or it would have been executed
     // by now.
     let end = greedy.wait(Duration::ZERO);
-    let in_time = ends_as(Doubt::Timeout);
+    let in_time = ends_as(UnknownCause::Timeout);
     assert_eq!(end, in_time, "a request outlives the longest time allowed");
 }

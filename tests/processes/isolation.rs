@@ -3,7 +3,7 @@
 use raftkv::kv::{Command, Query};
 use raftkv::raft::RoleName;
 use raftkv::testkit::{Cable, Quality};
-use raftkv::wire::client::{Answer, Ask, Doubt, Response};
+use raftkv::wire::client::{Answer, Ask, Response, UnknownCause};
 
 use crate::common::native::{Raw, clerk_at};
 use crate::common::processes::Cluster;
@@ -47,7 +47,7 @@ fn a_deposed_isolated_leader_serves_no_stale_read_and_confirms_no_write() {
     writer.send(Ask::Submit(Command::OpenSession.to_bytes()));
     for raw in [&mut reader, &mut writer] {
         let answer = raw.receive::<Response>().answer;
-        assert_eq!(answer, Answer::Unknown(Doubt::Timeout));
+        assert_eq!(answer, Answer::Unknown(UnknownCause::Timeout));
     }
     assert_eq!(cluster.status(1).role, RoleName::Leader);
     cable.set(Quality::default());

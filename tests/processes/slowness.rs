@@ -7,7 +7,7 @@ use std::time::Duration;
 use crossbeam::channel::after;
 use raftkv::kv::Query;
 use raftkv::testkit::End;
-use raftkv::wire::client::{Answer, Ask, Doubt, Response};
+use raftkv::wire::client::{Answer, Ask, Response, UnknownCause};
 
 use crate::common::native::Raw;
 use crate::common::processes::{Cluster, text};
@@ -58,7 +58,7 @@ fn a_request_that_waits_for_other_nodes_is_named() {
     cluster.freeze(3 - leader);
     client.send_within(get("k"), 200);
     let late = client.receive::<Response>().answer;
-    assert_eq!(late, Answer::Unknown(Doubt::Timeout));
+    assert_eq!(late, Answer::Unknown(UnknownCause::Timeout));
     let line = cluster.node(leader).line("within its time");
     assert!(line.contains("no majority has confirmed a read"), "{line}");
     follower.signal("CONT").unwrap();

@@ -29,7 +29,7 @@ use raftkv::machine::{At, Gate, StateMachine};
 use raftkv::node::{Config, End, Handle, Node, NodeError, Outcome, Pending, Transport};
 use raftkv::raft::{Entry, EntryId, Envelope, Index, Message, NodeId, Payload, RoleName, Term};
 use raftkv::testkit::HookedDisk;
-use raftkv::wire::client::Doubt;
+use raftkv::wire::client::UnknownCause;
 use shuttle::scheduler::{PctScheduler, RandomScheduler, Scheduler};
 use shuttle::sync::{Condvar, Mutex};
 use shuttle::{Runner, thread};
@@ -221,7 +221,7 @@ fn commands_started_by_two_threads_both_get_their_reply() {
 
 /// Whether a request may end so when its node is shut down meanwhile.
 fn is_an_end(outcome: &Outcome<u64>) -> bool {
-    let unknown = Outcome::Ended(End::Unknown(Doubt::ShuttingDown));
+    let unknown = Outcome::Ended(End::Unknown(UnknownCause::ShuttingDown));
     matches!(outcome, Outcome::Reply(_)) || *outcome == unknown
 }
 
@@ -260,7 +260,7 @@ fn a_disk_that_fails_stops_the_node_and_ends_every_request() {
         let end = node.wait();
         assert!(matches!(end, Err(NodeError::Storage(_))), "{end:?}");
         for outcome in starts.map(|thread| thread.join().unwrap()) {
-            let unknown = Outcome::Ended(End::Unknown(Doubt::ShuttingDown));
+            let unknown = Outcome::Ended(End::Unknown(UnknownCause::ShuttingDown));
             assert_eq!(outcome, unknown, "nothing was durable");
         }
     });
@@ -409,7 +409,7 @@ fn a_deposed_leader_ends_the_requests_that_it_accepted() {
         let reader = thread::spawn(move || reader.query("question", A_WHILE));
         node.deliver([from(2, 2, Message::Outdated)]);
         for outcome in [writer, reader].map(|thread| thread.join().unwrap()) {
-            let lost = Outcome::Ended(End::Unknown(Doubt::LeadershipLost));
+            let lost = Outcome::Ended(End::Unknown(UnknownCause::LeadershipLost));
             let refused = matches!(outcome, Outcome::Ended(End::NotLeader { .. }));
             assert!(refused || outcome == lost, "{outcome:?}");
         }

@@ -12,7 +12,7 @@ use raftkv::machine::{At, Gate, StateMachine};
 use raftkv::node::{End, Outcome};
 use raftkv::raft::NodeId;
 use raftkv::testkit::Cluster;
-use raftkv::wire::client::{Doubt, Status};
+use raftkv::wire::client::{Status, UnknownCause};
 
 use super::support::{others, steady_cluster, wait_for_leader_among, within};
 use crate::common::PATIENCE;
@@ -138,7 +138,7 @@ fn storm(cluster: &Cluster<Slow>, leader: NodeId) -> usize {
                 };
                 taken += 1;
                 let end = within(SHORT, || pending.wait(SHORT));
-                let timeout = Outcome::Ended(End::Unknown(Doubt::Timeout));
+                let timeout = Outcome::Ended(End::Unknown(UnknownCause::Timeout));
                 assert_eq!(end, timeout, "a reply from a machine that has not moved");
             }
             let answer = within(SHORT, || node.query("", SHORT));

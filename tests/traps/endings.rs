@@ -7,7 +7,7 @@ use raftkv::client::{Kind, Options};
 use raftkv::node::{End, Handle, Outcome, Pending};
 use raftkv::raft::{Envelope, Message, NodeId};
 use raftkv::testkit::{Cluster, Executed, Recorder};
-use raftkv::wire::client::{Answer, Ask, Doubt};
+use raftkv::wire::client::{Answer, Ask, UnknownCause};
 
 use super::support::{
     hold_back_commits, others, recorders, steady_stores, wait_for_leader_among, within,
@@ -25,12 +25,12 @@ fn start(node: &Handle<Recorder>, count: usize, timeout: Duration) -> Commands {
 
 /// Asserts that all of them end without a reply, and for this reason.
 #[track_caller]
-fn assert_all_end(commands: Commands, deadline: Duration, doubt: &[Doubt]) {
+fn assert_all_end(commands: Commands, deadline: Duration, cause: &[UnknownCause]) {
     within(deadline, || {
         for command in commands {
             match command.wait(PATIENCE) {
-                Outcome::Ended(End::Unknown(why)) if doubt.contains(&why) => {}
-                other => panic!("{other:?} instead of {doubt:?}"),
+                Outcome::Ended(End::Unknown(why)) if cause.contains(&why) => {}
+                other => panic!("{other:?} instead of {cause:?}"),
             }
         }
     });
@@ -49,7 +49,7 @@ fn a_request_ends_when_another_leader_overwrites_its_entry() {
     assert!(matches!(other.wait(PATIENCE), Outcome::Reply(_)));
     cluster.heal();
     // Long before the twenty seconds that they asked for.
-    assert_all_end(lost, Duration::from_secs(2), &[Doubt::LeadershipLost]);
+    assert_all_end(lost, Duration::from_secs(2), &[UnknownCause::LeadershipLost]);
     cluster.wait_for_agreement();
     assert!(other.id().index >= first, "the indexes were used again");
     assert_eq!(journal.executed(), [(other.id().index, "other".into())]);
@@ -77,7 +77,7 @@ fn a_request_ends_when_its_node_steps_down() {
         term,
         message: Message::Outdated,
     }]);
-    assert_all_end(lost, Duration::ZERO, &[Doubt::LeadershipLost]);
+    assert_all_end(lost, Duration::ZERO, &[UnknownCause::LeadershipLost]);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn commands_and_queries_end_when_the_quorum_is_lost() {
     let lost = start(&node, 20, SHORT);
     let question = within(SHORT, || node.query("", SHORT));
     assert!(matches!(question, Outcome::Ended(_)), "{question:?}");
-    let either = [Doubt::Timeout, Doubt::LeadershipLost];
+    let either = [UnknownCause::Timeout, UnknownCause::LeadershipLost];
     assert_all_end(lost, SHORT, &either);
 
     cluster.wait_for("the leader to step down", |_| {
@@ -109,9 +109,9 @@ fn a_request_ends_by_its_deadline_while_the_leader_remains() {
     cluster.wait_for_agreement();
     hold_back_commits(&cluster);
     let node = cluster.node(leader);
-    assert_all_end(start(&node, 20, SHORT), SHORT, &[Doubt::Timeout]);
+    assert_all_end(start(&node, 20, SHORT), SHORT, &[UnknownCause::Timeout]);
     let answer = within(SHORT, || node.ask(&Ask::Submit("command".into()), SHORT));
-    assert_eq!(answer, Answer::Unknown(Doubt::Timeout));
+    assert_eq!(answer, Answer::Unknown(UnknownCause::Timeout));
     assert_eq!(cluster.wait_for_leader(), leader);
 }
 
@@ -123,9 +123,9 @@ fn requests_end_when_their_node_stops_and_later_ones_end_at_once() {
     let node = cluster.node(leader);
     let lost = start(&node, 20, PATIENCE);
     cluster.crash(leader);
-    assert_all_end(lost, Duration::ZERO, &[Doubt::ShuttingDown]);
+    assert_all_end(lost, Duration::ZERO, &[UnknownCause::ShuttingDown]);
 
-    let end = Outcome::Ended(End::Unknown(Doubt::ShuttingDown));
+    let end = Outcome::Ended(End::Unknown(UnknownCause::ShuttingDown));
     assert_eq!(node.start("late", PATIENCE).err(), Some(end.clone()));
     assert_eq!(within(Duration::ZERO, || node.query("", PATIENCE)), end);
 }

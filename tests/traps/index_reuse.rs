@@ -6,7 +6,7 @@ use raftkv::raft::{
     RoleName,
 };
 use raftkv::testkit::{Cluster, Executed, Recorder};
-use raftkv::wire::client::Doubt;
+use raftkv::wire::client::UnknownCause;
 
 use super::support::{others, recorders, wait_for_leader_among};
 use crate::common::PATIENCE;
@@ -34,8 +34,8 @@ fn assert_replies(commands: Vec<Named>) {
 
 /// Asserts that each has been ended by its node, for this reason, long before its own time is up. A
 /// request that its node has forgotten ends as a timeout instead.
-fn assert_ends(commands: Vec<Named>, doubt: Doubt) {
-    let expected = Outcome::Ended(End::Unknown(doubt));
+fn assert_ends(commands: Vec<Named>, cause: UnknownCause) {
+    let expected = Outcome::Ended(End::Unknown(cause));
     for (command, pending) in commands {
         assert_eq!(pending.wait(PATIENCE), expected, "{command}");
     }
@@ -61,7 +61,7 @@ fn a_request_never_gets_the_reply_of_another_leaders_command_at_its_index() {
     // The old leader may still have its waiters, or have ended them: neither may get a reply.
     cluster.heal();
     assert_replies(kept);
-    assert_ends(lost, Doubt::LeadershipLost);
+    assert_ends(lost, UnknownCause::LeadershipLost);
 
     // And when the old leader leads again, its own replies are those of its new commands.
     cluster.wait_for_agreement();
@@ -89,7 +89,7 @@ fn a_request_from_before_a_restart_never_gets_a_reply_from_after_it() {
     assert!(reused(&lost, &kept) > 10, "the case of this test");
     cluster.restart(old);
     assert_replies(kept);
-    assert_ends(lost, Doubt::ShuttingDown);
+    assert_ends(lost, UnknownCause::ShuttingDown);
     cluster.wait_for_agreement();
     assert!(journal.executed().iter().all(|(_, command)| command.starts_with(b"new")));
     assert_eq!(journal.contradiction(), None);
@@ -159,6 +159,6 @@ fn a_waiter_is_not_answered_by_a_committed_entry_that_replaced_its_own() {
     let executing = replica.output(ReadyFilter::work(ApplyBudget::EVERYTHING));
     let last = executing.work.entries.last().unwrap();
     assert_eq!((&last.0, last.1), (&other, None));
-    let lost = End::Unknown(Doubt::LeadershipLost);
+    let lost = End::Unknown(UnknownCause::LeadershipLost);
     assert_eq!(executing.ended, [("who sent mine", lost)]);
 }

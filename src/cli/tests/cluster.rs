@@ -12,7 +12,7 @@ use crate::client::{Answered, CallError, Stop, Transport};
 use crate::kv::{self, Command, Kv, Limits, Op, Query, Reply, Scan};
 use crate::machine::{At, Events, StateMachine};
 use crate::raft::{Index, RoleName};
-use crate::wire::client::{Answer, Ask, Doubt, Status};
+use crate::wire::client::{Answer, Ask, Status, UnknownCause};
 use crate::wire::codec;
 
 /// The most keys on a page of a scan.
@@ -28,7 +28,7 @@ pub const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Trouble {
     Down,
-    Doubt,
+    UnknownCause,
     Refusal,
     /// A write neither gets an answer nor times out.
     Hang,
@@ -218,7 +218,9 @@ impl StoreCluster {
                 let is_operation = matches!(command, Command::Execute { .. });
                 match is_operation.then(|| self.trouble()).flatten() {
                     Some(Trouble::Down) => return Err(CallError::NotSent("refused".into())),
-                    Some(Trouble::Doubt) => return Ok(Answer::Unknown(Doubt::Timeout)),
+                    Some(Trouble::UnknownCause) => {
+                        return Ok(Answer::Unknown(UnknownCause::Timeout));
+                    }
                     Some(Trouble::Hang) => loop {
                         std::thread::park();
                     },

@@ -311,7 +311,7 @@ fn the_exit_code_of_a_single_command_reflects_its_outcome() {
         ("put a b", Some(Trouble::Refusal), exit::NO),
         ("put a b", Some(Trouble::Down), exit::UNAVAILABLE),
         ("get a", Some(Trouble::Down), exit::UNAVAILABLE),
-        ("put a b", Some(Trouble::Doubt), exit::UNKNOWN),
+        ("put a b", Some(Trouble::UnknownCause), exit::UNKNOWN),
     ];
     for (line, trouble, expected) in table {
         let cluster = Arc::new(StoreCluster::default());
@@ -465,7 +465,7 @@ fn scan_output_restores_the_store() {
 fn a_multi_key_failure_reports_how_many_keys_succeeded() {
     let cluster = Arc::new(StoreCluster::default());
     cluster.put(&[("a", "1"), ("b", "2")]);
-    cluster.trouble_after(1, Trouble::Doubt);
+    cluster.trouble_after(1, Trouble::UnknownCause);
     let (_, result) = single(&cluster, "delete a b");
     let message = result.unwrap_err().to_string();
     assert!(message.starts_with("1 of 2 keys were done"), "{message}");

@@ -16,7 +16,7 @@ use crate::client::inner::ClerkInner;
 use crate::client::transport::{CallError, Stop};
 use crate::kv::{Change, Changes, Position, Query, Reply, Revision, Transaction, Watch};
 use crate::raft::{Index, RoleName};
-use crate::wire::client::{Answer, Ask, Doubt};
+use crate::wire::client::{Answer, Ask, UnknownCause};
 use crate::wire::codec;
 
 /// The timeout of a poll. After an empty one the watcher moves on: the server may be partitioned.
@@ -108,7 +108,7 @@ fn may_need_more_time(failure: &EndpointError) -> bool {
             ConnectionFailure::of(why),
             Some(ConnectionFailure::TimedOut | ConnectionFailure::HandshakeTimedOut)
         ),
-        AttemptError::Lost(_) | AttemptError::InDoubt(Doubt::Timeout) => true,
+        AttemptError::Lost(_) | AttemptError::InDoubt(UnknownCause::Timeout) => true,
         _ => false,
     }
 }
@@ -498,7 +498,7 @@ impl Watcher {
             Answer::NotLeader(refusal) => Err(failed(AttemptError::NotLeader(refusal))),
             Answer::Busy => Err(failed(AttemptError::Busy)),
             Answer::Denied(reason) => Err(failed(AttemptError::Denied(reason))),
-            Answer::Unknown(doubt) => Err(failed(AttemptError::InDoubt(doubt))),
+            Answer::Unknown(cause) => Err(failed(AttemptError::InDoubt(cause))),
             Answer::Invalid(reason) => {
                 Err(Refusal::Final(Error::No { server: address.clone(), reason }))
             }

@@ -473,8 +473,8 @@ impl Call {
                 self.retry(server, AttemptError::Denied(reason))
             }
             // The server cannot say whether the command was, or will be, committed.
-            Ok(Answer::Unknown(doubt)) => {
-                self.unknown_outcome(now, server, AttemptError::InDoubt(doubt), routes)
+            Ok(Answer::Unknown(cause)) => {
+                self.unknown_outcome(now, server, AttemptError::InDoubt(cause), routes)
             }
             Ok(Answer::Reply(bytes)) => match Reply::decode_shared(&bytes) {
                 Ok(reply) => self.handle_reply(now, server, reply, routes),

@@ -26,7 +26,7 @@ use crate::kv::{Op, Query, Reply, SessionSeq};
 use crate::latency::{MAX_ROUND_TRIP, allowance};
 use crate::raft::Index;
 use crate::users::Principal;
-use crate::wire::client::{Answer, Ask, Doubt};
+use crate::wire::client::{Answer, Ask, UnknownCause};
 use crate::wire::codec;
 
 /// This many windows fill up only if the cluster is in trouble. Further writes then wait.
@@ -455,7 +455,7 @@ impl<T> Dispatcher<T> {
         let result = result.map(Into::into);
 
         let is_late =
-            |answered: &Answered| matches!(answered.answer, Answer::Unknown(Doubt::Timeout));
+            |answered: &Answered| matches!(answered.answer, Answer::Unknown(UnknownCause::Timeout));
         if self.reader == Some(server) && result.as_ref().ok().is_none_or(is_late) {
             self.reader_paused_until = now + READER_PAUSE;
         }
@@ -484,7 +484,7 @@ impl<T> Dispatcher<T> {
         has_leader: impl FnOnce() -> bool,
     ) {
         let is_late =
-            matches!(answer, Ok(Answer::Unknown(Doubt::Timeout)) | Err(CallError::Lost(_)));
+            matches!(answer, Ok(Answer::Unknown(UnknownCause::Timeout)) | Err(CallError::Lost(_)));
         if !matches!(answer, Ok(Answer::Reply(_)))
             && let Some(request) = self.in_flight.get_mut(&id)
             && (is_late || request.call.in_doubt())

@@ -31,7 +31,7 @@ use crate::kv::redis::table::{INTERNAL, SCRIPT, SLOW};
 use crate::kv::{Query, Reply, Step, etcd};
 use crate::resp::Value;
 use crate::users::Principal;
-use crate::wire::client::{Answer, Ask, Doubt};
+use crate::wire::client::{Answer, Ask, UnknownCause};
 
 /// Far longer than a healthy leader takes for an ordinary script or read. It includes the time in
 /// which the kernel frees a killed process's memory, before it closes the connections.
@@ -107,14 +107,14 @@ impl PoisonCheck {
             Err(CallError::Lost(why)) => (true, is_disconnect(why)),
             Err(CallError::NotSent(why)) => (false, is_disconnect(why)),
             // A node that panics still answers the requests that wait.
-            Ok(Answer::Unknown(doubt)) => (true, *doubt == Doubt::ShuttingDown),
+            Ok(Answer::Unknown(cause)) => (true, *cause == UnknownCause::ShuttingDown),
             Ok(_) => (false, false),
         };
 
         if std::mem::take(&mut self.is_confirming) {
             let leads = matches!(
                 result,
-                Ok(Answer::Reply(_) | Answer::Busy | Answer::Unknown(Doubt::Timeout))
+                Ok(Answer::Reply(_) | Answer::Busy | Answer::Unknown(UnknownCause::Timeout))
             );
             // After a timeout the server is alive but slow, and stays a holder.
             if !leads && (is_dead || !is_held) {
@@ -135,8 +135,10 @@ impl PoisonCheck {
         };
         if !is_dead {
             // A server that has stepped down has outlived the request.
-            if !matches!(result, Ok(Answer::NotLeader(_) | Answer::Unknown(Doubt::LeadershipLost)))
-            {
+            if !matches!(
+                result,
+                Ok(Answer::NotLeader(_) | Answer::Unknown(UnknownCause::LeadershipLost))
+            ) {
                 self.holders.push((server, since));
             }
             return Verdict::Proceed;

@@ -13,7 +13,7 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport, WINDOW};
 use crate::kv::{Command, Item, Op, Page, Query, Reply, SessionId};
 use crate::raft::{Index, RoleName};
-use crate::wire::client::{Answer, Ask, Doubt, NotLeader};
+use crate::wire::client::{Answer, Ask, NotLeader, UnknownCause};
 use crate::wire::codec;
 
 const SERVERS: [&str; 3] = ["a:1", "b:1", "c:1"];
@@ -262,7 +262,7 @@ impl ScriptedCluster {
         }
         if inner.happens(in_doubt) {
             inner.execute_perhaps(ask);
-            return Ok(Answer::Unknown(Doubt::LeadershipLost));
+            return Ok(Answer::Unknown(UnknownCause::LeadershipLost));
         }
         let answer = inner.lead(ask);
         if inner.happens(answer_lost) {

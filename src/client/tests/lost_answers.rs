@@ -18,7 +18,7 @@ use crate::kv::{Command, Kv, Limits, Op, Outcome, Query, Quota, Reply, Transacte
 use crate::machine::{At, StateMachine};
 use crate::raft::Index;
 use crate::users::{Change, Principal};
-use crate::wire::client::{Answer, Ask, Doubt};
+use crate::wire::client::{Answer, Ask, UnknownCause};
 use crate::wire::members::ChangeRequest;
 use crate::wire::{codec, embedded};
 
@@ -387,7 +387,7 @@ fn is_sole_copy(ask: &Ask) -> bool {
 #[test]
 fn a_forwarded_write_whose_answer_is_lost_is_retried_in_its_session_or_unknown() {
     let garbled = Answer::Reply(Bytes::new());
-    let losses = [lost(), Ok(Answer::Unknown(Doubt::LeadershipLost)), Ok(garbled)];
+    let losses = [lost(), Ok(Answer::Unknown(UnknownCause::LeadershipLost)), Ok(garbled)];
     let sequels = [
         (Ok(answer(&Reply::Done)), Ok(Reply::Done)),
         (Ok(answer(&Reply::NoSession(1))), Err(Kind::Unknown)),

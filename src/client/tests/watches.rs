@@ -11,7 +11,7 @@ use crate::client::{Answered, CallError, Clerk, Ended, Error, Options, Stop, Tra
 use crate::kv::{Reply, Revision, Transacted, Watch};
 use crate::raft::Index;
 use crate::testkit::{Cluster, Link};
-use crate::wire::client::{Answer, Ask, Doubt};
+use crate::wire::client::{Answer, Ask, UnknownCause};
 use crate::wire::codec;
 
 /// A deadline that no test reaches.
@@ -148,7 +148,7 @@ fn short_calls_begin_a_watch_however_a_slow_server_times_out() {
         Err(CallError::NotSent(TIMED_OUT.into())),
         Err(CallError::NotSent(HANDSHAKE_TIMED_OUT.into())),
         Err(CallError::Lost(TIMED_OUT.into())),
-        Ok(Answer::Unknown(Doubt::Timeout)),
+        Ok(Answer::Unknown(UnknownCause::Timeout)),
     ];
     for failure in failures {
         let (_clerk, mut watcher, transport) = unbegun(HOUR);

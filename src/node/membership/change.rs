@@ -19,7 +19,7 @@ use crate::node::shared::Shared;
 use crate::raft::{
     Change, ChangeError, Changed, Configuration, DirectoryId, Member, MemberRole, NodeId, RoleName,
 };
-use crate::wire::client::{Answer, Doubt};
+use crate::wire::client::{Answer, UnknownCause};
 use crate::wire::handshake::PeerWelcome;
 use crate::wire::members::{ChangeRequest, JoinRequest};
 
@@ -188,7 +188,7 @@ fn probe<S: StateMachine>(
         drop(permit);
         let shared = weak.upgrade().filter(|shared| !shared.is_stopping());
         let Some(shared) = shared else {
-            return respond(Answer::Unknown(Doubt::ShuttingDown));
+            return respond(Answer::Unknown(UnknownCause::ShuttingDown));
         };
 
         let vetted = answered.and_then(|welcome| {

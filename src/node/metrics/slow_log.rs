@@ -12,7 +12,7 @@ use crate::net::{Kind, RequestInfo};
 use crate::node::outcome::Waiter;
 use crate::node::replica::output::End;
 use crate::node::runtime::sync::Mutex;
-use crate::wire::client::Doubt;
+use crate::wire::client::UnknownCause;
 
 pub(crate) struct SlowLog {
     /// `None` disables the log.
@@ -93,7 +93,7 @@ impl SlowLog {
 
     /// A request has ended without having been executed here.
     pub fn ended<R>(&self, waiter: &Waiter<R>, end: &End, now: Instant) {
-        if let (Some(asked), End::Unknown(Doubt::Timeout)) = (waiter.asked(), end)
+        if let (Some(asked), End::Unknown(UnknownCause::Timeout)) = (waiter.asked(), end)
             && self.limit.is_some()
         {
             let (what, lacks) = match asked.kind {

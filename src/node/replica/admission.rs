@@ -7,7 +7,7 @@ use super::output::End;
 use crate::memory::plan::UNSYNCED_LOG;
 use crate::memory::pressure::Pressure;
 use crate::raft::{EntryId, RoleName};
-use crate::wire::client::Doubt;
+use crate::wire::client::UnknownCause;
 
 /// A leader refuses commands while this many bytes wait for its own disk.
 const MAX_BACKLOG: usize = 64 << 20;
@@ -50,7 +50,7 @@ impl<W> Replica<W> {
         let backlog = self.disk_health.backlog();
 
         if self.stopped {
-            Admission::Refuse(End::Unknown(Doubt::ShuttingDown))
+            Admission::Refuse(End::Unknown(UnknownCause::ShuttingDown))
         } else if !leads {
             Admission::Refuse(self.not_leader())
         } else if is_client && let Some(id) = self.retries.find(&self.raft, self.applying, command)

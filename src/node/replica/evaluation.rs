@@ -28,7 +28,7 @@ use crate::fair_queue::{FairQueue, User, user_of};
 use crate::machine::StateMachine;
 use crate::memory::{Claim, Pool, Purpose};
 use crate::raft::{Entry, EntryId, Index, RoleName, Term};
-use crate::wire::client::Doubt;
+use crate::wire::client::UnknownCause;
 
 /// Limits the number of small commands too.
 const OVERHEAD: usize = 8 << 10;
@@ -364,7 +364,7 @@ impl<W> Replica<W> {
         let end = if leads {
             End::Busy
         } else if self.stopped {
-            End::Unknown(Doubt::ShuttingDown)
+            End::Unknown(UnknownCause::ShuttingDown)
         } else {
             self.not_leader()
         };

@@ -7,7 +7,7 @@ use super::Replica;
 use super::admission::{Admission, Source};
 use super::output::End;
 use crate::memory::{Claim, Pool};
-use crate::wire::client::Doubt;
+use crate::wire::client::UnknownCause;
 
 /// Limits the number of small commands too, since each tick and each write looks at all.
 const HELD_OVERHEAD: usize = 8 << 10;
@@ -68,7 +68,7 @@ impl<W> Replica<W> {
                 (0, Some(waiter)) => match self.admission(&waiting.command, Source::Client) {
                     // The client waits as for a command in the log, and its retry keeps this place.
                     Admission::AwaitTurn => {
-                        self.refuse(waiter, End::Unknown(Doubt::Timeout));
+                        self.refuse(waiter, End::Unknown(UnknownCause::Timeout));
                         waiting.deadline = self.ticks + RETRY_WAIT_MS / self.raft.tick_ms().max(1);
                         self.held.commands.push(waiting);
                     }

@@ -63,7 +63,7 @@ use crate::raft::{
     StoredSnapshot, Term, WriteId,
 };
 use crate::users::pending::Decoder;
-use crate::wire::client::Doubt;
+use crate::wire::client::UnknownCause;
 use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
 use cluster_version::ClusterVersion;
 use disk_health::{DiskHealth, DiskState};
@@ -263,7 +263,7 @@ impl<W> Replica<W> {
 
         let late = self.writes.expired(self.ticks).into_iter();
         let late = late.chain(self.reads.expired(self.ticks));
-        let ends = late.map(|waiter| (waiter, End::Unknown(Doubt::Timeout)));
+        let ends = late.map(|waiter| (waiter, End::Unknown(UnknownCause::Timeout)));
         self.ended.extend(ends);
         self.redirect_lagging_reads();
 
@@ -330,7 +330,7 @@ impl<W> Replica<W> {
     /// Starts a read, and returns its id. If the read is refused, ends `waiter` and returns `None`.
     fn begin_read(&mut self, query: Bytes, timeout: u64, waiter: W) -> Option<ReadId> {
         if self.stopped {
-            self.refuse(waiter, End::Unknown(Doubt::ShuttingDown));
+            self.refuse(waiter, End::Unknown(UnknownCause::ShuttingDown));
             return None;
         }
 
@@ -654,7 +654,7 @@ impl<W> Replica<W> {
         install: Option<SnapshotMeta>,
         entries: Vec<Entry>,
     ) -> ApplyBatch<W> {
-        let lost = End::Unknown(Doubt::LeadershipLost);
+        let lost = End::Unknown(UnknownCause::LeadershipLost);
         if let Some(meta) = &install {
             let covered = self.writes.take_up_to(meta.last.index);
             self.ended.extend(covered.map(|waiter| (waiter, lost)));
@@ -691,7 +691,7 @@ impl<W> Replica<W> {
     /// Requeues reads that exceeded a batch's budget. After a stop they end as unknown.
     pub fn give_back(&mut self, reads: ReadyReads<W>) {
         if self.stopped {
-            let unknown = End::Unknown(Doubt::ShuttingDown);
+            let unknown = End::Unknown(UnknownCause::ShuttingDown);
             let ends = reads.into_waiters().map(|waiter| (waiter, unknown));
             self.ended.extend(ends);
         } else {
@@ -708,7 +708,7 @@ impl<W> Replica<W> {
         self.release_leader_waiters();
 
         let all = self.writes.take_all().chain(self.reads.take_all());
-        let ends = all.map(|waiter| (waiter, End::Unknown(Doubt::ShuttingDown)));
+        let ends = all.map(|waiter| (waiter, End::Unknown(UnknownCause::ShuttingDown)));
         self.ended.extend(ends);
     }
 
@@ -716,7 +716,7 @@ impl<W> Replica<W> {
     fn fail_requests_if_deposed(&mut self) {
         let leads = (self.raft.role() == RoleName::Leader).then(|| self.raft.term());
         if self.led.is_some() && self.led != leads {
-            let lost = End::Unknown(Doubt::LeadershipLost);
+            let lost = End::Unknown(UnknownCause::LeadershipLost);
             self.slow_commands.clear();
             let waiters = self.writes.take_uncommitted(self.raft.commit());
             let waiters = waiters.chain(self.reads.take_prepared());
@@ -735,7 +735,7 @@ impl<W> Replica<W> {
             self.reads.confirm(id, index);
         }
         for id in reads.failed {
-            let lost = End::Unknown(Doubt::LeadershipLost);
+            let lost = End::Unknown(UnknownCause::LeadershipLost);
             let waiter = self.reads.fail(id);
             self.ended.extend(waiter.map(|waiter| (waiter, lost)));
         }

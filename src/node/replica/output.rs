@@ -8,7 +8,7 @@ use crate::raft::{
     ChunkRequest, ConfigurationEvent, Envelope, Event, Fault, MembershipUpdate, NodeId, Removed,
     RoleName, SnapshotChunk, Term, Write,
 };
-use crate::wire::client::Doubt;
+use crate::wire::client::UnknownCause;
 
 /// The kinds of work that a thread takes now; see [`Capacity`](crate::raft::Capacity).
 #[derive(Clone, Copy, Debug)]
@@ -116,5 +116,5 @@ pub enum End {
         cluster_version: u32,
     },
     /// Not known: a write may still be executed; a read has no answer.
-    Unknown(Doubt),
+    Unknown(UnknownCause),
 }

@@ -8,7 +8,7 @@ use super::admission::{Admission, Source};
 use super::output::End;
 use crate::memory::Claim;
 use crate::raft::{EntryId, ProposeError};
-use crate::wire::client::Doubt;
+use crate::wire::client::UnknownCause;
 
 impl<W> Replica<W> {
     /// As [`submit`](Self::submit), for a client that retries.
@@ -43,7 +43,7 @@ impl<W> Replica<W> {
             Admission::Evaluate => return self.queue_evaluation(command, timeout, waiter),
             Admission::Duplicate(id) => {
                 if let Some(earlier) = self.writes.add(id, self.ticks + timeout, waiter) {
-                    self.refuse(earlier, End::Unknown(Doubt::Timeout));
+                    self.refuse(earlier, End::Unknown(UnknownCause::Timeout));
                 }
                 return;
             }
@@ -100,7 +100,7 @@ impl<W> Replica<W> {
             Ok(id) => {
                 self.disk_health.note_proposal(bytes);
                 let replaced = self.writes.add(id, self.ticks + timeout, waiter);
-                let lost = End::Unknown(Doubt::LeadershipLost);
+                let lost = End::Unknown(UnknownCause::LeadershipLost);
                 self.ended.extend(replaced.map(|waiter| (waiter, lost)));
                 Some(id)
             }

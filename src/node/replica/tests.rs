@@ -27,7 +27,7 @@ fn a_request_after_shutdown_ends_immediately_and_is_not_logged() {
     replica.abandon();
     assert_eq!(replica.submit(Bytes::from("command"), 100, "command"), None);
     replica.query(Bytes::from("query"), 100, "query");
-    let shutting_down = End::Unknown(Doubt::ShuttingDown);
+    let shutting_down = End::Unknown(UnknownCause::ShuttingDown);
     let ended = ["before", "command", "query"].map(|waiter| (waiter, shutting_down));
     assert_eq!(replica.output(ReadyFilter::NOTHING).ended, ended);
     assert_eq!(replica.raft().last().index, last.index + 1);

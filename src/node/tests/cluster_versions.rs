@@ -17,7 +17,7 @@ use crate::node::replica::output::End;
 use crate::node::{Config, Node, Outcome};
 use crate::raft::{Envelope, MemberRole, Message, NodeId, Payload, Raft};
 use crate::testkit::{Cluster, RedisRequest, address};
-use crate::wire::client::{Answer, Ask, Doubt};
+use crate::wire::client::{Answer, Ask, UnknownCause};
 use crate::wire::codec;
 use crate::wire::handshake::{Caller, PeerHello, PeerWelcome, Standing, Welcome};
 use crate::wire::members::ChangeRequest;
@@ -211,7 +211,7 @@ fn a_store_serves_no_data_below_the_minimum_version() {
 
     assert!(matches!(leader.query(revision, PATIENCE), Outcome::Reply(_)), "logins must work");
     let read = leader.query(get.clone(), BRIEF);
-    assert_eq!(read, Outcome::Ended(End::Unknown(Doubt::Timeout)));
+    assert_eq!(read, Outcome::Ended(End::Unknown(UnknownCause::Timeout)));
     assert_eq!(leader.start(open.clone(), BRIEF).err(), Some(Outcome::Ended(End::Busy)));
     for node in cluster.ids().map(|id| cluster.node(id)) {
         let watched = node.watch(watch.clone(), BRIEF);

@@ -31,7 +31,7 @@ use super::*;
 use crate::machine::{At, Gate, StateMachine};
 use crate::raft::{Envelope, Raft, RoleName};
 use crate::storage::{Disk, SimDisk};
-use crate::wire::client::{Answer, Ask, Doubt};
+use crate::wire::client::{Answer, Ask, UnknownCause};
 
 /// Longer than anything in these tests takes, on a busy machine too.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -117,7 +117,7 @@ fn start(node: &Handle<Machine>, command: Bytes) -> Pending<()> {
     started.unwrap_or_else(|end| panic!("refused: {end:?}"))
 }
 
-const SHUTTING_DOWN: Outcome<()> = Outcome::Ended(End::Unknown(Doubt::ShuttingDown));
+const SHUTTING_DOWN: Outcome<()> = Outcome::Ended(End::Unknown(UnknownCause::ShuttingDown));
 
 #[test]
 fn a_panic_in_the_state_machine_stops_the_node_and_ends_every_request() {

@@ -34,7 +34,7 @@ use super::shared::Shared;
 use crate::machine::{Events, StateMachine};
 use crate::net::{Deduplicator, Replies};
 use crate::raft::Index;
-use crate::wire::client::{Answer, Doubt};
+use crate::wire::client::{Answer, UnknownCause};
 use inbox::{Arrival, Client};
 use registry::WatchRegistry;
 
@@ -80,7 +80,7 @@ pub fn watch<S: StateMachine>(
     match shared.watches.put(arrival) {
         None => shared.wake(Task::Watch),
         Some(late) => {
-            let end = End::Unknown(Doubt::ShuttingDown);
+            let end = End::Unknown(UnknownCause::ShuttingDown);
             shared.fail_requests(vec![(late.client.waiter, end)]);
         }
     }
@@ -93,7 +93,7 @@ fn refusal<S: StateMachine>(shared: &Shared<S>) -> Option<End> {
     Some(match leader {
         Ok(_) if !replica.awaits_min_version() => return None,
         Ok(leader) if leader == shared.config.id => End::Busy,
-        Err(Stale::Stopping) => End::Unknown(Doubt::ShuttingDown),
+        Err(Stale::Stopping) => End::Unknown(UnknownCause::ShuttingDown),
         _ => replica.not_leader(),
     })
 }
@@ -278,7 +278,7 @@ impl<S: StateMachine> Watcher<S> {
 
         let arrived = shared.watches.close();
         let arrived = arrived.into_iter().map(|arrival| arrival.client);
-        let outcome = Outcome::Ended(End::Unknown(Doubt::ShuttingDown));
+        let outcome = Outcome::Ended(End::Unknown(UnknownCause::ShuttingDown));
         let mut answers = Answers::new(shared);
         answers.send(arrived, &outcome);
         for asked in self.waiting.all() {

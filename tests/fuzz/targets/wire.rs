@@ -8,7 +8,7 @@ use raftkv::raft::{
     MemberId, MemberRole, Message, Payload, RoleName, SnapshotMeta, Term,
 };
 use raftkv::wire::client::{
-    Answer, Ask, DiskStatus, Doubt, NotLeader, Request, Response, Stage, Status,
+    Answer, Ask, DiskStatus, NotLeader, Request, Response, Stage, Status, UnknownCause,
 };
 use raftkv::wire::handshake::{
     Caller, Hello, HelloError, PeerHello, PeerWelcome, Standing, VERSION, Welcome,
@@ -288,7 +288,7 @@ fn answers() -> [Answer; 13] {
         Answer::Busy,
         Answer::Invalid("no".into()),
         Answer::Denied("log in".into()),
-        Answer::Unknown(Doubt::ShuttingDown),
+        Answer::Unknown(UnknownCause::ShuttingDown),
         Answer::Status(Box::new(status)),
         Answer::Transferring,
         Answer::Snapshot { up_to: 1000, is_there: false },

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftkv::kv::Reply;
-use raftkv::wire::client::Doubt;
+use raftkv::wire::client::UnknownCause;
 
 use super::clients::append;
 use super::{Actor, Arena, Procedures, Scripted};
@@ -23,9 +23,9 @@ const INCREMENT: &str = "+";
 const DECREMENT: &str = "----------------";
 
 /// The outcome of a command that was in flight when its leader stepped down.
-const LOST: Ended = Ended::Unknown(Doubt::LeadershipLost);
+const LOST: Ended = Ended::Unknown(UnknownCause::LeadershipLost);
 /// The outcome of a command that was in flight when its server stopped.
-const STOPPED: Ended = Ended::Unknown(Doubt::ShuttingDown);
+const STOPPED: Ended = Ended::Unknown(UnknownCause::ShuttingDown);
 
 /// Creates `n` commands that append `part` to the counter.
 fn commands(arena: &mut impl Arena, n: usize, part: &str) -> Vec<Bytes> {

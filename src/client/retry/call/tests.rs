@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::client::error::Kind;
 use crate::raft::RoleName;
-use crate::wire::client::Doubt;
+use crate::wire::client::UnknownCause;
 use crate::wire::codec;
 use crate::wire::members::MemberList;
 
@@ -50,7 +50,7 @@ fn no_space() -> Answered {
 }
 
 fn in_doubt() -> Answered {
-    Ok(Answer::Unknown(Doubt::Timeout))
+    Ok(Answer::Unknown(UnknownCause::Timeout))
 }
 
 fn garbage() -> Answered {
@@ -115,11 +115,15 @@ fn every_attempt_outcome_leads_to_the_specified_next_step() {
         ("no hint: the next in turn", &[not_leader(None), done()], "ab|Done"),
         (
             "leadership lost: repeated",
-            &[Ok(Answer::Unknown(Doubt::LeadershipLost)), done()],
+            &[Ok(Answer::Unknown(UnknownCause::LeadershipLost)), done()],
             "ab|Done",
         ),
         ("timeout: repeated", &[in_doubt(), done()], "ab|Done"),
-        ("shutting down: repeated", &[Ok(Answer::Unknown(Doubt::ShuttingDown)), done()], "ab|Done"),
+        (
+            "shutting down: repeated",
+            &[Ok(Answer::Unknown(UnknownCause::ShuttingDown)), done()],
+            "ab|Done",
+        ),
         ("no answer: repeated", &[lost(), done()], "ab|Done"),
         ("nonsense: repeated", &[garbage(), done()], "ab|Done"),
         ("busy: the same server after a pause", &[busy(), done()], "a-a|Done"),

@@ -258,7 +258,7 @@ fn a_read_goes_to_the_reader_once_and_then_to_the_leader() {
     let mut dispatcher = dispatcher().reading_at(1);
     dispatcher.follow(Duration::ZERO, "c:1", true);
     let routing = |it: &Attempt| (it.server, Routing::decode(it.known).0);
-    for refusal in [Answer::Busy, Answer::Unknown(Doubt::LeadershipLost)] {
+    for refusal in [Answer::Busy, Answer::Unknown(UnknownCause::LeadershipLost)] {
         dispatcher.begin(Duration::ZERO, RequestKind::Read(Query::Size), "read");
         let first = asked(&mut dispatcher);
         assert_eq!(routing(&first), (1, Routing::AnyNode));
@@ -278,7 +278,7 @@ fn a_new_leader_ends_pauses_and_overdue_attempts_elsewhere() {
     dispatcher.begin(Duration::ZERO, RequestKind::Read(Query::Size), "read");
     for _ in 0..3 {
         let attempt = asked(&mut dispatcher);
-        answer(&mut dispatcher, &attempt, Answer::Unknown(Doubt::Timeout));
+        answer(&mut dispatcher, &attempt, Answer::Unknown(UnknownCause::Timeout));
     }
     assert_eq!(rerouter.due(&dispatcher), OVERDUE);
     let mut check = |dispatcher: &mut _, leader: Option<&str>| {
@@ -301,7 +301,7 @@ fn reads_skip_a_silent_reader_for_a_while() {
         asked(dispatcher)
     };
     let first = read(&mut dispatcher, Duration::ZERO);
-    answer(&mut dispatcher, &first, Answer::Unknown(Doubt::Timeout));
+    answer(&mut dispatcher, &first, Answer::Unknown(UnknownCause::Timeout));
     assert_eq!((first.server, asked(&mut dispatcher).server), (1, 2));
     assert_eq!(read(&mut dispatcher, READER_PAUSE / 2).server, 2);
     assert_eq!(read(&mut dispatcher, READER_PAUSE).server, 1);
@@ -335,10 +335,10 @@ fn a_request_that_a_server_finds_invalid_is_not_prolonged() {
     let opening = asked(&mut dispatcher);
     answer(&mut dispatcher, &opening, reply(Reply::Opened(40)));
     let first = asked(&mut dispatcher);
-    answer(&mut dispatcher, &first, Answer::Unknown(Doubt::Timeout));
+    answer(&mut dispatcher, &first, Answer::Unknown(UnknownCause::Timeout));
     let second = asked(&mut dispatcher);
     answer(&mut dispatcher, &second, Answer::Invalid("too long".into()));
-    let (id, late) = (second.errand, Answer::Unknown(Doubt::Timeout));
+    let (id, late) = (second.errand, Answer::Unknown(UnknownCause::Timeout));
     dispatcher.prolong(PATIENCE, id, Ok(&late), || true);
     assert_eq!(dispatcher.in_flight[&id].call.deadline(), PATIENCE);
 }
@@ -351,7 +351,7 @@ fn a_script_is_the_sole_copy_only_until_an_attempt_is_in_doubt() {
     answer(&mut dispatcher, &opening, reply(Reply::Opened(40)));
     for (is_sole, result) in [
         (true, Answer::Busy),
-        (true, Answer::Unknown(Doubt::Timeout)),
+        (true, Answer::Unknown(UnknownCause::Timeout)),
         (false, Answer::Busy),
         (false, reply(Reply::Done)),
     ] {

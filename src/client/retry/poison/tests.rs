@@ -47,7 +47,7 @@ fn deaths() -> [Result<Answer, CallError>; 4] {
         closed(),
         Err(CallError::NotSent(ErrorKind::ConnectionRefused.to_string())),
         Err(CallError::NotSent(ErrorKind::HostUnreachable.to_string())),
-        Ok(Answer::Unknown(Doubt::ShuttingDown)),
+        Ok(Answer::Unknown(UnknownCause::ShuttingDown)),
     ]
 }
 

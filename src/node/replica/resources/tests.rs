@@ -10,7 +10,7 @@ use crate::node::replica::cluster_version::ClusterVersion;
 use crate::node::{ApplyBudget, End, ReadyFilter};
 use crate::raft::{Config, Configuration, HardState, MemberId, Payload, Raft, Term};
 use crate::users::Principal;
-use crate::wire::client::Doubt;
+use crate::wire::client::UnknownCause;
 
 const GIB: u64 = 1 << 30;
 
@@ -232,7 +232,7 @@ fn a_retry_waits_for_the_entry_in_progress_unless_it_is_another_users() {
     leader.replica.tick();
     assert_eq!(submit(&mut leader, &command, "retry"), 0);
     let ended = leader.replica.output(ReadyFilter::NOTHING).ended;
-    assert_eq!(ended, [("first", End::Unknown(Doubt::Timeout))]);
+    assert_eq!(ended, [("first", End::Unknown(UnknownCause::Timeout))]);
 
     let guessed = Principal::User(7).with_header(&command);
     assert_eq!(submit(&mut leader, &guessed, "other"), 1, "another user's");

@@ -8,7 +8,7 @@ use crate::node::replica::apply_batch::ApplyBudget;
 use crate::node::replica::output::{End, ReadyFilter};
 use crate::raft::Payload;
 use crate::users::{Principal, UserId};
-use crate::wire::client::Doubt;
+use crate::wire::client::UnknownCause;
 
 type Leader = Replica<&'static str>;
 
@@ -67,7 +67,7 @@ fn a_retry_keeps_its_place_and_an_abandoned_command_is_not_logged() {
     (0..TIMEOUT).for_each(|_| replica.tick());
     let ended = replica.output(ReadyFilter::NOTHING).ended;
     assert_eq!(ended.len(), 4);
-    assert!(ended.iter().all(|it| it.1 == End::Unknown(Doubt::Timeout)));
+    assert!(ended.iter().all(|it| it.1 == End::Unknown(UnknownCause::Timeout)));
     for command in ["3 slow", "2 slow"] {
         submit(&mut replica, 1, command);
     }

@@ -87,7 +87,7 @@ fn a_read_without_its_index_fails_when_the_term_ends() {
     follower.read();
     follower.hear(2, 1, 0);
     let ended = follower.0.output(ReadyFilter::MESSAGES).ended;
-    assert_eq!(ended, [("read", End::Unknown(Doubt::LeadershipLost))]);
+    assert_eq!(ended, [("read", End::Unknown(UnknownCause::LeadershipLost))]);
 }
 
 #[test]
@@ -114,5 +114,5 @@ fn a_follower_takes_no_read_if_it_is_not_allowed_to_is_full_or_has_stopped() {
     let mut stopped = Follower::new(true);
     stopped.0.abandon();
     stopped.0.query_anywhere(Bytes::new(), 1000, "read");
-    assert_eq!(stopped.ended(), [("read", End::Unknown(Doubt::ShuttingDown))]);
+    assert_eq!(stopped.ended(), [("read", End::Unknown(UnknownCause::ShuttingDown))]);
 }

@@ -15,7 +15,7 @@ use raftkv::machine::StateMachine;
 use raftkv::node::{Config, End, Outcome, Pending};
 use raftkv::raft::{Entry, EntryId, Index, Message, NodeId, Payload, RoleName, Term};
 use raftkv::testkit::{Cluster, Link};
-use raftkv::wire::client::{Doubt, Status};
+use raftkv::wire::client::{Status, UnknownCause};
 use raftkv::wire::frame;
 
 use super::executions::{Executions, Watched, is_command};
@@ -321,8 +321,8 @@ impl Arena for Threads {
         if let Submission::InFlight(pending) = start {
             *start = Submission::Ended(match pending.wait(Duration::ZERO) {
                 Outcome::Reply(reply) => Ended::Reply(reply),
-                Outcome::Ended(End::Unknown(Doubt::Timeout)) => return None,
-                Outcome::Ended(End::Unknown(doubt)) => Ended::Unknown(doubt),
+                Outcome::Ended(End::Unknown(UnknownCause::Timeout)) => return None,
+                Outcome::Ended(End::Unknown(cause)) => Ended::Unknown(cause),
                 other => Ended::Not(format!("{other:?}")),
             });
         }

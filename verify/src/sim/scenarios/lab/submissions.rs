@@ -7,7 +7,7 @@ use crate::sim::network::{Kind, Place};
 use raftkv::client::CallError;
 use raftkv::kv::Reply;
 use raftkv::raft::NodeId;
-use raftkv::wire::client::{Answer, Doubt};
+use raftkv::wire::client::{Answer, UnknownCause};
 use raftkv::wire::frame;
 
 /// The client index that stands for the test itself.
@@ -23,7 +23,7 @@ pub enum Ended {
     /// Executed by this server, with this reply.
     Reply(Reply),
     /// The outcome is unknown.
-    Unknown(Doubt),
+    Unknown(UnknownCause),
     /// Any other outcome, described by the text.
     Not(String),
 }
@@ -42,7 +42,7 @@ impl DirectRequests {
                 Ok(reply) => Ended::Reply(reply),
                 Err(error) => panic!("undecodable reply: {error}"),
             },
-            Ok(Answer::Unknown(doubt)) => Ended::Unknown(doubt),
+            Ok(Answer::Unknown(cause)) => Ended::Unknown(cause),
             other => Ended::Not(format!("{other:?}")),
         };
         let earlier = self.answers.insert(attempt, ended);
