@@ -151,7 +151,7 @@ impl Record {
     /// A successful action. `users` are those from before it.
     pub(crate) fn new(event: Event, principal: Principal, users: &Users) -> Self {
         let user = match principal {
-            Principal::Nobody => ANONYMOUS,
+            Principal::Anonymous => ANONYMOUS,
             Principal::Node => NODE,
             Principal::User(id) | Principal::NodeFor(id) => {
                 users.get(id).map_or(UNKNOWN, |user| &user.name)
@@ -345,7 +345,7 @@ mod tests {
 
     #[test]
     fn an_audit_value_cannot_imitate_a_field_or_a_line() {
-        let record = Record::new(Event::User, Principal::Nobody, &Users::default());
+        let record = Record::new(Event::User, Principal::Anonymous, &Users::default());
         let record = record.refused(Outcome::Denied, "no \"way\"");
         let record = record.with_bytes("prefix", b"a user=root\n\x1b\xff\\");
         assert_eq!(

@@ -172,7 +172,7 @@ impl<S: State> StateMachine for Machine<S> {
         let now = self.session_time();
         let limits = Limits::default();
         let sessions = &mut self.sessions;
-        let anyone = Principal::Nobody;
+        let anyone = Principal::Anonymous;
         sessions.purge_expired(at.time_ms, &limits);
 
         match Logged::<S>::decode(command) {

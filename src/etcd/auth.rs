@@ -62,7 +62,7 @@ pub(super) fn identify(
 ) -> Result<Identity, Status> {
     let users = server.context.api.users();
     if users.is_empty() && !server.context.requires_login {
-        return Ok(Identity::Known(Principal::Nobody));
+        return Ok(Identity::Known(Principal::Anonymous));
     }
 
     let names_user = credentials.token.is_some() || credentials.has_certificate;
@@ -79,7 +79,7 @@ pub(super) fn identify(
         return match credentials.certificate.and_then(|id| users.get(id)) {
             Some(user) => Ok(Identity::Known(Principal::NodeFor(user.id))),
             None if needs_login => Err(refuse(status::USER_EMPTY)),
-            None => Ok(Identity::Known(Principal::Nobody)),
+            None => Ok(Identity::Known(Principal::Anonymous)),
         };
     };
 

@@ -29,7 +29,7 @@ pub(super) fn look(caller: &Caller) -> (client::Status, Option<pb::ResponseHeade
 pub(super) fn look_publicly(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
     let (node, header) = look(caller);
     let context = &caller.server.context;
-    if caller.principal == Principal::Nobody && context.turns_strangers_away() {
+    if caller.principal == Principal::Anonymous && context.turns_strangers_away() {
         (node, Some(caller.server.headers.at(0)))
     } else {
         (node, header)
@@ -141,7 +141,7 @@ pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
 
     // The node checks that this is an administrator.
     let user = caller.principal.user();
-    let who = user.map_or(ConnectionIdentity::Nobody, ConnectionIdentity::User);
+    let who = user.map_or(ConnectionIdentity::Anonymous, ConnectionIdentity::User);
     let reply = ReplyTo::function(move |answer, _| {
         caller.sink.finish(match answer {
             Answer::Transferring => {

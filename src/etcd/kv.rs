@@ -33,7 +33,7 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
     // Only the leader can confirm a user's permissions, which costs as much as a read there.
     let is_local = request.serializable
         && caller.server.has_local_reads
-        && caller.principal == Principal::Nobody;
+        && caller.principal == Principal::Anonymous;
     let op = requests::range(request)?;
     let Op::Range(range) = op.clone() else {
         return Err(status::unexpected());

@@ -131,13 +131,13 @@ impl OpenCall {
     ) -> Result<(), Status> {
         // The node's users are those of its snapshot, so a refusal must not be final.
         let identity = auth::identify(server, &credentials, true).or(Err(status::STARTING))?;
-        if !matches!(identity, Identity::Known(Principal::Nobody)) {
+        if !matches!(identity, Identity::Known(Principal::Anonymous)) {
             self.sink.connection().inspect(|connection| connection.trust());
         }
 
         let caller = Caller {
             server: server.clone(),
-            principal: Principal::Nobody,
+            principal: Principal::Anonymous,
             sink: self.sink.clone(),
         };
         let backlog = Arc::new(Mutex::new(Backlog::default()));
@@ -175,12 +175,12 @@ impl OpenCall {
 
         let mut caller = Caller {
             server: server.clone(),
-            principal: Principal::Nobody,
+            principal: Principal::Anonymous,
             sink: self.sink.clone(),
         };
         let identity = match method {
             // Clients send their expired token along.
-            Method::Authenticate => Identity::Known(Principal::Nobody),
+            Method::Authenticate => Identity::Known(Principal::Anonymous),
             Method::Public(_) => auth::identify(server, &credentials, false)?,
             _ => auth::identify(server, &credentials, true)?,
         };
@@ -188,7 +188,7 @@ impl OpenCall {
             Method::Public(_) | Method::Diagnostic(_) => identity.by_own_users(),
             _ => identity,
         };
-        if !matches!(identity, Identity::Known(Principal::Nobody)) {
+        if !matches!(identity, Identity::Known(Principal::Anonymous)) {
             self.sink.connection().inspect(|connection| connection.trust());
         }
 

@@ -129,7 +129,8 @@ fn ask(caller: &Caller, ask: Ask) -> Result<Answer, Status> {
     let (sender, answers) = mpsc::sync_channel(1);
     let reply = ReplyTo::function(move |answer, _| _ = sender.try_send(answer));
     let user = caller.principal.user();
-    let reply = reply.made_for(user.map_or(ConnectionIdentity::Nobody, ConnectionIdentity::User));
+    let reply =
+        reply.made_for(user.map_or(ConnectionIdentity::Anonymous, ConnectionIdentity::User));
     let frontend = &caller.server.frontend;
     let forwarder = caller.server.frontend.forwarder.clone();
     frontend.on_event_loop(move |node| forwarder.ask_node(ask, node, reply));

@@ -150,7 +150,7 @@ impl Frontend {
         let ended = move |_: Verdict| frontend.on_event_loop(move |_| then());
         let timeout = ConfirmTimeout::AcrossElections(limit);
         self.on_event_loop(move |node| {
-            node.confirm(ConnectionIdentity::Nobody, timeout, Box::new(ended));
+            node.confirm(ConnectionIdentity::Anonymous, timeout, Box::new(ended));
         });
     }
 

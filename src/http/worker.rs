@@ -176,7 +176,7 @@ impl Worker {
         });
         let timeout = ConfirmTimeout::WhileLed(PROBE_TIMEOUT);
         self.frontend
-            .on_event_loop(move |node| node.confirm(ConnectionIdentity::Nobody, timeout, then));
+            .on_event_loop(move |node| node.confirm(ConnectionIdentity::Anonymous, timeout, then));
     }
 
     /// Stops the thread, and drops the unanswered requests.
@@ -289,8 +289,11 @@ impl Worker {
         let address = &self.dialled(leader.map_or(&self.context().address, |(_, address)| address));
 
         let query = Query::Get { key: Bytes::from_static(b"readyz") };
-        let principal =
-            if self.context().api.users().is_empty() { Principal::Nobody } else { Principal::Node };
+        let principal = if self.context().api.users().is_empty() {
+            Principal::Anonymous
+        } else {
+            Principal::Node
+        };
         let ask = Ask::Query(principal.with_header(&codec::to_bytes(&query)));
 
         multiplexer.ask(0, (0, address), tag, (ask, 0), timeout);
@@ -343,7 +346,7 @@ impl Batch<'_> {
         }
 
         if !context.turns_strangers_away() || route.is_public() || is_at_metrics_port {
-            return self.answer(route, Principal::Nobody, exchange);
+            return self.answer(route, Principal::Anonymous, exchange);
         }
 
         if let Some(login) = &mut exchange.request.login {
@@ -422,7 +425,7 @@ impl Batch<'_> {
             let why = format!("node {id} is not a member: /status lists the members");
             return exchange.refuse(Status::NotFound, &why);
         };
-        let request = StatusRequest { id, is_anonymous: principal == Principal::Nobody };
+        let request = StatusRequest { id, is_anonymous: principal == Principal::Anonymous };
         let address = self.worker.dialled(address);
         self.members.ask(self.worker, self.now, request, address, exchange);
     }

@@ -189,7 +189,7 @@ fn by_client<S: StateMachine>(shared: &Shared<S>, event: Event, reply: &ReplyTo)
     let users = known.all();
     let confirmed = who.is_provisional().then(|| known.resolve(who, &users));
     let principal = match confirmed.flatten().unwrap_or(who) {
-        ConnectionIdentity::Nobody => Principal::Nobody,
+        ConnectionIdentity::Anonymous => Principal::Anonymous,
         ConnectionIdentity::User(id) => Principal::User(id),
         ConnectionIdentity::Node => Principal::Node,
     };

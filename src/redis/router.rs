@@ -304,7 +304,7 @@ impl Router {
 
     /// The principal of the node's own requests. Without users, they need no header.
     pub fn own_principal(&self) -> Principal {
-        if self.context.api.users().is_empty() { Principal::Nobody } else { Principal::Node }
+        if self.context.api.users().is_empty() { Principal::Anonymous } else { Principal::Node }
     }
 
     /// Queues a task for the next [`flush`](Self::flush). Call it on the event loop.

@@ -23,8 +23,8 @@ pub fn query(request: &Request) -> Option<Bytes> {
 /// Begins the request. The dispatcher numbers a write in one of its sessions.
 pub fn begin<T>(request: &Request, dispatcher: &mut Dispatcher<T>, now: Duration, context: T) {
     match query(request) {
-        Some(query) => dispatcher.begin_query(Principal::Nobody, now, query, context),
-        None => dispatcher.begin_etcd(Principal::Nobody, now, request.encode(), context),
+        Some(query) => dispatcher.begin_query(Principal::Anonymous, now, query, context),
+        None => dispatcher.begin_etcd(Principal::Anonymous, now, request.encode(), context),
     }
 }
 

@@ -92,11 +92,11 @@ impl RedisRequest {
     /// Begins the request. The dispatcher numbers a write in one of its sessions.
     pub fn begin<T>(self, dispatcher: &mut Dispatcher<T>, now: Duration, context: T) {
         match self.query() {
-            Some(query) => dispatcher.begin_query(Principal::Nobody, now, query, context),
+            Some(query) => dispatcher.begin_query(Principal::Anonymous, now, query, context),
             None if self.is_sole => {
-                dispatcher.begin_scripts(Principal::Nobody, now, self.body, context)
+                dispatcher.begin_scripts(Principal::Anonymous, now, self.body, context)
             }
-            None => dispatcher.begin_redis(Principal::Nobody, now, self.body, context),
+            None => dispatcher.begin_redis(Principal::Anonymous, now, self.body, context),
         }
     }
 

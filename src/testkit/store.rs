@@ -23,7 +23,7 @@ pub fn etcd_command(request: &Request, session: SessionId, seq: u64) -> Bytes {
 /// # Errors
 /// The store refuses the read.
 pub fn read_etcd_locally(store: &Kv, request: &Request) -> Result<Response, Refusal> {
-    store.read_etcd(Principal::Nobody, request, 1)
+    store.read_etcd(Principal::Anonymous, request, 1)
 }
 
 /// The encoded notices of the last command, from which a node wakes and notifies Redis clients.

@@ -310,8 +310,8 @@ impl Users {
     ) -> Result<(), String> {
         let id = match principal {
             Principal::Node => return Ok(()),
-            Principal::Nobody if self.is_empty() => return Ok(()),
-            Principal::Nobody => return Err(LOG_IN.into()),
+            Principal::Anonymous if self.is_empty() => return Ok(()),
+            Principal::Anonymous => return Err(LOG_IN.into()),
             Principal::User(id) | Principal::NodeFor(id) => id,
         };
         match self.get(id) {

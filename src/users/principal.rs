@@ -13,7 +13,7 @@ pub type UserId = u64;
 pub enum Principal {
     /// An anonymous client.
     #[default]
-    Nobody,
+    Anonymous,
     /// A node, on its own behalf.
     Node,
     /// A user.
@@ -28,7 +28,7 @@ pub enum Principal {
 pub enum ConnectionIdentity {
     /// An anonymous client.
     #[default]
-    Nobody,
+    Anonymous,
     /// An authenticated user.
     User(UserId),
     /// Another node, or this one itself.
@@ -61,7 +61,7 @@ impl Principal {
     /// The user, if there is one.
     pub fn user(self) -> Option<UserId> {
         match self {
-            Self::Nobody | Self::Node => None,
+            Self::Anonymous | Self::Node => None,
             Self::User(id) | Self::NodeFor(id) => Some(id),
         }
     }
@@ -69,7 +69,7 @@ impl Principal {
     /// The owner of this principal's sessions; 0 for anonymous clients and nodes.
     pub fn owner(self) -> UserId {
         match self {
-            Self::Nobody | Self::Node | Self::NodeFor(_) => 0,
+            Self::Anonymous | Self::Node | Self::NodeFor(_) => 0,
             Self::User(id) => id,
         }
     }
@@ -77,7 +77,7 @@ impl Principal {
     /// Prepends the principal header to a command or query. Anonymous requests have none.
     pub fn with_header(self, request: &Bytes) -> Bytes {
         let (kind, id) = match self {
-            Self::Nobody => return request.clone(),
+            Self::Anonymous => return request.clone(),
             Self::User(id) => (0, id),
             Self::NodeFor(id) => (1, id),
             Self::Node => (2, 0),
@@ -102,7 +102,7 @@ impl Principal {
     /// If the header is malformed.
     pub fn read(request: &[u8]) -> Result<(Self, &[u8]), String> {
         if !Self::has_header(request) {
-            return Ok((Self::Nobody, request));
+            return Ok((Self::Anonymous, request));
         }
 
         let header = request.split_first_chunk::<LEN>();

@@ -26,13 +26,13 @@ fn refusal(users: &mut Users, by: Principal, change: Change) -> String {
 #[test]
 fn anonymous_clients_have_full_access_only_until_the_first_user_exists() {
     let mut users = Users::default();
-    assert_eq!(users.allow(Principal::Nobody, Right::Write, Range::ALL), Ok(()));
-    assert_eq!(users.allow_all(Principal::Nobody), Ok(()));
+    assert_eq!(users.allow(Principal::Anonymous, Right::Write, Range::ALL), Ok(()));
+    assert_eq!(users.allow_all(Principal::Anonymous), Ok(()));
     users.begin(ADMIN, "admin", "hash").unwrap();
     for judged in [
-        users.allow(Principal::Nobody, Right::Read, Range::one(b"k")),
-        users.allow_any(Principal::Nobody),
-        users.allow_all(Principal::Nobody),
+        users.allow(Principal::Anonymous, Right::Read, Range::one(b"k")),
+        users.allow_any(Principal::Anonymous),
+        users.allow_all(Principal::Anonymous),
     ] {
         assert_eq!(judged, Err(LOG_IN.to_string()));
     }
@@ -129,7 +129,7 @@ fn there_is_always_an_administrator() {
         password: String::new(),
         grants: vec![grant(Right::Write, "")],
     };
-    let refused = refusal(&mut Users::default(), Principal::Nobody, first);
+    let refused = refusal(&mut Users::default(), Principal::Anonymous, first);
     assert!(refused.contains("there must be an administrator"));
 }
 
@@ -186,11 +186,12 @@ fn invalid_changes_are_refused() {
 #[test]
 fn a_signature_round_trips() {
     let asked = Bytes::from_static(b"\x03rest");
-    for by in [Principal::Nobody, Principal::Node, Principal::User(3), Principal::NodeFor(u64::MAX)]
+    for by in
+        [Principal::Anonymous, Principal::Node, Principal::User(3), Principal::NodeFor(u64::MAX)]
     {
         let signed = by.with_header(&asked);
         assert_eq!(Principal::read(&signed), Ok((by, &asked[..])));
-        assert_eq!(Principal::has_header(&signed), by != Principal::Nobody);
+        assert_eq!(Principal::has_header(&signed), by != Principal::Anonymous);
     }
     assert!(Principal::read(b"\xfa\x00\x01").is_err(), "cut short");
     assert!(Principal::read(b"\xfa\x03\x01\0\0\0\0\0\0\0").is_err(), "no such kind");

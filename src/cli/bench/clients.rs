@@ -71,7 +71,7 @@ impl Clients {
                     Op::Get { key } => RequestKind::Read(Query::Get { key }),
                     op => RequestKind::Write(op),
                 };
-                dispatcher.begin_in(client, Principal::Nobody, now, request, job(Some(kind)));
+                dispatcher.begin_in(client, Principal::Anonymous, now, request, job(Some(kind)));
             }
         }
         self.take_steps(now);

@@ -297,7 +297,7 @@ impl<T> Dispatcher<T> {
     /// Begins a request.
     #[cfg(feature = "unstable")]
     pub fn begin(&mut self, now: Duration, kind: RequestKind, context: T) {
-        self.begin_for(Principal::Nobody, now, kind, context);
+        self.begin_for(Principal::Anonymous, now, kind, context);
     }
 
     /// Begins a request on behalf of a principal. Servers accept that only from nodes.

@@ -303,7 +303,7 @@ fn a_lost_answer_to_a_read_or_to_opening_a_session_puts_no_call_in_doubt() {
 /// Begins a request at a forwarder's dispatcher.
 type Begin = Box<dyn Fn(&mut Dispatcher<()>)>;
 
-const USER: Principal = Principal::Nobody;
+const USER: Principal = Principal::Anonymous;
 const START: Duration = Duration::ZERO;
 
 fn native(request: RequestKind) -> Begin {

@@ -92,7 +92,7 @@ fn a_forwarder_resets_its_connection_to_a_former_leader_when_it_gives_up_a_write
     scopeguard::defer!(frontend.stop());
     let (tell, told) = bounded(1);
     frontend.forwarder.request_for(
-        Principal::Nobody,
+        Principal::Anonymous,
         Outgoing::Native(RequestKind::Submit(vec![7; WRITE_BYTES].into())),
         Some(Box::new(|delay: Delay| delay.is_in_doubt)),
         move |result, _| tell.send(result.map_err(|it| it.kind())).unwrap(),

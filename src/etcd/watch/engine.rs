@@ -132,7 +132,7 @@ impl Client {
     }
 
     pub fn of_keep_alive(sink: Arc<dyn Sink>) -> Self {
-        Self { is_keep_alive: true, ..Self::new(Principal::Nobody, true, sink) }
+        Self { is_keep_alive: true, ..Self::new(Principal::Anonymous, true, sink) }
     }
 }
 

@@ -74,7 +74,7 @@ impl Default for WatchStream {
             ..Default::default()
         };
         let responses = Arc::<Responses>::default();
-        let client = Client::new(Principal::Nobody, false, responses.clone());
+        let client = Client::new(Principal::Anonymous, false, responses.clone());
         Self {
             engine: Engine::new(Arc::new(|| true), Arc::new(header), Arc::default()),
             responses,

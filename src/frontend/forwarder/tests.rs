@@ -34,7 +34,7 @@ fn a_write_leaves_a_silent_leader_without_a_timeout_and_is_executed_once() {
     let append = Outgoing::Native(RequestKind::Write(Op::Append { key, value }));
     frontend
         .forwarder
-        .request(Principal::Nobody, append, move |result, _| tell.send(result).unwrap());
+        .request(Principal::Anonymous, append, move |result, _| tell.send(result).unwrap());
     frontend.flush(&mut node);
     let result = wait_for("the new leader's reply", || told.try_recv().ok());
     assert_eq!(result, Ok(Reply::Appended(1)));

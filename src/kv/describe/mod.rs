@@ -244,8 +244,8 @@ pub(crate) fn each_part(bytes: &[u8], visit: &mut dyn FnMut(String)) {
 
 /// Who sent a command. `name` looks a user up.
 pub(crate) fn user<'a>(bytes: &[u8], name: impl Fn(UserId) -> Option<&'a str>) -> String {
-    match Principal::read(bytes).map_or(Principal::Nobody, |(principal, _)| principal) {
-        Principal::Nobody => "anonymous".into(),
+    match Principal::read(bytes).map_or(Principal::Anonymous, |(principal, _)| principal) {
+        Principal::Anonymous => "anonymous".into(),
         Principal::Node => "node".into(),
         Principal::User(id) | Principal::NodeFor(id) => match name(id) {
             Some(name) => format!("\"{}\"", name.as_bytes().escape_ascii()),

@@ -19,7 +19,7 @@ use crate::wire::codec;
 /// variant numbers of [`CommandOf`] and [`OpOf`], which are stable.
 pub(in crate::kv) fn of(command: &[u8]) -> u32 {
     match Principal::read(command) {
-        Ok((Principal::Nobody, command)) => of_anonymous(command),
+        Ok((Principal::Anonymous, command)) => of_anonymous(command),
         Ok((_, command)) => of_anonymous(command).max(V2_DETAILED),
         Err(_) => V2_DETAILED,
     }

@@ -115,7 +115,7 @@ pub(crate) struct PluginProtocol {
 impl PluginProtocol {
     pub(crate) fn new(server: &dyn ProtocolServer, admitted: Admitted, turn: &Turn<'_>) -> Self {
         let line = ConnectionHandle {
-            client: turn.new_client(ConnectionIdentity::Nobody, 1),
+            client: turn.new_client(ConnectionIdentity::Anonymous, 1),
             address: turn.address,
             protocol: server.name(),
             is_encrypted: turn.is_encrypted,

@@ -311,7 +311,7 @@ impl Handshake {
             // The node's certificate was checked like a peer's.
             Caller::Node { .. } => return Some(Ok(ConnectionIdentity::Node)),
             Caller::Client | Caller::Peer(_) | Caller::Probe { .. } => {
-                return Some(Ok(ConnectionIdentity::Nobody));
+                return Some(Ok(ConnectionIdentity::Anonymous));
             }
         };
 
@@ -347,7 +347,7 @@ fn admit(
     Err(Box::new(match identified {
         Err(LoginError::Wrong(why)) => Welcome::Denied(why),
         Err(LoginError::NotNow(why)) => Welcome::Refused(why),
-        Ok(ConnectionIdentity::Nobody)
+        Ok(ConnectionIdentity::Anonymous)
             if slot != Slot::Spare && turn.service.turns_strangers_away() =>
         {
             Welcome::Denied(LOG_IN.into())

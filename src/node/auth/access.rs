@@ -114,7 +114,7 @@ pub(crate) fn decides_at_once<S: StateMachine>(
         _ if who.is_provisional() => false,
         Ask::Submit(_) | Ask::Query(_) | Ask::Status | Ask::Members | Ask::Snapshot => true,
         _ if S::revision_query().is_none() => true,
-        _ if who == ConnectionIdentity::Nobody && requires_login(shared) => true,
+        _ if who == ConnectionIdentity::Anonymous && requires_login(shared) => true,
         // Neither a cluster without users nor a node's own watch pays a read for each poll.
         Ask::Watch(_) => {
             !matches!(who, ConnectionIdentity::User(_)) && was_confirmed_recently(shared)
@@ -224,16 +224,16 @@ pub(crate) fn check_rights<S: StateMachine>(
     let principal = match who {
         ConnectionIdentity::Node => return Ok(ask),
         ConnectionIdentity::User(id) => Principal::User(id),
-        ConnectionIdentity::Nobody => Principal::Nobody,
+        ConnectionIdentity::Anonymous => Principal::Anonymous,
     };
     let denied = |why: &str| Err(Answer::Denied(why.to_string()));
 
-    if principal != Principal::Nobody
+    if principal != Principal::Anonymous
         && let Err(why) = shared.known_users.applied().allow_any(principal)
     {
         return Err(Answer::Denied(why));
     }
-    if principal == Principal::Nobody {
+    if principal == Principal::Anonymous {
         // The state machine would refuse too, but that would cost a log entry.
         if requires_login(shared) {
             return denied(LOG_IN);
@@ -247,7 +247,7 @@ pub(crate) fn check_rights<S: StateMachine>(
         {
             return denied("a client cannot set the principal of a request");
         }
-        Ask::Submit(_) | Ask::Query(_) | Ask::Watch(_) if principal == Principal::Nobody => {
+        Ask::Submit(_) | Ask::Query(_) | Ask::Watch(_) if principal == Principal::Anonymous => {
             return Ok(ask);
         }
         Ask::Submit(command) => return Ok(Ask::Submit(principal.with_header(command))),

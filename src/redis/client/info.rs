@@ -106,7 +106,7 @@ impl ClientInfo {
     /// The principal for requests made on this client's behalf.
     pub fn principal(&self) -> Principal {
         match self.user.load(Ordering::SeqCst) {
-            0 => Principal::Nobody,
+            0 => Principal::Anonymous,
             id => Principal::NodeFor(id),
         }
     }
@@ -117,7 +117,7 @@ impl ClientInfo {
     }
 
     pub fn who(&self) -> ConnectionIdentity {
-        self.principal().user().map_or(ConnectionIdentity::Nobody, ConnectionIdentity::User)
+        self.principal().user().map_or(ConnectionIdentity::Anonymous, ConnectionIdentity::User)
     }
 
     /// `default` for an unauthenticated client, as in Redis.
@@ -133,7 +133,7 @@ impl ClientInfo {
     pub fn set_user(&self, who: ConnectionIdentity) {
         let id = match who {
             ConnectionIdentity::User(id) => id,
-            ConnectionIdentity::Nobody | ConnectionIdentity::Node => 0,
+            ConnectionIdentity::Anonymous | ConnectionIdentity::Node => 0,
         };
         self.user.store(id, Ordering::SeqCst);
     }

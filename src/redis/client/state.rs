@@ -119,7 +119,7 @@ impl ClientState {
     }
 
     pub fn needs_auth(&self) -> bool {
-        self.info.principal() == Principal::Nobody && self.server.context.turns_strangers_away()
+        self.info.principal() == Principal::Anonymous && self.server.context.turns_strangers_away()
     }
 
     /// Requires administrator rights. Each command that calls this must be listed in
@@ -154,7 +154,7 @@ impl ClientState {
 
     /// Restores the state of a new connection.
     pub fn reset(&mut self) {
-        self.info.set_user(ConnectionIdentity::Nobody);
+        self.info.set_user(ConnectionIdentity::Anonymous);
         self.info.select(0);
         self.version = Version::Two;
         let mut attrs = self.info.attrs.lock();

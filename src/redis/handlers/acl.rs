@@ -208,7 +208,7 @@ fn dry_run(users: &Users, name: &[u8], database: u8, call: &[Bytes]) -> Value {
         return error;
     }
 
-    let principal = user.map_or(Principal::Nobody, |user| Principal::User(user.id));
+    let principal = user.map_or(Principal::Anonymous, |user| Principal::User(user.id));
     match check(users, principal, database, entry, call) {
         Ok(()) => Value::OK,
         Err(why) => Value::text(why),

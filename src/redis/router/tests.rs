@@ -279,7 +279,7 @@ fn an_upload_whose_client_left_while_it_waited_through_an_outage_is_not_logged()
 #[test]
 fn a_large_value_shares_no_batch_with_a_write_of_many_words() {
     let needs = |words: Vec<bytes::Bytes>| {
-        Task::new(Principal::Nobody, Job::single(0, words), |_, _| {}).needs()
+        Task::new(Principal::Anonymous, Job::single(0, words), |_, _| {}).needs()
     };
     let set = |len| needs(vec!["SET".into(), "k".into(), vec![0; len].into()]);
     let push = needs(["RPUSH"].iter().chain(&["k"; 5000]).map(|it| (*it).into()).collect());
@@ -622,7 +622,7 @@ fn a_callback_gets_all_replies_in_order_wherever_its_job_stops() {
             let found = Arc::new(Mutex::new(Vec::new()));
             let sink = found.clone();
             let job = Job::of(Mode::Pipeline, calls);
-            router.run(Task::new(Principal::Nobody, job, move |result, _| {
+            router.run(Task::new(Principal::Anonymous, job, move |result, _| {
                 *sink.lock() = result.unwrap().replies;
             }));
             for part in [0..first, first..second, second..4] {

@@ -85,7 +85,7 @@ fn granting_a_role_again_restores_what_kvcli_has_revoked() {
 #[test]
 fn authentication_needs_root_and_stays_enabled() {
     let mut table = Table::default();
-    let enable = |table: &mut Table| table.try_change(Principal::Nobody, Enable).unwrap_err();
+    let enable = |table: &mut Table| table.try_change(Principal::Anonymous, Enable).unwrap_err();
     assert_eq!(enable(&mut table), refusal::NO_ROOT);
     table.add_user(ROOT, &[]);
     assert_eq!(enable(&mut table), refusal::ROOT_LACKS_ROLE);

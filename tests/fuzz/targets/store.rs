@@ -47,7 +47,7 @@ fn tell(watch: Watch) {
         }
         machine.events()
     });
-    let question = (Principal::Nobody, watch);
+    let question = (Principal::Anonymous, watch);
     let answer = machine::Events::<Reply>::answer(&*EVENTS, &question, None);
     let (_, watch) = question;
     if let Some(Reply::Changes(told)) = answer {

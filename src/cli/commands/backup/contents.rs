@@ -44,7 +44,7 @@ impl Contents {
         let now_ms = unix_ms.map_or(store.last().time_ms, |unix_ms| store.time_at(unix_ms));
         let users = store.users();
         let admin = users.iter().find(|user| user.is_admin());
-        let by = admin.map_or(Principal::Nobody, |admin| Principal::User(admin.id));
+        let by = admin.map_or(Principal::Anonymous, |admin| Principal::User(admin.id));
         Ok(Arc::new(Self { store, now_ms, by }))
     }
 
@@ -133,7 +133,7 @@ mod tests {
             Kv::write_snapshot(&store.snapshot(), &mut bytes).unwrap();
             store.restore(&mut &bytes[..]).unwrap()
         });
-        let (now_ms, by) = (store.last().time_ms + HOUR_MS, Principal::Nobody);
+        let (now_ms, by) = (store.last().time_ms + HOUR_MS, Principal::Anonymous);
         let backup = Contents { store, now_ms, by };
         clerk.txn().put("due", "new").delete("later").commit().unwrap();
 

@@ -234,7 +234,7 @@ fn many_queued_writes_time_out_together_without_a_stack_overflow() {
 fn each_client_reopens_only_its_own_session_and_abandoned_writes_stay_silent() {
     let (mut all, now) = (dispatcher().with_clients(2), Duration::ZERO);
     let [first, second] = [(0, 40), (1, 41)].map(|(client, session)| {
-        all.begin_in(client, Principal::Nobody, now, write("x"), "write");
+        all.begin_in(client, Principal::Anonymous, now, write("x"), "write");
         let opening = asked(&mut all);
         answer(&mut all, &opening, reply(Reply::Opened(session)));
         let attempt = asked(&mut all);
@@ -346,7 +346,7 @@ fn a_request_that_a_server_finds_invalid_is_not_prolonged() {
 #[test]
 fn a_script_is_the_sole_copy_only_until_an_attempt_is_in_doubt() {
     let mut dispatcher = dispatcher();
-    dispatcher.begin_scripts(Principal::Nobody, Duration::ZERO, "body".into(), "script");
+    dispatcher.begin_scripts(Principal::Anonymous, Duration::ZERO, "body".into(), "script");
     let opening = asked(&mut dispatcher);
     answer(&mut dispatcher, &opening, reply(Reply::Opened(40)));
     for (is_sole, result) in [

@@ -73,12 +73,12 @@ impl Bench {
     }
 
     fn write(&mut self, words: &[&'static str]) {
-        self.dispatcher.begin_redis(Principal::Nobody, self.now, body(words), ());
+        self.dispatcher.begin_redis(Principal::Anonymous, self.now, body(words), ());
     }
 
     fn read(&mut self, words: &[&'static str]) {
         let query = request::query(&body(words));
-        self.dispatcher.begin_query(Principal::Nobody, self.now, query, ());
+        self.dispatcher.begin_query(Principal::Anonymous, self.now, query, ());
     }
 
     fn execute(&mut self, ask: &Ask) -> Answer {

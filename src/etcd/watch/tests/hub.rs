@@ -16,7 +16,7 @@ fn the_thread_serves_from_its_node_and_ends_streams_when_it_stops() {
     let written = node.put("k", "v");
     let (applied, events) = (node.index, node.kv.events());
     let (hub, peer) = (start(), Arc::new(Peer::default()));
-    let stream = hub.open(Principal::Nobody, false, peer.clone());
+    let stream = hub.open(Principal::Anonymous, false, peer.clone());
     stream.request(wrapped(pb::WatchUnion::Create(key("k", written))));
     let (fire, fired) = mpsc::sync_channel(1);
     let then = Box::new(move || fire.send(()).unwrap());
@@ -41,7 +41,7 @@ fn the_thread_serves_from_its_node_and_ends_streams_when_it_stops() {
     hub.stop();
     assert_eq!(*peer.status.lock(), Some(status::STOPPED));
     let late = Arc::new(Peer::default());
-    drop(hub.open(Principal::Nobody, false, late.clone()));
+    drop(hub.open(Principal::Anonymous, false, late.clone()));
     assert!(late.is_closed());
 }
 
@@ -49,7 +49,7 @@ fn the_thread_serves_from_its_node_and_ends_streams_when_it_stops() {
 fn a_client_that_asks_without_reading_is_ended() {
     let (hub, peer) = (start(), Arc::new(Peer::default()));
     peer.stall(true);
-    let stream = hub.open(Principal::Nobody, false, peer.clone());
+    let stream = hub.open(Principal::Anonymous, false, peer.clone());
     for _ in 0..110_000 {
         let progress = pb::WatchUnion::Progress(pb::WatchProgressRequest {});
         stream.request(wrapped(progress));

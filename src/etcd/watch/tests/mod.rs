@@ -198,7 +198,7 @@ impl Node {
     }
 
     fn open(&mut self) -> Arc<Peer> {
-        self.open_as(Principal::Nobody, false)
+        self.open_as(Principal::Anonymous, false)
     }
 
     fn queue(&mut self, peer: &Peer, request: pb::WatchUnion) {

@@ -103,10 +103,10 @@ fn a_lagging_follower_starts_a_watch_after_what_was_acknowledged() {
 #[test]
 fn without_a_leader_only_streams_that_require_one_end() {
     let mut node = Node::new();
-    let strict = node.open_as(Principal::Nobody, true);
+    let strict = node.open_as(Principal::Anonymous, true);
     node.create(&strict, key("k", 0));
     node.has_leader.store(false, Ordering::SeqCst);
-    let (patient, new) = (node.open(), node.open_as(Principal::Nobody, true));
+    let (patient, new) = (node.open(), node.open_as(Principal::Anonymous, true));
     node.create(&patient, key("k", 0));
     node.pass_seconds(1);
     assert!(!strict.is_closed() && !new.is_closed());
@@ -126,14 +126,14 @@ fn each_loss_of_the_leader_gives_old_and_new_streams_the_whole_time_for_an_elect
         let mut streams = Vec::new();
         for is_elected in std::iter::repeat_n(true, elections).chain([false]) {
             node.has_leader.store(false, Ordering::SeqCst);
-            streams.push(node.open_as(Principal::Nobody, true));
+            streams.push(node.open_as(Principal::Anonymous, true));
             // The time counts from the sweep that notices the loss.
             node.pass(engine::SWEEP);
             node.pass(LEADERLESS - engine::SWEEP);
             assert!(streams.iter().all(|stream| !stream.is_closed()), "a stream has ended early");
 
             // A late stream does not extend the time.
-            streams.push(node.open_as(Principal::Nobody, true));
+            streams.push(node.open_as(Principal::Anonymous, true));
             node.has_leader.store(is_elected, Ordering::SeqCst);
             node.pass(engine::SWEEP);
             for stream in &streams {

@@ -141,7 +141,7 @@ fn settings_need_an_administrator_or_a_node() {
         (Maintenance::MemoryLimit { bytes: None }, true),
         (Maintenance::Clock { offset_ms: 1, may_go_back: true }, true),
     ] {
-        let is_denied = [Principal::Node, admin, writer, backup, Principal::Nobody].map(|by| {
+        let is_denied = [Principal::Node, admin, writer, backup, Principal::Anonymous].map(|by| {
             let reply = client.replica.apply_encoded(&by.with_header(&command.to_bytes()));
             matches!(reply, Reply::Denied(_))
         });

@@ -38,7 +38,7 @@ impl Client {
         let Reply::Opened(session) = replica.apply_encoded(&open) else {
             panic!("a session must open");
         };
-        Self { replica, session, seq: 0, principal: Principal::Nobody }
+        Self { replica, session, seq: 0, principal: Principal::Anonymous }
     }
 
     pub(super) fn numbers(&mut self) -> SessionSeq {

@@ -19,7 +19,7 @@ fn a_redis_read_on_a_copy_needs_its_rights_and_cannot_write() {
         (user, "GET own", "$1 v"),
         (user, "GET foreign", "-NOPERM"),
         (user, "DEL own", "Refused"),
-        (Principal::Nobody, "DBSIZE", "Denied"),
+        (Principal::Anonymous, "DBSIZE", "Denied"),
         (Principal::NodeFor(9), "DBSIZE", "Denied"),
     ] {
         for now_ms in [None, Some(0)] {

@@ -580,7 +580,7 @@ fn a_user_neither_lists_the_grants_of_others_nor_compacts_without_writing_databa
 fn only_a_node_adds_a_key_for_tokens() {
     let mut client = limited_user();
     let add = Administration::AddTokenKey([7; 32]).to_bytes();
-    for sender in [Principal::Nobody, client.principal, ADMIN, Principal::Node] {
+    for sender in [Principal::Anonymous, client.principal, ADMIN, Principal::Node] {
         client.replica.apply_encoded(&sender.with_header(&add));
         client.restart();
         let keys = client.replica.kv.users.token_keys();

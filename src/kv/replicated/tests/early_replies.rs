@@ -184,7 +184,7 @@ fn a_refused_import_or_change_of_roles_delays_no_renewal() {
 fn an_anonymous_renewal_is_early_until_its_lease_runs_out_or_a_user_exists() {
     let mut client = Client::newest();
     let id = client.grant(0).unwrap();
-    let renewal = (Principal::Nobody, Action::Etcd(Request::Renew(vec![id])));
+    let renewal = (Principal::Anonymous, Action::Etcd(Request::Renew(vec![id])));
     for (action, expected) in [
         (Action::ExpireAfter(10_000), 2),
         (Action::ExpireAfter(10_001), 0),

@@ -310,7 +310,7 @@ fn a_local_read_stays_within_its_share_of_the_budget() {
     // This is enough to read the value about 40 times.
     client.replica.kv.local.max_work = 20 << 20;
     let request = Request::Op(all(vec![Op::Range(everything(0)); 16]));
-    let read = |shares| client.replica.kv.read_etcd(Principal::Nobody, &request, shares);
+    let read = |shares| client.replica.kv.read_etcd(Principal::Anonymous, &request, shares);
     assert!(matches!(read(8), Err(Refusal::Exceeded(_))));
     assert!(read(1).is_ok());
 }

@@ -145,7 +145,7 @@ fn every_request_needs_an_existing_user() {
         Request::Leases,
         Request::Revision,
     ] {
-        let refusals = [client.principal, Principal::Nobody, Principal::NodeFor(9)]
+        let refusals = [client.principal, Principal::Anonymous, Principal::NodeFor(9)]
             .map(|principal| client.copy_as(principal).send(request.clone()).err());
         let expected = [None, Some(Refusal::NoLogin), Some(Refusal::UnknownUser)];
         assert_eq!(refusals, expected, "{request:?}");

@@ -154,7 +154,7 @@ fn reads_change_the_state_only_through_a_sample_that_a_node_logs() {
     assert_eq!(client.replica.kv.digest(), before);
     let (_, sample) = client.replica.kv.due().unwrap();
     let bare = sample.slice_ref(Principal::read(&sample).unwrap().1);
-    for principal in [Principal::Nobody, Principal::User(1), Principal::NodeFor(1)] {
+    for principal in [Principal::Anonymous, Principal::User(1), Principal::NodeFor(1)] {
         assert!(read_sample::decode(&principal.with_header(&bare)).is_none());
     }
     client.redis("DEL deleted");

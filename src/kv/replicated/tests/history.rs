@@ -43,7 +43,7 @@ impl Client {
 
     /// Answers a watch as a node does.
     pub(super) fn watch(&self, watch: Watch) -> Option<Reply> {
-        let (kv, question) = (&self.replica.kv, (Principal::Nobody, watch));
+        let (kv, question) = (&self.replica.kv, (Principal::Anonymous, watch));
         match kv.events().needs_complete(&question, None) {
             true => kv.complete_events().answer(&question, None),
             false => kv.events().answer(&question, None),

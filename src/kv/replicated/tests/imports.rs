@@ -281,7 +281,7 @@ fn a_watch_that_waits_during_an_import_gets_all_its_changes() {
     let mut told = 0;
     let is_complete = events.since(looked, &mut |_| told += 1);
     assert!(!is_complete || told == 2);
-    let reply = events.answer(&(Principal::Nobody, watch), Some(looked));
+    let reply = events.answer(&(Principal::Anonymous, watch), Some(looked));
     assert!(matches!(reply, Some(Reply::Changes(it)) if it.changes.len() == 2));
 }
 

@@ -156,7 +156,8 @@ fn a_watch_from_before_a_fork_ends_and_a_later_one_sees_changes() {
     let (fork, looked) = (new.kv.revision(), new.at.index);
     new.take_steps(vec![put(Life::UntilDeleted)]);
     let events = new.kv.events();
-    let answer = |from, looked| events.answer(&(Principal::Nobody, Watch::key("k", from)), looked);
+    let answer =
+        |from, looked| events.answer(&(Principal::Anonymous, Watch::key("k", from)), looked);
     for (from, looked) in [(2, None), (50, None), (2, Some(1))] {
         let forgotten = Some(Reply::Forgotten(fork + 1));
         assert_eq!(answer(from, looked), forgotten, "an old watch goes on");
@@ -171,7 +172,7 @@ fn a_watch_from_before_a_fork_ends_and_a_later_one_sees_changes() {
 #[test]
 fn clients_can_neither_fork_nor_raise_the_cluster_version_early() {
     let fork = Maintenance::Fork { unix_ms: NOW_MS }.to_bytes();
-    for by in [Principal::Nobody, Principal::User(1), Principal::NodeFor(1)] {
+    for by in [Principal::Anonymous, Principal::User(1), Principal::NodeFor(1)] {
         let reply = Replica::at_version_3().apply_encoded(&by.with_header(&fork));
         assert!(matches!(reply, Reply::Denied(_)), "{reply:?}");
         for command in [&fork, &Command::Raise { cluster_version: 3 }.to_bytes()] {

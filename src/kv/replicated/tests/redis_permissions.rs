@@ -169,7 +169,7 @@ fn commands_about_all_keys_or_the_cluster_need_a_right_without_a_prefix() {
 
 #[test]
 fn even_a_command_without_keys_needs_an_existing_user() {
-    for principal in [Principal::Nobody, Principal::NodeFor(9)] {
+    for principal in [Principal::Anonymous, Principal::NodeFor(9)] {
         let mut client = user(0).copy_as(principal);
         assert!(client.query(job(0, "DBSIZE")).starts_with("Denied"));
         assert!(client.redis("DBSIZE").starts_with("Denied"));

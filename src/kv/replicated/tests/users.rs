@@ -88,12 +88,12 @@ fn is_denied(reply: &Reply) -> bool {
 #[test]
 fn anonymous_clients_are_denied_once_a_user_exists() {
     let mut guarded = Guarded::new();
-    let session = guarded.open(Principal::Nobody);
+    let session = guarded.open(Principal::Anonymous);
     let denied = Reply::Denied(LOG_IN.into());
-    assert_eq!(guarded.execute(Principal::Nobody, session, put("k")), denied);
-    let size = guarded.query(Principal::Nobody, &Query::Size);
+    assert_eq!(guarded.execute(Principal::Anonymous, session, put("k")), denied);
+    let size = guarded.query(Principal::Anonymous, &Query::Size);
     assert_eq!(size, denied);
-    assert_eq!(guarded.query(Principal::Nobody, &Query::Get { key: "k".into() }), denied);
+    assert_eq!(guarded.query(Principal::Anonymous, &Query::Get { key: "k".into() }), denied);
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_user_cannot_use_the_session_of_another_user() {
 #[test]
 fn a_node_session_executes_each_request_with_the_rights_of_its_user() {
     let mut guarded = Guarded::new();
-    let session = guarded.open(Principal::Nobody);
+    let session = guarded.open(Principal::Anonymous);
     let (admin, ann) = (Principal::NodeFor(guarded.admin), Principal::NodeFor(guarded.ann));
     assert_eq!(guarded.execute(admin, session, put("b")), Reply::Done);
     assert!(is_denied(&guarded.execute(ann, session, put("b"))));

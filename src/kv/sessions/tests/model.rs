@@ -173,7 +173,7 @@ impl Pair {
 fn sessions_match_a_plain_list_whenever_expired_ones_are_purged_or_a_snapshot_is_restored() {
     let mut random = ChaCha8Rng::seed_from_u64(1);
     let mut below = |end: u64| random.next_u64() % end;
-    let users = [Principal::Nobody, Principal::User(7)];
+    let users = [Principal::Anonymous, Principal::User(7)];
     let empty = bytes_of(&Reply::Done);
     let mut pair = Pair {
         table: Sessions::default(),

@@ -306,7 +306,7 @@ fn below_the_minimum_version_only_the_revision_is_read() {
     let mut leader = Leader::below_minimum(3);
     assert_eq!(leader.read("data".into()), 0, "data is read below the minimum");
     assert!(!leader.0.output(ReadyFilter::MESSAGES).left.work, "the apply loop would spin");
-    for principal in [Principal::Nobody, Principal::Node] {
+    for principal in [Principal::Anonymous, Principal::Node] {
         assert_eq!(leader.read(principal.with_header(&"revision".into())), 1, "a login waits");
     }
 

@@ -131,7 +131,7 @@ fn users_have_exactly_the_rights_of_their_roles_after_any_changes() {
             let change = random_change(&mut dice);
             let sender = dice.pick(&[ROOT, ROOT, ROOT, ROOT, "ann", "anonymous"]);
             let user = table.users.named(sender);
-            let principal = user.map_or(Principal::Nobody, |it| Principal::NodeFor(it.id));
+            let principal = user.map_or(Principal::Anonymous, |it| Principal::NodeFor(it.id));
             let result = table.try_change(principal, change.clone());
             let expected = model.change(sender, change.clone());
             assert_eq!(result.ok(), expected, "seed {seed}: {sender} sends {change:?}");

@@ -209,7 +209,7 @@ impl Generator {
             self.native_request();
             if round == 70 {
                 self.maintain(Maintenance::ShortFork { unix_ms: EPOCH_MS });
-                self.log_in(Principal::Nobody);
+                self.log_in(Principal::Anonymous);
             }
         }
     }

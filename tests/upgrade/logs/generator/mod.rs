@@ -50,13 +50,13 @@ impl Generator {
             log: Log { name: name.into(), identity, steps: Vec::new() },
             random: ChaCha8Rng::seed_from_u64(seed.into()).into(),
             time_ms: 0,
-            client: Client { principal: Principal::Nobody, session: 0 },
+            client: Client { principal: Principal::Anonymous, session: 0 },
             leases: vec![1],
         };
         if version > 1 {
             generator.raise(version);
         }
-        generator.log_in(Principal::Nobody);
+        generator.log_in(Principal::Anonymous);
         generator
     }
 

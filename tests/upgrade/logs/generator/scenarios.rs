@@ -102,7 +102,7 @@ fn upgrade(version: u32) -> Log {
     ] {
         generator.maintain(command);
         generator.execute(generator.op());
-        generator.log_in(Principal::Nobody);
+        generator.log_in(Principal::Anonymous);
         generator.run("CLOCK");
         generator.repeat(30, Generator::any_request);
     }
@@ -173,7 +173,7 @@ impl Generator {
             let lowest_unanswered = 1 + self.below(self.pick(&[1, 1, 4]));
             let command = match self.below(20) {
                 0 | 1 => {
-                    sessions.push(self.log_in(Principal::Nobody).session);
+                    sessions.push(self.log_in(Principal::Anonymous).session);
                     continue;
                 }
                 2 => Command::KeepAlive { session, lowest_unanswered },
@@ -188,11 +188,11 @@ impl Generator {
             self.submit(&command.to_bytes());
         }
         for idle_ms in [4999, 5000, 5001] {
-            self.log_in(Principal::Nobody);
+            self.log_in(Principal::Anonymous);
             self.time_ms += idle_ms;
             self.run("SET a 1");
         }
-        self.log_in(Principal::Nobody);
+        self.log_in(Principal::Anonymous);
         for (key_len, len) in [(64, 320), (65, 1), (1, 321)] {
             let key = "k".repeat(key_len);
             let value = "v".repeat(len);

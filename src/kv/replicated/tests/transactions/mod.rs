@@ -79,7 +79,7 @@ impl Store {
 
     fn changes(&self, watch: &Watch) -> Vec<Change> {
         match self.answer(watch).unwrap_or_else(|| {
-            self.replica.kv.events().nothing(&(Principal::Nobody, watch.clone()))
+            self.replica.kv.events().nothing(&(Principal::Anonymous, watch.clone()))
         }) {
             Reply::Changes(Changes { changes, .. }) => changes,
             other => panic!("there must be changes: {other:?}"),
@@ -402,7 +402,10 @@ fn cluster_version_1_refuses_transactions_and_watches_and_keeps_its_snapshots() 
     let query = Query::Transact(Transaction::default()).to_bytes();
     assert_eq!(replica.kv.query(0, &query), Reply::NotYet);
     let watch = Watch::key("k", 1);
-    assert_eq!(replica.kv.events().answer(&(Principal::Nobody, watch), None), Some(Reply::NotYet));
+    assert_eq!(
+        replica.kv.events().answer(&(Principal::Anonymous, watch), None),
+        Some(Reply::NotYet)
+    );
     assert_eq!(super::snapshots::written(&replica.kv)[8], 1);
     replica.apply(&Command::Raise { cluster_version: 2 });
     assert_eq!(super::snapshots::written(&replica.kv)[8], 2);

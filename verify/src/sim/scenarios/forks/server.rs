@@ -285,7 +285,7 @@ impl Site {
         let mut intake = Intake::new(process.parts.hub.clone());
         let waiter = process.outbox.reply_handle(from);
         let client = self.client_of(from);
-        let by = client.map_or(Principal::Nobody, |c| self.clients[c].by);
+        let by = client.map_or(Principal::Anonymous, |c| self.clients[c].by);
         match ask {
             Ask::Submit(command) => intake.submit(by.with_header(&command), ATTEMPT, waiter),
             Ask::Query(query) => intake.query(by.with_header(&query), ATTEMPT, waiter),

@@ -52,7 +52,7 @@ impl Site {
         if self.clients[c].by == Principal::Node || self.random.chance(0.3) {
             let users = self.some_users();
             self.clients[c].by =
-                users.named(USER).map_or(Principal::Nobody, |user| Principal::User(user.id));
+                users.named(USER).map_or(Principal::Anonymous, |user| Principal::User(user.id));
             self.reconnect(c);
         }
         Ok(if self.random.chance(0.5) {
