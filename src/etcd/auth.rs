@@ -187,7 +187,7 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
     let permits = permits.ok_or(status::TOO_MANY_REQUESTS)?;
 
     let pb::AuthenticateRequest { name, password } = decode(message)?;
-    if !caller.server.context.turns_strangers_away() {
+    if !caller.server.context.refuses_anonymous() {
         return Err(status::AUTH_NOT_ENABLED);
     }
     // An empty password would be taken for a verified client certificate.
@@ -245,7 +245,7 @@ pub(super) fn auth_status(caller: Caller, message: Bytes) -> Started {
     let pb::AuthStatusRequest {} = decode(message)?;
     caller.respond(&pb::AuthStatusResponse {
         header: cluster::look_publicly(&caller).1,
-        enabled: caller.server.context.turns_strangers_away(),
+        enabled: caller.server.context.refuses_anonymous(),
         auth_revision: 1,
     });
     Ok(None)

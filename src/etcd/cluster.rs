@@ -29,7 +29,7 @@ pub(super) fn look(caller: &Caller) -> (client::Status, Option<pb::ResponseHeade
 pub(super) fn look_publicly(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
     let (node, header) = look(caller);
     let context = &caller.server.context;
-    if caller.principal == Principal::Anonymous && context.turns_strangers_away() {
+    if caller.principal == Principal::Anonymous && context.refuses_anonymous() {
         (node, Some(caller.server.headers.at(0)))
     } else {
         (node, header)

@@ -163,7 +163,7 @@ impl grpc::Service for Calls {
     fn must_hurry(&self) -> bool {
         !self.shared.is_trusted.load(Ordering::Relaxed)
             && !self.http.as_ref().is_some_and(Requests::is_authenticated)
-            && self.server.context.turns_strangers_away()
+            && self.server.context.refuses_anonymous()
     }
 
     /// As in HTTP/1, a request with credentials may send its body before they are checked.

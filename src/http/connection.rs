@@ -32,7 +32,7 @@ fn lacks_credentials(context: &NodeContext, request: &Request) -> bool {
         Method::Post => request.token.is_some(),
         _ => request.login.is_some(),
     };
-    !has_credentials && context.turns_strangers_away()
+    !has_credentials && context.refuses_anonymous()
 }
 
 /// Refuses a body of at least `len` bytes, so that the node buffers none without credentials.
@@ -86,8 +86,7 @@ impl Connection {
     }
 
     fn awaits_login(&self) -> bool {
-        !self.is_authenticated.load(Ordering::SeqCst)
-            && self.worker.context().turns_strangers_away()
+        !self.is_authenticated.load(Ordering::SeqCst) && self.worker.context().refuses_anonymous()
     }
 
     /// Handles a request whose body is incomplete, and has at least `len` bytes.

@@ -159,7 +159,7 @@ fn unavailable(id: NodeId, why: &str) -> Response {
 /// Serves another node's request.
 pub fn answer(context: &NodeContext, overview: &Overview, request: &[u8]) -> Answer {
     match codec::decode::<StatusRequest>(&request[MAGIC.len()..]) {
-        Ok(request) if request.is_anonymous && context.turns_strangers_away() => {
+        Ok(request) if request.is_anonymous && context.refuses_anonymous() => {
             Answer::Denied(LOG_IN.into())
         }
         Ok(request) if request.id == overview.status.id => {

@@ -103,7 +103,7 @@ impl Requests {
             return refuse(&call, is_head, &Response::text(Status::BadRequest, why));
         }
 
-        let awaits_login = !self.is_authenticated() && self.worker.context().turns_strangers_away();
+        let awaits_login = !self.is_authenticated() && self.worker.context().refuses_anonymous();
         let is_read = matches!(request.method, Method::Get | Method::Head);
         let request = Request { body, ..request };
         if request.path.starts_with("/keys") && (is_read || awaits_login) {

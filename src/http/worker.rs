@@ -326,7 +326,7 @@ impl Batch<'_> {
 
         // These routes return no data without a token. A page cannot log in unnoticed, because a
         // browser sends its origin with every POST.
-        let takes_any_host = context.turns_strangers_away()
+        let takes_any_host = context.refuses_anonymous()
             && matches!(route, Route::Gateway | Route::Ready { is_verbose: false })
             && exchange.request.origin.is_none();
         // Check this first, so that another site cannot even test passwords.
@@ -345,7 +345,7 @@ impl Batch<'_> {
             return exchange.respond(Response::text(Status::Forbidden, why));
         }
 
-        if !context.turns_strangers_away() || route.is_public() || is_at_metrics_port {
+        if !context.refuses_anonymous() || route.is_public() || is_at_metrics_port {
             return self.answer(route, Principal::Anonymous, exchange);
         }
 
@@ -381,7 +381,7 @@ impl Batch<'_> {
             Route::Ready { is_verbose } => {
                 let verbosity = if is_verbose {
                     Verbosity::All
-                } else if context.turns_strangers_away() {
+                } else if context.refuses_anonymous() {
                     Verbosity::Nothing
                 } else {
                     Verbosity::OnFailure

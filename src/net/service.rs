@@ -46,7 +46,7 @@ pub trait Service: Send {
     }
 
     /// Whether clients that have not logged in are refused.
-    fn turns_strangers_away(&self) -> bool {
+    fn refuses_anonymous(&self) -> bool {
         false
     }
 

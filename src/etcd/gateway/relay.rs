@@ -251,7 +251,7 @@ impl Relay {
                 // busy.
                 let mut call = server.open(self.route.method, credentials, self.clone());
                 let is_trusted = self.shared.is_trusted.load(Ordering::Relaxed);
-                let is_unauthenticated = !is_trusted && server.context.turns_strangers_away();
+                let is_unauthenticated = !is_trusted && server.context.refuses_anonymous();
                 let requests = if call.is_refused() {
                     Ok(Vec::new())
                 } else if is_unauthenticated && body.len() > MAX_UNAUTHENTICATED_BODY {

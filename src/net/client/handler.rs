@@ -115,7 +115,7 @@ pub struct NodeContext {
 
 impl NodeContext {
     /// Whether clients that have not logged in are refused.
-    pub fn turns_strangers_away(&self) -> bool {
+    pub fn refuses_anonymous(&self) -> bool {
         self.requires_login || !self.api.users().is_empty()
     }
 

@@ -348,7 +348,7 @@ fn admit(
         Err(LoginError::Wrong(why)) => Welcome::Denied(why),
         Err(LoginError::NotNow(why)) => Welcome::Refused(why),
         Ok(ConnectionIdentity::Anonymous)
-            if slot != Slot::Spare && turn.service.turns_strangers_away() =>
+            if slot != Slot::Spare && turn.service.refuses_anonymous() =>
         {
             Welcome::Denied(LOG_IN.into())
         }

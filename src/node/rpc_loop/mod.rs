@@ -151,7 +151,7 @@ impl<S: StateMachine> Service for NodeService<S> {
         });
     }
 
-    fn turns_strangers_away(&self) -> bool {
+    fn refuses_anonymous(&self) -> bool {
         access::requires_login(&self.shared)
     }
 

@@ -119,7 +119,7 @@ impl ClientState {
     }
 
     pub fn needs_auth(&self) -> bool {
-        self.info.principal() == Principal::Anonymous && self.server.context.turns_strangers_away()
+        self.info.principal() == Principal::Anonymous && self.server.context.refuses_anonymous()
     }
 
     /// Requires administrator rights. Each command that calls this must be listed in

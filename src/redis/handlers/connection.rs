@@ -68,7 +68,7 @@ pub fn auth(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let default = Bytes::from_static(DEFAULT_USER.as_bytes());
     let (user, password) = match &args[1..] {
         [user, password] => (user, password),
-        [_] if !client.server.context.turns_strangers_away() => {
+        [_] if !client.server.context.refuses_anonymous() => {
             return Value::error(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
@@ -87,7 +87,7 @@ pub fn auth(client: &mut ClientState, args: &[Bytes]) -> Plan {
 
 /// The first call returns a login plan. The command is then dispatched again and finds the result.
 fn authenticate(client: &ClientState, user: &Bytes, password: &Bytes) -> ControlFlow<Plan> {
-    if !client.server.context.turns_strangers_away() && &user[..] == DEFAULT_USER.as_bytes() {
+    if !client.server.context.refuses_anonymous() && &user[..] == DEFAULT_USER.as_bytes() {
         return Continue(());
     }
 
