@@ -50,7 +50,7 @@ impl<S: StateMachine> fmt::Debug for Handle<S> {
 impl<S: StateMachine> Handle<S> {
     /// Starts a thread for each task.
     pub(super) fn start_threads(parts: Parts<S>, receivers: Receivers) -> Result<Self, StartError> {
-        let shared = parts.hub;
+        let shared = parts.shared;
         let writer = parts.replicator;
         let worker = parts.courier;
 

@@ -87,8 +87,8 @@ impl<const QUICK: bool> Node<QUICK> {
         let core = config.raft(seed * 10 + id).unwrap();
         let parts = assemble(config, core, machine, opened.unwrap(), env, NOW.get()).unwrap();
         Self {
-            intake: Mutex::new(Intake::new(parts.hub.clone())),
-            shared: parts.hub,
+            intake: Mutex::new(Intake::new(parts.shared.clone())),
+            shared: parts.shared,
             ticker: Mutex::new(parts.ticker),
             log_writer: Mutex::new(parts.replicator),
             stall: Mutex::new(None),

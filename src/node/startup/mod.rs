@@ -347,25 +347,25 @@ pub(super) fn launch<S: StateMachine>(
     let stored = (opened.storage, opened.recovered);
     let parts = assemble(config, core, machine, stored, env, sync::now())?;
 
-    parts.hub.has_front_ends.store(opened.has_front_ends, Ordering::Relaxed);
-    parts.hub.membership.set_allowlist(opened.allowlist);
+    parts.shared.has_front_ends.store(opened.has_front_ends, Ordering::Relaxed);
+    parts.shared.membership.set_allowlist(opened.allowlist);
     if opened.awaits_former_peers {
         log::info!(
             "the data directory is empty: this node founds a cluster in {FORMER_PEERS_WAIT:?}, \
              unless a member of an earlier one dials it"
         );
-        let ticks = parts.hub.config.ticks(FORMER_PEERS_WAIT) as u32;
-        parts.hub.update(|replica| replica.campaign_if_alone(ticks));
+        let ticks = parts.shared.config.ticks(FORMER_PEERS_WAIT) as u32;
+        parts.shared.update(|replica| replica.campaign_if_alone(ticks));
     }
 
-    parts.hub.resume_after_stop()?;
+    parts.shared.resume_after_stop()?;
     // The log that a recovery has copied is committed. Old founders are refused only once the
     // configuration in it is.
-    if parts.hub.with_raft(|raft| raft.commit() < origin && origin <= raft.last().index) {
-        parts.hub.update(|replica| replica.restore_commit(origin));
+    if parts.shared.with_raft(|raft| raft.commit() < origin && origin <= raft.last().index) {
+        parts.shared.update(|replica| replica.restore_commit(origin));
     }
 
-    let marker = real_disk.map(|disk| Marker::start(&parts.hub, disk));
+    let marker = real_disk.map(|disk| Marker::start(&parts.shared, disk));
     let mut handle = Handle::start_threads(parts, receivers)?;
     if let Some(marker) = marker {
         handle.threads.start("marker", |shared| marker.run(shared))?;

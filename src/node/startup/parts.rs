@@ -27,7 +27,7 @@ use crate::storage::{Recovered, SnapshotInfo, Snapshots, Storage};
 /// An assembled node that is not running yet.
 pub struct Parts<S: StateMachine> {
     /// The state that the tasks share.
-    pub hub: Arc<Shared<S>>,
+    pub shared: Arc<Shared<S>>,
     /// Carries out `Task::Replicate`.
     pub replicator: LogWriter,
     /// Carries out `Task::Carry`.
@@ -114,7 +114,7 @@ pub fn assemble<S: StateMachine>(
     }
 
     Ok(Parts {
-        hub: Arc::new(shared),
+        shared: Arc::new(shared),
         replicator: LogWriter::new(storage),
         courier: IoWorker::default(),
         taker: Snapshotter::new(),

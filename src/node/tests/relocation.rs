@@ -252,7 +252,7 @@ fn without_threads(config: Config, machine: Machine, opened: Opened) -> Arc<Shar
     };
     let core = config.raft(0).unwrap();
     let stored = (opened.storage, opened.recovered);
-    assemble(config, core, machine, stored, env, sync::now()).unwrap().hub
+    assemble(config, core, machine, stored, env, sync::now()).unwrap().shared
 }
 
 /// A transport without a running event loop, which can only probe and ask.

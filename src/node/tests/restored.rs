@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     fn node(&self, id: NodeId) -> &Shared<Kv> {
-        &self.nodes[&id].hub
+        &self.nodes[&id].shared
     }
 
     /// Runs all tasks and delivers all messages, while time stands still.
@@ -116,18 +116,18 @@ impl Cluster {
         let mut is_busy = true;
         while std::mem::take(&mut is_busy) {
             for node in self.nodes.values_mut() {
-                is_busy |= node.replicator.step(&node.hub).unwrap();
-                is_busy |= node.courier.step(&node.hub).unwrap();
-                is_busy |= node.taker.step(&node.hub);
-                is_busy |= node.hub.begin_apply();
-                node.hub.finish_apply().unwrap();
-                node.hub.update_and_send(|_| ());
+                is_busy |= node.replicator.step(&node.shared).unwrap();
+                is_busy |= node.courier.step(&node.shared).unwrap();
+                is_busy |= node.taker.step(&node.shared);
+                is_busy |= node.shared.begin_apply();
+                node.shared.finish_apply().unwrap();
+                node.shared.update_and_send(|_| ());
             }
 
             let messages = std::mem::take(&mut *self.outbox.0.lock());
             for message in messages.into_iter().filter(self.delivers) {
                 if let Some(node) = self.nodes.get(&message.to) {
-                    node.hub.update_and_send(|replica| replica.step(message));
+                    node.shared.update_and_send(|replica| replica.step(message));
                     is_busy = true;
                 }
             }

@@ -277,9 +277,9 @@ impl World {
             Err(error) => return self.start_failed(n, &error),
         };
         if let Some(last) = snapshot {
-            let machine = parts.hub.with_machine(|machine| machine.kv.clone());
+            let machine = parts.shared.with_machine(|machine| machine.kv.clone());
             self.checks.snapshot(n, last, &machine)?;
-            parts.hub.with_machine(Recorded::take_states);
+            parts.shared.with_machine(Recorded::take_states);
         }
         self.nodes[n].running = Some(Running::new(parts, handshakes, outbox, node_clock));
         self.begin_to_join(n);

@@ -188,7 +188,7 @@ impl Running {
         node_clock: NodeClock,
     ) -> Self {
         let Parts {
-            hub: shared,
+            shared,
             replicator: log_writer,
             courier: io_worker,
             taker: snapshotter,

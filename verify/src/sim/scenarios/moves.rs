@@ -39,7 +39,7 @@ struct Process {
 
 impl Process {
     fn with_raft<T>(&self, look: impl FnOnce(&Raft) -> T) -> T {
-        self.parts.hub.with_raft(look)
+        self.parts.shared.with_raft(look)
     }
 
     fn dials(&self, id: NodeId) -> Option<String> {
@@ -52,14 +52,14 @@ impl Process {
 
     /// Runs the tasks that are woken.
     fn work(&mut self) {
-        let Parts { hub, replicator, courier, .. } = &mut self.parts;
+        let Parts { shared, replicator, courier, .. } = &mut self.parts;
         for task in self.outbox.take_woken() {
             match task {
-                Task::Replicate => while replicator.step(hub).expect("the disk works") {},
-                Task::Carry => while courier.step(hub).expect("the disk works") {},
+                Task::Replicate => while replicator.step(shared).expect("the disk works") {},
+                Task::Carry => while courier.step(shared).expect("the disk works") {},
                 Task::Apply => {
-                    while hub.begin_apply() {
-                        hub.finish_apply().expect("the store works");
+                    while shared.begin_apply() {
+                        shared.finish_apply().expect("the store works");
                     }
                 }
                 _ => {}
@@ -167,7 +167,7 @@ impl Site {
 
         for at in &addresses {
             let process = self.processes.get_mut(at).expect("it is listed");
-            process.parts.ticker.step(&process.parts.hub, now);
+            process.parts.ticker.step(&process.parts.shared, now);
             process.work();
             self.deliver(&self.processes[at]);
             if self.random.below(SURVEY) == 0 {
@@ -183,7 +183,7 @@ impl Site {
     fn deliver(&self, from: &Process) {
         for envelope in from.outbox.take_messages() {
             if let Some(to) = self.reached(from, envelope.to) {
-                let mut intake = Intake::new(to.parts.hub.clone());
+                let mut intake = Intake::new(to.parts.shared.clone());
                 intake.message(envelope);
                 intake.flush();
             }
@@ -191,7 +191,8 @@ impl Site {
         for answer in from.outbox.take_probes() {
             let probed = self.processes.get(NEW_ADDRESS).ok_or("no node listens".to_string());
             answer(
-                probed.map(|probed| probed.parts.hub.introduction(raftkv::node::Standing::Member)),
+                probed
+                    .map(|probed| probed.parts.shared.introduction(raftkv::node::Standing::Member)),
             );
         }
     }
@@ -211,12 +212,12 @@ impl Site {
             leaders: leaders.collect(),
             connected: (1..=self.size).filter(|id| self.reached(process, *id).is_some()).collect(),
         };
-        steps::locate_peers(&process.parts.hub, &view);
+        steps::locate_peers(&process.parts.shared, &view);
 
         if at == NEW_ADDRESS {
             let request = ChangeRequest::Move { id: member(process).id, address: at.into() };
             for asked in self.processes.values() {
-                asked.parts.hub.change(request.clone(), true, Box::new(drop));
+                asked.parts.shared.change(request.clone(), true, Box::new(drop));
             }
         }
     }
@@ -234,7 +235,7 @@ impl Site {
                 let sender = sender.clone();
                 let waiter =
                     steps::Waiter::Local(Box::new(move |outcome| drop(sender.send(outcome))));
-                let mut intake = Intake::new(leader.parts.hub.clone());
+                let mut intake = Intake::new(leader.parts.shared.clone());
                 intake.submit(command.clone(), Duration::from_secs(1), waiter);
                 intake.flush();
             }

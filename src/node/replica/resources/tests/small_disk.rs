@@ -36,7 +36,7 @@ fn compacts(log: u64, room: u64) -> bool {
     };
     let opened = (opened.storage, opened.recovered);
     let parts = assemble(config(), core, store, opened, env, sync::now()).unwrap();
-    let shared = &*parts.hub;
+    let shared = &*parts.shared;
     shared
         .replica()
         .note_resources(Some(Resources { snapshot_bytes: STORE, ..Resources::default() }));

@@ -75,7 +75,7 @@ impl Site {
         let process = self.process(n);
         let decided = process.logins.decided.clone();
         let ask = Ask::Query(Query::Size.to_bytes());
-        process.parts.hub.authorize(ask, who, ATTEMPT, move |result| {
+        process.parts.shared.authorize(ask, who, ATTEMPT, move |result| {
             decided.lock().push((connection, Decision::Authorized(result.who)));
         });
         self.process_output(n)
@@ -83,7 +83,7 @@ impl Site {
 
     /// Sends the read that waiting logins need, as the node's confirmer does.
     pub(super) fn ask_leader(&mut self, n: usize) {
-        let Some(read) = self.process(n).parts.hub.begin_confirmation() else {
+        let Some(read) = self.process(n).parts.shared.begin_confirmation() else {
             return;
         };
         self.last_id += 1;
@@ -98,7 +98,7 @@ impl Site {
             return Ok(());
         };
         if let Some(read) = process.logins.reads.remove(&to.attempt) {
-            process.parts.hub.finish_confirmation(&read, answer);
+            process.parts.shared.finish_confirmation(&read, answer);
         }
         self.process_output(to.client)
     }
@@ -117,7 +117,7 @@ impl Site {
     pub(super) fn check_logins(&mut self, n: usize) -> Result<(), Failure> {
         let decided = std::mem::take(&mut *self.process(n).logins.decided.lock());
         for (connection, decision) in decided {
-            let shared = self.process(n).parts.hub.clone();
+            let shared = self.process(n).parts.shared.clone();
             let login = Login { user: USER.into(), password: connection.password.clone() };
             let who = match decision {
                 Decision::Confirmed(result) => {

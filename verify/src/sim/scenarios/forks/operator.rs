@@ -293,7 +293,7 @@ impl Site {
         })?;
         let n = self.any_node();
         self.count("diverged replica");
-        let shared = &self.process(n).parts.hub;
+        let shared = &self.process(n).parts.shared;
         shared.with_machine(|machine| machine.hooks.is_faulty.store(true, Ordering::Relaxed));
         self.servers[n].defect = Some(QuarantineCause::Diverged);
         self.wait_for("a diverged replica is rebuilt", |site| site.servers[n].defect.is_none())
@@ -310,7 +310,7 @@ impl Site {
             site.stats.replies > replies + 10 && site.is_converged()
         })?;
         for n in 0..self.servers.len() {
-            let shared = &self.process(n).parts.hub;
+            let shared = &self.process(n).parts.shared;
             let at = position(shared);
             let digest = shared.with_machine(Tracked::digest);
             if digest != self.ledger.lock().state(at).digest() {

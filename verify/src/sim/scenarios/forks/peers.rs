@@ -66,7 +66,7 @@ impl Site {
                     trace!(self, "{hello:?} gets {:?}", welcome.standing);
                     let process = self.process(n);
                     process.handshakes.welcomed(
-                        &process.parts.hub,
+                        &process.parts.shared,
                         &process.outbox,
                         callee,
                         &welcome,
@@ -87,7 +87,7 @@ impl Site {
     pub(super) fn ask_to_join(&mut self, n: usize) -> Result<(), Failure> {
         let joins = self.servers[n].joins;
         let process = self.process(n);
-        let shared = process.parts.hub.clone();
+        let shared = process.parts.shared.clone();
         let asks = joins || process.handshakes.is_rejoining || process.handshakes.can_only_join();
         if !asks || shared.with_raft(committed_role).is_some() || !self.random.chance(0.3) {
             return Ok(());
@@ -113,7 +113,7 @@ impl Site {
 
     pub(super) fn verify(&mut self, n: usize) -> Result<(), NodeError> {
         let process = self.process(n);
-        let shared = process.parts.hub.clone();
+        let shared = process.parts.shared.clone();
         let mut verifier = std::mem::take(&mut process.verifier);
         verifier.step(&shared, |_, at| Some(self.reach(n, place_of(at)?)?.status()))?;
         self.process(n).verifier = verifier;

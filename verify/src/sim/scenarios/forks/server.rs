@@ -93,7 +93,7 @@ impl Server {
     }
 
     pub fn shared(&self) -> Option<Arc<Shared<Tracked>>> {
-        Some(self.process.as_ref()?.parts.hub.clone())
+        Some(self.process.as_ref()?.parts.shared.clone())
     }
 }
 
@@ -141,7 +141,7 @@ impl Site {
                 return Err(Failure::new("a node starts", format!("node {}: {error}", n + 1)));
             }
         };
-        trace!(self, "node {} starts at {:?}", n + 1, position(&process.parts.hub));
+        trace!(self, "node {} starts at {:?}", n + 1, position(&process.parts.shared));
         self.stats.starts += 1;
         self.servers[n].process = Some(process);
         self.servers[n].incarnation += 1;
@@ -170,7 +170,7 @@ impl Site {
         let environment = outbox.environment(ApplyBudgets::default());
         let now = NodeClock::new(0, TICK).at(self.now);
         let parts = steps::assemble(config, core, machine, (storage, recovered), environment, now)?;
-        parts.hub.with_raft(|raft| handshakes.judge.notice(raft));
+        parts.shared.with_raft(|raft| handshakes.judge.notice(raft));
         Ok(Process {
             parts,
             handshakes,
@@ -208,7 +208,7 @@ impl Site {
         let is_drawn = self.random.chance(0.02);
         let process = self.process(n);
         process.runs_slow_command =
-            is_drawn && !process.runs_slow_command && process.parts.hub.begin_apply();
+            is_drawn && !process.runs_slow_command && process.parts.shared.begin_apply();
         process.runs_slow_command
     }
 
@@ -222,7 +222,7 @@ impl Site {
         match self.step(n, job) {
             Ok(true) => self.wake(n, job),
             Ok(false) => {}
-            Err(error) => self.process(n).parts.hub.stop(Some(error)),
+            Err(error) => self.process(n).parts.shared.stop(Some(error)),
         }
         if job == Job::Task(Task::Tick) {
             self.ask_leader(n);
@@ -236,7 +236,7 @@ impl Site {
     fn step(&mut self, n: usize, job: Job) -> Result<bool, NodeError> {
         let now = NodeClock::new(0, TICK).at(self.now);
         let Process { parts, handshakes, .. } = self.process(n);
-        let shared = &parts.hub;
+        let shared = &parts.shared;
         match job {
             Job::Task(Task::Tick) => {
                 parts.ticker.step(shared, now);
@@ -259,7 +259,7 @@ impl Site {
         envelope: Envelope,
         sender: Position,
     ) -> Result<(), Failure> {
-        let shared = self.process(n).parts.hub.clone();
+        let shared = self.process(n).parts.shared.clone();
         let (from, term) = (envelope.from, envelope.term);
         let is_heartbeat = matches!(envelope.message, Message::Heartbeat { .. });
         let is_for_us =
@@ -282,7 +282,7 @@ impl Site {
             self.after(MS, Event::Answer(from, Err(refused)));
             return Ok(());
         };
-        let mut intake = Intake::new(process.parts.hub.clone());
+        let mut intake = Intake::new(process.parts.shared.clone());
         let waiter = process.outbox.reply_handle(from);
         let client = self.client_of(from);
         let by = client.map_or(Principal::Anonymous, |c| self.clients[c].by);
@@ -298,7 +298,7 @@ impl Site {
     /// Delivers a node's messages, replies and wake-ups, and checks its logins.
     pub(super) fn process_output(&mut self, n: usize) -> Result<(), Failure> {
         let process = self.process(n);
-        let (shared, outbox) = (process.parts.hub.clone(), process.outbox.clone());
+        let (shared, outbox) = (process.parts.shared.clone(), process.outbox.clone());
         let position = position(&shared);
         for envelope in outbox.take_messages() {
             let Envelope { from, to, term, .. } = envelope;
