@@ -52,7 +52,7 @@ impl<S: StateMachine> Handle<S> {
     pub(super) fn start_threads(parts: Parts<S>, receivers: Receivers) -> Result<Self, StartError> {
         let shared = parts.shared;
         let writer = parts.replicator;
-        let worker = parts.courier;
+        let worker = parts.io_worker;
 
         // If a spawn fails, dropping the handle stops the threads that already run.
         let mut handle = Self {
@@ -63,11 +63,11 @@ impl<S: StateMachine> Handle<S> {
         };
 
         let threads = &mut handle.threads;
-        let [apply, replicate, carry, snapshot, watch, tick, scrub] = receivers;
+        let [apply, replicate, io, snapshot, watch, tick, scrub] = receivers;
         threads.start("apply", move |shared| apply_loop::run(shared, &apply))?;
         threads.start("replicator", move |shared| writer.run(shared, &replicate))?;
-        threads.start("courier", move |shared| worker.run(shared, &carry))?;
-        threads.start("snapshot", move |shared| parts.taker.run(shared, &snapshot))?;
+        threads.start("io_worker", move |shared| worker.run(shared, &io))?;
+        threads.start("snapshot", move |shared| parts.snapshotter.run(shared, &snapshot))?;
         threads.start("watch", move |shared| parts.watcher.run(shared, &watch))?;
         threads.start("scrub", move |shared| parts.scrubber.run(shared, &scrub))?;
         threads.start("verify", |shared| Verifier::default().run(shared))?;

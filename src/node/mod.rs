@@ -29,7 +29,7 @@
 // | module | threads | job |
 // | --- | --- | --- |
 // | `startup` | | opens the data directory and spawns the threads |
-// | `disk` | `courier`, `scrub` | background file I/O and verification |
+// | `disk` | `io_worker`, `scrub` | background file I/O and verification |
 // | `snapshot` | `snapshot` | writes and reads snapshots |
 // | `evaluator` | `evaluate` | runs scripts on the leader before they enter the log |
 // | `membership` | `join` | changes members, joins a cluster |

@@ -18,7 +18,7 @@ pub enum Task {
     /// The [`LogWriter`](super::steps::LogWriter), which syncs the local log on every node.
     Replicate,
     /// The [`IoWorker`](super::steps::IoWorker).
-    Carry,
+    Io,
     /// The [`Snapshotter`](super::steps::Snapshotter).
     TakeSnapshot,
     /// The [`Watcher`](super::steps::Watcher).
@@ -37,7 +37,7 @@ pub type Wake = Box<dyn Fn(Task) + Send + Sync>;
 pub(super) const TASKS: [Task; 7] = [
     Task::Apply,
     Task::Replicate,
-    Task::Carry,
+    Task::Io,
     Task::TakeSnapshot,
     Task::Watch,
     Task::Tick,

@@ -282,7 +282,7 @@ impl<S: StateMachine> Shared<S> {
             self.wake(Task::Replicate);
         }
         if ready.left.errands {
-            self.wake(Task::Carry);
+            self.wake(Task::Io);
         }
         if ready.left.work {
             self.wake(Task::Apply);
@@ -514,7 +514,7 @@ impl<S: StateMachine> Shared<S> {
         }
 
         if self.files.note_members(update.committed) {
-            self.wake(Task::Carry);
+            self.wake(Task::Io);
         }
         self.notify_changed();
         if let Some(error) = self.with_raft(replaced) {
@@ -538,7 +538,7 @@ impl<S: StateMachine> Shared<S> {
     /// Has the I/O worker check the disk's [reserve](super::disk::reserve).
     pub(super) fn check_space(&self) {
         if self.files.want_space_check() {
-            self.wake(Task::Carry);
+            self.wake(Task::Io);
         }
     }
 

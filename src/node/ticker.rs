@@ -112,7 +112,7 @@ impl Ticker {
             shared.wake(task);
         }
         if shared.files.retry_members() {
-            shared.wake(Task::Carry);
+            shared.wake(Task::Io);
         }
 
         self.retries += 1;

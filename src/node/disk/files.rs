@@ -250,7 +250,7 @@ impl Files {
             Some(Task::Replicate)
         } else {
             self.spares.try_again();
-            Some(Task::Carry)
+            Some(Task::Io)
         }
     }
 

@@ -1,4 +1,4 @@
-//! Slow file I/O that neither heartbeats nor log writes may wait for. The thread is `courier`.
+//! Slow file I/O that neither heartbeats nor log writes may wait for. The thread is `io_worker`.
 
 use std::collections::VecDeque;
 

@@ -115,7 +115,7 @@ impl LogWriter {
         }
 
         if shared.files.spares.are_wanted() {
-            shared.wake(Task::Carry);
+            shared.wake(Task::Io);
         }
 
         // Mark the write as finished before applying commands. Otherwise a slow command would count
@@ -141,7 +141,7 @@ impl LogWriter {
             let unneeded = self.storage.let_go_if_covered(index);
             if !unneeded.is_empty() {
                 shared.files.queue_removal(unneeded);
-                shared.wake(Task::Carry);
+                shared.wake(Task::Io);
             }
         }
 

@@ -50,7 +50,7 @@ pub fn fetch_snapshot_chunk<S: StateMachine>(
     }
     let snapshot = shared.history.to_log(snapshot);
     match shared.files.backups.push(snapshot, offset, respond) {
-        Ok(()) => shared.wake(Task::Carry),
+        Ok(()) => shared.wake(Task::Io),
         Err(respond) => respond(Answer::Busy),
     }
 }

@@ -30,10 +30,10 @@ pub struct Parts<S: StateMachine> {
     pub shared: Arc<Shared<S>>,
     /// Carries out `Task::Replicate`.
     pub replicator: LogWriter,
-    /// Carries out `Task::Carry`.
-    pub courier: IoWorker,
+    /// Carries out `Task::Io`.
+    pub io_worker: IoWorker,
     /// Carries out `Task::TakeSnapshot`.
-    pub taker: Snapshotter<S>,
+    pub snapshotter: Snapshotter<S>,
     /// Carries out `Task::Watch`.
     pub watcher: Watcher<S>,
     /// Carries out `Task::Tick`.
@@ -116,8 +116,8 @@ pub fn assemble<S: StateMachine>(
     Ok(Parts {
         shared: Arc::new(shared),
         replicator: LogWriter::new(storage),
-        courier: IoWorker::default(),
-        taker: Snapshotter::new(),
+        io_worker: IoWorker::default(),
+        snapshotter: Snapshotter::new(),
         watcher: Watcher::new(),
         ticker,
         scrubber,

@@ -117,8 +117,8 @@ impl Cluster {
         while std::mem::take(&mut is_busy) {
             for node in self.nodes.values_mut() {
                 is_busy |= node.replicator.step(&node.shared).unwrap();
-                is_busy |= node.courier.step(&node.shared).unwrap();
-                is_busy |= node.taker.step(&node.shared);
+                is_busy |= node.io_worker.step(&node.shared).unwrap();
+                is_busy |= node.snapshotter.step(&node.shared);
                 is_busy |= node.shared.begin_apply();
                 node.shared.finish_apply().unwrap();
                 node.shared.update_and_send(|_| ());

@@ -53,7 +53,7 @@ impl World {
         let running = self.running(n);
         let uses_disk = match step {
             Step::Run(Task::Replicate) => running.log_writer.under_way().is_some(),
-            Step::Run(Task::Carry) => running.io_worker.is_busy(),
+            Step::Run(Task::Io) => running.io_worker.is_busy(),
             Step::Run(Task::TakeSnapshot) => running.snapshotter.is_busy(),
             Step::Run(Task::Apply) => running.shared.installing().is_some(),
             Step::Run(Task::Scrub) | Step::Register => true,

@@ -248,7 +248,7 @@ impl World {
         // first election waits for it.
         let has_healed = !self.in_fault_phase;
         let on_disk = |event: &Event| {
-            let tasks = [Task::Replicate, Task::Carry, Task::TakeSnapshot].map(Step::Run);
+            let tasks = [Task::Replicate, Task::Io, Task::TakeSnapshot].map(Step::Run);
             let Event::Node(of, in_incarnation, step) = event else {
                 return false;
             };

@@ -190,8 +190,8 @@ impl Running {
         let Parts {
             shared,
             replicator: log_writer,
-            courier: io_worker,
-            taker: snapshotter,
+            io_worker,
+            snapshotter,
             watcher,
             ticker,
             scrubber,
@@ -230,7 +230,7 @@ impl Running {
 
     /// Whether a task is using the disk.
     pub fn is_writing(&self) -> bool {
-        let on_disk = [Task::Carry, Task::TakeSnapshot];
+        let on_disk = [Task::Io, Task::TakeSnapshot];
         self.log_writer.under_way().is_some()
             || on_disk.iter().any(|task| self.awake.contains(task))
     }
@@ -452,7 +452,7 @@ impl World {
         let running = self.running(n);
         let is_busy = match task {
             Task::Replicate => running.log_writer.under_way().is_some(),
-            Task::Carry => running.io_worker.is_busy(),
+            Task::Io => running.io_worker.is_busy(),
             _ => running.snapshotter.is_busy(),
         };
         if is_busy {
@@ -461,7 +461,7 @@ impl World {
         let written = self.nodes[n].disk.written_bytes();
         let stepped = match task {
             Task::Replicate => self.step_log_writer(n)?,
-            Task::Carry => self.step_io_worker(n)?,
+            Task::Io => self.step_io_worker(n)?,
             _ => Ok(self.take_snapshot(n)?),
         };
         self.nodes[n].disk.heal();

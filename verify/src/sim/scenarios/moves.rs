@@ -52,11 +52,11 @@ impl Process {
 
     /// Runs the tasks that are woken.
     fn work(&mut self) {
-        let Parts { shared, replicator, courier, .. } = &mut self.parts;
+        let Parts { shared, replicator, io_worker, .. } = &mut self.parts;
         for task in self.outbox.take_woken() {
             match task {
                 Task::Replicate => while replicator.step(shared).expect("the disk works") {},
-                Task::Carry => while courier.step(shared).expect("the disk works") {},
+                Task::Io => while io_worker.step(shared).expect("the disk works") {},
                 Task::Apply => {
                     while shared.begin_apply() {
                         shared.finish_apply().expect("the store works");

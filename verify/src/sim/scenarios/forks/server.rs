@@ -243,8 +243,8 @@ impl Site {
                 Ok(true)
             }
             Job::Task(Task::Replicate) => parts.replicator.step(shared),
-            Job::Task(Task::Carry) => parts.courier.step(shared),
-            Job::Task(Task::TakeSnapshot) => Ok(parts.taker.step(shared)),
+            Job::Task(Task::Io) => parts.io_worker.step(shared),
+            Job::Task(Task::TakeSnapshot) => Ok(parts.snapshotter.step(shared)),
             Job::Task(Task::Apply) if shared.begin_apply() => shared.finish_apply().map(|()| true),
             Job::Task(Task::Apply | Task::Watch | Task::Scrub) => Ok(false),
             Job::Register => Ok(handshakes.registry_writer.step(shared)? != Written::Nothing),
