@@ -108,8 +108,8 @@ impl Client {
                     DispatchStep::Ask(it) => {
                         let way = (it.server, &*it.address);
                         let ask = (it.ask, it.known);
-                        let lane = it.errand;
-                        self.multiplexer.ask(lane, way, it.errand, ask, it.timeout);
+                        let lane = it.request_id;
+                        self.multiplexer.ask(lane, way, it.request_id, ask, it.timeout);
                     }
                     DispatchStep::Done(client, result) => {
                         ended.push(Ended { client, at: self.multiplexer.now(), reply: result? })

@@ -281,7 +281,7 @@ impl Forwarder {
 
     fn submit_local(self: &Arc<Self>, attempt: Attempt, node: &mut dyn Service) {
         let forwarder = self.clone();
-        let of = (attempt.errand, attempt.server);
+        let of = (attempt.request_id, attempt.server);
         let reply = ReplyTo::function(move |answer, replies| {
             let now = forwarder.now();
             let mut dispatcher = forwarder.dispatcher.lock();
@@ -365,7 +365,7 @@ impl Forwarder {
                 let is_large =
                     matches!(&attempt.ask, Ask::Submit(command) if command.len() > LARGE_REQUEST);
                 let ask = (attempt.ask, Fence::known(attempt.known));
-                multiplexer.ask(is_large.into(), target, attempt.errand, ask, attempt.timeout);
+                multiplexer.ask(is_large.into(), target, attempt.request_id, ask, attempt.timeout);
             }
 
             let dispatcher = self.dispatcher.lock();

@@ -195,8 +195,8 @@ impl<S: StateMachine> Shared<S> {
     }
 
     pub(super) fn next_snapshot_jobs(&self) -> SnapshotJobs {
-        let ((), mut ready) = self.collect_and_send(sync::now(), ReadyFilter::ERRANDS, |_| ());
-        let jobs = std::mem::take(&mut ready.errands);
+        let ((), mut ready) = self.collect_and_send(sync::now(), ReadyFilter::IO_JOBS, |_| ());
+        let jobs = std::mem::take(&mut ready.io_jobs);
         self.dispatch(ready);
         jobs
     }
@@ -281,7 +281,7 @@ impl<S: StateMachine> Shared<S> {
         if ready.left.write {
             self.wake(Task::Replicate);
         }
-        if ready.left.errands {
+        if ready.left.io_jobs {
             self.wake(Task::Io);
         }
         if ready.left.work {

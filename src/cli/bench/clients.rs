@@ -107,7 +107,7 @@ impl Clients {
                 Step::Ask(attempt) => self.multiplexer.ask(
                     self.dispatcher.client_of(&attempt),
                     (attempt.server, &attempt.address),
-                    attempt.errand,
+                    attempt.request_id,
                     (attempt.ask, attempt.known),
                     attempt.timeout,
                 ),

@@ -62,7 +62,7 @@ pub enum Step<T> {
 #[derive(Clone, Debug)]
 pub struct Attempt {
     /// The request's id.
-    pub errand: usize,
+    pub request_id: usize,
     /// The server's index in [`Dispatcher::routes`].
     pub server: usize,
     /// The server's address.
@@ -650,7 +650,7 @@ impl<T> Dispatcher<T> {
                 request.waits = Waits::Answer;
                 self.stats.record_attempt(&request.call);
                 self.steps.push_back(Step::Ask(Attempt {
-                    errand: id,
+                    request_id: id,
                     server,
                     address: self.routes.address(server).to_string(),
                     ask,
@@ -752,7 +752,7 @@ impl<T> Dispatcher<T> {
     }
 
     pub(crate) fn client_of(&self, attempt: &Attempt) -> usize {
-        self.in_flight[&attempt.errand].client
+        self.in_flight[&attempt.request_id].client
     }
 
     pub(crate) fn stats(&self) -> Stats {

@@ -350,7 +350,7 @@ fn forward(
         match dispatcher.step() {
             Some(Step::Done((), result)) => return result.map_err(|error| error.kind()),
             Some(Step::Ask(attempt)) => {
-                dispatcher.heard(now, (attempt.errand, attempt.server), server(attempt.ask));
+                dispatcher.heard(now, (attempt.request_id, attempt.server), server(attempt.ask));
             }
             None => {
                 now = dispatcher.due().expect("the request waits for nothing");

@@ -89,7 +89,7 @@ impl Policy {
                 return Some(step);
             };
 
-            let id = attempt.errand;
+            let id = attempt.request_id;
             let request = dispatcher.look_up(id).zip(dispatcher.started(id));
             let Some(((Some(context), is_in_doubt), began)) = request else {
                 return Some(step);

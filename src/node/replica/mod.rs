@@ -589,7 +589,7 @@ impl<W> Replica<W> {
         let mut output = self.raft.output(Capacity {
             messages: wanted.messages,
             write: wanted.write,
-            parts: wanted.errands,
+            parts: wanted.io_jobs,
             install: wanted.work.is_some_and(|budget| budget.takes == ApplyScope::All),
             entry_bytes: wanted.work.map_or(0, |budget| budget.log_bytes),
         });
@@ -622,7 +622,7 @@ impl<W> Replica<W> {
             fault: output.fault,
             messages: output.messages,
             write: output.write,
-            errands: SnapshotJobs { to_store: output.to_store, to_send: output.to_send },
+            io_jobs: SnapshotJobs { to_store: output.to_store, to_send: output.to_send },
             work,
             ended: std::mem::take(&mut self.ended),
             news: output.news.map(|news| (self.membership_updates, news)),
@@ -632,7 +632,7 @@ impl<W> Replica<W> {
             removed: output.removed,
             left: Remaining {
                 write: left.write,
-                errands: left.parts || self.raft.needs_log_read(),
+                io_jobs: left.parts || self.raft.needs_log_read(),
                 work: !is_faulty
                     && (left.install
                         || left.entries

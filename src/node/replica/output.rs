@@ -18,14 +18,14 @@ pub struct ReadyFilter {
     /// The next log write.
     pub write: bool,
     /// Snapshot chunks to send or store.
-    pub errands: bool,
+    pub io_jobs: bool,
     /// An apply batch within this budget.
     pub work: Option<ApplyBudget>,
 }
 
 impl ReadyFilter {
     /// No work. Events and ended requests are handed out regardless.
-    pub const NOTHING: Self = Self { messages: false, write: false, errands: false, work: None };
+    pub const NOTHING: Self = Self { messages: false, write: false, io_jobs: false, work: None };
 
     /// Messages only.
     pub const MESSAGES: Self = Self { messages: true, ..Self::NOTHING };
@@ -34,7 +34,7 @@ impl ReadyFilter {
     pub const WRITE: Self = Self { write: true, ..Self::MESSAGES };
 
     /// Snapshot jobs and messages.
-    pub const ERRANDS: Self = Self { errands: true, ..Self::MESSAGES };
+    pub const IO_JOBS: Self = Self { io_jobs: true, ..Self::MESSAGES };
 
     /// An apply batch only.
     pub const fn work(budget: ApplyBudget) -> Self {
@@ -53,7 +53,7 @@ pub struct Ready<W> {
     /// The next write for the disk: term and vote, entries, or both.
     pub write: Option<Write>,
     /// Snapshot chunks to store and to send.
-    pub errands: SnapshotJobs,
+    pub io_jobs: SnapshotJobs,
     /// Work for the state machine: a snapshot to install, entries to execute, reads to answer.
     pub work: ApplyBatch<W>,
     /// Requests that end without having been executed here.
@@ -87,7 +87,7 @@ pub struct Remaining {
     /// There is a term, a vote or entries to write.
     pub write: bool,
     /// There are snapshot chunks to send or to store.
-    pub errands: bool,
+    pub io_jobs: bool,
     /// There is a snapshot to install or take, an entry to apply or a read to answer.
     pub work: bool,
 }

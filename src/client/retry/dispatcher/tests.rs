@@ -27,7 +27,7 @@ fn asked(dispatcher: &mut Dispatcher<&'static str>) -> Attempt {
 }
 
 fn answer(dispatcher: &mut Dispatcher<&'static str>, attempt: &Attempt, answer: Answer) {
-    let of = (attempt.errand, attempt.server);
+    let of = (attempt.request_id, attempt.server);
     dispatcher.heard(Duration::ZERO, of, Ok(answer));
 }
 
@@ -69,7 +69,7 @@ fn a_write_opens_a_session_and_is_retried_with_the_same_sequence_number() {
     assert_eq!(again.address, "c:1");
     // The server was lost after it got the command.
     let lost: Result<Answer, _> = Err(CallError::Lost("it is gone".into()));
-    dispatcher.heard(Duration::ZERO, (again.errand, again.server), lost);
+    dispatcher.heard(Duration::ZERO, (again.request_id, again.server), lost);
     let third = asked(&mut dispatcher);
     assert_eq!(third.ask, first.ask, "a repeated write keeps its number");
     answer(&mut dispatcher, &third, reply(Reply::Appended(1)));
@@ -94,7 +94,7 @@ fn timeouts_of_write(
             Some(_) => Ok(reply(Reply::Appended(1))),
             None => Ok(reply(Reply::Opened(40))),
         };
-        dispatcher.heard(*now, (attempt.errand, attempt.server), result);
+        dispatcher.heard(*now, (attempt.request_id, attempt.server), result);
     }
     assert!(dispatcher.is_idle());
     timeouts
@@ -136,10 +136,10 @@ fn a_session_opens_at_a_slow_leader_that_admits_one_attempt_of_each_call() {
             true => Err(CallError::Lost("timed out".into())),
             false => Ok(reply(Reply::Opened(40))),
         };
-        dispatcher.heard(now, (first.errand, first.server), result);
+        dispatcher.heard(now, (first.request_id, first.server), result);
         while !dispatcher.is_idle() {
             if let Some(Step::Ask(it)) = dispatcher.step() {
-                dispatcher.heard(now, (it.errand, it.server), Ok(Answer::Busy));
+                dispatcher.heard(now, (it.request_id, it.server), Ok(Answer::Busy));
             } else {
                 now = dispatcher.due().unwrap();
                 dispatcher.wake(now);
@@ -180,7 +180,7 @@ fn all_waiting_writes_fail_if_no_session_can_be_opened() {
             Some(Step::Done(..)) => panic!("nobody else waits"),
             Some(Step::Ask(attempt)) => {
                 let not_sent: Result<Answer, _> = Err(CallError::NotSent("it is down".into()));
-                dispatcher.heard(now, (attempt.errand, attempt.server), not_sent);
+                dispatcher.heard(now, (attempt.request_id, attempt.server), not_sent);
             }
             None => {
                 now = dispatcher.due().expect("it is tried again");
@@ -220,7 +220,7 @@ fn many_queued_writes_time_out_together_without_a_stack_overflow() {
     let attempts: Vec<Attempt> = (0..window).map(|_| asked(&mut dispatcher)).collect();
     // The process was stopped for a while. Then all answers come at once.
     for attempt in attempts {
-        let of = (attempt.errand, attempt.server);
+        let of = (attempt.request_id, attempt.server);
         dispatcher.heard(2 * PATIENCE, of, Ok(reply(Reply::Appended(1))));
     }
     dispatcher.wake(2 * PATIENCE);
@@ -338,7 +338,7 @@ fn a_request_that_a_server_finds_invalid_is_not_prolonged() {
     answer(&mut dispatcher, &first, Answer::Unknown(UnknownCause::Timeout));
     let second = asked(&mut dispatcher);
     answer(&mut dispatcher, &second, Answer::Invalid("too long".into()));
-    let (id, late) = (second.errand, Answer::Unknown(UnknownCause::Timeout));
+    let (id, late) = (second.request_id, Answer::Unknown(UnknownCause::Timeout));
     dispatcher.prolong(PATIENCE, id, Ok(&late), || true);
     assert_eq!(dispatcher.in_flight[&id].call.deadline(), PATIENCE);
 }

@@ -101,7 +101,7 @@ impl Bench {
     fn fail(&mut self, after: Duration, error: CallError) -> Attempt {
         let attempt = self.attempt();
         self.now += after;
-        let of = (attempt.errand, attempt.server);
+        let of = (attempt.request_id, attempt.server);
         self.dispatcher.heard(self.now, of, Err::<Answer, _>(error));
         attempt
     }
@@ -130,7 +130,7 @@ impl Bench {
             match self.dispatcher.step() {
                 Some(Step::Ask(attempt)) => {
                     let (of, answer) =
-                        ((attempt.errand, attempt.server), self.execute(&attempt.ask));
+                        ((attempt.request_id, attempt.server), self.execute(&attempt.ask));
                     self.dispatcher.heard(self.now, of, Ok(answer));
                 }
                 Some(Step::Done((), result)) => {

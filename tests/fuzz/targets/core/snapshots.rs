@@ -49,7 +49,7 @@ impl Node {
     }
 
     /// Takes what is to be done with the files of snapshots.
-    fn take_errands(&mut self) {
+    fn take_io_jobs(&mut self) {
         let mut output = self.output(Capacity { parts: true, ..Capacity::NOTHING });
         self.to_store.append(&mut output.to_store);
         self.to_send.extend(output.to_send);
@@ -57,7 +57,7 @@ impl Node {
 
     /// Reads a part that is to be sent; with `lost`, there is none.
     pub fn send_part(&mut self, lost: bool) {
-        self.take_errands();
+        self.take_io_jobs();
         let Some(request) = self.to_send.pop_front() else {
             return;
         };
@@ -82,7 +82,7 @@ impl Node {
     /// it is checked by others. Only the time of the last entry is put right where the log has that
     /// entry: what a checksum guards may be of a future that no node has seen, but it is not wrong.
     pub fn store_parts(&mut self) {
-        self.take_errands();
+        self.take_io_jobs();
         for part in std::mem::take(&mut self.to_store) {
             let last = part.meta.last;
             let end = part.offset.checked_add(part.data.len() as u64);

@@ -246,7 +246,7 @@ impl World {
         self.last_id += 1;
         let id = self.last_id;
         let node = place_of(&attempt.address).expect("clients know no other addresses");
-        let owner = self.clients[c].dispatcher.look_up(attempt.errand);
+        let owner = self.clients[c].dispatcher.look_up(attempt.request_id);
         if let (Some((Some(record), _)), Ask::Submit(command)) = (owner, &attempt.ask) {
             self.history[*record].number = number_of(command);
         }
@@ -323,16 +323,16 @@ impl World {
         let has_leader = self.leader_of_host(c).is_some();
         let is_front_end = self.clients[c].front_end.is_some();
         let dispatcher = &mut self.clients[c].dispatcher;
-        let owner = dispatcher.look_up(attempt.errand);
+        let owner = dispatcher.look_up(attempt.request_id);
         let record = owner.and_then(|(record, _)| record.copied());
         let result = result.map(|answer| Answered { answer, members });
-        let of = (attempt.errand, attempt.server);
+        let of = (attempt.request_id, attempt.server);
         if is_front_end {
             ForwardingPolicy::heard(now, dispatcher, of, result, || has_leader);
         } else {
             dispatcher.heard(now, of, result);
         }
-        let in_doubt = dispatcher.look_up(attempt.errand).is_some_and(|(_, doubt)| doubt);
+        let in_doubt = dispatcher.look_up(attempt.request_id).is_some_and(|(_, doubt)| doubt);
         let ended = self.drive_dispatcher(c);
         let executed = record.is_some_and(|record| ended.contains(&(record, true)));
         let is_numbered = matches!(&attempt.ask, Ask::Submit(bytes) if number_of(bytes).is_some());

@@ -183,7 +183,7 @@ impl Site {
         let has_crossed =
             before != client.answered_at.history && client.dispatcher.sessions().next().is_some();
         let now = Duration::from_micros(self.now);
-        client.dispatcher.heard(now, (attempt.errand, attempt.server), result);
+        client.dispatcher.heard(now, (attempt.request_id, attempt.server), result);
         if has_crossed {
             self.count("session meets another history");
         }
