@@ -178,7 +178,7 @@ impl Storage {
     /// If no snapshot covers the entries up to `up_to`.
     #[cfg(feature = "unstable")]
     pub fn cut(&mut self, up_to: Index) -> Result<u64, StorageError> {
-        self.unless_stopped(|storage| storage.let_go(up_to).remove())
+        self.unless_stopped(|storage| storage.compact(up_to).remove())
     }
 
     /// Like [`cut`](Self::cut), but removes the segments only from the list in memory. Their files
@@ -187,21 +187,21 @@ impl Storage {
     /// # Panics
     /// If no snapshot covers the entries up to `up_to`.
     #[cfg(feature = "unstable")]
-    pub fn let_go(&mut self, up_to: Index) -> ObsoleteSegments {
+    pub fn compact(&mut self, up_to: Index) -> ObsoleteSegments {
         let newest = self.newest_snapshot();
         assert!(
             up_to <= newest.index,
             "the log would be cut up to {up_to}, and the newest snapshot is of entry {newest}"
         );
-        self.log.let_go(up_to)
+        self.log.compact(up_to)
     }
 
-    /// Like [`let_go`](Self::let_go), but capped at [`Snapshots::log_needed_behind`]. A snapshot
+    /// Like [`compact`](Self::compact), but capped at [`Snapshots::log_needed_behind`]. A snapshot
     /// may have been found damaged since the caller chose `up_to`; the next start then needs the
     /// log that it covers.
-    pub fn let_go_if_covered(&mut self, up_to: Index) -> ObsoleteSegments {
+    pub fn compact_to_snapshot(&mut self, up_to: Index) -> ObsoleteSegments {
         let covered = self.snapshots.log_needed_behind();
-        self.log.let_go(up_to.min(covered))
+        self.log.compact(up_to.min(covered))
     }
 
     /// The id of this directory.

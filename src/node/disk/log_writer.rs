@@ -138,7 +138,7 @@ impl LogWriter {
             // A snapshot from the leader can be on disk without replacing the state.
             let replayed = shared.replica().raft().replay_position();
             let index = replayed.map_or(index, |replayed| index.min(replayed));
-            let unneeded = self.storage.let_go_if_covered(index);
+            let unneeded = self.storage.compact_to_snapshot(index);
             if !unneeded.is_empty() {
                 shared.files.queue_removal(unneeded);
                 shared.wake(Task::Io);

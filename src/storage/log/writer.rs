@@ -237,7 +237,7 @@ impl LogWriter {
     /// Takes the oldest segments that hold no entry above `up_to` out of the list of segments, and
     /// returns them. Their files stay. The last segment always stays in the list, because it says
     /// where the log ends.
-    pub(in crate::storage) fn let_go(&mut self, up_to: Index) -> ObsoleteSegments {
+    pub(in crate::storage) fn compact(&mut self, up_to: Index) -> ObsoleteSegments {
         let mut segments = Vec::new();
         while self.extents.len() > 1
             && let Some(oldest) = self.extents.front()

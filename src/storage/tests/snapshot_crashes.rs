@@ -77,10 +77,10 @@ fn a_crash_while_old_segments_are_removed_after_further_writes_loses_nothing() {
             }
             // The I/O worker removes files some time after the log releases them, and meanwhile
             // the log grows.
-            let first = storage.let_go(4);
+            let first = storage.compact(4);
             assert!(!first.is_empty());
             storage.write(&writes[0])?;
-            let second = storage.let_go(5);
+            let second = storage.compact(5);
             first.remove()?;
             storage.write(&writes[1])?;
             second.remove().map(drop)

@@ -374,7 +374,7 @@ fn an_unreadable_only_snapshot_blocks_the_start_but_is_not_reported_as_damage() 
 fn a_read_error_in_an_unusable_snapshot_does_not_mask_the_real_damage() {
     let (disk, _) = node(true, 200);
     let (mut storage, _) = open(&disk);
-    storage.let_go(7).remove().expect("the disk is well");
+    storage.compact(7).remove().expect("the disk is well");
     drop(storage);
     let disk = flipped(&disk, NEWEST, 4100);
     disk.fail_reads(Unreadable::File(OLDER.into()));
@@ -418,6 +418,6 @@ fn the_log_is_not_compacted_up_to_snapshots_that_are_no_longer_usable() {
     assert_eq!(asked, 4);
     for last in [4, 7] {
         snapshots.set_aside(id(1, last)).expect("it is renamed");
-        assert!(storage.let_go_if_covered(asked).is_empty());
+        assert!(storage.compact_to_snapshot(asked).is_empty());
     }
 }

@@ -293,9 +293,9 @@ impl Node {
         }
         for entry in &self.committed {
             let index = entry.id.index;
-            let let_go = index < self.raft.first_index();
+            let compact = index < self.raft.first_index();
             let held = self.raft.entry(index);
-            let holds = held == Some(entry) || (let_go && held.is_none());
+            let holds = held == Some(entry) || (compact && held.is_none());
             assert!(holds, "a committed entry changed");
         }
     }
