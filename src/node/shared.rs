@@ -227,7 +227,7 @@ impl<S: StateMachine> Shared<S> {
 
         let notices = &ready.disk_notices;
         self.log_events(&ready.events, &ready.configuration_events, notices);
-        self.publish_membership(ready.news);
+        self.publish_membership(ready.membership_update);
         self.fail_requests(ready.ended);
         (ready.left.work || !work.is_empty()).then_some(work)
     }
@@ -290,7 +290,7 @@ impl<S: StateMachine> Shared<S> {
 
         let notices = &ready.disk_notices;
         self.log_events(&ready.events, &ready.configuration_events, notices);
-        self.publish_membership(ready.news);
+        self.publish_membership(ready.membership_update);
         self.fail_requests(ready.ended);
         drop(ready.removed);
     }

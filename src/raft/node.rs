@@ -528,7 +528,7 @@ impl Raft {
             self.common.request_read_index(self.heard_leader());
         }
 
-        let news = self.take_membership_update();
+        let membership_update = self.take_membership_update();
         let common = &mut self.common;
         let events = std::mem::take(&mut common.events);
         let configuration_events = std::mem::take(&mut common.configuration_events);
@@ -538,7 +538,7 @@ impl Raft {
 
         let mut output = Output {
             events,
-            news,
+            membership_update,
             configuration_events,
             reads: std::mem::take(&mut common.reads_decided),
             wants_snapshot: common.snapshots.take_wanted(),

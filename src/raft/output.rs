@@ -81,7 +81,7 @@ pub struct Output {
     /// follower lost acknowledged entries, or this node's snapshot is missing or corrupt.
     pub wants_snapshot: bool,
     /// The peers or the committed configuration changed. Always set in the first output.
-    pub news: Option<MembershipUpdate>,
+    pub membership_update: Option<MembershipUpdate>,
     /// Changes of role, term or leader, for the operator's log.
     pub events: Vec<Event>,
     /// Membership events, for the operator's log.

@@ -617,7 +617,7 @@ impl<W> Replica<W> {
         };
 
         let reads_wait = self.reads.has_ready(self.readable_index(), self.query_filter());
-        self.membership_updates += u64::from(output.news.is_some());
+        self.membership_updates += u64::from(output.membership_update.is_some());
         Ready {
             fault: output.fault,
             messages: output.messages,
@@ -625,7 +625,9 @@ impl<W> Replica<W> {
             io_jobs: SnapshotJobs { to_store: output.to_store, to_send: output.to_send },
             work,
             ended: std::mem::take(&mut self.ended),
-            news: output.news.map(|news| (self.membership_updates, news)),
+            membership_update: output
+                .membership_update
+                .map(|membership_update| (self.membership_updates, membership_update)),
             events: output.events,
             configuration_events: output.configuration_events,
             disk_notices: self.disk_health.take_notices(),

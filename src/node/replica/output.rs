@@ -59,7 +59,7 @@ pub struct Ready<W> {
     /// Requests that end without having been executed here.
     pub ended: Vec<(W, End)>,
     /// A membership update, numbered so that a delayed thread cannot overwrite a newer one.
-    pub news: Option<(u64, MembershipUpdate)>,
+    pub membership_update: Option<(u64, MembershipUpdate)>,
     /// Changes of role, term or leader, for the operator's log.
     pub events: Vec<Event>,
     /// Membership changes, for the operator's log.

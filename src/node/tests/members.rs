@@ -427,13 +427,13 @@ fn a_joining_node_asks_again_after_a_restart_even_if_its_log_has_members() {
 fn a_late_membership_update_does_not_replace_a_newer_one() {
     let machine = Machine(Box::new(|| {}), |_| Ok(()));
     let node = super::leader(machine, Box::new(|| {}));
-    let news = |number, address: &str| {
+    let membership_update = |number, address: &str| {
         let contact = Contact { id: 2, dir: None, address: address.to_string() };
         let committed = node.shared.with_raft(|raft| raft.committed_configuration().clone());
         let contacts = vec![contact];
         node.shared.publish_membership(Some((number, MembershipUpdate { contacts, committed })));
     };
-    news(1002, "new:1");
-    news(1001, "old:1");
+    membership_update(1002, "new:1");
+    membership_update(1001, "old:1");
     assert_eq!(node.shared.membership.address_of(2).as_deref(), Some("new:1"));
 }

@@ -178,7 +178,7 @@ fn the_caller_is_told_once_when_a_removed_member_is_no_longer_a_contact() {
     let mut updates = Vec::new();
     for _ in 0..5 * raft.election_ticks() {
         tick(&mut raft, &[2]);
-        if let Some(update) = raft.output(Capacity::NOTHING).news {
+        if let Some(update) = raft.output(Capacity::NOTHING).membership_update {
             updates.push(update.contacts.iter().map(|contact| contact.id).collect::<Vec<_>>());
         }
     }

@@ -66,7 +66,8 @@ fn a_removed_member_stays_a_contact_of_the_leader_until_it_had_time_to_learn_of_
     assert_eq!(contacts(&raft), [2, 3]);
 
     pass(&mut raft, 3 * config(3).election_ticks, &[2]);
-    let update = raft.output(Capacity::NOTHING).news.expect("the caller must disconnect");
+    let update =
+        raft.output(Capacity::NOTHING).membership_update.expect("the caller must disconnect");
     assert_eq!(update.contacts, raft.contacts());
     assert_eq!(contacts(&raft), [2]);
 }

@@ -8,11 +8,12 @@ use crate::raft::{ConfigurationEvent, Fault};
 fn the_first_output_names_the_peers_and_the_next_does_not_repeat_them() {
     let mut raft = follower(3, 1, &[]);
 
-    let news = raft.output(Capacity::NOTHING).news.expect("the first output has news");
-    let peers: Vec<NodeId> = news.contacts.iter().map(|contact| contact.id).collect();
+    let membership_update =
+        raft.output(Capacity::NOTHING).membership_update.expect("the first output has news");
+    let peers: Vec<NodeId> = membership_update.contacts.iter().map(|contact| contact.id).collect();
     assert_eq!(peers, [2, 3]);
 
-    assert!(raft.output(Capacity::NOTHING).news.is_none());
+    assert!(raft.output(Capacity::NOTHING).membership_update.is_none());
 }
 
 #[test]
