@@ -214,7 +214,7 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
 fn issue(caller: Caller, user: &User, users: &Users) {
     let server = caller.server.clone();
     let expires_s = now_s() + TOKEN_LIFETIME_S;
-    let (_, header) = cluster::look(&caller);
+    let (_, header) = cluster::overview(&caller);
     let respond = move |token: Result<String, Status>| match token {
         Ok(token) => {
             caller.sink.connection().inspect(|connection| connection.trust());
@@ -244,7 +244,7 @@ fn issue(caller: Caller, user: &User, users: &Users) {
 pub(super) fn auth_status(caller: Caller, message: Bytes) -> Started {
     let pb::AuthStatusRequest {} = decode(message)?;
     caller.respond(&pb::AuthStatusResponse {
-        header: cluster::look_publicly(&caller).1,
+        header: cluster::public_overview(&caller).1,
         enabled: caller.server.context.refuses_anonymous(),
         auth_revision: 1,
     });

@@ -19,15 +19,15 @@ use crate::wire::replica::gauge;
 const POLL: Duration = Duration::from_millis(5);
 
 /// The node's status, and the header at its revision.
-pub(super) fn look(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
+pub(super) fn overview(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
     let node = caller.server.context.api.overview().status;
     let header = caller.server.headers.at(node.applied);
     (node, Some(header))
 }
 
-/// As [`look`], but hides the revision, and so the write volume, from clients without a login.
-pub(super) fn look_publicly(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
-    let (node, header) = look(caller);
+/// As [`overview`], but hides the revision, and so the write volume, from clients without a login.
+pub(super) fn public_overview(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
+    let (node, header) = overview(caller);
     let context = &caller.server.context;
     if caller.principal == Principal::Anonymous && context.refuses_anonymous() {
         (node, Some(caller.server.headers.at(0)))
@@ -40,7 +40,7 @@ pub(super) fn look_publicly(caller: &Caller) -> (client::Status, Option<pb::Resp
 /// without a login, and then use only the listed nodes.
 pub(super) fn member_list(caller: Caller, message: Bytes) -> Started {
     let pb::MemberListRequest { .. } = decode(message)?;
-    let (node, header) = look_publicly(&caller);
+    let (node, header) = public_overview(&caller);
     let context = &caller.server.context;
     let scheme = context.tls.as_ref().map_or("http", |_| "https");
     let urls = |address: &str| {
@@ -75,7 +75,7 @@ pub(super) fn is_full(node: &client::Status) -> bool {
 
 pub(super) fn status(caller: Caller, message: Bytes) -> Started {
     let pb::StatusRequest {} = decode(message)?;
-    let (node, header) = look(&caller);
+    let (node, header) = overview(&caller);
     let usage = node.for_database(0);
     let bytes = |name| usage.gauge(name).unwrap_or(0) as i64;
     let leader = node.leader.filter(|_| caller.server.has_leader());
@@ -109,7 +109,7 @@ pub(super) fn status(caller: Caller, message: Bytes) -> Started {
 /// The alarm ends by itself when there is space, so disarming it does nothing.
 pub(super) fn alarm(caller: Caller, message: Bytes) -> Started {
     let request: pb::AlarmRequest = decode(message)?;
-    let (node, header) = look(&caller);
+    let (node, header) = overview(&caller);
     let is_listed = match pb::AlarmAction::try_from(request.action) {
         Ok(pb::AlarmAction::Get) => request.alarm != pb::AlarmType::Corrupt as i32,
         Ok(pb::AlarmAction::Deactivate) => false,
@@ -129,7 +129,7 @@ pub(super) fn alarm(caller: Caller, message: Bytes) -> Started {
 /// The store has no file that fragments.
 pub(super) fn defragment(caller: Caller, message: Bytes) -> Started {
     let pb::DefragmentRequest {} = decode(message)?;
-    let (_, header) = look(&caller);
+    let (_, header) = overview(&caller);
     caller.respond(&pb::DefragmentResponse { header });
     Ok(None)
 }
@@ -176,7 +176,7 @@ fn await_leader(
     deadline: Instant,
 ) -> Result<pb::MoveLeaderResponse, Status> {
     while Instant::now() < deadline && !caller.server.frontend.workers.is_stopping() {
-        let (node, header) = look(caller);
+        let (node, header) = overview(caller);
         if node.leader == Some(id) {
             return Ok(pb::MoveLeaderResponse { header });
         }

@@ -47,7 +47,7 @@ fn send<M: Message>(
     request: Outgoing,
     answer: impl FnOnce(Header, Reply) -> Result<M, Status> + Send + 'static,
 ) -> Started {
-    let (_, header) = cluster::look(&caller);
+    let (_, header) = cluster::overview(&caller);
     let permits = caller.admit(|loads| &loads.requests, 0)?;
     let server = caller.server.clone();
     server.frontend.forwarder.request(caller.principal, request, move |reply, replies| {

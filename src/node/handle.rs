@@ -228,9 +228,9 @@ impl<S: StateMachine> Handle<S> {
         status::status(&self.shared)
     }
 
-    /// Calls `look` with the consensus core.
-    pub fn with_raft<T>(&self, look: impl FnOnce(&Raft) -> T) -> T {
-        self.shared.with_raft(look)
+    /// Calls `read` with the consensus core.
+    pub fn with_raft<T>(&self, read: impl FnOnce(&Raft) -> T) -> T {
+        self.shared.with_raft(read)
     }
 
     /// The ticks since the node started. A growing number shows that it is alive.
@@ -238,9 +238,9 @@ impl<S: StateMachine> Handle<S> {
         self.shared.replica().ticks()
     }
 
-    /// Calls `look` with the state machine, between two commands.
-    pub fn with_machine<T>(&self, look: impl FnOnce(&S) -> T) -> T {
-        self.shared.execution.with_machine(look)
+    /// Calls `read` with the state machine, between two commands.
+    pub fn with_machine<T>(&self, read: impl FnOnce(&S) -> T) -> T {
+        self.shared.execution.with_machine(read)
     }
 
     /// Waits for a condition on the role or the applied index. Returns whether it held in time.

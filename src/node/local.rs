@@ -60,8 +60,8 @@ impl<S: StateMachine> NodeApi for Api<S> {
         Some(Box::new(self.shared.execution.with_machine(S::copy)?))
     }
 
-    fn try_with_store(&self, look: &mut dyn FnMut(&dyn Any)) {
-        self.shared.execution.try_with_machine(|machine| store::of(machine).map(|kv| look(kv)));
+    fn try_with_store(&self, read: &mut dyn FnMut(&dyn Any)) {
+        self.shared.execution.try_with_machine(|machine| store::of(machine).map(|kv| read(kv)));
     }
 
     fn time_ms(&self) -> u64 {

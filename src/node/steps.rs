@@ -229,9 +229,9 @@ impl<S: StateMachine> Shared<S> {
         self.execution.executed()
     }
 
-    /// Calls `look` with the state machine, between two commands.
-    pub fn with_machine<T>(&self, look: impl FnOnce(&S) -> T) -> T {
-        self.execution.with_machine(look)
+    /// Calls `read` with the state machine, between two commands.
+    pub fn with_machine<T>(&self, read: impl FnOnce(&S) -> T) -> T {
+        self.execution.with_machine(read)
     }
 
     /// The node's status.

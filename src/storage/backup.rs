@@ -65,7 +65,7 @@ pub fn back_up(dir: &Path, to: &Path) -> Result<Backup, StorageError> {
     // names the directory and not a file.
     in_place::check_complete(&source, &source.list()?)?;
     quarantine::check_not_diverged(&source)?;
-    let (_, identity) = identity::look(&source)?;
+    let (_, identity) = identity::read_any(&source)?;
     let owner = snapshot::SnapshotOwner::from(&identity);
 
     let mut passed_over = Vec::new();

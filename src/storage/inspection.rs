@@ -123,7 +123,7 @@ pub fn inspect_with(
     let mut names = dir.list()?;
     names.sort();
     in_place::check_complete(&dir, &names)?;
-    let (owner, identity) = identity::look(&dir)?;
+    let (owner, identity) = identity::read_any(&dir)?;
 
     let mut inspection = Inspection {
         identity,
@@ -177,7 +177,7 @@ pub fn inspect_with(
 /// # Errors
 /// As [`inspect`].
 pub fn identity_of(disk: Arc<dyn Disk>) -> Result<Identity, StorageError> {
-    let (_, identity) = identity::look(&DataDir::new(disk))?;
+    let (_, identity) = identity::read_any(&DataDir::new(disk))?;
     Ok(identity)
 }
 
@@ -188,7 +188,7 @@ pub fn identity_of(disk: Arc<dyn Disk>) -> Result<Identity, StorageError> {
 /// As [`inspect`], also for the file `origin`.
 pub fn origin_of(disk: Arc<dyn Disk>) -> Result<Option<Origin>, StorageError> {
     let dir = DataDir::new(disk);
-    let (owner, _) = identity::look(&dir)?;
+    let (owner, _) = identity::read_any(&dir)?;
     origin::read(&dir, &owner)
 }
 

@@ -41,7 +41,7 @@ impl LogReader {
 
     pub(super) fn of(dir: DataDir) -> Result<Self, StorageError> {
         in_place::check_complete(&dir, &dir.list()?)?;
-        let (owner, identity) = identity::look(&dir)?;
+        let (owner, identity) = identity::read_any(&dir)?;
         let read = || replay::read(&dir, &owner, Abridger::after(0), Index::MAX);
         let (log, _) = (1..ATTEMPTS).fold(read(), |found, _| found.or_else(|_| read()))?;
         Ok(Self { segments: log.extents.into(), outline: log.outline, dir, owner, identity })
@@ -212,7 +212,7 @@ pub(super) fn visit_all<E>(
         return Ok(abridged.iter().try_for_each(visit));
     }
 
-    let (owner, identity) = identity::look(dir)?;
+    let (owner, identity) = identity::read_any(dir)?;
     let base = snapshot.map_or(EntryId::ZERO, |info| info.meta.last);
     let log = replay::salvage(dir, &owner, base, 0)?;
 

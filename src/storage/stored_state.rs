@@ -88,7 +88,7 @@ impl StoredState {
 
     fn read_once(dir: &DataDir, log_memory: usize) -> Result<Self, StorageError> {
         in_place::check_complete(dir, &dir.list()?)?;
-        let (owner, identity) = identity::look(dir)?;
+        let (owner, identity) = identity::read_any(dir)?;
         let quarantined = quarantine::check_not_diverged(dir)?;
 
         let snapshot_owner = SnapshotOwner::from(&identity);

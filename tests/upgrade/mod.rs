@@ -59,7 +59,7 @@ fn unpack_directory(from: &Path, to: &Path) {
     }
 }
 
-fn look(dir: &Path) -> Inspection {
+fn read(dir: &Path) -> Inspection {
     inspect(Arc::new(ReadOnlyDisk::new(dir))).expect("the folder can be read")
 }
 
@@ -145,7 +145,7 @@ fn a_cluster_with_the_directories_of_0_1_0_grows_and_gets_a_lost_directory_back(
     wait_for_members(&nodes, |members| members.len() == 4 && members.iter().all(votes));
 
     nodes.remove(&2).expect("node 2 runs").shutdown();
-    let lost = look(&dir.path().join("2")).dir;
+    let lost = read(&dir.path().join("2")).dir;
     fs::remove_dir_all(dir.path().join("2")).expect("the folder can be removed");
     nodes.extend([start(2)]);
     let is_back = |members: &[Member]| {
@@ -177,7 +177,7 @@ fn a_start_upgrades_the_format_of_0_1_0_and_an_inspection_does_not() {
     let dir = TempDir::new().expect("a folder");
     let path = dir.path().join("1");
     unpack_dir(1, &path);
-    let before = look(&path).hard_state.expect("the vote can be read");
+    let before = read(&path).hard_state.expect("the vote can be read");
     assert_eq!(before.vote.map(|vote| vote.dir), Some(0));
     assert_eq!(format(&path.join("identity")), 2);
 
@@ -188,7 +188,7 @@ fn a_start_upgrades_the_format_of_0_1_0_and_an_inspection_does_not() {
     node.expect("the node starts").shutdown();
 
     assert_eq!(format(&path.join("identity")), 3);
-    let after = look(&path);
+    let after = read(&path);
     assert_eq!((after.hard_state, after.damage), (Some(before), Vec::new()));
 }
 
@@ -205,7 +205,7 @@ fn log_vote_peers_and_snapshot_of_0_1_0_are_read_in_full() {
     for id in 1..=3 {
         let path = dir.path().join(id.to_string());
         unpack_dir(id, &path);
-        let found = look(&path);
+        let found = read(&path);
         assert_eq!((found.identity.node, &*found.identity.cluster), (id, CLUSTER));
         let vote = found.hard_state.expect("the vote can be read");
         assert!(vote.term > 0, "{vote:?}");

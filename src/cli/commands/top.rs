@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn top_shows_the_rate_since_the_last_refresh_and_the_lag_of_the_slowest_node() {
-        let look = |now, applied: [Index; 2], last: &mut _| {
+        let refresh = |now, applied: [Index; 2], last: &mut _| {
             let answer = |(id, applied)| {
                 let mut status = status(id, RoleName::Follower, 5);
                 status.applied = applied;
@@ -184,9 +184,9 @@ mod tests {
             Frame::new(&Report::new(answers.collect()), now, last)
         };
         let (start, mut last) = (Instant::now(), BTreeMap::new());
-        let first = look(start, [100, 100], &mut last);
+        let first = refresh(start, [100, 100], &mut last);
         assert!(first.nodes.iter().all(|node| node.rate.is_none()));
-        let second = look(start + 2 * SECOND, [1100, 600], &mut last);
+        let second = refresh(start + 2 * SECOND, [1100, 600], &mut last);
         let sample = second.nodes.iter().map(|node| (node.rate, node.behind));
         assert!(sample.eq([(Some(500), 0), (Some(250), 500)]));
     }

@@ -157,7 +157,7 @@ impl Connection {
         {
             let mut inbox = self.inbox.lock();
             if let Some(frames) = inbox.reader.take() {
-                self.look(inbox, frames).pass_on();
+                self.poll(inbox, frames).pass_on();
             }
         }
         self.inbox.lock().broken.is_none()
@@ -175,7 +175,7 @@ impl Connection {
 
     /// Reads without blocking, to detect a closed stream. This briefly makes the socket
     /// non-blocking for all threads, so the caller must hold the write lock and be the reader.
-    fn look<'a>(&'a self, inbox: MutexGuard<'a, Inbox>, frames: Frames) -> MutexGuard<'a, Inbox> {
+    fn poll<'a>(&'a self, inbox: MutexGuard<'a, Inbox>, frames: Frames) -> MutexGuard<'a, Inbox> {
         let socket = self.stream.socket();
         // If this fails, the read blocks for a millisecond.
         let _ = socket.set_nonblocking(true);

@@ -48,8 +48,8 @@ pub(crate) trait NodeApi: Send + Sync {
     fn events(&self, index: Index, then: OnEvents);
     /// Returns a copy of the state machine. Blocks while a command is applied.
     fn copy(&self) -> Option<Box<dyn Any + Send>>;
-    /// Calls `look` with the store, unless that would have to wait while a command is applied.
-    fn try_with_store(&self, look: &mut dyn FnMut(&dyn Any));
+    /// Calls `read` with the store, unless that would have to wait while a command is applied.
+    fn try_with_store(&self, read: &mut dyn FnMut(&dyn Any));
     /// The cluster time for a read, in milliseconds.
     fn time_ms(&self) -> u64;
     /// The log index of a revision.

@@ -83,10 +83,10 @@ impl<S: StateMachine> ApplyState<S> {
         (machine.applier.last().index, machine.state.events())
     }
 
-    /// Calls `look` with the machine and its applied index.
-    pub fn with_position<T>(&self, look: impl FnOnce(&S, Index) -> T) -> T {
+    /// Calls `read` with the machine and its applied index.
+    pub fn with_position<T>(&self, read: impl FnOnce(&S, Index) -> T) -> T {
         let machine = self.machine.lock();
-        look(&machine.state, machine.applier.last().index)
+        read(&machine.state, machine.applier.last().index)
     }
 
     /// Copies the state. `members` gives the configuration at the applied index, if it is known.
@@ -105,14 +105,14 @@ impl<S: StateMachine> ApplyState<S> {
         Some(StateCopy { meta, state })
     }
 
-    pub fn with_machine<T>(&self, look: impl FnOnce(&S) -> T) -> T {
-        look(&self.machine.lock().state)
+    pub fn with_machine<T>(&self, read: impl FnOnce(&S) -> T) -> T {
+        read(&self.machine.lock().state)
     }
 
     /// `None` if another thread has the machine, or a snapshot has replaced only a part of it.
-    pub fn try_with_machine<T>(&self, look: impl FnOnce(&S) -> T) -> Option<T> {
+    pub fn try_with_machine<T>(&self, read: impl FnOnce(&S) -> T) -> Option<T> {
         let machine = self.machine.try_lock().filter(|machine| !machine.is_invalid)?;
-        Some(look(&machine.state))
+        Some(read(&machine.state))
     }
 }
 

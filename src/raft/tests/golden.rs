@@ -59,7 +59,7 @@ impl Story {
             "wait" => self.untold(|story| {
                 for _ in 0..id {
                     story.cluster.tick();
-                    story.look();
+                    story.record_changes();
                 }
             }),
             "new" => {
@@ -96,7 +96,7 @@ impl Story {
             "status" => self.status(),
             other => panic!("no such command: {other}"),
         }
-        self.look();
+        self.record_changes();
     }
 
     /// Goes on without the trace.
@@ -130,7 +130,7 @@ impl Story {
                 break;
             }
             self.cluster.node(id).tick();
-            self.look();
+            self.record_changes();
             self.deliver(u64::MAX);
         }
     }
@@ -165,24 +165,24 @@ impl Story {
             self.line(format_args!("{text}{fate}"));
             self.cluster.deliver();
             if !lost {
-                self.look_at(to);
+                self.record_changes_of(to);
             }
             self.cluster.collect();
         }
     }
 
-    fn look(&mut self) {
+    fn record_changes(&mut self) {
         self.cluster.collect();
         let ids: Vec<NodeId> = self.cluster.nodes.keys().copied().collect();
         for id in ids {
             if !self.cluster.down.contains(&id) {
-                self.look_at(id);
+                self.record_changes_of(id);
             }
         }
     }
 
     /// Adds to the trace what has changed at the node: role, decided reads, commit index.
-    fn look_at(&mut self, id: NodeId) {
+    fn record_changes_of(&mut self, id: NodeId) {
         self.cluster.collect();
         let node = self.cluster.nodes.get_mut(&id).expect("a node");
         let events = std::mem::take(&mut node.events);

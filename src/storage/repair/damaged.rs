@@ -67,7 +67,7 @@ impl DamagedDir {
     /// # Errors
     /// Whatever keeps a node from opening the directory and is not damage.
     pub fn find(path: &Path, identity: &Identity) -> Result<Option<Self>, StorageError> {
-        Self::look(Place::of(path)?, identity, Options::default())
+        Self::inspect_at(Place::of(path)?, identity, Options::default())
     }
 
     /// As [`find`](Self::find), for the directory of this name in `parent`. The new directory gets
@@ -83,10 +83,10 @@ impl DamagedDir {
         options: Options,
     ) -> Result<Option<Self>, StorageError> {
         let name = name.to_string();
-        Self::look(Place { parent, name }, identity, options)
+        Self::inspect_at(Place { parent, name }, identity, options)
     }
 
-    fn look(
+    fn inspect_at(
         place: Place,
         identity: &Identity,
         options: Options,

@@ -80,7 +80,7 @@ impl Survivor {
 
     /// As [`find`](Self::find), with about `log_memory` bytes of the log in memory.
     pub(crate) fn find_abridged(path: &Path, log_memory: usize) -> Result<Self, StorageError> {
-        Self::look(Place::of(path)?, Options::default(), log_memory)
+        Self::inspect_at(Place::of(path)?, Options::default(), log_memory)
     }
 
     /// As [`find`](Self::find), for the directory of this name in `parent`. The new directory gets
@@ -95,14 +95,14 @@ impl Survivor {
         options: Options,
     ) -> Result<Self, StorageError> {
         let name = name.to_string();
-        Self::look(Place { parent, name }, options, usize::MAX)
+        Self::inspect_at(Place { parent, name }, options, usize::MAX)
     }
 
-    fn look(place: Place, options: Options, log_memory: usize) -> Result<Self, StorageError> {
+    fn inspect_at(place: Place, options: Options, log_memory: usize) -> Result<Self, StorageError> {
         let disk = place.parent.look(&place.name)?;
         let dir = DataDir::new(disk.clone());
         in_place::check_complete(&dir, &dir.list()?)?;
-        let (owner, identity) = identity::look(&dir)?;
+        let (owner, identity) = identity::read_any(&dir)?;
         let quarantined = quarantine::check_not_diverged(&dir)?;
 
         let origin = match origin::read(&dir, &owner) {

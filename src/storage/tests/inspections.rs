@@ -10,7 +10,7 @@ use super::*;
 
 /// Inspects a disk, and checks that this changes nothing.
 #[track_caller]
-fn look(disk: &SimDisk) -> Inspection {
+fn inspected(disk: &SimDisk) -> Inspection {
     let before = disk.operations();
     let inspection = inspect(Arc::new(disk.clone())).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(disk.operations(), before, "the folder was changed");
@@ -36,7 +36,7 @@ fn node() -> SimDisk {
 #[test]
 fn inspection_reports_the_contents_of_a_directory() {
     let disk = node();
-    let inspection = look(&disk);
+    let inspection = inspected(&disk);
     assert_eq!(inspection.identity, identity());
     assert_eq!(inspection.hard_state, term(3, None));
     let segments = inspection.segments.iter().map(|segment| {
@@ -88,7 +88,7 @@ fn unexecutable_commands_are_reported_unless_they_were_removed_from_the_log() {
     let shown = InspectedCommand { id: id(3, 11), bytes: "bad".into(), reason: "it is bad".into() };
     assert_eq!(inspection.inadmissible, [shown]);
     assert_eq!(inspection.damage, [""; 0]);
-    assert_eq!(look(&disk).inadmissible, []);
+    assert_eq!(inspected(&disk).inadmissible, []);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn all_damage_is_found_and_not_only_the_first() {
     disk.flip_bit("log-00000000000000000002", 4200, 1);
     disk.flip_bit("log-00000000000000000004", 4200, 1);
     disk.flip_bit("snapshot-00000000000000000003-3", 4200, 1);
-    let inspection = look(&disk);
+    let inspection = inspected(&disk);
     for part in [
         "second copy of term and vote",
         "log-00000000000000000002 is damaged at offset 4096",
@@ -116,7 +116,7 @@ fn all_damage_is_found_and_not_only_the_first() {
 fn intact_but_inconsistent_files_are_damage() {
     let disk = node();
     disk.take_away("log-00000000000000000003");
-    let inspection = look(&disk);
+    let inspection = inspected(&disk);
     assert_eq!(inspection.start, None);
     let [damage] = &inspection.damage[..] else {
         panic!("{:?}", inspection.damage);
@@ -131,7 +131,8 @@ fn a_torn_tail_and_unused_data_are_not_damage() {
     disk.set_contents("snapshot-7.new", b"half");
     disk.stop_at(disk.operations() + 3);
     let _ = storage.write(&write(3, 10, 1, 1100));
-    let torn = (0..20).map(|_| look(&disk.crash())).find(|inspection| !inspection.notes.is_empty());
+    let torn =
+        (0..20).map(|_| inspected(&disk.crash())).find(|inspection| !inspection.notes.is_empty());
     let torn = torn.expect("one of them is torn");
     assert_eq!(torn.damage, Vec::<String>::new());
     assert_eq!(torn.start, Some((id(3, 6), id(3, 9))));

@@ -75,7 +75,7 @@ fn heal(disk: &SimDisk) -> Result<Option<SetAside>, StorageError> {
 
 pub(super) fn number(disk: &SimDisk) -> Option<u128> {
     let dir = DataDir::new(Arc::new(disk.clone()));
-    identity::look(&dir).ok().map(|(owner, _)| owner.dir)
+    identity::read_any(&dir).ok().map(|(owner, _)| owner.dir)
 }
 
 /// Checks that the node is rebuilt: as another member, which knows that its cluster exists, with
@@ -145,7 +145,7 @@ fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_directory() {
         ("the file is missing", &|dir| dir.take_away("identity")),
         ("a vote has been lost", &|dir| {
             let fresh = SimDisk::new(1);
-            let (owner, _) = identity::look(&DataDir::new(Arc::new(dir.clone()))).unwrap();
+            let (owner, _) = identity::read_any(&DataDir::new(Arc::new(dir.clone()))).unwrap();
             crate::storage::voter::vote::create(&DataDir::new(Arc::new(fresh.clone())), &owner)
                 .unwrap();
             dir.set_contents("vote", &fresh.contents("vote").unwrap());

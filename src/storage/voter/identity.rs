@@ -103,7 +103,7 @@ pub(in crate::storage) fn read(
 ///
 /// # Errors
 /// If the file `identity` is missing, damaged, or of another format.
-pub(in crate::storage) fn look(dir: &DataDir) -> Result<(DirOwner, Identity), StorageError> {
+pub(in crate::storage) fn read_any(dir: &DataDir) -> Result<(DirOwner, Identity), StorageError> {
     let (Body { owner, machine }, _) = load(dir)?;
     let identity = Identity { cluster: owner.cluster.clone(), node: owner.node, machine };
     Ok((owner, identity))

@@ -69,8 +69,8 @@ impl NodeApi for FakeNodeApi {
         (self.copy)()
     }
 
-    fn try_with_store(&self, look: &mut dyn FnMut(&dyn Any)) {
-        self.copy().inspect(|state| look(&**state));
+    fn try_with_store(&self, read: &mut dyn FnMut(&dyn Any)) {
+        self.copy().inspect(|state| read(&**state));
     }
 
     fn time_ms(&self) -> u64 {

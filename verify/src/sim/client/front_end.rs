@@ -34,9 +34,9 @@ impl FrontEnd {
 impl Client {
     /// When a retry, a deadline or a look at the leader is due.
     pub(super) fn due(&self) -> Option<Duration> {
-        let look = self.front_end.as_ref().map(|it| it.policy.due(&self.dispatcher));
-        let look = look.filter(|at| *at < Duration::MAX);
-        look.into_iter().chain(self.dispatcher.due()).min()
+        let read = self.front_end.as_ref().map(|it| it.policy.due(&self.dispatcher));
+        let read = read.filter(|at| *at < Duration::MAX);
+        read.into_iter().chain(self.dispatcher.due()).min()
     }
 }
 

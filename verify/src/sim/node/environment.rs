@@ -103,8 +103,8 @@ impl Outbox {
         self.exclusion.lock().take()
     }
 
-    pub fn with_contacts(&self, look: impl FnOnce(&[Contact])) {
-        look(&self.contacts.lock());
+    pub fn with_contacts(&self, read: impl FnOnce(&[Contact])) {
+        read(&self.contacts.lock());
     }
 
     /// The advertised member list, if it is newer than the index `known`.

@@ -38,8 +38,8 @@ struct Process {
 }
 
 impl Process {
-    fn with_raft<T>(&self, look: impl FnOnce(&Raft) -> T) -> T {
-        self.parts.shared.with_raft(look)
+    fn with_raft<T>(&self, read: impl FnOnce(&Raft) -> T) -> T {
+        self.parts.shared.with_raft(read)
     }
 
     fn dials(&self, id: NodeId) -> Option<String> {

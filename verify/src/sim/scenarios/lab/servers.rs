@@ -143,9 +143,9 @@ impl Lab {
 /// The servers' progress.
 impl Lab {
     /// The core of a server that is up.
-    pub fn with_raft<T>(&self, server: usize, look: impl FnOnce(&Raft) -> T) -> Option<T> {
+    pub fn with_raft<T>(&self, server: usize, read: impl FnOnce(&Raft) -> T) -> Option<T> {
         let running = self.world.nodes[server].running.as_ref()?;
-        Some(running.shared.with_raft(look))
+        Some(running.shared.with_raft(read))
     }
 
     /// The number of servers that have executed this entry.
