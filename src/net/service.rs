@@ -61,7 +61,7 @@ pub trait Service: Send {
     fn welcomed(&mut self, welcome: &PeerWelcome, address: &str);
 
     /// Reports that a peer refused a TCP connection, so its process has probably exited.
-    fn absent(&mut self, peer: NodeId);
+    fn report_unreachable(&mut self, peer: NodeId);
 
     /// Delivers a message from a peer. The loop has checked that the message comes from the node
     /// that opened the connection, and is addressed to this node.

@@ -24,7 +24,7 @@ pub enum Reason {
     /// No leader was heard before the election timer ran out.
     NoLeaderHeard,
     /// The leader's address refused a connection.
-    LeaderAbsent,
+    LeaderUnreachable,
     /// A quorum would vote for this node, or it is the only voter.
     PreVoteWon,
     /// A quorum voted for this node.
@@ -52,7 +52,7 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Reason::NoLeaderHeard => f.write_str("no leader heard for an election timeout"),
-            Reason::LeaderAbsent => f.write_str("the leader's address refuses connections"),
+            Reason::LeaderUnreachable => f.write_str("the leader's address refuses connections"),
             Reason::PreVoteWon => f.write_str("a quorum would vote for this node"),
             Reason::VotesWon => f.write_str("a quorum voted for this node"),
             Reason::VotesLost => f.write_str("a quorum refused its vote"),

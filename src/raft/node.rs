@@ -220,9 +220,9 @@ impl Raft {
 
     /// Reports that a peer's address refuses connections. If that peer is the leader, the election
     /// timeout is cut short. Pre-vote makes a false report harmless (thesis 9.6).
-    pub fn absent(&mut self, peer: NodeId) {
+    pub fn report_unreachable(&mut self, peer: NodeId) {
         if let Role::Follower(follower) = &mut self.role {
-            follower.absent(&mut self.common, peer);
+            follower.report_unreachable(&mut self.common, peer);
         }
     }
 

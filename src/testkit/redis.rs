@@ -276,7 +276,7 @@ impl Service for Leader {
 
     fn welcomed(&mut self, _: &PeerWelcome, _: &str) {}
 
-    fn absent(&mut self, _: NodeId) {}
+    fn report_unreachable(&mut self, _: NodeId) {}
 
     fn peer(&mut self, _: Envelope) {}
 

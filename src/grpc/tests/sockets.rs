@@ -24,7 +24,7 @@ impl net::Service for NoNode {
         None
     }
     fn welcomed(&mut self, _: &PeerWelcome, _: &str) {}
-    fn absent(&mut self, _: NodeId) {}
+    fn report_unreachable(&mut self, _: NodeId) {}
     fn peer(&mut self, _: Envelope) {}
     fn request(&mut self, _: Request, _: ReplyTo) {}
     fn flush(&mut self) {}

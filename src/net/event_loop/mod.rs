@@ -97,7 +97,7 @@ pub(super) struct EventLoop {
     undecided: BTreeSet<Token>,
     pub(super) buffers: Arc<BufferUsage>,
     /// The peers that refused a connection in this round.
-    absent: Vec<NodeId>,
+    unreachable: Vec<NodeId>,
     /// Whether the last round left handshakes without a turn.
     has_waiting_handshakes: bool,
     /// The connection counts of each [`Port`].
@@ -151,7 +151,7 @@ impl EventLoop {
             handshakes: VecDeque::new(),
             undecided: BTreeSet::new(),
             buffers,
-            absent: Vec::new(),
+            unreachable: Vec::new(),
             has_waiting_handshakes: false,
             tunnels: Arc::new(()),
             next_token: FIRST_CONNECTION,
@@ -242,13 +242,13 @@ impl EventLoop {
             self.close_overdue();
             self.evict_for_memory();
 
-            let absent = std::mem::take(&mut self.absent);
-            absent.iter().for_each(|peer| service.absent(*peer));
+            let unreachable = std::mem::take(&mut self.unreachable);
+            unreachable.iter().for_each(|peer| service.report_unreachable(*peer));
             let mut has_submitted = false;
             for server in &self.local.servers {
                 has_submitted |= server.flush(service);
             }
-            if delivered || has_submitted || !absent.is_empty() {
+            if delivered || has_submitted || !unreachable.is_empty() {
                 service.flush();
             }
         }
@@ -628,7 +628,7 @@ impl EventLoop {
         if let Some(dialer) = dialled.and_then(|id| self.dialers.get_mut(&id)) {
             // Do not report unknown peers as absent: a contact may have the same id.
             if connection.connecting && why.is_refusal() && dialer.is_for_contact() {
-                self.absent.push(dialer.peer());
+                self.unreachable.push(dialer.peer());
             }
             dialer.lost(why, now);
         } else if dialled.is_some() {

@@ -27,7 +27,7 @@ struct Collector {
 impl Service for Collector {
     fn welcomed(&mut self, _: &PeerWelcome, _: &str) {}
 
-    fn absent(&mut self, _: NodeId) {}
+    fn report_unreachable(&mut self, _: NodeId) {}
 
     fn hello(&mut self, hello: &Hello, _: SocketAddr) -> Option<Welcome> {
         Some(welcome(hello, 1, Standing::Member))

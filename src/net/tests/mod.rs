@@ -59,7 +59,7 @@ impl Service for Recorder {
         let _ = self.welcomes.send((welcome.clone(), address.to_string()));
     }
 
-    fn absent(&mut self, _: NodeId) {}
+    fn report_unreachable(&mut self, _: NodeId) {}
 
     fn hello(&mut self, hello: &Hello, _: SocketAddr) -> Option<Welcome> {
         if hello.cluster != "test" || self.refusing.load(Ordering::SeqCst) {

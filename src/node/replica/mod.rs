@@ -312,9 +312,9 @@ impl<W> Replica<W> {
         self.fail_requests_if_deposed();
     }
 
-    /// Reports that a peer refuses connections; see [`Raft::absent`].
-    pub fn absent(&mut self, peer: NodeId) {
-        self.raft.absent(peer);
+    /// Reports that a peer refuses connections; see [`Raft::report_unreachable`].
+    pub fn report_unreachable(&mut self, peer: NodeId) {
+        self.raft.report_unreachable(peer);
     }
 
     /// Starts a linearizable read with a timeout in ticks.

@@ -45,7 +45,7 @@ impl AsRef<[u8]> for Counted {
 }
 
 enum Input<R> {
-    Absent(NodeId),
+    Unreachable(NodeId),
     Message(Envelope),
     /// A command and its timeout in ticks.
     Submit(Bytes, u64, Waiter<R>),
@@ -64,9 +64,9 @@ impl<S: StateMachine> Intake<S> {
         }
     }
 
-    /// No process listens at a peer's address; see [`Raft::absent`](crate::raft::Raft::absent).
-    pub fn absent(&mut self, peer: NodeId) {
-        self.inputs.push(Input::Absent(peer));
+    /// No process listens at a peer's address; see [`Raft::report_unreachable`](crate::raft::Raft::report_unreachable).
+    pub fn report_unreachable(&mut self, peer: NodeId) {
+        self.inputs.push(Input::Unreachable(peer));
     }
 
     /// Queues a peer's message. If it holds an invalid command, the node stops instead.
@@ -135,7 +135,7 @@ impl<S: StateMachine> Intake<S> {
         let feed = |replica: &mut Replica<Waiter<S::Reply>>| {
             for input in inputs {
                 match input {
-                    Input::Absent(peer) => replica.absent(peer),
+                    Input::Unreachable(peer) => replica.report_unreachable(peer),
                     Input::Message(envelope) => replica.step(envelope),
                     Input::Submit(command, ticks, waiter) => {
                         replica.submit_or_hold(command, ticks, waiter);

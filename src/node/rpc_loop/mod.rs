@@ -175,9 +175,9 @@ impl<S: StateMachine> Service for NodeService<S> {
         handshake.conclude(learned, welcome, address);
     }
 
-    fn absent(&mut self, peer: NodeId) {
+    fn report_unreachable(&mut self, peer: NodeId) {
         self.shared.update(|replica| replica.set_replaying(peer, true));
-        self.intake.absent(peer);
+        self.intake.report_unreachable(peer);
     }
 
     fn peer(&mut self, envelope: Envelope) {

@@ -47,15 +47,15 @@ impl Election {
 pub(crate) struct PreCandidate {
     election: Election,
     /// Whether the leader's address refuses connections; see [`Candidate::hurry_if_split`].
-    leader_is_absent: bool,
+    leader_is_unreachable: bool,
 }
 
 impl PreCandidate {
     /// Asks all voters whether they would vote for this node in the next term.
-    pub fn start(common: &mut Common, leader_is_absent: bool) -> Self {
+    pub fn start(common: &mut Common, leader_is_unreachable: bool) -> Self {
         let mut election = Election::new(common);
         election.answers.insert(common.me(), true);
-        let candidate = Self { election, leader_is_absent };
+        let candidate = Self { election, leader_is_unreachable };
         candidate.ask(common);
         candidate
     }
@@ -99,7 +99,7 @@ impl PreCandidate {
             VoteResult::Pending => None,
             VoteResult::Won => Some(Transition::Campaign {
                 reason: Reason::PreVoteWon,
-                leader_is_absent: self.leader_is_absent,
+                leader_is_unreachable: self.leader_is_unreachable,
             }),
             // Wait for a leader or the next timeout: an immediate retry would lose again.
             VoteResult::Lost => Some(Transition::StepDown(Reason::VotesLost)),
@@ -112,13 +112,13 @@ impl PreCandidate {
 pub(crate) struct Candidate {
     election: Election,
     /// Whether this is the first election since the leader's address refused a connection.
-    leader_is_absent: bool,
+    leader_is_unreachable: bool,
 }
 
 impl Candidate {
     /// Increments the term, votes for itself and requests votes. The requests are sent, and its own
     /// vote counts, once the term and vote are durable.
-    pub fn campaign(common: &mut Common, transfer: bool, leader_is_absent: bool) -> Self {
+    pub fn campaign(common: &mut Common, transfer: bool, leader_is_unreachable: bool) -> Self {
         common.enter_term(common.term() + 1);
         common.vote_for(common.me());
 
@@ -126,7 +126,7 @@ impl Candidate {
         for voter in common.other_voters() {
             common.send_request((&voter).into(), request.clone());
         }
-        Self { election: Election::new(common), leader_is_absent }
+        Self { election: Election::new(common), leader_is_unreachable }
     }
 
     pub fn tick(&mut self, common: &Common) -> Option<Transition> {
@@ -186,7 +186,7 @@ impl Candidate {
         let election = &mut self.election;
         let mut silent = common.other_voters();
         silent.retain(|voter| election.answers.keys().all(|from| from.id != voter.id));
-        if self.leader_is_absent && silent.len() == 1 {
+        if self.leader_is_unreachable && silent.len() == 1 {
             let soon = election.elapsed + common.config.heartbeat_ticks + common.short_timeout();
             election.timeout = election.timeout.min(soon);
         }

@@ -20,7 +20,7 @@ use crate::raft::types::{EntryId, Index, NodeId, RoleName};
 struct KnownLeader {
     sender: Sender,
     /// Set when the leader's address refuses a connection; cleared by its next message.
-    is_absent: bool,
+    is_unreachable: bool,
 }
 
 #[derive(Debug)]
@@ -40,9 +40,9 @@ pub(crate) struct Follower {
 impl Follower {
     /// A follower with a fresh election timer.
     pub fn new(common: &mut Common, leader: Option<Sender>) -> Self {
-        let is_absent = false;
+        let is_unreachable = false;
         Self {
-            leader: leader.map(|sender| KnownLeader { sender, is_absent }),
+            leader: leader.map(|sender| KnownLeader { sender, is_unreachable }),
             elapsed: 0,
             timeout: common.random_timeout(),
             postponed: 0,
@@ -56,7 +56,7 @@ impl Follower {
 
     /// Whether a leader is known and has not been reported absent.
     fn leader_listens(&self) -> bool {
-        self.leader.is_some_and(|leader| !leader.is_absent)
+        self.leader.is_some_and(|leader| !leader.is_unreachable)
     }
 
     /// Whether the leader was heard within the minimum election timeout. If so, votes are refused,
@@ -75,7 +75,7 @@ impl Follower {
         }
 
         let reason = match self.leader {
-            Some(leader) if leader.is_absent => Reason::LeaderAbsent,
+            Some(leader) if leader.is_unreachable => Reason::LeaderUnreachable,
             _ => Reason::NoLeaderHeard,
         };
         Some(Transition::PreVote(reason))
@@ -138,13 +138,13 @@ impl Follower {
         }
     }
 
-    /// See [`Raft::absent`](crate::raft::Raft::absent).
-    pub fn absent(&mut self, common: &mut Common, peer: NodeId) {
+    /// See [`Raft::report_unreachable`](crate::raft::Raft::report_unreachable).
+    pub fn report_unreachable(&mut self, common: &mut Common, peer: NodeId) {
         if let Some(leader) = &mut self.leader
             && leader.sender.member.id == peer
-            && !leader.is_absent
+            && !leader.is_unreachable
         {
-            leader.is_absent = true;
+            leader.is_unreachable = true;
             let soon = self.elapsed + common.short_timeout();
             // The timeout may only become shorter: a broken connection must not prolong the wait.
             self.timeout = self.timeout.min(soon);
@@ -192,7 +192,7 @@ impl Follower {
             Message::TimeoutNow if common.may_campaign() && self.is_possible_leader(from) => {
                 return Some(Transition::Campaign {
                     reason: Reason::AskedToLead,
-                    leader_is_absent: false,
+                    leader_is_unreachable: false,
                 });
             }
             // Safe to drop: responses to an earlier role; `TimeoutNow` on a node that may not lead
@@ -219,7 +219,7 @@ impl Follower {
                 return false;
             }
             // The leader is alive after all: restore the full timeout.
-            Some(known) if known.is_absent => self.timeout = common.random_timeout(),
+            Some(known) if known.is_unreachable => self.timeout = common.random_timeout(),
             Some(_) => {}
             None => {
                 let leader = Some(from.member.id);
@@ -228,7 +228,7 @@ impl Follower {
         }
 
         // Always refresh: the leader may have learned this node's data directory since.
-        self.leader = Some(KnownLeader { sender: from, is_absent: false });
+        self.leader = Some(KnownLeader { sender: from, is_unreachable: false });
         self.elapsed = 0;
         self.postponed = 0;
         self.deferred = 0;

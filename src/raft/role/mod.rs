@@ -102,7 +102,7 @@ impl Role {
         match transition {
             None => {}
             Some(Transition::PreVote(reason)) => {
-                let candidate = PreCandidate::start(common, reason == Reason::LeaderAbsent);
+                let candidate = PreCandidate::start(common, reason == Reason::LeaderUnreachable);
                 common.report(RoleName::PreCandidate, None, reason);
                 // A sole voter wins its pre-vote immediately.
                 let next = candidate.count(common);
@@ -110,9 +110,10 @@ impl Role {
                 self.transition(common, next);
             }
             // Not even a sole voter wins the election before its own vote is durable.
-            Some(Transition::Campaign { reason, leader_is_absent }) => {
+            Some(Transition::Campaign { reason, leader_is_unreachable }) => {
                 let transfer = reason == Reason::AskedToLead;
-                *self = Role::Candidate(Candidate::campaign(common, transfer, leader_is_absent));
+                *self =
+                    Role::Candidate(Candidate::campaign(common, transfer, leader_is_unreachable));
                 common.report(RoleName::Candidate, None, reason);
             }
             Some(Transition::Lead) => *self = Role::Leader(Leader::elected(common)),

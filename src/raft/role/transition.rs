@@ -11,7 +11,7 @@ pub(crate) enum Transition {
     Campaign {
         reason: Reason,
         /// Whether the previous leader's address refuses connections.
-        leader_is_absent: bool,
+        leader_is_unreachable: bool,
     },
     /// Become the leader of the current term.
     Lead,

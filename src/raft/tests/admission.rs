@@ -60,7 +60,7 @@ fn acknowledged_writes_survive_a_new_node_that_loses_its_directory() {
         // One of the lagging nodes asks for votes first. The nodes that hold the entry refuse.
         let first = lagging[0];
         for id in never_met_it {
-            cluster.node(id).absent(leader);
+            cluster.node(id).report_unreachable(leader);
         }
         for _ in 0..200 {
             cluster.node(first).tick();

@@ -37,7 +37,7 @@ fn the_longest_log_wins_without_a_timeout_although_it_asked_too_early() {
             let (mut cluster, old, others) = without_leader(size, seed, lagging);
             // Each asks while those with shorter logs still hear the leader.
             for id in others.into_iter().rev() {
-                cluster.node(id).absent(old);
+                cluster.node(id).report_unreachable(old);
                 (0..5).for_each(|_| cluster.tick());
             }
             cluster.tick();
@@ -51,7 +51,7 @@ fn a_candidate_that_needs_every_vote_asks_again_all_who_refused() {
     let (mut cluster, old, others) = without_leader(5, 1, 2);
     cluster.crash(others[3]);
     for noticing in [&others[2..3], &others[..2]] {
-        noticing.iter().for_each(|id| cluster.node(*id).absent(old));
+        noticing.iter().for_each(|id| cluster.node(*id).report_unreachable(old));
         (0..5).for_each(|_| cluster.node(noticing[0]).tick());
         cluster.settle();
     }
@@ -64,7 +64,7 @@ fn a_node_that_cannot_receive_delays_the_others_once() {
         let (mut cluster, old, others) = without_leader(5, seed, 0);
         let deaf = *others.last().unwrap();
         cluster.cut.extend(others.iter().map(|id| (*id, deaf)));
-        others.iter().for_each(|id| cluster.node(*id).absent(old));
+        others.iter().for_each(|id| cluster.node(*id).report_unreachable(old));
         for _ in 0..70 {
             // It asks more often than any timeout expires.
             (0..5).for_each(|_| cluster.node(deaf).tick());

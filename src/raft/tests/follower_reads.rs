@@ -101,7 +101,7 @@ fn lone_follower() -> Raft {
 fn reads_fail_when_the_leader_is_reported_absent() {
     let mut raft = lone_follower();
     raft.read_at_follower(1).unwrap();
-    raft.absent(2);
+    raft.report_unreachable(2);
 
     assert_eq!(raft.output(Capacity::MESSAGES).reads.failed, [1]);
     assert_eq!(raft.read_at_follower(2), Err(ReadError::NotLeader));

@@ -46,7 +46,7 @@ fn a_leader_whose_port_is_closed_is_replaced_before_the_election_timeout() {
     let leader = cluster.elect();
     cluster.crash(leader);
     for other in (1..=3).filter(|id| *id != leader) {
-        cluster.node(other).absent(leader);
+        cluster.node(other).report_unreachable(leader);
     }
     // The time between two heartbeats, and one tick more.
     pass(&mut cluster, 6);
@@ -61,7 +61,7 @@ fn a_split_vote_after_a_detected_leader_failure_is_resolved_quickly() {
         let leader = cluster.elect();
         cluster.crash(leader);
         for other in (1..=3).filter(|id| *id != leader) {
-            cluster.node(other).absent(leader);
+            cluster.node(other).report_unreachable(leader);
         }
         // The wait before an election, the time that the first one gets, and another election. An
         // election timeout is twice as long at least.
@@ -81,7 +81,7 @@ fn the_election_after_a_leader_is_gone_waits_for_voters_with_slow_disks() {
         cluster.crash(leader);
         let others: Vec<NodeId> = (1..=size).filter(|id| *id != leader).collect();
         for &other in &others {
-            cluster.node(other).absent(leader);
+            cluster.node(other).report_unreachable(leader);
             cluster.hold(other, true);
         }
         // Only the first node ticks, so only the first node campaigns.
@@ -110,14 +110,14 @@ fn a_node_that_alone_loses_the_leader_does_not_depose_it_and_follows_again() {
     let leader = cluster.elect();
     let term = cluster.node(leader).term();
     for _ in 0..20 {
-        cluster.node(another(leader)).absent(leader);
+        cluster.node(another(leader)).report_unreachable(leader);
         pass(&mut cluster, LONG / 10);
     }
     assert_eq!(cluster.leader(), Some(leader));
     assert_eq!(cluster.node(leader).term(), term);
     // It does not matter either that nodes other than the leader are reported absent.
-    cluster.node(another(leader)).absent(another(another(leader)));
-    cluster.node(leader).absent(another(leader));
+    cluster.node(another(leader)).report_unreachable(another(another(leader)));
+    cluster.node(leader).report_unreachable(another(leader));
     pass(&mut cluster, LONG);
     assert_eq!(cluster.node(leader).term(), term);
 }

@@ -26,7 +26,7 @@ impl Service for IdleNode {
 
     fn welcomed(&mut self, _: &PeerWelcome, _: &str) {}
 
-    fn absent(&mut self, _: NodeId) {}
+    fn report_unreachable(&mut self, _: NodeId) {}
 
     fn peer(&mut self, _: Envelope) {}
 
@@ -45,7 +45,7 @@ impl Service for FailingNode {
 
     fn welcomed(&mut self, _: &PeerWelcome, _: &str) {}
 
-    fn absent(&mut self, _: NodeId) {}
+    fn report_unreachable(&mut self, _: NodeId) {}
 
     fn peer(&mut self, _: Envelope) {}
 

@@ -94,7 +94,7 @@ impl Service for FakeNode {
 
     fn welcomed(&mut self, _: &PeerWelcome, _: &str) {}
 
-    fn absent(&mut self, _: NodeId) {}
+    fn report_unreachable(&mut self, _: NodeId) {}
 
     fn peer(&mut self, _: Envelope) {}
 

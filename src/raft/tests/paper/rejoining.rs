@@ -70,7 +70,7 @@ fn a_repeated_heartbeat_reply_confirms_no_read_and_goes_only_to_a_leader_that_is
     assert_eq!(said(&mut raft), []);
     raft.note_stall(true);
     assert!(matches!(said(&mut raft)[..], [(2, 5, Message::HeartbeatReply { round: 0, .. })]));
-    raft.absent(2);
+    raft.report_unreachable(2);
     raft.note_stall(true);
     assert_eq!(said(&mut raft), []);
 }

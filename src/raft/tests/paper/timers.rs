@@ -64,11 +64,11 @@ fn a_follower_of_an_absent_leader_campaigns_within_a_heartbeat_interval() {
     for seed in SEEDS {
         let mut raft = following(3, seed);
         pass(&mut raft, 10);
-        raft.absent(2);
+        raft.report_unreachable(2);
 
         let (ticks, reason) = next_pre_vote(&mut raft, |_| {});
         assert!(ticks <= HEARTBEAT_TICKS, "{ticks} ticks with seed {seed}");
-        assert_eq!(reason, Reason::LeaderAbsent);
+        assert_eq!(reason, Reason::LeaderUnreachable);
     }
 }
 
@@ -77,7 +77,7 @@ fn followers_of_an_absent_leader_do_not_all_campaign_at_once() {
     let delays = SEEDS.map(|seed| {
         let mut raft = following(3, seed);
         pass(&mut raft, 10);
-        raft.absent(2);
+        raft.report_unreachable(2);
         ticks_to_pre_vote(&mut raft)
     });
 
@@ -89,7 +89,7 @@ fn followers_of_an_absent_leader_do_not_all_campaign_at_once() {
 fn a_leader_that_is_heard_after_it_was_reported_absent_gets_a_full_timeout() {
     for seed in SEEDS {
         let mut raft = following(3, seed);
-        raft.absent(2);
+        raft.report_unreachable(2);
         hear_leader(&mut raft);
 
         let (ticks, reason) = next_pre_vote(&mut raft, |_| {});
@@ -169,7 +169,7 @@ fn split_vote(raft: &mut Raft, refusing: &[NodeId]) {
 fn a_split_vote_is_retried_early_if_only_the_absent_leader_has_not_answered() {
     for seed in SEEDS {
         let mut raft = following(3, seed);
-        raft.absent(2);
+        raft.report_unreachable(2);
         split_vote(&mut raft, &[3]);
 
         // If the rival has won after all, its first heartbeat has time to arrive.
@@ -182,11 +182,11 @@ fn a_split_vote_is_retried_early_if_only_the_absent_leader_has_not_answered() {
 #[test]
 fn a_candidate_waits_a_full_timeout_for_voters_that_may_be_alive() {
     let cases: [(u64, bool, &[NodeId]); 3] = [(3, false, &[3]), (3, true, &[]), (5, true, &[3, 4])];
-    for (size, is_leader_absent, refusing) in cases {
+    for (size, is_leader_unreachable, refusing) in cases {
         for seed in SEEDS {
             let mut raft = following(size, seed);
-            if is_leader_absent {
-                raft.absent(2);
+            if is_leader_unreachable {
+                raft.report_unreachable(2);
             }
             split_vote(&mut raft, refusing);
 

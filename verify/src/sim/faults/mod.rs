@@ -367,7 +367,7 @@ impl World {
     }
 
     /// Draws a peer whose address refuses this node's connections, rightly or as a false alarm.
-    pub(super) fn seems_absent(&mut self, n: usize) -> Option<NodeId> {
+    pub(super) fn seems_unreachable(&mut self, n: usize) -> Option<NodeId> {
         if self.plan.detects_down == 0.0 {
             return None;
         }

@@ -346,14 +346,14 @@ impl World {
 
     fn tick(&mut self, n: usize) {
         let now = self.now;
-        let absent = self.seems_absent(n);
+        let unreachable = self.seems_unreachable(n);
         let has_bad_disk = self.nodes[n].has_bad_disk;
         let running = self.running(n);
         running.had_bad_disk |= has_bad_disk;
         let next = running.ticker.step(&running.shared, running.node_clock.at(now));
         let wait = running.node_clock.until(now, next);
-        if let Some(peer) = absent {
-            running.intake.absent(peer);
+        if let Some(peer) = unreachable {
+            running.intake.report_unreachable(peer);
             running.intake.flush();
         }
         self.dial(n);

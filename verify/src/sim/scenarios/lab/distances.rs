@@ -130,7 +130,7 @@ mod tests {
                 let jitter = lab.below(5000);
                 lab.run_to(lab.now() + jitter);
                 let told = lab.world.input(server, |shared, _| {
-                    shared.update(|replica| replica.absent(old as u64 + 1));
+                    shared.update(|replica| replica.report_unreachable(old as u64 + 1));
                 });
                 assert!(told.is_ok());
             }
