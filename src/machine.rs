@@ -168,8 +168,8 @@ pub trait StateMachine: Send + 'static {
         1
     }
 
-    /// The command that raises the cluster version to `cluster_version`, and never lowers it. The gate must
-    /// refuse [unsupported](Self::newest_level) versions. `None` for an unversioned machine.
+    /// The command that raises the cluster version to the given one, and never lowers it. The gate
+    /// must refuse [unsupported](Self::newest_level) versions. `None` for an unversioned machine.
     fn raise(cluster_version: u32) -> Option<Bytes> {
         let _ = cluster_version;
         None
@@ -178,7 +178,7 @@ pub trait StateMachine: Send + 'static {
     // Optional: refusing stored data that would be misread.
 
     /// As [`restore`](Self::restore), for the data directory's snapshot at a start, a recovery or a
-    /// backup. `cluster_version` is the highest cluster version in that directory's log. `input` can only
+    /// backup. `cluster_version` is the highest one in that directory's log. `input` can only
     /// [rewind](io::Seek::rewind).
     ///
     /// # Errors
@@ -196,8 +196,9 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Checks a command that has passed the [`gate`](Self::gate), from a client or from the log in
-    /// the data directory. `cluster_version` is that directory's cluster version, or [`u32::MAX`] for a
-    /// client's command. The leader's entries are not checked, because a refusal would stop the node.
+    /// the data directory. `cluster_version` is that of the directory, or [`u32::MAX`] for a
+    /// client's command. The leader's entries are not checked, because a refusal would stop the
+    /// node.
     ///
     /// # Errors
     /// A message, if a part of the command would be lost.
@@ -266,9 +267,9 @@ pub trait StateMachine: Send + 'static {
         vec![self.evaluate(at, command)]
     }
 
-    /// Whether this command may be logged during a long [evaluation](Self::evaluate), at cluster
-    /// version `cluster_version`. The evaluation's result then follows it in the log, with a later index and
-    /// time, and must still have the effect for which it was computed.
+    /// Whether this command may be logged during a long [evaluation](Self::evaluate), at
+    /// `cluster_version`. The evaluation's result then follows it in the log, with a later
+    /// index and time, and must still have the effect for which it was computed.
     fn commutes_with_evaluation(command: &[u8], cluster_version: u32) -> bool {
         let _ = (command, cluster_version);
         false

@@ -39,7 +39,7 @@ fn clerk_for<S: Subject>(cluster: &Cluster<S>, deadline: Duration) -> Client {
 
 /// The disk has no more space than so many bytes.
 fn leave(disk: &SimDisk, bytes: u64) {
-    let names = disk.list().expect("a simulated folder can be listed");
+    let names = disk.list().expect("a simulated directory can be listed");
     let files = names.iter().filter_map(|name| disk.contents(name));
     let used: u64 = files.map(|bytes| bytes.len() as u64).sum();
     disk.set_capacity(Some(used + bytes));
@@ -365,7 +365,7 @@ fn a_flipped_bit_in_the_leaders_log_is_repaired_while_another_node_leads<S: Subj
     });
     assert!(repaired, "{:?}", damage(&cluster, rotten));
     println!("repaired after {:?}", began.elapsed());
-    let names = cluster.disk(rotten).list().expect("a simulated folder can be listed");
+    let names = cluster.disk(rotten).list().expect("a simulated directory can be listed");
     assert!(!names.iter().any(|name| name == SEGMENT), "{names:?}");
 
     cluster.wait_for_agreement();
@@ -394,7 +394,7 @@ fn a_snapshot_with_a_flipped_bit_is_set_aside_and_replaced_without_writes<S: Sub
     let index = node.status().snapshot_index;
     let disk = cluster.disk(1);
     let named = |ending: &str| {
-        let names = disk.list().expect("a simulated folder can be listed");
+        let names = disk.list().expect("a simulated directory can be listed");
         let is_named = |name: &String| name.starts_with("snapshot-") && name.ends_with(ending);
         names.into_iter().find(is_named)
     };

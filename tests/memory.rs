@@ -16,8 +16,8 @@ const VALUE: usize = 1000;
 /// What a client may leave behind in memory beyond its session, in bytes.
 const MOST: u64 = 200;
 
-/// What a key may take more at level 2 than at level 1, in bytes: its version, its revisions and
-/// how long it stays.
+/// What a key may take more at cluster version 2 than at 1, in bytes: its version, its revisions
+/// and how long it stays.
 const MOST_FOR_A_STAMP: u64 = 32;
 
 /// What a key may take beside its own bytes and those of its value, and a quarter of them.
@@ -73,7 +73,8 @@ fn measure_clients() {
     assert!(gauges.contains(&("sessions", CLIENTS)) && gauges.contains(&("keys", 1)));
 }
 
-/// A store to be filled: its level, how many keys it gets, and how long they and their values are.
+/// A store to be filled: its cluster version, how many keys it gets, and how long they and their
+/// values are.
 #[derive(Clone, Copy)]
 struct Fill {
     cluster_version: u32,

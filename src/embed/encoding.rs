@@ -77,7 +77,7 @@ where
 }
 
 /// Refuses a valid command that has a value in a field which this program lacks, unless a newer
-/// program may have sent it at cluster version `cluster_version`.
+/// program may have sent it at `cluster_version`.
 pub fn check_fields<S: State>(command: &[u8], cluster_version: u32) -> Result<(), String> {
     let typed = split_version(command).1.strip_prefix(&header::<S>()[..]);
     let Some(value) = typed.and_then(|rest| rest.get(TICKET_BYTES..)) else {

@@ -107,7 +107,7 @@ pub fn read<S: State>(input: &mut dyn Read) -> io::Result<Machine<S>> {
     }
 }
 
-/// As [`read`], but fails if a stored value would be lost. The log reaches cluster version `cluster_version`.
+/// As [`read`], but fails if a stored value would be lost. The log reaches `cluster_version`.
 pub fn read_all<S: State>(
     input: &mut (impl Read + Seek),
     cluster_version: u32,

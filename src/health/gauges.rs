@@ -53,7 +53,8 @@ pub(crate) fn fallback(id: NodeId) -> String {
     format!("{PREFIX}fallback_{id}")
 }
 
-/// The gauge of a node that member `id` has asked to dial it at a new address, which is unconfirmed.
+/// The gauge of a node that member `id` has asked to dial it at a new address, which is
+/// unconfirmed.
 pub(crate) fn requested(id: NodeId) -> String {
     format!("{PREFIX}requested_{id}")
 }

@@ -312,7 +312,7 @@ pub(crate) fn address_of(survivor: &Survivor, given: Option<&str>) -> Result<Str
     })
 }
 
-/// The state that a snapshot holds, or the empty one. The log reaches cluster version `cluster_version`.
+/// The state that a snapshot holds, or the empty one. The log reaches `cluster_version`.
 pub(crate) fn load<S: StateMachine>(
     empty: S,
     snapshot: Option<SnapshotReader>,
@@ -326,7 +326,7 @@ pub(crate) fn load<S: StateMachine>(
     }
 }
 
-/// A function that applies the next entry to `state`. The log reaches cluster version `cluster_version`.
+/// A function that applies the next entry to `state`. The log reaches `cluster_version`.
 pub(crate) fn executor<S: StateMachine>(
     state: &mut S,
     cluster_version: u32,

@@ -8,7 +8,7 @@
 //! | [read index reply](Extension::ReadIndexReply) | leader | `Heartbeat` | bit 62 of `round` | that id, and the read index in `matched_by_all` |
 //! | [clock report](Extension::ClockReport) | follower | `HeartbeatReply` | bit 63 of `round` | the Unix time in microseconds in `round` |
 //! | [founders' poll](super::founders) | a node that verifies a peer | `PreVote`, answered by `PreVoteReply` | `next_term` is [`POLL_TERM`] | none; the envelope names the data directories |
-//! | resource report | follower | any `HeartbeatReply` | bit 8 of `max_version` | disk space and memory in the upper bits of `max_version` |
+//! | resource report | follower | any `HeartbeatReply` | bit 8 of `max_version` | disk space and memory in its upper bits |
 //!
 //! Only this file knows the marks in `round`. The resource report belongs to
 //! `node/replica/resources.rs`, which adds it to outgoing messages and removes it before the core
@@ -73,7 +73,7 @@ impl Extension {
     }
 
     /// Encodes the extension as the heartbeat or heartbeat response that released nodes can parse.
-    /// A heartbeat response has a field for the sender's highest cluster version, which is `max_version`.
+    /// `max_version` is the sender's highest cluster version, which every heartbeat response has.
     pub fn into_message(self, max_version: u32) -> Message {
         match self {
             Self::ReadIndexRequest { id } => Message::HeartbeatReply { round: id.0, max_version },

@@ -128,9 +128,9 @@ pub enum Message {
     HeartbeatReply {
         /// The `round` of the heartbeat.
         round: u64,
-        /// The highest [cluster version](super::Config::max_version) that the sender supports. Between
-        /// nodes, the upper bits may also report the sender's memory and disk space. The core never
-        /// sees those bits; see `node/replica/resources.rs`.
+        /// The highest [cluster version](super::Config::max_version) that the sender supports.
+        /// Between nodes, the upper bits may also report the sender's memory and disk space. The
+        /// core never sees those bits; see `node/replica/resources.rs`.
         max_version: u32,
     },
     /// InstallSnapshot: one chunk, for a follower whose next entry was compacted (paper 7).

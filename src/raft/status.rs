@@ -56,7 +56,8 @@ impl Raft {
     }
 
     /// Whether this node leads, or has heard its [leader](Self::leader) within the shortest
-    /// election timeout and has not learned since that the leader is [absent](Self::report_unreachable).
+    /// election timeout and has not learned since that the leader is
+    /// [unreachable](Self::report_unreachable).
     pub fn hears_leader(&self) -> bool {
         self.role.hears_leader(&self.common)
     }

@@ -47,8 +47,8 @@ impl StoredState {
     /// Reads a data directory. Nothing is changed.
     ///
     /// # Errors
-    /// [`StorageError::Unusable`] if no entry can be read; [`StorageError::WrongDirectory`] if it is
-    /// quarantined as diverged; as [`inspect`](super::inspect).
+    /// [`StorageError::Unusable`] if no entry can be read; [`StorageError::WrongDirectory`] if it
+    /// is quarantined as diverged; as [`inspect`](super::inspect).
     #[cfg(test)]
     pub fn read(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
         Self::read_abridged(disk, usize::MAX)

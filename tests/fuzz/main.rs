@@ -111,12 +111,12 @@ short_runs!(
 /// are exactly the inputs that the short run starts from.
 #[test]
 fn fuzz_seeds_are_written_where_the_script_expects_them() {
-    let own = tempfile::tempdir().expect("a temporary folder");
+    let own = tempfile::tempdir().expect("a temporary directory");
     let wanted = std::env::var_os("RAFTKV_FUZZ_SEEDS");
     let out = wanted.map_or_else(|| own.path().to_path_buf(), PathBuf::from);
     for target in TARGETS {
         let dir = out.join(target.name);
-        std::fs::create_dir_all(&dir).expect("the folder can be made");
+        std::fs::create_dir_all(&dir).expect("the directory can be made");
         let corpus = corpus(target);
         assert!(corpus.len() > 1, "{} starts from nothing", target.name);
         for (number, seed) in corpus.iter().enumerate() {

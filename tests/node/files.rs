@@ -24,12 +24,12 @@ const MOST: u64 = (MANY as usize * 2 * MIB - 12 * MIB) as u64;
 
 fn disk(dir: &TempDir) -> Arc<RealDisk> {
     let disk = RealDisk::open(dir.path());
-    Arc::new(disk.expect("the folder can be used"))
+    Arc::new(disk.expect("the directory can be used"))
 }
 
 /// The file of the log's oldest segment.
 fn oldest_segment(dir: &Path) -> Option<String> {
-    let entries = fs::read_dir(dir).expect("the folder is there");
+    let entries = fs::read_dir(dir).expect("the directory is there");
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let segments = names.filter(|name| name.starts_with("log-") && !name.contains('.'));
     segments.min()
@@ -61,13 +61,13 @@ fn node_with_two_snapshots_of_its_own(dir: &TempDir) -> Handle<Probe> {
 
 #[test]
 fn the_log_is_compacted_after_the_nodes_own_snapshots() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     wait_for_short_log(&node_with_two_snapshots_of_its_own(&dir));
 }
 
 #[test]
 fn the_log_is_compacted_after_received_snapshots() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let (node, sent) = follower(Probe::new(|_| ()), disk(&dir));
     for index in 1..=2 * MANY {
         let prev = EntryId { term: u64::from(index > 1), index: index - 1 };
@@ -89,7 +89,7 @@ fn the_log_is_compacted_after_received_snapshots() {
 
 #[test]
 fn compacted_segment_files_are_removed() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let first = "log-00000000000000000001";
     let node = node_with_two_snapshots_of_its_own(&dir);
     wait_for_short_log(&node);

@@ -167,7 +167,7 @@ impl Sent {
 /// The settings of node 1 of so many. It takes snapshots only when it is asked for them.
 pub fn config(size: u64) -> Config {
     let members = (1..=size).map(|id| (id, format!("node-{id}:1")));
-    let mut config = Config::new(1, members, "a test's folder");
+    let mut config = Config::new(1, members, "a test's directory");
     config.snapshot_log_bytes = None;
     config.timing.heartbeat = 2 * config.timing.tick;
     config.timing.election = 5 * config.timing.tick;

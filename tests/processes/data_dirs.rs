@@ -91,7 +91,7 @@ fn a_foreign_directory_is_refused_and_left_as_it_is() {
             assert!(message(&end).contains(part), "{part}: {end:#?}");
         }
     }
-    assert!(contents(&cluster.data(1)) == before, "the folder has changed");
+    assert!(contents(&cluster.data(1)) == before, "the directory has changed");
     still_works(&mut cluster);
 }
 
@@ -110,7 +110,7 @@ fn a_directory_of_another_format_is_refused_and_left_as_it_is() {
     assert_eq!(end.status.code(), Some(4), "{end:#?}");
     assert!(message(&end).contains("it has the format 4"), "{end:#?}");
     assert!(message(&end).contains("Run the version of kvnode that wrote it"));
-    assert!(contents(&cluster.data(1)) == before, "the folder has changed");
+    assert!(contents(&cluster.data(1)) == before, "the directory has changed");
     fs::write(&path, original).unwrap();
     still_works(&mut cluster);
 }
@@ -130,7 +130,7 @@ fn a_log_damaged_in_the_middle_is_neither_truncated_nor_used<S: Subject>() {
         let expected = format!("{} is damaged at offset", path.display());
         assert!(message(&end).contains(&expected), "{end:#?}");
         assert!(message(&end).contains("restore the directory from a copy"));
-        assert!(contents(&cluster.data(1)) == before, "the folder has changed");
+        assert!(contents(&cluster.data(1)) == before, "the directory has changed");
     }
     fs::write(&path, original).unwrap();
     still_works(&mut cluster);
@@ -146,7 +146,7 @@ fn a_lost_vote_file_is_not_recreated<S: Subject>() {
     let end = refusal(&mut cluster.command(1));
     assert_ne!(end.status.code(), Some(0), "{end:#?}");
     assert!(message(&end).contains("vote"), "{end:#?}");
-    assert!(contents(&cluster.data(1)) == before, "the folder has changed");
+    assert!(contents(&cluster.data(1)) == before, "the directory has changed");
     fs::write(&path, original).unwrap();
     still_works(&mut cluster);
 }
@@ -176,7 +176,7 @@ fn a_port_in_use_is_refused_and_the_directory_stays_usable() {
     let expected = format!("cannot listen on {}", cluster.address(1));
     assert!(message(&end).contains(&expected), "{end:#?}");
     assert!(message(&end).contains("choose another port"));
-    assert!(contents(&cluster.data(1)) == before, "the folder has changed");
+    assert!(contents(&cluster.data(1)) == before, "the directory has changed");
     drop(listener);
     still_works(&mut cluster);
 }

@@ -43,15 +43,15 @@ impl fmt::Display for Rule {
                 "something was said before the bytes were synced that it relies on"
             }
             Rule::NamesBeforeWords => {
-                "something was said that relies on a file, or a folder, before the folder was \
+                "something was said that relies on a file or directory before its parent was \
                  synced that holds its name"
             }
             Rule::BytesBeforeNames => "a file got its name before its bytes were synced",
             Rule::NamesBeforeWrites => {
-                "a file was written to under a new name before the folder was synced"
+                "a file was written to under a new name before the directory was synced"
             }
             Rule::NamesBeforeRemovals => {
-                "a part of the log was taken away before the folder was synced after what must \
+                "a part of the log was taken away before the directory was synced after what must \
                  come before that: the name of a snapshot, and the removal of older parts"
             }
         })

@@ -13,7 +13,7 @@ use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 const PASSWORD: &str = "a password";
 
-/// Runs `kvcli`, as the administrator if the cluster's folder has a password file.
+/// Runs `kvcli`, as the administrator if the cluster's directory has a password file.
 fn run(cluster: &Cluster, words: &str) -> Output {
     let mut command = cluster.cli();
     if cluster.dir().join("password").exists() {

@@ -122,7 +122,7 @@ fn an_unexecutable_log_entry_is_named_at_startup_and_by_inspect() {
     ] {
         assert!(message(&end).contains(part), "{part}: {end:#?}");
     }
-    assert!(contents(&data) == before, "the folder has changed");
+    assert!(contents(&data) == before, "the directory has changed");
 
     let output = kvnode().arg("inspect").arg(&data).output().unwrap();
     assert_eq!(output.status.code(), Some(4));

@@ -172,7 +172,7 @@ fn an_unrecoverable_directory_is_refused_with_the_reason_and_left_as_it_is<S: Su
     assert_eq!(damaged.status.code(), Some(4), "{damaged:?}");
     let message = text(&damaged.stderr);
     assert!(message.contains("choose another survivor's directory"), "{message}");
-    assert!(contents(&cluster.data(1)) == before, "the folder has changed");
+    assert!(contents(&cluster.data(1)) == before, "the directory has changed");
 }
 on_store_and_bank!(an_unrecoverable_directory_is_refused_with_the_reason_and_left_as_it_is);
 

@@ -173,7 +173,7 @@ fn two_damaged_nodes_of_three_stay_untouched_and_give_advice<S: Subject>() {
         assert!(set_aside(&cluster, id).is_empty());
     }
     let after = [1, 2].map(|id| contents(&cluster.data(id)));
-    assert!(after == before, "a folder has changed");
+    assert!(after == before, "a directory has changed");
 }
 on_store_and_bank!(two_damaged_nodes_of_three_stay_untouched_and_give_advice);
 
@@ -225,7 +225,7 @@ fn self_repair_is_skipped_if_it_is_disabled_or_the_node_was_removed<S: Subject>(
     let message = end.lines.last().unwrap();
     assert_eq!(end.status.code(), Some(4), "{end:#?}");
     assert!(message.contains("node 3 is no longer a member"), "{end:#?}");
-    assert!(contents(&cluster.data(3)) == before, "the folder has changed");
+    assert!(contents(&cluster.data(3)) == before, "the directory has changed");
     assert!(set_aside(&cluster, 3).is_empty());
 }
 on_store_and_bank!(self_repair_is_skipped_if_it_is_disabled_or_the_node_was_removed);

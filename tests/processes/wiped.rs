@@ -139,6 +139,6 @@ fn a_directory_with_too_few_witnesses_does_not_count_for_a_write<S: Subject>() {
     assert_eq!(before.as_deref(), Some(&b"value"[..]));
     let kept = clerk.get("kept").unwrap().is_some();
     assert!(kept || !acknowledged, "an acknowledged write is gone");
-    assert!(!acknowledged, "a majority counted a folder that one other knew");
+    assert!(!acknowledged, "a majority counted a directory that one other knew");
 }
 on_store_and_bank!(a_directory_with_too_few_witnesses_does_not_count_for_a_write);

@@ -212,7 +212,7 @@ fn newest(disk: &SimDisk) -> (LoggedConfiguration, usize) {
         machine: Kv::new(Limits::default()).identity(),
     };
     let opened = Storage::open(Arc::new(disk.clone()), &identity, StorageOptions::default());
-    let (_, recovered) = opened.expect("the folder is whole");
+    let (_, recovered) = opened.expect("the directory is whole");
     let info = recovered.snapshot.expect("one was taken");
     (info.meta.configuration, recovered.entries.len())
 }

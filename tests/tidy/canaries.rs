@@ -15,9 +15,9 @@ const FIELDS: [&str; 4] = ["what: ", "check: ", "notices: ", "why: "];
 
 /// Every patch in `verify/canaries` has its fields and applies.
 pub fn fit(tree: &Tree, findings: &mut Vec<Finding>) {
-    let listing = fs::read_dir(tree.root.join(DIR)).expect("the folder of canaries is there");
+    let listing = fs::read_dir(tree.root.join(DIR)).expect("the directory of canaries is there");
     for item in listing {
-        let path = item.expect("the folder can be read").path();
+        let path = item.expect("the directory can be read").path();
         let text = fs::read_to_string(&path).expect("a patch can be read");
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let read = |path: &str| fs::read_to_string(tree.root.join(path)).ok();

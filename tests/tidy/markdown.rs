@@ -150,10 +150,10 @@ mod tests {
         // The page itself is no file on the disk; its own anchors are found all the same.
         tree.files[0].path = "README.md".into();
         let mut findings = Vec::new();
-        let root = tempfile::tempdir().expect("a temporary folder");
+        let root = tempfile::tempdir().expect("a temporary directory");
         for path in ["README.md", "Cargo.toml", "src/lib.rs"] {
             let path = root.path().join(path);
-            std::fs::create_dir_all(path.parent().expect("inside")).expect("a folder");
+            std::fs::create_dir_all(path.parent().expect("inside")).expect("a directory");
             std::fs::write(path, "").expect("a file");
         }
         tree.root = root.path().into();

@@ -46,10 +46,10 @@ fn unpack_dir(id: NodeId, to: &Path) {
 }
 
 fn unpack_directory(from: &Path, to: &Path) {
-    fs::create_dir(to).expect("there is room for a folder");
-    let entries = fs::read_dir(from).expect("the folder is kept");
+    fs::create_dir(to).expect("there is room for a directory");
+    let entries = fs::read_dir(from).expect("the directory is kept");
     for entry in entries {
-        let path = entry.expect("the folder can be listed").path();
+        let path = entry.expect("the directory can be listed").path();
         if path.is_dir() {
             unpack_directory(&path, &to.join(path.file_name().expect("it has a name")));
             continue;
@@ -59,8 +59,8 @@ fn unpack_directory(from: &Path, to: &Path) {
     }
 }
 
-fn read(dir: &Path) -> Inspection {
-    inspect(Arc::new(ReadOnlyDisk::new(dir))).expect("the folder can be read")
+fn inspected(dir: &Path) -> Inspection {
+    inspect(Arc::new(ReadOnlyDisk::new(dir))).expect("the directory can be read")
 }
 
 /// A function that starts a node on the directory `1`, `2`, ..., and a client of all of them.
@@ -80,7 +80,7 @@ fn cluster(dir: &Path, size: u64) -> (impl Fn(NodeId) -> Handle<Kv>, Clerk) {
 #[test]
 fn the_directories_of_0_1_0_serve_with_all_members_and_with_one_down() {
     for running in [3, 2] {
-        let dir = TempDir::new().expect("a folder");
+        let dir = TempDir::new().expect("a directory");
         (1..=3).for_each(|id| unpack_dir(id, &dir.path().join(id.to_string())));
         let (start, clerk) = cluster(dir.path(), 3);
         let mut nodes: Vec<_> = (1..=running).map(&start).collect();
@@ -121,7 +121,7 @@ fn wait_for_members(nodes: &BTreeMap<NodeId, Handle<Kv>>, holds: impl Fn(&[Membe
 /// ids, and from then on members can change.
 #[test]
 fn a_cluster_with_the_directories_of_0_1_0_grows_and_gets_a_lost_directory_back() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     (1..=3).for_each(|id| unpack_dir(id, &dir.path().join(id.to_string())));
     let addresses = free_addresses(4).expect("ports are free");
     let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
@@ -145,8 +145,8 @@ fn a_cluster_with_the_directories_of_0_1_0_grows_and_gets_a_lost_directory_back(
     wait_for_members(&nodes, |members| members.len() == 4 && members.iter().all(votes));
 
     nodes.remove(&2).expect("node 2 runs").shutdown();
-    let lost = read(&dir.path().join("2")).dir;
-    fs::remove_dir_all(dir.path().join("2")).expect("the folder can be removed");
+    let lost = inspected(&dir.path().join("2")).dir;
+    fs::remove_dir_all(dir.path().join("2")).expect("the directory can be removed");
     nodes.extend([start(2)]);
     let is_back = |members: &[Member]| {
         let others = members.iter().all(|member| member.dir != Some(lost));
@@ -174,21 +174,21 @@ fn format(file: &Path) -> u32 {
 
 #[test]
 fn a_start_upgrades_the_format_of_0_1_0_and_an_inspection_does_not() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let path = dir.path().join("1");
     unpack_dir(1, &path);
-    let before = read(&path).hard_state.expect("the vote can be read");
+    let before = inspected(&path).hard_state.expect("the vote can be read");
     assert_eq!(before.vote.map(|vote| vote.dir), Some(0));
     assert_eq!(format(&path.join("identity")), 2);
 
     let founders = (1..=3).map(|id| (id, "127.0.0.1:0".to_string()));
     let config = Config { cluster: CLUSTER.into(), ..Config::new(1, founders, &path) };
-    let disk = Arc::new(RealDisk::open(&path).expect("the folder is there"));
+    let disk = Arc::new(RealDisk::open(&path).expect("the directory is there"));
     let node = Node::start_on(config, Kv::new(Limits::default()), disk, Arc::new(Nowhere));
     node.expect("the node starts").shutdown();
 
     assert_eq!(format(&path.join("identity")), 3);
-    let after = read(&path);
+    let after = inspected(&path);
     assert_eq!((after.hard_state, after.damage), (Some(before), Vec::new()));
 }
 
@@ -201,11 +201,11 @@ impl Transport for Nowhere {
 
 #[test]
 fn log_vote_peers_and_snapshot_of_0_1_0_are_read_in_full() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     for id in 1..=3 {
         let path = dir.path().join(id.to_string());
         unpack_dir(id, &path);
-        let found = read(&path);
+        let found = inspected(&path);
         assert_eq!((found.identity.node, &*found.identity.cluster), (id, CLUSTER));
         let vote = found.hard_state.expect("the vote can be read");
         assert!(vote.term > 0, "{vote:?}");
@@ -214,7 +214,7 @@ fn log_vote_peers_and_snapshot_of_0_1_0_are_read_in_full() {
         assert!(snapshot.index > 231 && last.index > snapshot.index + 23, "{:?}", found.start);
         assert_eq!(found.snapshots.len(), 1, "{:?}", found.snapshots);
         assert!(found.snapshots[0].info.is_some(), "{:?}", found.snapshots);
-        assert!(path.join("peers").is_file(), "the kept folder knows its peers");
+        assert!(path.join("peers").is_file(), "the kept directory knows its peers");
         let none: [String; 0] = [];
         assert_eq!(found.damage, none);
         assert_eq!(found.notes, none);
@@ -224,7 +224,7 @@ fn log_vote_peers_and_snapshot_of_0_1_0_are_read_in_full() {
 
 #[test]
 fn a_backup_of_0_1_0_becomes_a_cluster() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let file = dir.path().join("backup");
     unpack(&kept().join(BACKUP), &file);
     let members = Configuration::founding([(1, "127.0.0.1:1".into())]);

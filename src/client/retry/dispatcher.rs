@@ -35,7 +35,8 @@ const MAX_SESSIONS: usize = 64;
 /// The bytes of other nodes' large writes that may be ahead of one at the leader.
 const FROM_OTHER_NODES: usize = 16 << 20;
 
-/// How long the outcome of a pop is sought. Blocked clients stay as long at a node without a leader.
+/// How long the outcome of a pop is sought. Blocked clients stay as long at a node without a
+/// leader.
 const LONGEST_POP: Duration = Duration::from_secs(120);
 
 /// What a request does.

@@ -1,5 +1,5 @@
-//! A write that was given up must leave the kernel's send buffer. A server that does not read stands
-//! for a partition: what its receive buffer does not take stays at the client.
+//! A write that was given up must leave the kernel's send buffer. A server that does not read
+//! stands for a partition: what its receive buffer does not take stays at the client.
 
 use std::thread;
 use std::time::Duration;

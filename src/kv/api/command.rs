@@ -97,7 +97,7 @@ impl<B: fmt::Debug> fmt::Debug for CommandOf<B> {
                 .field("op", op)
                 .finish(),
             Self::Raise { cluster_version } => {
-                f.debug_struct("Raise").field("level", cluster_version).finish()
+                f.debug_struct("Raise").field("cluster_version", cluster_version).finish()
             }
             Self::Expire => f.write_str("Expire"),
             Self::Begin { name, password: _ } => {

@@ -250,7 +250,8 @@ impl Limits {
             }
             CommandOf::Raise { cluster_version } if *cluster_version > cluster_version::NEWEST => {
                 return Err(format!(
-                    "the command sets cluster version {cluster_version}; this program supports up to {}",
+                    "the command sets cluster version {cluster_version}; this program supports \
+                     up to {}",
                     cluster_version::NEWEST
                 ));
             }

@@ -234,7 +234,7 @@ impl Store {
 
     pub fn details_mut(&mut self) -> &mut Details {
         let details = self.details.as_mut();
-        details.expect("no step is taken before level 2 is in force")
+        details.expect("no step is taken before cluster version 2 is in force")
     }
 
     /// Deletes keys of a range, up to a number of keys and bytes. The first may exceed the bytes.

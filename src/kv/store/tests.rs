@@ -74,7 +74,7 @@ fn naive_execute(map: &mut Naive, op: &Op, limits: &Limits) -> Reply {
             map.insert(key.to_vec(), value.to_vec());
             Reply::Swapped(Ok(()))
         }
-        Op::Transact(_) | Op::ChangeUsers(_) => panic!("the model knows level 1 only"),
+        Op::Transact(_) | Op::ChangeUsers(_) => panic!("the model knows version 1 only"),
     }
 }
 

@@ -316,8 +316,9 @@ impl Scheduler {
         Ok(())
     }
 
-    /// Nodes without their volumes still found a new cluster if they [see no backup](super::earlier)
-    /// of their own. Only the backups of the lost one then show that data is missing.
+    /// Nodes without their volumes still found a new cluster if they [see no
+    /// backup](super::earlier) of their own. Only the backups of the lost one then show that data
+    /// is missing.
     fn look_for_earlier(&mut self, series: &Series) -> Result<(), String> {
         let status = self.node.status();
         let is_restored = status.gauge(gauge::ORIGIN) > Some(0) || status.fork_offset() > 0;

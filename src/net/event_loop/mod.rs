@@ -626,7 +626,7 @@ impl EventLoop {
 
         let dialled = connection.dialled;
         if let Some(dialer) = dialled.and_then(|id| self.dialers.get_mut(&id)) {
-            // Do not report unknown peers as absent: a contact may have the same id.
+            // Do not report unknown peers as unreachable: a contact may have the same id.
             if connection.connecting && why.is_refusal() && dialer.is_for_contact() {
                 self.unreachable.push(dialer.peer());
             }

@@ -85,7 +85,7 @@ fn a_contact_with_a_new_directory_is_redialled_and_gets_no_message_for_the_old_o
     assert_eq!(hello.to_dir, Some(20));
     first.peers.send(&[answer(2, 21), answer(2, 20)]);
     let arrived: Envelope = former.read().unwrap();
-    assert_eq!(arrived, answer(2, 20), "the one for folder 21 is left out");
+    assert_eq!(arrived, answer(2, 20), "the one for directory 21 is left out");
     first.peers.set(2, vec![contact(2, Some(21), address)]);
     former.expect_closed();
     let (mut latter, hello) = called(&second);

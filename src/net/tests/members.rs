@@ -123,7 +123,7 @@ fn a_node_with_another_directory_than_expected_gets_no_message() {
     for _ in 0..20 {
         first.peers.send(std::slice::from_ref(&envelope));
         let told = second.told.recv_timeout(Duration::from_millis(5));
-        assert!(told.is_err(), "the folder is not the one that was meant");
+        assert!(told.is_err(), "the directory is not the one that was meant");
     }
     assert!(first.welcomes.try_recv().is_err());
 }

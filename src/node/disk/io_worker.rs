@@ -1,4 +1,4 @@
-//! Slow file I/O that neither heartbeats nor log writes may wait for. The thread is `io_worker`.
+//! Slow file I/O that neither heartbeats nor log writes may wait for.
 
 use std::collections::VecDeque;
 

@@ -86,8 +86,8 @@ impl Refused {
             TooOld::NotKnownYet => Self::Ended(End::Busy),
             TooOld::Older { needed } => Self::Reason(format!(
                 "node {id} runs an older version than this cluster: it supports cluster version \
-                 {max_version}, and {needed} is required. Start it with the version that the other nodes \
-                 run"
+                 {max_version}, and {needed} is required. Start it with the version that the \
+                 other nodes run"
             )),
         }
     }

@@ -15,7 +15,7 @@ const MAX_PROBES: usize = 8;
 
 /// The last published update. Its own lock keeps address lookups off the replica lock.
 struct Published {
-    /// The update's sequence number; see [`Ready::membership_update`](crate::node::Ready::membership_update).
+    /// The update's sequence number; see [`crate::node::Ready::membership_update`].
     number: u64,
     me: MemberId,
     contacts: Vec<Contact>,

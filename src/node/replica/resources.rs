@@ -1,9 +1,9 @@
 //! The members' memory and disk space, as the leader knows them.
 //!
-//! Followers report both in the upper bits of a heartbeat response's `max_version`, because released
-//! messages cannot get new fields. The core never sees those bits. The leader logs the smallest
-//! memory limit, and refuses growing commands while it or a quorum is short of either.
-//! It also moves the eviction threshold by the members' [headroom](super::headroom).
+//! Followers report both in the upper bits of a heartbeat response's `max_version`, because
+//! released messages cannot get new fields. The core never sees those bits. The leader logs the
+//! smallest memory limit, and refuses growing commands while it or a quorum is short of either. It
+//! also moves the eviction threshold by the members' [headroom](super::headroom).
 
 use std::collections::BTreeMap;
 

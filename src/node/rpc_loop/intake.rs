@@ -64,7 +64,7 @@ impl<S: StateMachine> Intake<S> {
         }
     }
 
-    /// No process listens at a peer's address; see [`Raft::report_unreachable`](crate::raft::Raft::report_unreachable).
+    /// No process listens at a peer's address; see [`crate::raft::Raft::report_unreachable`].
     pub fn report_unreachable(&mut self, peer: NodeId) {
         self.inputs.push(Input::Unreachable(peer));
     }

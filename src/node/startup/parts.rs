@@ -124,7 +124,7 @@ pub fn assemble<S: StateMachine>(
     })
 }
 
-/// Restores the machine from `snapshot`, if there is one. The log reaches cluster version `cluster_version`.
+/// Restores the machine from `snapshot`, if there is one. The log reaches `cluster_version`.
 fn restore_newest<'a, S: StateMachine>(
     machine: S,
     files: &Snapshots,

@@ -42,7 +42,8 @@ fn busy_node(during_sync: &DuringSync) -> Arc<Handle<Machine>> {
     let identity =
         Identity { cluster: config.cluster.clone(), node: 1, machine: machine.identity() };
     let options = Options::of_sizes(SEGMENT, 4 << 10);
-    let (storage, recovered) = Storage::open(disk, &identity, options).expect("a new folder opens");
+    let (storage, recovered) =
+        Storage::open(disk, &identity, options).expect("a new directory opens");
     let opened = Opened {
         has_front_ends: false,
         allowlist: None,

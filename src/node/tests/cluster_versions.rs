@@ -164,7 +164,7 @@ fn new_commands_wait_for_the_last_upgrade_and_older_nodes_are_then_refused() {
 
     cluster.crash(3);
     cluster.restart(3);
-    cluster.wait_for("the level to be raised", |cluster| {
+    cluster.wait_for("the cluster version to be raised", |cluster| {
         let cluster_version = |id| cluster.node(id).status().cluster_version;
         cluster.ids().all(|id| cluster_version(id) == 2).then_some(())
     });

@@ -152,7 +152,7 @@ fn a_peer_is_welcomed_once_it_is_recorded_and_no_other_client_waits_for_that() {
     for peer in [&mut second, &mut third] {
         assert!(is_witness(&peer.receive()));
     }
-    assert!(is_stranger(&again.receive()), "the folder 7 came first");
+    assert!(is_stranger(&again.receive()), "the directory 7 came first");
 }
 
 /// The node remembers what it has written: nothing has to be written for a peer that it knows.

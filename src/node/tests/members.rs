@@ -124,7 +124,7 @@ fn a_node_that_lost_its_directory_rejoins_automatically() {
     let lost = (1..=3).find(|id| *id != leader).unwrap();
     let before = cluster.node(lost).introduction().dir;
     // The founders' directories must be in the log: otherwise the former member is unknown.
-    cluster.wait_for("the folders to be settled", |cluster| {
+    cluster.wait_for("the directories to be settled", |cluster| {
         let report = leader_report(cluster)?;
         let configuration = &report.configuration.configuration;
         let member = configuration.contact(lost)?;
@@ -134,7 +134,7 @@ fn a_node_that_lost_its_directory_rejoins_automatically() {
     let after = cluster.node(lost).introduction().dir;
     assert_ne!(before, after);
     cluster.wait_for_members(&[1, 2, 3], &[]);
-    cluster.wait_for("the new folder to have the place", |cluster| {
+    cluster.wait_for("the new directory to have the place", |cluster| {
         let report = leader_report(cluster)?;
         let member = report.configuration.configuration.contact(lost)?;
         (member.dir == Some(after) && member.role == MemberRole::Voter).then_some(())
@@ -305,7 +305,7 @@ fn estranged(
 
 /// Waits until the log has the directories of the founders.
 fn settled(cluster: &Cluster) -> MembersReport {
-    cluster.wait_for("the folders to be settled", |cluster| {
+    cluster.wait_for("the directories to be settled", |cluster| {
         leader_report(cluster).filter(|report| report.committed > 0)
     })
 }
@@ -353,7 +353,7 @@ fn a_founder_with_a_new_directory_asks_to_rejoin_once_it_knows_the_cluster_exist
     let mut config = Config::new(1, list(&[1, 2]), "in memory");
     config.timing = super::config().timing;
     let machine = Machine(Box::new(|| {}), |_| Ok(()));
-    let mut opened = open(&config, &disk, &machine).expect("a new folder opens");
+    let mut opened = open(&config, &disk, &machine).expect("a new directory opens");
     opened.admitted = false;
     let dir = opened.storage.own_dir();
     let transport = Arc::new(Asked(sender));
@@ -381,7 +381,7 @@ fn a_joining_node_asks_again_after_a_restart_even_if_its_log_has_members() {
         config.timing = super::config().timing;
         config.address = Some(address(4));
         config.join = join.iter().map(ToString::to_string).collect();
-        let opened = open(&config, &disk, &machine()).expect("the folder opens");
+        let opened = open(&config, &disk, &machine()).expect("the directory opens");
         let transport = Arc::new(Asked(sender));
         let node = launch(config, machine(), opened, transport, Box::new(|| {}));
         (node.expect("the node starts"), asked)
@@ -395,7 +395,7 @@ fn a_joining_node_asks_again_after_a_restart_even_if_its_log_has_members() {
     drop(node);
     // The leader has entered it into the log, and was deposed before that was committed.
     let config = Config::new(4, [], "in memory");
-    let mut opened = open(&config, &disk, &machine()).expect("the folder opens");
+    let mut opened = open(&config, &disk, &machine()).expect("the directory opens");
     let voter = |id| Member {
         id,
         dir: Some(DirectoryId::from(id)),

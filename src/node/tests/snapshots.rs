@@ -29,7 +29,7 @@ fn files() -> Snapshots {
 fn files_on(disk: Arc<dyn Disk>) -> Snapshots {
     let identity = Identity { cluster: "test".into(), node: 1, machine: "a machine".into() };
     let opened = Storage::open(disk, &identity, Options::default());
-    opened.expect("a new folder opens").0.snapshots()
+    opened.expect("a new directory opens").0.snapshots()
 }
 
 fn meta(index: u64) -> SnapshotMeta {

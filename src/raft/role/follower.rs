@@ -54,7 +54,7 @@ impl Follower {
         self.leader.map(|leader| leader.sender)
     }
 
-    /// Whether a leader is known and has not been reported absent.
+    /// Whether a leader is known and has not been reported unreachable.
     fn leader_listens(&self) -> bool {
         self.leader.is_some_and(|leader| !leader.is_unreachable)
     }

@@ -1,7 +1,7 @@
 //! The Raft roles and the transitions between them.
 //!
 //! Each role is a type that holds only its own state. It handles an input and may return a
-//! [`Transition`], which this file carries out. The leader has its own folder, `../leader/`.
+//! [`Transition`], which this file carries out. The leader has its own directory, `../leader/`.
 //!
 //! ```text
 //!              timeout                  quorum would vote             quorum voted

@@ -73,7 +73,7 @@ fn acknowledged_writes_survive_a_new_node_that_loses_its_directory() {
             let executed = cluster.executed(next);
             assert_eq!(executed, ["e"], "{size} nodes: an acknowledged write is gone");
         }
-        assert!(!acknowledged, "{size} nodes: a majority counted a new folder");
+        assert!(!acknowledged, "{size} nodes: a majority counted a new directory");
     }
 }
 

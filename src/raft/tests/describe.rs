@@ -9,7 +9,7 @@ fn describe_members(configuration: &Configuration) -> String {
     let name = |member: &Member| {
         let MemberId { id, dir } = MemberId::plain(member.id);
         let dir = match member.dir {
-            Some(other) if other != dir => format!(" with folder {other}"),
+            Some(other) if other != dir => format!(" with directory {other}"),
             _ => String::new(),
         };
         match member.role {

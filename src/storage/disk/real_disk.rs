@@ -38,7 +38,7 @@ pub struct RealDisk {
 
 impl fmt::Debug for RealDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RealDisk").field("folder", &self.dir).finish_non_exhaustive()
+        f.debug_struct("RealDisk").field("dir", &self.dir).finish_non_exhaustive()
     }
 }
 

@@ -72,8 +72,8 @@ impl Survivor {
     ///
     /// # Errors
     /// [`StorageError::Locked`] if a node runs on it; [`StorageError::Damaged`] if a part of its
-    /// log is; [`StorageError::Unusable`] if it holds no entry; [`StorageError::WrongDirectory`] if it
-    /// is quarantined as diverged; as for a node's start.
+    /// log is; [`StorageError::Unusable`] if it holds no entry; [`StorageError::WrongDirectory`] if
+    /// it is quarantined as diverged; as for a node's start.
     pub fn find(path: &Path) -> Result<Self, StorageError> {
         Self::find_abridged(path, usize::MAX)
     }

@@ -108,7 +108,7 @@ fn a_crash_leaves_a_restored_directory_complete_or_without_any_of_the_backup() {
 
 #[test]
 fn a_node_does_not_start_empty_after_an_interrupted_restore() {
-    let root = tempfile::tempdir().expect("a folder for the test");
+    let root = tempfile::tempdir().expect("a directory for the test");
     let (data, half) = (root.path().join("data"), root.path().join("data.new"));
     for there_already in [false, true] {
         std::fs::create_dir_all(&half).expect("it can be made");
@@ -124,14 +124,14 @@ fn a_node_does_not_start_empty_after_an_interrupted_restore() {
     }
     let disk = Arc::new(RealDisk::open(&data).expect("nothing is in the way"));
     let opened = Storage::open(disk, &identity(), small());
-    drop(opened.expect("a new folder opens"));
+    drop(opened.expect("a new directory opens"));
     std::fs::create_dir_all(&half).expect("it can be made");
-    drop(RealDisk::open(&data).expect("a folder in use is none that a restore was to make"));
+    drop(RealDisk::open(&data).expect("a directory in use is none that a restore was to make"));
 }
 
 #[test]
 fn a_failed_restore_leaves_nothing_that_blocks_a_start() {
-    let root = tempfile::tempdir().expect("a folder for the test");
+    let root = tempfile::tempdir().expect("a directory for the test");
     let (backup, _) = backup();
     let mut bytes = backup.contents(NAME).expect("it is there");
     let middle = bytes.len() / 2;

@@ -36,7 +36,7 @@ fn disk_with(writes: &[Write]) -> (SimDisk, Memory, Vec<usize>) {
 }
 
 fn all_files(disk: &SimDisk) -> BTreeMap<String, Option<Vec<u8>>> {
-    let names = disk.list().expect("a simulated folder can be listed");
+    let names = disk.list().expect("a simulated directory can be listed");
     let files = names.into_iter().map(|name| {
         let contents = disk.contents(&name);
         (name, contents)
@@ -55,7 +55,7 @@ fn damaged(disk: &SimDisk, file: &str, offset: usize) -> String {
     };
     assert_eq!(path.to_str(), Some(format!("/simulated/{file}").as_str()));
     assert_eq!(*at, offset as u64, "{error}");
-    assert!(all_files(disk) == before, "the damaged folder was changed");
+    assert!(all_files(disk) == before, "the damaged directory was changed");
     error.to_string()
 }
 

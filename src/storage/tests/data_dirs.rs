@@ -17,7 +17,7 @@ fn refused(change: impl Fn(&mut Identity)) -> String {
 
 #[track_caller]
 fn refusal(result: Result<(Storage, Recovered), StorageError>) -> String {
-    let error = result.err().expect("the folder is refused");
+    let error = result.err().expect("the directory is refused");
     assert!(matches!(error, StorageError::WrongDirectory { .. }), "{error}");
     error.to_string()
 }
@@ -54,11 +54,11 @@ fn a_missing_identity_is_damage_if_the_files_name_this_node_and_refused_otherwis
     open(&disk);
     disk.take_away("identity");
     let before = disk.operations();
-    let damaged = try_open(&disk).err().expect("it is no new folder");
+    let damaged = try_open(&disk).err().expect("it is no new directory");
     assert!(matches!(damaged, StorageError::Damaged { .. }), "{damaged}");
     assert!(damaged.to_string().contains("\"log-0"), "{damaged}");
     disk.take_away(&segments(&disk)[0]);
-    let damaged = try_open(&disk).err().expect("it is no new folder");
+    let damaged = try_open(&disk).err().expect("it is no new directory");
     assert!(damaged.to_string().contains("\"vote\""), "{damaged}");
     let mut other = identity();
     other.node = 9;
@@ -110,7 +110,7 @@ fn unfinished_files_are_removed_and_foreign_files_are_kept() {
 
 #[test]
 fn a_directory_in_use_by_another_node_is_refused_by_name() {
-    let parent = tempfile::tempdir().expect("a temporary folder");
+    let parent = tempfile::tempdir().expect("a temporary directory");
     let dir = parent.path().join("data");
     let first = RealDisk::open(&dir).expect("nobody has it");
     let error = RealDisk::open(&dir).expect_err("it is locked");
@@ -127,13 +127,13 @@ fn a_directory_in_use_by_another_node_is_refused_by_name() {
 
 #[test]
 fn a_directory_is_created_with_its_parents_and_a_file_in_its_place_is_an_error() {
-    let parent = tempfile::tempdir().expect("a temporary folder");
+    let parent = tempfile::tempdir().expect("a temporary directory");
     let dir = parent.path().join("a/b/c");
-    RealDisk::open(&dir).expect("the folders are made");
+    RealDisk::open(&dir).expect("the directories are made");
     assert!(dir.join("lock").is_file());
 
     let file = parent.path().join("file");
-    std::fs::write(&file, "not a folder").expect("a file can be written");
+    std::fs::write(&file, "not a directory").expect("a file can be written");
     for path in [file.clone(), file.join("below")] {
         let error = RealDisk::open(&path).expect_err("it is a file");
         assert!(matches!(error, StorageError::Io { .. }), "{error}");
@@ -144,7 +144,7 @@ fn a_directory_is_created_with_its_parents_and_a_file_in_its_place_is_an_error()
 
 #[test]
 fn the_lock_file_is_not_listed_and_a_missing_file_has_its_own_error() {
-    let parent = tempfile::tempdir().expect("a temporary folder");
+    let parent = tempfile::tempdir().expect("a temporary directory");
     let disk = RealDisk::open(parent.path()).expect("nobody has it");
     assert_eq!(disk.list().expect("a list"), Vec::<String>::new());
     let missing = disk.open("vote").err().map(|error| error.kind());

@@ -13,7 +13,7 @@ use super::*;
 fn inspected(disk: &SimDisk) -> Inspection {
     let before = disk.operations();
     let inspection = inspect(Arc::new(disk.clone())).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(disk.operations(), before, "the folder was changed");
+    assert_eq!(disk.operations(), before, "the directory was changed");
     inspection
 }
 
@@ -141,10 +141,10 @@ fn a_torn_tail_and_unused_data_are_not_damage() {
 
 #[test]
 fn a_directory_in_use_can_be_inspected_and_an_invalid_one_is_an_error() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let disk = RealDisk::open(dir.path()).expect("nobody has it");
     let (mut storage, _) =
-        Storage::open(Arc::new(disk), &identity(), small()).expect("it is a new folder");
+        Storage::open(Arc::new(disk), &identity(), small()).expect("it is a new directory");
     storage.write(&write(2, 1, 4, 100)).expect("there is space");
     let disk = ReadOnlyDisk::new(dir.path());
     assert!(disk.create("new").is_err() && disk.remove("vote").is_err());

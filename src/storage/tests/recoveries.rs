@@ -273,7 +273,7 @@ fn a_state_that_cannot_be_written_leaves_the_directory_as_it_is() {
 
 #[test]
 fn empty_locked_and_missing_directories_are_not_recovered() {
-    let above = tempfile::tempdir().expect("a temporary folder");
+    let above = tempfile::tempdir().expect("a temporary directory");
     let path = above.path().join("1");
     let missing = Survivor::find(&path).err().expect("it is missing").to_string();
     assert!(missing.contains("open the data directory"), "{missing}");
@@ -297,7 +297,7 @@ fn empty_locked_and_missing_directories_are_not_recovered() {
 
 #[test]
 fn a_node_does_not_start_empty_after_an_interrupted_recovery() {
-    let above = tempfile::tempdir().expect("a temporary folder");
+    let above = tempfile::tempdir().expect("a temporary directory");
     let (path, half) = (above.path().join("1"), above.path().join("1.recovered"));
     std::fs::create_dir(&half).expect("it can be made");
     let refused = RealDisk::open(&path).expect_err("it would begin with nothing").to_string();

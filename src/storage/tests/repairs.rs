@@ -56,7 +56,7 @@ pub(super) fn lived() -> SimDisk {
 
 /// The data directory of this name.
 pub(super) fn of(disk: &SimDisk, name: &str) -> SimDisk {
-    disk.dir_named(name).expect("the folder is there")
+    disk.dir_named(name).expect("the directory is there")
 }
 
 pub(super) fn contents(disk: &SimDisk) -> BTreeMap<String, Vec<u8>> {
@@ -347,7 +347,7 @@ fn a_foreign_newer_or_unreadable_directory_is_left_alone() {
 
 #[test]
 fn a_directory_in_use_or_without_a_name_is_not_set_aside() {
-    let above = tempfile::tempdir().expect("a temporary folder");
+    let above = tempfile::tempdir().expect("a temporary directory");
     let path = above.path().join("1");
     let disk = Arc::new(RealDisk::open(&path).expect("it is nobody's"));
     drop(Storage::open(disk.clone(), &identity(), small()).expect("a good disk"));
@@ -362,7 +362,7 @@ fn a_directory_in_use_or_without_a_name_is_not_set_aside() {
 
 #[test]
 fn a_real_directory_is_set_aside_in_place_even_through_a_symlink() {
-    let above = tempfile::tempdir().expect("a temporary folder");
+    let above = tempfile::tempdir().expect("a temporary directory");
     let (path, link) = (above.path().join("big/1"), above.path().join("link"));
     let disk = Arc::new(RealDisk::open(&path).expect("it is nobody's"));
     drop(Storage::open(disk, &identity(), small()).expect("a good disk"));

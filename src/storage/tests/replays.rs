@@ -15,9 +15,9 @@ use super::*;
 /// were in memory at a time, and the replay.
 fn most_held(disk: &SimDisk, covered: Index) -> (usize, Replay) {
     let dir = DataDir::new(Arc::new(disk.clone()));
-    let names = dir.list().expect("a simulated folder can be listed");
+    let names = dir.list().expect("a simulated directory can be listed");
     let owner = identity::read(&dir, &names, &identity()).expect("nothing is damaged");
-    let owner = owner.expect("the folder is complete");
+    let owner = owner.expect("the directory is complete");
     let mut replay = Replay::new(Abridger::after(usize::MAX), covered);
     let (mut bytes, mut most) = (Vec::new(), 0);
     for name in segments(disk) {

@@ -51,7 +51,7 @@ fn one_scrub_pass_finds_any_flipped_bit_and_names_its_file() {
     let mut scrub = storage.scrub();
     let names = segments(&disk);
     let snapshots = storage.snapshots().list();
-    let snapshot_names = disk.list().expect("a simulated folder can be listed");
+    let snapshot_names = disk.list().expect("a simulated directory can be listed");
     let snapshot_names = snapshot_names.iter().filter(|name| name.starts_with("snapshot-"));
     let files = names.iter().chain(snapshot_names);
     let mut tried = 0;
@@ -172,7 +172,7 @@ fn an_abandoned_segment_gets_no_more_writes_and_can_be_compacted() {
 fn the_scrub_works_on_a_real_disk() {
     use std::os::unix::fs::FileExt;
 
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let disk = Arc::new(RealDisk::open(dir.path()).expect("it is nobody's"));
     let opened = Storage::open(disk, &identity(), Options::default());
     let (mut storage, _) = opened.expect("it is empty");

@@ -43,7 +43,7 @@ fn damaged(disk: &SimDisk, file: &str) -> String {
         panic!("{error}");
     };
     assert_eq!(*path, std::path::Path::new("/simulated").join(file));
-    assert_eq!(disk.operations(), before, "the folder was changed");
+    assert_eq!(disk.operations(), before, "the directory was changed");
     error.to_string()
 }
 
@@ -292,7 +292,7 @@ fn a_snapshot_under_another_name_or_of_another_cluster_is_not_used() {
     other.cluster = "prod".into();
     let stranger = SimDisk::new(1);
     let (storage, _) =
-        Storage::open(Arc::new(stranger.clone()), &other, small()).expect("a new folder");
+        Storage::open(Arc::new(stranger.clone()), &other, small()).expect("a new directory");
     take(&storage.snapshots(), id(1, 9), 200).expect("this disk does not fail");
     let foreign = disk.fork();
     let file = stranger.contents("snapshot-00000000000000000009-1");

@@ -301,7 +301,7 @@ fn a_snapshot_of_another_cluster_or_machine_is_refused_with_its_first_block() {
         *(if change { &mut other.cluster } else { &mut other.machine }) = "prod".into();
         let disk = SimDisk::new(2);
         let (stranger, _) =
-            Storage::open(Arc::new(disk), &other, small()).expect("it is a new folder");
+            Storage::open(Arc::new(disk), &other, small()).expect("it is a new directory");
         take(&stranger.snapshots(), last, LEN).expect("this disk does not fail");
         let chunk = stranger.snapshots().read_chunk(last, 0, 5_000);
         let mut incoming = snapshots.receive(meta(last), 90_000).expect("it is newer");
@@ -396,7 +396,7 @@ fn an_open_reader_survives_the_removal_of_its_snapshot_and_a_later_open_fails() 
 
 #[test]
 fn snapshots_work_on_a_real_disk() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let open = || {
         let disk = RealDisk::open(dir.path()).expect("nobody has it");
         Storage::open(Arc::new(disk), &identity(), small()).expect("it is intact")

@@ -50,7 +50,7 @@ fn holds(disk: &SimDisk, acknowledged: u64) {
         "{found} entries, {acknowledged} were acknowledged"
     );
     assert_eq!(recovered.entries, memory_of(found).entries);
-    let names = disk.list().expect("a simulated folder can be listed");
+    let names = disk.list().expect("a simulated directory can be listed");
     assert!(!names.iter().any(|name| name.ends_with(".new")), "{names:?}");
 }
 
@@ -84,7 +84,7 @@ fn a_partly_preallocated_segment_is_used_and_extended_on_demand() {
 
 /// How many bytes the files of a disk have together.
 fn used(disk: &SimDisk) -> u64 {
-    let names = disk.list().expect("a simulated folder can be listed");
+    let names = disk.list().expect("a simulated directory can be listed");
     let files = names.iter().filter_map(|name| disk.contents(name));
     files.map(|bytes| bytes.len() as u64).sum()
 }
@@ -215,7 +215,7 @@ fn turn_over(disk: &SimDisk, turns: u64, acknowledged: &Cell<u64>) -> Result<(),
 }
 
 fn names(disk: &SimDisk) -> Vec<String> {
-    let mut names = disk.list().expect("a simulated folder can be listed");
+    let mut names = disk.list().expect("a simulated directory can be listed");
     names.retain(|name| name.starts_with("log-"));
     names
 }

@@ -53,7 +53,7 @@ pub(super) fn file_of(last: EntryId, len: usize) -> Vec<u8> {
     let disk = SimDisk::new(last.index);
     let mut other = identity();
     other.node = 2;
-    let (storage, _) = Storage::open(Arc::new(disk), &other, small()).expect("a new folder");
+    let (storage, _) = Storage::open(Arc::new(disk), &other, small()).expect("a new directory");
     let snapshots = storage.snapshots();
     let info = take(&snapshots, last, len).expect("this disk does not fail");
     let mut file = Vec::new();
@@ -85,7 +85,7 @@ pub(super) fn read(snapshots: &Snapshots, last: EntryId) -> std::io::Result<Vec<
 
 /// The names of all files except those of the log.
 pub(super) fn other_files(disk: &SimDisk) -> Vec<String> {
-    let mut names = disk.list().expect("a simulated folder can be listed");
+    let mut names = disk.list().expect("a simulated directory can be listed");
     names.retain(|name| !name.starts_with("log-"));
     names
 }

@@ -14,8 +14,8 @@ use super::*;
 fn kept() -> SimDisk {
     let disk = SimDisk::new(7);
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/upgrade/0.1.0/node-1");
-    for entry in std::fs::read_dir(dir).expect("the folder is kept") {
-        let path = entry.expect("the folder can be listed").path();
+    for entry in std::fs::read_dir(dir).expect("the directory is kept") {
+        let path = entry.expect("the directory can be listed").path();
         let packed = std::fs::read(&path).expect("the kept file can be read");
         let bytes = lz4_flex::block::decompress_size_prepended(&packed);
         let name = path.file_stem().and_then(|name| name.to_str());
@@ -64,7 +64,7 @@ fn try_open_kept(
 
 /// The formats of the blocks in the small files, and of the heads of segments and snapshots.
 fn formats(disk: &SimDisk) -> BTreeMap<String, Vec<u32>> {
-    let names = disk.list().expect("a simulated folder can be listed");
+    let names = disk.list().expect("a simulated directory can be listed");
     let is_used = |name: &String| !name.ends_with(".new") && name != "lock";
     let of = |name: String| {
         let bytes = disk.contents(&name).expect("the file is there");

@@ -105,8 +105,9 @@ pub(in crate::storage) fn check_not_diverged(
             Err(StorageError::WrongDirectory {
                 dir: dir.path().to_path_buf(),
                 problem: format!("{QUARANTINED} (diverged): {}", found.evidence),
-                advice: "Its data may be wrong: use another node's directory or a backup. If there is \
-                     neither, copy the directory and delete the file `quarantine` in the copy",
+                advice: "Its data may be wrong: use another node's directory or a backup. If \
+                         there is neither, copy the directory and delete the file `quarantine` in \
+                         the copy",
             })
         }
         found => Ok(found),

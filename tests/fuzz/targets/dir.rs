@@ -29,7 +29,7 @@ struct Base {
 
 static BASE: LazyLock<Base> = LazyLock::new(|| {
     let disk = SimDisk::new(1);
-    let (mut storage, _) = open(&disk).expect("a new folder opens");
+    let (mut storage, _) = open(&disk).expect("a new directory opens");
     let mut logs = vec![Vec::new()];
     let mut hard_state = HardState::default();
     for write in writes() {
@@ -102,12 +102,12 @@ pub fn damaged(data: &[u8]) {
     let disk = BASE.disk.fork();
     edit(&disk, &mut Bits::new(data), false);
     if files(&disk).is_empty() {
-        return; // A new folder, as far as anybody can tell.
+        return; // A new directory, as far as anybody can tell.
     }
     match recover(&disk) {
         None => reached("damage is found"),
         Some((_, recovered)) => {
-            reached("a damaged folder starts");
+            reached("a damaged directory starts");
             if recovered.notes.iter().any(|note| note.contains("torn")) {
                 reached("a torn tail is cut");
             }

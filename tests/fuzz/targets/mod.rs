@@ -94,7 +94,7 @@ pub const TARGETS: &[Target] = &[
         dir::damaged,
         dir::seeds,
         1_500,
-        &["a damaged folder starts", "a torn tail is cut", "damage is found"],
+        &["a damaged directory starts", "a torn tail is cut", "damage is found"],
     ),
     target(
         "forged",

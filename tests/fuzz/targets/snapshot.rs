@@ -93,14 +93,14 @@ fn file_of(state: &[u8]) -> Vec<u8> {
 fn dir() -> (SimDisk, Storage) {
     static BASE: LazyLock<SimDisk> = LazyLock::new(|| {
         let disk = SimDisk::new(1);
-        let (mut storage, _) = open(&disk).expect("a new folder opens");
+        let (mut storage, _) = open(&disk).expect("a new directory opens");
         let hard_state = Some(HardState { term: LAST.term, vote: None });
         let write = LogWrite { id: 1, hard_state, entries: Vec::new(), restart: None };
         storage.write(&write).expect("a good disk");
         disk
     });
     let disk = BASE.fork();
-    let (storage, _) = open(&disk).expect("a good folder");
+    let (storage, _) = open(&disk).expect("a good directory");
     (disk, storage)
 }
 

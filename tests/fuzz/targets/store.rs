@@ -179,7 +179,7 @@ pub fn sequence_seeds() -> Vec<Vec<u8>> {
     vec![all, repeated, late, detailed_seed()]
 }
 
-/// Raises the level, takes each kind of step, and removes what is over.
+/// Raises the cluster version, takes each kind of step, and removes what is over.
 fn detailed_seed() -> Vec<u8> {
     let mut input = Vec::new();
     put(&mut input, 8, &encoded(&Command::OpenSession));

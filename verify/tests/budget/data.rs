@@ -33,7 +33,6 @@ impl Store {
     pub fn new(cluster_version: u32) -> Self {
         let kv = Kv::new(Limits::default());
         let mut store = Self { kv, index: 0 };
-        let cluster_version = cluster_version;
         store.apply(&Command::Raise { cluster_version }.to_bytes());
         let opened = store.apply(&Command::OpenSession.to_bytes());
         assert_eq!(opened, Reply::Opened(SESSION));

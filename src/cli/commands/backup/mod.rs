@@ -85,8 +85,8 @@ impl Forms for BackupFile {
 }
 
 /// Downloads a snapshot to a new file or a pipe, from `node` or preferably from a follower. It
-/// includes every write acknowledged before this call, or ends `before` a point. A failure leaves no
-/// file.
+/// includes every write acknowledged before this call, or ends `before` a point. A failure leaves
+/// no file.
 pub(in crate::cli) fn download(
     clerk: &Clerk,
     file: &Path,

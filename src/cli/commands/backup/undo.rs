@@ -1,5 +1,5 @@
-//! `kvcli undo`: lists the range deletions and flushes in a cluster's past, and brings back the keys
-//! of one. Only a replay tells which deletions took effect, and what they removed.
+//! `kvcli undo`: lists the range deletions and flushes in a cluster's past, and brings back the
+//! keys of one. Only a replay tells which deletions took effect, and what they removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -177,7 +177,8 @@ pub(crate) fn list(clerk: &Clerk, interrupt: &Interrupt) -> Result<Deletions, Fa
     Ok(deletions)
 }
 
-/// Restores the missing keys of a deletion, in one database or in all. `may_ask` is set if standard input is a terminal.
+/// Restores the missing keys of a deletion, in one database or in all. `may_ask` is set if standard
+/// input is a terminal.
 pub(crate) fn run(
     clerk: &Clerk,
     id: Index,

@@ -82,7 +82,7 @@ impl Model {
                 self.execute(at, *session, (*seq, *lowest_unanswered), op)
             }
             Command::Raise { .. } | Command::Expire | Command::Begin { .. } => {
-                panic!("the model knows level 1 only")
+                panic!("the model knows version 1 only")
             }
         }
     }

@@ -157,8 +157,9 @@ impl Client {
         self.keyspace().shares().any(|it| self.is_lowered(it))
     }
 
-    /// Whether memory pressure allows an eviction within a reservation: the store's `total` is above
-    /// the eviction threshold, and the share's `usage` is above the part that a cache always keeps.
+    /// Whether memory pressure allows an eviction within a reservation: the store's `total` is
+    /// above the eviction threshold, and the share's `usage` is above the part that a cache always
+    /// keeps.
     fn may_shrink(&self, share: Share, usage: u64, total: u64) -> bool {
         let automatic = self.replica.gauge("automatic_quota_bytes");
         self.replica.kv.eviction_threshold().is_some_and(|it| total > it)

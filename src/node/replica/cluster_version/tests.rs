@@ -180,7 +180,7 @@ fn the_cluster_version_is_raised_once_when_all_members_support_it() {
     let mut leader = Leader::new(3);
     leader.hears(&[(2, 2), (3, 3), (4, 2)]);
     leader.0.tick();
-    assert_eq!(leader.raises(), [], "it does not know the level in force");
+    assert_eq!(leader.raises(), [], "it does not know the cluster version in force");
     leader.commit();
     leader.hears(&[(4, 1)]);
     leader.0.tick();
@@ -229,7 +229,7 @@ fn a_failed_founder_does_not_hold_back_the_cluster_version_of_a_restored_cluster
 fn an_early_request_is_told_which_nodes_are_awaited_or_is_retried() {
     let mut leader = Leader::new(2);
     leader.hears(&[(2, 1), (3, 1), (4, 2)]);
-    assert_eq!(leader.submit(2), Some(End::Busy), "the level is not known");
+    assert_eq!(leader.submit(2), Some(End::Busy), "the cluster version is not known");
     assert_eq!(leader.submit(1), None);
     leader.commit();
     assert_eq!(leader.submit(2), Some(End::NotYet { cluster_version: 2 }));

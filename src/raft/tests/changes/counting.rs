@@ -55,7 +55,7 @@ fn a_directory_whose_progress_is_not_tracked_does_not_count() {
     has(&mut raft, old, 3);
     assert_eq!(raft.commit(), 0);
     has(&mut raft, new, 3);
-    assert_eq!(raft.commit(), 0, "the new folder counts for the old one");
+    assert_eq!(raft.commit(), 0, "the new directory counts for the old one");
     has(&mut raft, MemberId::plain(2), 3);
     assert_eq!(raft.commit(), 3);
 }

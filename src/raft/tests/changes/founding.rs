@@ -21,7 +21,7 @@ fn the_first_leader_logs_the_directory_ids_of_all_founders() {
         let mut cluster = Cluster::founded(size, |_| {});
         let leader = cluster.elect();
         let all: Vec<_> = (1..=size).map(|id| Some(DirectoryId::from(id))).collect();
-        cluster.until("the folders are in the log", |cluster| dirs(cluster) == all);
+        cluster.until("the directories are in the log", |cluster| dirs(cluster) == all);
         let raft = cluster.node(leader);
         assert_eq!(raft.committed_configuration().index, 2, "one entry of {size}");
         let configuration = raft.committed_configuration().configuration.clone();

@@ -172,7 +172,7 @@ fn a_replaced_directory_that_returns_does_not_disrupt_the_cluster() {
     let other = MemberId { id: lost, dir: 1234 };
     let change = Change::Replace { id: lost, dir: other.dir, address: "elsewhere".into() };
     cluster.change(&change);
-    cluster.until("the old folder is out", |cluster| {
+    cluster.until("the old directory is out", |cluster| {
         let committed = cluster.node(leader).committed_configuration();
         !committed.configuration.is_joint() && committed.index > 0
     });
@@ -213,7 +213,7 @@ fn hear(raft: &mut Raft, index: Index, now: &Configuration) -> bool {
 fn a_founder_with_a_new_directory_is_not_a_member_until_the_log_says_so() {
     let mut raft = founder(1003, false);
     let former = hear(&mut raft, 1, &three());
-    assert!(!former, "the former folder is a member");
+    assert!(!former, "the former directory is a member");
     let new = with_dir(&three(), 3, Some(1003));
     assert!(!hear(&mut raft, 2, &new));
     assert!(hear(&mut raft, 3, &members([1, 2], [], [])));
@@ -230,5 +230,5 @@ fn an_admitted_founder_whose_seat_is_empty_is_not_removed() {
     let mut raft = founder(3, true);
     assert!(!hear(&mut raft, 1, &empty));
     let another = with_dir(&three(), 3, Some(1003));
-    assert!(hear(&mut raft, 2, &another), "another folder is there");
+    assert!(hear(&mut raft, 2, &another), "another directory is there");
 }

@@ -109,7 +109,7 @@ fn while_directories_are_unknown_the_first_one_that_answers_counts() {
     let (term, last) = (raft.term(), raft.last().index);
     give(&mut raft, 3, term, Message::HeartbeatReply { round: 0, max_version: 1 });
     raft.step(Envelope { from_dir: 1003, ..envelope(3, 1, term, accepted(last)) });
-    assert_eq!(raft.commit(), 0, "a second folder of node 3 counts");
+    assert_eq!(raft.commit(), 0, "a second directory of node 3 counts");
     give(&mut raft, 3, term, accepted(last));
     assert_eq!(raft.commit(), last);
 }

@@ -40,7 +40,7 @@ pub struct SimDisk {
 /// Omits the files, which are behind a lock and may hold password hashes.
 impl fmt::Debug for SimDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SimDisk").field("folder", &self.dir).finish_non_exhaustive()
+        f.debug_struct("SimDisk").field("dir", &self.dir).finish_non_exhaustive()
     }
 }
 

@@ -39,7 +39,8 @@ pub fn fill(machine: &mut Kv, keys: u64, value_bytes: usize) {
     }
 }
 
-/// Raises the level, and adds what only that has: versions, times, a lease, and a history.
+/// Raises the cluster version, and adds what only that has: versions, times, a lease, and a
+/// history.
 pub fn detail(machine: &mut Kv) {
     let put = |key: &'static str, life| Step::Put { key: key.into(), value: "1".into(), life };
     let steps = [

@@ -111,7 +111,7 @@ fn a_replaced_member_is_listed_with_both_directories_until_the_old_one_is_remove
         "{lines:?}"
     );
     assert!(lines[3].contains("id=3 role=voter") && lines[3].contains("becomes=gone"), "{lines:?}");
-    assert!(!lines[3].contains("behind="), "the leader knows nothing of that folder: {lines:?}");
+    assert!(!lines[3].contains("behind="), "the leader knows nothing of that directory: {lines:?}");
 }
 
 #[test]
