@@ -39,15 +39,15 @@ pub(crate) struct CleanStop {
 impl Body for CleanStop {}
 
 impl CleanStop {
-    pub fn write(&self, directory: &Snapshots) -> Result<(), StorageError> {
+    pub fn write(&self, snapshots: &Snapshots) -> Result<(), StorageError> {
         let block = block::seal(MAGIC, self);
-        directory.dir().create(NAME, |file| file.write(&block, 0)).map(drop)
+        snapshots.dir().create(NAME, |file| file.write(&block, 0)).map(drop)
     }
 
     /// Reads and removes the file.
-    pub fn take(directory: &Snapshots) -> Result<Option<Self>, StorageError> {
-        let stop = read(directory.dir())?;
-        remove(directory.dir())?;
+    pub fn take(snapshots: &Snapshots) -> Result<Option<Self>, StorageError> {
+        let stop = read(snapshots.dir())?;
+        remove(snapshots.dir())?;
         Ok(stop)
     }
 }

@@ -142,9 +142,9 @@ impl DamagedDir {
     /// # Errors
     /// [`StorageError::Io`]; then the directory is as it was, or the next start finishes the work.
     pub fn set_aside(self) -> Result<SetAside, StorageError> {
-        let (aside, (dir, snapshot)) =
+        let (aside, (dir_id, snapshot)) =
             self.place.replace(Purpose::Healing, |new| self.renew(new))?;
-        Ok(SetAside { aside, dir, snapshot })
+        Ok(SetAside { aside, dir: dir_id, snapshot })
     }
 
     /// Fills the new directory; all of it is durable when this returns.

@@ -317,8 +317,8 @@ impl Survivor {
     ) -> Result<Recovery, StorageError> {
         let made =
             self.place.replace(Purpose::Recovering, |new| self.fill(new, address, write_state));
-        let (aside, dir) = made?;
-        Ok(Recovery { aside, dir })
+        let (aside, dir_id) = made?;
+        Ok(Recovery { aside, dir: dir_id })
     }
 
     /// Fills the new directory; all of it is durable when this returns.
@@ -330,7 +330,7 @@ impl Survivor {
     ) -> Result<DirectoryId, StorageError> {
         let path = new.dir().to_path_buf();
         let (storage, configuration) = self.found(new, address, self.last.index)?;
-        let dir = storage.own_dir();
+        let dir_id = storage.own_dir();
 
         let writer = storage.snapshots().create(SnapshotMeta {
             last: self.last,
@@ -347,7 +347,7 @@ impl Survivor {
 
         let writer = writer.finish(&storage.dir, &storage.owner)?;
         writer.finish()?;
-        Ok(dir)
+        Ok(dir_id)
     }
 
     /// The cluster time of the last entry.
@@ -380,12 +380,12 @@ impl Survivor {
         let lineage = Configuration::lineage_made_anew(new.unique_id());
         let (mut storage, _) = Storage::open(new.clone(), &self.identity, self.options.clone())?;
         self.copy_address_setting(&new)?;
-        let dir = storage.own_dir();
+        let dir_id = storage.own_dir();
         storage.peers()?.found_no_more()?;
 
         let member = Member {
             id: self.identity.node,
-            dir: Some(dir),
+            dir: Some(dir_id),
             address: address.into(),
             role: MemberRole::Voter,
         };

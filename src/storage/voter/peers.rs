@@ -240,13 +240,13 @@ impl Peers {
     ///
     /// # Errors
     /// [`StorageError`] if the file cannot be written; then nothing has changed.
-    pub fn meet(&mut self, peer: NodeId, dir: u128) -> Result<PeerMatch, StorageError> {
+    pub fn meet(&mut self, peer: NodeId, dir_id: u128) -> Result<PeerMatch, StorageError> {
         match self.book.dirs.get(&peer) {
-            Some(known) if *known == dir => Ok(PeerMatch::Known),
+            Some(known) if *known == dir_id => Ok(PeerMatch::Known),
             Some(_) => Ok(PeerMatch::OtherDirectory),
             None => {
                 self.change(|book| {
-                    book.dirs.insert(peer, dir);
+                    book.dirs.insert(peer, dir_id);
                 })?;
                 Ok(PeerMatch::Known)
             }
