@@ -16,7 +16,7 @@ use super::disk::{DataDir, NamedFile};
 use super::error::{Damage, StorageError};
 use super::log::files::LogFiles;
 use super::log::segment::{self, SegmentHeader};
-use super::log::{check_records, replay};
+use super::log::{Checked, check_records, replay};
 use super::snapshot::{SnapshotReader, Snapshots};
 use super::voter::owner::DirOwner;
 use crate::storage::resize_zeroed;
@@ -209,8 +209,8 @@ impl Scrub {
             let marks = open.header.marks;
             let checked = check_records(&self.buffer, remaining, open.sequence, marks);
             match checked.map_err(damaged)? {
-                (0, 0, needed) => len = needed,
-                (bytes, records, _) => return Ok((bytes, records)),
+                Checked::TooShort { needed } => len = needed,
+                Checked::Intact { records, bytes } => return Ok((bytes, records)),
             }
         }
     }

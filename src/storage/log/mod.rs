@@ -44,7 +44,7 @@ pub(super) mod writer;
 
 pub(crate) use abridger::Abridger;
 pub(crate) use old_entries::OldEntries;
-pub(super) use record::check_records;
+pub(super) use record::{Checked, check_records};
 #[cfg(feature = "cli")]
 pub(super) use record::{decode_entries, encode_entries};
 pub use spares::{Shortage, Spares};

@@ -123,16 +123,22 @@ pub(super) fn stamp(record: &mut [u8], sequence: u64, marks: Marks) {
     record[28..HEADER].copy_from_slice(&header_checksum.to_le_bytes());
 }
 
+/// The result of [`check_records`] if it finds no damage.
+pub(in crate::storage) enum Checked {
+    /// This many records are intact, and take this many bytes together.
+    Intact { records: u64, bytes: u64 },
+    /// The input ends within the first record, which takes this many bytes.
+    TooShort { needed: u64 },
+}
+
 /// Verifies the records at the start of `bytes`, of which the first one has this sequence number.
-/// `remaining` is how many bytes of records the file has from there on. Returns how many bytes and
-/// records are intact, and, if that is none because `bytes` end within the first record, how many
-/// bytes are needed.
+/// `remaining` is how many bytes of records the file has from there on.
 pub(in crate::storage) fn check_records(
     bytes: &[u8],
     remaining: u64,
     sequence: u64,
     marks: Marks,
-) -> Result<(u64, u64, u64), Damage> {
+) -> Result<Checked, Damage> {
     let mut at = 0;
     let mut records = 0;
     let mut data = Vec::new();
@@ -152,8 +158,10 @@ pub(in crate::storage) fn check_records(
             return Err(damage("it would be longer than the log"));
         }
         if len > rest.len() {
-            let needed = if at == 0 { len as u64 } else { 0 };
-            return Ok((at as u64, records, needed));
+            if at == 0 {
+                return Ok(Checked::TooShort { needed: len as u64 });
+            }
+            break;
         }
 
         if header.payload(rest, marks, &mut data).is_none() {
@@ -162,7 +170,7 @@ pub(in crate::storage) fn check_records(
         at += len;
         records += 1;
     }
-    Ok((at as u64, records, 0))
+    Ok(Checked::Intact { records, bytes: at as u64 })
 }
 
 impl RecordHeader {

@@ -47,8 +47,17 @@ pub(crate) fn set_aside(path: &Path) -> Result<PathBuf, StorageError> {
 /// What an earlier restore has left in a directory.
 struct Earlier {
     origin: Option<Origin>,
-    /// `None` if the directory may have writes since; else whether it has the wanted settings.
-    has_settings: Option<bool>,
+    condition: Condition,
+}
+
+/// How a restored directory compares with the one that the same backup would give now.
+enum Condition {
+    /// No node has written to it, and it has the wanted identity and members.
+    Equal,
+    /// No node has written to it, but it was restored with another identity or other members.
+    OtherSettings,
+    /// It has later entries, or damage or a read error may hide some.
+    MayHaveWrites,
 }
 
 impl Earlier {
@@ -58,11 +67,17 @@ impl Earlier {
         let stored = origin.and_then(|_| StoredState::read_abridged(disk, 0).ok());
         let unused =
             stored.filter(|stored| stored.last() == source.meta.last && stored.damage().is_empty());
-        let has_settings = unused.map(|stored| {
+
+        let has_settings = |stored: &StoredState| {
             *stored.identity() == source.identity
                 && stored.members().as_ref() == Some(&source.meta.configuration)
-        });
-        Self { origin, has_settings }
+        };
+        let condition = match unused {
+            Some(stored) if has_settings(&stored) => Condition::Equal,
+            Some(_) => Condition::OtherSettings,
+            None => Condition::MayHaveWrites,
+        };
+        Self { origin, condition }
     }
 
     /// Whether restoring a state of this origin would change nothing.
@@ -70,7 +85,11 @@ impl Earlier {
         if self.origin != Some(origin) {
             return Ok(false);
         }
-        self.has_settings.ok_or_else(|| repeated(path))
+        match self.condition {
+            Condition::Equal => Ok(true),
+            Condition::OtherSettings => Ok(false),
+            Condition::MayHaveWrites => Err(repeated(path)),
+        }
     }
 }
 
