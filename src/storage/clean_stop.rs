@@ -32,7 +32,8 @@ pub(crate) struct CleanStop {
     /// for a log that ends here.
     pub last: EntryId,
     pub commit: Index,
-    /// Whether the node serves local reads, none of which has seen a state after `commit`.
+    /// Whether the node served local reads, and none of them saw a state after `commit`. The next
+    /// run may then serve local reads from `commit` on.
     pub is_read_floor: bool,
 }
 

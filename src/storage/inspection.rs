@@ -243,6 +243,8 @@ impl Inspection {
         let (highest, record_bytes) =
             extent.map_or((0, 0), |extent| (extent.highest, extent.record_bytes));
 
+        // The segment is listed before any error is returned, so that the report shows how much of
+        // a damaged segment is valid.
         let first = replay.outline.base().index + 1;
         self.segments.push(InspectedSegment {
             name,
@@ -256,6 +258,7 @@ impl Inspection {
         let end = BLOCK + record_bytes as usize;
         let torn = segment::torn_bytes(&bytes, end, header.marks, replay.sequence)
             .map_err(replay::damaged_in(&file))?;
+        // A crash can tear only the last segment. In an earlier one, `start` reports the damage.
         if torn > 0 && is_last {
             let path = file.path().display();
             self.notes.push(format!(

@@ -103,6 +103,7 @@ pub(super) fn check_present(dir: &DataDir, held: &HeldIdentity) -> Result<(), St
 /// the data that it was meant to serve.
 pub(super) fn check_not_nested(dir: &Path) -> Result<(), StorageError> {
     let names = names_in(dir).unwrap_or_default();
+    // Only a new directory can start empty by mistake, so a directory in use may be nested.
     if names.iter().any(|name| is_node_file(name)) {
         return Ok(());
     }
@@ -113,6 +114,8 @@ pub(super) fn check_not_nested(dir: &Path) -> Result<(), StorageError> {
     let mut above = resolved.ancestors();
     let above = above.find(|path| has(path, identity::NAME) && has(path, vote::NAME));
 
+    // A restore writes `origin` but not `members`, which the node writes once it has a committed
+    // configuration.
     let below = names.iter().filter(|name| !is_set_aside(name));
     let mut below = below.map(|name| dir.join(name));
     let below = below.find(|path| has(path, origin::NAME) && !has(path, members::NAME));

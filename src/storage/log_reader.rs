@@ -77,6 +77,8 @@ impl LogReader {
 
             let mut part = Replay::starting_with(&header);
             let decoded = part.records(number, &bytes, header.marks);
+            // A later segment may replace entries of this one. The outline of the whole log tells
+            // by their terms which entries still count.
             for entry in &part.entries {
                 if entry.id.index > visited && self.outline.agrees(entry.id) {
                     visited = entry.id.index;
@@ -85,6 +87,7 @@ impl LogReader {
                     }
                 }
             }
+            // Damage is reported last, because the caller may need only the entries before it.
             decoded.map_err(replay::damaged_in(&file))?;
         }
         Ok(())
@@ -125,6 +128,8 @@ impl LogReader {
     /// abridged after `log_memory` bytes.
     pub(super) fn before(&self, index: Index, log_memory: usize) -> Result<Past, StorageError> {
         for base in self.bases()? {
+            // A data directory needs at least one entry, so there is no state before entry 1. If a
+            // snapshot is damaged, an older one and more of the log give the same state.
             if base.index.max(1) < index
                 && let Ok(snapshot) = self.verified(base)
             {
@@ -139,6 +144,7 @@ impl LogReader {
                     count += 1;
                     ControlFlow::Continue(())
                 })?;
+                // `entries` is abridged, so only the count shows that no entry is missing.
                 if base.index + count + 1 == index {
                     return Ok((snapshot, entries));
                 }
@@ -178,6 +184,7 @@ pub(super) fn rewind(
         });
     }
 
+    // If the snapshot already includes the entry `index`, an older snapshot is needed.
     if base.max(1) < index {
         let mut earlier = Vec::new();
         let mut abridger = Abridger::after(log_memory);

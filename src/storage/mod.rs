@@ -65,13 +65,12 @@
 //    `torn_bytes` in `log/segment.rs`. The operator is told of each cut. If the log is damaged,
 //    recovery changes nothing and the node does not start.
 // 4. **After the first write or sync that fails, the storage writes nothing more.** It is unknown
-//    what the disk holds after such a failure, and a later sync that succeeds proves nothing. A
-//    full disk is no such failure if it shows when space is made for a record, before any byte of
-//    it is written: then nothing that a record is in was touched, and the same write is tried
-//    again when there is space. A sync that fails is one, whatever its reason. The process that
-//    wrote the files may have ended after such a failure, so a start does not trust that what it
-//    can read is on the disk: it writes the log's last record and the vote file once more, and
-//    syncs them.
+//    what the disk holds after such a failure, and a later sync that succeeds proves nothing. The
+//    exception is a disk that is found full while space is allocated for a record: no record was
+//    touched, so the same write is retried when there is space. A failed sync is never retried,
+//    whatever its reason. The last process may have ended after such a failure, so a start does
+//    not trust that what it can read is on the disk: it writes the log's last record and the vote
+//    file once more, and syncs them.
 // 5. **The log fits the snapshot from which the node starts.** A snapshot is durable under its own
 //    name before the log changes on account of it. The log changes in one of two ways: the entries
 //    that the snapshot covers are removed, or the log *is reset*, which means that all of its

@@ -98,6 +98,8 @@ impl Pipe {
             }
 
             copy.write(&chunk, offset)?;
+            // The first chunk of other input is enough for `backup::open` to name its format, so
+            // the rest need not fill the temporary directory.
             if chunk.is_empty() || offset == 0 && !chunk.starts_with(HEADER_MAGIC) {
                 return Ok(copy);
             }

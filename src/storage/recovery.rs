@@ -148,6 +148,7 @@ pub(super) fn find(dir: &DataDir, owner: &SnapshotOwner) -> Result<FoundSnapshot
     let mut found = FoundSnapshots { newest: None, older: None, bad: Vec::new(), unreadable: None };
     for last in snapshot::newest_first(dir)? {
         if found.newest.is_some() {
+            // The older snapshot is only a fallback, so an error in it does not prevent the start.
             let older = snapshot::open(dir, owner, last).ok();
             found.older = older.map(|reader| reader.info().clone());
             break;
@@ -155,6 +156,7 @@ pub(super) fn find(dir: &DataDir, owner: &SnapshotOwner) -> Result<FoundSnapshot
 
         match snapshot::verify(dir, owner, last) {
             Ok(info) => found.newest = Some(info),
+            // A snapshot of an unknown format is not damaged, and must not be set aside.
             Err(error @ StorageError::WrongDirectory { .. }) => return Err(error),
             Err(StorageError::Damaged { offset, problem, .. }) => found.bad.push(BadSnapshot {
                 last,
@@ -221,6 +223,8 @@ impl FoundSnapshots {
             return Err(error.unwrap_or_else(|| self.out_of_reach(dir, replay)));
         }
 
+        // An unreadable snapshot may cover the missing entries. Its I/O error is reported instead
+        // of damage, which would make the node rebuild its directory.
         if let Err(error) = clean_stop::check(dir, replay.outline.last(), last) {
             return Err(self.unreadable.take().unwrap_or(error));
         }

@@ -4,8 +4,8 @@
 //! needed and can no longer be rewritten from memory.
 //!
 //! A [`Scrub`] runs concurrently with the log writer, and reads only durable records. A compacted
-//! segment's file may be reused at any time. So bytes count as damaged only if a second read that
-//! bypasses the page cache agrees, and the segment is still in the log afterwards.
+//! segment's file may be reused at any time. So a record counts as damaged only if a second read
+//! that bypasses the page cache agrees, and the segment is still in the log afterwards.
 
 use std::sync::Arc;
 
@@ -92,7 +92,7 @@ impl Scrub {
         }
     }
 
-    /// How many bytes there are to read currently, from the start to the end.
+    /// How many bytes a whole pass would read now.
     pub fn bytes(&self) -> u64 {
         let snapshots = self.snapshots.list();
         self.log.bytes() + snapshots.iter().map(|info| info.bytes).sum::<u64>()

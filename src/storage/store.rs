@@ -110,6 +110,8 @@ impl Storage {
         let vote = vote.settle()?;
 
         let writing = snapshot::SnapshotOptions::from(&options);
+        // The segment size depends on the disk's size. The node's own files count as space, so that
+        // segments do not shrink as the node fills the disk.
         let log_bytes: u64 = replay.extents.iter().map(|extent| extent.file_bytes).sum();
         let used = log_bytes + snapshots.newest.as_ref().map_or(0, |info| info.bytes);
         let space = dir.free_bytes().unwrap_or(u64::MAX).saturating_add(used);
@@ -117,6 +119,8 @@ impl Storage {
 
         let kept = snapshots.settle(&dir)?;
         dir.sync()?;
+        // The snapshot may end below the index that a clean stop recorded. The file `stopped` is
+        // removed before the reset, or the next start would take the shorter log for damage.
         if fit == Fit::Reset {
             clean_stop::remove(&dir)?;
             log.append(Some(base), &[], || ()).map_err(StorageError::at_start)?;
@@ -299,6 +303,8 @@ impl Storage {
         write: &Write,
         written: impl FnOnce(),
     ) -> Result<(), StorageError> {
+        // Term and vote are durable before the entries. Recovery takes an entry of a later term
+        // than the node's for a sign of a lost vote.
         if let Some(hard_state) = write.hard_state {
             self.vote.store(hard_state)?;
         }

@@ -61,6 +61,8 @@ impl StoredState {
     ) -> Result<Self, StorageError> {
         let dir = DataDir::new(disk);
         let mut found = Self::read_once(&dir, log_memory);
+        // A running node's writes can look like damage, so damage counts only if two readings in a
+        // row agree. The node may also remove a snapshot just before it is opened here.
         let mut earlier = Vec::new();
         for _ in 1..ATTEMPTS {
             match &found {

@@ -91,7 +91,7 @@ pub(crate) struct Search {
     next: Index,
     pub first: Option<Point>,
     pub last: Option<Point>,
-    /// What follows `last`.
+    /// The gap or the undated command between `last` and the next point, if any.
     obstacle: Option<Obstacle>,
     /// Whether the log has reached the time since the last setback.
     has_passed: bool,
@@ -114,7 +114,7 @@ impl Search {
         }
     }
 
-    /// Takes the next entry, if its time is unknown.
+    /// Adds the next entry, whose time is unknown.
     pub fn add_undated(&mut self, index: Index, is_command: bool) {
         self.advance(index);
         if is_command {
@@ -122,11 +122,13 @@ impl Search {
         }
     }
 
-    /// Takes the next entry, or the last entry of a backup. Ignores one that it has had.
+    /// Adds the next entry, or the last entry of a backup. Ignores an index that was added before.
     pub fn add(&mut self, to: Point) {
         if self.last.is_some_and(|last| to.index <= last.index) {
             return;
         }
+        // No state before `earliest` can be restored, so crossings and setbacks up to there are
+        // dropped. The point itself stays, as the start of the next interval.
         if to.index < self.earliest {
             *self = Self::new(self.time, self.earliest);
         }
@@ -138,6 +140,8 @@ impl Search {
         let from = self.last.replace(to);
         let interval = Interval { from: from.unwrap_or(to), to };
 
+        // If the very first point has reached the time, the time lies before the log, unless an
+        // undated command precedes that point.
         if is_reached && !self.has_passed && (from.is_some() || obstacle.is_some()) {
             self.crossings.push(Crossing { interval, obstacle });
         }
@@ -155,7 +159,7 @@ impl Search {
         self.next = index + 1;
     }
 
-    /// The first setback that leaves doubt about the time.
+    /// The first setback that takes the clock back over the time, or that cancels a jump over it.
     pub fn setback(&self) -> Option<&Interval> {
         self.setbacks.iter().find(|setback| {
             let is_cancelled = |crossing: &Crossing| {

@@ -88,6 +88,8 @@ impl WallClock {
             anchor.term == term && anchor.offset_ms > offset_ms.saturating_add(NOISE_MS)
         };
 
+        // A delay can only make an observed offset too high. A lower offset therefore replaces the
+        // latest higher anchors of its term, and applies from where they began.
         let mut is_changed = false;
         while let Some(corrected) = self.anchors.pop_if(is_too_high) {
             from_ms = corrected.from_ms;

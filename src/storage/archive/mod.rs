@@ -157,8 +157,8 @@ fn frames(file: &[u8], first: Index) -> (Vec<Frame<'_>>, usize) {
     (frames, rest.len())
 }
 
-/// The last entry of the valid frames in `rest`, which follows damage. A crash tears only the last
-/// frame, so if there is one, archived entries are lost.
+/// Searches `rest`, which begins with an invalid frame, for later valid frames, and returns their
+/// last entry. A crash tears only the last frame, so a result means that archived entries are lost.
 fn last_after_damage(mut rest: &[u8], mut next: Index) -> Option<Index> {
     let mut last = None;
     while let Some(header) = rest.first_chunk::<FRAME_HEADER>() {

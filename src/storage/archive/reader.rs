@@ -117,6 +117,7 @@ impl Archive {
                 continue;
             };
 
+            // The name of an incomplete file lacks its last index, so its frames have to be read.
             let open = last.is_none().then(|| dir.open(&name)).transpose()?;
             if let Some(file) = &open {
                 let mut bytes = Vec::new();
@@ -124,6 +125,9 @@ impl Archive {
                 let (frames, rest) = frames(&bytes, first);
                 last = frames.last().map(|frame| *frame.span.end());
 
+                // Valid frames after an invalid one show damage, not a torn write. The span
+                // includes them, so that a restore reports the gap and does not take it for the
+                // end.
                 let next = last.map_or(first, |last| last + 1);
                 let later = last_after_damage(&bytes[bytes.len() - rest..], next);
                 last = later.or(last);
@@ -207,6 +211,8 @@ impl Archive {
         let mut valid = first - 1;
         let (valid_frames, _) = frames(&bytes, first);
         for frame in valid_frames {
+            // A running node may have appended frames since the file was listed. They lie beyond
+            // `last`, and are skipped.
             if frame.span.end() >= next && valid < last {
                 let Some(entries) = frame.entries() else {
                     break;

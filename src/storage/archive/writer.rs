@@ -156,6 +156,7 @@ impl ArchiveWriter {
     pub fn complete_file(&mut self) -> Result<(), StorageError> {
         if let Some((_, (span, _))) = self.open.take().zip(self.files.back()) {
             let [from, to] = [None, Some(*span.end())].map(|last| file_name(*span.start(), last));
+            // The rename needs no sync: if a crash undoes it, `open` completes the file again.
             self.dir.rename(&from, &to)?;
         }
         Ok(())

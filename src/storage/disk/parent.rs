@@ -136,6 +136,8 @@ impl Parent for RealParent {
     fn is_pinned(&self, name: &str) -> bool {
         let dir = self.dir.join(name);
         let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+        // Another device or a `lost+found` shows a mount point, which cannot be renamed. A rename
+        // also needs a parent that can be written, and opened for the sync.
         device(&dir) != device(&self.dir)
             || dir.join(LOST_AND_FOUND).exists()
             || access(&self.dir, Access::READ_OK | Access::WRITE_OK).is_err()

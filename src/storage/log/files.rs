@@ -6,12 +6,12 @@ use parking_lot::Mutex;
 
 use super::outline::Outline;
 
-/// Only the log writer updates this.
+/// Only the log writer adds and removes segments, and updates the outline.
 #[derive(Default)]
 pub(in crate::storage) struct LogFiles {
-    /// By number.
+    /// The segments of the log, by number.
     segments: Mutex<BTreeMap<u64, LogFile>>,
-    /// Of the durable records.
+    /// The outline of the log, as far as its records are durable.
     pub(super) outline: Mutex<Outline>,
 }
 
@@ -40,6 +40,7 @@ impl LogFiles {
         files.get(&number).is_some_and(|file| file.must_roll)
     }
 
+    /// Marks a segment as damaged, so that the writer appends no more records to it.
     pub fn give_up(&self, number: u64) {
         if let Some(file) = self.segments.lock().get_mut(&number) {
             file.must_roll = true;

@@ -154,6 +154,8 @@ pub(in crate::storage) fn check_records(
         let header = header.ok_or_else(|| damage("its header has changed"))?;
 
         let len = header.record_len();
+        // A record that passes the end of the log is damaged. A record that only passes the end of
+        // `bytes` is left to the next call.
         if len as u64 > remaining - at as u64 {
             return Err(damage("it would be longer than the log"));
         }

@@ -233,6 +233,7 @@ impl Replay {
             self.outline = Outline::after(base);
             self.entries.clear();
         }
+        // Only a reset may have no entries. `Outline::append` refuses any other empty record.
         if restart.is_none() || !entries.is_empty() {
             self.outline.append(&entries)?;
             self.drop_from(entries[0].id.index);

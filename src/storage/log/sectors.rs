@@ -95,6 +95,8 @@ impl Marks {
             let resembles = |other: u64| (mark ^ other).count_ones() <= MAX_FLIPPED_BITS;
             let earlier = (0..self.generation).map(|generation| self.of_generation(generation));
             let mut old = [0].into_iter().chain(earlier);
+            // A mark that also resembles the current one may belong to a written sector. Calling
+            // that sector unwritten could cut off an acknowledged record.
             old.any(|old| old == mark || resembles(old) && !resembles(self.present()))
         };
         match mark(bytes) {

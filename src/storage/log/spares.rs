@@ -227,7 +227,8 @@ impl Spares {
         }
     }
 
-    /// Files of old segments need no more space.
+    /// Ends the shortage if the file of an old segment can become the next segment, because that
+    /// file is already allocated.
     fn end_shortage_if_files_are_kept(&self) {
         let log_waits = self.files.log_waits.load(Ordering::SeqCst);
         if !log_waits && !self.files.used.lock().is_empty() {
@@ -279,6 +280,7 @@ impl Spares {
     /// eighth of the current segment is written, so that a log that has only begun takes no space
     /// for a second segment. Filling ends when the current segment is full.
     pub(super) fn pace(&self, number: u64, written: u64) {
+        // The file of an old segment will become the next segment, and needs no zeros.
         if !self.files.used.lock().is_empty() {
             return;
         }
@@ -319,8 +321,8 @@ impl Spares {
     /// Keeps the file of a segment that is no longer needed, as a spare. The file is renamed and
     /// the directory is synced, so that the file is durably out of the log before it is
     /// overwritten. Returns false and does nothing if the file has been used as a segment too many
-    /// times, is larger than a segment, or if there are enough spares. The log is expected to need
-    /// as many until the next snapshot as the last one has `freed`.
+    /// times, is larger than a segment, or if there are enough spares. `freed` is the number of
+    /// segments that this compaction removes; the log will probably fill as many before the next.
     pub(super) fn keep(&self, segment: &Extent, freed: usize) -> Result<bool, StorageError> {
         if segment.marks.next_generation().is_none() {
             return Ok(false);

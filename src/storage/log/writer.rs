@@ -62,7 +62,7 @@ use super::sectors::{DATA, Marks, Sectors};
 use super::segment::{self, Extent, SegmentHeader};
 use super::spares::{ReadyFile, Spares};
 
-/// The buffers of a larger record are freed, so that one burst does not keep its memory for good.
+/// The buffers of a larger record are freed, so that one burst does not hold their memory.
 const KEPT_BUFFER: usize = 20 << 20;
 
 /// The log of a running node, open for writing: appends records, and begins new segments.
@@ -143,6 +143,9 @@ impl LogWriter {
     ) -> Result<Self, StorageError> {
         let end = last.end as u64;
         let allocated = last.len as u64;
+        // A sync alone would not be enough: after a failed sync, the page cache may hold bytes that
+        // the kernel will not write again. The zeros erase a torn record, whose sectors have the
+        // current mark and would later be taken for parts of another record.
         last.file.write(&last.record, end - last.record.len() as u64)?;
         last.file.allocate(end, allocated)?;
         last.file.sync()?;
@@ -279,6 +282,7 @@ impl LogWriter {
         // for a new one, and a leader must write an entry before it can serve reads.
         let existing = self.allocated.min(self.configured_segment_bytes);
         let is_full = self.end + len > self.options.segment_bytes.max(existing);
+        // An empty segment is extended instead: a record that exceeds it would exceed the next too.
         if self.end > BLOCK as u64 && (is_full || self.files.must_roll(self.header.number)) {
             self.roll(self.outline.last()).map_err(StorageError::or_no_space)?;
         }
@@ -290,6 +294,8 @@ impl LogWriter {
     fn roll(&mut self, previous: EntryId) -> Result<(), StorageError> {
         let number = self.header.number + 1;
         let ready = self.spares.take(number);
+        // A reused file still holds the sectors of an old segment. Its spare comes with the marks
+        // of the next generation, so that recovery takes those sectors for unwritten.
         let marks = match &ready {
             Some(ready) => ready.marks,
             None => Marks::of_new_file(self.dir.unique_id()),
@@ -310,6 +316,8 @@ impl LogWriter {
             ),
         };
 
+        // The writer switches only after the new segment exists. After a full disk it therefore
+        // still has the old segment, and the same write can be retried.
         self.file = file;
         self.file.expect_whole_sectors();
         if let Some(finished) = self.extents.back_mut() {

@@ -63,6 +63,7 @@ enum Condition {
 impl Earlier {
     fn of(path: &Path, source: &Source, is_forced: bool) -> Self {
         let disk = Arc::new(ReadOnlyDisk::new(path));
+        // Without an origin no restore counts as a repetition, which is what `--force` asks for.
         let origin = origin_of(disk.clone()).ok().flatten().filter(|_| !is_forced);
         let stored = origin.and_then(|_| StoredState::read_abridged(disk, 0).ok());
         let unused =
@@ -129,6 +130,8 @@ pub(crate) fn replace(
 
     let (disk, aside) = open(path, BEFORE_RESTORE)?;
     let earlier = Earlier::of(path, &source, is_forced);
+    // The origin is a checksum of the whole state, so a repetition shows only after the backup has
+    // been written to the staged files.
     let mut is_equal = false;
     let replaced = in_place::replace(disk, Some(&aside), |new| {
         let info = source.fill(new.clone(), Options::default())?;

@@ -147,9 +147,9 @@ impl Place {
                 return Err(at(&self.path(), "rename")(error));
             }
 
-            // Only the attempt reveals a bind mount, or a directory in a lower overlay layer. The
-            // copy's source loses its name first, so that it can never become a second member with
-            // the same number.
+            // Only a failed rename reveals a bind mount, or a directory in a lower overlay layer.
+            // The new files are then copied into the old directory. Their source is first marked
+            // as incomplete, so that no start installs a second directory with the same id.
             self.rename(&complete, &making)?;
             let copy =
                 |new| copy_files(&DataDir::new(self.parent.look(&making)?), &DataDir::new(new));

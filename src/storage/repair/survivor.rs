@@ -263,6 +263,7 @@ impl Survivor {
             }
         }
 
+        // Reversed, because `max_by_key` returns the last of equal elements.
         let candidates = survivors.iter().enumerate().rev();
         let best = candidates.max_by_key(|(_, survivor)| (survivor.last.term, survivor.last.index));
         let (position, _) = best.expect("there is a survivor");
@@ -332,6 +333,8 @@ impl Survivor {
         let (storage, configuration) = self.found(new, address, self.last.index)?;
         let dir_id = storage.own_dir();
 
+        // The whole state and the new configuration go into a snapshot, and the log stays empty.
+        // The node's first start resets the log after that snapshot.
         let writer = storage.snapshots().create(SnapshotMeta {
             last: self.last,
             time_ms: self.time_ms(),

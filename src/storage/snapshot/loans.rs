@@ -50,6 +50,7 @@ impl Loans {
     pub fn note_backup(&mut self, info: &SnapshotInfo, is_complete: bool, now_ms: u64) {
         let begins = self.backups.iter().all(|backup| backup.info != *info);
         self.backups.retain(|backup| backup.info != *info && !(begins && backup.is_complete));
+        // Beyond the limit a client can still read, but newer snapshots may remove its file.
         if self.backups.len() < MAX_BACKUPS {
             self.backups.push(Backup { info: info.clone(), read_ms: now_ms, is_complete });
         }

@@ -202,8 +202,8 @@ impl Snapshots {
     }
 
     /// Frees space: verifies the newest snapshot, removes the older one, and lets the log be cut up
-    /// to the newest. Files that are being sent to followers go only at the next call, if that was
-    /// not enough. Returns false if there is no snapshot, or all that was done already.
+    /// to the newest. Older files that are being sent to followers are removed only by a second
+    /// call. Returns false if there is no snapshot, or if earlier calls have done all of this.
     pub(crate) fn keep_only_newest(&self) -> Result<bool, StorageError> {
         let Some(last) = self.newest().map(|info| info.meta.last) else {
             return Ok(false);
@@ -211,13 +211,14 @@ impl Snapshots {
 
         let is_new = *self.shared.verified.lock() != Some(last);
         if is_new {
+            // The newest snapshot is about to be the only copy of the state on this disk.
             self.verify(last)?;
             self.shared.kept.lock().retain(|info| info.meta.last.index >= last.index);
             *self.shared.verified.lock() = Some(last);
         }
 
         let ends_transfers = !is_new && self.shared.loans.lock().end_transfers_before(last);
-        // Each time, because a file that was being copied has stayed.
+        // Every call removes files, because an earlier call has kept those that were being copied.
         let has_removed = self.remove_before(last)?;
         Ok(is_new || ends_transfers && has_removed)
     }

@@ -110,10 +110,14 @@ impl SnapshotReader {
             [0, 4, 8].map(|at| u32::from_le_bytes([0, 1, 2, 3].map(|i| header[at + i])));
         let end = start + u64::from(len);
         let state_len = state_len as usize;
+        // The checksum cannot be verified before the piece is read, so the lengths are bounded
+        // first. A damaged length could otherwise allocate gigabytes.
         if len == 0 || len as usize > state_len || state_len > PIECE || end > self.end {
             return Err(bad("the length of a piece is malformed"));
         }
 
+        // The buffer is taken out of `self` until the piece is verified, and the position advances
+        // last. A `read` after an error thus returns no unverified byte, and retries this piece.
         self.piece.clear();
         self.taken = 0;
         let mut piece = std::mem::take(&mut self.piece);

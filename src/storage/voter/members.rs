@@ -112,6 +112,7 @@ impl AddressBook {
             return self.replace(members.clone(), begins_anew);
         }
 
+        // A configuration that is not newer still ends a pending join if it has this directory.
         match (begins_anew == self.begins_anew(), self.members().cloned()) {
             (false, Some(known)) => self.replace(known, begins_anew),
             _ => Ok(()),

@@ -11,7 +11,7 @@
 //! 1. A node that was started with a list of founders is *founding* until its newest configuration
 //!    is one of the log, unless it was told before that the cluster exists (rule 3).
 //! 2. When a founding node first hears from another founder, which was given the same list of ids,
-//!    it records the id of that node's directory. The number is durable before the other node is
+//!    it records the id of that node's directory. That id is durable before the other node is
 //!    told. From then on no other directory of that node is recorded. The nodes that recorded a
 //!    directory are its *witnesses*. A directory is *admitted* once it has [`welcomes_needed`]
 //!    witnesses. The directory's node writes this to its own file before it acts on it. Until then

@@ -102,6 +102,7 @@ pub(in crate::storage) fn read(dir: &DataDir, owner: &DirOwner) -> Result<FoundV
         problem,
         advice: VOTE_ADVICE,
     };
+    // The vote file is created before `identity` gets its name, so a missing file was lost.
     if !dir.list()?.iter().any(|name| name == NAME) {
         return Err(damaged("the file is missing".into()));
     }
@@ -111,6 +112,8 @@ pub(in crate::storage) fn read(dir: &DataDir, owner: &DirOwner) -> Result<FoundV
     file.read_all(&mut bytes)?;
     let [first, second] = COPIES.map(|at| read_copy(&bytes, at, owner));
 
+    // A crash can leave one copy older or torn, and the other copy then counts. No crash leaves two
+    // invalid copies, or two different votes under one sequence number.
     let (place, current, bad) = match (first, second) {
         (Ok(a), Ok(b)) if a.sequence == b.sequence && a.state != b.state => {
             return Err(damaged(format!(
