@@ -23,6 +23,45 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after a refusal, each of which the leader writes to its audit log.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(10);
 
+/// How the address in the settings compares with the setting that an earlier start has saved.
+///
+/// The age decides whether the node [has moved](AddressSetting::has_moved), and whether the setting
+/// [is pending](AddressSetting::is_pending):
+///
+/// | age | a setting that differs from the recorded address is a move | the setting is pending |
+/// | --- | --- | --- |
+/// | `Unchanged` | no | no |
+/// | `Changed` | yes | yes |
+/// | `Outdated` | no | if the recorded address is evidently wrong |
+/// | `Unknown` | yes | if the recorded address is evidently wrong |
+///
+/// Without a recorded address, both answers are no. A move that an earlier start has begun
+/// continues in every case.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Age {
+    /// The saved setting is the same.
+    Unchanged,
+    /// The saved setting is another address.
+    Changed,
+    /// No setting is saved, but this one is evidently old. The node has a listen address, and
+    /// either listens at the recorded address or has a certificate that lacks the setting's host.
+    Outdated,
+    /// No setting is saved, and nothing shows whether the setting or the log is newer.
+    Unknown,
+}
+
+impl Age {
+    fn of(config: &Config, address: &str, saved: Option<&str>, recorded: Option<&str>) -> Self {
+        match (saved, config.listen.as_deref()) {
+            (Some(saved), _) if saved == address => Self::Unchanged,
+            (Some(_), _) => Self::Changed,
+            (None, Some(listen)) if Some(listen) == recorded => Self::Outdated,
+            (None, Some(_)) if !is_accepted(config, address) => Self::Outdated,
+            (None, _) => Self::Unknown,
+        }
+    }
+}
+
 /// This node's address in its settings, compared with its data directory.
 pub(crate) struct AddressSetting {
     address: String,
@@ -46,7 +85,6 @@ impl AddressSetting {
     /// Returns `None` if the node has not moved, and the settings give no address that peers would
     /// accept.
     pub fn read(config: &Config, recorded: Option<&str>, disk: Arc<dyn Disk>) -> Option<Self> {
-        let is_accepted = |address: &str| is_accepted(config, address);
         // Only a joining node advertises its listen address.
         let listen = config.listen.as_ref().filter(|_| !config.join.is_empty());
         let listed = config.members.get(&config.id).or(listen);
@@ -56,32 +94,29 @@ impl AddressSetting {
         };
 
         let saved = address_setting::read(disk.clone(), address_setting::NAME);
-        let is_saved = saved.as_ref() == Some(&address);
-        let is_recorded_refused = recorded.is_some_and(|recorded| !is_accepted(recorded));
-        // A setting of unknown age is outdated only if the listener or the certificate shows that.
-        let is_outdated = saved.is_none()
-            && config
-                .listen
-                .as_deref()
-                .is_some_and(|listen| Some(listen) == recorded || !is_accepted(&address));
-        let has_moved = address_setting::is_moving(disk.clone())
-            || recorded.is_some_and(|recorded| recorded != address) && !is_saved && !is_outdated;
-        if !has_moved && !is_accepted(&address) {
+        let age = Age::of(config, &address, saved.as_deref(), recorded);
+        let is_move = match age {
+            Age::Unchanged | Age::Outdated => false,
+            Age::Changed | Age::Unknown => recorded.is_some_and(|recorded| recorded != address),
+        };
+        let has_moved = address_setting::is_moving(disk.clone()) || is_move;
+        if !has_moved && !is_accepted(config, &address) {
             return None;
         }
 
-        let is_pending = match (recorded, saved) {
-            (None, _) => false,
-            (Some(_), Some(_)) => !is_saved,
-            // The age of the setting is unknown, so the recorded address must be evidently wrong.
-            (Some(recorded), None) => is_recorded_refused || is_reassigned(config, recorded),
-        };
+        let is_recorded_refused = recorded.is_some_and(|recorded| !is_accepted(config, recorded));
+        let is_pending = recorded.is_some_and(|recorded| match age {
+            Age::Unchanged => false,
+            Age::Changed => true,
+            // The setting may be older than the log, so the log must be evidently wrong.
+            Age::Outdated | Age::Unknown => is_recorded_refused || is_reassigned(config, recorded),
+        });
 
         Some(Self {
             address,
             disk,
             is_listen_only: false,
-            is_saved,
+            is_saved: age == Age::Unchanged,
             is_pending,
             has_moved,
             is_recorded_refused,
