@@ -11,16 +11,31 @@ const CHECK_TICKS: u64 = 10;
 
 #[derive(Debug)]
 pub(super) struct LeaderWaiters<W> {
-    /// Each with the term that it knows, and its deadline in ticks.
-    waiting: Vec<(Term, u64, W)>,
-    /// The state at the last check: the leader's term or 0, and the period of `CHECK_TICKS`.
-    checked: (Term, u64),
+    waiting: Vec<LeaderWaiter<W>>,
+    last_check: Check,
 }
 
 impl<W> Default for LeaderWaiters<W> {
     fn default() -> Self {
-        Self { waiting: Vec::new(), checked: (0, 0) }
+        Self { waiting: Vec::new(), last_check: Check::default() }
     }
+}
+
+#[derive(Debug)]
+struct LeaderWaiter<W> {
+    /// The client waits for the leader of a later term than this one.
+    known_term: Term,
+    /// In ticks.
+    deadline: u64,
+    waiter: W,
+}
+
+/// What a check of the waiters depends on. While it stays the same, they are not checked again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Check {
+    leader_term: Term,
+    /// The time, in units of [`CHECK_TICKS`].
+    period: u64,
 }
 
 impl<W> Replica<W> {
@@ -32,31 +47,33 @@ impl<W> Replica<W> {
             self.ended.push((waiter, self.not_leader()));
         } else {
             let deadline = self.ticks + timeout;
-            self.leader_waiters.waiting.push((term, deadline, waiter));
+            self.leader_waiters.waiting.push(LeaderWaiter { known_term: term, deadline, waiter });
         }
     }
 
     /// The current term if its leader is heard; otherwise 0.
     fn leader_term(&self) -> Term {
-        self.raft.term() * Term::from(self.raft.hears_leader())
+        if self.raft.hears_leader() { self.raft.term() } else { 0 }
     }
 
     pub(super) fn release_leader_waiters(&mut self) {
         if self.leader_waiters.waiting.is_empty() {
             return;
         }
-        let state = (self.leader_term(), self.ticks / CHECK_TICKS);
-        if std::mem::replace(&mut self.leader_waiters.checked, state) == state && !self.stopped {
+        let check = Check { leader_term: self.leader_term(), period: self.ticks / CHECK_TICKS };
+        if check == self.leader_waiters.last_check && !self.stopped {
             return;
         }
+        self.leader_waiters.last_check = check;
 
         let answer = self.not_leader();
-        let now = self.ticks;
+        // A waiter whose deadline could pass before the next check is answered now, not late.
+        let next_check = self.ticks + CHECK_TICKS;
         let stopped = self.stopped;
-        let is_due = |(term, deadline, _): &mut (Term, u64, W)| {
-            *term < state.0 || *deadline <= now + CHECK_TICKS || stopped
+        let is_due = |client: &mut LeaderWaiter<W>| {
+            client.known_term < check.leader_term || client.deadline <= next_check || stopped
         };
         let due = self.leader_waiters.waiting.extract_if(.., is_due);
-        self.ended.extend(due.map(|(.., waiter)| (waiter, answer)));
+        self.ended.extend(due.map(|client| (client.waiter, answer)));
     }
 }
