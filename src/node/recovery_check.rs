@@ -137,6 +137,8 @@ impl Survey {
                  or cluster secret, as with --config"
             ));
         }
+        // Logs compare as in an election, by term and then by index. The advice names the newest
+        // log.
         let newer = self.reports.iter().filter_map(|report| match report.state {
             State::Newer(last) => Some((last.term, last.index, report.id)),
             _ => None,

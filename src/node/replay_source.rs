@@ -141,6 +141,8 @@ mod archived {
                 let mut bytes = 0;
                 archive.for_each(from, |entry| {
                     bytes += entry.weight();
+                    // The first entry is sent whatever its size, or the client could never get past
+                    // a large one.
                     if bytes > CHUNK_BYTES && !entries.is_empty() {
                         return ControlFlow::Break(());
                     }

@@ -95,6 +95,8 @@ pub(crate) fn answer<S: StateMachine>(shared: &Shared<S>) {
         return;
     };
 
+    // Only committed entries get an early reply. A deposed leader could otherwise confirm a lease
+    // that the cluster lets expire.
     let entries: Vec<Entry> = {
         let replica = shared.replica();
         let raft = replica.raft();
@@ -103,6 +105,8 @@ pub(crate) fn answer<S: StateMachine>(shared: &Shared<S>) {
         committed.map_while(|index| raft.entry(index).cloned()).collect()
     };
 
+    // `replies` must see every command, even one that no client waits for here. For example, a
+    // revocation changes the reply to a later renewal of that lease.
     let mut answers = Answers::new();
     for entry in entries {
         let index = entry.id.index;

@@ -122,6 +122,8 @@ fn report<S: StateMachine>(shared: &Shared<S>, last_mark: &ApplyMark, mut clock:
         let mut log = shared.files.old_entries.lock().another();
         log.read_committed(index, last_mark.suspect, 0).ok()?.pop()
     });
+    // A follower can apply an entry and die before it has written the entry. Its log may then have
+    // no entry at that index, or one of another term.
     let what = match entry.filter(|entry| entry.id == last_mark.suspect) {
         Some(entry) => describe_entry(shared, &entry, &mut clock),
         None => "it is not in this node's log, so inspect another node".into(),

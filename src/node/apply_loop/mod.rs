@@ -285,6 +285,7 @@ fn report<S: StateMachine>(
         shared.notify_applied();
     }
 
+    // The caller still holds the machine lock, so the copy is the state that `meta` describes.
     if let Some(meta) = snapshot {
         let state = machine.state.snapshot();
         shared.queue_snapshot(StateCopy { meta, state });

@@ -114,6 +114,9 @@ impl Tracker {
         data: &Path,
     ) {
         let replay = last_mark.map(|last_mark| {
+            // Each mark costs a write, so a replay normally marks only the end of the log. The
+            // fatal entry may be an earlier one if the last run died in its own replay, or if the
+            // suspect is earlier.
             let tail = last.saturating_sub(MARKED_TAIL);
             let is_elsewhere =
                 last_mark.is_replaying || (1..tail).contains(&last_mark.suspect.index);

@@ -283,6 +283,8 @@ impl Authenticator {
 
         let has_failed = self.queue.has_failed(attempt.address(), now);
         let due = attempt.arrived_at + if has_failed { 2 * WAIT } else { WAIT };
+        // The queue limits the rate of hashes. A cached verdict costs no hash, so it does not
+        // count.
         if may_hash {
             self.queue.record_failure(&attempt, now);
         }

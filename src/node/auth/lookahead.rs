@@ -64,6 +64,8 @@ impl Lookahead {
             return false;
         };
 
+        // `changes` is relative to the applied users, so the scan starts again when more entries
+        // have been applied.
         if applied != self.applied {
             self.changes = PendingChanges::after(users);
             self.applied = applied;

@@ -133,6 +133,8 @@ impl IoWorker {
                 return Ok(None);
             }
             Job::CheckSpace => {
+                // If its files were moved away, the node must stop. It would otherwise vote and
+                // acknowledge entries that its next start has lost.
                 let checked = snapshots.check_data_dir(&shared.files.identity);
                 checked.map_err(NodeError::Storage)?;
                 reserve::check(shared);
@@ -169,6 +171,7 @@ impl IoWorker {
                 Err(error) => (last, Err(error)),
             },
             Job::Place(last, sealed) => {
+                // Placing a snapshot removes older ones, which this node may still be sending.
                 keep_sent_files(shared);
                 (last, or_newest(snapshots, sealed.place()))
             }

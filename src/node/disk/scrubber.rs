@@ -111,6 +111,8 @@ impl Scrubber {
 
         match part {
             DamagedPart::Segment(number) => {
+                // Until the repair, the entries in this segment are on one disk fewer, and this
+                // node could not restart. So another node should lead.
                 self.scrub.give_up(number);
                 let successor = shared.update_and_send(|replica| {
                     let successor = replica.raft().successor_by_disk(None)?;
@@ -123,6 +125,7 @@ impl Scrubber {
                 }
             }
             DamagedPart::Snapshot(last) => {
+                // The lookup comes first, because `set_aside` takes the snapshot off the list.
                 let snapshots = &shared.files.snapshots;
                 let lost = snapshots.list().into_iter().find(|info| info.meta.last == last);
                 if let Err(error) = snapshots.set_aside(last) {

@@ -42,6 +42,8 @@ pub fn judge_hello<S: StateMachine>(
             }
         }
 
+        // A peer that expects another data directory here is refused. But this node may have lost
+        // that directory and founded a second cluster, so `check_claimant` asks the peer.
         let claims = hello.cluster == shared.config.cluster && is_claimed(peer, raft);
         (verdict, claims.then(|| shared.config.dials(peer.from, &peer.address)))
     });
@@ -65,6 +67,7 @@ pub(super) fn check_claimant<S: StateMachine>(shared: &Shared<S>) {
         return;
     };
 
+    // A restore or a recovery replaces the old cluster on purpose, so this node does not stop.
     if shared.with_raft(|raft| history.is_replacement(raft)) {
         return note_old_cluster(shared, &report, &address);
     }

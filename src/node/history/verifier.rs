@@ -128,6 +128,8 @@ impl Verifier {
         let revision =
             offsets.map_or_else(|| shared.history.revision_at(index), |offsets| index + offsets.0);
 
+        // The copy retains every value that is overwritten while it is hashed. No write should wait
+        // for that memory, so the hashing hurries when memory gets short, and then gives up.
         let began = shared.uptime();
         let resident = shared.replica().resident();
         let pace = |_| {
@@ -184,6 +186,8 @@ impl Verifier {
             return;
         }
 
+        // During an upgrade, an embedded state may have other fields on another member. Unequal
+        // digests then do not prove unequal data.
         if results.layout.as_ref().is_some_and(|ours| !ours.is_comparable(layout)) {
             drop(results);
             log::warn!(
@@ -193,6 +197,7 @@ impl Verifier {
             return;
         }
 
+        // `mismatches` counts checkpoints, so only the first member that differs raises it.
         results.mismatches += u64::from(results.differing == 0);
         results.differing += 1;
         drop(results);
@@ -241,6 +246,7 @@ impl Verifier {
         let (nudger, nudged) = sync::nudges();
         *shared.verification.nudger.lock() = Some(nudger);
 
+        // The recorded address is ignored, because the settings may give another one to dial.
         let status_of = |id, _: &str| {
             let address = shared.dial_address(id)?;
             match shared.transport().ask(&address, &Ask::Status, TIMEOUT) {

@@ -210,10 +210,12 @@ fn probe<S: StateMachine>(
 /// Why no new data directory may join yet: it would use a recorded address that is not on this
 /// node's [allowlist](super::allowlist).
 fn unconfirmed_address<S: StateMachine>(shared: &Shared<S>, target: &Target) -> Option<String> {
+    // A move adds no data directory, and is how an operator corrects a recorded address.
     if matches!(target.kind, Kind::Move) {
         return None;
     }
     let configuration = shared.with_raft(|raft| raft.configuration().configuration.clone());
+    // If the change gives the target a new address, the target's recorded one is no obstacle.
     let mut kept = configuration
         .contacts()
         .filter(|member| member.id != target.id || target.address.is_none());
@@ -382,6 +384,8 @@ impl Identity<'_> {
                  an empty directory, and start it with --join in place of --cluster"
             ));
         }
+        // A directory with data but no lineage may belong to any cluster. A move is exempt, because
+        // the core refuses it if the log has another directory for that member.
         let is_ours = welcome.is_blank || welcome.lineage == self.lineage;
         if !is_ours && !matches!(target.kind, Kind::Move) {
             return Err(format!(

@@ -125,6 +125,7 @@ impl CopyCheck {
         }
 
         let me = shared.with_raft(Raft::member);
+        // An address at which this very process answers is only another name for this node.
         let original = known_at.into_iter().find(|address| {
             address != setting.address()
                 && tcp.directory_at(me.id, address) == Some(me.dir)

@@ -162,6 +162,8 @@ fn peer_objection(peer: &PeerHello, view: &View<'_>) -> Option<String> {
     if let Some(reason) = other_lineage(peer, id, lineage) {
         return Some(reason);
     }
+    // A founder has no lineage until the members are committed, so the check above misses it. If
+    // that founder is admitted, it may have voted in the cluster that the recovery replaced.
     if view.committed.configuration.is_made_anew() && peer.lineage == 0 && peer.admitted {
         return Some(format!(
             "node {from} belongs to the old cluster that `kvnode recover` replaced with this one: \

@@ -49,12 +49,16 @@ impl<W> Replica<W> {
         let is_client = source == Source::Client;
         let backlog = self.disk_health.backlog();
 
+        // The refusals for a full disk, the command's cluster version and a fork come before the
+        // rules that evaluate a command or hold it for load. A command should not wait only to be
+        // refused.
         if self.stopped {
             Admission::Refuse(End::Unknown(UnknownCause::ShuttingDown))
         } else if !leads {
             Admission::Refuse(self.not_leader())
         } else if is_client && let Some(id) = self.retries.find(&self.raft, self.applying, command)
         {
+            // A retry adds no entry, so none of the limits below applies to it.
             Admission::Duplicate(id)
         } else if self.disk_health.is_full() {
             Admission::Refuse(End::NoSpace)

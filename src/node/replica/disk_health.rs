@@ -194,6 +194,8 @@ impl DiskHealth {
             return;
         };
         let is_stalled = self.write_ticks >= self.stall_ticks(raft);
+        // Before this leader's first commit, the followers may lack entries that only the stalled
+        // disk has. No follower can catch up then, so `transfer_now` does not wait for that.
         if is_stalled && let Some(to) = raft.lagging_successor() {
             if self.hand_over(to, why, raft) {
                 raft.transfer_now(to);

@@ -46,11 +46,15 @@ impl HeadroomMonitor {
         self.expects_evictions =
             caches.can_shrink && (SHORT * percent..UNENFORCED * percent).contains(&lasting);
 
+        // A new threshold or running evictions may yet free the memory, so a shortage counts only
+        // from the end of those evictions.
         if !self.expects_evictions || has_moved || caches.is_evicting {
             self.short_since_ms = now_ms;
         }
         let has_lasted = now_ms >= self.short_since_ms.max(self.copy_seen_ms) + RELEASE_MS;
 
+        // The store may still grow to its threshold, so that room counts as used when deciding
+        // whether the threshold may rise.
         let max_state_bytes =
             caches.threshold.map(|threshold| threshold.min(caches.quota.unwrap_or(u64::MAX)));
         let unused = max_state_bytes.map(|bytes| bytes.saturating_sub(usage.state));

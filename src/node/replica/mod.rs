@@ -657,6 +657,8 @@ impl<W> Replica<W> {
         entries: Vec<Entry>,
     ) -> ApplyBatch<W> {
         let lost = End::Unknown(UnknownCause::LeadershipLost);
+        // A snapshot does not show which commands it covers, or their replies. The outcome of a
+        // write that waits at a covered index is therefore unknown.
         if let Some(meta) = &install {
             let covered = self.writes.take_up_to(meta.last.index);
             self.ended.extend(covered.map(|waiter| (waiter, lost)));

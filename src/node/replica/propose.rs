@@ -42,6 +42,8 @@ impl<W> Replica<W> {
             }
             Admission::Evaluate => return self.queue_evaluation(command, timeout, waiter),
             Admission::Duplicate(id) => {
+                // An entry has one waiter, so the retry takes the place of the earlier attempt. The
+                // entry may still commit, so the outcome of that attempt is unknown.
                 if let Some(earlier) = self.writes.add(id, self.ticks + timeout, waiter) {
                     self.refuse(earlier, End::Unknown(UnknownCause::Timeout));
                 }

@@ -295,6 +295,9 @@ impl<W> Replica<W> {
             return;
         }
 
+        // A write needs room on this leader and on a quorum, so the worse of the two counts. If
+        // only the leader lacks room, a successor can take the writes, and they are held instead of
+        // refused.
         let quorum_has = |space| members.has_quorum(|member| self.space_of(member) <= space);
         let of_quorum = [Space::Enough, Space::Compacting, Space::NoMemory];
         let of_quorum = of_quorum.into_iter().find(|space| quorum_has(*space));

@@ -150,6 +150,8 @@ impl<S: StateMachine> Intake<S> {
             has_scripts = replica.awaits_evaluation();
         };
 
+        // While a batch runs, this thread reads no heartbeats. Tracking the batch lets the ticker
+        // suspend the election timer if the batch takes long.
         let batch = || apply_loop::update_and_apply(&self.shared, at, ReadyFilter::MESSAGES, feed);
         self.shared.execution.event_loop_stall.track(batch);
         if has_scripts {

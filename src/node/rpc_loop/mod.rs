@@ -188,6 +188,8 @@ impl<S: StateMachine> Service for NodeService<S> {
 
     fn request(&mut self, request: Request, reply: ReplyTo) {
         let timeout = Duration::from_millis(request.timeout_ms.into());
+        // A request stays in memory while this node confirms the client's rights, so a pool limits
+        // the size of all such requests.
         if !access::decides_at_once(&self.shared, &request.ask, reply.who()) {
             return match self.unconfirmed.claim_unless_short(codec::encoded_len(&request.ask)) {
                 Ok(permit) => {
@@ -209,6 +211,7 @@ impl<S: StateMachine> Service for NodeService<S> {
                 self.intake.submit(command, timeout, waiter);
             }
             Ask::Query(query) => {
+                // A wait for a new leader reads nothing, so the metrics do not count it as a read.
                 let (routing, _) = Routing::decode(request.known);
                 let reply = match routing {
                     Routing::AwaitLeader(_) => reply,

@@ -179,6 +179,7 @@ pub(super) fn add_protocols<S: StateMachine>(
         servers.extend(start(context).map_err(StartError::Thread)?);
     }
 
+    // A front end knows a member by its advertised address, but `reach` lists node ids.
     for server in servers {
         let node = shared.clone();
         server.set_dial_address(Arc::new(move |address| {

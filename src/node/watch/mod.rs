@@ -144,6 +144,8 @@ impl<S: StateMachine> Watcher<S> {
 
             let mut answers = Answers::new(shared);
             answers.sent = std::mem::take(&mut self.sent);
+            // `respond` looks only at the events since the last step. A new watch may start at an
+            // earlier position, so `register_new` checks it separately.
             self.respond(&events, &mut answers);
             self.looked = last;
             self.register_new(arrived, &events, refusal, &mut answers);
@@ -201,6 +203,7 @@ impl<S: StateMachine> Watcher<S> {
         refusal: Option<End>,
         answers: &mut Answers<'_, S>,
     ) {
+        // Identical requests are grouped, so that their answer is found and encoded only once.
         let mut questions: BTreeMap<Bytes, Clients<S::Reply>> = BTreeMap::new();
         for arrival in arrived {
             let group = questions.entry(arrival.question).or_default();
@@ -345,6 +348,8 @@ impl<'a, S: StateMachine> Answers<'a, S> {
                 (Waiter::Local(respond), _) => respond(outcome.clone()),
             }
 
+            // One event can answer thousands of watches. The thread yields between them, so that
+            // they do not slow commits.
             self.queued += 1;
             if self.queued.is_multiple_of(ANSWERS_AT_ONCE) {
                 self.replies.flush();
