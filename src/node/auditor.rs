@@ -89,7 +89,7 @@ pub(super) fn applied<S: StateMachine>(
             None => {}
         }
         record = record.at_entry(lineage, index);
-        // The former leader may have recorded it, too.
+        // The former leader may have written an audit record for this entry too.
         if waiter.is_none() && entry.term < term {
             record = record.with("inherited", true);
         }

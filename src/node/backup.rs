@@ -228,7 +228,7 @@ impl<S: StateMachine> Handle<S> {
         let mut counter = io::BufWriter::with_capacity(PIECE, Counter(0, must_end));
         S::write_snapshot(&state, &mut counter).ok()?;
         let bytes = counter.into_inner().ok()?.0;
-        // For the headers, and for growth until the next attempt.
+        // The margin covers the file's headers, and the growth of the state until the next attempt.
         Some(bytes + bytes / 16 + PIECE as u64)
     }
 

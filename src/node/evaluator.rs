@@ -143,7 +143,8 @@ pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
             || !round.parts.is_empty()
             || times.len() == round.commands.len()
             || now - began > ROUND_TIME;
-        // The last result must not wait for this. The next round finds it in the log.
+        // The next command of the round must see this result. The last result is not applied here,
+        // which would delay it: the next round finds it in the log.
         if let (Some(result), Progress::Unchanged, false) = (&result, progress, is_last) {
             state.apply(round.time_ms, result);
             now = shared.uptime();

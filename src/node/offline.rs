@@ -280,7 +280,8 @@ fn replay<S: StateMachine>(
     visit_entries: impl Fn(Visit<'_>) -> Result<(), Error>,
 ) -> Result<S::Snapshot, Error> {
     let mut cluster_version = 1;
-    // The store skips no part of its data, so its long log is read only once.
+    // This pass finds the cluster version for the checks that decoding loses no data. The store
+    // needs no such checks, so its long log is read only once.
     if store::of(&empty).is_none() {
         let gate = empty.gate();
         visit_entries(&mut |entry| {

@@ -127,7 +127,7 @@ pub(super) fn answer(
             term,
             leader: leader.and_then(|leader| Some((leader, address_of(leader)?))),
         }),
-        // The caller found no member that still holds the version back.
+        // `Shared::answer_to_end` answers `NotYet` itself if a member holds the version back.
         End::Busy | End::NotYet { .. } => Answer::Busy,
         End::NoSpace => Answer::NoSpace(match shortage {
             Some(shortage) => format!("on node {id} {}", shortage.reason),

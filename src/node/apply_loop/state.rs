@@ -193,8 +193,9 @@ impl<S: StateMachine> Machine<S> {
             let has_early_replies = is_slow
                 && early::begin(shared, &self.state, entry.id.index, entries.as_mut_slice());
             if has_early_replies || is_slow && is_overdue() {
-                // The clients of the earlier commands must not wait for another slow one. A client
-                // that has renewed a lease must not wait for any: it would send no further renewal.
+                // Send the replies so far, so that their clients do not also wait for this slow
+                // command. A client that waits for the reply to a renewal sends no further one, and
+                // its lease could expire.
                 self.answers.replies.flush();
             }
 
@@ -214,7 +215,7 @@ impl<S: StateMachine> Machine<S> {
                     auditor::applied(shared, &entry, waiter.as_ref(), records);
                 }
                 if let Some(garbage) = self.state.take_garbage() {
-                    // Without a new thread, it is dropped here.
+                    // If the thread cannot start, this thread frees the garbage.
                     let _ = std::thread::Builder::new().name("free".into()).spawn(|| drop(garbage));
                 }
                 if let (Some(waiter), Payload::Command(command)) = (waiter, entry.payload) {

@@ -141,9 +141,10 @@ pub fn authorize<S: StateMachine>(
         Ask::Status | Ask::Members | Ask::Snapshot => {
             return then(authorize_diagnostics(shared, ask, who));
         }
-        // This concerns this very node, so the client cannot go elsewhere.
+        // These requests read this node's files, so the client cannot try another node.
         Ask::Fetch { .. } | Ask::Replay(_) => ConfirmTimeout::AcrossElections(limit),
-        // The client sends it again, so that large values do not pile up here.
+        // The bytes are dropped, so that large values do not pile up during the wait. The client
+        // sends the request again.
         Ask::Submit(bytes) | Ask::Query(bytes) => {
             drop(std::mem::take(bytes));
             ConfirmTimeout::WhileLed(limit)

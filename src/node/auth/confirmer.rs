@@ -147,7 +147,8 @@ pub(crate) fn release_confirmed<S: StateMachine>(shared: &Shared<S>) {
         return;
     }
 
-    // The core learns the applied index after the users at that index are published.
+    // The core learns an applied index only after the users at that index are published. A released
+    // request therefore sees those users.
     let applied = shared.history.to_client(replica.raft().applied_index());
     drop(replica);
     shared.confirmations.release(applied);

@@ -18,7 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Fails if such a copy runs. Blocks while it asks the peers.
 pub(crate) fn check<S: StateMachine>(shared: &Shared<S>, tcp: &Tcp) -> Result<(), NodeError> {
-    // Only the longer log shows that the address is not another route to this process.
+    // The address may be another route to this process. Only a newer configuration proves that
+    // another process answers there.
     if let Some(address) = newer_address(shared, tcp)
         && let Some(other) = report_at(tcp, &address)
         && other.id == shared.config.id

@@ -42,7 +42,8 @@ impl Relocation {
         let has_moved = self.setting.has_moved();
         let known_at = if has_moved { learn_addresses(shared, tcp) } else { BTreeSet::new() };
 
-        // Without an unmoved member, even copies can only form a cluster of their own.
+        // If every member has moved, copies can only form a cluster of their own. The probe is
+        // needed only if this node may dial a member at its recorded address.
         let has_unmoved_peer =
             self.former.iter().any(|peer| shared.membership.allows(&peer.address));
         if has_moved && has_unmoved_peer {

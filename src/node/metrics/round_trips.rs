@@ -52,7 +52,7 @@ fn timed_range(message: &Message) -> Option<(Kind, u64, u64)> {
             let last = entries.last()?.id.index;
             Some((Kind::Append, prev.index + 1, last))
         }
-        // A busy follower sends replies to round 0 unasked.
+        // Round 0 is not timed, because a busy follower sends replies to it without a heartbeat.
         Message::Heartbeat { round: round @ 1.., .. } if Extension::of(message).is_none() => {
             Some((Kind::Heartbeat, *round, *round))
         }
@@ -144,7 +144,8 @@ impl Rounds {
                     let times = self.by_follower.entry(ack.from).or_default();
                     times.note_time(now.saturating_duration_since(sent));
                 }
-                // It may have been lost, and would count an outage as a round trip.
+                // A heartbeat of an earlier round may have been lost. Timing it would count an
+                // outage as a round trip.
                 Kind::Heartbeat => {}
             }
         }

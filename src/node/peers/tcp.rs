@@ -64,7 +64,8 @@ impl Transport for Tcp {
 
         let number = self.lists.fetch_add(1, Ordering::SeqCst) + 1;
         let index = list.index;
-        // Before the contacts: the event loop compares them with what this node knows.
+        // The list is announced before the contacts are set, because the event loop compares the
+        // contacts with what this node knows.
         self.announced.announce(list);
         self.peers.set(number, contacts);
         if index > 0 {

@@ -240,7 +240,8 @@ impl<W> Replica<W> {
         self.snapshot_policy.note_bound(bytes);
         self.memory.note_store(bytes);
 
-        // At once, so that no client's write slips in between the cluster version and the quota.
+        // The limits are proposed without waiting for a tick, so that no client's write enters the
+        // log between the raise of the cluster version and the quota.
         if !was_shared {
             self.propose_limits();
         }
@@ -249,7 +250,8 @@ impl<W> Replica<W> {
 
     pub(crate) fn note_space(&mut self, space: Space) {
         self.resources.own_space = space;
-        // At once, because the writes of one tick can use up the reserve of a small disk.
+        // The leader does not wait for a tick, because the writes of one tick can use up the
+        // reserve of a small disk.
         if space != Space::Enough && self.raft.role() == RoleName::Leader {
             self.resources.cluster_space = self.resources.cluster_space.max(Space::Compacting);
         }

@@ -268,7 +268,8 @@ fn serve<S: StateMachine>(
 ) {
     let respond = |reply: ReplyTo| PendingAudit::callback(audited, reply);
     match ask {
-        // Only the event loop takes these in.
+        // Only the event loop passes commands and queries to the replica. One that has waited for a
+        // confirmation has lost its bytes, so the client must send it again.
         Ask::Submit(_) | Ask::Query(_) => reply.send(Answer::Busy),
         // A node's connection carries the watches of many clients.
         Ask::Watch(_)

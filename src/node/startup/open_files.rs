@@ -25,7 +25,7 @@ pub(super) fn connection_limits(
 ) -> Result<Limits, StartError> {
     let files = getrlimit(Resource::Nofile).current;
     let files = files.map_or(usize::MAX, |limit| limit.try_into().unwrap_or(usize::MAX));
-    // Inherited files, and those of an embedding program.
+    // Inherited files and those of an embedding program count towards the limit too.
     let already_open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let peers = config.members.len().checked_sub(1).unwrap_or(PEERS_OF_JOINER);
     let other_ports = Limits::at_other_ports(config.admin_listen.is_some(), has_metrics_port);

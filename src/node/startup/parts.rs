@@ -62,7 +62,8 @@ pub fn assemble<S: StateMachine>(
     let files = Files::of(&storage)?;
     let identity = machine.identity();
 
-    // The store skips no part of its data, so its long log is spared these passes.
+    // These passes find commands of which a part would be lost in decoding. The store loses none,
+    // and its log can be long, so they leave it out.
     let to_check = if store::of(&machine).is_some() { &[] } else { &recovered.entries[..] };
     let versions = to_check.iter().map(|entry| validation::required_version::<S>(&gate, entry));
     let cluster_version = versions.max().unwrap_or(1);
