@@ -43,8 +43,8 @@ impl fmt::Display for Rule {
                 "something was said before the bytes were synced that it relies on"
             }
             Rule::NamesBeforeWords => {
-                "something was said that relies on a file or directory before its parent was \
-                 synced that holds its name"
+                "something was said that relies on a file or directory before the directory \
+                 that holds its name was synced"
             }
             Rule::BytesBeforeNames => "a file got its name before its bytes were synced",
             Rule::NamesBeforeWrites => {

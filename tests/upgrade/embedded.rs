@@ -14,7 +14,7 @@ use raftkv::testkit::free_addresses;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-use super::{read, unpack_directory};
+use super::{inspected, unpack_directory};
 use crate::common::{PATIENCE, wait_for};
 
 /// The fixture depends on the names in this type and in [`Command`].
@@ -104,7 +104,7 @@ fn assert_opens<const VERSION: u32>(release: &str) {
     let directory = TempDir::new().unwrap();
     let data = unpack_into::<VERSION>(directory.path(), release);
 
-    let (_, mut snapshot) = open_backup(&data.join(&read(&data).snapshots[0].name)).unwrap();
+    let (_, mut snapshot) = open_backup(&data.join(&inspected(&data).snapshots[0].name)).unwrap();
     let mut recorded = Vec::new();
     snapshot.read_to_end(&mut recorded).unwrap();
     let machine = Machine::<Stock<VERSION>>::default().restore(&mut &recorded[..]).unwrap();

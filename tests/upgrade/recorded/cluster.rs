@@ -17,7 +17,7 @@ use raftkv::testkit::server;
 use raftkv::wire::client::Ask;
 
 use crate::common::PATIENCE;
-use crate::upgrade::{CLUSTER, read, unpack_directory, wait_for_status};
+use crate::upgrade::{CLUSTER, inspected, unpack_directory, wait_for_status};
 
 pub const MEMBERS: [NodeId; 4] = [1, 2, 4, 5];
 
@@ -28,7 +28,7 @@ pub fn unpack_nodes(from: &Path, to: &Path) {
     for id in MEMBERS {
         let to = to.join(id.to_string());
         unpack_directory(&from.join(format!("node-{id}")), &to);
-        let found = read(&to);
+        let found = inspected(&to);
         assert!(found.damage.is_empty(), "{:?}", found.damage);
     }
 }

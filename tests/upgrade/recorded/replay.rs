@@ -15,14 +15,14 @@ use raftkv::storage::{Options, RealDisk, Storage, open_backup};
 use tempfile::TempDir;
 
 use super::fixture;
-use crate::upgrade::{read, unpack, unpack_directory};
+use crate::upgrade::{inspected, unpack, unpack_directory};
 
 /// All commands in the log of a recorded node.
 fn commands(node: &str) -> Vec<(At, Bytes)> {
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("node");
     unpack_directory(&fixture(node), &path);
-    let found = read(&path);
+    let found = inspected(&path);
     for snapshot in &found.snapshots {
         fs::remove_file(path.join(&snapshot.name)).unwrap();
     }
