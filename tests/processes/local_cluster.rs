@@ -48,9 +48,9 @@ fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own
     };
     assert_eq!(ask("put k v"), "ok");
 
-    // The README's load joins the cluster and leaves it running.
-    let readme = include_str!("../../README.md");
-    let (_, rest) = readme.split_once("\nscripts/run.sh bench ").unwrap();
+    // The tutorial's load joins the cluster and leaves it running.
+    let tutorial = include_str!("../../docs/start/first-cluster.md");
+    let (_, rest) = tutorial.split_once("\nscripts/run.sh bench ").unwrap();
     let (options, _) = rest.split_once(" --seconds ").unwrap();
     let load = format!("run.sh -- --timeout 120s bench {options} --count 5 --warm-up 0");
     assert!(expect_exit(&mut script(&root, &load), 0).contains("joining it"));
@@ -61,7 +61,8 @@ fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own
     let id = killed.rsplit(' ').nth(1).unwrap();
     assert!(!cluster("running", 0).contains(id));
     assert_eq!(ask("get k"), "v");
-    assert!(cluster("--data data/run start", 0).contains("3 of 3 nodes run"));
+    expect_exit(&mut script(&root, &format!("cluster.sh start {id}")), 0);
+    assert!(!root.path().join("data/cluster").exists(), "start {id} made a second cluster");
     assert_eq!(cluster("--quiet running", 0), "1\n2\n3\n");
 
     let data = root.path().canonicalize().unwrap().join("data/run/node-1");
@@ -83,6 +84,69 @@ fn the_cluster_script_controls_the_nodes_of_the_run_script_unless_it_has_its_own
     cluster("wipe", 1);
     assert!(cluster("restart 1", 1).contains("there is no cluster"));
     assert!(data.is_dir());
+}
+
+#[test]
+fn the_cluster_script_starts_and_stops_one_node_and_prints_its_log() {
+    let root = checkout();
+    let cluster = |line, code| expect_exit(&mut script(&root, &format!("cluster.sh {line}")), code);
+    scopeguard::defer!(drop(script(&root, "cluster.sh stop").output()));
+    cluster("--ports 7801 start 3", 0);
+
+    cluster("kill 2", 0);
+    assert_eq!(cluster("stop 3", 0), "node 3 stopped\n");
+    assert_eq!(cluster("running", 0), "1\n");
+    assert_eq!(cluster("start 3", 0), "node 3 started\n");
+    assert_eq!(cluster("start 3", 0), "node 3 is already running\n");
+    assert_eq!(cluster("running", 0), "1\n3\n");
+    assert_eq!(cluster("start 2", 0), "node 2 started\n");
+
+    let (killed, stopped) = (cluster("logs 2", 0), cluster("logs 3", 0));
+    assert!(killed.contains("listens on 127.0.0.1:7802"), "{killed}");
+    assert!(!killed.contains("signal 15") && stopped.contains("signal 15"), "{killed}{stopped}");
+
+    cluster("pause 1", 0);
+    assert!(cluster("start 1", 1).contains("resume 1"));
+
+    // One node starts without a majority, and the cluster's size starts them all.
+    cluster("stop", 0);
+    cluster("start 2", 0);
+    assert_eq!(cluster("running", 0), "2\n");
+    cluster("stop 2", 0);
+    assert!(cluster("start 3", 0).contains("3 of 3 nodes run"));
+}
+
+#[test]
+fn the_scripts_explain_bad_input_and_never_advise_deleting_data() {
+    let root = checkout();
+    let run = |line, code| expect_exit(&mut script(&root, line), code);
+    scopeguard::defer!(drop(script(&root, "cluster.sh stop").output()));
+    let assert_refused = |line, code, reason| {
+        let said = run(line, code);
+        assert!(said.contains(reason) && !said.contains("wipe"), "{line}: {said}");
+    };
+    assert_refused("cluster.sh logs 1", 1, "there is no cluster");
+    assert_refused("cluster.sh start 10", 2, "from 1 to 9");
+
+    run("cluster.sh --ports 7851 start 1", 0);
+    for (line, code, reason) in [
+        ("cluster.sh start 2", 2, "has no node 2"),
+        ("cluster.sh stop 2", 2, "has no node 2"),
+        ("cluster.sh logs 2", 2, "has no node 2"),
+        ("cluster.sh stop one", 2, "whole number"),
+        // The id is empty, as from an unset variable.
+        ("cluster.sh stop ", 2, "whole number"),
+        ("cluster.sh stop 1 2", 2, "at most one"),
+        ("cluster.sh logs", 2, "the id of one node"),
+        ("cluster.sh stop --data other", 2, "options go before the command"),
+        ("cluster.sh remove 1", 1, "the only one"),
+    ] {
+        assert_refused(line, code, reason);
+        assert_eq!(run("cluster.sh running", 0), "1\n", "{line}");
+    }
+
+    run("cluster.sh stop", 0);
+    assert_refused("run.sh --data data/cluster --nodes 2 count", 1, "leave out --nodes");
 }
 
 #[test]
