@@ -1,6 +1,6 @@
 //! Too much data, large values, slow links and slow readers: nodes refuse or slow down, and stay.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::thread;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use raftkv::wire::client::{Answer, Ask, Request, Response};
 
 use crate::common::native::{Raw, frame_of, request};
 use crate::common::processes::{Cluster, text};
-use crate::common::{PATIENCE, connect, wait_for};
+use crate::common::{connect, wait_for};
 
 const MIB: usize = 1 << 20;
 
@@ -31,6 +31,14 @@ fn line(mut socket: BufReader<TcpStream>) -> String {
     let mut line = String::new();
     socket.read_line(&mut line).unwrap();
     line
+}
+
+/// Whether the node has answered rather than closed the connection. A timeout fails the test at
+/// once, which would otherwise wait as long again for each of its other clients.
+fn is_answered<T>(result: io::Result<T>) -> bool {
+    let kind = result.err().map(|error| error.kind());
+    assert_ne!(kind, Some(ErrorKind::WouldBlock), "the node neither answers nor closes");
+    kind.is_none()
 }
 
 #[test]
@@ -102,7 +110,6 @@ fn a_client_that_blocks_after_a_large_command_does_not_hold_up_large_requests() 
     blocked.read_line(&mut String::new()).unwrap();
     let mut writer = send(&cluster, 1, b"");
     let socket = writer.get_mut();
-    socket.set_write_timeout(Some(PATIENCE)).unwrap();
     let written = socket.write_all(&encoded(&[b"SET", b"k", &vec![b'y'; 2 * MIB]]));
     written.expect("a large request is held up");
     assert_eq!(line(writer), "+OK\r\n");
@@ -139,8 +146,10 @@ fn watched_keys_count_as_client_buffers() {
     let words = Vec::from_iter(["WATCH"].into_iter().chain(keys.iter().map(|it| &it[..])));
     let watch = encoded(&Vec::from_iter(words.iter().map(|it| it.as_bytes())));
     let answers = |client: &mut BufReader<TcpStream>, request: &[u8]| {
-        client.get_mut().write_all(request).is_ok()
-            && client.read_line(&mut String::new()).is_ok_and(|it| it > 0)
+        let mut reply = String::new();
+        is_answered(client.get_mut().write_all(request))
+            && is_answered(client.read_line(&mut reply))
+            && !reply.is_empty()
     };
     let mut clients: Vec<_> = (0..12).map(|_| send(&cluster, 1, b"")).collect();
     clients.retain_mut(|client| answers(client, &watch));
@@ -206,9 +215,9 @@ fn clients_that_do_not_read_are_disconnected_before_the_memory_is_full() {
     clerk.put("k", vec![7; 8 * MIB]).unwrap();
     let mut readers: Vec<_> = (0..30).map(|_| send(&cluster, 1, b"GET k\r\n")).collect();
     // Each has been answered or disconnected before any is read from.
-    readers.iter().for_each(|reader| drop(reader.get_ref().peek(&mut [0])));
+    readers.retain(|reader| is_answered(reader.get_ref().peek(&mut [0])));
     let mut reply = vec![0; 8 * MIB];
-    readers.retain_mut(|reader| reader.read_exact(&mut reply).is_ok());
+    readers.retain_mut(|reader| is_answered(reader.read_exact(&mut reply)));
     assert!((1..=8).contains(&readers.len()), "{}", readers.len());
     assert_eq!(clerk.get("k").unwrap().unwrap().len(), 8 * MIB);
 }
