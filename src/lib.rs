@@ -121,6 +121,7 @@ mod dial;
 mod fair_queue;
 mod input;
 mod latency;
+mod plural;
 mod time_slice;
 mod watch_index;
 

@@ -12,6 +12,7 @@ use sd_notify::NotifyState;
 
 use crate::kv::Kv;
 use crate::node::Handle;
+use crate::plural::counted;
 use crate::raft::{Index, Raft};
 
 /// Polling interval until the node is ready.
@@ -86,7 +87,9 @@ fn readiness(raft: &Raft, logged: Index) -> (bool, String) {
     // A leader may have replaced the end of that log by fewer entries.
     let left = logged.min(raft.last().index).saturating_sub(raft.applied_index());
     match raft.leader() {
-        Some(_) if left > 0 => (false, format!("replays its log: {left} entries left")),
+        Some(_) if left > 0 => {
+            (false, format!("replays its log: {} left", counted(left, "entry", "entries")))
+        }
         leader => (leader.is_some(), described(raft)),
     }
 }
@@ -123,7 +126,7 @@ mod tests {
             term: 1,
             message: Message::Heartbeat { commit: 0, matched_by_all: 0, round: 0, time_ms: 0 },
         });
-        assert_eq!(readiness(&raft, 5), (false, "replays its log: 1 entries left".into()));
+        assert_eq!(readiness(&raft, 5), (false, "replays its log: 1 entry left".into()));
         assert!(readiness(&raft, 0).0);
     }
 }

@@ -1,5 +1,6 @@
 //! Turns TLS errors into messages for operators.
 
+use crate::plural::counted;
 use std::fmt;
 use std::path::Path;
 
@@ -48,7 +49,7 @@ fn certificate(why: &CertificateError) -> String {
         Expired => EXPIRED.into(),
         ExpiredContext { time, not_after } => {
             let days = time.as_secs().saturating_sub(not_after.as_secs()) / 86_400;
-            format!("{EXPIRED}, {days} days ago")
+            format!("{EXPIRED}, {} ago", counted(days, "day", "days"))
         }
         NotValidYet | NotValidYetContext { .. } => {
             format!("{NOT_VALID_YET}: do the clocks agree?")

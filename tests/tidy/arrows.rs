@@ -8,6 +8,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("dial", &[]),
     ("input", &[]),
     ("latency", &[]),
+    ("plural", &[]),
     ("time_slice", &[]),
     ("raft", &[]),
     ("wire", &["raft"]),
@@ -22,10 +23,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("lua", &["resp", "memory::Plan", "time_slice"]),
     ("kv", &["machine", "wire::codec", "users", "resp", "lua", "audit", "memory::replicated"]),
     ("storage", &["raft", "wire::codec"]),
-    ("tls", &["input"]),
+    ("tls", &["input", "plural"]),
     ("net", &["dial", "wire", "raft", "tls", "users", "audit", "memory", "time_slice"]),
     ("grpc", &["net"]),
-    ("client", &["dial", "latency", "resp", "kv", "wire", "raft", "tls", "users"]),
+    ("client", &["dial", "input", "latency", "resp", "kv", "wire", "raft", "tls", "users"]),
     (
         "node",
         &[
@@ -40,6 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "tls",
             "users",
             "input",
+            "plural",
             "dial",
             "latency",
             "audit",
@@ -114,7 +116,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "kvnode",
         &[
             "audit", "node", "etcd", "http", "redis", "storage", "kv", "machine", "wire", "raft",
-            "tls", "users", "input", "frontend", "net", "memory",
+            "tls", "users", "input", "plural", "frontend", "net", "memory",
         ],
     ),
     // The names are what a status and a report about the members, which are `wire`'s, are made of.
@@ -125,6 +127,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "resp",
             "dial",
             "input",
+            "plural",
             "latency",
             "client",
             "kv",

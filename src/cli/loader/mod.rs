@@ -16,6 +16,7 @@ use super::parse::lexer;
 use crate::client::{Clerk, Error, Kind, Replies, transaction};
 use crate::kv::redis::request::Job;
 use crate::kv::{Life, Limits, MAX_STEPS, Step, Transaction};
+use crate::plural::counted;
 use crate::resp::Value;
 pub use collections::{STRING_PART, is_staging_key};
 
@@ -210,7 +211,8 @@ impl<'a> Loader<'a> {
             // Deleting a staging key would only wait for another timeout.
             self.open = None;
         }
-        let done = format!("{} keys were {} before the error", self.written, self.verb);
+        let keys = counted(self.written, "key was", "keys were");
+        let done = format!("{keys} {} before the error", self.verb);
         Failure::after_keys(self.written, done, error)
     }
 

@@ -17,6 +17,7 @@ use crate::cli::error::exit;
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::Format;
 use crate::kv::Item;
+use crate::plural::counted;
 
 /// The answer to one command. There is none for a scan, whose items are written as they arrive.
 #[derive(Clone, Debug)]
@@ -300,8 +301,7 @@ fn to_table(answer: &Answer) -> String {
     match answer {
         Answer::Done | Answer::Swapped(Ok(())) => "ok".into(),
         Answer::Value(value) => shown(value.as_ref()),
-        Answer::Length(1) => "1 byte".into(),
-        Answer::Length(length) => format!("{length} bytes"),
+        Answer::Length(length) => counted(length, "byte", "bytes"),
         Answer::Number(number) => number.to_string(),
         Answer::Deleted { removed, named: Some(1) } => match removed {
             0 => "(missing)".into(),
@@ -310,7 +310,7 @@ fn to_table(answer: &Answer) -> String {
         Answer::Deleted { removed, named: Some(named) } => {
             format!("{removed} of {named} keys removed")
         }
-        Answer::Deleted { removed, .. } => format!("{removed} keys removed"),
+        Answer::Deleted { removed, .. } => format!("{} removed", counted(removed, "key", "keys")),
         Answer::Swapped(Err(None)) => "not set: the key is missing".into(),
         Answer::Swapped(Err(present)) => {
             format!("not set: the value is {}", shown(present.as_ref()))

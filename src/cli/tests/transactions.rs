@@ -96,7 +96,7 @@ fn a_range_is_deleted_atomically() {
         ("delete --prefix b", "0"),
         ("delete --from c --to d", "1"),
         ("scan --keys", "a d"),
-        ("delete --to d -o table", "1 keys removed"),
+        ("delete --to d -o table", "1 key removed"),
         ("delete --all", "1"),
         ("scan", "(empty)"),
     ];

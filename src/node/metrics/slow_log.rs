@@ -12,6 +12,7 @@ use crate::net::{Kind, RequestInfo};
 use crate::node::outcome::Waiter;
 use crate::node::replica::output::End;
 use crate::node::runtime::sync::Mutex;
+use crate::plural::counted;
 use crate::wire::client::UnknownCause;
 
 pub(crate) struct SlowLog {
@@ -36,9 +37,9 @@ impl SlowLog {
         *self.last_write.lock() = Some((write.durable, took));
         let writing = write.written.saturating_duration_since(write.began);
         log::warn!(
-            "the disk is slow: {} entries took {took:.1?}, of which {writing:.1?} to write and \
+            "the disk is slow: {} took {took:.1?}, of which {writing:.1?} to write and \
              {:.1?} to sync",
-            write.entries,
+            counted(write.entries, "entry", "entries"),
             took.saturating_sub(writing)
         );
     }

@@ -278,7 +278,7 @@ fn the_keys_of_a_revoked_lease_come_back_with_a_ttl() {
     let index: u64 = listed.split(' ').next().unwrap().parse().unwrap();
     said(undo(&cluster, index, REVOKED, "0").env("lease", lease.to_string()));
     let output = shell(&cluster, "kvcli restore earlier.backup --missing --leased").output();
-    refused(&output.unwrap(), 0, "1 keys are skipped");
+    refused(&output.unwrap(), 0, "1 key is skipped");
     assert_eq!(clerk.get("leased").unwrap().unwrap(), "v");
 }
 

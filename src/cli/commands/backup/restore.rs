@@ -20,6 +20,7 @@ use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Options, transaction};
 use crate::kv::redis::rdb::Fingerprint;
 use crate::kv::{Condition, Content, Expiry, LeaseId, Life, Record, Revision};
+use crate::plural::counted;
 use crate::resp;
 use crate::storage::UnixMs;
 use crate::wire::client::Status;
@@ -58,11 +59,11 @@ impl Restored {
             return Ok(());
         };
         let names: Vec<_> = self.refused.iter().map(|(key, _)| key.to_string()).collect();
-        let keys = self.keys;
+        let keys = counted(self.keys, "key was", "keys were");
         let count = names.len();
         let names = names.join(" ");
         Err(Failure::Partly {
-            done: format!("{keys} keys were restored and {count} refused ({names}); {rest}"),
+            done: format!("{keys} restored and {count} refused ({names}); {rest}"),
             error: error.clone(),
         })
     }
@@ -102,11 +103,11 @@ impl Forms for Restored {
     }
 
     fn table(&self) -> String {
-        let (would, were) = match self.dry_run {
-            Some(_) => (" would be", "would be"),
-            None => ("", "were"),
+        let (would, was, were) = match self.dry_run {
+            Some(_) => (" would be", "would be", "would be"),
+            None => ("", "was", "were"),
         };
-        let mut text = format!("{} keys{would} restored", self.keys);
+        let mut text = format!("{}{would} restored", counted(self.keys, "key", "keys"));
         if self.databases.iter().any(|database| *database != 0) {
             text += &format!(" in {}", named(&self.databases));
         }
@@ -114,7 +115,10 @@ impl Forms for Restored {
         if let Some(count) = self.dry_run.and_then(|effect| effect.overwritten)
             && self.existing.is_none()
         {
-            text += &format!("; {count} existing keys would be overwritten");
+            text += &format!(
+                "; {} would be overwritten",
+                counted(count, "existing key", "existing keys")
+            );
         }
 
         for (count, why) in [
@@ -123,11 +127,13 @@ impl Forms for Restored {
             (self.existing.unwrap_or(0), "existed"),
         ] {
             if count > 0 {
-                text += &format!("; {count} {why} and {were} skipped");
+                let verb = if count == 1 { was } else { were };
+                text += &format!("; {count} {why} and {verb} skipped");
             }
         }
         if self.libraries > 0 {
-            text += &format!("; {} function libraries{would} restored", self.libraries);
+            let libraries = counted(self.libraries, "function library", "function libraries");
+            text += &format!("; {libraries}{would} restored");
         }
         text
     }
@@ -164,10 +170,10 @@ pub(crate) fn run(
     let plan = restore.check(&names, may_ask && !args.is_confirmed && !args.is_missing_only)?;
     if args.includes_leased && plan.leased > 0 {
         let warning = format!(
-            "kvcli: warning: {} keys are skipped, because their lease has ended or they are not \
-             strings. To give them a TTL instead, pass their lines of kvcli --backup FILE export \
-             to kvcli import - --leased-ttl TIME",
-            plan.leased
+            "kvcli: warning: {} skipped, because the lease has ended or the value is not a \
+             string. To give such keys a TTL instead, pass their lines of kvcli --backup FILE \
+             export to kvcli import - --leased-ttl TIME",
+            counted(plan.leased, "key is", "keys are")
         );
         write_line(&mut io::stderr(), &warning);
     }
@@ -184,7 +190,8 @@ pub(crate) fn run(
             Err(error) => {
                 let failed = "restoring the function libraries failed";
                 restored.check(&format!("{failed} ({error})"))?;
-                let done = format!("{} keys were restored, but {failed}", restored.keys);
+                let keys = counted(restored.keys, "key was", "keys were");
+                let done = format!("{keys} restored, but {failed}");
                 return Err(Failure::after_keys(restored.keys, done, error));
             }
         }
@@ -324,8 +331,10 @@ impl<'a> Restore<'a> {
         let databases = named(&plan.databases);
         let mut parts = match effect.overwritten {
             Some(0) => Vec::new(),
-            Some(count) => vec![format!("{count} existing keys in {databases}")],
-            None => vec![format!("up to {} keys in {databases}", plan.keys)],
+            Some(count) => {
+                vec![format!("{} in {databases}", counted(count, "existing key", "existing keys"))]
+            }
+            None => vec![format!("up to {} in {databases}", counted(plan.keys, "key", "keys"))],
         };
 
         if !names.is_empty() {
@@ -501,7 +510,8 @@ impl<'a> Restore<'a> {
             Ok(_) => _ = loader.existing.get_or_insert_default().insert(key),
             Err(error) if is_about_keys(&error) => loader.refuse(key, &error.to_string())?,
             Err(error) => {
-                let done = format!("{} keys were restored before the error", loader.written);
+                let keys = counted(loader.written, "key was", "keys were");
+                let done = format!("{keys} restored before the error");
                 return Err(Failure::after_keys(loader.written, done, error));
             }
         }

@@ -5,6 +5,7 @@
 //! a learner, and voter changes go through joint consensus.
 
 use crate::cli::output::format::{duration, size};
+use crate::plural::counted;
 use crate::raft::{Index, Member, MemberRole, NodeId};
 use crate::wire::members::{ChangeRequest, MemberReport, MembersReport};
 
@@ -173,7 +174,7 @@ fn catching_up(
         }
         (None, Some(round)) => {
             let behind = grouped(report.last_index.saturating_sub(progress.matched));
-            format!("node {id}: {behind} entries behind, round {round}")
+            format!("node {id}: {} behind, round {round}", counted(behind, "entry", "entries"))
         }
         (None, None) => {
             return ChangeState::TooSlow(format!(

@@ -25,6 +25,7 @@ use crate::cli::migrate::spool::Appender;
 use crate::client::{Clerk, Kind};
 use crate::kv::Revision;
 use crate::kv::etcd::import::{self, Life, MAX_STEPS, Put, Step};
+use crate::plural::counted;
 use crate::wire::codec;
 
 const BATCH_BYTES: usize = 512 << 10;
@@ -342,7 +343,8 @@ impl<'a> Copy<'a> {
                 self.report.skip(&format!("lease {:x}", lease.id), &error.to_string());
             }
             _ => {
-                let done = format!("{} keys were imported before the error", self.written);
+                let keys = counted(self.written, "key was", "keys were");
+                let done = format!("{keys} imported before the error");
                 return Err(Failure::after_keys(self.written, done, error));
             }
         }

@@ -13,6 +13,7 @@ use crate::cli::error::Failure;
 use crate::cli::loader::Key;
 use crate::cli::migrate::sink::Sink;
 use crate::kv::Expiry;
+use crate::plural::counted;
 
 /// How many keys without a value an input may begin with.
 const MAX_HELD: usize = 100_000;
@@ -61,8 +62,8 @@ pub fn read(
 
     if response.count > 0 && !response.has_keys {
         return Err(Failure::Input(format!(
-            "{name} counts {} keys but has none: run etcdctl without --count-only",
-            response.count
+            "{name} counts {} but has none: run etcdctl without --count-only",
+            counted(response.count, "key", "keys")
         )));
     }
 

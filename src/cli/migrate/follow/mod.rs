@@ -17,6 +17,7 @@ use super::sink::Report;
 use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::Key;
+use crate::plural::counted;
 
 /// How long a step waits for a change.
 const POLL: Duration = Duration::from_millis(20);
@@ -321,7 +322,8 @@ impl<S: Source> Driver<'_, S> {
             0 => String::new(),
             count => format!(", {count} changed keys to compare"),
         };
-        Ok(format!("{} changes applied, lag {lag} {}{waiting}", progress.changes, S::UNIT))
+        let changes = counted(progress.changes, "change", "changes");
+        Ok(format!("{changes} applied, lag {lag} {}{waiting}", S::UNIT))
     }
 
     fn switch(&mut self, asked: Instant) -> Result<Followed, Stop> {

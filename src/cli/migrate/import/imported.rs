@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::cli::error::exit;
 use crate::cli::migrate::follow::Followed;
 use crate::cli::output::Forms;
+use crate::plural::counted;
 
 #[derive(Debug)]
 pub struct Imported {
@@ -66,22 +67,25 @@ impl Forms for Imported {
 
     fn table(&self) -> String {
         let would = if self.is_dry_run { " would be" } else { "" };
-        let keys = self.keys;
+        let keys = counted(self.keys, "key", "keys");
         let skipped = self.skipped;
-        let mut text = format!("{keys} keys{would} imported, {skipped} skipped");
+        let mut text = format!("{keys}{would} imported, {skipped} skipped");
         if let Some(count @ 1..) = self.overwritten {
-            text += &format!("; {count} existing keys would be overwritten");
+            text += &format!(
+                "; {} would be overwritten",
+                counted(count, "existing key", "existing keys")
+            );
         }
 
         if let Some(followed) = &self.followed {
-            let changes = followed.changes;
-            let compared = followed.compared;
+            let changes = counted(followed.changes, "later change", "later changes");
+            let compared = counted(followed.compared, "key", "keys");
             let differing = followed.differing;
-            text += &format!("; {changes} later changes applied\n");
+            text += &format!("; {changes} applied\n");
             text += &match differing {
-                0 if self.is_equal() => format!("both sides are equal: {compared} keys compared"),
+                0 if self.is_equal() => format!("both sides are equal: {compared} compared"),
                 0 if self.is_inconsistent => "the source may NOT have the latest writes".into(),
-                _ => format!("the sides are NOT equal: {differing} of {compared} keys differ"),
+                _ => format!("the sides are NOT equal: {differing} of {compared} differ"),
             };
         }
         text

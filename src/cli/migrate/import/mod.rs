@@ -29,6 +29,7 @@ use crate::cli::output::format::size;
 use crate::client::{Canceller, Clerk, Error};
 use crate::input;
 use crate::kv::redis::rdb::file::is_rdb;
+use crate::plural::counted;
 use crate::storage::foreign_snapshot;
 use args::Source;
 pub use args::{Args, SPEC};
@@ -464,7 +465,10 @@ impl Import<'_> {
         let written = sink.loader.as_ref().map(|loader| loader.written);
         if let (Err(Failure::Input(why)), Some(keys @ 1..)) = (&read, written) {
             return Err(Failure::Unfinished {
-                message: format!("{keys} keys were imported before the error: {why}"),
+                message: format!(
+                    "{} imported before the error: {why}",
+                    counted(keys, "key was", "keys were")
+                ),
                 code: exit::NO,
             });
         }

@@ -29,6 +29,7 @@ use crate::kv::Expiry;
 use crate::kv::collection::rows::RowType;
 use crate::kv::redis::rdb::{Fingerprint, Payload};
 use crate::kv::redis::request::DATABASES;
+use crate::plural::counted;
 use crate::tls::Settings;
 use census::{Census, Digest, Item};
 use clocks::ahead_ms;
@@ -188,8 +189,12 @@ fn copy(server: &mut Server, database: u8, sink: &mut Sink) -> Result<(), Stop> 
     if let lost @ 1.. = earlier.missing_in(&copied) {
         sink.report.is_inconsistent.set(true);
         sink.report.note(&format!(
-            "{lost} keys that were copied before the restart are gone from the source. Check the \
-             source, delete the imported keys, and import again"
+            "{} gone from the source. Check the source, delete the imported keys, and import again",
+            counted(
+                lost,
+                "key that was copied before the restart is",
+                "keys that were copied before the restart are"
+            )
         ));
     }
     Ok(())

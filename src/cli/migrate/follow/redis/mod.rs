@@ -41,6 +41,7 @@ use crate::cli::migrate::unix_ms;
 use crate::kv::collection::rows::RowType;
 use crate::kv::redis::rdb::{self, file::Record};
 use crate::kv::redis::state::libraries::Library;
+use crate::plural::counted;
 use crate::resp::number::integer;
 use commands::Translator;
 use keys::{Keys, hash};
@@ -242,7 +243,8 @@ impl Following<'_> {
             super::check_loss(count, imported)?;
         }
         if count > 0 {
-            self.report.note(&format!("deleting {count} keys that the source no longer has"));
+            let keys = counted(count, "key", "keys");
+            self.report.note(&format!("deleting {keys} that the source no longer has"));
         }
 
         self.target.delete(&gone)?;
