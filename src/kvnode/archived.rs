@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::backups::Lineage;
 use super::entries::Log;
-use super::exit::{Done, Exit, failed, of_offline};
+use super::exit::{Done, Exit, Failure, failed, of_offline};
 use super::output::say;
 use super::stop_point::{StopPoint, describe_cut_in};
 use crate::kv::Kv;
@@ -17,8 +17,6 @@ use crate::storage::UnixMs;
 use crate::storage::archive::{Archive, Base, Span, merged};
 use crate::storage::time_search::Interval;
 
-type Failure = (Exit, String);
-
 /// The store that a backup holds.
 fn load(base: &Base) -> Result<Kv, Failure> {
     let machine = &base.identity.machine;
@@ -27,7 +25,7 @@ fn load(base: &Base) -> Result<Kv, Failure> {
             "this version cannot execute the commands of {machine:?}. Use the version of kvnode \
              that wrote the directory"
         );
-        (Exit::DataDir, message)
+        Failure::new(Exit::DataDir, message)
     })?;
     offline::load(empty, Some(base.read().map_err(failed)?), u32::MAX).map_err(of_offline)
 }
@@ -57,7 +55,7 @@ impl Archived {
             let directory = directory.display();
             let problems = problems.join("; ");
             let advice = "The log archive needs one to start from: put the *.backup files back";
-            return Err((Exit::DataDir, format!("{directory}: {problems}. {advice}")));
+            return Err(Failure::new(Exit::DataDir, format!("{directory}: {problems}. {advice}")));
         }
         let directory = directory.into();
         Ok(Self { directory, archive })
@@ -106,7 +104,10 @@ impl Archived {
             let damage = self.archive.damage().join("; ");
             let next = last_archived + 1;
             let advice = format!("To go on without that directory, use --before-index {next}");
-            return Err((Exit::DataDir, format!("{damage}. {advice}. Nothing was changed")));
+            return Err(Failure::new(
+                Exit::DataDir,
+                format!("{damage}. {advice}. Nothing was changed"),
+            ));
         }
 
         let last = cut.map_or(last_archived, |index| index.saturating_sub(1));
@@ -139,9 +140,9 @@ impl Archived {
 
                     return Ok(replayed);
                 }
-                Err((exit, why)) => {
+                Err(Failure { exit, message: why }) => {
                     eprintln!("kvnode: warning: {} is skipped: {why}", base.path.display());
-                    failure = Some((exit, "no backup before that point is intact".into()));
+                    failure = Some(Failure::new(exit, "no backup before that point is intact"));
                 }
             }
         }
@@ -153,7 +154,7 @@ impl Archived {
             None => format!("no backup leads to its last entry, {last_archived}"),
         };
         let message = format!("{directory}: {problem}. {choices}. Nothing was changed");
-        Err(failure.unwrap_or((Exit::Usage, message)))
+        Err(failure.unwrap_or(Failure::usage(message)))
     }
 
     fn replay_from<'a>(
@@ -199,7 +200,7 @@ impl Archived {
                 "{directory}: entry {next} is missing: {why}. Use --before-index {next}, or \
                  another node's archive. Nothing was changed"
             );
-            return Err((Exit::DataDir, message));
+            return Err(Failure::new(Exit::DataDir, message));
         }
 
         let path = base.path.display();

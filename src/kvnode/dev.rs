@@ -13,7 +13,7 @@ use std::{env, io};
 use clap::{Arg, Command};
 
 use super::auth::PASSWORD;
-use super::exit::{Exit, failed};
+use super::exit::{Exit, Failure, failed};
 use super::output::say;
 use crate::kv::Kv;
 use crate::machine::StateMachine;
@@ -64,7 +64,7 @@ pub(super) fn with_defaults(mut command: Command, listen: Option<&str>) -> Resul
 }
 
 /// Refuses a foreign directory or a taken port before anything is written.
-pub(super) fn check(config: &Config) -> Result<(), (Exit, String)> {
+pub(super) fn check(config: &Config) -> Result<(), Failure> {
     check_directory(&config.data)?;
     let listen = config.listen.as_deref().unwrap_or(LISTEN);
     if TcpListener::bind(listen).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
@@ -72,12 +72,12 @@ pub(super) fn check(config: &Config) -> Result<(), (Exit, String)> {
             "{listen} is already in use, perhaps by another kvnode. Stop that program, or choose \
              another port with --listen 127.0.0.1:PORT"
         );
-        return Err((Exit::Listen, message));
+        return Err(Failure::new(Exit::Listen, message));
     }
     Ok(())
 }
 
-fn check_directory(data: &Path) -> Result<(), (Exit, String)> {
+fn check_directory(data: &Path) -> Result<(), Failure> {
     let disk = ReadOnlyDisk::new(data);
     // The start creates a missing directory, and reports an unreadable one.
     let names = disk.list().unwrap_or_default();
@@ -100,7 +100,7 @@ fn check_directory(data: &Path) -> Result<(), (Exit, String)> {
         "--dev cannot use {}: {problem}. Nothing was changed. Choose another directory with --data",
         data.display()
     );
-    Err((Exit::DataDir, message))
+    Err(Failure::new(Exit::DataDir, message))
 }
 
 /// Waits until the node serves, then prints how to connect.

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::archived::Archived;
-use super::exit::{Done, Exit, failed};
+use super::exit::{Done, Exit, Failure, failed};
 use crate::kv::Kv;
 use crate::kv::describe::{self, LogContext};
 use crate::machine::At;
@@ -294,7 +294,7 @@ pub(super) fn list(log: &Log<'_>, selection: &Selection) -> Done {
     if let Err(error) = printed.and_then(|()| out.flush())
         && error.kind() != io::ErrorKind::BrokenPipe
     {
-        return Err((Exit::Failed, format!("cannot write the list: {error}")));
+        return Err(Failure::new(Exit::Failed, format!("cannot write the list: {error}")));
     }
     listed.map_err(failed)?;
 

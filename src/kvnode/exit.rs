@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use crate::node::{StartError, offline};
 use crate::storage::StorageError;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum Exit {
     Stopped = 0,
     Failed = 1,
@@ -22,9 +22,27 @@ impl From<Exit> for ExitCode {
     }
 }
 
-pub(super) type Done = Result<Exit, (Exit, String)>;
+/// Why the program ends: its exit code, and the message for standard error.
+#[derive(Debug)]
+pub(super) struct Failure {
+    pub exit: Exit,
+    pub message: String,
+}
 
-pub(super) fn explain(error: StartError) -> (Exit, String) {
+impl Failure {
+    pub fn new(exit: Exit, message: impl Into<String>) -> Self {
+        Self { exit, message: message.into() }
+    }
+
+    /// A mistake in the options.
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self::new(Exit::Usage, message)
+    }
+}
+
+pub(super) type Done = Result<Exit, Failure>;
+
+pub(super) fn explain(error: StartError) -> Failure {
     let exit = match &error {
         StartError::Config(_) => Exit::Usage,
         StartError::Net(_) => Exit::Listen,
@@ -32,15 +50,15 @@ pub(super) fn explain(error: StartError) -> (Exit, String) {
         StartError::Thread(_) => Exit::Failed,
         StartError::Restore(_) | StartError::Inadmissible(_) => Exit::DataDir,
     };
-    (exit, error.to_string())
+    Failure::new(exit, error.to_string())
 }
 
-pub(super) fn of_offline(error: offline::Error) -> (Exit, String) {
+pub(super) fn of_offline(error: offline::Error) -> Failure {
     match error {
         offline::Error::Storage(error) => failed(error),
-        offline::Error::Config(message) => (Exit::Usage, message),
-        refused @ offline::Error::Refused(_) => (Exit::Failed, refused.to_string()),
-        other => (Exit::DataDir, other.to_string()),
+        offline::Error::Config(message) => Failure::usage(message),
+        refused @ offline::Error::Refused(_) => Failure::new(Exit::Failed, refused.to_string()),
+        other => Failure::new(Exit::DataDir, other.to_string()),
     }
 }
 
@@ -53,7 +71,7 @@ pub(super) fn of_storage(error: &StorageError) -> Exit {
     }
 }
 
-pub(super) fn failed(error: StorageError) -> (Exit, String) {
+pub(super) fn failed(error: StorageError) -> Failure {
     match &error {
         StorageError::Io { path, source, .. } if source.kind() == io::ErrorKind::NotFound => {
             let (exit, what) = if path.file_name().is_some_and(|name| name == "identity") {
@@ -61,14 +79,14 @@ pub(super) fn failed(error: StorageError) -> (Exit, String) {
             } else {
                 (Exit::Usage, "")
             };
-            (exit, format!("there is no {}{what}", path.display()))
+            Failure::new(exit, format!("there is no {}{what}", path.display()))
         }
         // These come from a pipe, for which the advice to restart the node is wrong.
         StorageError::Io { path, operation, source }
             if matches!(source.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::Other) =>
         {
-            (Exit::Failed, format!("cannot {operation} {}: {source}", path.display()))
+            Failure::new(Exit::Failed, format!("cannot {operation} {}: {source}", path.display()))
         }
-        _ => (of_storage(&error), error.to_string()),
+        _ => Failure::new(of_storage(&error), error.to_string()),
     }
 }

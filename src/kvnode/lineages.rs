@@ -8,13 +8,11 @@ use std::path::{Path, PathBuf};
 use super::archived::Archived;
 use super::backups::Lineage;
 use super::entries::Log;
-use super::exit::{Done, Exit};
+use super::exit::{Done, Exit, Failure};
 use super::output::say;
 use super::stop_point::{StopPoint, context_of, search_in};
 use crate::storage::time_search::Place;
 use crate::storage::{UnixMs, archive};
-
-type Failure = (Exit, String);
 
 /// What a path selects in a backup directory; at least one lineage.
 pub(super) struct Lineages {
@@ -70,7 +68,7 @@ impl Lineages {
         }
 
         let Some(position) = self.only_holder(stop) else {
-            return Err((Exit::Usage, self.list(stop)));
+            return Err(Failure::usage(self.list(stop)));
         };
         let chosen = self.all.remove(position);
         eprintln!(
@@ -137,7 +135,7 @@ impl Lineages {
         for candidate in self.all {
             say(&format!("lineage    {}: {}\n", candidate.number, candidate.path.display()));
             let done = candidate.archived.and_then(|archived| archived.inspect());
-            let exit = done.unwrap_or_else(|(exit, message)| {
+            let exit = done.unwrap_or_else(|Failure { exit, message }| {
                 say(&format!("damage     {message}\n"));
                 exit
             });

@@ -60,13 +60,14 @@ use crate::raft::Fault;
 use crate::storage::{Disk, QuarantineCause, StorageError};
 
 use args::{Args, configured};
-use exit::{Exit, explain};
+use exit::{Exit, Failure, explain};
 use settings::Action;
 
 /// The command line of `kvnode`, for its manual page and shell completions.
 #[cfg(feature = "unstable")]
 pub fn described() -> clap::Command {
-    <Args as clap::CommandFactory>::command()
+    // A manual page's NAME section takes one line.
+    <Args as clap::CommandFactory>::command().about(env!("CARGO_PKG_DESCRIPTION"))
 }
 
 /// Runs the program. The node opens its data directory with `open_disk`; the offline commands
@@ -120,7 +121,7 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
 
     let ended = run(args, open_disk);
     log::logger().flush();
-    let exit = ended.unwrap_or_else(|(exit, message)| {
+    let exit = ended.unwrap_or_else(|Failure { exit, message }| {
         let message = quote::for_process(&message);
         // The message may quote another node.
         let lines = message.lines().map(|line| format!("{}\n", logging::Escaped(line)));
@@ -132,13 +133,13 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
     exit.into()
 }
 
-fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
+fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, Failure> {
     resource_limits::check();
 
     let is_dev = args.dev;
     let max_clients = args.max_clients as usize;
     let admin = args.auth.first_administrator();
-    let admin = admin.map_err(|message| (Exit::Usage, message))?;
+    let admin = admin.map_err(Failure::usage)?;
     let admin = admin.map(|command| (command, args.auth.reset_admin_password));
     let interval =
         Some(Duration::from_secs(args.verify_interval)).filter(|interval| !interval.is_zero());
@@ -150,16 +151,17 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     purge::start(memory);
 
     let schedule = args.backups.schedule(&args.data);
-    let schedule = schedule.map_err(|message| (Exit::Usage, message))?;
+    let schedule = schedule.map_err(Failure::usage)?;
     let options = args::front_end_options(&args);
-    let (config, limits) = configured(args).map_err(|message| (Exit::Usage, message))?;
+    let (config, limits) = configured(args).map_err(Failure::usage)?;
     if is_dev {
         dev::check(&config)?;
     }
 
     // Registered first, so that a signal during startup still leads to a clean shutdown.
-    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
-        .map_err(|error| (Exit::Failed, format!("cannot listen for signals: {error}")))?;
+    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP]).map_err(|error| {
+        Failure::new(Exit::Failed, format!("cannot listen for signals: {error}"))
+    })?;
     // Read before the start, so that a renewal during a long start is still detected.
     let files = tls::Files::read(config.tls.as_deref());
     if !await_own_names(&config, &mut signals) {
@@ -187,8 +189,8 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     }
 
     let backups = schedule.map(|schedule| schedule.start(node.clone())).transpose();
-    let backups =
-        backups.map_err(|error| (Exit::Failed, format!("cannot start backups: {error}")))?;
+    let backups = backups
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot start backups: {error}")))?;
 
     let ended = serve(&node, &config, admin, is_dev, signals, files);
     if let Some(backups) = backups {
@@ -197,7 +199,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
 
     match (ended, node.quarantined()) {
         (Err(_), Some(QuarantineCause::Diverged)) if config.rejoins => Err(restart()),
-        (Err((_, message)), Some(_)) => Err((Exit::DataDir, message)),
+        (Err(Failure { message, .. }), Some(_)) => Err(Failure::new(Exit::DataDir, message)),
         (ended, _) => ended,
     }
 }
@@ -232,7 +234,7 @@ fn await_own_names(config: &Config, signals: &mut Signals) -> bool {
 /// Replaces this process by a new run of the program, which rebuilds the quarantined data
 /// directory. Nothing in memory survives, where the wrong state may have come from. Returns only on
 /// failure.
-fn restart() -> (Exit, String) {
+fn restart() -> Failure {
     log::warn!("restarting to rebuild this replica from the others");
     log::logger().flush();
     stderr::drain();
@@ -240,7 +242,10 @@ fn restart() -> (Exit, String) {
     let mut args = std::env::args_os();
     let program = args.next().unwrap_or_default();
     let error = std::process::Command::new(program).args(args).exec();
-    (Exit::Failed, format!("cannot restart: {error}. Start the node again to rebuild it"))
+    Failure::new(
+        Exit::Failed,
+        format!("cannot restart: {error}. Start the node again to rebuild it"),
+    )
 }
 
 /// `--check-config`.
@@ -279,7 +284,7 @@ fn serve(
     is_dev: bool,
     signals: Signals,
     files: Option<tls::Files>,
-) -> Result<Exit, (Exit, String)> {
+) -> Result<Exit, Failure> {
     let tls = config.tls.as_deref();
     let closer = signals.handle();
     let (running, stopped) = crossbeam::channel::bounded::<()>(0);
@@ -322,13 +327,13 @@ fn serve(
     match ended.map_err(|error| explain(StartError::Thread(error)))? {
         Ok(()) => Ok(Exit::Stopped),
         Err(NodeError::Fault(fault @ Fault::AcknowledgedEntriesLost { .. })) => {
-            Err((Exit::DataDir, fault.to_string()))
+            Err(Failure::new(Exit::DataDir, fault.to_string()))
         }
         Err(
             error @ (NodeError::Replaced { .. }
             | NodeError::Storage(StorageError::WrongDirectory { .. })),
-        ) => Err((Exit::DataDir, error.to_string())),
-        Err(error) => Err((Exit::Failed, error.to_string())),
+        ) => Err(Failure::new(Exit::DataDir, error.to_string())),
+        Err(error) => Err(Failure::new(Exit::Failed, error.to_string())),
     }
 }
 

@@ -12,7 +12,7 @@ use clap::{CommandFactory, FromArgMatches, Parser};
 
 use super::archived::Archived;
 use super::entries::{self, Log, Selection};
-use super::exit::{Done, Exit, failed};
+use super::exit::{Done, Exit, Failure, failed};
 use super::lineages::Lineages;
 use super::output::{say, warn_of_quarantine};
 use super::recover::{self, RecoverArgs};
@@ -23,6 +23,7 @@ use crate::input::quote;
 use crate::kv::{Kv, Records};
 use crate::machine::StateMachine;
 use crate::node::offline;
+use crate::plural::counted;
 use crate::raft::Index;
 use crate::storage::{ApplyMark, Pipe, StoredState, names_stream, open_verified};
 use crate::storage::{CommandValidator, InspectedCommand, Inspection, ReadOnlyDisk, SnapshotInfo};
@@ -102,9 +103,9 @@ pub(super) fn run(command: Result<Command, String>) -> Exit {
         Ok(Command::Backup { dir, file, stop }) => run_backup(&dir, &file, &stop),
         Ok(Command::Restore(args)) => restore::run(&args),
         Ok(Command::Recover(args)) => recover::run(*args),
-        Err(message) => Err((Exit::Usage, message)),
+        Err(message) => Err(Failure::usage(message)),
     };
-    done.unwrap_or_else(|(exit, message)| {
+    done.unwrap_or_else(|Failure { exit, message }| {
         eprintln!("kvnode: {}", quote::for_process(&message));
         exit
     })
@@ -125,13 +126,13 @@ fn run_inspect(path: &Path, selection: &Selection) -> Done {
     }
 }
 
-pub(super) fn is_one_backup(path: &Path) -> Result<bool, (Exit, String)> {
+pub(super) fn is_one_backup(path: &Path) -> Result<bool, Failure> {
     Ok(Pipe::source(path).map_err(failed)?.is_some() || path.is_file())
 }
 
-pub(super) fn has_no_log(file: &Path) -> (Exit, String) {
+pub(super) fn has_no_log(file: &Path) -> Failure {
     let advice = "Name the directory of the scheduled backups, which has the log archive";
-    (Exit::Usage, format!("{} is a file, and holds no log. {advice}", file.display()))
+    Failure::usage(format!("{} is a file, and holds no log. {advice}", file.display()))
 }
 
 fn inspect_backup(file: &Path) -> Done {
@@ -213,15 +214,15 @@ fn run_backup(dir: &Path, file: &Path, stop: &StopPoint) -> Done {
     });
     let stop = match cut {
         Ok(index) => index,
-        Err((exit, message)) => {
+        Err(Failure { exit, message }) => {
             drop(stored);
             // The log archive may still have a point that the node's own log does not.
-            let archived = Lineages::of_node(dir).ok_or((exit, message.clone()))?;
+            let archived = Lineages::of_node(dir).ok_or(Failure::new(exit, message.clone()))?;
             let done = back_up_archived(&archived, file, stop);
-            return done.map_err(|(exit, archive_message)| {
+            return done.map_err(|Failure { exit, message: archive_message }| {
                 let mut lines = vec![message, archive_message];
                 lines.extend(Lineages::beside_node(dir, stop));
-                (exit, lines.join("\nkvnode: "))
+                Failure::new(exit, lines.join("\nkvnode: "))
             });
         }
     };
@@ -229,12 +230,12 @@ fn run_backup(dir: &Path, file: &Path, stop: &StopPoint) -> Done {
     let may_copy = stored.has_snapshot() && stop.is_none();
     let give_up = |stored: &StoredState, reason: String| {
         if !may_copy {
-            return Err((Exit::DataDir, reason));
+            return Err(Failure::new(Exit::DataDir, reason));
         }
         let done = copy_snapshot(dir, file)?;
         if stored.has_commands().map_err(failed)? {
             let text = format!("the writes after the snapshot are left out: {reason}");
-            return Err((Exit::Failed, text));
+            return Err(Failure::new(Exit::Failed, text));
         }
         Ok(done)
     };
@@ -287,12 +288,12 @@ fn run_backup(dir: &Path, file: &Path, stop: &StopPoint) -> Done {
 }
 
 /// The end of a backup that holds only what a damaged directory has left.
-fn incomplete(last: Index) -> (Exit, String) {
+fn incomplete(last: Index) -> Failure {
     let text = format!(
         "the backup is written, but ends at entry {last} and may lack acknowledged writes. Restore \
          it only if no other node and no log archive has more"
     );
-    (Exit::Failed, text)
+    Failure::new(Exit::Failed, text)
 }
 
 fn back_up_archived(archived: &Archived, file: &Path, stop: &StopPoint) -> Done {
@@ -410,7 +411,8 @@ fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String)
     match (inspection.damage.len(), inspection.inadmissible.len()) {
         (0, 0) => writeln!(out, "sound: all checksums hold"),
         (0, count) => {
-            writeln!(out, "unusable: all checksums hold, but {count} commands cannot be executed")
+            let commands = counted(count, "command", "commands");
+            writeln!(out, "unusable: all checksums hold, but {commands} cannot be executed")
         }
         (1, _) => writeln!(out, "damaged: see above"),
         (count, _) => writeln!(out, "damaged in {count} places: see above"),

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
-use super::exit::{Done, Exit, failed, of_offline};
+use super::exit::{Done, Exit, Failure, failed, of_offline};
 use super::output::{note_root_owner, say, warn_of_quarantine};
 use super::rejoin;
 use super::stop_point::{StopPoint, describe_cut};
@@ -60,12 +60,12 @@ pub(super) fn run(args: RecoverArgs) -> Done {
     let options = |cluster: &str| {
         let mut options =
             Options { is_forced: force, address: address.clone(), ..Options::default() };
-        let usage = |message| (Exit::Usage, message);
         if let Some(list) = reach {
-            options.reach = parse_members(&list).map_err(|why| usage(format!("--reach: {why}")))?;
+            options.reach =
+                parse_members(&list).map_err(|why| Failure::usage(format!("--reach: {why}")))?;
         }
         if tls.has_secret() {
-            options.tls = tls.credentials(cluster).map_err(usage)?;
+            options.tls = tls.credentials(cluster).map_err(Failure::usage)?;
         }
         Ok(options)
     };
@@ -76,7 +76,7 @@ pub(super) fn run(args: RecoverArgs) -> Done {
             let configured = Vec::from_iter(args.listen.into_iter().chain(founders));
             return rejoin::run(dir, recovered, &args.cluster_name, &configured, options);
         }
-        (Some(_), _) => return Err((Exit::Usage, "--rejoin takes one directory".into())),
+        (Some(_), _) => return Err(Failure::usage("--rejoin takes one directory")),
         (None, _) => {}
     }
 
@@ -163,18 +163,18 @@ fn next_steps(survivor: &Survivor, address: &str) -> String {
     )
 }
 
-fn with_archive_hint(dir: &Path, (exit, mut message): (Exit, String)) -> (Exit, String) {
+fn with_archive_hint(dir: &Path, Failure { exit, mut message }: Failure) -> Failure {
     if let Some(archive) = archive::location(dir) {
         let archive = archive.display();
         message +=
             &format!(". For an earlier point, use the log archive: kvnode restore {archive}");
     }
-    (exit, message)
+    Failure::new(exit, message)
 }
 
 /// Reads all directories and returns the most up-to-date one. An unusable directory is an error and
 /// is not skipped, because it may hold writes that the others lack.
-fn choose(named: &[PathBuf]) -> Result<(&Path, Survivor), (Exit, String)> {
+fn choose(named: &[PathBuf]) -> Result<(&Path, Survivor), Failure> {
     let mut dirs = Vec::<&Path>::new();
     let mut survivors = Vec::new();
     for dir in named {
@@ -207,7 +207,7 @@ fn choose(named: &[PathBuf]) -> Result<(&Path, Survivor), (Exit, String)> {
 
 /// Finishes an interrupted recovery, and returns whether there was one. Asks for confirmation
 /// again, because the node may have run on its old directory since.
-fn finish(dir: &Path, confirm: impl FnOnce() -> bool) -> Result<bool, (Exit, String)> {
+fn finish(dir: &Path, confirm: impl FnOnce() -> bool) -> Result<bool, Failure> {
     if let Some(complete) = interrupted_recovery(dir).map_err(failed)? {
         describe_interrupted(dir, &complete)?;
         if !confirm() {
@@ -223,7 +223,7 @@ fn finish(dir: &Path, confirm: impl FnOnce() -> bool) -> Result<bool, (Exit, Str
     Ok(finished)
 }
 
-fn describe_interrupted(dir: &Path, complete: &Path) -> Result<(), (Exit, String)> {
+fn describe_interrupted(dir: &Path, complete: &Path) -> Result<(), Failure> {
     let last = Survivor::find(complete).map_err(failed)?.last();
     say(&format!(
         "a recovery was interrupted before {} was renamed to {}. It forces a one-node cluster \
@@ -237,22 +237,22 @@ fn describe_interrupted(dir: &Path, complete: &Path) -> Result<(), (Exit, String
     Ok(())
 }
 
-fn not_confirmed() -> (Exit, String) {
+fn not_confirmed() -> Failure {
     let message = "not confirmed, so nothing has been changed";
-    (Exit::Failed, message.into())
+    Failure::new(Exit::Failed, message)
 }
 
 /// Adds advice for a damaged directory, which cannot be recovered: what it lacks is unknown.
-fn refused(error: StorageError) -> (Exit, String) {
+fn refused(error: StorageError) -> Failure {
     let damaged = matches!(error, StorageError::Damaged { .. });
-    let (exit, message) = failed(error);
+    let Failure { exit, message } = failed(error);
     if damaged {
         let advice = "To recover, choose another survivor's directory. If there is none, save \
                 what is readable (kvnode backup) and create a new cluster from it (kvnode \
                 restore)";
-        (exit, format!("{message}. {advice}"))
+        Failure::new(exit, format!("{message}. {advice}"))
     } else {
-        (exit, message)
+        Failure::new(exit, message)
     }
 }
 
@@ -356,12 +356,12 @@ mod tests {
     fn an_interrupted_recovery_is_finished_only_after_confirmation() {
         let above = tempfile::TempDir::new().unwrap();
         let dir = above.path().join("3");
-        assert_eq!(finish(&dir, || true).map_err(|error| error.1), Ok(false));
+        assert_eq!(finish(&dir, || true).map_err(|error| error.message), Ok(false));
         make(&above.path().join("3.recovered"));
-        let (_, message) = finish(&dir, || false).unwrap_err();
+        let message = finish(&dir, || false).unwrap_err().message;
         assert!(message.contains("nothing has been changed"), "{message}");
         assert!(!fs::exists(&dir).unwrap());
-        assert_eq!(finish(&dir, || true).map_err(|error| error.1), Ok(true));
+        assert_eq!(finish(&dir, || true).map_err(|error| error.message), Ok(true));
         assert!(fs::exists(&dir).unwrap());
     }
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::exit::{Done, Exit, failed};
+use super::exit::{Done, Exit, Failure, failed};
 use super::output::say;
 use crate::node::offline::{self, Options};
 use crate::node::recovery_check::{Subject, Survey, ask_as_node, own_address};
@@ -19,14 +19,15 @@ pub(super) fn run(
     recovered: &str,
     name: &str,
     configured: &[String],
-    options: impl FnOnce(&str) -> Result<Options, (Exit, String)>,
+    options: impl FnOnce(&str) -> Result<Options, Failure>,
 ) -> Done {
     let path = dir.display();
     let keep = |why: &str| {
         say(&format!("{path} {why}, so nothing was changed\n"));
         Ok(Exit::Stopped)
     };
-    let refuse = |why: String| Err((Exit::Failed, format!("nothing was changed: {why}")));
+    let refuse =
+        |why: String| Err(Failure::new(Exit::Failed, format!("nothing was changed: {why}")));
     if !has_node_files(dir).map_err(failed)? {
         return keep("has no data");
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::args::{id, members};
-use super::exit::{Done, Exit, failed};
+use super::exit::{Done, Exit, Failure, failed};
 use super::lineages::Lineages;
 use super::offline::{Described, has_no_log, is_one_backup};
 use super::output::{note_root_owner, say};
@@ -70,7 +70,7 @@ impl RestoreArgs {
 
 pub(super) fn run(args: &RestoreArgs) -> Done {
     let RestoreArgs { file: from, data, id, cluster_name: name, stop, .. } = args;
-    let founders = args.founders().map_err(|message| (Exit::Usage, message))?;
+    let founders = args.founders().map_err(Failure::usage)?;
 
     let source = match Lineages::open(from) {
         Some(lineages) => {
@@ -94,7 +94,7 @@ pub(super) fn run(args: &RestoreArgs) -> Done {
             let advice = "Name a backup file, or the --backup-dir of a node. From a data \
                           directory, make a file with kvnode backup";
             let message = format!("{} has no scheduled backups. {advice}", from.display());
-            return Err((Exit::Usage, message));
+            return Err(Failure::usage(message));
         }
         None if stop.is_given() && is_one_backup(from)? => return Err(has_no_log(from)),
         None => Source::open(from, name, *id, founders).map_err(failed)?,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::archived::Archived;
 use super::entries::Log;
-use super::exit::{Exit, failed};
+use super::exit::{Failure, failed};
 use crate::kv::Kv;
 use crate::kv::describe::LogContext;
 use crate::machine::At;
@@ -53,13 +53,13 @@ impl StopPoint {
     }
 
     /// As [`index`](Self::index), in any log.
-    pub(super) fn index_in(&self, log: &Log<'_>) -> Result<Option<Index>, (Exit, String)> {
+    pub(super) fn index_in(&self, log: &Log<'_>) -> Result<Option<Index>, Failure> {
         let at_time = self.before_time.map(|time| first_at(log, time));
         Ok(at_time.transpose()?.or(self.before_index))
     }
 
     /// The index of the first entry to leave out; `None` if the whole log is wanted.
-    pub(super) fn index(&self, dir: &Path) -> Result<Option<Index>, (Exit, String)> {
+    pub(super) fn index(&self, dir: &Path) -> Result<Option<Index>, Failure> {
         let index = match self.before_time {
             Some(time) => Some(first_at(&Log::open(dir).map_err(failed)?, time)?),
             None => self.before_index,
@@ -81,7 +81,7 @@ impl StopPoint {
 }
 
 /// Reads the whole log, because any later entry may show that the clock was wrong.
-pub(super) fn search_in(log: &Log<'_>, time: UnixMs) -> Result<Search, (Exit, String)> {
+pub(super) fn search_in(log: &Log<'_>, time: UnixMs) -> Result<Search, Failure> {
     let bases: &[Base] = match log {
         Log::Node(..) => &[],
         Log::Archived(archived) => archived.archive.bases(),
@@ -127,7 +127,7 @@ fn last_point(base: &Base) -> Option<Point> {
 }
 
 /// The first entry at or after `time`. Fails unless the commands before it are known to be earlier.
-fn first_at(log: &Log<'_>, time: UnixMs) -> Result<Index, (Exit, String)> {
+fn first_at(log: &Log<'_>, time: UnixMs) -> Result<Index, Failure> {
     let search = search_in(log, time)?;
     if let Some(setback) = search.setback() {
         eprintln!(
@@ -171,7 +171,7 @@ fn first_at(log: &Log<'_>, time: UnixMs) -> Result<Index, (Exit, String)> {
     let dir = log.path().display();
     let advice = "Choose an entry with kvnode inspect --entries, and use --before-index";
     let message = format!("{dir}: {problem}. {advice}. Nothing was changed");
-    Err((Exit::Usage, message))
+    Err(Failure::usage(message))
 }
 
 /// The lines that show the operator where the log is cut. `last` is its end before the cut.

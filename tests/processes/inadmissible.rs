@@ -131,7 +131,7 @@ fn an_unexecutable_log_entry_is_named_at_startup_and_by_inspect() {
         &format!("entry      {} of term 7 cannot be executed: this is not a command", id.index),
         SHOWN,
         "start      the node would not start",
-        "unusable: all checksums hold, but 1 commands cannot be executed",
+        "unusable: all checksums hold, but 1 command cannot be executed",
     ] {
         assert!(shown.contains(part), "{part}: {shown}");
     }

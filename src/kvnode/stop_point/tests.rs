@@ -30,7 +30,7 @@ fn stops<const N: usize>(log: &[(Term, u64)], times: [u64; N]) -> [Result<Index,
     clock.observe(3, 0, 1000);
     clock.write(disk).unwrap();
     let log = Log::open(directory.path()).unwrap();
-    times.map(|time| first_at(&log, UnixMs(time)).map_err(|(_, message)| message))
+    times.map(|time| first_at(&log, UnixMs(time)).map_err(|failure| failure.message))
 }
 
 #[test]
