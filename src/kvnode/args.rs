@@ -15,31 +15,62 @@ use crate::{input, redis};
 
 const MIN_MEMORY: u64 = 64 << 20;
 
-/// One node of a replicated key/value store.
-///
-/// To try it out, run `kvnode --dev`, then `kvcli` in another terminal.
-///
-/// To bootstrap a cluster, start one node per machine with the same --cluster list and its own
-/// --id. The first start needs 3 of 3 nodes, or 4 of 5; after that a majority is enough.
-///
-/// To join an existing cluster, start a node with a new --id, --listen and --join. It votes once it
-/// has caught up. A node that lost its data directory rejoins the same way, with its old --id.
-/// After the first start the membership is in the log, and `kvcli member` shows and changes it.
-///
-/// Flags override environment variables, which override the --config file. Sizes and times may have
-/// units: 64MB, 1GiB, 250ms, 1h30m, 7d.
-///
-/// Offline commands, each with its own --help:
-///   kvnode inspect DIR          show and verify a data directory, or backups
-///   kvnode backup DIR FILE      back up a data directory
-///   kvnode restore FILE ...     create a data directory for a new cluster from backups
-///   kvnode recover DIR...       force a one-node cluster after permanent quorum loss
-///
-/// Exit codes: 0 clean shutdown, 1 failure, 2 usage error, 3 data directory in use, 4 data
-/// directory damaged, quarantined, replaced or another node's, 5 cannot listen.
+/// The top of both `-h` and `--help`.
+const INTRODUCTION: &str = "\
+One node of a replicated key/value store.
+
+To try one node, run `kvnode --dev`, then `kvcli` in another terminal.
+To run three nodes on this machine, each with one port for clients and peers:
+
+  members=1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003
+  kvnode --id 1 --cluster $members --data data/node-1 &
+  kvnode --id 2 --cluster $members --data data/node-2 &
+  kvnode --id 3 --cluster $members --data data/node-3 &
+  kvcli put greeting hello";
+
+/// What `--help` adds to the [`INTRODUCTION`].
+const DETAILS: &str = "\
+In production, start one node per machine with the same --cluster list and its own --id. The first \
+start needs 3 of 3 nodes, or 4 of 5; after that a majority is enough.
+
+To join an existing cluster, start a node with a new --id, --listen and --join. It votes once it \
+has caught up. A node that lost its data directory rejoins the same way, with its old --id. After \
+the first start the membership is in the log, and `kvcli member` shows and changes it.
+
+Flags override environment variables, which override the --config file. Sizes and times may have \
+units: 64MB, 1GiB, 250ms, 1h30m, 7d.
+
+Offline commands, each with its own --help:
+  kvnode inspect DIR          show and verify a data directory, or backups
+  kvnode backup DIR FILE      back up a data directory
+  kvnode restore FILE ...     create a data directory for a new cluster from backups
+  kvnode recover DIR...       force a one-node cluster after permanent quorum loss
+
+Exit codes: 0 clean shutdown, 1 failure, 2 usage error, 3 data directory in use, 4 data directory \
+damaged, quarantined, replaced or another node's, 5 cannot listen.";
+
+const MEMBERSHIP: &str = "Membership";
+const ADDRESSES: &str = "Addresses";
+const LIMITS: &str = "Limits";
+const PROTOCOLS: &str = "Redis and etcd clients";
+const TUNING: &str = "Timing and maintenance";
+const LOGGING: &str = "Logging";
+
+/// The options, in the order of the help. The basic ones have no heading, so clap lists them first.
 #[derive(Parser)]
-#[command(name = "kvnode", version, about, long_about, verbatim_doc_comment)]
+#[command(name = "kvnode", version, about = INTRODUCTION)]
+#[command(long_about = format!("{INTRODUCTION}\n\n{DETAILS}"))]
 pub(super) struct Args {
+    /// This node's permanent, unique id: 1 or higher. `ordinal` takes the number at the end of the
+    /// host name plus one, so that the pod raftkv-0 is node 1.
+    #[arg(long, env = "RAFTKV_ID", value_parser = id)]
+    pub id: NodeId,
+    /// Initial members of a new cluster, including this node. Must be the same on all nodes.
+    #[arg(long, env = "RAFTKV_MEMBERS", value_name = "ID=HOST:PORT,...", conflicts_with = "join")]
+    pub cluster: Option<String>,
+    /// Data directory, created if missing.
+    #[arg(long, env = "RAFTKV_DATA", value_name = "DIR")]
+    pub data: std::path::PathBuf,
     /// Run a one-node store for development, on 127.0.0.1:7001 (or --listen) with its data kept in
     /// ./raftkv-dev (or --data). Ignores the RAFTKV_* variables.
     #[arg(long, conflicts_with_all = [
@@ -57,156 +88,136 @@ pub(super) struct Args {
     /// Print the effective configuration as a commented TOML file and exit.
     #[arg(long)]
     pub print_config: bool,
-    /// This node's permanent, unique id: 1 or higher. `ordinal` takes the number at the end of the
-    /// host name plus one, so that the pod raftkv-0 is node 1.
-    #[arg(long, env = "RAFTKV_ID", value_parser = id)]
-    pub id: NodeId,
-    /// Initial members of a new cluster, including this node. Must be the same on all nodes.
-    #[arg(long, env = "RAFTKV_MEMBERS", value_name = "ID=HOST:PORT,...", conflicts_with = "join")]
-    pub cluster: Option<String>,
+
     /// Join an existing cluster through these nodes.
-    #[arg(long, env = "RAFTKV_JOIN", value_name = "HOST:PORT,...", value_delimiter = ',')]
+    #[arg(long, env = "RAFTKV_JOIN", value_name = "HOST:PORT,...", value_delimiter = ',',
+          help_heading = MEMBERSHIP)]
     pub join: Vec<String>,
     /// With --join: replicate the log as a non-voting learner.
-    #[arg(long, env = "RAFTKV_LEARNER")]
+    #[arg(long, env = "RAFTKV_LEARNER", help_heading = MEMBERSHIP)]
     pub learner: bool,
     /// Do not rejoin automatically with a new data directory: wait for `kvcli member add` or
     /// `replace`.
-    #[arg(long, env = "RAFTKV_NO_REJOIN")]
+    #[arg(long, env = "RAFTKV_NO_REJOIN", help_heading = MEMBERSHIP)]
     pub no_rejoin: bool,
-    /// Data directory, created if missing.
-    #[arg(long, env = "RAFTKV_DATA", value_name = "DIR")]
-    pub data: std::path::PathBuf,
     /// Cluster name. Nodes and clients that give another name are refused.
-    #[arg(long, env = "RAFTKV_CLUSTER_NAME", default_value = "raftkv", value_name = "NAME")]
+    #[arg(long, env = "RAFTKV_CLUSTER_NAME", default_value = "raftkv", value_name = "NAME",
+          help_heading = MEMBERSHIP)]
     pub cluster_name: String,
+
     /// Listen address, if it differs from the advertised address. The IPv6 wildcard also accepts
     /// IPv4, even on a kernel without IPv6.
-    #[arg(long, env = "RAFTKV_LISTEN", value_name = "HOST:PORT")]
+    #[arg(long, env = "RAFTKV_LISTEN", value_name = "HOST:PORT", help_heading = ADDRESSES)]
     pub listen: Option<String>,
+    /// Address advertised to peers and clients, if it differs from --cluster and --listen.
+    #[arg(long, env = "RAFTKV_ADDRESS", value_name = "HOST:PORT", help_heading = ADDRESSES)]
+    pub address: Option<String>,
+    /// Override the addresses at which this node dials its peers, for example to use a tunnel.
+    #[arg(long, env = "RAFTKV_REACH", value_name = "ID=HOST:PORT,...", help_heading = ADDRESSES)]
+    pub reach: Option<String>,
     /// Serve HTTP (metrics, health, web UI) here instead of on the main port. Use the same port
     /// on all nodes, so that the web UI finds them.
-    #[arg(long, env = "RAFTKV_ADMIN_LISTEN", value_name = "HOST:PORT")]
+    #[arg(long, env = "RAFTKV_ADMIN_LISTEN", value_name = "HOST:PORT", help_heading = ADDRESSES)]
     pub admin_listen: Option<String>,
     /// Also serve probes and metrics here, and nothing else. They need no TLS and no login.
-    #[arg(long, env = "RAFTKV_METRICS_LISTEN", value_name = "HOST:PORT")]
+    #[arg(long, env = "RAFTKV_METRICS_LISTEN", value_name = "HOST:PORT", help_heading = ADDRESSES)]
     pub metrics_listen: Option<String>,
     /// Extra names to accept in the HTTP Host header, such as a load balancer's. IP addresses, this
     /// machine's name and the members' names are always accepted.
-    #[arg(long, env = "RAFTKV_HTTP_HOST", value_name = "HOST,...", value_delimiter = ',')]
+    #[arg(long, env = "RAFTKV_HTTP_HOST", value_name = "HOST,...", value_delimiter = ',',
+          help_heading = ADDRESSES)]
     pub http_host: Vec<String>,
-    /// Address advertised to peers and clients, if it differs from --cluster and --listen.
-    #[arg(long, env = "RAFTKV_ADDRESS", value_name = "HOST:PORT")]
-    pub address: Option<String>,
-    /// Override the addresses at which this node dials its peers, for example to use a tunnel.
-    #[arg(long, env = "RAFTKV_REACH", value_name = "ID=HOST:PORT,...")]
-    pub reach: Option<String>,
-    /// Heartbeat interval in milliseconds.
-    #[arg(
-        long,
-        env = "RAFTKV_HEARTBEAT_MS",
-        default_value_t = 50,
-        value_name = "MS",
-        value_parser = millis
-    )]
-    pub heartbeat_ms: u64,
-    /// Minimum election timeout in milliseconds. Each timeout is randomized up to twice this.
-    #[arg(
-        long,
-        env = "RAFTKV_ELECTION_MS",
-        default_value_t = 250,
-        value_name = "MS",
-        value_parser = millis
-    )]
-    pub election_ms: u64,
-    /// Maximum key size. Must be the same on all nodes, and cannot be changed later.
-    #[arg(long, env = "RAFTKV_MAX_KEY_BYTES", default_value_t = Limits::default().max_key_bytes,
-          value_name = "BYTES", value_parser = bytes)]
-    pub max_key_bytes: usize,
-    /// Maximum value size. Must be the same on all nodes, and cannot be changed later.
-    #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES",
-          default_value_t = Limits::default().max_value_bytes, value_name = "BYTES",
-          value_parser = bytes)]
-    pub max_value_bytes: usize,
-    /// Size of the watch history; kvcli history sets another while the cluster runs. With the
-    /// default size, the history grows into unused memory. This option must be the same on all
-    /// nodes, and cannot be changed later.
-    #[arg(long, env = "RAFTKV_HISTORY_BYTES",
-          default_value_t = Limits::default().history_bytes, value_name = "BYTES",
-          value_parser = bytes)]
-    pub history_bytes: usize,
+
+    #[command(flatten, next_help_heading = "Authentication")]
+    pub auth: auth::AuthArgs,
+    #[command(flatten, next_help_heading = "Encryption")]
+    pub tls: tls::TlsArgs,
+    #[command(flatten, next_help_heading = "Backups")]
+    pub backups: backups::BackupArgs,
+
     /// Memory that this node may use, if it shares the machine. The smallest member's limit
     /// determines the automatic quota (kvcli quota). Default: the lowest of RAM, cgroup limit and
     /// ulimit. A percentage, such as 33%, is that share of the default. 0: unlimited.
-    #[arg(long, env = "RAFTKV_MEMORY_LIMIT", value_name = "SIZE", value_parser = memory_size)]
+    #[arg(long, env = "RAFTKV_MEMORY_LIMIT", value_name = "SIZE", value_parser = memory_size,
+          help_heading = LIMITS)]
     pub memory_limit: Option<u64>,
     /// Maximum number of client connections, of all protocols together. Members, administrators and
     /// health probes have reserved ones besides. A low limit on open files lowers it.
     #[arg(long, env = "RAFTKV_MAX_CLIENTS", default_value_t = 10_000, value_name = "COUNT",
-          value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+          value_parser = clap::value_parser!(u32).range(1..=1_000_000), help_heading = LIMITS)]
     pub max_clients: u32,
-    /// Take a snapshot when the log has grown by this many bytes, or by the size of the last
-    /// snapshot if that is larger. -1: only on request (kvcli snapshot); the log grows until then.
-    #[arg(long, env = "RAFTKV_SNAPSHOT_LOG_BYTES", default_value_t = 64 << 20,
-          value_parser = bytes_or_never, allow_hyphen_values = true,
-          value_name = "BYTES")]
-    pub snapshot_log_bytes: i64,
-    /// Interval in seconds for verifying the checksums of the log and snapshots. 0: never.
-    #[arg(
-        long,
-        env = "RAFTKV_SCRUB",
-        default_value_t = 86400,
-        value_name = "SECONDS",
-        value_parser = seconds
-    )]
-    pub scrub: u64,
-    /// Interval in seconds for comparing the state of all replicas; the leader's setting applies.
-    /// 0: only on request (kvcli verify).
-    #[arg(long, env = "RAFTKV_VERIFY_INTERVAL", default_value_t = Kv::VERIFY_INTERVAL.as_secs(),
-          value_name = "SECONDS", value_parser = seconds)]
-    pub verify_interval: u64,
+    /// Maximum key size. Must be the same on all nodes, and cannot be changed later.
+    #[arg(long, env = "RAFTKV_MAX_KEY_BYTES", default_value_t = Limits::default().max_key_bytes,
+          value_name = "BYTES", value_parser = bytes, help_heading = LIMITS)]
+    pub max_key_bytes: usize,
+    /// Maximum value size. Must be the same on all nodes, and cannot be changed later.
+    #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES", default_value_t = Limits::default().max_value_bytes,
+          value_name = "BYTES", value_parser = bytes, help_heading = LIMITS)]
+    pub max_value_bytes: usize,
+    /// Size of the watch history, which by default grows into unused memory. Must be the same on
+    /// all nodes, and only `kvcli history` can change the size later.
+    #[arg(long, env = "RAFTKV_HISTORY_BYTES", default_value_t = Limits::default().history_bytes,
+          value_name = "BYTES", value_parser = bytes, help_heading = LIMITS)]
+    pub history_bytes: usize,
+
     /// Milliseconds of CPU time a Redis script may take, at most 3000; the leader's setting
     /// applies. Other writes wait while a script runs. 0: refuse all scripts.
     #[arg(long, env = "RAFTKV_SCRIPT_TIME_LIMIT", value_name = "MS", value_parser = script_millis,
-          default_value_t = Kv::SCRIPT_TIME_LIMIT.as_millis() as u64)]
+          default_value_t = Kv::SCRIPT_TIME_LIMIT.as_millis() as u64, help_heading = PROTOCOLS)]
     pub script_time_limit: u64,
     /// What plain Redis clients see while there is no leader. cluster: -CLUSTERDOWN, -TRYAGAIN and
     /// -UNKNOWN. standalone: -LOADING if nothing was executed, otherwise a closed connection. Queue
     /// workers retry only after those.
     #[arg(long, env = "RAFTKV_REDIS_OUTAGE_ERRORS", value_name = "KIND", default_value = "cluster",
-          value_parser = ["cluster", "standalone"])]
+          value_parser = ["cluster", "standalone"], help_heading = PROTOCOLS)]
     pub redis_outage_errors: String,
     /// The role that Redis clients see. actual: only the leader is the primary. primary: every node
     /// is, for clients that reach the cluster through one address and refuse a replica there.
     #[arg(long, env = "RAFTKV_REDIS_ROLE", value_name = "ROLE", default_value = "actual",
-          value_parser = ["actual", "primary"])]
+          value_parser = ["actual", "primary"], help_heading = PROTOCOLS)]
     pub redis_role: String,
-    /// Answer etcd's serializable reads from this node's own state, which may be out of date, also
-    /// without a quorum. With users, the leader must still confirm their permissions.
-    #[arg(long, env = "RAFTKV_ETCD_LOCAL_READS")]
-    pub etcd_local_reads: bool,
     /// Give keyspace events the names of Redis, and emit only these classes, such as KEA. By
     /// default all changes have events, and those of strings are set, del and expired.
-    #[arg(long, env = "RAFTKV_NOTIFY_KEYSPACE_EVENTS", value_name = "CLASSES")]
+    #[arg(long, env = "RAFTKV_NOTIFY_KEYSPACE_EVENTS", value_name = "CLASSES",
+          help_heading = PROTOCOLS)]
     pub notify_keyspace_events: Option<redis::EventClasses>,
+    /// Answer etcd's serializable reads from this node's own state, which may be out of date, also
+    /// without a quorum. With users, the leader must still confirm their permissions.
+    #[arg(long, env = "RAFTKV_ETCD_LOCAL_READS", help_heading = PROTOCOLS)]
+    pub etcd_local_reads: bool,
+
+    /// Heartbeat interval in milliseconds.
+    #[arg(long, env = "RAFTKV_HEARTBEAT_MS", default_value_t = 50, value_name = "MS",
+          value_parser = millis, help_heading = TUNING)]
+    pub heartbeat_ms: u64,
+    /// Minimum election timeout in milliseconds. Each timeout is randomized up to twice this.
+    #[arg(long, env = "RAFTKV_ELECTION_MS", default_value_t = 250, value_name = "MS",
+          value_parser = millis, help_heading = TUNING)]
+    pub election_ms: u64,
+    /// Take a snapshot when the log has grown by this many bytes, or by the size of the last
+    /// snapshot if that is larger. -1: only on request (kvcli snapshot); the log grows until then.
+    #[arg(long, env = "RAFTKV_SNAPSHOT_LOG_BYTES", default_value_t = 64 << 20,
+          value_parser = bytes_or_never, allow_hyphen_values = true, value_name = "BYTES",
+          help_heading = TUNING)]
+    pub snapshot_log_bytes: i64,
+    /// Interval in seconds for verifying the checksums of the log and snapshots. 0: never.
+    #[arg(long, env = "RAFTKV_SCRUB", default_value_t = 86400, value_name = "SECONDS",
+          value_parser = seconds, help_heading = TUNING)]
+    pub scrub: u64,
+    /// Interval in seconds for comparing the state of all replicas; the leader's setting applies.
+    /// 0: only on request (kvcli verify).
+    #[arg(long, env = "RAFTKV_VERIFY_INTERVAL", default_value_t = Kv::VERIFY_INTERVAL.as_secs(),
+          value_name = "SECONDS", value_parser = seconds, help_heading = TUNING)]
+    pub verify_interval: u64,
+
     /// Log requests and disk writes that take at least this many milliseconds. 0: never.
-    #[arg(
-        long,
-        env = "RAFTKV_SLOW_REQUEST",
-        default_value_t = 500,
-        value_name = "MS",
-        value_parser = millis
-    )]
+    #[arg(long, env = "RAFTKV_SLOW_REQUEST", default_value_t = 500, value_name = "MS",
+          value_parser = millis, help_heading = LOGGING)]
     pub slow_request: u64,
     /// Format of the log on standard error.
-    #[arg(long, env = "RAFTKV_LOG_FORMAT", value_enum, default_value = "text")]
+    #[arg(long, env = "RAFTKV_LOG_FORMAT", value_enum, default_value = "text",
+          help_heading = LOGGING)]
     pub log_format: LogFormat,
-    #[command(flatten)]
-    pub backups: backups::BackupArgs,
-    #[command(flatten)]
-    pub tls: tls::TlsArgs,
-    #[command(flatten)]
-    pub auth: auth::AuthArgs,
 }
 
 impl Args {

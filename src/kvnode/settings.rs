@@ -22,6 +22,10 @@ use crate::input::quote;
 /// Options that are not allowed in the config file.
 const FLAGS_ONLY: [&str; 4] = ["dev", "config", "check_config", "print_config"];
 
+const NO_PORT_OPTION: &str = "there is no option --port. A node listens on its own address in \
+    --cluster, as in --id 1 --cluster 1=127.0.0.1:7000. With --dev or --join, or to listen on \
+    another address, use --listen HOST:PORT";
+
 pub(super) enum Action {
     Run(Args),
     Check(Args),
@@ -31,6 +35,10 @@ pub(super) enum Action {
 /// Reads this process's settings. Exits on a usage error or after printing help.
 pub(super) fn read() -> Result<Action, String> {
     let words: Vec<OsString> = env::args_os().collect();
+    if words.iter().any(is_port_option) {
+        return Err(NO_PORT_OPTION.into());
+    }
+
     // The help would otherwise print the variables' values, one of which may be a misplaced secret.
     let mut command =
         Args::command().mut_args(|option| with_lenient_variable(option).hide_env_values(true));
@@ -76,6 +84,12 @@ pub(super) fn read() -> Result<Action, String> {
         args.auth.check_variable(args.is_first_start())?;
     }
     Ok(if args.check_config { Action::Check(args) } else { Action::Run(args) })
+}
+
+/// Whether the word is the option with which other servers choose their port.
+fn is_port_option(word: &OsString) -> bool {
+    let name = word.to_str().and_then(|word| word.split('=').next());
+    matches!(name, Some("--port" | "-p"))
 }
 
 /// Accepts 1, 0, yes, no, on and off in the environment variable of a boolean option, and treats an
