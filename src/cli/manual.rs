@@ -4,7 +4,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory};
 
 use super::args::Args;
 use super::bench;
-use super::commands::catalog::COMMANDS;
+use super::commands::catalog;
 use super::parse::spec::{COMMON, Opt, Spec};
 
 /// Describes `kvcli`.
@@ -20,7 +20,7 @@ pub fn command() -> Command {
         .disable_help_subcommand(true)
         .about(about)
         .args(options)
-        .subcommands(COMMANDS.iter().map(subcommand))
+        .subcommands(catalog::commands().map(subcommand))
         .subcommand(bench)
 }
 

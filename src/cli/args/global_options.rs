@@ -4,7 +4,7 @@
 use clap::{CommandFactory, Parser};
 
 use super::Args;
-use crate::cli::commands::catalog::COMMANDS;
+use crate::cli::commands::catalog;
 use crate::cli::commands::database;
 use crate::cli::parse::invocation::Invocation;
 
@@ -47,7 +47,7 @@ fn a_command_refuses_a_global_option_only_if_it_would_act_against_it() {
         let is_refused = args.check_for_bench().is_err();
         let would_write_elsewhere = was_always_refused("bench", args.db) || args.backup.is_some();
         assert_eq!(is_refused, would_write_elsewhere, "{args:?}");
-        for spec in COMMANDS.iter().filter(|it| !was_always_refused(it.name, args.db)) {
+        for spec in catalog::commands().filter(|it| !was_always_refused(it.name, args.db)) {
             for line in spec.examples {
                 let command = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
                 database::resolve(&command, args.db).expect(line);

@@ -22,16 +22,11 @@ const MAX_RATE: f64 = 10_000_000.0;
 
 /// Generate load and measure throughput and latency.
 ///
-/// In closed loop, the default, each client sends a request as soon as it has an answer: this finds
-/// the highest throughput. With --rate, requests are due at fixed times (open loop). Latency counts
-/// from when a request was due, even if it had to wait for a free client, so that a pause of the
-/// cluster shows in every request that was due during the pause.
+/// By default, each client sends a request as soon as it has an answer: this finds the highest
+/// throughput. With --rate, latency counts from when a request was due, so a pause of the cluster
+/// shows in every request that it delays. Clients retry until --timeout, like those of the library.
 ///
-/// Clients behave like those of the library: each has a session, numbers its writes, finds the
-/// leader, and repeats lost writes under the same number until --timeout. One thread drives all
-/// clients, unless --threads gives each its own.
-///
-/// The benchmark writes to keys that begin with --prefix, and does not remove them.
+/// The benchmark does not remove the keys that it writes.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "kvcli bench", after_help = AFTER_HELP)]
 pub struct Args {
@@ -43,9 +38,7 @@ pub struct Args {
     #[arg(short = 'C', long, value_name = "N")]
     pub connections: Option<usize>,
 
-    /// Give each client its own blocking thread and connection
-    ///
-    /// Most applications work this way. It costs more CPU than one event loop for all clients.
+    /// Give each client its own blocking thread and connection, which costs more CPU
     #[arg(long, conflicts_with_all = ["connections", "in_flight"])]
     pub threads: bool,
 
@@ -53,15 +46,15 @@ pub struct Args {
     #[arg(short = 'P', long, visible_alias = "pipeline", value_name = "N", default_value_t = 1)]
     pub in_flight: usize,
 
-    /// The kinds of requests with their weights: put, append, get, delete, txn (four puts at once)
+    /// Weights of the requests: put, append, get, delete, txn (four puts at once)
     #[arg(short, long, value_name = "KIND=WEIGHT,...", default_value = "put")]
     pub mix: Mix,
 
-    /// The size of the values that are put or appended, in bytes; also 4k, 1m
+    /// Value size; also 4k, 1m
     #[arg(short, long, value_name = "BYTES", default_value = "128", value_parser = size)]
     pub value_size: usize,
 
-    /// The size of the keys, in bytes
+    /// Key size
     #[arg(long, value_name = "BYTES", default_value = "16", value_parser = size)]
     pub key_size: usize,
 
@@ -81,7 +74,7 @@ pub struct Args {
     #[arg(long, value_name = "TEXT", default_value = "b")]
     pub prefix: String,
 
-    /// How long to measure, in seconds
+    /// How long to measure
     #[arg(short, long, value_name = "SECONDS", default_value = "10", value_parser = seconds)]
     pub seconds: Duration,
 
@@ -89,7 +82,7 @@ pub struct Args {
     #[arg(short = 'n', long, value_name = "N", conflicts_with = "seconds", value_parser = count)]
     pub count: Option<u64>,
 
-    /// Warm-up time before measuring, in seconds
+    /// Warm-up time before measuring
     #[arg(short, long, value_name = "SECONDS", default_value = "1", value_parser = seconds_or_none)]
     pub warm_up: Duration,
 
@@ -97,15 +90,15 @@ pub struct Args {
     #[arg(short, long, value_name = "PER_SECOND")]
     pub rate: Option<f64>,
 
-    /// Put every key once before anything is measured
+    /// Put every key once before measuring
     #[arg(long)]
     pub prefill: bool,
 
-    /// The seed from which requests, keys and values are drawn
+    /// Random seed for requests, keys and values
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
 
-    /// Write the report as JSON into a file; - writes it to standard output instead of the text
+    /// Write the report as JSON; - replaces the text on standard output
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
 
@@ -115,21 +108,16 @@ pub struct Args {
 }
 
 const AFTER_HELP: &str = "\
-Options such as --cluster and --timeout come before the word bench; there, -o raw writes the report
-as one line of name=value words, and -o json as JSON.
+--cluster, --timeout and -o come before the word bench. With -o raw, the report is one line of
+name=value words.
 
-  kvcli bench -c 64                                   64 clients put, one request each
-  kvcli bench -c 256 -C 8 -s 30                       256 requests in flight over 8 connections
-  kvcli bench -c 64 --threads                         64 threads, each with a connection
-  kvcli bench -c 64 -m get -k 1m --prefill            reads of a million keys
-  kvcli bench -c 64 -m put=50,get=50 -d zipfian -k 1m --prefill --svg mixed.svg
-  kvcli bench -c 64 --rate 20000                      latency at 20,000 requests a second
+  kvcli bench -c 64 -m put=50,get=50 -k 1m --prefill
 
-The longest gap is the longest time between two successes of one client, and of all: the pause that
-a failing leader causes. Appends make values longer and longer: use enough keys.
+The longest gap is the longest time between two successes, of one client and of all: the pause that
+a failing leader causes. Appends keep growing the values, so use enough keys.
 
-Exit codes: 0 measured; 2 wrong usage; 3 no request succeeded; 130 Ctrl-C, after which the report of
-what was measured until then is still written.";
+Exit codes: 0 measured; 2 wrong usage; 3 no request succeeded; 130 Ctrl-C, after which the report is
+still written.";
 
 /// The key distribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

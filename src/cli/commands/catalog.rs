@@ -12,9 +12,7 @@ use crate::redis::names;
 
 /// Finds a command by one of its names, in upper or lower case.
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
-    COMMANDS
-        .iter()
-        .find(|spec| spec.names().any(|known| known.as_bytes().eq_ignore_ascii_case(name)))
+    commands().find(|spec| spec.names().any(|known| known.as_bytes().eq_ignore_ascii_case(name)))
 }
 
 /// What to do instead, for words that users know from other tools.
@@ -33,6 +31,8 @@ const ADVICE: &[(&[&str], &str)] = &[
         "use status for each node's log index, or watch for changes to keys; kvnode writes its \
          messages to standard error",
     ),
+    // It does not clear the screen as in redis-cli, because in a `txn` the same word deletes keys.
+    (&["clear", "cls"], "press Ctrl-L to clear the screen; to delete keys, see help delete"),
     (&["auth", "login"], "to log in, start kvcli with --user NAME; to add users, see help user"),
     (&["kvcli"], "omit the word kvcli, and give options such as --cluster when you start it"),
 ];
@@ -46,7 +46,7 @@ pub(crate) fn advice(name: &[u8]) -> Option<&'static str> {
 /// The error for a name that [`find`] does not know. An exact Redis command is no typo, even if it
 /// resembles a command of kvcli, as `hset` resembles `set`.
 pub(crate) fn unknown(name: &[u8]) -> String {
-    let command_names = COMMANDS.iter().flat_map(Spec::names);
+    let command_names = commands().flat_map(Spec::names);
     let hint = if let Some(advice) = advice(name) {
         advice.to_string()
     } else if names::is_served(name) {
@@ -62,48 +62,66 @@ pub(crate) fn unknown(name: &[u8]) -> String {
     format!("unknown command {}: {hint}", lexer::excerpt(name))
 }
 
+/// The commands for one task, which help lists under one heading.
+pub struct Group {
+    /// The heading.
+    pub title: &'static str,
+    /// The commands, in the order in which help lists them.
+    pub commands: &'static [Spec],
+}
+
 /// All commands, in the order in which help lists them.
-pub static COMMANDS: &[Spec] = &[
-    keys::GET,
-    show::SPEC,
-    keys::PUT,
-    keys::APPEND,
-    keys::INCR,
-    keys::DECR,
-    keys::DELETE,
-    keys::CAS,
-    keys::SCAN,
-    database::COUNT,
-    txn::SPEC,
-    ttl::EXPIRE,
-    ttl::PERSIST,
-    ttl::TTL,
-    lease::SPEC,
-    watch::SPEC,
-    lock::LOCK,
-    lock::ELECT,
-    lock::HOLDER,
-    nodes::STATUS,
-    top::SPEC,
-    doctor::SPEC,
-    verify::SPEC,
-    quota::SPEC,
-    history::SPEC,
-    nodes::TRANSFER,
-    nodes::SNAPSHOT,
-    backup::args::BACKUP,
-    backup::args::RESTORE,
-    backup::args::UNDO,
-    migrate::export::SPEC,
-    migrate::import::SPEC,
-    member::args::SPEC,
-    user::args::SPEC,
-    tls::SPEC,
-    database::SELECT,
-    TIMING,
-    OUTPUT,
-    HELP,
-    EXIT,
+pub fn commands() -> impl Iterator<Item = &'static Spec> {
+    GROUPS.iter().flat_map(|group| group.commands)
+}
+
+/// The only list of the commands, so each command has a group.
+pub static GROUPS: &[Group] = &[
+    Group {
+        title: "Basics",
+        commands: &[keys::GET, keys::PUT, keys::APPEND, keys::DELETE, keys::SCAN],
+    },
+    Group {
+        title: "More on keys",
+        commands: &[
+            show::SPEC,
+            database::COUNT,
+            keys::INCR,
+            keys::DECR,
+            keys::CAS,
+            txn::SPEC,
+            watch::SPEC,
+        ],
+    },
+    Group { title: "Expiry", commands: &[ttl::EXPIRE, ttl::PERSIST, ttl::TTL, lease::SPEC] },
+    Group { title: "Locks and elections", commands: &[lock::LOCK, lock::ELECT, lock::HOLDER] },
+    Group {
+        title: "Monitoring",
+        commands: &[nodes::STATUS, top::SPEC, doctor::SPEC, verify::SPEC],
+    },
+    Group {
+        title: "Administration",
+        commands: &[
+            member::args::SPEC,
+            nodes::TRANSFER,
+            nodes::SNAPSHOT,
+            quota::SPEC,
+            history::SPEC,
+            user::args::SPEC,
+            tls::SPEC,
+        ],
+    },
+    Group {
+        title: "Backup and migration",
+        commands: &[
+            backup::args::BACKUP,
+            backup::args::RESTORE,
+            backup::args::UNDO,
+            migrate::export::SPEC,
+            migrate::import::SPEC,
+        ],
+    },
+    Group { title: "Shell", commands: &[database::SELECT, TIMING, OUTPUT, HELP, EXIT] },
 ];
 
 const TIMING: Spec = Spec {
@@ -111,7 +129,7 @@ const TIMING: Spec = Spec {
     usage: "timing on|off",
     summary: "show the latency of each command",
     details: "The latency includes all retries and redirects.",
-    examples: &["timing on", "timing off"],
+    examples: &["timing on"],
     operands: &[Operand::OneOf(&["on", "off"])],
     required: 1,
     build: |arguments| match &*arguments.required("on or off")? {
@@ -126,10 +144,9 @@ const OUTPUT: Spec = Spec {
     name: "output",
     usage: "output raw|json|table",
     summary: "set the output format",
-    details: "raw prints plain values and lines for scripts. json prints one object per line; \
-              non-UTF-8 bytes appear as {\"base64\": \"...\"}. table is human-readable. Add -o to \
-              a command to override the format once.",
-    examples: &["output json", "output table"],
+    details: "raw prints plain values for scripts, and table is for people. json prints one object \
+              per line; non-UTF-8 bytes appear as {\"base64\": \"...\"}.",
+    examples: &["output json"],
     operands: &[Operand::OneOf(Format::NAMES)],
     required: 1,
     build: |arguments| Format::parse(&arguments.required("the format")?).map(Command::Output),
@@ -141,7 +158,7 @@ const HELP: Spec = Spec {
     aliases: &["?"],
     usage: "help [COMMAND]",
     summary: "show help for a command, or list all",
-    examples: &["help", "help scan"],
+    examples: &["help scan"],
     operands: &[Operand::Command],
     build: |arguments| match arguments.operand() {
         None => Ok(Command::Help(None)),

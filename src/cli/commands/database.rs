@@ -22,12 +22,11 @@ pub const SELECT: Spec = Spec {
     name: "select",
     usage: "select N",
     summary: "select the database for later commands",
-    details: "There are 16 databases, 0 to 15, the same that Redis clients see. Add --db N to a \
-              command to override the selection once. Leases, locks and watches exist only in \
-              database 0. quota and the grants of user hold for the selected database; after \
-              select 0 they need --db 0. admin and backup cover all databases, so they cannot be \
+    details: "The databases are 0 to 15, as Redis clients see them. Leases, locks and watches \
+              exist only in database 0. quota and the grants of user hold for the selected \
+              database; after select 0 they need --db 0. The rights admin and backup cannot be \
               granted after select. In a pipe, an invalid select ends kvcli.",
-    examples: &["select 3", "select 0"],
+    examples: &["select 3"],
     operands: &[Operand::Value],
     required: 1,
     build: |arguments| values::database(&arguments.required("N")?).map(Command::Select),
@@ -39,7 +38,7 @@ pub const COUNT: Spec = Spec {
     aliases: &["dbsize"],
     usage: "count",
     summary: "count the keys of a database",
-    examples: &["count", "count --db 3"],
+    examples: &["count"],
     options: &[DB],
     build: |_| Ok(Command::Count),
     ..Spec::BASE

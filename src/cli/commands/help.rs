@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::catalog::COMMANDS;
+use super::catalog::{self, GROUPS, Group};
 use crate::cli::output::Answer;
 use crate::cli::parse::spec::{COMMON, Opt, Spec};
 
@@ -15,10 +15,10 @@ A word after -- is never an option. # starts a comment line."#;
 
 /// Help for the named command, or the list of all commands.
 pub fn answer(name: Option<&str>) -> Answer {
-    match COMMANDS.iter().find(|spec| Some(spec.name) == name) {
+    match catalog::commands().find(|spec| Some(spec.name) == name) {
         None => Answer::Help {
             long: format!("{}\n\n{GRAMMAR}\n\nRun help COMMAND for details.", list()),
-            short: COMMANDS.iter().map(|spec| spec.name).collect::<Vec<_>>().join(" "),
+            short: catalog::commands().map(|spec| spec.name).collect::<Vec<_>>().join(" "),
         },
         Some(spec) => {
             Answer::Help { long: explain(spec), short: format!("{}: {}", spec.usage, spec.summary) }
@@ -26,10 +26,14 @@ pub fn answer(name: Option<&str>) -> Answer {
     }
 }
 
-/// Lists all commands: a line for each, with its name and summary.
+/// Lists all commands under the headings of their groups, each with its summary.
 pub fn list() -> String {
     let line = |spec: &Spec| format!("  {:<10}{}", spec.name, spec.summary);
-    COMMANDS.iter().map(line).collect::<Vec<_>>().join("\n")
+    let group = |group: &Group| {
+        let lines: Vec<_> = group.commands.iter().map(line).collect();
+        format!(" {}:\n{}", group.title, lines.join("\n"))
+    };
+    GROUPS.iter().map(group).collect::<Vec<_>>().join("\n\n")
 }
 
 fn explain(spec: &Spec) -> String {
@@ -94,14 +98,22 @@ mod tests {
     #[test]
     fn help_lists_every_command() {
         let text = long(None);
-        for spec in COMMANDS {
+        for spec in catalog::commands() {
             assert!(text.contains(spec.summary), "{}", spec.name);
         }
     }
 
     #[test]
+    fn help_begins_with_the_basic_commands() {
+        let text = long(None);
+        let (basics, _) = text.split_once("\n\n").unwrap();
+        let names = basics.lines().filter_map(|line| line.split_whitespace().next());
+        assert_eq!(Vec::from_iter(names), ["Basics:", "get", "put", "append", "delete", "scan"]);
+    }
+
+    #[test]
     fn command_help_shows_usage_options_and_examples_on_short_lines() {
-        for spec in COMMANDS {
+        for spec in catalog::commands() {
             let text = long(Some(spec.name));
             let parts = spec.options.iter().map(|option| option.name);
             for part in parts.chain([spec.usage]).chain(spec.examples.iter().copied()) {

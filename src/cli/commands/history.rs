@@ -10,18 +10,19 @@ use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Spec};
 use crate::client::Clerk;
 use crate::kv::Transaction;
+use crate::plural::counted;
 use crate::wire::replica::gauge;
 
 pub const SPEC: Spec = Spec {
     name: "history",
     usage: "history [SIZE|default]",
     summary: "show or set the size of the watch history",
-    details: "The history holds the latest changes, for watches and for etcd's reads of past \
-              revisions. By default it grows into unused memory. A fixed SIZE is in \
-              bytes, or has a unit such as MB or GiB. It is at least 1MiB, and at most 4GiB or an \
-              eighth of the smallest member's memory. A smaller size drops the oldest changes at \
-              once. default returns to kvnode's --history-bytes. Changes need an administrator.",
-    examples: &["history", "history 256MiB", "history default"],
+    details: "The history holds the latest changes, for watches and etcd's reads of past \
+              revisions. By default it grows into unused memory. SIZE is at least 1MiB, and at \
+              most 4GiB or an eighth of the smallest member's memory. A smaller size drops the \
+              oldest changes at once. default returns to kvnode's --history-bytes. Changes need an \
+              administrator.",
+    examples: &["history 256MiB"],
     operands: &[Operand::OneOf(&["default"])],
     build: |arguments| Args::parse(arguments).map(Command::History),
     ..Spec::BASE
@@ -99,7 +100,6 @@ impl Forms for Usage {
 
     fn table(&self) -> String {
         let (used, limit) = (size(self.used), size(self.size));
-        let plural = if self.changes == 1 { "" } else { "s" };
-        format!("{used} of {limit} used, by {} change{plural}", self.changes)
+        format!("{used} of {limit} used, by {}", counted(self.changes, "change", "changes"))
     }
 }

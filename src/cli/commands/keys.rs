@@ -15,12 +15,10 @@ pub const GET: Spec = Spec {
     name: "get",
     usage: "get KEY",
     summary: "read a value",
-    details: "The read is linearizable: it sees every write acknowledged before it began. A \
-              missing key prints (missing); a single command prints nothing on standard output and \
-              exits with 1. With -o raw, the default outside a terminal, a single command prints \
-              the exact bytes of the value. --meta adds the version (writes since creation), the \
-              creation and modification revisions, and the TTL.",
-    examples: &["get colour", "get \"two words\"", r#"get "\x00\xff""#, "get colour --meta"],
+    details: "The read is linearizable. A missing key prints (missing); a single command prints \
+              nothing on standard output and exits with 1. With -o raw, a single command prints \
+              the value's exact bytes. The version counts the writes since the key's creation.",
+    examples: &["get colour"],
     options: &[Opt::flag("--meta", "also show version, revisions and TTL"), DB],
     operands: &[Operand::Key],
     required: 1,
@@ -37,20 +35,10 @@ pub const PUT: Spec = Spec {
     aliases: &["set"],
     usage: "put KEY VALUE | put KEY --file PATH",
     summary: "set a value",
-    details: "The write is applied once, even if kvcli retries it. With --if-version N, it \
-              succeeds only if the key has that version (see get --meta; 0 means missing), and \
-              prints the new version. Otherwise it prints the current version and exits with 1. \
-              Each put replaces the key's TTL or lease; without either, the key never expires.",
-    examples: &[
-        "put colour green",
-        "put colour 'light green'",
-        r#"put blob "\x00\xff""#,
-        "put -- -key -value",
-        "put licence --file /usr/share/common-licenses/GPL-3",
-        "put config new --if-version 3",
-        "put token x7f --ttl 10m",
-        "put services/web/1 10.0.0.5:80 --lease 812",
-    ],
+    details: "The write is applied once, even if kvcli retries it. Without --ttl or --lease, the \
+              key no longer expires. --if-version prints the new version; on a mismatch it prints \
+              the current one and exits with 1.",
+    examples: &["put colour 'light green'", "put -- -key -value", "put token x7f --ttl 10m"],
     options: &[
         FILE,
         Opt::taking("--if-version", "N", "only if the key has this version; 0: if it is missing"),
@@ -80,7 +68,7 @@ pub const APPEND: Spec = Spec {
     usage: "append KEY VALUE | append KEY --file PATH",
     summary: "append to a value",
     details: "A missing key counts as empty. Prints the new length in bytes.",
-    examples: &["append word s", r#"append log "one line\n""#],
+    examples: &["append log \"one line\\n\""],
     options: &[FILE, DB],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
@@ -97,7 +85,7 @@ pub const INCR: Spec = Spec {
     summary: "increment an integer",
     details: "The value must be a decimal 64-bit integer; a missing key counts as 0. Prints the \
               new value. On overflow nothing changes. The TTL is kept.",
-    examples: &["incr visits", "incr visits 10"],
+    examples: &["incr visits 10"],
     options: &[DB],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
@@ -113,7 +101,7 @@ pub const DECR: Spec = Spec {
     usage: "decr KEY [BY]",
     summary: "decrement an integer",
     details: "Like incr, but subtracts BY.",
-    examples: &["decr stock", "decr stock 10"],
+    examples: &["decr stock"],
     options: &[DB],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
@@ -131,16 +119,10 @@ pub const DELETE: Spec = Spec {
     usage: "delete KEY... | delete --prefix P | delete [--from A] [--to B] | delete --all",
     summary: "delete keys",
     details: "Prints the number of keys deleted. Listed keys are deleted one by one, so a failure \
-              may leave some; use txn to delete them atomically. A prefix or range is deleted in \
-              atomic batches of up to 10,000 keys. An empty prefix is refused: --all deletes \
-              every key of the database. At a terminal it asks for confirmation; add </dev/null to \
-              skip that.",
-    examples: &[
-        "delete colour",
-        "delete colour shape 'two words'",
-        "delete --prefix user/7/",
-        "delete --from a --to b",
-    ],
+              may leave some; txn deletes them atomically. A prefix or range is deleted in atomic \
+              batches of up to 10,000 keys. An empty prefix is refused. At a terminal, --all asks \
+              for confirmation; add </dev/null to skip that.",
+    examples: &["delete --prefix user/7/"],
     options: &[
         Opt::taking("--prefix", "P", "all keys with this prefix"),
         Opt::taking("--from", "KEY", "the first key of a range, inclusive"),
@@ -158,9 +140,9 @@ pub const CAS: Spec = Spec {
     name: "cas",
     usage: "cas KEY EXPECTED NEW | cas KEY --missing NEW",
     summary: "compare and swap a value",
-    details: "If the current value is not EXPECTED, changes nothing, prints the current value and \
-              exits with 1. With --missing, the key must not exist.",
-    examples: &["cas colour green blue", "cas lock --missing me"],
+    details: "If the current value is not EXPECTED, changes nothing, prints that value and exits \
+              with 1.",
+    examples: &["cas colour green blue"],
     options: &[Opt::flag("--missing", "the key must not exist yet"), DB],
     operands: &[Operand::Key, Operand::Value, Operand::Value],
     required: 2,
@@ -172,17 +154,10 @@ pub const SCAN: Spec = Spec {
     name: "scan",
     usage: "scan [PREFIX] | scan [--from A] [--to B]",
     summary: "read keys and values in order",
-    details: "Reads keys with PREFIX, or from A (inclusive) to B (exclusive), in byte order. \
-              A table at a terminal has one page, unless --limit or --all is given; any other \
-              output has all keys. Each page is linearizable, but writes may occur between pages. \
-              With -o raw, each line is KEY VALUE, quoted if needed; prefix it with put to restore \
-              the key.",
-    examples: &[
-        "scan",
-        "scan user/ --limit 10",
-        "scan --from a --to b --keys",
-        "scan --all -o raw",
-    ],
+    details: "Keys are in byte order. A table at a terminal has one page, unless --limit or --all \
+              is given; any other output has all keys. Each page is linearizable, but writes may \
+              occur between pages. With -o raw, each line is KEY VALUE, quoted as put expects.",
+    examples: &["scan user/ --limit 10"],
     options: &[
         Opt::taking("--prefix", "PREFIX", "the same as the argument PREFIX"),
         Opt::taking("--from", "KEY", "the first key, inclusive"),

@@ -16,6 +16,7 @@ use crate::cli::parse::values::{duration, lease_id};
 use crate::cli::parse::{duration, lexer};
 use crate::client::{Clerk, Error};
 use crate::kv::{Lease, LeaseId};
+use crate::plural::counted;
 
 /// The `lease` command.
 pub const SPEC: Spec = Spec {
@@ -23,17 +24,11 @@ pub const SPEC: Spec = Spec {
     aliases: &["leases"],
     usage: "lease grant|keep|revoke|list|show [TIME|ID]",
     summary: "manage leases",
-    details: "grant creates a lease with a TTL of TIME and prints its ID, for put --lease. keep \
-              renews it until Ctrl-C and prints its TTL. revoke prints the number of keys deleted. \
-              When a lease expires or is revoked, its keys are deleted atomically. Exits with 1 if \
-              the lease does not exist or keep loses it.",
-    examples: &[
-        "lease grant 30s",
-        "lease keep 812",
-        "lease revoke 812",
-        "lease list",
-        "lease show 812",
-    ],
+    details: "grant TIME prints the ID of a new lease, for put --lease. keep renews it until \
+              Ctrl-C and prints its TTL. revoke prints the number of keys deleted. When a lease \
+              expires or is revoked, its keys are deleted atomically. Exits with 1 if the lease \
+              does not exist or keep loses it.",
+    examples: &["lease grant 30s", "lease keep 812"],
     options: &[Opt::flag("--once", "keep: renew the lease once"), DB_0],
     operands: &[Operand::OneOf(SUBCOMMANDS), Operand::Value],
     required: 1,
@@ -189,7 +184,9 @@ impl Forms for LeaseReply {
         match self {
             LeaseReply::Granted(id) => format!("lease {id}"),
             LeaseReply::Renewed(ttl) => format!("renewed, TTL {}", duration::shown(*ttl)),
-            LeaseReply::Revoked(keys) => format!("revoked, {keys} keys removed"),
+            LeaseReply::Revoked(keys) => {
+                format!("revoked, {} removed", counted(keys, "key", "keys"))
+            }
             LeaseReply::Leases(leases) if leases.is_empty() => "(empty)".into(),
             LeaseReply::Leases(leases) => {
                 let mut table = new_table();
@@ -202,7 +199,8 @@ impl Forms for LeaseReply {
             }
             LeaseReply::Lease(lease, keys) => {
                 let [ttl, left] = times(lease);
-                let mut lines = vec![format!("TTL {ttl}, {left} left, {} keys", lease.keys)];
+                let count = counted(lease.keys, "key", "keys");
+                let mut lines = vec![format!("TTL {ttl}, {left} left, {count}")];
                 lines.extend(keys.iter().map(|key| lexer::word(key).into_owned()));
                 lines.join("\n")
             }

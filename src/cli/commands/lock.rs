@@ -48,19 +48,15 @@ pub const LOCK: Spec = Spec {
     name: "lock",
     usage: "lock NAME -- COMMAND...",
     summary: "run a program while holding a lock",
-    details: "Acquires the lock in FIFO order, runs COMMAND, releases the lock, and exits with \
-              COMMAND's exit code, or with 1 if --wait expires. RAFTKV_TOKEN holds the fencing \
-              token, which increases with each holder: pass it to the protected resource, which \
-              should reject lower ones. The key RAFTKV_LOCK_KEY exists while the lock is held, so \
-              txn if exists \"$RAFTKV_LOCK_KEY\" then ... guards a write. If renewal fails, kvcli \
-              terminates COMMAND and its descendants before the lock expires (SIGTERM with a \
-              quarter of --ttl left, then SIGKILL) and exits with 4. They are also killed if kvcli \
-              is killed, or stays stopped until the lock is about to expire. SIGINT, SIGTERM and \
-              SIGHUP are forwarded to COMMAND.",
-    examples: &[
-        "lock backup -- /usr/local/bin/backup --full",
-        "lock backup --wait 5s --ttl 30s -- sh -c 'echo $RAFTKV_TOKEN'",
-    ],
+    details: "Acquires the lock in FIFO order, and exits with COMMAND's exit code, or with 1 if \
+              --wait expires. RAFTKV_TOKEN holds the fencing token, which increases with each \
+              holder: the protected resource should reject lower ones. The key RAFTKV_LOCK_KEY \
+              exists while the lock is held, so txn if exists \"$RAFTKV_LOCK_KEY\" then ... guards \
+              a write. If renewal fails, kvcli terminates COMMAND and its descendants before the \
+              lock expires (SIGTERM with a quarter of --ttl left, then SIGKILL) and exits with 4. \
+              They are also killed if kvcli is killed, or stays stopped until the lock is about to \
+              expire. SIGINT, SIGTERM and SIGHUP are forwarded to COMMAND.",
+    examples: &["lock backup --wait 5s -- /usr/local/bin/backup"],
     options: OPTIONS,
     operands: &[Operand::Value, Operand::Program],
     required: 1,
@@ -95,9 +91,8 @@ pub const HOLDER: Spec = Spec {
     aliases: &["leader"],
     usage: "holder NAME",
     summary: "show a lock's holder or an election's leader",
-    details: "Prints the holder's value and fencing token. If the lock is not held, prints (free) \
-              and exits with 1.",
-    examples: &["holder backup", "leader scheduler"],
+    details: "Prints the holder's value and fencing token, or else (free) with exit code 1.",
+    examples: &["holder backup"],
     options: &[DB_0],
     operands: &[Operand::Value],
     required: 1,

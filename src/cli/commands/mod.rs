@@ -1,7 +1,7 @@
 //! The commands: one file or directory for each command or family, with its syntax, help and logic.
 //!
-//! `catalog` lists them all. To add a command, give it a `Spec`, a variant of `Command`, and
-//! an arm in `dispatch`, which executes those that only call the client.
+//! To add a command, give it a `Spec`, a place in one of the groups of `catalog`, a variant of
+//! `Command`, and an arm in `dispatch`, which executes those that only call the client.
 
 pub mod backup;
 pub mod catalog;

@@ -15,15 +15,14 @@ pub const STATUS: Spec = Spec {
     name: "status",
     usage: "status [-v] [--wait [--release [ID=]RELEASE]]",
     summary: "show the status of every node",
-    details: "Works without a leader or quorum. Unreachable nodes are listed with the error. Exits \
-              with 3 if no quorum responds; nodes that lost their data do not count. --wait exits \
-              with 0 once every member answers, follows the leader and has caught up, and with 3 \
-              after --timeout. Nodes before 0.10.0 do not report their release: it is unknown in \
-              raw output, and null in JSON. -v adds batch latencies over the last 10 to 20 \
-              seconds, by stage: queue (waiting for the log writer), write and sync (of the log), \
-              round (replication round trip, including the follower's disk), heartbeat (round trip \
-              for reads), apply and reply.",
-    examples: &["status", "status -v", "status -o json", "status --wait --release 2=0.10.0"],
+    details: "Works without a leader. Exits with 3 if no quorum responds; nodes that lost their \
+              data do not count. --wait exits with 0 once every member follows the leader and has \
+              caught up, and with 3 after --timeout. The release of nodes before 0.10.0 is \
+              unknown, or null in JSON. -v shows batch latencies over the last 10 to 20 seconds, \
+              by stage: queue (waiting for the log writer), write and sync (of the log), round \
+              (replication, including the follower's disk), heartbeat (round trip for reads), \
+              apply and reply.",
+    examples: &["status --wait --release 2=0.10.0"],
     options: &[
         Opt {
             short: Some("-v"),
@@ -43,9 +42,9 @@ pub const TRANSFER: Spec = Spec {
     name: "transfer",
     usage: "transfer [ID]",
     summary: "transfer leadership to another node",
-    details: "Leadership goes to the node with this id, or without an id to the node whose log is \
-              most up to date. Waits until that node leads, and exits with 4 after --timeout.",
-    examples: &["transfer", "transfer 2"],
+    details: "Without an ID, the node whose log is most up to date takes over. Waits until it \
+              leads, and exits with 4 after --timeout.",
+    examples: &["transfer 2"],
     operands: &[Operand::Value],
     build: |arguments| {
         let to = node_id(arguments)?;
@@ -58,11 +57,11 @@ pub const SNAPSHOT: Spec = Spec {
     name: "snapshot",
     usage: "snapshot [ID]",
     summary: "take a snapshot now",
-    details: "Snapshots one node or all, and waits until the snapshots are durable. Works without \
-              a leader. A node whose snapshot is current takes no new one. Exits with 3 if a node \
-              is unreachable or cannot write, and with 4 after --timeout without progress; the \
-              nodes then keep writing. To get a file, use kvcli backup.",
-    examples: &["snapshot", "snapshot 2"],
+    details: "Snapshots one node or all, even without a leader, and waits until the snapshots are \
+              durable. A current snapshot is kept. Exits with 3 if a node is unreachable or cannot \
+              write, and with 4 after --timeout without progress; the nodes then keep writing. To \
+              get a file, use backup.",
+    examples: &["snapshot 2"],
     operands: &[Operand::Value],
     build: |arguments| {
         let id = node_id(arguments)?;

@@ -20,23 +20,15 @@ pub const SPEC: Spec = Spec {
     name: "quota",
     usage: "quota [SIZE|auto|off] [--policy P]",
     summary: "show or set the memory quota",
-    details: "Writes that would take the store above the quota are refused, unless a policy lets \
-              them evict keys. Reads and deletes keep working. auto, the default, derives the \
-              quota from the smallest member's memory; above that, nodes may run out of memory. \
-              SIZE is in bytes, or has a unit such as MB or GiB. The policies are those of Redis: \
-              noeviction, the default; allkeys-lru, allkeys-lfu and allkeys-random; and for keys \
-              with a TTL only, volatile-lru, volatile-lfu, volatile-random and volatile-ttl. None \
-              evicts a key with a lease. With --db N, the quota and the policy are that \
-              database's own: its quota is reserved, and the cluster's policy no longer evicts its \
-              keys. There, off keeps only its policy, and auto removes both. Changes need an \
-              administrator.",
-    examples: &[
-        "quota",
-        "quota 2GiB",
-        "quota auto",
-        "quota --policy volatile-lru",
-        "quota --db 1 256MiB --policy allkeys-lru",
-    ],
+    details: "Writes that would exceed the quota are refused, unless a policy evicts keys. auto, \
+              the default, derives the quota from the smallest member's memory; above that, nodes \
+              may run out of memory. The policies are those of Redis: noeviction, the default; \
+              allkeys-lru, allkeys-lfu and allkeys-random; and for keys with a TTL only, \
+              volatile-lru, volatile-lfu, volatile-random and volatile-ttl. None evicts a key with \
+              a lease. With --db N, the quota is reserved for that database, and the cluster's \
+              policy no longer evicts its keys. There, off keeps only its policy, and auto removes \
+              both. Changes need an administrator.",
+    examples: &["quota --db 1 256MiB --policy allkeys-lru"],
     options: &[Opt::taking("--policy", "P", "which keys to evict at the quota"), DB_ONLY],
     operands: &[Operand::OneOf(&["auto", "off"])],
     build: |arguments| Args::parse(arguments).map(Command::Quota),

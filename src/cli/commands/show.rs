@@ -18,10 +18,9 @@ pub const SPEC: Spec = Spec {
     name: "show",
     usage: "show KEY [--db N] [--limit N]",
     summary: "show a key of any Redis type",
-    details: "Shows the type, length, TTL and first elements of a string, list, hash, set, sorted \
-              set or stream. Elements are cut after 1 KiB; kvcli export writes all of them. The \
-              exit code is 1 if the key is missing.",
-    examples: &["show jobs", "show jobs --db 3 --limit 100"],
+    details: "Shows the type, length, TTL and first elements. Elements are cut after 1 KiB; export \
+              writes them whole. Exits with 1 if the key is missing.",
+    examples: &["show jobs"],
     options: &[DB, Opt::taking("--limit", "N", "show up to N elements; default: 20")],
     operands: &[Operand::Key],
     required: 1,

@@ -17,6 +17,7 @@ use crate::cli::output::Forms;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::text;
+use crate::plural::counted;
 use crate::tls::{Authority, Pair, renewal};
 use crate::users::name::{check_name, escape_name};
 
@@ -25,20 +26,14 @@ pub const SPEC: Spec = Spec {
     name: "tls",
     usage: "tls init DIR [--hosts HOST,...] [--users NAME,...] | tls renew DIR",
     summary: "generate TLS certificates",
-    details: "init creates DIR with a CA (ca.pem), a certificate per host (HOST.pem), one per \
-              user (user-NAME.pem) and an administrator's certificate (admin.pem). Private keys \
-              (...-key.pem) are readable only by their owner. Name hosts as in the nodes' \
-              --cluster; join alternative names with +. Existing files are kept, so rerun the \
-              command to add a node or a user; it exits with 1 if a kept certificate lacks a \
-              name. Certificates expire after two years. renew extends every certificate in DIR, \
-              of nodes and clients, and keeps their keys; it exits with 1 if it had to skip one. \
-              ca-key.pem is needed only here: keep it off the nodes.",
-    examples: &[
-        "tls init certs --hosts db1,db2,db3",
-        "tls init certs --hosts 10.0.0.1+db1.example.org,10.0.0.2+db2.example.org",
-        "tls init certs --users patroni,grafana",
-        "tls renew certs",
-    ],
+    details: "init creates DIR with a CA (ca.pem), and certificates for each host (HOST.pem), each \
+              user (user-NAME.pem) and an administrator (admin.pem). Only their owner can read the \
+              private keys (...-key.pem). Name hosts as in the nodes' --cluster; join alternative \
+              names with +. Existing files are kept, so rerun init to add a node or a user; it \
+              exits with 1 if a kept certificate lacks a name. Certificates expire after two \
+              years. renew extends all those in DIR and keeps their keys; it exits with 1 if it \
+              had to skip one. Keep ca-key.pem off the nodes.",
+    examples: &["tls init certs --hosts db1,db2,db3+10.0.0.3"],
     options: &[
         Opt::taking("--hosts", "HOST,...", "node host names or IPs"),
         Opt::taking("--users", "NAME,...", "users who log in with a certificate"),
@@ -237,7 +232,7 @@ fn lifetimes(dir: &Path) -> io::Result<BTreeMap<PathBuf, Option<u64>>> {
 pub(super) fn near_expiry(left_s: u64) -> Option<String> {
     match left_s / (24 * 3600) {
         _ if left_s == 0 => Some("has expired".into()),
-        days @ ..30 => Some(format!("expires in {days} days")),
+        days @ ..30 => Some(format!("expires in {}", counted(days, "day", "days"))),
         _ => None,
     }
 }

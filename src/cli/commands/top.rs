@@ -23,10 +23,10 @@ pub const SPEC: Spec = Spec {
     name: "top",
     usage: "top",
     summary: "show live node statistics",
-    details: "Refreshes every second until Ctrl-C. Shows each node's applied entries per second, \
-              lag, fsync latency (p50 and p99 over the last 10 to 20 seconds), log size, free disk \
-              space, keys and sessions. -o json and -o raw print one line per second.",
-    examples: &["top", "top -o json"],
+    details: "Shows each node's applied entries per second, lag, fsync latency (over the last 10 \
+              to 20 seconds), log size, free disk space, keys and sessions, until Ctrl-C. -o json \
+              and -o raw print one line per second.",
+    examples: &["top"],
     build: |_| Ok(Command::Top),
     ..Spec::BASE
 };

@@ -10,10 +10,9 @@ pub const EXPIRE: Spec = Spec {
     name: "expire",
     usage: "expire KEY TIME | expire KEY --lease ID",
     summary: "set a key's TTL",
-    details: "Replaces the TTL, counting from now. A key may expire slightly late, never early. A \
-              put without --ttl removes the TTL. With --lease, the key expires with the lease. A \
-              missing key prints (missing) and exits with 1.",
-    examples: &["expire token 10m", "expire token --lease 812"],
+    details: "Replaces the TTL, counting from now. A missing key prints (missing) and exits with \
+              1.",
+    examples: &["expire token 10m"],
     options: &[Opt::taking("--lease", "ID", "attach the key to this lease"), DB],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
@@ -34,7 +33,7 @@ pub const PERSIST: Spec = Spec {
     name: "persist",
     usage: "persist KEY",
     summary: "remove a key's TTL",
-    details: "Removes the TTL or lease set by expire, put --ttl or put --lease.",
+    details: "Also detaches the key from its lease.",
     examples: &["persist token"],
     options: &[DB],
     operands: &[Operand::Key],

@@ -10,6 +10,7 @@ use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Operand, Spec};
 use crate::cli::parse::{duration, lexer, transaction};
 use crate::kv::{Outcome, Step, StepOf, Transacted, Transaction};
+use crate::plural::counted;
 
 /// The `txn` command.
 pub const SPEC: Spec = Spec {
@@ -19,17 +20,15 @@ pub const SPEC: Spec = Spec {
     details: "Conditions: missing KEY, exists KEY, or value, version, modified or created KEY \
               followed by = != < or > and an operand (quote < and > in your shell). Steps: get \
               KEY, put KEY VALUE [ttl TIME|lease ID], append KEY VALUE, incr KEY [BY], decr KEY \
-              [BY], delete KEY, expire KEY TIME, persist KEY, scan PREFIX, clear PREFIX. \
-              Conditions are checked first. If a step fails, nothing changes. Prints ok, or \
-              (differs) with exit code 1 if a condition is false, then one result per step. scan \
-              and clear cover up to 10,000 keys; if more remain, they print (more), and the exit \
-              code is 4. No word is reserved, and commas do not separate steps. A line ending in \
-              if, then, and, else or txn continues on the next. Options go directly after txn.",
+              [BY], delete KEY, expire KEY TIME, persist KEY, scan PREFIX, clear PREFIX. If a step \
+              fails, nothing changes. Prints ok, or (differs) with exit code 1 if a condition is \
+              false, then one result per step. scan and clear cover up to 10,000 keys; if more \
+              remain, they print (more), and the exit code is 4. No word is reserved, and commas \
+              do not separate steps. A line ending in if, then, and, else or txn continues on the \
+              next. Options go directly after txn.",
     examples: &[
         "txn put a 1 and put b 2",
-        "txn if version k = 3 and missing x then put k v and incr n 2 else get k",
-        "txn if value owner = me then put job done and delete owner",
-        "txn -o json get a and get b and scan user/",
+        "txn if version k = 3 and missing x then put k v else get k",
     ],
     options: &[DB],
     operands: &[Operand::Expression],
@@ -168,12 +167,14 @@ fn raw(outcome: &Outcome) -> String {
 fn table(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Put(version) => format!("version {version}"),
-        Outcome::Length(length) => format!("{length} bytes"),
+        Outcome::Length(length) => counted(length, "byte", "bytes"),
         Outcome::Deleted(is_there) | Outcome::Expiry(is_there) | Outcome::Copied(is_there) => {
             if *is_there { "ok" } else { "(missing)" }.into()
         }
         Outcome::DeletedRange { more: true, .. } => format!("{} keys removed", raw(outcome)),
-        Outcome::DeletedRange { deleted, .. } => format!("{deleted} keys removed"),
+        Outcome::DeletedRange { deleted, .. } => {
+            format!("{} removed", counted(deleted, "key", "keys"))
+        }
         other => raw(other),
     }
 }

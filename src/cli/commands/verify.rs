@@ -23,11 +23,11 @@ pub const SPEC: Spec = Spec {
     usage: "verify",
     summary: "check that all replicas have the same data",
     details: "Every member hashes its state at the same revision, while serving requests. A \
-              replica of the store that differs from a majority stops and is rebuilt; one of an \
-              embedded state is only reported. kvcli exits with 1 if digests differ, and with 3 \
-              if they cannot be compared or a member gives none within --timeout; a large store \
-              needs a longer one. Needs an administrator.",
-    examples: &["verify", "verify -o json"],
+              replica that differs from a majority stops and is rebuilt; one of an embedded state \
+              is only reported. Exits with 1 if digests differ, and with 3 if they cannot be \
+              compared within --timeout; a large store needs a longer one. Needs an \
+              administrator.",
+    examples: &["verify"],
     build: |_| Ok(Command::Verify),
     ..Spec::BASE
 };

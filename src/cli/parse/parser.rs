@@ -176,7 +176,7 @@ pub(crate) fn intended_command(line: &[u8]) -> Option<&'static str> {
     let name = names_in(line).next()?;
     let resembled = || {
         // `select` comes first to win a tie with `elect`: missing it does more harm.
-        let names = catalog::COMMANDS.iter().flat_map(Spec::names);
+        let names = catalog::commands().flat_map(Spec::names);
         let names = std::iter::once("select").chain(names);
         catalog::find(nearest(&String::from_utf8_lossy(name), names)?.as_bytes())
     };

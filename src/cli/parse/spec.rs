@@ -257,7 +257,8 @@ fn find_option(spec: &'static Spec, name: &[u8], position: usize) -> Result<&'st
     })
 }
 
-/// The closest candidate by edit distance, if any is close enough to suggest.
+/// The closest candidate by edit distance, if any is close enough to suggest. Of equally close
+/// ones, it prefers one that begins with the typed word: `dec` means `decr`, not `del`.
 pub(crate) fn nearest<'a>(
     typed: &str,
     candidates: impl Iterator<Item = &'a str>,
@@ -270,6 +271,6 @@ pub(crate) fn nearest<'a>(
             let length = candidate.trim_start_matches('-').len();
             *distance <= 1 + length / 4 && *distance < typed.chars().count()
         })
-        .min_by_key(|(distance, _)| *distance)
+        .min_by_key(|(distance, candidate)| (*distance, !candidate.starts_with(&typed)))
         .map(|(_, candidate)| candidate)
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::cli::commands::catalog::{self, COMMANDS};
+use crate::cli::commands::catalog;
 use crate::cli::parse::lexer::{self, Word};
 use crate::cli::parse::request::Format;
 use crate::cli::parse::spec::{COMMON, Operand, Spec};
@@ -56,7 +56,7 @@ enum Expected {
 
 fn expected(words: &[Word], last: &Word) -> Expected {
     let Some((name, rest)) = words.split_first() else {
-        return Expected::OneOf(COMMANDS.iter().flat_map(Spec::names).collect());
+        return Expected::OneOf(catalog::commands().flat_map(Spec::names).collect());
     };
     let Some(spec) = catalog::find(&name.bytes) else {
         return Expected::Nothing;
@@ -83,7 +83,9 @@ fn expected(words: &[Word], last: &Word) -> Expected {
         None | Some(Operand::Value) => Expected::Nothing,
         Some(Operand::Key) => Expected::Key,
         Some(Operand::OneOf(names)) => Expected::OneOf(names.to_vec()),
-        Some(Operand::Command) => Expected::OneOf(COMMANDS.iter().map(|spec| spec.name).collect()),
+        Some(Operand::Command) => {
+            Expected::OneOf(catalog::commands().map(|spec| spec.name).collect())
+        }
         Some(Operand::Program) => Expected::Nothing,
         Some(Operand::Expression) => in_transaction(words),
     }
@@ -170,7 +172,7 @@ mod tests {
     fn the_last_word_is_completed_from_its_context() {
         let table: &[(&str, usize, &[&str])] = &[
             ("ge", 0, &["get "]),
-            ("s", 0, &["show ", "set ", "scan ", "status ", "snapshot ", "select "]),
+            ("s", 0, &["set ", "scan ", "show ", "status ", "snapshot ", "select "]),
             ("xyz", 0, &[]),
             ("get ap", 4, &["apple", "apricot"]),
             ("get two", 4, &["\"two words\""]),

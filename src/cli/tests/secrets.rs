@@ -1,7 +1,7 @@
 //! A secret at every position of every command.
 
 use super::*;
-use crate::cli::commands::catalog::COMMANDS;
+use crate::cli::commands::catalog;
 use crate::cli::parse::invocation::Invocation;
 use crate::cli::parse::lexer::Word;
 use crate::cli::parse::reader::statements;
@@ -22,7 +22,7 @@ fn secrets() -> Vec<String> {
 /// Each example with `secret` before or instead of each word, and as the value of each option.
 fn commands_with(secret: &str) -> Vec<Vec<Word>> {
     let mut commands = Vec::new();
-    for spec in COMMANDS {
+    for spec in catalog::commands() {
         for example in spec.examples {
             let words = lexer::split(example.as_bytes()).unwrap();
             for at in 0..=words.len() {

@@ -19,18 +19,13 @@ pub const BACKUP: Spec = Spec {
     name: "backup",
     usage: "backup FILE [--node ID] [--before-index INDEX | --before-time TIME]",
     summary: "save a backup to a local file",
-    details: "The backup is verified and includes every write acknowledged before the command. It \
-              is taken online from a follower, or from --node. Read it with kvcli --backup FILE \
-              get KEY. kvcli restore writes its keys to a running cluster; kvnode restore creates \
-              a new cluster from it. FILE may be a pipe, or - for standard output; the backup is \
-              then verified in TMPDIR first. With --before-index or --before-time, it holds an \
-              earlier moment that the nodes' logs or log archives still reach. That needs an \
-              administrator, and as much memory here as the store had.",
-    examples: &[
-        "backup monday.backup",
-        "backup monday.backup --node 2",
-        "backup earlier.backup --before-time 2026-03-01T14:05:00Z",
-    ],
+    details: "The backup is taken online, by default from a follower. It is verified and includes \
+              every write acknowledged before the command. Use it with kvcli --backup, kvcli \
+              restore or kvnode restore. FILE may be a pipe, or - for standard output; the backup \
+              is then verified in TMPDIR first. An earlier moment must still be in the nodes' logs \
+              or log archives. It needs an administrator, and as much memory here as the store \
+              had.",
+    examples: &["backup monday.backup", "backup earlier.backup --before-time 2026-03-01T14:05:00Z"],
     options: &[
         Opt::taking("--node", "ID", "back up from this node"),
         Opt::taking("--before-index", "INDEX", "leave out this log entry and all later ones"),
@@ -65,12 +60,11 @@ pub const UNDO: Spec = Spec {
     name: "undo",
     usage: "undo | undo ID",
     summary: "list range deletions and flushes, or undo one",
-    details: "Lists the range deletions and flushes, of any protocol, that the nodes' logs or log \
-              archives still reach. With an ID, it shows how many of the deleted keys are missing, \
-              asks, and restores them as they were when they were deleted. It overwrites no key, \
-              but also brings back those that were deleted on purpose since. It needs an \
-              administrator, and as much memory here as the store had.",
-    examples: &["undo", "undo 5212 --dry-run", "undo 5212 --leased --yes"],
+    details: "Lists those, of any protocol, that the nodes' logs or log archives still reach. With \
+              an ID, it asks and then restores the deleted keys. It overwrites no key, but also \
+              brings back those that were deleted on purpose since. It needs an administrator, and \
+              as much memory here as the store had.",
+    examples: &["undo 5212"],
     options: &[
         DB_ONLY,
         Opt::flag("--leased", "also keys whose lease still exists"),
@@ -107,20 +101,15 @@ pub const RESTORE: Spec = Spec {
     name: "restore",
     usage: "restore FILE [KEY] [--db N] | restore FILE --prefix P [--db N]",
     summary: "restore keys from a backup",
-    details: "Restores keys of every type: all, or those that KEY or --prefix names, in every \
-              database or only in that of --db. At a terminal it asks before it overwrites keys. \
-              If no key matches, or the keys do not fit the memory quota, nothing is written and \
-              the exit code is 1. Keys not in the backup are unchanged. Restored keys get a new \
-              revision, and their TTLs have run on. Expired keys are skipped, and without \
-              --leased so are keys with a lease, because they may be released locks. Keys over \
-              the cluster's size limits are listed at the end, with exit code 1. Without KEY, \
-              --prefix, --db and --missing, the function libraries are restored too. An \
-              interrupted restore is safe to repeat. FILE may be a pipe, or - for standard input.",
-    examples: &[
-        "restore monday.backup --prefix config/",
-        "restore monday.backup --missing",
-        "restore monday.backup --prefix config/ --db 0 --dry-run",
-    ],
+    details: "At a terminal it asks before it overwrites keys. Keys not in the backup are \
+              unchanged. If no key matches, or the keys exceed the memory quota, nothing is \
+              written and the exit code is 1. Restored keys get a new revision, and their TTLs \
+              have run on. Expired keys are skipped, and without --leased so are keys with a \
+              lease, because they may be released locks. Keys over the size limits are listed, \
+              with exit code 1. Without KEY, --prefix, --db and --missing, the function libraries \
+              are restored too. An interrupted restore is safe to repeat. FILE may be a pipe, or - \
+              for standard input.",
+    examples: &["restore monday.backup --prefix config/ --dry-run"],
     options: &[
         Opt::taking("--prefix", "P", "only keys with this prefix"),
         Opt::taking("--db", "N", "only keys of this database; default: all"),

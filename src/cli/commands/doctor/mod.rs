@@ -44,7 +44,7 @@ pub const SPEC: Spec = Spec {
               (writes are unavailable), danger (one more failure may stop the cluster or lose a \
               node's data), warning (degraded). Exits with 1 if there are findings, and with 3 if \
               writes are unavailable.",
-    examples: &["doctor", "doctor -o json"],
+    examples: &["doctor"],
     build: |_| Ok(Command::Doctor),
     ..Spec::BASE
 };

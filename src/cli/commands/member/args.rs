@@ -15,23 +15,16 @@ pub const SPEC: Spec = Spec {
     usage: "member list|add|promote|demote|remove|replace|move [ID[=HOST:PORT]]",
     summary: "manage cluster membership",
     details: "list shows the members, their lag and what blocks a change, even without a leader. \
-              add ID=HOST:PORT adds a node started with --join; it becomes a voter after catching \
-              up, unless --learner is given. promote ID makes a learner a voter, demote ID does \
-              the reverse, and remove ID removes a member. replace ID[=HOST:PORT] replaces a \
-              member with a node that has a new data directory. move ID=HOST:PORT updates an \
-              address. kvcli waits for completion; after Ctrl-C, or --timeout without progress, \
-              the change continues in the background. All are safe to repeat. Exit codes: 1 \
-              refused, 3 no leader, 4 incomplete or unknown.",
+              add takes a node started with --join, which votes after catching up. promote makes a \
+              learner a voter, and demote does the reverse. replace is for a member with a new \
+              data directory, and move updates an address. After Ctrl-C, or --timeout without \
+              progress, a change continues in the background. All are safe to repeat. Exit codes: \
+              1 refused, 3 no leader, 4 incomplete or unknown.",
     examples: &[
-        "member list",
         "member add 4=10.0.0.4:7000",
-        "member add 5=10.0.0.5:7000 --learner",
-        "member promote 5",
-        "member demote 5",
         "member replace 3",
-        "member replace 3=10.0.0.13:7000",
         "member move 2=10.0.0.12:7000",
-        "member remove 3 --force",
+        "member remove 3",
     ],
     options: &[
         Opt::flag("--learner", "add: the node does not vote"),

@@ -18,27 +18,18 @@ pub const SPEC: Spec = Spec {
     usage: "user list|add|passwd|grant|revoke|remove [NAME] [RIGHT [PREFIX]]",
     summary: "manage users and permissions",
     details: "Until the first user exists, anonymous clients have full access. The first user must \
-              be an administrator; after that, all clients must log in (kvcli --user NAME). read \
-              PREFIX allows reading and watching keys with that prefix, write PREFIX also allows \
-              writing, and \"\" matches all keys. Grants cover keys and channels in all \
-              databases, or with --db N only in that one. admin allows everything, including \
-              users, membership and backups. backup allows only taking backups, which hold every \
-              key and all password hashes; neither can be granted with --db. revoke exits with 1 \
-              if another grant still gives that access. Changes apply immediately, even to open \
-              connections. list and passwd cover only your own user unless you are an \
-              administrator. A new password comes from --new-password-file, RAFTKV_NEW_PASSWORD or \
-              a prompt; only its hash is sent.",
+              be an administrator; after that, all clients must log in. The right read allows \
+              reading and watching keys with PREFIX, and write also allows writing; \"\" matches \
+              all keys. Grants cover channels too. admin allows everything. backup allows only \
+              taking backups, which hold every key and all password hashes; neither can be granted \
+              with --db. revoke exits with 1 if another grant still gives that access. Changes \
+              apply immediately, even to open connections. list and passwd cover other users only \
+              for an administrator. A new password comes from --new-password-file, \
+              RAFTKV_NEW_PASSWORD or a prompt; only its hash is sent.",
     examples: &[
         "user add root --admin",
         "user add ann --read config/ --write jobs/",
-        "user add web --read \"\" --certificate",
-        "user add cache --db 1 --write \"\"",
-        "user add nightly --backup",
-        "user list",
         "user grant ann write config/",
-        "user revoke ann read config/",
-        "user passwd",
-        "user remove ann",
     ],
     options: &[
         DB_ONLY,

@@ -32,6 +32,7 @@ use crate::kv::redis::request::DATABASES;
 use crate::kv::{
     Content, Expiry, Kv, Outcome, Record, Records, Revision, Scan, without_newer_extension,
 };
+use crate::plural::counted;
 use crate::resp;
 use crate::storage::{SnapshotReader, check_absent, open_backup};
 
@@ -40,19 +41,12 @@ pub const SPEC: Spec = Spec {
     usage: "export [FILE] [--prefix P] [--format rdb]",
     summary: "write keys as JSON Lines or RDB",
     details: "Writes the keys of one revision, of all types and databases and with their TTLs, to \
-              a new FILE or to standard output. kvcli import reads them. Without --prefix, the \
-              function libraries follow. More than 10,000 strings, 1,000 other keys or 8 MiB are \
-              read from a snapshot, as are streams with consumers, and collections that come and \
-              go meanwhile. That needs an administrator, and room for it in TMPDIR. \
-              With --format rdb, the file is one that Redis or Valkey \
-              loads, in the oldest version that holds the data, or in that of the server named \
-              with --for. What it cannot hold is named on standard error, and the exit code is \
-              then 1.",
-    examples: &[
-        "export keys.jsonl",
-        "export --prefix config/",
-        "export dump.rdb --format rdb --for valkey-9.1",
-    ],
+              a new FILE or standard output. Without --prefix, the function libraries follow. More \
+              than 10,000 strings, 1,000 other keys or 8 MiB are read from a snapshot, as are \
+              streams with consumers, and collections that come and go meanwhile. That needs an \
+              administrator, and room in TMPDIR. Without --for, RDB has the oldest version that \
+              holds the data. What it cannot hold is named on standard error, with exit code 1.",
+    examples: &["export keys.jsonl", "export dump.rdb --format rdb --for valkey-9.1"],
     options: &[
         Opt::taking("--prefix", "P", "only keys with this prefix"),
         Opt::taking("--format", "jsonl|rdb", "the file's format; jsonl by default"),
@@ -139,7 +133,8 @@ impl Forms for Exported {
     }
 
     fn table(&self) -> String {
-        let mut line = format!("{} keys exported at revision {}", self.keys, self.revision);
+        let keys = counted(self.keys, "key", "keys");
+        let mut line = format!("{keys} exported at revision {}", self.revision);
         if let Some(dialect) = self.dialect {
             line += &format!(", {} skipped. The file is for {}", self.skipped, dialect.readers());
         }

@@ -18,19 +18,16 @@ pub const SPEC: Spec = Spec {
     name: "import",
     usage: "import FILE | import - | import URL",
     summary: "load keys from a file, Redis or etcd",
-    details: "FILE, or standard input, is an RDB file of Redis or Valkey, or the output of kvcli \
-              export or of etcdctl get -w json. A URL redis://[USER:PASSWORD@]HOST[:PORT][/DB] \
-              copies one database of a running Redis, with all types and TTLs; REDISCLI_AUTH may \
-              hold the password. A URL etcd://[USER:PASSWORD@]HOST[:PORT] copies one revision of a \
-              running etcd with its leases, and continues above its revision; ETCDCTL_PASSWORD may \
-              hold the password. With --follow, the import then applies the source's changes until \
-              Ctrl-C, and compares both sides. Keys keep their database number unless --db is \
-              given. Existing keys are overwritten, so an interrupted import is safe to repeat. \
-              With --follow, check the source and empty the target database first. \
-              Each key or line that is skipped is named on standard error, and the exit code is \
-              then 1, as it is if the copy differs from its source. If the keys do not fit the \
-              memory quota, nothing is written.",
-    examples: &["import keys.jsonl", "import keys.jsonl --dry-run", "import redis://db1 --follow"],
+    details: "FILE, or standard input, is an RDB file, or the output of kvcli export or etcdctl \
+              get -w json. redis://[USER:PASSWORD@]HOST[:PORT][/DB] copies one database of a \
+              running Redis, with all types and TTLs. etcd://[USER:PASSWORD@]HOST[:PORT] copies \
+              one revision of a running etcd with its leases, and continues above that revision. \
+              REDISCLI_AUTH or ETCDCTL_PASSWORD may hold the password. Keys keep their database \
+              number. Existing keys are overwritten, so an interrupted import is safe to repeat; \
+              with --follow, check the source and empty the target database first. --follow ends \
+              by comparing both sides. A difference, or a skipped key or line, gives exit code 1. \
+              If the keys exceed the memory quota, nothing is written.",
+    examples: &["import keys.jsonl", "import redis://db1 --follow"],
     options: &[
         Opt::taking("--prefix", "P", "only keys with this prefix"),
         Opt::taking("--db", "N", "write all keys to this database"),

@@ -40,7 +40,7 @@ fn scan(start: &'static str, end: Option<&'static str>, extent: Extent) -> Comma
 
 #[test]
 fn every_help_example_parses_to_its_own_command() {
-    for spec in catalog::COMMANDS {
+    for spec in catalog::commands() {
         assert!(!spec.examples.is_empty(), "{}", spec.name);
         for example in spec.examples {
             if let Err(error) = Invocation::parse_line(example.as_bytes()) {
@@ -53,18 +53,31 @@ fn every_help_example_parses_to_its_own_command() {
 }
 
 #[test]
+fn clear_says_how_to_clear_the_screen_and_how_to_delete_keys() {
+    for line in ["clear", "CLEAR user/"] {
+        let error = Invocation::parse_line(line.as_bytes()).unwrap_err().to_string();
+        assert!(error.contains("Ctrl-L") && error.contains("help delete"), "{error}");
+    }
+}
+
+#[test]
+fn an_abbreviation_suggests_the_command_that_it_begins() {
+    assert!(catalog::unknown(b"dec").ends_with("did you mean decr?"));
+}
+
+#[test]
 fn help_needs_no_operands() {
     assert_eq!(parsed("import --help"), Command::Help(Some("import")));
 }
 
 #[test]
 fn command_names_and_option_names_are_unique() {
-    let mut names: Vec<_> = catalog::COMMANDS.iter().flat_map(Spec::names).collect();
+    let mut names: Vec<_> = catalog::commands().flat_map(Spec::names).collect();
     let count = names.len();
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), count);
-    for spec in catalog::COMMANDS {
+    for spec in catalog::commands() {
         let all = || spec.options.iter().chain(COMMON);
         let mut options: Vec<_> =
             all().flat_map(|option| std::iter::once(option.name).chain(option.short)).collect();
@@ -199,7 +212,7 @@ fn any_bytes() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn any_name() -> impl Strategy<Value = &'static str> {
-    let names = catalog::COMMANDS.iter().flat_map(Spec::names);
+    let names = catalog::commands().flat_map(Spec::names);
     prop::sample::select(names.collect::<Vec<_>>())
 }
 
