@@ -3,10 +3,11 @@
 use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use raftkv::kv::{Limits, MAX_DELETED, MAX_STEPS};
 
-use crate::common::processes::{Cluster, kvcli, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 fn page(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("docs/reference/{name}.md"))
@@ -17,36 +18,91 @@ const INTRODUCTION: &str = "\
 
 This page is generated from the options of `kvnode`.
 [Deployment](../operate/deployment.md#configuration) explains how to set them.
-In a TOML file, a setting has the name of its flag without the leading dashes.
-
-| flag | variable | default | meaning |
-| --- | --- | --- | --- |
+`--admin-listen` is `admin-listen` in a TOML file, and `RAFTKV_ADMIN_LISTEN` in the environment.
+The other flags follow this pattern, except that the variable of `--cluster` is `RAFTKV_MEMBERS`.
+`--dev`, `--check-config` and `--print-config` are only flags.
 ";
+
+/// The variable of a flag, according to the [`INTRODUCTION`].
+fn variable_of(flag: &str) -> Option<String> {
+    match flag {
+        "dev" | "check-config" | "print-config" => None,
+        "cluster" => Some("RAFTKV_MEMBERS".into()),
+        _ => Some(format!("RAFTKV_{}", flag.to_uppercase().replace('-', "_"))),
+    }
+}
 
 #[test]
 fn the_configuration_page_lists_every_option() {
     let mut text = String::from(INTRODUCTION);
     let command = raftkv::kvnode::described();
-    for option in command.get_arguments().filter(|it| !it.is_hide_set()) {
-        let mut flag = format!("--{}", option.get_long().unwrap());
-        if option.get_action().takes_values() {
-            write!(flag, " {}", option.get_value_names().unwrap()[0]).unwrap();
-        }
-        let code = |text: Option<&std::ffi::OsStr>| {
-            text.map_or(String::new(), |it| format!("`{}`", it.display()))
-        };
-        let variable = code(option.get_env());
-        let default = code(option.get_default_values().first().map(AsRef::as_ref));
-        let mut help = option.get_help().unwrap().to_string() + ".";
+    let options = Vec::from_iter(command.get_arguments().filter(|it| !it.is_hide_set()));
+    for group in options.chunk_by(|a, b| a.get_help_heading() == b.get_help_heading()) {
+        let heading = format!("\n## {}\n", group[0].get_help_heading().unwrap_or("Basics"));
+        assert!(!text.contains(&heading), "{} is not declared with its group", group[0].get_id());
+        writeln!(text, "{heading}\n| flag | meaning |\n| --- | --- |").unwrap();
+        text.extend(group.iter().map(|option| row(option)));
+    }
+    assert_generated("configuration", &text);
+}
+
+fn row(option: &clap::Arg) -> String {
+    let name = option.get_long().unwrap();
+    let variable = option.get_env().map(|it| it.display().to_string());
+    assert_eq!(variable, variable_of(name));
+
+    let mut flag = format!("--{name}");
+    let mut help = option.get_help().unwrap().to_string() + ".";
+    if option.get_action().takes_values() {
+        write!(flag, " {}", option.get_value_names().unwrap()[0]).unwrap();
         let values = option.get_possible_values();
-        if option.get_action().takes_values() && !values.is_empty() {
+        if values.iter().any(|it| !help.contains(&format!("{}: ", it.get_name()))) {
             let names = values.iter().map(|it| format!("`{}`", it.get_name()));
             write!(help, " One of {}.", Vec::from_iter(names).join(", ")).unwrap();
         }
-        let help = help.replace('|', "\\|");
-        writeln!(text, "| `{flag}` | {variable} | {default} | {help} |").unwrap();
     }
-    assert_generated("configuration", &text);
+    if let [default] = option.get_default_values()
+        && !option.is_hide_default_value_set()
+    {
+        write!(help, " Default: `{}`.", default.display()).unwrap();
+    }
+    format!("| `{flag}` | {} |\n", help.replace('|', "\\|"))
+}
+
+#[test]
+fn the_help_of_kvnode_begins_with_three_nodes_and_the_basic_options() {
+    let example = "
+  members=1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003
+  kvnode --id 1 --cluster $members --data data/node-1 &
+  kvnode --id 2 --cluster $members --data data/node-2 &
+  kvnode --id 3 --cluster $members --data data/node-3 &
+  kvcli put greeting hello
+";
+    for flag in ["-h", "--help"] {
+        let help = help_of(kvnode().arg(flag));
+        let (top, options) = help.split_once("\nOptions:\n").unwrap();
+        assert!(top.contains(example), "{top}");
+        let (basics, _) = options.split_once("\nMembership:\n").unwrap();
+        let flags = basics.lines().filter_map(|line| line.strip_prefix("      --"));
+        let flags = Vec::from_iter(flags.filter_map(|line| line.split(' ').next()));
+        assert_eq!(flags[..5], ["id", "cluster", "data", "dev", "config"]);
+    }
+}
+
+#[test]
+fn kvnode_answers_a_port_option_with_the_options_that_choose_the_port() {
+    for words in [&["--port", "7000"][..], &["--dev", "--port=7000"], &["-p", "7000"]] {
+        let output = kvnode().args(words).output().unwrap();
+        let error = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(2));
+        assert!(error.contains("--cluster") && error.contains("--listen"), "{error}");
+    }
+}
+
+fn help_of(program: &mut Command) -> String {
+    let output = program.env_remove("COLUMNS").output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    Vec::from_iter(text(&output.stdout).lines().map(str::trim_end)).join("\n")
 }
 
 /// The lines of `kvcli help COMMAND` that the page has only once.
@@ -54,43 +110,66 @@ const COMMON_OPTIONS: &str = concat!(
     "  -o, --output raw|json|table    output format for this command\n",
     "  -h, --help                     show help for the command\n",
 );
-const DATABASE_OPTION: &str =
-    "  --db N                         the database; default: the selected one, or 0\n";
+const DATABASE_OPTIONS: [&str; 3] = [
+    "  --db N                         the database; default: the selected one, or 0\n",
+    "  --db 0                         use database 0, the only one that supports this\n",
+    "  --db N                         only for this database, not for all\n",
+];
+
+/// Takes the list of commands out of kvcli's help. Returns each group's title and command names.
+fn take_groups(overview: &mut String) -> Vec<(String, Vec<String>)> {
+    let (before, after) = overview.split_once("\nCommands:\n").unwrap();
+    let (groups, rest): (Vec<_>, Vec<_>) = after.split("\n\n").partition(|it| it.starts_with(' '));
+    let groups = Vec::from_iter(groups.iter().map(|group| {
+        let (title, lines) = group.trim_start().split_once(":\n").unwrap();
+        let names = lines.lines().filter_map(|line| line.split_whitespace().next());
+        (title.to_string(), Vec::from_iter(names.map(String::from)))
+    }));
+    *overview = format!("{before}\n{}", rest.join("\n\n"));
+    groups
+}
 
 #[test]
 fn the_kvcli_page_has_the_help_of_every_command() {
-    let help = |words: &[&str]| {
-        let output = kvcli().env_remove("COLUMNS").args(words).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        let text = text(&output.stdout);
-        Vec::from_iter(text.lines().map(str::trim_end)).join("\n")
-    };
-    let overview = help(&["--help"]);
-    let (_, commands) = overview.split_once("\nCommands:\n").unwrap();
-    let names = commands.lines().map_while(|line| line.split_whitespace().next());
+    let help = |words: &[&str]| help_of(kvcli().args(words));
+    let mut overview = help(&["-h"]);
+    let groups = take_groups(&mut overview);
+
+    let mut index = String::new();
+    for (title, names) in &groups {
+        let links = Vec::from_iter(names.iter().map(|name| format!("[{name}](#{name})")));
+        writeln!(index, "| {title} | {} |", links.join(", ")).unwrap();
+    }
 
     let mut sections = String::new();
-    let mut with_database = Vec::new();
-    for name in names {
+    let mut shared = DATABASE_OPTIONS.map(|option| (option, Vec::new()));
+    for name in groups.iter().flat_map(|(_, names)| names) {
         let help = help(&["help", name]);
         assert!(help.contains(COMMON_OPTIONS), "{name}");
-        if help.contains(DATABASE_OPTION) {
-            with_database.push(name);
+        let mut help = help.replace(COMMON_OPTIONS, "");
+        for (option, names) in &mut shared {
+            if help.contains(*option) {
+                help = help.replace(*option, "");
+                names.push(name.as_str());
+            }
         }
 
-        let help = help.replace(COMMON_OPTIONS, "").replace(DATABASE_OPTION, "");
         let help = help.replace("Options:\n\n", "");
+        // A single example without options adds nothing to the usage.
+        let (before, examples) = help.split_once("\n\nExamples:\n").unwrap();
+        let help = if examples.contains(['\n', '-']) { &help } else { before };
         write!(sections, "\n## {name}\n\n```text\n{help}\n```\n").unwrap();
     }
 
-    let with_database = with_database.join(", ");
+    let shared = shared.map(|(option, names)| format!("\n{}:\n{option}", names.join(", ")));
+    let shared = shared.concat();
     let bench = help(&["bench", "--help"]);
     let page = format!(
-        "# kvcli commands\n\nThis page is generated from `kvcli --help` and `kvcli help`.\n\n\
+        "# kvcli commands\n\nThis page is generated from `kvcli -h` and `kvcli help`.\n\n\
+         | task | commands |\n| --- | --- |\n{index}\n\
          ```text\n{overview}\n```\n\n\
          ## Common options\n\nThe sections below omit these options.\n\n\
-         ```text\nAll commands but bench:\n{COMMON_OPTIONS}\n\
-         {with_database}:\n{DATABASE_OPTION}```\n\
+         ```text\nAll commands but bench:\n{COMMON_OPTIONS}{shared}```\n\
          {sections}\n## bench\n\n```text\n{bench}\n```\n"
     );
     assert_generated("kvcli", &page);
@@ -114,7 +193,7 @@ fn count(number: usize) -> String {
 fn size(bytes: usize) -> String {
     match bytes >> 20 {
         0 => format!("{} KiB", bytes >> 10),
-        mib @ ..1024 => format!("{mib} MiB"),
+        ..1024 => format!("{} MiB", bytes as f64 / f64::from(1 << 20)),
         mib => format!("{} GiB", mib >> 10),
     }
 }
@@ -152,15 +231,18 @@ fn the_limits_page_has_the_figures_of_the_code() {
     }
 }
 
-/// The value of a private constant that is written as `1_000` or `16 << 20`.
+/// The value of a private constant that is written as `1_000`, `16 << 20` or a sum of such terms.
 fn constant(file: &str, name: &str) -> usize {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("src/{file}.rs"));
     let source = fs::read_to_string(path).expect(file);
     let (_, rest) = source.split_once(&format!("const {name}: ")).expect(name);
-    let value = rest.split(['=', ';']).nth(1).unwrap().replace('_', "");
-    let mut numbers = value.split("<<").map(|it| it.trim().parse().expect(name));
-    let first: usize = numbers.next().unwrap();
-    first << numbers.next().unwrap_or(0)
+    let value = rest.split(['=', ';']).nth(1).unwrap().replace(['_', '(', ')'], "");
+    let term = |text: &str| {
+        let mut numbers = text.split("<<").map(|it| it.trim().parse().expect(name));
+        let first: usize = numbers.next().unwrap();
+        first << numbers.next().unwrap_or(0)
+    };
+    value.split('+').map(term).sum()
 }
 
 #[test]
@@ -173,7 +255,8 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
         redis/handlers/limits MAX_ARGS # arguments for `WATCH`
         redis/handlers/limits MAX_NAMES filters in `CLIENT KILL` | #
         redis/parser MAX_COMMAND a command of over @
-        redis/parser MAX_ARGUMENT | argument | @
+        redis/router/large MAX_JOB | argument | @
+        redis/parser MAX_ARGUMENT an argument of over @
         kv/redis/spool MAX_STREAMED (#large-requests-and-replies) | @
         kv/redis/room MAX_REPLY script or transaction | @
         redis/blocking/mod MAX_COMMAND blocking command | @
