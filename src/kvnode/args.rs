@@ -176,8 +176,8 @@ pub(super) struct Args {
     #[arg(long, env = "RAFTKV_REDIS_ROLE", value_name = "ROLE", default_value = "actual",
           value_parser = ["actual", "primary"], help_heading = PROTOCOLS)]
     pub redis_role: String,
-    /// Give keyspace events the names of Redis, and emit only these classes, such as KEA. By
-    /// default all changes have events, and those of strings are set, del and expired.
+    /// Emit only these classes of keyspace events, such as KEA, and let every matching pattern get
+    /// them. By default all are emitted, but only to channels and patterns that begin with `__key`.
     #[arg(long, env = "RAFTKV_NOTIFY_KEYSPACE_EVENTS", value_name = "CLASSES",
           help_heading = PROTOCOLS)]
     pub notify_keyspace_events: Option<redis::EventClasses>,
