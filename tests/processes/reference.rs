@@ -193,7 +193,7 @@ fn count(number: usize) -> String {
 fn size(bytes: usize) -> String {
     match bytes >> 20 {
         0 => format!("{} KiB", bytes >> 10),
-        ..1024 => format!("{} MiB", bytes as f64 / f64::from(1 << 20)),
+        1..1024 => format!("{} MiB", bytes as f64 / f64::from(1 << 20)),
         mib => format!("{} GiB", mib >> 10),
     }
 }

@@ -26,7 +26,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tls", &["input", "plural"]),
     ("net", &["dial", "wire", "raft", "tls", "users", "audit", "memory", "time_slice"]),
     ("grpc", &["net"]),
-    ("client", &["dial", "input", "latency", "resp", "kv", "wire", "raft", "tls", "users"]),
+    (
+        "client",
+        &["dial", "input", "latency", "plural", "resp", "kv", "wire", "raft", "tls", "users"],
+    ),
     (
         "node",
         &[

@@ -6,6 +6,7 @@ use super::txn::only;
 use crate::client::clerk::{Clerk, own};
 use crate::client::error::Error;
 use crate::kv::{Condition, Expiry, Life, Outcome, Scan, Step, Versioned};
+use crate::plural::counted;
 use crate::users::prefix_end;
 
 /// The outcome of a conditional put.
@@ -165,7 +166,9 @@ impl Clerk {
             };
             let (deleted, more) = batch.map_err(|error| match all {
                 0 => error,
-                _ => error.after(format!("{all} keys were deleted before the error")),
+                _ => {
+                    error.after(counted(all, "key was", "keys were") + " deleted before the error")
+                }
             })?;
 
             all += deleted;
