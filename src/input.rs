@@ -4,7 +4,6 @@
 pub(crate) mod quote;
 
 use std::io;
-#[cfg(feature = "cli")]
 use std::time::Duration;
 
 /// Windows editors put this at the start of a file.
@@ -37,14 +36,12 @@ pub(crate) fn address(text: &str) -> &str {
 }
 
 /// The [addresses](address) of a list, without empty entries.
-#[cfg(feature = "cli")]
 pub(crate) fn addresses(list: &[String]) -> Vec<String> {
     let all = list.iter().map(|text| address(text));
     all.filter(|entry| !entry.is_empty()).map(str::to_string).collect()
 }
 
 /// Parses `500ms`, `1.5s`, `7d` or `1h30m`. A bare number counts in `unit`.
-#[cfg(feature = "cli")]
 pub(crate) fn duration(text: &str, unit: Duration) -> Option<Duration> {
     let is_number = |c: char| c.is_ascii_digit() || c == '.';
     let times = |number: &str, seconds: f64| {

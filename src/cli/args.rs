@@ -15,18 +15,30 @@ use super::commands::{database, help};
 use super::dispatch::{Backend, Session};
 use super::error::{UsageError, exit, write_line};
 use super::interrupt::Interrupt;
-use super::login::Identity;
 use super::parse::invocation::Invocation;
 use super::parse::lexer::Word;
 use super::parse::request::Format;
-use super::parse::{duration, values};
-use super::{batch, bench, defaults, shell};
+use super::parse::values;
+use super::{batch, bench, login, shell};
+use crate::client::settings::{self, DEFAULT_SERVERS, Names, Settings, VARIABLES};
 use crate::client::{Clerk, Options, Tcp};
-use crate::input::{self, quote};
-use crate::tls::{Credentials, Settings};
+use crate::input::quote;
 
 #[cfg(test)]
 mod global_options;
+
+const SECURITY: &str = "Login and TLS";
+const SCRIPTS: &str = "Scripts and timing";
+
+const OPTIONS: Names = Names {
+    servers: "--cluster",
+    tls_ca: "--tls-ca",
+    tls_cert: "--tls-cert",
+    tls_key: "--tls-key",
+    user: "--user",
+    password_file: "--password-file",
+    ..VARIABLES
+};
 
 /// Command-line client for raftkv. Without a command, kvcli opens an interactive shell, or reads
 /// one command per line from standard input.
@@ -38,17 +50,28 @@ pub struct Args {
         short,
         long,
         alias = "endpoints",
-        env = "RAFTKV_CLUSTER",
+        env = VARIABLES.servers,
         hide_env_values = true,
         value_name = "HOST:PORT,...",
         value_delimiter = ',',
-        default_value = defaults::SERVERS
+        default_value = DEFAULT_SERVERS
     )]
     cluster: Vec<String>,
 
-    /// Connect only to a cluster with this name
-    #[arg(long, env = "RAFTKV_CLUSTER_NAME", value_name = "NAME")]
-    cluster_name: Option<String>,
+    /// Timeout per command, including retries and elections: 500ms, 10s, 1.5s, 2m
+    #[arg(
+        short,
+        long,
+        env = VARIABLES.timeout,
+        value_name = "TIME",
+        default_value = "10s",
+        value_parser = settings::timeout
+    )]
+    timeout: Duration,
+
+    /// Output format; the default is table at a terminal, otherwise raw
+    #[arg(short, long, value_enum, value_name = "FORMAT")]
+    output: Option<Format>,
 
     /// Select a database for the key commands, quota and the grants of user: 0 to 15
     #[arg(short = 'n', long, value_name = "N", value_parser = database_number)]
@@ -58,52 +81,59 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
 
-    /// Timeout per command, including retries and elections: 500ms, 10s, 1.5s, 2m
+    /// Log in as this user, with the password from --password-file, RAFTKV_PASSWORD or a prompt;
+    /// --tls-cert needs no password
     #[arg(
-        short,
         long,
-        env = "RAFTKV_TIMEOUT",
-        value_name = "TIME",
-        default_value = "10s",
-        value_parser = timeout
+        env = VARIABLES.user,
+        hide_env_values = true,
+        value_name = "NAME",
+        help_heading = SECURITY
     )]
-    timeout: Duration,
+    user: Option<String>,
+
+    /// Read the password from the first line of this file; - is standard input
+    #[arg(
+        long,
+        env = VARIABLES.password_file,
+        hide_env_values = true,
+        value_name = "FILE",
+        help_heading = SECURITY
+    )]
+    password_file: Option<PathBuf>,
 
     /// Use TLS, and verify servers with this CA certificate (PEM)
-    #[arg(long, env = "RAFTKV_TLS_CA", value_name = "FILE")]
+    #[arg(long, env = VARIABLES.tls_ca, value_name = "FILE", help_heading = SECURITY)]
     tls_ca: Option<PathBuf>,
 
     /// Client certificate for mutual TLS (PEM)
-    #[arg(long, env = "RAFTKV_TLS_CERT", value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
+    #[arg(long, env = VARIABLES.tls_cert, value_name = "FILE", help_heading = SECURITY)]
     tls_cert: Option<PathBuf>,
 
     /// Private key of the client certificate (PEM)
     #[arg(
         long,
-        env = "RAFTKV_TLS_KEY",
+        env = VARIABLES.tls_key,
         hide_env_values = true,
         value_name = "FILE",
-        requires = "tls_cert"
+        help_heading = SECURITY
     )]
     tls_key: Option<PathBuf>,
 
-    #[command(flatten)]
-    identity: Identity,
-
-    /// Output format; the default is table at a terminal, otherwise raw
-    #[arg(short, long, value_enum, value_name = "FORMAT")]
-    output: Option<Format>,
+    /// Connect only to a cluster with this name
+    #[arg(long, env = VARIABLES.cluster_name, value_name = "NAME", help_heading = SECURITY)]
+    cluster_name: Option<String>,
 
     /// Print the latency of each command
-    #[arg(long)]
+    #[arg(long, help_heading = SCRIPTS)]
     timing: bool,
 
     /// On exit, print the counts of calls, attempts, retries and leader changes to standard error
-    #[arg(long)]
+    #[arg(long, help_heading = SCRIPTS)]
     stats: bool,
 
     /// In a pipe, stop at the first failed command
-    #[arg(long)]
+    #[arg(long, help_heading = SCRIPTS)]
     stop_on_error: bool,
 
     /// A command and its arguments; nothing after -- is an option
@@ -263,53 +293,33 @@ impl Args {
         Ok(is_ignored.then_some("--timing, --stats and --stop-on-error have no effect on bench"))
     }
 
+    fn settings(&self) -> Settings {
+        Settings {
+            names: &OPTIONS,
+            servers: self.cluster.clone(),
+            cluster_name: self.cluster_name.clone(),
+            timeout: self.timeout,
+            tls_ca: self.tls_ca.clone(),
+            tls_cert: self.tls_cert.clone(),
+            tls_key: self.tls_key.clone(),
+            user: self.user.clone(),
+            password_file: self.password_file.clone(),
+        }
+    }
+
     /// The client's options, with credentials if it `connects` to a cluster.
     fn options(&self, connects: bool) -> Result<Options, UsageError> {
-        let mut options = Options {
-            deadline: self.timeout,
-            cluster: self.cluster_name.clone().unwrap_or_default(),
-            ..Options::default()
+        if !connects {
+            return Ok(self.settings().options());
+        }
+        let prompt = |name: &str| {
+            login::ask(&format!("Password of {name}: ")).map_err(|failure| failure.to_string())
         };
-
-        if connects {
-            options.tls = self.tls()?;
-            let login = self.identity.login(self.tls_cert.is_some());
-            options.login = login.map_err(|failure| UsageError(failure.to_string()))?;
-        }
-        Ok(options)
+        self.settings().options_with_credentials(prompt).map_err(UsageError)
     }
 
-    /// Loads the TLS credentials, if TLS is enabled.
-    fn tls(&self) -> Result<Option<Arc<Credentials>>, UsageError> {
-        // The path may be the key itself.
-        if let Some(Err(error)) = self.tls_key.as_ref().map(std::fs::metadata) {
-            return Err(UsageError(format!("cannot use the file of --tls-key: {error}")));
-        }
-
-        let credentials = self.tls_ca.clone().map(|authority| {
-            Credentials::read(Settings {
-                authority,
-                own: self.tls_cert.clone().zip(self.tls_key.clone()),
-                ..Settings::default()
-            })
-        });
-        credentials.transpose().map_err(UsageError)
-    }
-
-    /// Refuses URLs that promise what the connection would lack: encryption or a login.
     fn servers(&self) -> Result<Vec<String>, UsageError> {
-        for server in &self.cluster {
-            let scheme = server.trim().split_once("://").map(|(scheme, _)| scheme);
-            if matches!(scheme, Some("https" | "rediss" | "tls")) && self.tls_ca.is_none() {
-                let why = "an address in --cluster asks for TLS: name the CA with --tls-ca";
-                return Err(UsageError(why.into()));
-            }
-            if server.contains('@') {
-                let why = "an address in --cluster has a login: use --user and --password-file";
-                return Err(UsageError(why.into()));
-            }
-        }
-        Ok(input::addresses(&self.cluster))
+        self.settings().servers().map_err(UsageError)
     }
 
     fn clerk(&self, options: Options, is_operator: bool) -> Result<Clerk, UsageError> {
@@ -326,15 +336,6 @@ fn database_number(text: &str) -> Result<u8, String> {
     values::database(text.as_bytes())
 }
 
-/// Parses `--timeout`.
-fn timeout(text: &str) -> Result<Duration, String> {
-    const LONGEST: Duration = Duration::from_secs(24 * 3600);
-    match duration::parse(text)? {
-        timeout if timeout > LONGEST => Err("the maximum timeout is 24h".into()),
-        timeout => Ok(timeout),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
@@ -348,12 +349,6 @@ mod tests {
     #[test]
     fn the_argument_definitions_are_consistent() {
         Args::command().debug_assert();
-    }
-
-    #[test]
-    fn a_timeout_is_at_most_one_day() {
-        assert_eq!(timeout("24h"), Ok(Duration::from_secs(86_400)));
-        assert!(timeout("25h").is_err());
     }
 
     #[test]

@@ -1,11 +1,9 @@
 //! The default server addresses: three local nodes, or `kvnode --dev` alone on the first.
 
 use super::error::{Failure, exit};
+use crate::client::settings::DEFAULT_SERVERS;
 use crate::client::{AttemptError, Clerk, EndpointError, Error};
 use crate::wire::client::Status;
-
-/// The default of `--cluster`.
-pub const SERVERS: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
 
 /// The advice for when no default address is reachable.
 pub const HINT: &str =
@@ -14,13 +12,15 @@ pub const HINT: &str =
 /// Whether the client knows exactly the default addresses. Comparing by value also covers a kvcli
 /// under `lock` or `watch`, which inherits them in `RAFTKV_CLUSTER`.
 pub fn are_used(clerk: &Clerk) -> bool {
-    clerk.servers().join(",") == SERVERS
+    clerk.servers().join(",") == DEFAULT_SERVERS
 }
 
 /// Whether `status` is from `kvnode --dev` at the first default address.
 pub fn is_dev_node(clerk: &Clerk, status: &Status) -> bool {
     let members = status.members.iter().map(|(_, address)| address.as_str());
-    status.cluster == "raftkv-dev" && are_used(clerk) && members.eq(SERVERS.split(',').take(1))
+    status.cluster == "raftkv-dev"
+        && are_used(clerk)
+        && members.eq(DEFAULT_SERVERS.split(',').take(1))
 }
 
 /// Appends [`HINT`] if the command failed because no default address was reachable.

@@ -160,6 +160,9 @@ pub enum Error {
     /// The list of servers cannot be used. The text says why.
     #[error("{0}")]
     Servers(String),
+    /// [`Clerk::from_env`](super::Clerk::from_env) cannot use a variable, or a file that it names.
+    #[error("{0}")]
+    Settings(String),
 }
 
 /// The classes of [`Error`]s: whether the request was executed, and whether to try again. Programs
@@ -213,7 +216,7 @@ impl Error {
                     Kind::Usage
                 }
             }
-            Error::Servers(_) => Kind::Usage,
+            Error::Servers(_) | Error::Settings(_) => Kind::Usage,
         }
     }
 }

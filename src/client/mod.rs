@@ -17,11 +17,11 @@
 //!
 //! | for | use |
 //! | --- | --- |
-//! | timeouts, TLS and the login | [`Clerk::with_options`] |
+//! | timeouts, TLS and the login | [`Clerk::from_env`], [`Clerk::with_options`] |
 //! | ranges of keys | [`Clerk::scan`], [`Clerk::pages`] |
 //! | conditional and atomic writes | [`Clerk::cas`], [`Txn`] |
 //! | keys that expire when your program stops, and locks | [`Lease`], [`Lock`] |
-//! | changes as they happen | [`Watcher`] |
+//! | changes as they happen | [`Clerk::watch_present`], [`Clerk::watch`] |
 //!
 //! # Errors
 //! A call retries until its [deadline](Options::deadline). If it fails, [`Error::kind`] says
@@ -116,6 +116,7 @@ mod inner;
 mod leader_probe;
 mod options;
 mod retry;
+pub(crate) mod settings;
 mod transport;
 
 #[cfg(test)]
@@ -128,6 +129,8 @@ pub use api::lease::Lease;
 pub use api::lock::Lock;
 pub use api::maintenance::{NodeRequestError, Piece, ServerStatus, SnapshotBegun};
 pub use api::members::MembersChanged;
+#[cfg(feature = "cli")]
+pub(crate) use api::present::PresentPages;
 #[cfg(feature = "cli")]
 pub(crate) use api::preview::{Preview, Start};
 #[cfg(feature = "cli")]

@@ -27,6 +27,7 @@ mod failover;
 mod fatal_requests;
 mod forks;
 mod founders;
+mod from_env;
 mod frozen_disk;
 mod full_disk;
 mod globs;

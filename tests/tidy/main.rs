@@ -104,10 +104,14 @@ fn the_manual_shows_the_redis_client_examples_as_they_are() {
 }
 
 #[test]
-fn the_tutorial_shows_the_embedding_example_as_it_is() {
-    let block = format!("\n```rust\n{}```\n", include_str!("../../examples/embedded.rs"));
-    let page = std::fs::read_to_string(Tree::load().root.join("docs/start/state-machine.md"));
-    assert!(page.expect("it can be read").contains(&block));
+fn the_manual_shows_the_rust_examples_as_they_are() {
+    for (page, example) in [
+        ("docs/start/state-machine.md", include_str!("../../examples/embedded.rs")),
+        ("docs/clients/rust.md", include_str!("../../examples/follow_config.rs")),
+    ] {
+        let text = std::fs::read_to_string(Tree::load().root.join(page)).expect("it can be read");
+        assert!(text.contains(&format!("\n```rust\n{example}```\n")), "{page}");
+    }
 }
 
 #[test]

@@ -19,8 +19,8 @@ use crate::cli::parse::request::{Command, WatchArgs};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::number;
 use crate::cli::subprocess;
-use crate::client::{Clerk, Ended, Error};
-use crate::kv::{Change, Changed, Outcome as Found, Revision, Scan, Values, Versioned, Watch};
+use crate::client::{Clerk, Ended, Error, PresentPages};
+use crate::kv::{Change, Changed, Revision, Values, Watch};
 use read_ahead::ReadAhead;
 
 /// Bounds each wait, because a Ctrl-C between two polls cancels neither.
@@ -200,31 +200,17 @@ impl Emitter<'_, '_> {
     /// Emits the current values as puts. Returns the revision of each page.
     fn emit_current(&mut self, interrupt: &Interrupt) -> Result<Vec<ScannedPage>, Failure> {
         let mut pages = Vec::new();
-        let Watch { start, end, .. } = self.args.watch.clone();
-        let mut rest = Some(Scan::range(start, end));
-        while let Some(scan) = rest.take() {
+        for page in PresentPages::of(self.clerk, &self.args.watch) {
+            let page = page?;
+            page.changes.into_iter().try_for_each(|change| self.emit(change))?;
+            pages.push((page.end, page.revision));
+
             if interrupt.is_set() {
                 return Err(Failure::Interrupted);
             }
-
-            let mut read = self.clerk.txn().scan(scan.clone()).commit()?;
-            let Some(Found::Records { records, next }) = read.outcomes.pop() else {
-                let answer = "unexpected reply to a scan".into();
-                return Err(Error::BadAnswer(answer).into());
-            };
-
-            for (key, found) in records {
-                let Versioned { value, version, .. } = found;
-                self.emit(Change {
-                    revision: found.modified,
-                    key,
-                    now: Changed::Put { value, version },
-                    previous: None,
-                })?;
+            if self.left == 0 {
+                break;
             }
-
-            pages.push((next.clone(), read.revision));
-            rest = next.map(|start| Scan { start, ..scan });
         }
         Ok(pages)
     }

@@ -20,6 +20,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
 use super::error::{Failure, write_line};
 use crate::client::Clerk;
+use crate::client::settings::{PASSWORD_VARIABLE, VARIABLES};
 use guarded::Guarded;
 
 pub use guard::run_if_guard;
@@ -35,25 +36,25 @@ pub fn command(words: &[Bytes], clerk: &Clerk) -> Command {
     let mut command = Command::new(name);
     command.args(words.iter().skip(1).map(|argument| word(argument)));
 
-    command.env("RAFTKV_CLUSTER", clerk.servers().join(","));
+    command.env(VARIABLES.servers, clerk.servers().join(","));
     if !clerk.options().cluster.is_empty() {
-        command.env("RAFTKV_CLUSTER_NAME", &clerk.options().cluster);
+        command.env(VARIABLES.cluster_name, &clerk.options().cluster);
     }
 
     let tls = clerk.options().tls.as_ref();
     if let Some(settings) = tls.and_then(|tls| tls.settings()) {
-        command.env("RAFTKV_TLS_CA", &settings.authority);
+        command.env(VARIABLES.tls_ca, &settings.authority);
         if let Some((certificate, key)) = &settings.own {
-            command.env("RAFTKV_TLS_CERT", certificate);
-            command.env("RAFTKV_TLS_KEY", key);
+            command.env(VARIABLES.tls_cert, certificate);
+            command.env(VARIABLES.tls_key, key);
         }
     }
 
     if let Some(login) = &clerk.options().login {
         // Only the user who runs kvcli, and root, can read the environment of its processes.
-        command.env("RAFTKV_USER", &login.user);
-        command.env_remove("RAFTKV_PASSWORD_FILE");
-        set(&mut command, "RAFTKV_PASSWORD", login.password.as_bytes());
+        command.env(VARIABLES.user, &login.user);
+        command.env_remove(VARIABLES.password_file);
+        set(&mut command, PASSWORD_VARIABLE, login.password.as_bytes());
     }
     command
 }

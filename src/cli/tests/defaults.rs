@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
 use crate::cli::commands::status::tests::status;
-use crate::cli::defaults::SERVERS;
+use crate::client::settings::DEFAULT_SERVERS;
 use crate::client::{Answered, CallError, Stop};
 use crate::raft::{Index, RoleName};
 use crate::wire::client::{Answer, Ask};
@@ -21,7 +21,7 @@ impl Transport for Members {
         _: Duration,
         _: &Stop,
     ) -> Result<Answered, CallError> {
-        if self.0 == 0 || !SERVERS.starts_with(server) || !matches!(ask, Ask::Status) {
+        if self.0 == 0 || !DEFAULT_SERVERS.starts_with(server) || !matches!(ask, Ask::Status) {
             return Err(CallError::NotSent("connection refused".into()));
         }
         let mut status = status(1, RoleName::Leader, 1);
@@ -48,10 +48,10 @@ fn run_over(transport: Arc<dyn Transport>, servers: &str, line: &str) -> (u8, St
 #[test]
 fn only_unreachable_default_addresses_suggest_a_dev_node() {
     for line in ["get k", "put k v", "member list", "status", "doctor"] {
-        for servers in [SERVERS, "one:1"] {
+        for servers in [DEFAULT_SERVERS, "one:1"] {
             let (code, text) = run(0, servers, line);
             assert_eq!(code, exit::UNAVAILABLE, "{line}: {text}");
-            assert_eq!(text.contains("kvnode --dev"), servers == SERVERS, "{text}");
+            assert_eq!(text.contains("kvnode --dev"), servers == DEFAULT_SERVERS, "{text}");
         }
     }
 }
@@ -59,9 +59,9 @@ fn only_unreachable_default_addresses_suggest_a_dev_node() {
 #[test]
 fn a_dev_node_is_healthy_but_one_node_of_three_is_not() {
     for line in ["status", "doctor"] {
-        let (code, text) = run(1, SERVERS, line);
+        let (code, text) = run(1, DEFAULT_SERVERS, line);
         assert!(code == exit::DONE && !text.contains("7002"), "{text}");
-        let (code, text) = run(3, SERVERS, line);
+        let (code, text) = run(3, DEFAULT_SERVERS, line);
         assert!(code == exit::UNAVAILABLE && text.contains("7002"), "{text}");
         assert!(!text.contains("kvnode --dev"), "{text}");
     }
@@ -91,6 +91,6 @@ impl Transport for SlowAtFirst {
 
 #[test]
 fn doctor_asks_a_node_that_timed_out_again() {
-    let (code, text) = run_over(Arc::new(SlowAtFirst(true.into())), SERVERS, "doctor");
+    let (code, text) = run_over(Arc::new(SlowAtFirst(true.into())), DEFAULT_SERVERS, "doctor");
     assert_eq!(code, exit::DONE, "{text}");
 }

@@ -9,6 +9,7 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod members;
+pub(crate) mod present;
 #[cfg(feature = "cli")]
 pub(crate) mod preview;
 #[cfg(feature = "cli")]

@@ -47,7 +47,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub struct Changeset {
     /// The revision.
     pub revision: Revision,
-    /// The changes, at least one, in the order of the transaction.
+    /// The changes, in the order of the transaction. Only the
+    /// [present values](Clerk::watch_present) can be empty.
     pub changes: Vec<Change>,
 }
 
@@ -64,7 +65,7 @@ pub struct Watcher {
     /// The minimum timeout of the next attempt to read the start revision.
     begin_timeout: Duration,
     /// Complete revisions that have not been returned yet.
-    ready: VecDeque<Changeset>,
+    pub(super) ready: VecDeque<Changeset>,
     /// The changes of a revision of which more are to come.
     incomplete: Vec<Change>,
     /// The index of the server to poll.
@@ -162,7 +163,8 @@ impl Clerk {
     /// [`Error::Forgotten`] once, because it may have missed changes. Read the keys again then, and
     /// keep the watcher.
     ///
-    /// A watch from the revision after a read needs no such start:
+    /// [`watch_present`](Self::watch_present) needs no such start, and neither does a watch from
+    /// the revision after a read:
     ///
     /// ```
     /// use raftkv::kv::{Changed, Watch};

@@ -12,6 +12,7 @@ mod lost_writes;
 mod member_reports;
 mod members;
 mod multiplexer;
+mod present;
 mod replaced;
 pub(crate) mod rerouting;
 pub(super) mod server;

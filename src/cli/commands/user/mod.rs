@@ -11,7 +11,7 @@ use crate::cli::login;
 use crate::cli::output::Answer;
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::{Credential, UserCommand};
-use crate::client::{Clerk, Error};
+use crate::client::{Clerk, Error, settings};
 use crate::kv::DatabaseOp;
 use crate::users::{Change, Grant, Right, User, hash};
 use list::Rights;
@@ -163,7 +163,7 @@ fn execute(
     };
     changed.map(|()| Answer::Done).map_err(|mut error| {
         if let Error::No { reason, .. } = &mut error {
-            *reason = reason.replace(&name, &login::shown_name(&name));
+            *reason = reason.replace(&name, &settings::shown_name(&name));
         }
         error.into()
     })
@@ -210,7 +210,7 @@ fn check_first_user(
         ));
     }
 
-    let name = login::shown_name(name);
+    let name = settings::shown_name(name);
     let text = format!("\"{name}\" is the first user: all clients must now log in");
     write_line(&mut io::stderr(), &text);
     Ok(())
@@ -234,11 +234,11 @@ fn hashed(name: &str, proof: &Credential, is_piped: bool) -> Result<String, Fail
         ));
     }
 
-    let password =
-        match login::given(file.as_deref(), "--new-password-file", "RAFTKV_NEW_PASSWORD")? {
-            Some(password) => password,
-            None => ask_twice(name)?,
-        };
+    let given = settings::password(file.as_deref(), "--new-password-file", "RAFTKV_NEW_PASSWORD");
+    let password = match given.map_err(Failure::Input)? {
+        Some(password) => password,
+        None => ask_twice(name)?,
+    };
 
     if name.ends_with(&format!(":{password}")) {
         let why = "the name contains the password, and names are logged: omit :PASSWORD";
@@ -255,7 +255,7 @@ fn ask_twice(name: &str) -> Result<String, Failure> {
         )
     };
 
-    let name = login::shown_name(name);
+    let name = settings::shown_name(name);
     let password = login::ask(&format!("New password of {name}: "))?.ok_or_else(missing)?;
     let again = login::ask("Enter it again: ")?.ok_or_else(missing)?;
     if password == again {
