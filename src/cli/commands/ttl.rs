@@ -50,8 +50,8 @@ pub const TTL: Spec = Spec {
     name: "ttl",
     usage: "ttl KEY",
     summary: "show a key's remaining TTL",
-    details: "Prints a duration such as 9.5s, never, or lease:ID. TTLs count down only while the \
-              cluster has a leader, so a key may expire late, never early.",
+    details: "Prints a duration such as 9.5s, never, or lease:ID. A TTL runs on while the \
+              cluster is down. A lease counts only time with a leader.",
     examples: &["ttl token"],
     options: &[DB],
     operands: &[Operand::Key],

@@ -276,7 +276,7 @@ pub enum Life {
     UntilDeleted,
     /// Keeps the key's expiry. A new key does not expire.
     AsBefore,
-    /// A TTL in milliseconds of cluster time. The key may expire slightly late, never early.
+    /// A TTL in milliseconds, which runs on while the cluster is down. It may end slightly late.
     For(u64),
     /// The key expires with this lease.
     Lease(LeaseId),
