@@ -148,6 +148,21 @@ fn empty_nodes_found_no_cluster_beside_their_own_backups() {
 }
 
 #[test]
+fn doctor_advises_no_restore_while_a_survivor_has_the_data() {
+    let (mut cluster, _) = backed_up(3);
+    cluster.settle();
+    restart_empty(&mut cluster, &[1, 2]);
+    cluster.await_that("an empty node finds its backups", || {
+        [1, 2].iter().any(|id| cluster.status(*id).gauge("earlier_backups").is_some())
+    });
+    cluster.await_that("doctor names the survivor", || {
+        let said = cluster.doctor();
+        assert!(!said.contains("kvnode restore"), "a restore would lose writes: {said}");
+        said.contains("kvnode recover")
+    });
+}
+
+#[test]
 fn an_empty_node_rejoins_beside_its_own_backups() {
     let (mut cluster, _) = backed_up(3);
     cluster.settle();

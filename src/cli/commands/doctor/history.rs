@@ -18,7 +18,7 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
     findings.extend(answers(report).find_map(|(_, status)| old_cluster(status)));
     findings.extend(unequal_founders(report));
     findings.extend(reported_loss(report));
-    findings.extend(report.statuses().find_map(earlier_backups));
+    findings.extend(earlier_backups(report));
     match other_cluster(report) {
         // With two clusters, only the operator can say which nodes are foreign.
         Some(other) => findings.push(other),
@@ -55,10 +55,18 @@ fn reported_loss(report: &Report) -> Option<Finding> {
     ))
 }
 
-fn earlier_backups(status: &Status) -> Option<Finding> {
-    status.gauge(gauge::EARLIER_BACKUPS)?;
+fn earlier_backups(report: &Report) -> Option<Finding> {
+    let status = report.statuses().find(|it| it.gauge(gauge::EARLIER_BACKUPS).is_some())?;
+    let has_cluster = |status: &Status| status.gauge(gauge::LINEAGE) > Some(0);
+    // A node that still has the data is newer than any backup, so a restore would lose writes.
+    // Other findings say how to continue from that node.
+    let can_rejoin = !has_cluster(status) && report.statuses().any(has_cluster);
+    if can_rejoin || report.health.survivor.is_some() {
+        return None;
+    }
+
     let id = status.id;
-    let (what, effect) = if status.gauge(gauge::LINEAGE) > Some(0) {
+    let (what, effect) = if has_cluster(status) {
         (
             format!(
                 "the cluster started empty, but node {id} has backups of an earlier one with its \
