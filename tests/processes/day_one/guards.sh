@@ -67,7 +67,7 @@ recover() {
 }
 
 repeat_the_recovery() {
-    declined 'A lost majority' 1 'would make a second cluster'
+    check_timeout=60s harmless 'A lost majority' 1
     declined 'A lost majority' 2 'belongs to the cluster'
     ((code == 0))
 }
@@ -184,9 +184,19 @@ spare_a_serving_cluster() {
     kvcli tls init other --hosts 10.0.0.1
     echo wrong-password >wrong-password
 
+    # A stop of node 3 would cost this cluster its quorum.
     local mistake
-    for mistake in : 'unset RAFTKV_CLUSTER' RAFTKV_CLUSTER=10.0.0.4:7000 \
-        'unset RAFTKV_USER RAFTKV_PASSWORD_FILE' RAFTKV_PASSWORD_FILE=wrong-password \
+    each stop 1
+    for mistake in : 'unset RAFTKV_CLUSTER' RAFTKV_CLUSTER=10.0.0.4:7000; do
+        eval "$mistake"
+        check_timeout=60s harmless 'A lost majority' 1
+        new_terminal
+    done
+    each start 1
+    healthy blue
+
+    # With these mistakes, kvcli cannot tell that the cluster serves, but kvnode can.
+    for mistake in 'unset RAFTKV_USER RAFTKV_PASSWORD_FILE' RAFTKV_PASSWORD_FILE=wrong-password \
         'unset RAFTKV_TLS_CA' RAFTKV_TLS_CA=other/ca.pem 'export RAFTKV_CLUSTER_NAME=other'; do
         echo "== $mistake"
         export RAFTKV_TIMEOUT=2s

@@ -29,6 +29,8 @@ install -m 755 "$(command -v kvnode)" kvnode # The build directory may be privat
 top=$PWD
 kvcli() {
     if [ "$1 $#" = "undo 2" ]; then set -- "$@" --yes; fi # The test has no terminal.
+    # In most recoveries this check must time out, so it is shortened.
+    if [ "${4:-}" = 5s ]; then set -- "${@:1:3}" "${check_timeout:-1s}" "${@:5}"; fi
     command kvcli -o table "$@"
 }
 rooted() { sed -E "s#/(etc/raftkv|var/lib/raftkv|var/backups)#$machine&#g"; }
