@@ -30,13 +30,14 @@ mod global_options;
 const SECURITY: &str = "Login and TLS";
 const SCRIPTS: &str = "Scripts and timing";
 
+/// The files often come from variables that a login script has set, so errors name both.
 const OPTIONS: Names = Names {
     servers: "--cluster",
-    tls_ca: "--tls-ca",
-    tls_cert: "--tls-cert",
-    tls_key: "--tls-key",
+    tls_ca: "--tls-ca or RAFTKV_TLS_CA",
+    tls_cert: "--tls-cert or RAFTKV_TLS_CERT",
+    tls_key: "--tls-key or RAFTKV_TLS_KEY",
     user: "--user",
-    password_file: "--password-file",
+    password_file: "--password-file or RAFTKV_PASSWORD_FILE",
     ..VARIABLES
 };
 

@@ -149,11 +149,9 @@ impl Settings {
                     .map_err(|error| format!("cannot use the file of {tls_key}: {error}"))?;
                 (authority.clone(), Some((certificate.clone(), key.clone())))
             }
-            _ => {
-                return Err(format!(
-                    "a client certificate needs all of {tls_ca}, {tls_cert} and {tls_key}"
-                ));
-            }
+            (None, ..) => return Err(format!("a client certificate also needs {tls_ca}")),
+            (_, None, _) => return Err(format!("a client's key also needs {tls_cert}")),
+            (.., None) => return Err(format!("a client certificate also needs {tls_key}")),
         };
         Credentials::read(tls::Settings { authority, own, ..tls::Settings::default() }).map(Some)
     }
@@ -175,7 +173,7 @@ impl Settings {
             None if self.tls_cert.is_some() && file.is_none() => String::new(),
             None => prompt(&name)?.ok_or_else(|| {
                 format!(
-                    "the password of {name} is missing: give {password_file}, or set \
+                    "the password of {name} is missing: use {password_file}, or set \
                      {PASSWORD_VARIABLE}. {user_setting} takes only a name"
                 )
             })?,
@@ -235,8 +233,11 @@ pub(crate) fn password(
             Ok(Some(line))
         }
     });
-    // The path may be the password itself.
-    read.map_err(|error| format!("cannot read a password from the file of {setting}: {error}"))
+    // A path that names no file may be the password itself.
+    let shown = if path.exists() { format!(" ({})", path.display()) } else { String::new() };
+    read.map_err(|error| {
+        format!("cannot read a password from the file of {setting}{shown}: {error}")
+    })
 }
 
 /// Reads the first line of a file, without its line ending. The function must not read further:
