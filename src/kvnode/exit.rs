@@ -57,7 +57,10 @@ pub(super) fn of_offline(error: offline::Error) -> Failure {
     match error {
         offline::Error::Storage(error) => failed(error),
         offline::Error::Config(message) => Failure::usage(message),
-        refused @ offline::Error::Refused(_) => Failure::new(Exit::Failed, refused.to_string()),
+        offline::Error::Refused(why) => Failure::new(
+            Exit::Failed,
+            format!("nothing was changed: {why}. For a rehearsal on a copy, give --force"),
+        ),
         other => Failure::new(Exit::DataDir, other.to_string()),
     }
 }

@@ -85,10 +85,7 @@ pub enum Error {
     )]
     Incomplete(String),
     /// Another member's answer shows that a recovery would lose writes or split the cluster.
-    #[error(
-        "nothing was changed: {0}. For a rehearsal on a copy, --force (Options::is_forced) asks \
-         nobody"
-    )]
+    #[error("nothing was changed: {0}. For a rehearsal on a copy, set Options::is_forced")]
     Refused(String),
 }
 

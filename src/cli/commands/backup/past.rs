@@ -266,12 +266,13 @@ impl<'a> Past<'a> {
             None => "No later point is left either".into(),
         };
         let mut message = format!(
-            "that point is gone, so nothing was changed: no log or archive reaches it any \
-             more. {left}. For an earlier one, restore keys from a backup"
+            "that point is gone, so nothing was changed: the cluster's logs and archives do not \
+             reach it. {left}. For an earlier one, restore keys from a backup. Before a restore \
+             or a recovery, the cluster had another archive, which kvnode backup can still read"
         );
         if !self.problems.is_empty() {
             message +=
-                &format!(", or repeat this when all nodes answer ({})", self.problems.join("; "));
+                &format!(". Repeat this when all nodes answer ({})", self.problems.join("; "));
         }
         Ok(Failure::Unfinished { message, code: exit::NO })
     }

@@ -471,8 +471,9 @@ impl<'a> Restore<'a> {
                 };
                 differing += 1;
                 if differing <= MAX_NAMED {
-                    let warning =
-                        format!("kvcli: warning: key {key} is skipped, and {how} from the backup");
+                    let warning = format!(
+                        "kvcli: warning: key {key} is skipped, and {how} from its earlier value"
+                    );
                     write_line(&mut io::stderr(), &warning);
                 }
             }
