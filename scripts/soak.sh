@@ -55,7 +55,7 @@ main() {
     say "soak: $seconds s with seed $seed in $folder"
     # It ends what it started, also when it is interrupted.
     exec "$RUNNER" --node "${RAFTKV_NODE:-kvnode_unsynced}" \
-        --seconds "$seconds" --seed "$seed" --folder "$folder"
+        --seconds "$seconds" --seed "$seed" --dir "$folder"
 }
 
 main "$@"

@@ -43,7 +43,7 @@ main() {
     # It ends what it started, also when it is interrupted. The real disk: the older version has no
     # other.
     exec "$programs/kvsoak" --node kvnode --older "$OLDER" \
-        --seconds "$seconds" --seed "$seed" --folder "$folder"
+        --seconds "$seconds" --seed "$seed" --dir "$folder"
 }
 
 main "$@"
