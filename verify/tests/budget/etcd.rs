@@ -61,7 +61,10 @@ fn answers(request: &Request, outcome: &Outcome) -> bool {
         Request::Op(Op::Put(_)) => matches!(outcome, Outcome::Put(_)),
         Request::Op(Op::Delete { .. }) => matches!(outcome, Outcome::Delete { deleted: 1.., .. }),
         Request::Op(Op::Txn(_)) => matches!(outcome, Outcome::Txn { succeeded: true, .. }),
-        Request::Compact(_) | Request::Revoke(_) | Request::Revision => *outcome == Outcome::Done,
+        Request::Compact(_) | Request::Erase(_) => {
+            matches!(outcome, Outcome::Done | Outcome::Erasing)
+        }
+        Request::Revoke(_) | Request::Revision => *outcome == Outcome::Done,
         Request::Grant { .. } => matches!(outcome, Outcome::Granted { .. }),
         Request::Renew(_) => matches!(outcome, Outcome::Renewed(ttls) if !ttls.contains(&0)),
         Request::TimeToLive { .. } => matches!(outcome, Outcome::TimeToLive { left_s: 0.., .. }),
@@ -181,6 +184,13 @@ fn run_all(keys: usize, key_len: usize, len: usize) {
     ] {
         trial.run(case, &request);
     }
+
+    // Only a compaction leaves something to erase.
+    let revision = trial.store.index;
+    let compact = etcd_command(&Request::Compact(revision), SESSION, revision);
+    trial.store.apply(&compact);
+    trial.restored.apply(&compact);
+    trial.run("Erase", &Request::Erase(revision));
     trial.report.finish();
 }
 
