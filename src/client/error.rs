@@ -160,7 +160,7 @@ pub enum Error {
     /// The list of servers cannot be used. The text says why.
     #[error("{0}")]
     Servers(String),
-    /// [`Clerk::from_env`](super::Clerk::from_env) cannot use a variable, or a file that it names.
+    /// An environment variable is invalid, or names an unusable file. The text says which one.
     #[error("{0}")]
     Settings(String),
 }

@@ -1,5 +1,5 @@
-//! A write that was given up must leave the kernel's send buffer. A server that does not read
-//! stands for a partition: what its receive buffer does not take stays at the client.
+//! The client must discard the unsent bytes of an abandoned write, or the kernel could deliver the
+//! write after a partition heals. A server that never reads simulates the partition.
 
 use std::thread;
 use std::time::Duration;

@@ -111,8 +111,8 @@ impl Scrubber {
 
         match part {
             DamagedPart::Segment(number) => {
-                // Until the repair, the entries in this segment are on one disk fewer, and this
-                // node could not restart. So another node should lead.
+                // A node with a damaged segment cannot restart until the segment is repaired. A
+                // leader therefore transfers leadership to a member whose log is intact.
                 self.scrub.give_up(number);
                 let successor = shared.update_and_send(|replica| {
                     let successor = replica.raft().successor_by_disk(None)?;

@@ -80,8 +80,8 @@ impl Joiner {
     /// For a directory without a logged configuration; `None` if the node waits for an operator.
     pub fn of(config: &Config, dir: DirectoryId) -> Option<Self> {
         let address = config.advertised_address(None)?;
-        // Without `--join` the node may be a founder. It then waits until it learns that the
-        // cluster exists, and asks the other founders only to replace the member that has its id.
+        // Without `--join`, an empty directory may belong to a founder of a new cluster. The node
+        // therefore asks to rejoin only after a peer reports that the cluster already exists.
         let at_once = !config.join.is_empty();
         let others = config.dialled_members().into_iter();
         let addresses: Vec<String> = if at_once {

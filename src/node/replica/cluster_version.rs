@@ -271,9 +271,9 @@ impl<W> Replica<W> {
         let ClusterVersion { min, newest, .. } = self.cluster_version;
         match member.max_version.filter(|_| !self.raft().is_silent(member)) {
             Some(supported) => supported >= cluster_version,
-            // Only the raise to the minimum proceeds without a member's report. The leader first
-            // waits until the member has missed a heartbeat, so that a new cluster reaches the
-            // newest version in one raise.
+            // The member's version is unknown. A dead member must not block the lowest version
+            // that serves clients. The leader first waits for one missed heartbeat, so that a
+            // healthy new cluster goes straight to the newest version.
             None => {
                 cluster_version == min
                     && (min == newest || self.raft().has_missed_heartbeat(member))

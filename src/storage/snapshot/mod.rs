@@ -202,8 +202,8 @@ impl Snapshots {
     }
 
     /// Frees space: verifies the newest snapshot, removes the older one, and lets the log be cut up
-    /// to the newest. Older files that are being sent to followers are removed only by a second
-    /// call. Returns false if there is no snapshot, or if earlier calls have done all of this.
+    /// to the newest. The first call spares snapshots in transfer to followers; the second removes
+    /// those too. Returns false if no snapshot exists, or if no further space can be freed.
     pub(crate) fn keep_only_newest(&self) -> Result<bool, StorageError> {
         let Some(last) = self.newest().map(|info| info.meta.last) else {
             return Ok(false);
