@@ -6,6 +6,7 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from functools import partial
+from pathlib import Path
 from statistics import median, quantiles
 from subprocess import TimeoutExpired
 from typing import NamedTuple
@@ -143,11 +144,19 @@ def durable_sets(run: Run, target: Target) -> Figures:
     return figures
 
 
+def bullmq_modules() -> Path:
+    return builds.node_modules("bullmq", "ioredis")
+
+
+def bullmq_program() -> Command:
+    """The command that takes a port and a number of jobs."""
+    return ["env", f"NODE_PATH={bullmq_modules()}", "node", APPS / "bullmq_jobs.js"]
+
+
 def bullmq(run: Run, target: Target) -> Figures:
-    modules = builds.node_modules("bullmq", "ioredis")
-    package = json.loads((modules / "bullmq/package.json").read_text("utf-8"))
+    package = json.loads((bullmq_modules() / "bullmq/package.json").read_text("utf-8"))
     run.versions.add(f"BullMQ {package['version']}")
-    return jobs(run, target, ["env", f"NODE_PATH={modules}", "node", APPS / "bullmq_jobs.js"])
+    return jobs(run, target, bullmq_program())
 
 
 def sidekiq(run: Run, target: Target) -> Figures:

@@ -12,10 +12,30 @@ from ..load import VALUE_BYTES
 from ..report import Figures
 from ..run import Run
 from ..systems.raftkv import Raftkv
+from .apps import bullmq_program
 
 REQUESTS = 10_240
+JOBS = 600
 KEYS = 2000
-ROWS = {"put": "Put", "append": "Append", "get": "Get", "SETx16": "SET, pipelines of 16"}
+NATIVE = {"put": "Put", "append": "Append", "get": "Get"}
+KEY, VALUE = "key:__rand_int__", "v" * VALUE_BYTES
+# Each row's command, and how many of them a connection sends together.
+REDIS: dict[str, tuple[Command, int]] = {
+    "GETx32": (("GET", KEY), 32),
+    "SETx32": (("SET", KEY, VALUE), 32),
+    "GET": (("GET", KEY), 1),
+    "SET": (("SET", KEY, VALUE), 1),
+    "HSETx32": (("HSET", "hash", KEY, VALUE), 32),
+    "ZADDx32": (("ZADD", "ranking", "__rand_int__", KEY), 32),
+}
+ROWS = {
+    **NATIVE,
+    **{
+        row: f"{command[0]}, pipelines of {depth}" if depth > 1 else str(command[0])
+        for row, (command, depth) in REDIS.items()
+    },
+    "bullmq": "BullMQ job",
+}
 # These run on timers, so their share of a request's instructions grows on a busy machine.
 TIMERS = ("raftkv::node::ticker::Ticker::step", "raftkv::node::metrics::status::status")
 
@@ -38,21 +58,26 @@ class Counted(Raftkv):
             call("vgdb", f"--vgdb-prefix={self.data}/vgdb", f"--pid={pid}", command)
 
     def send(self, row: str) -> None:
-        if row == "SETx16":
-            shape = ["-t", "set", "-P", 16, "-c", 64, "-r", KEYS, "-d", VALUE_BYTES, "-n", REQUESTS]
+        if row in REDIS:
+            command, depth = REDIS[row]
+            shape = ["-P", depth, "-c", 64, "-r", KEYS, "-n", REQUESTS]
             server = ["-h", "127.0.0.1", "-p", self.leader_port()]
-            call(builds.tool("redis-benchmark"), *server, *shape)
+            call(builds.tool("redis-benchmark"), *server, *shape, *command)
+        elif row == "bullmq":
+            call(*bullmq_program(), self.leader_port(), JOBS)
         else:
             self.ask("bench", "-m", row, "-c", 64, "-w", 0, "-k", KEYS, "-n", REQUESTS)
         self.settle()
 
     def count(self, row: str) -> Figures:
-        self.send(row if row == "SETx16" else "put")
+        writes = "put" if row in NATIVE else "SETx32" if row.startswith("GET") else row
+        self.send(writes)
         self.control("zero")
         self.send(row)
         self.control("dump")
         dumps = {node: Path(f"{self.profile(node)}.1") for node in self.nodes}
-        counts = {node: total(dump.read_text()) / REQUESTS for node, dump in dumps.items()}
+        requests = JOBS if row == "bullmq" else REQUESTS
+        counts = {node: total(dump.read_text()) / requests for node, dump in dumps.items()}
         kept = builds.TARGET / "profiles"
         kept.mkdir(parents=True, exist_ok=True)
         shutil.copy(dumps[self.leader()], kept / f"{self.name}.{row}")
@@ -77,8 +102,8 @@ def total(dump: str) -> int:
 
 def instructions(run: Run) -> None:
     """Instructions per request in three nodes, counted by Callgrind: 10,240 requests of 64 clients
-    on 2,000 keys, after as many writes. The kernel's work, snapshots, ticks and status reports are
-    not counted. Batches are larger than at full speed.
+    on 2,000 keys or members, after as many writes; or 600 BullMQ jobs. The kernel's work,
+    snapshots, ticks and status reports are not counted. Batches are larger than at full speed.
     """
     table = run.table("instructions", "leader_instructions")
     if not all(map(run.has, ("valgrind", "nm", "redis-benchmark"))):
@@ -89,6 +114,8 @@ def instructions(run: Run) -> None:
     for cluster in clusters:
         check_symbols(cluster.binaries / "kvnode")
     for row, label in run.select(ROWS).items():
+        if row == "bullmq" and not run.has("npm"):
+            continue
         for cluster in run.turns(clusters):
             with run.started(cluster):
                 table.add(label, cluster.name, cluster.count(row))
