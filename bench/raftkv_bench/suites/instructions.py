@@ -7,7 +7,7 @@ from pathlib import Path
 
 from testbed.processes import Command, RunError, call
 
-from .. import builds
+from .. import builds, resp
 from ..load import VALUE_BYTES
 from ..report import Figures
 from ..run import Run
@@ -16,7 +16,8 @@ from .apps import bullmq_program
 
 REQUESTS = 10_240
 JOBS = 600
-KEYS = 2000
+NATIVE_KEYS = 2000
+REDIS_KEYS = 100_000
 NATIVE = {"put": "Put", "append": "Append", "get": "Get"}
 KEY, VALUE = "key:__rand_int__", "v" * VALUE_BYTES
 # Each row's command, and how many of them a connection sends together.
@@ -50,29 +51,33 @@ class Counted(Raftkv):
         callgrind = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={self.profile(node)}"]
         callgrind += [f"--toggle-collect={name}" for name in TIMERS]
         # A toggle turns collection off at the start, unless this option follows it.
-        callgrind += ["--collect-atstart=yes", f"--vgdb-prefix={self.data}/vgdb"]
+        callgrind += ["--collect-atstart=yes", "--instr-atstart=no", f"--vgdb-prefix={self.data}/vgdb"]
         return [builds.c_program("without_auxv"), *callgrind, *super().server_command(node)]
 
     def control(self, command: str) -> None:
         for pid in self.pids():
             call("vgdb", f"--vgdb-prefix={self.data}/vgdb", f"--pid={pid}", command)
 
-    def send(self, row: str) -> None:
+    def send(self, row: str, requests: int = REQUESTS) -> None:
         if row in REDIS:
             command, depth = REDIS[row]
-            shape = ["-P", depth, "-c", 64, "-r", KEYS, "-n", REQUESTS]
+            shape = ["-P", depth, "-c", 64, "-r", REDIS_KEYS, "-n", requests]
             server = ["-h", "127.0.0.1", "-p", self.leader_port()]
             call(builds.tool("redis-benchmark"), *server, *shape, *command)
         elif row == "bullmq":
             call(*bullmq_program(), self.leader_port(), JOBS)
         else:
-            self.ask("bench", "-m", row, "-c", 64, "-w", 0, "-k", KEYS, "-n", REQUESTS)
+            self.ask("bench", "-m", row, "-c", 64, "-w", 0, "-k", NATIVE_KEYS, "-n", requests)
         self.settle()
 
     def count(self, row: str) -> Figures:
-        writes = "put" if row in NATIVE else "SETx32" if row.startswith("GET") else row
-        self.send(writes)
-        self.control("zero")
+        # Callgrind makes every request slow, and an entry in the slow log is not free.
+        resp.exchange(self.leader_port(), [b"CONFIG SET slowlog-log-slower-than 60000000\r\n"])
+        if row in REDIS:
+            self.send("SETx32" if REDIS[row][0][0] in ("GET", "SET") else row, 2 * REDIS_KEYS)
+        else:
+            self.send("put" if row in NATIVE else row)
+        self.control("instrumentation on")
         self.send(row)
         self.control("dump")
         dumps = {node: Path(f"{self.profile(node)}.1") for node in self.nodes}
@@ -102,8 +107,9 @@ def total(dump: str) -> int:
 
 def instructions(run: Run) -> None:
     """Instructions per request in three nodes, counted by Callgrind: 10,240 requests of 64 clients
-    on 2,000 keys or members, after as many writes; or 600 BullMQ jobs. The kernel's work,
-    snapshots, ticks and status reports are not counted. Batches are larger than at full speed.
+    on a filled store, or 600 BullMQ jobs. Native requests use 2,000 keys, and Redis commands
+    100,000 keys or members. The kernel's work, snapshots, ticks and status reports are not counted.
+    Batches are larger than at full speed.
     """
     table = run.table("instructions", "leader_instructions")
     if not all(map(run.has, ("valgrind", "nm", "redis-benchmark"))):
