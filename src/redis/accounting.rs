@@ -5,8 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
-
+use super::args::Args;
 use super::client::info::{ClientInfo, DEFAULT_USER};
 use super::denials::{Denial, Denials, Reason};
 use super::slow_log::SlowLog;
@@ -83,7 +82,7 @@ pub struct PendingRequest {
     pub client: Arc<ClientInfo>,
     pub since: Instant,
     /// The first of its commands, and how many others there are.
-    pub args: Vec<Bytes>,
+    pub args: Args,
     pub others: usize,
     pub started: Started,
     /// Counts the request's parsed words against the word budget. `None` for a few words.
@@ -113,7 +112,7 @@ impl PendingRequest {
 pub struct Account<'a> {
     pub records: &'a Records,
     pub client: &'a ClientInfo,
-    pub args: &'a [Bytes],
+    pub args: &'a Args,
     pub since: Instant,
 }
 
@@ -218,7 +217,7 @@ impl Account<'_> {
             context,
             object,
             username: match reason {
-                Reason::Auth => attempted_user(self.args),
+                Reason::Auth => attempted_user(&self.args.words()),
                 _ => user.into(),
             },
         };
@@ -229,8 +228,8 @@ impl Account<'_> {
 }
 
 /// The user name in `AUTH` or `HELLO`.
-fn attempted_user(args: &[Bytes]) -> String {
+fn attempted_user(args: &[&[u8]]) -> String {
     let mut login = args.windows(3).filter(|words| words[0].eq_ignore_ascii_case(b"AUTH"));
-    let name = login.next().map_or(DEFAULT_USER.as_bytes(), |words| shown(&words[1]));
+    let name = login.next().map_or(DEFAULT_USER.as_bytes(), |words| shown(words[1]));
     name.escape_ascii().to_string()
 }

@@ -6,6 +6,7 @@ use super::client::state::ClientState;
 use super::plan::Plan;
 use super::stats::Label;
 use crate::kv::redis::table::{self as store, INTERNAL, Spec};
+use crate::redis::args::Word;
 
 /// Takes the command's name and arguments, after the arity check.
 pub type Handler = fn(&mut ClientState, &[Bytes]) -> Plan;
@@ -27,7 +28,7 @@ impl Command {
     }
 
     /// Identifies a call of the command in the statistics.
-    pub fn label(self, args: &[Bytes]) -> Label {
+    pub fn label(self, args: &[impl Word]) -> Label {
         Label::of(self.spec, self.number, args)
     }
 

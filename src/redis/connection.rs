@@ -8,6 +8,7 @@
 //! [`State`] says for what.
 
 mod admission;
+mod backlog;
 mod batching;
 mod gather;
 mod login;
@@ -15,29 +16,26 @@ mod lookups;
 mod observers;
 pub(super) mod word_budget;
 
-use std::collections::VecDeque;
 use std::mem;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
-
+use self::backlog::{Backlog, Filled};
 use self::gather::{Gathered, Next};
 use self::login::{Authenticator, Confirmation};
-use self::word_budget::FEW_WORDS;
 use super::accounting::{PendingRequest, Started};
+use super::args::Args;
 use super::client::info::ClientInfo;
 use super::client::queue::Queue;
 use super::client::state::{ClientState, ReplyMode};
 use super::handlers::pubsub;
-use super::parser::{Parser, ProtocolError, Words};
+use super::parser::ProtocolError;
 use super::pipeline::is_transaction;
 use super::plan::Plan;
 use super::router::Task;
 use super::server::Server;
 use super::stats::Label;
-use crate::net::{ConnectionHandler, LARGE_REQUEST, ReadBuffer, ReadOutcome, ReplyTo, Service};
+use crate::net::{ConnectionHandler, ReadBuffer, ReadOutcome, ReplyTo, Service};
 use crate::resp::Value;
 use crate::wire::client::Answer;
 use crate::wire::handshake::Login;
@@ -48,25 +46,12 @@ const MAX_BACKLOG: usize = 4096;
 /// The same before a login.
 const MAX_LOGIN_BACKLOG: usize = 16;
 
-/// How many commands an empty backlog keeps room for. That memory is not charged to the client.
-const IDLE_BACKLOG: usize = 128;
-
-/// The parser stops after this many bytes, until the parsed commands have run. Parsed commands take
-/// several times the memory of their input, and a blocked command keeps all that follow it.
-const MAX_BACKLOG_BYTES: usize = 256 << 10;
-
 /// Byte limit on an unauthenticated client's incomplete command.
 const MAX_LOGIN: usize = 16 << 10;
 
 pub struct Connection {
     client: ClientState,
-    parser: Parser,
-    /// Commands that are parsed but not started.
-    backlog: VecDeque<Vec<Bytes>>,
-    /// The memory of the backlog when it was parsed. Its commands share one buffer.
-    backlog_bytes: usize,
-    /// Its words at that time, unless admission bounds it as a large request.
-    backlog_words: usize,
+    backlog: Backlog,
     /// Whether the command in flight is a blocking one.
     may_block: bool,
     state: State,
@@ -94,10 +79,7 @@ impl Connection {
     pub fn new(server: Arc<Server>, info: Arc<ClientInfo>) -> Self {
         Self {
             client: ClientState::new(server, info),
-            parser: Parser::default(),
-            backlog: VecDeque::new(),
-            backlog_bytes: 0,
-            backlog_words: 0,
+            backlog: Backlog::default(),
             may_block: false,
             state: State::Ready,
             authenticator: Authenticator::default(),
@@ -108,94 +90,21 @@ impl Connection {
 
     /// Moves complete commands from the input to the backlog.
     fn read(&mut self, input: &mut ReadBuffer) -> Result<(), ProtocolError> {
-        let mut len = 0;
-        let mut words = 0;
-        let mut found = Vec::new();
-        let budget = &self.client.server.word_budget;
-        let mut is_used_up = None;
-        let bytes = input.bytes();
-        let max_commands = if self.client.needs_auth() { MAX_LOGIN_BACKLOG } else { MAX_BACKLOG };
-
-        while found.len() < max_commands && (found.is_empty() || len < MAX_BACKLOG_BYTES) {
-            match self.parser.next(&bytes[len..]) {
-                // An earlier command may block, and would keep this one's admission permit.
-                Ok(Some(command)) if command.len > LARGE_REQUEST && !found.is_empty() => break,
-                Ok(Some(command))
-                    if words + command.words.len() > FEW_WORDS
-                        && command.len <= LARGE_REQUEST
-                        && *is_used_up.get_or_insert_with(|| budget.is_used_up()) =>
-                {
-                    if found.is_empty() {
-                        self.state = State::Paused;
-                        budget.wait(self.client.info.conn.hold());
-                    }
-                    break;
-                }
-                Ok(Some(command)) => {
-                    words += command.words.len();
-                    // Empty lines get no reply and must not count: a backlog of only empty lines
-                    // would leave the commands after them unread.
-                    if !command.words.is_empty() {
-                        found.push((len, command.words));
-                    }
-                    len += command.len;
-                    // The commands of a block share its memory and its admission permit, which a
-                    // later one could keep for as long as it blocks.
-                    if command.len > LARGE_REQUEST {
-                        break;
-                    }
-                }
-                Ok(None) => break,
-                // Run the commands before the protocol error first.
-                Err(_) if !found.is_empty() => break,
-                Err(error) => return Err(error),
-            }
+        let client = &self.client;
+        let received = input.bytes().len();
+        let budget = &client.server.word_budget;
+        let max_commands = if client.needs_auth() { MAX_LOGIN_BACKLOG } else { MAX_BACKLOG };
+        let Filled { consumed, needs_room } = self.backlog.fill(input, max_commands, budget)?;
+        if needs_room {
+            self.state = State::Paused;
+            budget.wait(client.info.conn.hold());
         }
-
-        if len == 0 {
-            return Ok(());
+        if consumed > 0 {
+            client.info.attrs.lock().input_bytes = received;
+            client.server.records.stats.input_bytes.add(consumed as u64);
+            self.authenticator.forget_failure();
         }
-        self.client.info.attrs.lock().input_bytes = bytes.len();
-
-        // The first command may have got a permit on too high an estimate of its length. The later
-        // ones would keep that for as long as they wait.
-        if found.get(1).map_or(len, |(start, _)| *start) <= LARGE_REQUEST {
-            drop(input.take_permit());
-        }
-
-        // A blocked command would otherwise keep megabytes of leading empty lines in memory.
-        let skipped = found.first().map_or(0, |(start, _)| *start);
-        input.consume(skipped);
-        let block = input.take(len - skipped);
-        self.client.server.records.stats.input_bytes.add(len as u64);
-
-        let commands = found.into_iter().map(|(start, args)| match args {
-            Words::Line(args) => args.into_iter().map(Bytes::from).collect(),
-            Words::Places(places) => {
-                let start = start - skipped;
-                let arg = |index: Range<usize>| block.slice(start + index.start..start + index.end);
-                places.into_iter().map(arg).collect::<Vec<_>>()
-            }
-        });
-
-        self.authenticator.forget_failure();
-        self.backlog.extend(commands);
-        let is_large = self.backlog.len() == 1 && block.len() > LARGE_REQUEST;
-        self.backlog_words = if is_large { 0 } else { words };
-        self.backlog_bytes = block.len() + words * size_of::<Bytes>();
         Ok(())
-    }
-
-    fn take_first(&mut self) -> Vec<Bytes> {
-        let args = self.backlog.pop_front().unwrap_or_default();
-        if self.backlog.is_empty() {
-            self.backlog.shrink_to(IDLE_BACKLOG);
-        }
-        // As in Redis, `CLIENT CACHING` lasts through a transaction and other `CLIENT` commands.
-        if self.client.is_after_caching && self.client.queue.is_none() {
-            self.client.is_after_caching = args[0].eq_ignore_ascii_case(b"CLIENT");
-        }
-        args
     }
 
     /// Starts as many commands of the backlog as may be in flight together.
@@ -244,18 +153,13 @@ impl Connection {
     }
 
     fn await_subscriptions(&mut self, node: &mut dyn Service) -> ReadOutcome {
-        let pending = self.pending_request(Instant::now(), vec!["subscribe".into()], 0);
+        let pending = self.pending_request(Instant::now(), Args::SUBSCRIBE, 0);
         self.begin(pubsub::await_confirmations(&self.client), pending, node)
     }
 
-    fn pending_request(
-        &mut self,
-        since: Instant,
-        args: Vec<Bytes>,
-        others: usize,
-    ) -> PendingRequest {
+    fn pending_request(&mut self, since: Instant, args: Args, others: usize) -> PendingRequest {
         // A blocked command may wait for ever. Its backlog counts as a client buffer instead.
-        let words = if self.may_block { 0 } else { self.backlog_words };
+        let words = if self.may_block { 0 } else { self.backlog.words };
         PendingRequest {
             word_permit: self.client.server.word_budget.take(words),
             records: self.client.server.records.clone(),
@@ -268,12 +172,12 @@ impl Connection {
     }
 
     fn start_batch(&mut self, gathered: Gathered) {
-        let Some(first) = &gathered.batch.first else {
+        let (Some(first), Some(args)) = (&gathered.batch.first, gathered.first_args) else {
             return;
         };
 
         let others = self.started.commands.len() - 1;
-        let pending = self.pending_request(gathered.since, gathered.first_args, others);
+        let pending = self.pending_request(gathered.since, args, others);
         let mut responder = self.client.responder(pending);
         responder.set_order(gathered.order);
 
@@ -330,7 +234,7 @@ impl Connection {
 
     /// Handles input that holds no complete command.
     fn await_rest(&self, input: &mut ReadBuffer) -> ReadOutcome {
-        let expected = self.parser.expected_len();
+        let expected = self.backlog.expected_len();
         if input.bytes().len().max(expected) > MAX_LOGIN {
             if !self.client.needs_auth() {
                 input.expect_len(expected);
@@ -408,7 +312,7 @@ impl ConnectionHandler for Connection {
         // clients that merely send long pipelines.
         let may_wait_long = self.may_block || !matches!(self.state, State::Ready);
         let backlog =
-            if may_wait_long && !self.backlog.is_empty() { self.backlog_bytes } else { 0 };
+            if may_wait_long && !self.backlog.is_empty() { self.backlog.memory } else { 0 };
         queued + backlog + self.client.watched.0.lock().memory()
     }
 

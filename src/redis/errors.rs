@@ -1,8 +1,7 @@
 //! Error replies shared by several commands.
 
-use bytes::Bytes;
-
 use crate::client::{Cause, Error, Kind};
+use crate::redis::args::Word;
 use crate::resp::{Failure, Value};
 
 /// The error when the pool for subscriptions refuses a claim.
@@ -14,7 +13,7 @@ pub fn no_memory() -> Value {
 }
 
 /// Clients match this text to detect features.
-pub fn unknown_command(args: &[Bytes]) -> Value {
+pub fn unknown_command(args: &[impl Word]) -> Value {
     const SHOWN: usize = 128;
     let shown =
         |arg: &[u8], room: usize| String::from_utf8_lossy(&arg[..arg.len().min(room)]).into_owned();

@@ -24,6 +24,7 @@
 
 mod acceptor;
 mod accounting;
+mod args;
 pub(crate) mod blocking;
 mod client;
 mod command;
@@ -60,7 +61,7 @@ pub(crate) use acceptor::serve;
 pub use acceptor::{Options, host, host_with};
 pub use outage::OutageErrors;
 #[cfg(feature = "unstable")]
-pub use parser::{Found, Parser, ProtocolError, Words};
+pub use parser::{Found, Parser, ProtocolError};
 pub use pubsub::keyspace_events::EventClasses;
 #[cfg(feature = "unstable")]
 pub(crate) use test_acceptor::host_alone;

@@ -1,7 +1,7 @@
 //! An incremental parser for RESP commands. No I/O.
 //!
 //! A command is an array of bulk strings, `*2\r\n$3\r\nGET\r\n$1\r\nk\r\n`, or an inline line.
-//! Array arguments are returned as ranges without copying, and are not parsed again when more bytes
+//! Array arguments are borrowed from the input, and are not parsed again when more bytes
 //! arrive. Every length is checked before allocating. Error texts match those of Redis, because
 //! clients compare them.
 
@@ -16,6 +16,9 @@ const MAX_LINE: usize = 64 << 10;
 /// Byte limits on an argument and on a whole command.
 pub const MAX_ARGUMENT: usize = 32 << 20;
 const MAX_COMMAND: usize = 256 << 20;
+
+/// The parser keeps room for this many words between commands.
+const IDLE_WORDS: usize = 32;
 
 /// Malformed input, after which the connection closes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,38 +59,18 @@ pub enum ProtocolError {
 }
 
 /// A complete command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
-    /// Its encoded length in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Found<'a> {
+    /// Its length in the input, in bytes.
     pub len: usize,
+    text: &'a [u8],
+    places: &'a [Range<usize>],
+}
+
+impl<'a> Found<'a> {
     /// Its name and arguments. An empty command gets no reply.
-    pub words: Words,
-}
-
-/// A command's name and arguments.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Words {
-    /// Byte ranges, relative to the start of the command.
-    Places(Vec<Range<usize>>),
-    /// The unescaped arguments of an inline command.
-    Line(Vec<Vec<u8>>),
-}
-
-impl Words {
-    /// How many there are.
-    pub fn len(&self) -> usize {
-        match self {
-            Self::Places(places) => places.len(),
-            Self::Line(words) => words.len(),
-        }
-    }
-
-    /// Whether there are none.
-    pub fn is_empty(&self) -> bool {
-        match self {
-            Self::Places(places) => places.is_empty(),
-            Self::Line(words) => words.is_empty(),
-        }
+    pub fn words(self) -> impl ExactSizeIterator<Item = &'a [u8]> {
+        self.places.iter().map(|place| &self.text[place.clone()])
     }
 }
 
@@ -96,13 +79,15 @@ impl Words {
 pub struct Parser {
     /// The incomplete array, once its header has arrived.
     array: Option<Array>,
+    /// Where the words so far are: in the input, or for an inline command in `unescaped`.
+    places: Vec<Range<usize>>,
+    unescaped: Vec<u8>,
 }
 
 #[derive(Debug)]
 struct Array {
     /// How many arguments are still expected.
     missing: usize,
-    words: Vec<Range<usize>>,
     /// The offset of the next argument's header.
     at: usize,
     /// Where the next argument ends, once its header has arrived.
@@ -114,12 +99,20 @@ impl Parser {
     /// is limited, because one long argument may precede many short ones.
     pub fn expected_len(&self) -> usize {
         self.array.as_ref().map_or(0, |array| {
-            let seen_words = array.words.len() + 1;
-            let all_words = array.words.len() + array.missing;
+            let seen_words = self.places.len() + 1;
+            let all_words = self.places.len() + array.missing;
             (array.next_end / seen_words)
                 .saturating_mul(all_words)
                 .min(MAX_ARGUMENT.max(array.next_end))
         })
+    }
+
+    /// Frees the memory that a long command has needed, unless it is incomplete.
+    pub fn shrink(&mut self) {
+        if self.array.is_none() && self.places.capacity() > IDLE_WORDS {
+            self.places = Vec::new();
+        }
+        self.unescaped = Vec::new();
     }
 
     /// Parses the command at the start of `bytes`. After `None`, call again with the same bytes
@@ -127,17 +120,18 @@ impl Parser {
     ///
     /// # Errors
     /// [`ProtocolError`] if the input is malformed.
-    pub fn next(&mut self, bytes: &[u8]) -> Result<Option<Found>, ProtocolError> {
+    pub fn next<'a>(&'a mut self, bytes: &'a [u8]) -> Result<Option<Found<'a>>, ProtocolError> {
         if self.array.is_none() {
+            self.places.clear();
             match bytes {
                 [] => return Ok(None),
                 [b'*', ..] => {}
                 // `redis-cli --pipe` sends a file as it is.
                 [0xef, 0xbb, 0xbf, ..] => {
-                    return Ok(Some(Found { len: 3, words: Words::Line(Vec::new()) }));
+                    return Ok(Some(Found { len: 3, text: &[], places: &[] }));
                 }
                 [0xff, 0xfe, ..] => return Err(ProtocolError::Utf16),
-                _ => return line(bytes),
+                _ => return self.line(bytes),
             }
             let Some((count, at)) = number(bytes, 1).map_err(|error| match error {
                 HeaderError::TooLong => ProtocolError::WordsLine,
@@ -150,26 +144,67 @@ impl Parser {
                 return Err(ProtocolError::Words);
             }
 
+            // The count is untrusted, so `places` grows as arguments arrive.
             let missing = usize::try_from(count).unwrap_or(0);
-            // The count is untrusted, so allocate as arguments arrive.
-            let words = Vec::with_capacity(missing.min(16));
-            self.array = Some(Array { missing, words, at, next_end: 0 });
+            self.array = Some(Array { missing, at, next_end: 0 });
         }
 
         let array = self.array.as_mut().expect("the header was parsed above");
-        if !array.advance(bytes)? {
+        if !array.advance(bytes, &mut self.places)? {
             return Ok(None);
         }
-        Ok(self
-            .array
-            .take()
-            .map(|array| Found { len: array.at, words: Words::Places(array.words) }))
+        Ok(self.array.take().map(|array| Found {
+            len: array.at,
+            text: bytes,
+            places: &self.places,
+        }))
+    }
+
+    /// Parses an inline command.
+    fn line(&mut self, bytes: &[u8]) -> Result<Option<Found<'_>>, ProtocolError> {
+        let within = &bytes[..bytes.len().min(MAX_LINE)];
+        let Some(end) = within.iter().position(|byte| *byte == b'\n') else {
+            return if bytes.len() > MAX_LINE { Err(ProtocolError::Line) } else { Ok(None) };
+        };
+        let text = &bytes[..end];
+        self.split(text.strip_suffix(b"\r").unwrap_or(text)).ok_or(ProtocolError::Quotes)?;
+        Ok(Some(Found { len: end + 1, text: &self.unescaped, places: &self.places }))
+    }
+
+    /// Splits a line like a shell. `None` if quotes are unbalanced.
+    fn split(&mut self, mut rest: &[u8]) -> Option<()> {
+        let is_space = |byte: &u8| byte.is_ascii_whitespace() || *byte == 0x0b;
+        let text = &mut self.unescaped;
+        text.clear();
+        while let Some(spaces) = rest.iter().position(|byte| !is_space(byte)) {
+            rest = &rest[spaces..];
+            let start = text.len();
+            while let Some((&first, after)) =
+                rest.split_first().filter(|(first, _)| !is_space(first))
+            {
+                rest = after;
+                if !matches!(first, b'"' | b'\'') {
+                    text.push(first);
+                    continue;
+                }
+                rest = quotation(rest, first, text)?;
+                if rest.first().is_some_and(|next| !is_space(next)) {
+                    return None;
+                }
+            }
+            self.places.push(start..text.len());
+        }
+        Some(())
     }
 }
 
 impl Array {
     /// Consumes complete arguments. Returns whether the array is complete.
-    fn advance(&mut self, bytes: &[u8]) -> Result<bool, ProtocolError> {
+    fn advance(
+        &mut self,
+        bytes: &[u8],
+        places: &mut Vec<Range<usize>>,
+    ) -> Result<bool, ProtocolError> {
         while self.missing > 0 {
             match bytes.get(self.at) {
                 None => return Ok(false),
@@ -194,7 +229,7 @@ impl Array {
             if bytes.len() < end + 2 {
                 return Ok(false);
             }
-            self.words.push(start..end);
+            places.push(start..end);
             self.at = end + 2;
             self.missing -= 1;
         }
@@ -210,8 +245,20 @@ enum HeaderError {
 
 /// The number in the line that begins at `start`, and where the next line begins. `None` if the
 /// line has not ended yet. As in Redis, one byte follows the carriage return, whichever it is.
+#[inline]
 fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, HeaderError> {
-    let line = &bytes[start..];
+    // Most lengths have one or two digits.
+    let digit = |byte: &u8| i64::from(byte - b'0');
+    match &bytes[start..] {
+        [ones @ b'0'..=b'9', b'\r', _, ..] => Ok(Some((digit(ones), start + 3))),
+        [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', _, ..] => {
+            Ok(Some((10 * digit(tens) + digit(ones), start + 4)))
+        }
+        line => long_number(line, start),
+    }
+}
+
+fn long_number(line: &[u8], start: usize) -> Result<Option<(i64, usize)>, HeaderError> {
     let within = &line[..line.len().min(MAX_LINE)];
     let Some(end) = within.iter().position(|byte| *byte == b'\r') else {
         return if line.len() > MAX_LINE { Err(HeaderError::TooLong) } else { Ok(None) };
@@ -221,48 +268,6 @@ fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, HeaderErro
     }
     let number = integer(&line[..end]).ok_or(HeaderError::Invalid)?;
     Ok(Some((number, start + end + 2)))
-}
-
-/// Parses an inline command.
-fn line(bytes: &[u8]) -> Result<Option<Found>, ProtocolError> {
-    let within = &bytes[..bytes.len().min(MAX_LINE)];
-    let Some(end) = within.iter().position(|byte| *byte == b'\n') else {
-        return if bytes.len() > MAX_LINE { Err(ProtocolError::Line) } else { Ok(None) };
-    };
-    let text = &bytes[..end];
-    let text = text.strip_suffix(b"\r").unwrap_or(text);
-    Ok(Some(Found { len: end + 1, words: Words::Line(split(text).ok_or(ProtocolError::Quotes)?) }))
-}
-
-/// Splits a line like a shell. `None` if quotes are unbalanced.
-fn split(mut rest: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let is_space = |byte: &u8| byte.is_ascii_whitespace() || *byte == 0x0b;
-    let mut words = Vec::new();
-    loop {
-        let start = rest.iter().position(|byte| !is_space(byte));
-        let Some(start) = start else {
-            return Some(words);
-        };
-        rest = &rest[start..];
-
-        let mut word = Vec::new();
-        while let Some((&first, after)) = rest.split_first() {
-            if is_space(&first) {
-                break;
-            }
-            rest = match first {
-                b'"' | b'\'' => quotation(after, first, &mut word)?,
-                byte => {
-                    word.push(byte);
-                    after
-                }
-            };
-            if matches!(first, b'"' | b'\'') && rest.first().is_some_and(|next| !is_space(next)) {
-                return None;
-            }
-        }
-        words.push(word);
-    }
 }
 
 /// Reads a quoted string and returns the rest. Double quotes allow escapes (`\n`, `\x00`).

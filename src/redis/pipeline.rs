@@ -2,12 +2,14 @@
 //!
 //! Each transaction is a job of the batch, and so is each run of other commands of the store.
 
+use std::borrow::Borrow;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::args::Word;
 use super::client::exec_reply::ExecReply;
-use crate::kv::redis::request::{Call, Job, Mode, Step, Tail};
+use crate::kv::redis::request::{EncodedCall, Job, Mode, Step, Tail};
 
 /// The most writes in a request with several commands, and the most reads in one without writes.
 pub const MAX_BATCH_STEPS: usize = 1024;
@@ -37,7 +39,7 @@ pub struct Size {
 }
 
 impl Size {
-    pub fn of_call(is_write: bool, words: &[Bytes]) -> Self {
+    pub fn of_call(is_write: bool, words: &[&[u8]]) -> Self {
         Self {
             reads: usize::from(!is_write),
             writes: usize::from(is_write),
@@ -82,7 +84,7 @@ impl Batch {
     }
 
     /// `expected` is the number of calls for which the first job reserves room.
-    pub fn add_call(&mut self, call: Call<Bytes>, size: Size, expected: usize) {
+    pub fn add_call(&mut self, call: EncodedCall, size: Size, expected: usize) {
         self.size = self.size.plus(size);
         let first = self.first.get_or_insert_with(|| Part::pipeline(Vec::with_capacity(expected)));
         let last = &mut self.later.back_mut().unwrap_or(first).job;
@@ -110,7 +112,7 @@ pub fn is_transaction(job: &Job) -> bool {
 }
 
 /// Copies arguments into one allocation. As slices, each could keep a whole input buffer alive.
-pub fn detached(args: &[Bytes]) -> Vec<Bytes> {
+pub fn detached(args: &[impl Word + Borrow<[u8]>]) -> Vec<Bytes> {
     let mut block = Bytes::from(args.concat());
     args.iter().map(|arg| block.split_to(arg.len())).collect()
 }

@@ -1,7 +1,5 @@
 //! What a command's handler returns: the work to do.
 
-use bytes::Bytes;
-
 use super::client::responder::Responder;
 use super::errors::unexpected_reply;
 use super::pipeline::Part;
@@ -16,7 +14,7 @@ pub enum Plan {
     /// Reply immediately.
     Reply(Value),
     /// Have the store execute a command, possibly in a pipeline or a transaction.
-    Call(Call<Bytes>),
+    Call(Call),
     /// Have the store execute a transaction, which the tail continues.
     Transaction(Part, Tail),
     /// Send a request to this node, leader or not.

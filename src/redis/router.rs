@@ -188,7 +188,7 @@ impl Task {
         let later = task.later.iter_mut().map(|part| &mut part.job);
         for step in later.chain([&mut task.job]).flat_map(|job| &mut job.steps) {
             if let request::Step::Call(call) = step {
-                call.prefer_read(bytes::Bytes::from_static);
+                call.prefer_read();
             }
         }
 
@@ -225,14 +225,14 @@ impl Task {
         }
 
         let calls = || self.jobs().flat_map(Job::calls);
-        let flags = calls().fold(0, |all, call| all | call.flags().unwrap_or(0));
+        let flags = calls().fold(0, |all, call| all | call.flags);
         let logged = if self.is_logged { WRITE } else { 0 };
 
         // The cost of a write depends on its words, not its bytes. In a batch with expensive
         // transactions, a SET of one large value would wait for all of its user's earlier ones.
         let is_long = match flags & WRITE {
             0 => self.jobs().map(Job::size).sum::<usize>() > HARMLESS_BYTES,
-            _ => calls().map(|call| call.words.len()).sum::<usize>() > FEW_WORDS,
+            _ => calls().map(|call| call.word_count()).sum::<usize>() > FEW_WORDS,
         };
         let long = if is_long { SLOW } else { 0 };
 
@@ -249,10 +249,8 @@ impl Task {
     /// Whether the task costs too little to kill a leader.
     fn is_harmless(&self) -> bool {
         let is_cheap = |flags: Flags| flags & SLOW == 0 && flags & SCRIPT != SCRIPT;
-        self.jobs().all(|job| {
-            job.size() <= HARMLESS_BYTES
-                && job.calls().all(|call| call.flags().is_some_and(is_cheap))
-        })
+        self.jobs()
+            .all(|job| job.size() <= HARMLESS_BYTES && job.calls().all(|call| is_cheap(call.flags)))
     }
 
     /// Lets the router give up a blocking command whose client leaves before a retry. The

@@ -10,7 +10,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::args::Args;
 use super::client::info::ClientInfo;
+use super::handlers::limits::MAX_ARGS;
 use super::time::now_us;
 use crate::resp::Value;
 
@@ -22,7 +24,7 @@ const LENGTH: usize = 128;
 pub const MAX_LENGTH: i64 = 1024;
 
 /// Returns the loggable form of a command, or `None` to leave it out.
-pub type Redact = fn(&[Bytes]) -> Option<Vec<Bytes>>;
+pub type Redact = fn(&[&[u8]]) -> Option<Vec<Bytes>>;
 
 /// Slow requests, newest first.
 pub struct SlowLog {
@@ -68,7 +70,7 @@ impl SlowLog {
     }
 
     /// Records a completed request if it was slow.
-    pub fn record(&self, client: &ClientInfo, since: Instant, args: &[Bytes], others: usize) {
+    pub fn record(&self, client: &ClientInfo, since: Instant, args: &Args, others: usize) {
         let limit_us = self.limit_us.load(Ordering::Relaxed);
         if limit_us < 0 {
             return;
@@ -78,7 +80,8 @@ impl SlowLog {
             return;
         }
 
-        let Some(mut args) = (self.redact)(args) else {
+        // Splitting millions of words would stall the event loop.
+        let Some(mut args) = (self.redact)(&args.first_words(MAX_ARGS)) else {
             return;
         };
         if others > 0 {

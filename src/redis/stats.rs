@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use bytes::Bytes;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
 use super::subcommands;
 use crate::kv::redis::table::Spec;
+use crate::redis::args::Word;
 
 /// How many error codes are counted separately. Scripts can invent any number of them.
 const MAX_ERROR_CODES: usize = 128;
@@ -28,7 +28,7 @@ pub struct Label(u16);
 
 impl Label {
     /// `number` is the command's own.
-    pub fn of(spec: &Spec, number: usize, args: &[Bytes]) -> Self {
+    pub fn of(spec: &Spec, number: usize, args: &[impl Word]) -> Self {
         let index = subcommands::position(spec, args);
         Self(index.unwrap_or(subcommands::ALL.len() + number) as u16)
     }

@@ -1,8 +1,7 @@
 //! The subcommands of commands such as `CONFIG`, for `HELP`, `COMMAND` and the statistics.
 
-use bytes::Bytes;
-
 use crate::kv::redis::table::{Keys, Spec, arity};
+use crate::redis::args::Word;
 use crate::resp::Value;
 
 /// One subcommand. Its command's handler checks the arguments.
@@ -171,13 +170,13 @@ fn places(spec: &Spec) -> std::ops::Range<usize> {
 }
 
 /// The index in [`ALL`] of the subcommand that a call names.
-pub fn position(spec: &Spec, args: &[Bytes]) -> Option<usize> {
+pub fn position(spec: &Spec, args: &[impl Word]) -> Option<usize> {
     let word = args.get(1)?;
     places(spec).find(|place| word.eq_ignore_ascii_case(ALL[*place].parts().1.as_bytes()))
 }
 
 /// The subcommand that a call names.
-pub fn find(spec: &Spec, args: &[Bytes]) -> Option<&'static Subcommand> {
+pub fn find(spec: &Spec, args: &[impl Word]) -> Option<&'static Subcommand> {
     position(spec, args).map(|place| &ALL[place])
 }
 

@@ -1,7 +1,6 @@
 //! The Redis commands that raftkv leaves out, each with what to use instead.
 
-use bytes::Bytes;
-
+use crate::redis::args::Word;
 use crate::resp::Value;
 
 const MEMBERS: &str = "Redis replication is not supported. Raft replicates the data: add a \
@@ -36,7 +35,7 @@ pub fn advice(name: &[u8]) -> Option<&'static str> {
 
 /// The error for such a command. It begins like that for any unknown command, because libraries
 /// detect features by that text. It omits the arguments, among which `MIGRATE` has a password.
-pub fn error(args: &[Bytes]) -> Option<Value> {
+pub fn error(args: &[impl Word]) -> Option<Value> {
     let name = args.first()?;
     let advice = advice(name)?;
     let name = name.escape_ascii();

@@ -6,6 +6,7 @@
 use std::ops::Add;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::Value;
 
@@ -33,6 +34,16 @@ pub(crate) fn write_number(mut number: u64, mut push: impl FnMut(u8)) {
 pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
+}
+
+/// The name and the arguments of a command. Few commands have so many that they need an allocation.
+pub type Words<'a> = SmallVec<[&'a [u8]; 8]>;
+
+/// Encodes a command: the number of its words, and each as a string.
+#[inline]
+pub fn put_words<'a>(out: &mut Vec<u8>, words: impl ExactSizeIterator<Item = &'a [u8]>) {
+    put_number(out, words.len() as u64);
+    words.for_each(|word| put_string(out, word));
 }
 
 /// The kinds of collections, with their tags. [`Value`] explains them.
@@ -148,6 +159,16 @@ impl<'a> Reader<'a> {
     pub fn string(&mut self) -> Option<&'a [u8]> {
         let len = self.count()?;
         self.take(len)
+    }
+
+    /// Reads what [`put_words`] has written.
+    ///
+    /// # Panics
+    /// If that is malformed, so the input must have been checked or be this process's own.
+    #[inline]
+    pub fn words(&mut self) -> impl ExactSizeIterator<Item = &'a [u8]> {
+        const VALID: &str = "the words are well-formed";
+        (0..self.count().expect(VALID)).map(|_| self.string().expect(VALID))
     }
 
     /// Reads a value whose strings share `source`, of which the input is a part.

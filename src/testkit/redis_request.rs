@@ -114,10 +114,8 @@ impl RedisRequest {
     /// script that it has executed already.
     pub fn is_empty(command: &[u8]) -> bool {
         let body = Envelope::open(command).and_then(|envelope| Body::open(envelope.body));
-        // The visit stops at the first job that has a step.
-        let visit =
-            |body: Body| body.for_each(&|_| Bytes::new(), |job| job.steps.is_empty().then_some(()));
-        body.and_then(visit).is_some()
+        let request = body.and_then(Body::decode);
+        request.is_some_and(|request| request.jobs.iter().all(|job| job.steps.is_empty()))
     }
 
     /// The revision at which the store has executed the request.
@@ -139,7 +137,7 @@ impl RedisRequest {
     }
 }
 
-fn call(database: u8, words: &[impl AsRef<[u8]>]) -> Call<Bytes> {
+fn call(database: u8, words: &[impl AsRef<[u8]>]) -> Call {
     let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref()));
     let words = words.collect();
     Call { database, words }

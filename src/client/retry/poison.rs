@@ -21,11 +21,9 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::client::cause::ConnectionFailure;
 use crate::client::transport::{CallError, LARGE_REQUEST};
-use crate::kv::redis::request::{self, Body, Call, Envelope, Traits};
+use crate::kv::redis::request::{self, Body, EncodedCall, Envelope, Traits};
 use crate::kv::redis::response;
 use crate::kv::redis::table::{INTERNAL, SCRIPT, SLOW};
 use crate::kv::{Query, Reply, Step, etcd};
@@ -187,19 +185,16 @@ impl PoisonCheck {
 }
 
 fn fingerprints(body: &[u8], is_read: bool) -> Option<Vec<Vec<Option<u64>>>> {
-    let mut jobs = Vec::new();
-    Body::open(body)?.for_each(&|_| Bytes::new(), |job| {
-        jobs.push(job.calls().map(|call| fingerprint(call, is_read)).collect());
-        Some(())
-    })?;
-    Some(jobs)
+    let of_job =
+        |job: &request::Job<_>| job.calls().map(|call| fingerprint(call, is_read)).collect();
+    Some(Body::open(body)?.decode()?.jobs.iter().map(of_job).collect())
 }
 
 /// A script is identified by its text or its SHA-1, a read by its command.
-fn fingerprint(call: &Call<&[u8]>, is_read: bool) -> Option<u64> {
-    let flags = call.flags()?;
+fn fingerprint(call: &EncodedCall<&[u8]>, is_read: bool) -> Option<u64> {
+    let flags = call.flags;
     let words = if flags & SCRIPT == SCRIPT {
-        let is_load = call.words.get(1)?.eq_ignore_ascii_case(b"load");
+        let is_load = call.first_argument()?.eq_ignore_ascii_case(b"load");
         2 + usize::from(is_load)
     } else if is_read && flags & (SLOW | INTERNAL) == SLOW {
         // The internal reads return one page.
@@ -209,7 +204,7 @@ fn fingerprint(call: &Call<&[u8]>, is_read: bool) -> Option<u64> {
     };
 
     let mut hasher = DefaultHasher::new();
-    call.words.get(..words)?.hash(&mut hasher);
+    call.words().get(..words)?.hash(&mut hasher);
     Some(hasher.finish())
 }
 

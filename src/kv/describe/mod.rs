@@ -6,12 +6,10 @@ mod log_context;
 
 use std::fmt;
 
-use bytes::Bytes;
-
 use super::etcd;
 use super::keyspace::read_sample;
 use super::redis::native;
-use super::redis::request::{self, Body, Call, Effects, Envelope};
+use super::redis::request::{self, Body, Effects, EncodedCall, Envelope};
 use super::redis::table;
 use super::redis::upload::Upload;
 use crate::kv::api::administration::Administration;
@@ -172,40 +170,37 @@ fn redis(body: &[u8]) -> String {
 }
 
 /// Visits the commands of a Redis request, each with whether a script has made it.
-fn each_call(body: &[u8], visit: &mut dyn FnMut(&Call<&[u8]>, bool)) {
-    let Some(body) = Body::open(body) else {
-        return;
-    };
-    body.for_each(&Bytes::copy_from_slice, |job| {
-        for step in &job.steps {
-            match step {
-                request::Step::Call(call) => visit(call, false),
-                request::Step::Effects(effects) => {
-                    Effects::decode(effects)?.for_each(|_, call| {
-                        visit(call, true);
-                        Some(())
-                    })?;
-                }
+fn each_call(body: &[u8], visit: &mut dyn FnMut(&EncodedCall<&[u8]>, bool)) {
+    let jobs = Body::open(body).and_then(Body::decode).into_iter().flat_map(|request| request.jobs);
+    for step in jobs.flat_map(|job| job.steps) {
+        match step {
+            request::Step::Call(call) => visit(&call, false),
+            request::Step::Effects(effects) => {
+                let scripted = |_, call: &_| {
+                    visit(call, true);
+                    Some(())
+                };
+                Effects::decode(&effects).and_then(|effects| effects.for_each(scripted));
             }
         }
-        Some(())
-    });
+    }
 }
 
-fn redis_call(call: &Call<&[u8]>, is_scripted: bool) -> String {
-    let Some(spec) = table::spec(call.words[0]) else {
+fn redis_call(call: &EncodedCall<&[u8]>, is_scripted: bool) -> String {
+    let words = call.words();
+    let Some(spec) = table::spec(words[0]) else {
         return "an unknown Redis command".into();
     };
 
     // Operators search for the command that the client has sent.
-    let name = match (spec.name, call.words.get(1)) {
+    let name = match (spec.name, words.get(1)) {
         ("flushsome", Some(word)) if word.eq_ignore_ascii_case(b"flushall") => "flushall",
         ("flushsome", _) => "flushdb",
         (name, _) => name,
     };
 
-    let key = spec.keys(&call.words).next();
-    let mut text = match call.words[..] {
+    let key = spec.keys(&words).next();
+    let mut text = match words[..] {
         [_, query] if name == native::QUERY => native_query(query),
         [_, op]
             if spec.group == "native"
@@ -352,6 +347,6 @@ mod tests {
             assert_eq!(command(&Principal::User(1).with_header(&execute.to_bytes())), told);
         }
         assert_eq!(query(&Query::Scan(Scan::all()).to_bytes()), "scan from \"\"");
-        assert_eq!(query(&Bytes::from_static(b"\xff")), "a query without a key");
+        assert_eq!(query(&bytes::Bytes::from_static(b"\xff")), "a query without a key");
     }
 }

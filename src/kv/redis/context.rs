@@ -230,7 +230,7 @@ impl Context<'_> {
     /// At the first of each group of a command's keys, loads that group into the CPU's cache.
     pub fn prefetch(&self, keys: &[&[u8]], next: usize) {
         if let Some(store) = self.keys().filter(|_| next.is_multiple_of(PREFETCHED)) {
-            store.prefetch_keys(&keys[next..keys.len().min(next + PREFETCHED)]);
+            store.prefetch_keys(keys[next..].iter().copied().take(PREFETCHED));
         }
     }
 

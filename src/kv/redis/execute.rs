@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 use super::audit::Records;
 use super::context::{Caller, Context, Outcome, Overdue, Stop, permission_work};
-use super::request::{Body, Call, Effects, Job, Mode, Request, Step, Watched};
+use super::request::{CallRef, Effects, EncodedCall, Job, Mode, Request, Step, Watched};
 use super::response::{End, Wait};
 use super::room::{Charge, MAX_REPLY, Room};
 use super::state::RedisState;
@@ -75,34 +75,6 @@ pub(in crate::kv) struct Setting<'a> {
     pub quota: Option<u64>,
     /// `None` at cluster version 5.
     pub budget: Option<Budget>,
-}
-
-/// Keys that are loaded into the CPU's cache together.
-#[derive(Default)]
-struct KeyGroup<'a> {
-    keys: [&'a [u8]; PREFETCHED],
-    count: usize,
-}
-
-impl<'a> KeyGroup<'a> {
-    /// Adds the first argument of each command in database 0, which is mostly a key.
-    fn add(&mut self, steps: &[Step<&'a [u8]>], store: &Store) {
-        for step in steps {
-            if let Step::Call(Call { database: 0, words }) = step
-                && let Some(key) = words.get(1)
-            {
-                self.keys[self.count] = key;
-                self.count += 1;
-                if self.count == PREFETCHED {
-                    self.load(store);
-                }
-            }
-        }
-    }
-
-    fn load(&mut self, store: &Store) {
-        store.prefetch_keys(&self.keys[..std::mem::take(&mut self.count)]);
-    }
 }
 
 /// The state before a unit that may have to be undone.
@@ -227,7 +199,7 @@ impl<'a> Executor<'a> {
     /// are too many. Its audit records go to `audited`.
     pub fn write(
         mut self,
-        body: &Body,
+        request: &mut Request<&[u8]>,
         is_evaluated: bool,
         audited: &mut Vec<Record>,
     ) -> (Bytes, Option<Vec<u8>>) {
@@ -240,7 +212,7 @@ impl<'a> Executor<'a> {
         }
 
         self.cx.keyspace.db0.begin();
-        self.run(body);
+        self.run(request);
 
         if is_deferred {
             self.settle_history();
@@ -265,10 +237,8 @@ impl<'a> Executor<'a> {
         room: usize,
     ) -> Run {
         // The effects take the place of a script's text and arguments.
-        let is_script =
-            |call: &&Call<_>| call.flags().is_some_and(|flags| flags & SCRIPT == SCRIPT);
-        let scripts = request.jobs.iter().flat_map(Job::calls).filter(is_script);
-        let replaced: usize = scripts.flat_map(|call| &call.words).map(|word| word.len()).sum();
+        let scripts = request.jobs.iter().flat_map(Job::calls).filter(|call| call.is(SCRIPT));
+        let replaced: usize = scripts.flat_map(EncodedCall::words).map(<[u8]>::len).sum();
         let room = room.saturating_sub(self.cx.source.len() - replaced + 1024);
 
         if self.cx.version < cluster_version::V8_ISOLATION {
@@ -280,14 +250,11 @@ impl<'a> Executor<'a> {
 
         let pace = self.expire(true);
         self.cx.keyspace.db0.begin();
-        self.begin(request.unix_us);
         self.notices.reserve(BUFFER);
 
         let changes = self.changes();
         self.are_changes_noticed = true;
-        for (number, job) in (0..).zip(&mut request.jobs) {
-            self.run_job(job, request.seed, number);
-        }
+        self.run(request);
 
         self.settle_history();
         self.keep_pace(pace);
@@ -323,28 +290,26 @@ impl<'a> Executor<'a> {
             self.cx.keyspace.db0.details().map_or(0, |details| details.history.bytes());
     }
 
-    /// Runs a body that is known to be well-formed.
-    fn run(&mut self, body: &Body) {
-        self.begin(body.unix_us);
-        let source = self.cx.source;
-        let mut number = 0;
-        body.for_each_group(&|part| source.slice_ref(part), PREFETCHED, |jobs| {
-            self.prefetch(jobs);
-            for job in jobs {
-                self.run_job(job, body.seed, number);
-                number += 1;
+    fn run(&mut self, request: &mut Request<&[u8]>) {
+        self.begin(request.unix_us);
+        let mut numbers = 0..;
+        for jobs in request.jobs.chunks_mut(PREFETCHED) {
+            // A long pipeline loads its keys as it goes.
+            let short = jobs.iter().filter(|job| job.steps.len() < LONG_PIPELINE);
+            self.prefetch(short.flat_map(Job::calls));
+            for (job, number) in jobs.iter_mut().zip(&mut numbers) {
+                self.run_job(job, request.seed, number);
             }
-            Some(())
-        });
+        }
     }
 
-    /// Loads the keys of short jobs into the CPU's cache. A long pipeline loads its own as it goes.
-    fn prefetch(&self, jobs: &[Job<&[u8]>]) {
-        let mut keys = KeyGroup::default();
-        for job in jobs.iter().filter(|job| job.steps.len() < LONG_PIPELINE) {
-            keys.add(&job.steps, &self.cx.keyspace.db0);
+    /// Loads the keys of these calls into the CPU's cache.
+    fn prefetch<'b>(&self, calls: impl Iterator<Item = &'b EncodedCall<&'b [u8]>> + Clone) {
+        let databases = calls.clone().fold(0_u16, |all, call| all | 1 << call.database);
+        for store in self.cx.keyspace.all().filter(|store| databases >> store.database() & 1 == 1) {
+            let own = calls.clone().filter(|call| call.database == store.database());
+            store.prefetch_keys(own.filter_map(EncodedCall::first_argument));
         }
-        keys.load(&self.cx.keyspace.db0);
     }
 
     fn run_job(&mut self, job: &mut Job<&[u8]>, seed: u64, number: u64) {
@@ -427,10 +392,7 @@ impl<'a> Executor<'a> {
             }
 
             if job.steps.len() >= LONG_PIPELINE && place.is_multiple_of(PREFETCHED) {
-                let mut keys = KeyGroup::default();
-                let end = job.steps.len().min(place + PREFETCHED);
-                keys.add(&job.steps[place..end], &self.cx.keyspace.db0);
-                keys.load(&self.cx.keyspace.db0);
+                self.prefetch(job.steps[place..].iter().take(PREFETCHED).filter_map(Step::call));
             }
 
             let step = &mut job.steps[place];
@@ -497,10 +459,9 @@ impl<'a> Executor<'a> {
     fn transaction(&mut self, job: &mut Job<&[u8]>) -> End {
         let saved = self.save();
         let start = self.out.len();
-        let may_grow =
-            job.calls().any(|call| call.flags().is_some_and(|flags| flags & GROW == GROW))
-                || job.calls().count() < job.steps.len()
-                || self.cx.keyspace.reserved() > 0 && job.calls().any(moves_keys);
+        let may_grow = job.calls().any(|call| call.is(GROW))
+            || job.calls().count() < job.steps.len()
+            || self.cx.keyspace.reserved() > 0 && job.calls().any(moves_keys);
         self.contents_before = if may_grow { self.contents() } else { u64::MAX };
         self.checks_ceiling = may_grow
             || job.steps.iter().any(|step| Estimate::of(step, self.cx.version).exempt_growth > 0);
@@ -626,8 +587,7 @@ impl<'a> Executor<'a> {
     }
 
     fn is_script(&self, step: &Step<&[u8]>) -> bool {
-        let is_script = |call: &Call<_>| call.flags().is_some_and(|flags| flags & SCRIPT == SCRIPT);
-        self.engine.is_some() && matches!(step, Step::Call(call) if is_script(call))
+        self.engine.is_some() && step.call().is_some_and(|call| call.is(SCRIPT))
     }
 
     /// Runs a step and appends its reply.
@@ -635,14 +595,14 @@ impl<'a> Executor<'a> {
         let seed = mix(self.seed.wrapping_add(place as u64));
         match &*step {
             Step::Call(call) if self.is_script(step) => {
-                let (reply, calls) = scripts::run(self, call, seed)?;
+                let (reply, calls) = with_words(call, |call| scripts::run(self, call, seed))?;
                 self.end_script(&calls);
                 let start = self.out.len();
                 put_value(&mut self.out, &reply);
                 *step = Step::Effects(Effects::encode(&self.out[start..], &calls));
             }
             Step::Call(call) => {
-                let reply = self.call(call, seed)?;
+                let reply = with_words(call, |call| self.call(call, seed))?;
                 put_value(&mut self.out, &reply);
             }
             Step::Effects(_) if self.cx.is_query => return Err(Stop::NeedsLog),
@@ -651,7 +611,8 @@ impl<'a> Executor<'a> {
                 self.cx.caller = Caller::Script;
                 effects.for_each(|number, call| {
                     // The script already received these results, including errors, on the leader.
-                    let _ = self.call(call, seed.wrapping_add(mix(number)));
+                    let _ =
+                        with_words(call, |call| self.call(call, seed.wrapping_add(mix(number))));
                     // The script has kept the budget, but a native client can forge effects.
                     budget::check().ok()
                 });
@@ -673,7 +634,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Runs one command.
-    pub(super) fn call(&mut self, call: &Call<&[u8]>, seed: u64) -> Outcome {
+    pub(super) fn call(&mut self, call: CallRef, seed: u64) -> Outcome {
         let result = budget::with_free_work(call.words.len(), || {
             budget::work(COMMAND_WORK + 2 * call.size() + 20 * call.words.len());
             self.dispatch(call, seed)
@@ -695,7 +656,7 @@ impl<'a> Executor<'a> {
 
     /// Runs a command only for its result. Replicas never run the command, so it must not affect
     /// the quota check of the unit.
-    pub(super) fn call_and_undo(&mut self, call: &Call<&[u8]>) -> Outcome {
+    pub(super) fn call_and_undo(&mut self, call: CallRef) -> Outcome {
         // A clone, because this may run within a savepoint.
         let saved = self.save_with(self.cx.keyspace.clone());
         let began_by_freeing = self.began_by_freeing;
@@ -705,14 +666,15 @@ impl<'a> Executor<'a> {
         result
     }
 
-    fn dispatch(&mut self, call: &Call<&[u8]>, seed: u64) -> Outcome {
-        let (spec, handler) = COMMANDS.get(call.words[0]).ok_or("ERR unknown command")?;
+    fn dispatch(&mut self, call: CallRef, seed: u64) -> Outcome {
+        let CallRef { spec, words, .. } = call;
+        let handler = COMMANDS.handler(spec);
         self.cx.database = call.database;
         self.cx.random = seed;
-        self.cx.charge_v5(call.words.len())?;
+        self.cx.charge_v5(words.len())?;
 
         let is_counted = !spec.is(WRITE) && self.cx.caller != Caller::Script;
-        let counted = is_counted.then(|| spec.keys(&call.words).count());
+        let counted = is_counted.then(|| spec.keys(words).count());
         self.cx.uncounted.set(counted.unwrap_or(0));
         // A query on the event loop has small limits, and restarts on another thread if it exceeds
         // them. Failing on this estimate saves looking most keys up twice.
@@ -722,11 +684,11 @@ impl<'a> Executor<'a> {
         }
 
         if !spec.is(WRITE) {
-            handler(&mut self.cx, &call.words)
+            handler(&mut self.cx, words)
         } else if self.cx.is_query {
-            self.run_tentatively(spec, handler, &call.words)
+            self.run_tentatively(spec, handler, words)
         } else {
-            self.run_write(spec, handler, &call.words)
+            self.run_write(spec, handler, words)
         }
     }
 
@@ -772,6 +734,13 @@ impl<'a> Executor<'a> {
     fn contents(&self) -> u64 {
         self.cx.keyspace.contents()
     }
+}
+
+/// Splits a call into its words, for as long as `run` takes.
+#[inline]
+fn with_words<T>(call: &EncodedCall<&[u8]>, run: impl FnOnce(CallRef) -> Outcome<T>) -> Outcome<T> {
+    let spec = call.spec.ok_or("ERR unknown command")?;
+    run(CallRef { database: call.database, spec, words: &call.words() })
 }
 
 #[cfg(test)]

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use super::context::{Context, Outcome};
 use super::execute::writing::has_notices;
-use super::request::Call;
-use super::table;
+use super::request::CallRef;
 use crate::kv::policy::cluster_version::V8_ISOLATION;
 use crate::lua;
 use crate::resp::Value;
@@ -63,13 +62,7 @@ impl Overtime {
         self
     }
 
-    pub fn count_call(
-        &mut self,
-        cx: &Context,
-        call: &Call<&[u8]>,
-        is_write: bool,
-        result: &Outcome,
-    ) {
+    pub fn count_call(&mut self, cx: &Context, call: CallRef, is_write: bool, result: &Outcome) {
         let elements = match result {
             Err(_) => return,
             _ if is_one_of(call, &SAMPLES) => 0,
@@ -99,29 +92,22 @@ impl Overtime {
     }
 }
 
-fn is_one_of(call: &Call<&[u8]>, names: &[&str]) -> bool {
-    let is_named = |name: &&str| call.words[0].eq_ignore_ascii_case(name.as_bytes());
-    names.iter().any(is_named)
+fn is_one_of(call: CallRef, names: &[&str]) -> bool {
+    names.contains(&call.spec.name)
 }
 
 /// For a `DEL` or `UNLINK` of several keys that is about to run: the same without the missing keys.
-pub(super) fn without_missing_keys<'a>(
-    cx: &Context,
-    call: &Call<&'a [u8]>,
-) -> Option<Call<&'a [u8]>> {
+pub(super) fn without_missing_keys<'a>(cx: &Context, call: CallRef<'a>) -> Option<Vec<&'a [u8]>> {
     if call.words.len() <= 2 || !is_one_of(call, &["del", "unlink"]) {
         return None;
     }
     let keys = cx.keyspace.database(call.database)?.map();
     let existing = call.words[1..].iter().filter(|key| keys.get(**key).is_some());
-    Some(Call {
-        database: call.database,
-        words: call.words[..1].iter().chain(existing).copied().collect(),
-    })
+    Some(call.words[..1].iter().chain(existing).copied().collect())
 }
 
 /// Whether the result proves that a write which caused no notice has changed nothing.
-pub(super) fn reports_no_change(cx: &Context, call: &Call<&[u8]>, result: &Outcome) -> bool {
+pub(super) fn reports_no_change(cx: &Context, call: CallRef, result: &Outcome) -> bool {
     if cx.version < V8_ISOLATION {
         return matches!(result, Ok(Value::Int(0))) && is_one_of(call, &REMOVALS);
     }
@@ -132,7 +118,7 @@ pub(super) fn reports_no_change(cx: &Context, call: &Call<&[u8]>, result: &Outco
         Ok(Value::Pairs(pairs)) => pairs.is_empty(),
         _ => false,
     };
-    is_nothing && table::spec(call.words[0]).is_some_and(|spec| has_notices(spec, &call.words))
+    is_nothing && has_notices(call.spec, call.words)
 }
 
 #[cfg(test)]

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::commands::database;
+use super::commands::{database, read_only_form};
 use super::context::{Caller, NEEDS_V6, NEEDS_V7, OVER_MAXMEMORY, Outcome, Stop};
 use super::execute::Executor;
 use super::long_scripts::{Overtime, reports_no_change, without_missing_keys};
-use super::request::{Call, Effects, MAX_WORDS};
+use super::request::{CallRef, Effects, MAX_WORDS};
 use super::room::Room;
 use super::state::libraries::{Libraries, Library};
-use super::table::{self, GROW, INTERNAL, SCRIPT, SINCE_V6, SINCE_V7, WRITE};
+use super::table::{self, GROW, INTERNAL, SCRIPT, SINCE_V6, SINCE_V7, Spec, WRITE};
 use super::trace::Trace;
 use crate::kv::data::digest::mix;
 use crate::lua::{self, CHECK_ACCESS, Flags, Input, Program, Script, TimeBudget};
@@ -63,25 +63,25 @@ pub fn keys_and_arguments<B: AsRef<[u8]>>(words: &[B]) -> Result<(&[B], &[B]), V
     words[1..].split_at_checked(count).ok_or_else(|| Value::error(error))
 }
 
-/// Answers a script's call if it needs no keys, or if scripts may not make it. `None` if the store
-/// is to execute it.
-pub fn intercept(
+/// Looks up a script's call for the store. The error is the reply to a call that needs no keys, or
+/// that scripts may not make.
+pub fn admit(
     words: &[&[u8]],
     selected: &mut u8,
     unix_us: u64,
     is_read_only: bool,
-) -> Option<Value> {
+) -> Result<&'static Spec, Value> {
     let Some(spec) = table::spec(words[0]).filter(|spec| !spec.is(INTERNAL)) else {
-        return Some(without_store(words, selected, unix_us));
+        return Err(without_store(words, selected, unix_us));
     };
-    Some(Value::error(if !spec.accepts(words.len()) {
+    Err(Value::error(if !spec.accepts(words.len()) {
         "ERR Wrong number of args calling Redis command from script"
     } else if spec.group == "scripting" {
         "ERR This Redis command is not allowed from script"
     } else if is_read_only && spec.is(WRITE) {
         "ERR Write commands are not allowed from read-only scripts."
     } else {
-        return None;
+        return Ok(spec);
     }))
 }
 
@@ -130,9 +130,9 @@ struct Recorder<'a, 'b> {
 
 impl Recorder<'_, '_> {
     /// The error says which limit the script has exceeded.
-    fn call(&mut self, call: &Call<&[u8]>) -> Result<Value, String> {
+    fn call(&mut self, call: CallRef) -> Result<Value, String> {
         self.calls += 1;
-        let flags = call.flags().unwrap_or(0);
+        let flags = call.flags();
         if flags & SINCE_V7 == SINCE_V7 && !self.executor.cx.is_v7_or_newer() {
             return Ok(Value::error(NEEDS_V7));
         }
@@ -158,7 +158,7 @@ impl Recorder<'_, '_> {
         let is_silent = changes == self.executor.changes();
         if is_write && !(is_silent && reports_no_change(&self.executor.cx, call, &result)) {
             let shortened = shortened.filter(|_| result.is_ok());
-            self.record(shortened.as_ref().unwrap_or(call))?;
+            self.record(call.database, shortened.as_deref().unwrap_or(call.words))?;
         }
 
         if let Err(Stop::Refused(text)) = self.executor.check_margin() {
@@ -173,9 +173,9 @@ impl Recorder<'_, '_> {
         }
     }
 
-    fn record(&mut self, call: &Call<&[u8]>) -> Result<(), String> {
-        Effects::add(&mut self.writes, self.calls, call);
-        self.words += call.words.len();
+    fn record(&mut self, database: u8, words: &[&[u8]]) -> Result<(), String> {
+        Effects::add(&mut self.writes, self.calls, database, words);
+        self.words += words.len();
         if self.words > MAX_WORDS && self.executor.cx.is_v5_or_older() {
             return Err(format!("ERR the script's writes exceed {MAX_WORDS} arguments"));
         }
@@ -190,8 +190,9 @@ impl Recorder<'_, '_> {
     }
 
     /// Executes and records an internal command.
-    fn write(&mut self, words: Vec<&[u8]>) -> Outcome<()> {
-        match self.call(&Call { database: 0, words }) {
+    fn write(&mut self, words: &[&[u8]]) -> Outcome<()> {
+        let spec = table::spec(words[0]).expect("the table has the internal commands");
+        match self.call(CallRef { database: 0, spec, words }) {
             Ok(error @ Value::Error(_)) => Err(error.into()),
             result => result.map(drop).map_err(Stop::Limit),
         }
@@ -202,7 +203,7 @@ impl Recorder<'_, '_> {
         let name = sha1_hex(body);
         if self.executor.cx.state.scripts.get(name.as_bytes()).is_none() {
             time.compile(Script { name: &name, body })?;
-            self.write(vec![b"cachescript", body])?;
+            self.write(&[b"cachescript", body])?;
         }
         Ok(name)
     }
@@ -215,7 +216,7 @@ impl Recorder<'_, '_> {
             return Ok(());
         }
         let reason = if is_load { "LOAD" } else { "USE" };
-        self.write(vec![b"renewscript", name, reason.as_bytes()])
+        self.write(&[b"renewscript", name, reason.as_bytes()])
     }
 
     /// `FUNCTION LOAD`. The policy is that of `FUNCTION RESTORE`.
@@ -234,7 +235,7 @@ impl Recorder<'_, '_> {
 
         let mut new = Libraries::default();
         new.add(Arc::new(Library::new(name, code, functions)))?;
-        self.write(vec![b"putlibraries", &new.dump(), policy])?;
+        self.write(&[b"putlibraries", &new.dump(), policy])?;
         Ok(Value::copied(name))
     }
 
@@ -264,28 +265,26 @@ impl Recorder<'_, '_> {
         }
 
         cx.caller = Caller::Script;
-        let words = words.to_vec();
-        match self.executor.call_and_undo(&Call { database, words }) {
+        match self.executor.call_and_undo(CallRef { database, spec, words }) {
             Err(Stop::Limit(why)) => Err(why),
             Err(Stop::Refused(why)) => Ok(Value::flag(!why.starts_with("NOPERM"))),
             _ => Ok(Value::flag(true)),
         }
     }
 
-    fn evaluate(&mut self, call: &Call<&[u8]>, engine: &mut Engine) -> Outcome {
+    fn evaluate(&mut self, call: CallRef, engine: &mut Engine) -> Outcome {
         let time = engine.time.as_mut().ok_or(SCRIPTS_OFF)?;
-        let command = call.words[0].to_ascii_lowercase();
         let subject = call.words[1];
-        let name = match &command[..] {
-            b"loadlibrary" => return self.load_library(subject, call.words[2], time),
-            b"fcall" | b"fcall_ro" => return self.call_function(call, engine),
-            b"tracescript" => return Err("ERR this is not a script command".into()),
-            b"loadscript" => {
+        let name = match call.spec.name {
+            "loadlibrary" => return self.load_library(subject, call.words[2], time),
+            "fcall" | "fcall_ro" => return self.call_function(call, engine),
+            "tracescript" => return Err("ERR this is not a script command".into()),
+            "loadscript" => {
                 let name = self.load(subject, time)?;
                 self.renew(name.as_bytes(), true)?;
                 return Ok(Value::text(name));
             }
-            b"evalsha" | b"evalsha_ro" => {
+            "evalsha" | "evalsha_ro" => {
                 Some(String::from_utf8_lossy(shown(subject)).to_ascii_lowercase())
             }
             _ => None,
@@ -299,7 +298,7 @@ impl Recorder<'_, '_> {
         self.execute(call, script.into(), script.flags()?, input, engine)
     }
 
-    fn call_function(&mut self, call: &Call<&[u8]>, engine: &mut Engine) -> Outcome {
+    fn call_function(&mut self, call: CallRef, engine: &mut Engine) -> Outcome {
         let libraries = self.executor.cx.keyspace.libraries.clone();
         let found = libraries.function(call.words[1]);
         let (library, function) = found.ok_or("ERR Function not found")?;
@@ -317,14 +316,14 @@ impl Recorder<'_, '_> {
     /// `flags` is `None` for a script without a shebang.
     fn execute(
         &mut self,
-        call: &Call<&[u8]>,
+        call: CallRef,
         program: Program,
         flags: Option<Flags>,
         input: Input,
         engine: &mut Engine,
     ) -> Outcome {
         let time = engine.time.as_mut().ok_or(SCRIPTS_OFF)?;
-        let must_read = matches!(call.words[0], [.., b'_', b'r' | b'R', b'o' | b'O']);
+        let must_read = call.spec.name.ends_with("_ro");
         let is_read_only = flags.map_or(must_read, Flags::is_read_only);
         if must_read && !is_read_only {
             return Err(MAY_WRITE.into());
@@ -347,24 +346,25 @@ impl Recorder<'_, '_> {
             if words[0] == CHECK_ACCESS.as_bytes() {
                 return self.check_access(database, &words[1..]);
             }
-            if let Some(reply) = intercept(words, &mut database, unix_us, is_read_only) {
-                return Ok(reply);
-            }
-
+            let mut call = match admit(words, &mut database, unix_us, is_read_only) {
+                Ok(spec) => CallRef { database, spec, words },
+                Err(reply) => return Ok(reply),
+            };
             if let Some(trace) = &mut self.trace {
-                trace.add(database, words);
+                trace.add(call);
             }
 
-            let words = words.to_vec();
-            let mut call = Call { database, words };
-            call.prefer_read(|word| word);
+            let read = read_only_form(call.spec, || words.into());
+            if let Some((spec, words)) = &read {
+                call = CallRef { database, spec, words };
+            }
             if refuses_growth {
-                match call.flags().unwrap_or(0) {
+                match call.flags() {
                     flags if flags & GROW == GROW => return Ok(Value::error(OVER_MAXMEMORY)),
                     flags => refuses_growth = flags & WRITE != WRITE,
                 }
             }
-            self.call(&call)
+            self.call(call)
         };
 
         let reply = time.run(program, input, &mut host);
@@ -381,16 +381,12 @@ impl Recorder<'_, '_> {
 
 /// Runs a call that has the flag [`SCRIPT`]. Returns its reply and its encoded writes. After an
 /// error, some writes may have been made, and the caller must not keep them.
-pub(super) fn run(
-    executor: &mut Executor,
-    call: &Call<&[u8]>,
-    seed: u64,
-) -> Outcome<(Value, Vec<u8>)> {
-    debug_assert!(call.flags().is_some_and(|flags| flags & SCRIPT == SCRIPT));
+pub(super) fn run(executor: &mut Executor, call: CallRef, seed: u64) -> Outcome<(Value, Vec<u8>)> {
+    debug_assert!(call.spec.is(SCRIPT));
     let mut engine = executor.engine.take().ok_or(SCRIPTS_OFF)?;
     let room = engine.room.saturating_sub(engine.logged);
     let (trace, traced) = Trace::of(call).unzip();
-    let call = traced.as_ref().unwrap_or(call);
+    let call = traced.unwrap_or(call);
 
     let mut recorder = Recorder {
         overtime: engine.overtime.begin(&executor.cx, call.words.len()),

@@ -9,6 +9,7 @@
 use std::cell::{Cell, RefCell};
 
 use super::context::{Outcome, Stop};
+use super::request::EncodedCall;
 use super::room::MAX_REPLY;
 use crate::kv::policy::budget;
 use crate::resp::{Value, Version};
@@ -50,17 +51,17 @@ thread_local! {
 /// The reads whose reply is one string, which is built as a whole and sent in pieces.
 const STRINGS: [&str; 4] = ["dump", "get", "getrange", "substr"];
 
-fn is_among(names: &[&str], command: &[u8]) -> bool {
-    names.iter().any(|name| command.eq_ignore_ascii_case(name.as_bytes()))
+fn is_among<B>(names: &[&str], call: &EncodedCall<B>) -> bool {
+    call.spec.is_some_and(|spec| names.contains(&spec.name))
 }
 
-pub fn can_stream(command: &[u8]) -> bool {
-    is_among(&STREAMED, command) || is_among(&STRINGS, command)
+pub fn can_stream<B>(call: &EncodedCall<B>) -> bool {
+    is_among(&STREAMED, call) || is_among(&STRINGS, call)
 }
 
 /// The most bytes that a streamed command may build as its reply.
-pub(super) fn room_for(command: &[u8]) -> usize {
-    if is_among(&STRINGS, command) { MAX_STREAMED } else { MAX_REPLY }
+pub(super) fn room_for<B>(call: &EncodedCall<B>) -> usize {
+    if is_among(&STRINGS, call) { MAX_STREAMED } else { MAX_REPLY }
 }
 
 /// Whether this is the error of a read whose reply is too large to be built in memory.

@@ -101,8 +101,8 @@ pub struct Spec {
 
 /// Commands sorted by name.
 pub struct Table<H> {
-    /// A hash table of indexes into `commands`, with linear probing. A request looks up each of its
-    /// commands about ten times, which a general hash map or a binary search makes expensive.
+    /// A hash table of indexes into `commands`, with linear probing. A general hash map or a
+    /// binary search would take longer than many commands.
     slots: Box<[u16; SLOTS]>,
     commands: Vec<(Spec, H)>,
 }
@@ -149,6 +149,11 @@ impl<H: Copy> Table<H> {
             .map_while(|slot| self.commands.get(usize::from(self.slots[slot])))
             .find(|(spec, _)| spec.name.as_bytes().eq_ignore_ascii_case(name))
             .map(|(spec, handler)| (spec, *handler))
+    }
+
+    /// The handler of one of this table's commands.
+    pub fn handler(&self, spec: &Spec) -> H {
+        self.commands[spec.place].1
     }
 
     pub fn specs(&self) -> impl Iterator<Item = &Spec> {

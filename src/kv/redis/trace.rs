@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::request::Call;
+use super::request::{Call, CallRef};
 use super::table::{self, INTERNAL, READ, SCRIPT};
 use crate::resp::Value;
 
@@ -30,7 +30,7 @@ pub struct Wanted {
 
 impl Wanted {
     /// The command that traces `call`.
-    pub fn wrap(self, call: &Call<Bytes>) -> Call<Bytes> {
+    pub fn wrap(self, call: &Call) -> Call {
         let flags = [self.reads, self.calls, self.only_if_read_only].map(u8::from);
         let start = [COMMAND.into(), Bytes::copy_from_slice(&flags)];
         Call { database: call.database, words: [&start[..], &call.words].concat() }
@@ -51,11 +51,11 @@ pub(super) struct Trace {
 impl Trace {
     /// Splits a `TRACESCRIPT` into an empty trace and its script command. `None` for other calls,
     /// and for a malformed one.
-    pub fn of<'a>(call: &Call<&'a [u8]>) -> Option<(Self, Call<&'a [u8]>)> {
-        let [name, [reads, calls, only_if_read_only], words @ ..] = &call.words[..] else {
+    pub fn of(call: CallRef) -> Option<(Self, CallRef)> {
+        let [_, [reads, calls, only_if_read_only], words @ ..] = call.words else {
             return None;
         };
-        if !name.eq_ignore_ascii_case(COMMAND.as_bytes()) {
+        if call.spec.name != COMMAND {
             return None;
         }
         let spec = table::spec(words.first()?)?;
@@ -69,7 +69,7 @@ impl Trace {
             only_if_read_only: *only_if_read_only != 0,
         };
         let trace = Self { wanted, ..Self::default() };
-        Some((trace, Call { database: call.database, words: words.to_vec() }))
+        Some((trace, CallRef { spec, words, ..call }))
     }
 
     /// Decides whether the script must not run.
@@ -79,10 +79,8 @@ impl Trace {
     }
 
     /// Records a call of the script.
-    pub fn add(&mut self, database: u8, words: &[&[u8]]) {
-        if self.wanted.reads
-            && let Some(spec) = table::spec(words[0]).filter(|spec| spec.is(READ))
-        {
+    pub fn add(&mut self, CallRef { database, spec, words }: CallRef) {
+        if self.wanted.reads && spec.is(READ) {
             for key in spec.keys(words) {
                 if self.read_bytes <= MAX_BYTES && self.reads.insert(key.to_vec()) {
                     self.read_bytes += key.len() + WORD_BYTES;
@@ -120,7 +118,7 @@ pub struct Traced {
     pub reply: Value,
     /// `None` if there were too many keys.
     pub reads: Option<Vec<Bytes>>,
-    pub calls: Vec<Call<Bytes>>,
+    pub calls: Vec<Call>,
 }
 
 impl Traced {

@@ -68,8 +68,7 @@ impl Kv {
             return None;
         }
 
-        let body = source.body(&envelope, self.budget().memory, self.version);
-        let mut request = Request::decode(&body.ok()?, &|part| source.bytes.slice_ref(part))?;
+        let mut request = source.request(&envelope, self.budget().memory, self.version).ok()?;
         let mut is_costly = false;
         if self.admits(&input) {
             is_costly = copy.run_scripts(&input, &mut request).is_costly;
@@ -102,7 +101,7 @@ impl Kv {
             may_split: true,
         };
         let body = Body::open(envelope.body).filter(|_| self.admits(&input))?;
-        let mut request = Request::decode(&body, &|part| entry.slice_ref(part))?;
+        let mut request = body.decode_in(entry)?;
 
         (self.local.redis_hook)(entry);
         let is_due = self.keyspace.first_deadline().is_some_and(|first| first <= at.time_ms);

@@ -10,7 +10,7 @@ use crate::kv::policy::limits::check_seq;
 use crate::kv::redis::execute::reading::Read;
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
 use crate::kv::redis::execute::{Executor, MAX_RESPONSE, Setting};
-use crate::kv::redis::request::{Body, Envelope};
+use crate::kv::redis::request::{Body, Envelope, Request};
 use crate::kv::redis::state::RedisState;
 use crate::kv::redis::state::uploads::LOST;
 use crate::kv::redis::table::{SINCE_V7, WRITE};
@@ -38,11 +38,17 @@ pub(super) fn admit(envelope: &Envelope) -> Result<(), String> {
     if Upload::open(envelope.body).is_some() {
         return Ok(());
     }
-    let traits = Body::open(envelope.body).and_then(|body| body.traits());
+    let traits = Body::open(envelope.body).and_then(|body| body.decode()?.traits());
     if traits != Some(envelope.traits.of_commands()) {
         return Err(MALFORMED.into());
     }
     Ok(())
+}
+
+/// Decodes a query, which no gate has checked.
+fn query_in<'a>(body: Body<'a>, source: &Bytes, may_write: bool) -> Option<Request<&'a [u8]>> {
+    let request = body.decode_in(source)?;
+    (!request.traits()?.are(WRITE) || may_write).then_some(request)
 }
 
 pub(super) fn response(bytes: Bytes) -> Reply {
@@ -71,25 +77,28 @@ impl Source {
         Some(Self { bytes, upload })
     }
 
-    /// Checks an uploaded body as the gate checks others. The error is a refusal.
-    pub fn body<'a>(
+    /// Decodes the request. Checks an uploaded one as the gate checks others. The error is a
+    /// refusal.
+    pub fn request<'a>(
         &'a self,
         envelope: &Envelope<'a>,
         memory: u64,
         version: u32,
-    ) -> Result<Body<'a>, &'static str> {
+    ) -> Result<Request<&'a [u8]>, &'static str> {
         if self.upload.is_none() {
-            return Body::open(envelope.body).ok_or(MALFORMED);
+            let body = Body::open(envelope.body);
+            return body.and_then(|body| body.decode_in(&self.bytes)).ok_or(MALFORMED);
         }
         let body = Body::open_uploaded(&self.bytes, memory).ok_or(MALFORMED)?;
+        let request = body.decode_in(&self.bytes).ok_or(TOO_MANY_WORDS)?;
         // A replica of an earlier release does not know the newer commands, and gives this refusal.
         let traits =
-            body.traits().filter(|traits| version >= V7_DATABASES || !traits.are(SINCE_V7));
+            request.traits().filter(|traits| version >= V7_DATABASES || !traits.are(SINCE_V7));
         let traits = execution_traits(traits.ok_or(TOO_MANY_WORDS)?);
         if traits != envelope.traits {
             return Err(MALFORMED);
         }
-        Ok(body)
+        Ok(request)
     }
 }
 
@@ -141,8 +150,8 @@ impl Kv {
             let Some(source) = &source else {
                 return Reply::Refused(LOST.into());
             };
-            let (body, source) = match source.body(envelope, memory, self.version) {
-                Ok(body) => (body, &source.bytes),
+            let (mut request, source) = match source.request(envelope, memory, self.version) {
+                Ok(request) => (request, &source.bytes),
                 Err(why) => return Reply::Refused(why.into()),
             };
 
@@ -158,7 +167,8 @@ impl Kv {
             };
             let executor = Executor::new(&mut self.keyspace, state, setting);
             let is_evaluated = envelope.evaluated_ms.is_some();
-            let (bytes, notices) = executor.write(&body, is_evaluated, &mut self.local.audited);
+            let (bytes, notices) =
+                executor.write(&mut request, is_evaluated, &mut self.local.audited);
             super::audit::set_session(&mut self.local.audited, envelope.numbers.session);
 
             match notices {
@@ -184,9 +194,8 @@ impl Kv {
         read: Read,
     ) -> Option<Reply> {
         let may_write = self.version >= V10_OUTAGES && !matches!(read, Read::Locally { .. });
-        let is_query =
-            |body: &Body| body.traits().is_some_and(|traits| may_write || !traits.are(WRITE));
-        let Some(body) = Body::open(body).filter(is_query) else {
+        let request = Body::open(body).and_then(|body| query_in(body, source, may_write));
+        let Some(mut request) = request else {
             return Some(Reply::Refused(MALFORMED.into()));
         };
         if self.version < V5_REDIS {
@@ -209,7 +218,7 @@ impl Kv {
             budget: Some(self.budget()),
         };
         Executor::new(&mut self.keyspace.clone(), &mut self.redis.clone(), setting)
-            .read(&body, read)
+            .read(&mut request, read)
             .map(response)
     }
 
@@ -233,8 +242,8 @@ impl Kv {
         let refusal = |text| Streamed::Refused(Value::error(text));
         let budget = self.budget();
         let source = body;
-        let is_query = |body: &Body| body.traits().is_some_and(|traits| !traits.are(WRITE));
-        let Some(body) = Body::open_uploaded(body, budget.memory).filter(is_query) else {
+        let body = Body::open_uploaded(body, budget.memory);
+        let Some(request) = body.and_then(|body| query_in(body, source, false)) else {
             return refusal(format!("ERR {TOO_MANY_WORDS}"));
         };
         if self.version < V5_REDIS {
@@ -255,6 +264,6 @@ impl Kv {
             budget: Some(budget),
         };
         Executor::new(&mut self.keyspace.clone(), &mut self.redis.clone(), setting)
-            .stream(&body, to)
+            .stream(&request, to)
     }
 }

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::ops::Deref;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::allowance::Allowance;
 use super::reading::at_most;
@@ -20,6 +21,9 @@ use crate::kv::history::Now;
 use crate::kv::policy::budget;
 use crate::kv::policy::limits::Limits;
 use crate::machine::At;
+
+/// A smaller store stays in the CPU's cache, so a prefetch would only repeat each search.
+const MIN_PREFETCHED_KEYS: usize = 1024;
 
 /// Whether a step after the first write can fail the whole transaction.
 fn may_roll_back(steps: &[StepOf<&[u8]>], goes_on: bool) -> bool {
@@ -121,22 +125,23 @@ impl Store {
             return;
         }
 
-        let mut keys = [&[][..]; PREFETCHED];
-        let mut count = 0;
-        for step in steps[next..].iter().take(PREFETCHED) {
-            if let StepOf::Get { key } | StepOf::Put { key, .. } | StepOf::Delete { key } = step {
-                keys[count] = key;
-                count += 1;
-            }
-        }
-        self.prefetch_keys(&keys[..count]);
+        self.prefetch_keys(steps[next..].iter().take(PREFETCHED).filter_map(|step| match step {
+            StepOf::Get { key } | StepOf::Put { key, .. } | StepOf::Delete { key } => Some(&**key),
+            _ => None,
+        }));
     }
 
-    /// Loads up to [`PREFETCHED`] keys into the CPU's cache.
-    pub fn prefetch_keys(&self, keys: &[&[u8]]) {
+    /// Loads keys into the CPU's cache, [`PREFETCHED`] at a time.
+    pub fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        if self.len() < MIN_PREFETCHED_KEYS {
+            return;
+        }
+
+        let mut keys: SmallVec<[_; PREFETCHED]> = keys.collect();
+        keys.dedup();
         // With fewer, there is too little to overlap.
-        if keys.len() >= 4 {
-            self.map.prefetch(keys, |long, value| {
+        for group in keys.chunks(PREFETCHED).filter(|group| group.len() >= 4) {
+            self.map.prefetch(group, |long, value| {
                 long.map_or(0, |key| key[0].into()) ^ value.load_into_cache()
             });
         }

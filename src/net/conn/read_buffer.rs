@@ -91,14 +91,23 @@ impl ReadBuffer {
         }
     }
 
-    /// Removes `len` bytes, which must be available. Avoids a copy if they are most of the input.
-    pub fn take(&mut self, len: usize) -> Bytes {
-        // After a read-ahead the buffer can be far larger than the bytes that it is charged for.
+    /// After a read-ahead the buffer can be far larger than the bytes that it is charged for.
+    fn shrink(&mut self) {
         if self.buffer.capacity() > 4 * (self.bytes().len() + LARGE) {
             self.buffer = self.bytes().to_vec();
             self.used = 0;
         }
+    }
 
+    /// Consumes `len` bytes of a client's pipeline, and frees the memory that the rest does not need.
+    pub(crate) fn discard(&mut self, len: usize) {
+        self.consume(len);
+        self.shrink();
+    }
+
+    /// Removes `len` bytes, which must be available. Avoids a copy if they are most of the input.
+    pub fn take(&mut self, len: usize) -> Bytes {
+        self.shrink();
         let rest = &self.bytes()[len..];
         if rest.len() > len {
             let taken = Bytes::copy_from_slice(&self.bytes()[..len]);

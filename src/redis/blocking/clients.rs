@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::command;
 use super::groups::{self, Consumer};
 use super::keys::Registration;
@@ -47,7 +45,7 @@ pub(super) struct Client {
     pub id: Id,
     pub info: Arc<ClientInfo>,
     pub responder: Responder,
-    pub call: Call<Bytes>,
+    pub call: Call,
     pub wait: Wait,
     pub timeout: Option<Duration>,
     /// Whether the client knows the other nodes, and so reconnects to one of them.

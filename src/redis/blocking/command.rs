@@ -130,7 +130,7 @@ impl Blocking {
 
 /// A job that fails where the command would, and takes nothing. For lists and sorted sets it is a
 /// read of their lengths. It is a transaction, so that all of them belong to one revision.
-pub fn probe(call: &Call<Bytes>, wait: &Wait) -> Job {
+pub fn probe(call: &Call, wait: &Wait) -> Job {
     let reader = StreamRead::parse(&call.words).and_then(|read| read.reader);
     let calls = wait.keys.iter().cloned().map(|key| Call {
         database: call.database,

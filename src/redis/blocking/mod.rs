@@ -49,8 +49,8 @@ use waiters::Demand;
 const MAX_COMMAND: usize = 60 << 10;
 
 /// Whether this command waits if it finds nothing.
-pub fn may_wait(args: &[Bytes]) -> bool {
-    Blocking::parse(0, args).is_some()
+pub fn may_wait(args: &[&[u8]]) -> bool {
+    Blocking::parse(0, &detached(args)).is_some()
 }
 
 /// Starts a command that may block.
@@ -98,7 +98,7 @@ pub fn plan(state: &mut ClientState, args: &[Bytes]) -> Plan {
 }
 
 /// Whether the command could take what a blocked client is waiting for.
-fn is_behind_others(state: &ClientState, call: &Call<Bytes>, command: &Blocking) -> bool {
+fn is_behind_others(state: &ClientState, call: &Call, command: &Blocking) -> bool {
     let wait = &command.wait;
     let server = &state.server;
     if wait.demand == Demand::Entries
@@ -118,7 +118,7 @@ fn is_behind_others(state: &ClientState, call: &Call<Bytes>, command: &Blocking)
 }
 
 /// Sends a command that is malformed, too long to wait, or a read of a stream without `BLOCK`.
-fn without_waiting(state: &ClientState, call: Call<Bytes>) -> Plan {
+fn without_waiting(state: &ClientState, call: Call) -> Plan {
     let server = state.server.clone();
     let principal = state.info.principal();
     let is_long = call.size() > MAX_COMMAND;

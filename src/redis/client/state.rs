@@ -98,7 +98,7 @@ impl ClientState {
     /// Suspends the connection until the returned responder has replied.
     pub fn responder(&self, pending: PendingRequest) -> Responder {
         let is_muted = self.reply_mode != ReplyMode::All;
-        let errors = self.outage_errors(pending.args.first().map_or(&[], |name| name));
+        let errors = self.outage_errors(pending.args.name());
         Responder::new(self.version, is_muted, self.tracking.clone(), pending)
             .with_outage_errors(errors)
     }
@@ -114,7 +114,7 @@ impl ClientState {
     }
 
     /// A command for the selected database.
-    pub fn call(&self, words: Vec<Bytes>) -> Call<Bytes> {
+    pub fn call(&self, words: Vec<Bytes>) -> Call {
         Call { database: self.info.database(), words }
     }
 

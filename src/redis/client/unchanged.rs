@@ -3,11 +3,9 @@
 //! The router sends such a write as a query first. A wrong prediction costs one read, and never
 //! changes a reply.
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::kv::redis::request::{Call, Job, Mode};
-use crate::kv::redis::table;
+use crate::kv::redis::request::{EncodedCall, Job, Mode};
 use crate::resp::Value;
 use crate::resp::binary::Reader;
 
@@ -44,8 +42,8 @@ fn suggests_no_change(reply: &Value) -> bool {
 }
 
 fn first_command(job: &Job) -> Option<usize> {
-    let call: &Call<Bytes> = job.calls().next().filter(|_| matches!(job.mode, Mode::Pipeline))?;
-    Some(table::spec(&call.words[0])?.place)
+    let call = job.calls().next().filter(|_| matches!(job.mode, Mode::Pipeline))?;
+    Some(call.spec?.place)
 }
 
 impl Unchanged {
@@ -54,7 +52,7 @@ impl Unchanged {
         let all = self.0.lock();
         let mut likely = all.iter().filter(|prediction| prediction.seen >= prediction.needed);
         likely.any(|prediction| Some(prediction.command) == first_command(job))
-            && job.calls().all(Call::may_be_tentative)
+            && job.calls().all(EncodedCall::may_be_tentative)
     }
 
     /// Learns from the replies to a job that was logged.
@@ -96,7 +94,7 @@ mod tests {
 
     /// How many of these writes are tried as a query. Each replies 0, and `true` is a change.
     fn queries(changes: impl Iterator<Item = bool>) -> usize {
-        let job = Job::single(0, ["HSET", "hash", "field", "value"].map(Bytes::from).into());
+        let job = Job::single(0, ["HSET", "hash", "field", "value"].map(Into::into).into());
         let unchanged = Unchanged::default();
         let tried = changes.filter(|is_changed| {
             let is_tried = unchanged.predicts(&job);

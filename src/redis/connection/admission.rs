@@ -1,10 +1,8 @@
 //! Decides what happens with a connection's next command. A command that waits is checked again.
 
-use bytes::Bytes;
-
 use super::login::{Authenticator, Clearance, Confirmation};
 use super::lookups;
-use crate::kv::redis::table::{READ, Spec};
+use crate::kv::redis::table::{BLOCK, READ, Spec};
 use crate::redis::blocking;
 use crate::redis::client::pause::Scope;
 use crate::redis::client::state::ClientState;
@@ -36,7 +34,7 @@ pub fn admit(
     client: &mut ClientState,
     authenticator: &mut Authenticator,
     command: Result<Command, Value>,
-    args: &[Bytes],
+    args: &[&[u8]],
     confirmation: Option<Confirmation>,
 ) -> Verdict {
     // Blocks cross-protocol scripting, as Redis does: a web page could otherwise send commands in
@@ -90,7 +88,7 @@ pub fn admit(
             transactions::discard(client, &[]);
             Verdict::Refuse(error)
         }
-        Clearance::Unavailable(_) if blocking::may_wait(args) => {
+        Clearance::Unavailable(_) if command.spec.is(BLOCK) && blocking::may_wait(args) => {
             Verdict::Disconnect("it would block, and its login cannot be confirmed")
         }
         // A removed node fails at once and permanently, so its clients would reconnect in a loop.
@@ -113,7 +111,7 @@ fn why_no_keys(client: &ClientState) -> Option<&'static str> {
     client.has_no_database.then_some(guards::NO_DATABASE)
 }
 
-fn is_paused(client: &ClientState, command: Command, args: &[Bytes]) -> bool {
+fn is_paused(client: &ClientState, command: Command, args: &[&[u8]]) -> bool {
     let name = command.spec.name;
     match client.server.pause.scope() {
         None => false,
@@ -127,7 +125,7 @@ fn is_paused(client: &ClientState, command: Command, args: &[Bytes]) -> bool {
             queue.is_some_and(|queue| {
                 let mut queued = queue.commands();
                 queue.tail.count() > 0
-                    || queued.any(|(command, args)| guards::may_write(*command, args))
+                    || queued.any(|(command, args)| guards::may_write(command, &args.words()))
             })
         }
         // The leader knows the flags of a cached script.
@@ -153,7 +151,7 @@ fn reject(client: &mut ClientState, error: Value) -> Verdict {
 /// Redirects a cluster-aware client to the leader. Redirects cannot loop: each node names the
 /// leader of its term, which names another node only in a later term. A node without a leader
 /// serves the client itself.
-fn redirect(client: &ClientState, spec: &Spec, args: &[Bytes]) -> Option<Value> {
+fn redirect(client: &ClientState, spec: &Spec, args: &[&[u8]]) -> Option<Value> {
     if !client.is_cluster_aware && !client.can_be_redirected {
         return None;
     }

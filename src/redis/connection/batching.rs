@@ -9,8 +9,6 @@
 //!   that may block, and a transaction whose `SELECT` an abort would undo.
 //! - It is `ONCE`, whose number applies to a whole request.
 
-use bytes::Bytes;
-
 use crate::kv::redis::table::{BLOCK, WRITE};
 use crate::redis::client::state::ClientState;
 use crate::redis::command::Command;
@@ -26,7 +24,7 @@ const OWN_SETTINGS: [&str; 8] = [
 
 /// Whether an untraced command may share a batch. If so, it is quick to plan, and its plan is a
 /// reply, a call or a transaction.
-pub fn is_independent(client: &ClientState, command: Command, args: &[Bytes]) -> bool {
+pub fn is_independent(client: &ClientState, command: Command, args: &[&[u8]]) -> bool {
     if command.is_of_store() {
         return !may_block(command, args);
     }
@@ -39,7 +37,10 @@ pub fn is_independent(client: &ClientState, command: Command, args: &[Bytes]) ->
             queue.is_broken
                 || queue.database() == client.info.database()
                     && queued.all(|(command, args)| {
-                        is_store_call(*command, args) || is_independent(client, *command, args)
+                        command.is_of_store() || {
+                            let args = &args.words();
+                            is_store_call(command, args) || is_independent(client, command, args)
+                        }
                     })
         }),
         _ => false,
@@ -47,14 +48,14 @@ pub fn is_independent(client: &ClientState, command: Command, args: &[Bytes]) ->
 }
 
 /// The reads of streams block only with an option.
-fn may_block(command: Command, args: &[Bytes]) -> bool {
+fn may_block(command: Command, args: &[&[u8]]) -> bool {
     let has_option = || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"BLOCK"));
     command.spec.is(BLOCK) && (command.spec.group != "stream" || has_option())
 }
 
 /// What the command adds to a batch if it goes to the store. The commands and watched keys of a
 /// transaction all count as writes.
-pub fn size(client: &ClientState, command: Command, args: &[Bytes]) -> Size {
+pub fn size(client: &ClientState, command: Command, args: &[&[u8]]) -> Size {
     match &client.queue {
         Some(queue) if command.spec.name == "exec" => {
             let watched = client.watched.0.lock();

@@ -9,21 +9,22 @@ use bytes::Bytes;
 
 use super::admission::{Verdict, admit};
 use super::login::Confirmation;
-use super::{Connection, IDLE_BACKLOG, batching, observers};
-use crate::kv::redis::request::Call;
+use super::{Connection, batching, observers};
+use crate::kv::redis::request::EncodedCall;
 use crate::kv::redis::table::BLOCK;
 use crate::net::LARGE_REQUEST;
 use crate::redis::accounting::{Account, Executed};
+use crate::redis::args::Args;
 use crate::redis::client::reply_order::ReplyOrder;
 use crate::redis::client::state::{ClientState, ReplyMode};
 use crate::redis::command::Command;
-use crate::redis::handlers::limits::MAX_ARGS;
 use crate::redis::handlers::traced_scripts;
-use crate::redis::pipeline::{Batch, Size, detached};
+use crate::redis::pipeline::{Batch, Size};
 use crate::redis::plan::Plan;
 use crate::redis::pubsub::confirmations::{self, MAX_UNCONFIRMED};
 use crate::redis::pubsub::notifier::Change;
 use crate::resp::Value;
+use crate::resp::binary::{Reader, Words};
 use crate::time_slice;
 use crate::wire::handshake::Login;
 
@@ -34,12 +35,15 @@ const MAX_GATHERED: usize = 256 << 10;
 /// be slow.
 const MAX_GATHER_TIME: Duration = Duration::from_millis(5);
 
+/// The most commands for which a batch reserves room at its start.
+const MAX_RESERVED: usize = 128;
+
 /// What a connection does with what it has gathered. Except for `Batch`, the batch is empty.
 pub enum Next {
     /// Run the batch, unless it is empty.
     Batch,
     /// Run a command that cannot be part of a batch.
-    Alone(Plan, Vec<Bytes>),
+    Alone(Plan, Args),
     LogIn(Login),
     Confirm(Command),
     AwaitUnpause,
@@ -52,9 +56,23 @@ pub struct Gathered {
     pub batch: Batch,
     pub order: ReplyOrder,
     /// The batch's first command, for the slow log.
-    pub first_args: Vec<Bytes>,
+    pub first_args: Option<Args>,
     /// The memory of the local replies within the batch's transactions.
     known_bytes: usize,
+}
+
+/// The first command of the backlog.
+struct First<'a> {
+    words: Words<'a>,
+    /// Its part of `backlog`.
+    encoded: &'a [u8],
+    backlog: &'a Bytes,
+}
+
+impl First<'_> {
+    fn args(&self) -> Args {
+        Args::encoded(self.backlog.slice_ref(self.encoded))
+    }
 }
 
 impl Gathered {
@@ -63,7 +81,7 @@ impl Gathered {
             since,
             batch: Batch::default(),
             order: ReplyOrder::default(),
-            first_args: Vec::new(),
+            first_args: None,
             known_bytes: 0,
         }
     }
@@ -84,23 +102,30 @@ impl Connection {
         mut confirmation: Option<Confirmation>,
         gathered: &mut Gathered,
     ) -> Next {
+        let backlog = &self.backlog.encoded();
+        let mut rest = Reader(backlog);
         while gathered.order.local.len() + gathered.known_bytes < MAX_GATHERED
             && !self.client.is_closing
             && !self.backlog.is_empty()
         {
-            if let Break(next) = self.gather_first(confirmation.take(), gathered) {
+            let start = rest.0;
+            let words = rest.words().collect();
+            let first = First { words, encoded: &start[..start.len() - rest.0.len()], backlog };
+            if let Break(next) = self.gather_first(&first, confirmation.take(), gathered) {
                 return next;
             }
         }
         Next::Batch
     }
 
+    /// Takes the command from the backlog, unless the result is `Break`.
     fn gather_first(
         &mut self,
+        first: &First,
         confirmation: Option<Confirmation>,
         gathered: &mut Gathered,
     ) -> ControlFlow<Next> {
-        let args = &self.backlog[0];
+        let args = &first.words[..];
         let command = Command::find(args);
 
         let unconfirmed = self.client.info.unconfirmed.weight();
@@ -117,9 +142,9 @@ impl Connection {
 
         let authenticator = &mut self.authenticator;
         let plan = match admit(&mut self.client, authenticator, command, args, confirmation) {
-            Verdict::Run(command) => return self.run_first(command, gathered),
+            Verdict::Run(command) => return self.run_first(first, command, gathered),
             Verdict::Queue(command) => {
-                self.queue_first(command, gathered);
+                self.queue_first(first, command, gathered);
                 return Continue(());
             }
             Verdict::Refuse(error) => error.into(),
@@ -130,13 +155,18 @@ impl Connection {
             Verdict::Close(error) => Plan::Close(error),
             Verdict::Disconnect(why) => Plan::handoff(move |responder| responder.close(why)),
         };
-        self.finish_first(plan, None, Instant::now(), gathered)
+        self.finish_first(first, plan, None, Instant::now(), gathered)
     }
 
     /// Runs the backlog's first command, unless it has to wait for the batch.
-    fn run_first(&mut self, command: Command, gathered: &mut Gathered) -> ControlFlow<Next> {
+    fn run_first(
+        &mut self,
+        first: &First,
+        command: Command,
+        gathered: &mut Gathered,
+    ) -> ControlFlow<Next> {
         let client = &mut self.client;
-        let args = &mut self.backlog[0];
+        let args = &first.words[..];
         let traced = traced_scripts::wanted(client, command);
         let is_independent = traced.is_none() && batching::is_independent(client, command, args);
         let size = batching::size(client, command, args);
@@ -145,22 +175,19 @@ impl Connection {
         }
 
         self.may_block = !is_independent && command.spec.is(BLOCK);
-        // A blocked command would keep the buffer that it shares. A large one has its own.
-        if self.may_block && args.iter().map(Bytes::len).sum::<usize>() <= LARGE_REQUEST {
-            *args = detached(args);
-        }
-
         observers::admitted(client, command, args, gathered.since);
-        observers::running(client, command, args, traced.is_some());
+        observers::running(client, command, || first.args(), traced.is_some());
         let mut executed = Executed { label: command.label(args), queued: Vec::new() };
 
         if is_independent && command.is_of_store() {
-            let args = self.start_first(executed, gathered);
-            self.add_call(self.client.call(args), size, gathered);
+            let database = client.info.database();
+            let call = self.start_first(first, executed, gathered);
+            self.add_call(call.into_call(database, command.spec, args), size, gathered);
             return Continue(());
         }
 
         let since = Instant::now();
+        let args = &first.args().to_vec();
         let plan = match traced {
             Some(wanted) => traced_scripts::plan(client, args, wanted),
             None => command.plan(client, args),
@@ -173,17 +200,17 @@ impl Connection {
 
         match plan {
             Plan::Call(call) => {
-                self.start_first(executed, gathered);
-                self.add_call(call, size, gathered);
+                self.start_first(first, executed, gathered);
+                self.add_call(call.into(), size, gathered);
             }
             Plan::Transaction(transaction, tail) => {
-                self.start_first(executed, gathered);
+                self.start_first(first, executed, gathered);
                 let known = transaction.exec.known.iter();
                 gathered.known_bytes += known.map(|(_, reply)| reply.weight()).sum::<usize>();
                 gathered.batch.add_transaction(transaction, tail, size);
             }
             Plan::LogIn(login) => return Break(Next::LogIn(login)),
-            plan => self.finish_first(plan, Some(executed), since, gathered)?,
+            plan => self.finish_first(first, plan, Some(executed), since, gathered)?,
         }
 
         let has_time = || !time_slice::is_over(gathered.since.elapsed(), MAX_GATHER_TIME);
@@ -195,12 +222,12 @@ impl Connection {
     }
 
     /// Adds the backlog's first command to the open transaction.
-    fn queue_first(&mut self, command: Command, gathered: &mut Gathered) {
-        let args = self.take_first();
-        let label = command.label(&args);
-        observers::admitted(&mut self.client, command, &args, gathered.since);
+    fn queue_first(&mut self, first: &First, command: Command, gathered: &mut Gathered) {
+        let args = self.take_first(first);
+        let label = command.label(&first.words);
+        observers::admitted(&mut self.client, command, &first.words, gathered.since);
         let queue = self.client.queue.get_or_insert_default();
-        let reply = queue.add(command, args);
+        let reply = queue.add(command, &first.words, args);
         if !queue.is_broken {
             self.queued.push(label);
         }
@@ -208,12 +235,21 @@ impl Connection {
         self.answer(&reply, gathered);
     }
 
+    fn take_first(&mut self, first: &First) -> Args {
+        // As in Redis, `CLIENT CACHING` lasts through a transaction and other `CLIENT` commands.
+        if self.client.is_after_caching && self.client.queue.is_none() {
+            self.client.is_after_caching = first.words[0].eq_ignore_ascii_case(b"CLIENT");
+        }
+        let args = self.backlog.pop(first.encoded.len());
+        // A blocked command would keep the buffer that it shares. A large one has its own.
+        if self.may_block && first.encoded.len() <= LARGE_REQUEST { args.detached() } else { args }
+    }
+
     /// Takes the backlog's first command, which the store will answer as part of the batch.
-    fn start_first(&mut self, executed: Executed, gathered: &mut Gathered) -> Vec<Bytes> {
-        let args = self.take_first();
+    fn start_first(&mut self, first: &First, executed: Executed, gathered: &mut Gathered) -> Args {
+        let args = self.take_first(first);
         if gathered.batch.is_empty() {
-            // Copying millions of words for the slow log would stall the event loop.
-            gathered.first_args = args[..args.len().min(MAX_ARGS)].to_vec();
+            gathered.first_args = Some(args.clone());
             let expected = self.expected_commands();
             self.started.commands.reserve_exact(expected);
         }
@@ -227,25 +263,26 @@ impl Connection {
         args
     }
 
-    fn add_call(&self, call: Call<Bytes>, size: Size, gathered: &mut Gathered) {
+    fn add_call(&self, call: EncodedCall, size: Size, gathered: &mut Gathered) {
         gathered.batch.add_call(call, size, self.expected_commands());
     }
 
     /// The room to reserve for a batch whose first command was just taken.
     fn expected_commands(&self) -> usize {
-        IDLE_BACKLOG.min(1 + self.backlog.len())
+        MAX_RESERVED.min(1 + self.backlog.len())
     }
 
     /// Takes the backlog's first command, which adds no job to the batch. It was not `executed` if
     /// it was refused. `since` is its own start, so that earlier commands do not make it slow.
     fn finish_first(
         &mut self,
+        first: &First,
         plan: Plan,
         executed: Option<Executed>,
         since: Instant,
         gathered: &mut Gathered,
     ) -> ControlFlow<Next> {
-        let args = self.take_first();
+        let args = self.take_first(first);
         let is_unconfirmed = gathered.batch.is_empty() && self.client.info.unconfirmed.weight() > 0;
         let change: Change = match plan {
             Plan::Reply(value) if is_unconfirmed => Box::new(|_| vec![value]),
@@ -268,7 +305,7 @@ impl Connection {
 
         // The notifier thread will write the next replies.
         gathered.send_local(&self.client);
-        let bytes = args.iter().map(|arg| arg.len() + 64).sum();
+        let bytes = first.words.iter().map(|arg| arg.len() + 64).sum();
         self.account(executed, &args, since, &Value::OK);
         confirmations::submit(&self.client, bytes, change);
         self.advance_reply_mode();
@@ -292,7 +329,7 @@ impl Connection {
     }
 
     /// Records a local reply in the statistics.
-    fn account(&self, executed: Option<Executed>, args: &[Bytes], since: Instant, reply: &Value) {
+    fn account(&self, executed: Option<Executed>, args: &Args, since: Instant, reply: &Value) {
         let account = Account {
             records: &self.client.server.records,
             client: &self.client.info,
@@ -302,7 +339,8 @@ impl Connection {
         if let Some(executed) = executed {
             account.replied_locally(&executed, reply);
         } else if let Value::Error(_) = reply {
-            let label = Command::named(&args[0]).map(|command| command.label(args));
+            let label =
+                Command::named(args.name()).map(|command| command.label(&args.first_words(2)));
             account.records.refused(label, reply);
         }
     }

@@ -2,8 +2,6 @@
 //!
 //! The node answers both on another thread. The connection reads nothing until then.
 
-use bytes::Bytes;
-
 use crate::frontend::access::{Client, Scope, Verdict};
 use crate::kv::redis::request::{Job, Mode};
 use crate::net::{LoginCallback, LoginError, Service};
@@ -112,7 +110,7 @@ impl Authenticator {
         &mut self,
         client: &ClientState,
         command: Command,
-        args: &[Bytes],
+        args: &[&[u8]],
         confirmation: Option<Confirmation>,
     ) -> Clearance {
         // A node that turns stale disconnects its subscribers, so they need only one confirmation.
@@ -142,7 +140,7 @@ impl Authenticator {
         }
 
         self.failure.as_ref().map_or(Clearance::Unknown, |why| {
-            let errors = client.outage_errors(&args[0]);
+            let errors = client.outage_errors(args[0]);
             Clearance::Unavailable(errors.not_executed("CLUSTERDOWN", why))
         })
     }

@@ -1,7 +1,5 @@
 //! `--open-sentinel`: what a client may do before its login, to find the leader's address.
 
-use bytes::Bytes;
-
 use super::admission::Verdict;
 use crate::redis::client::state::ClientState;
 use crate::redis::command::Command;
@@ -22,12 +20,12 @@ const LOOKUPS: [&str; 6] = [
 ];
 
 /// Decides on a command that otherwise needs a login, which the client lacks.
-pub fn admit(client: &mut ClientState, command: Command, args: &[Bytes]) -> Verdict {
+pub fn admit(client: &mut ClientState, command: Command, args: &[&[u8]]) -> Verdict {
     let is_open = client.server.has_open_sentinel
         && client.queue.is_none()
-        && args.iter().map(Bytes::len).sum::<usize>() <= MAX_BYTES;
+        && args.iter().map(|arg| arg.len()).sum::<usize>() <= MAX_BYTES;
     let is_lookup =
-        |word: &Bytes| LOOKUPS.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+        |word: &[u8]| LOOKUPS.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
 
     let verdict = match (command.spec.name, &args[1..]) {
         ("sentinel", [word, ..]) if is_open && is_lookup(word) => Verdict::Run(command),

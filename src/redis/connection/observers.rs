@@ -5,6 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::kv::redis::table::{ADMIN, BLOCK, Keys, READ, SCRIPT, Spec, WRITE};
+use crate::redis::args::Args;
 use crate::redis::client::info::LastCommand;
 use crate::redis::client::monitor::write_line;
 use crate::redis::client::state::ClientState;
@@ -13,7 +14,7 @@ use crate::redis::handlers::{guards, key_specs, redaction};
 use crate::redis::pubsub::tracking::{Selection, Tracking};
 
 /// Reports a command that was received at `at`, and is about to be queued or run.
-pub fn admitted(client: &mut ClientState, command: Command, args: &[Bytes], at: Instant) {
+pub fn admitted(client: &mut ClientState, command: Command, args: &[&[u8]], at: Instant) {
     client.last = Some(LastCommand {
         name: command.spec.name,
         subcommand: subcommand(command.spec, args),
@@ -22,8 +23,7 @@ pub fn admitted(client: &mut ClientState, command: Command, args: &[Bytes], at: 
 }
 
 /// The subcommand, as the command's syntax spells it.
-fn subcommand(spec: &'static Spec, args: &[Bytes]) -> Option<&'static str> {
-    let first = spec.syntax.trim_start_matches('[');
+fn subcommand(spec: &'static Spec, args: &[&[u8]]) -> Option<&'static str> {
     let given = args.get(1)?;
     if !matches!(spec.keys, Keys::Range(0, 0, _) | Keys::Range(2, 2, _))
         || spec.name.starts_with("flush")
@@ -31,14 +31,14 @@ fn subcommand(spec: &'static Spec, args: &[Bytes]) -> Option<&'static str> {
         return None;
     }
 
-    let names = first.split([' ', ']']).next()?.split('|');
+    let names = spec.syntax.trim_start_matches('[').split([' ', ']']).next()?.split('|');
     let mut names =
         names.filter(|name| name.starts_with(|letter: char| letter.is_ascii_uppercase()));
     names.find(|name| name.as_bytes().eq_ignore_ascii_case(given))
 }
 
 /// Reports a command that is about to run. `EXEC` stands for the commands of its transaction.
-pub fn running(client: &ClientState, command: Command, args: &[Bytes], is_traced: bool) {
+pub fn running(client: &ClientState, command: Command, args: impl Fn() -> Args, is_traced: bool) {
     // A monitor could not tell the lines for its own commands from their replies.
     let is_monitored = client.server.monitors.is_active() && !client.is_monitor;
     if !is_monitored && client.tracking.is_none() {
@@ -49,8 +49,8 @@ pub fn running(client: &ClientState, command: Command, args: &[Bytes], is_traced
     let queue = queue.filter(|queue| command.spec.name == "exec" && !queue.is_broken);
     let commands = || {
         let queued = queue.into_iter().flat_map(|queue| queue.commands());
-        let queued = queued.map(|(command, args)| (*command, &args[..]));
-        queued.chain([(command, args)])
+        let queued = queued.map(|(command, args)| (command, args.to_vec()));
+        queued.chain([(command, args().to_vec())])
     };
 
     if let Some(tracking) = &client.tracking {
@@ -68,16 +68,17 @@ pub fn running(client: &ClientState, command: Command, args: &[Bytes], is_traced
     }
 }
 
-fn track<'a>(
+fn track(
     client: &ClientState,
     tracking: &Tracking,
-    commands: impl Iterator<Item = (Command, &'a [Bytes])>,
+    commands: impl Iterator<Item = (Command, Vec<Bytes>)>,
     is_traced: bool,
 ) {
     // Reads are linearizable, so they see every revision that a reply has shown.
     let seen_revision = client.server.router.last_revision();
     let mut is_selected = tracking.selects(client.is_after_caching);
     for (Command { spec, .. }, args) in commands {
+        let args = &args[..];
         if let (b"client", [_, subcommand, choice]) = (spec.name.as_bytes(), args)
             && subcommand.eq_ignore_ascii_case(b"CACHING")
         {
@@ -103,12 +104,13 @@ fn track<'a>(
     }
 }
 
-fn monitor<'a>(client: &ClientState, commands: impl Iterator<Item = (Command, &'a [Bytes])>) {
+fn monitor(client: &ClientState, commands: impl Iterator<Item = (Command, Vec<Bytes>)>) {
     let server = &client.server;
     let address = client.info.conn.address();
     let mut database = client.info.database();
     let mut line = Vec::new();
     for (command, args) in commands.take_while(|_| server.monitors.is_active()) {
+        let args = &args[..];
         database = guards::selected(args).flatten().unwrap_or(database);
         // As in Redis, administrative commands are not shown.
         if command.spec.is(ADMIN) || guards::administers_clients(command, args) {

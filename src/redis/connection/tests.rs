@@ -262,7 +262,7 @@ fn parsed_commands_count_as_client_buffers_only_behind_a_blocking_command() {
         node.send(client, format!("{first}\r\n{waiting}").as_bytes());
         node.held_bytes_after_reading(client)
     };
-    assert!(held_behind("BLPOP a 0") > 100 * 100 * size_of::<Bytes>());
+    assert!(held_behind("BLPOP a 0") > 100 * 100 * b"\x01a".len());
     assert_eq!(held_behind("GET a"), 0);
 }
 
@@ -271,25 +271,11 @@ fn a_blocking_command_does_not_keep_the_buffer_of_its_pipeline() {
     let mut connection = bare_connection();
     let blpop = "*3\r\n$5\r\nBLPOP\r\n$1\r\na\r\n$1\r\n0\r\n";
     parse(&mut connection, &format!("*1\r\n$4\r\nPING\r\n{blpop}"));
-    let earlier = connection.take_first().remove(0);
-    assert!(!earlier.is_unique());
+    let buffer = connection.backlog.encoded();
+    assert!(!buffer.is_unique());
     let next = connection.gather(None, &mut Gathered::new(Instant::now()));
-    assert!(matches!(&next, Next::Alone(_, args) if *args == ["BLPOP", "a", "0"]));
-    assert!(earlier.is_unique());
-}
-
-#[test]
-fn an_empty_backlog_keeps_room_for_short_pipelines_only() {
-    let mut connection = bare_connection();
-    let mut room_after = |count: usize| {
-        parse(&mut connection, &"PING\r\n".repeat(count));
-        for _ in 0..count {
-            assert_eq!(connection.take_first(), ["PING"]);
-        }
-        connection.backlog.capacity()
-    };
-    assert!(room_after(64) >= 64);
-    assert!((64..=IDLE_BACKLOG).contains(&room_after(MAX_BACKLOG)));
+    assert!(matches!(&next, Next::Alone(_, args) if args.to_vec() == ["BLPOP", "a", "0"]));
+    assert!(buffer.is_unique());
 }
 
 #[test]

@@ -1,10 +1,9 @@
 //! Which commands need a selected database or confirmed users, and which may write.
 
-use bytes::Bytes;
-
 use crate::kv::redis::database;
 use crate::kv::redis::table::{SCRIPT, WRITE};
 use crate::lua::Script;
+use crate::redis::args::Word;
 use crate::redis::client::state::ClientState;
 use crate::redis::command::Command;
 
@@ -14,7 +13,7 @@ pub const NO_DATABASE: &str = "ERR SELECT was refused on this connection, so key
                                correct the database number in the URL";
 
 /// For a `SELECT`, the database that it names, if that is valid.
-pub fn selected(args: &[Bytes]) -> Option<Option<u8>> {
+pub fn selected(args: &[impl Word]) -> Option<Option<u8>> {
     let number = || database(args.get(1).filter(|_| args.len() == 2)?).ok();
     args[0].eq_ignore_ascii_case(b"SELECT").then(number)
 }
@@ -25,19 +24,19 @@ pub fn uses_keys(command: Command) -> bool {
         || matches!(command.spec.name, "flushall" | "flushdb" | "keys" | "once" | "scan" | "watch")
 }
 
-pub fn has_subcommand(args: &[Bytes], names: &[&str]) -> bool {
-    let is_named = |arg: &Bytes| names.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes()));
-    args.get(1).is_some_and(is_named)
+pub fn has_subcommand(args: &[impl Word], names: &[&str]) -> bool {
+    args.get(1)
+        .is_some_and(|arg| names.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes())))
 }
 
 /// Whether it is a `CLIENT` command that needs an administrator.
-pub fn administers_clients(command: Command, args: &[Bytes]) -> bool {
+pub fn administers_clients(command: Command, args: &[impl Word]) -> bool {
     command.spec.name == "client"
         && has_subcommand(args, &["KILL", "LIST", "PAUSE", "UNBLOCK", "UNPAUSE"])
 }
 
 /// Whether the command subscribes to messages, or turns on invalidations.
-pub fn starts_listening(command: Command, args: &[Bytes]) -> bool {
+pub fn starts_listening(command: Command, args: &[impl Word]) -> bool {
     match command.spec.name {
         "psubscribe" | "ssubscribe" | "subscribe" => true,
         "client" => has_subcommand(args, &["TRACKING"]) && has_subcommand(&args[1..], &["ON"]),
@@ -46,7 +45,7 @@ pub fn starts_listening(command: Command, args: &[Bytes]) -> bool {
 }
 
 /// Whether `CLIENT PAUSE WRITE` holds the command back, judging by its arguments alone.
-pub fn may_write(command: Command, args: &[Bytes]) -> bool {
+pub fn may_write(command: Command, args: &[impl Word]) -> bool {
     match command.spec.name {
         // Redis counts `PFCOUNT` as a write.
         "once" | "pfcount" => true,
@@ -62,7 +61,7 @@ pub fn may_write(command: Command, args: &[Bytes]) -> bool {
 }
 
 /// Whether the node has to confirm that its users are current before it runs the command.
-pub fn needs_confirmation(client: &ClientState, command: Command, args: &[Bytes]) -> bool {
+pub fn needs_confirmation(client: &ClientState, command: Command, args: &[impl Word]) -> bool {
     let spec = command.spec;
     if client.info.who().is_provisional() && (uses_keys(command) || spec.group == "scripting") {
         return true;
@@ -86,7 +85,7 @@ pub fn needs_confirmation(client: &ClientState, command: Command, args: &[Bytes]
             queue.tail.count() > 0 && client.info.who().is_provisional()
                 || queue
                     .commands()
-                    .any(|(command, args)| needs_confirmation(client, *command, args))
+                    .any(|(command, args)| needs_confirmation(client, command, &args.words()))
         }),
         _ => false,
     }
@@ -109,7 +108,7 @@ mod tests {
             ("CLIENT NO-EVICT ON", false),
             ("SET TRACKING ON", false),
         ] {
-            let args = Vec::from_iter(line.split(' ').map(Bytes::from));
+            let args = Vec::from_iter(line.split(' ').map(str::as_bytes));
             assert_eq!(starts_listening(Command::find(&args).unwrap(), &args), expected, "{line}");
         }
     }

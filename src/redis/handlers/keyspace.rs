@@ -32,11 +32,11 @@ type Step = (Value, Option<Revision>);
 fn repeat<F>(
     server: Arc<Server>,
     principal: Principal,
-    mut call: Call<Bytes>,
+    mut call: Call,
     client: Responder,
     mut next: F,
 ) where
-    F: FnMut(&mut Call<Bytes>, Step) -> Option<Value> + Send + 'static,
+    F: FnMut(&mut Call, Step) -> Option<Value> + Send + 'static,
 {
     let job = Job::of(Mode::Pipeline, [call.clone()]);
     let shared = server.clone();
@@ -56,7 +56,7 @@ fn repeat<F>(
 fn repeated(
     client: &ClientState,
     words: Vec<Bytes>,
-    next: impl FnMut(&mut Call<Bytes>, Step) -> Option<Value> + Send + 'static,
+    next: impl FnMut(&mut Call, Step) -> Option<Value> + Send + 'static,
 ) -> Plan {
     let server = client.server.clone();
     let principal = client.info.principal();

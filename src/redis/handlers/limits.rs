@@ -1,8 +1,7 @@
 //! Limits on arguments, checked before any work is done for each of them on the event loop.
 
-use bytes::Bytes;
-
 use crate::kv::redis::table::Spec;
+use crate::redis::args::Word;
 use crate::resp::Value;
 
 /// The most arguments of a command that the event loop handles itself, such as `SUBSCRIBE`.
@@ -15,7 +14,7 @@ const MAX_STORE_ARGS: usize = 2 * MAX_KEYS;
 const MAX_NAMES: usize = 1024;
 
 /// Refuses a command with too many arguments or keys.
-pub fn check_size(spec: &Spec, args: &[Bytes], is_of_store: bool) -> Result<(), Value> {
+pub fn check_size(spec: &Spec, args: &[impl Word], is_of_store: bool) -> Result<(), Value> {
     if args.len() <= MAX_ARGS {
         return Ok(());
     }

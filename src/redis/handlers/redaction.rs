@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::redis::args::Word;
 use crate::redis::command::Command;
 
 /// How many arguments the slow log keeps, as in Redis.
@@ -12,21 +13,21 @@ const MAX_ARG_BYTES: usize = 128;
 const BEFORE_SECRETS: [&[u8]; 5] = [b"auth", b"auth2", b"masterauth", b"requirepass", b"setuser"];
 
 /// The index of the first argument that may be secret. All later ones may be secret too.
-pub fn first_secret(command: Command, args: &[Bytes]) -> Option<usize> {
+pub fn first_secret(command: Command, args: &[impl Word]) -> Option<usize> {
     if command.is_of_store() {
         return None;
     }
 
     let is_before_secret =
-        |arg: &Bytes| BEFORE_SECRETS.iter().any(|marker| arg.eq_ignore_ascii_case(marker));
-    args.iter().position(is_before_secret).map(|place| place + 1)
+        |arg: &[u8]| BEFORE_SECRETS.iter().any(|marker| arg.eq_ignore_ascii_case(marker));
+    args.iter().position(|arg| is_before_secret(arg)).map(|place| place + 1)
 }
 
 /// The arguments for a slow log entry: redacted, and copied so as not to pin the input buffer.
 /// `None` for an invalid command, which Redis does not log either.
-pub fn redact(args: &[Bytes]) -> Option<Vec<Bytes>> {
+pub fn redact(args: &[&[u8]]) -> Option<Vec<Bytes>> {
     let secret = first_secret(Command::find(args).ok()?, &args[..args.len().min(MAX_ARGS)]);
-    let copy = |(index, arg): (usize, &Bytes)| match arg.len() {
+    let copy = |(index, arg): (usize, &&[u8])| match arg.len() {
         _ if secret.is_some_and(|first| index >= first) => Bytes::from_static(b"(redacted)"),
         len if len > MAX_ARG_BYTES => {
             let rest = format!("... ({} more bytes)", len - MAX_ARG_BYTES);

@@ -12,6 +12,7 @@ use super::{
 use crate::kv::redis::table::{
     self as store, ADMIN, ALL, BLOCK, Flags, NO_MULTI, NONE, READ, Row, Spec, Table, WRITE,
 };
+use crate::redis::args::Word;
 use crate::redis::blocking;
 use crate::redis::client::state::ClientState;
 use crate::redis::command::{Command, Handler};
@@ -148,7 +149,7 @@ impl Command {
     }
 
     /// Looks up a command and checks its arity and size, or returns the error reply.
-    pub fn find(args: &[Bytes]) -> Result<Self, Value> {
+    pub fn find(args: &[impl Word]) -> Result<Self, Value> {
         let command = args.first().and_then(|name| Self::named(name));
         let unknown = || unsupported::error(args).unwrap_or_else(|| unknown_command(args));
         let mut command = command.ok_or_else(unknown)?;
@@ -174,13 +175,13 @@ impl Command {
 }
 
 /// Whether a transaction passes the command to the store as it is.
-pub fn is_store_call(command: Command, args: &[Bytes]) -> bool {
+pub fn is_store_call(command: Command, args: &[impl Word]) -> bool {
     command.is_of_store()
         || Command::of_store(&args[0]).is_some() && local_subcommand(command.spec, args).is_none()
 }
 
 /// The handler of a subcommand that this node answers, even if the store has the command.
-fn local_subcommand(spec: &Spec, args: &[Bytes]) -> Option<Handler> {
+fn local_subcommand(spec: &Spec, args: &[impl Word]) -> Option<Handler> {
     if args.len() != 2 {
         return None;
     }

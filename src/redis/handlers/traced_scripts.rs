@@ -66,7 +66,7 @@ struct Run {
     server: Arc<Server>,
     client: Arc<ClientInfo>,
     tracking: Option<Arc<Tracking>>,
-    call: Call<Bytes>,
+    call: Call,
     wanted: Wanted,
     is_monitored: bool,
     /// Whether the client had cached a declared key before the script ran.

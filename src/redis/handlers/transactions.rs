@@ -10,11 +10,11 @@ use bytes::Bytes;
 use super::table::is_store_call;
 use crate::client::RequestKind;
 use crate::frontend::forwarder::Outgoing;
-use crate::kv::redis::request::{self, Job, Mode};
+use crate::kv::redis::request::{self, Job, Mode, Step};
 use crate::kv::redis::response::JobResult;
 use crate::kv::{self, Digest, Reply, SessionId};
 use crate::redis::client::exec_reply::ExecReply;
-use crate::redis::client::queue::{MAX_QUEUE, Queue};
+use crate::redis::client::queue::{MAX_QUEUE, Queue, store_call};
 use crate::redis::client::state::ClientState;
 use crate::redis::client::watched::{MAX_WATCHED_BYTES, MAX_WATCHED_KEYS, Watched, WatchedKeys};
 use crate::redis::command::Command;
@@ -107,25 +107,28 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
 
     let selected = client.info.database();
     let mut known = Vec::new();
-    let mut calls = Vec::new();
+    let mut steps = Vec::with_capacity(queue.commands.len());
     let mut bytes = 0;
-    // The calls that were kept as words, whether they precede the tail or were inserted into it.
+    // The calls that were kept apart, whether they precede the tail or were inserted into it.
     let mut kept = 0;
     for queued in queue.commands {
         let command = queued.command;
-        let args = queued.args;
-        let plan = if is_store_call(command, &args) {
-            Plan::Call(client.call(args))
-        } else {
-            command.plan(client, &args)
+        let words = &queued.args.words();
+        let mut keep = |call| {
+            match queued.mark {
+                Some(mark) => queue.tail.insert(mark, &call),
+                None => steps.push(Step::Call(call)),
+            }
+            kept += 1;
         };
-        let value = match plan {
+        if is_store_call(command, words) {
+            keep(store_call(client.info.database(), command, words, queued.args.clone()));
+            continue;
+        }
+
+        let value = match command.plan(client, &queued.args.to_vec()) {
             Plan::Call(call) => {
-                match queued.mark {
-                    Some(mark) => queue.tail.insert(mark, &call),
-                    None => calls.push(call),
-                }
-                kept += 1;
+                keep(call.into());
                 continue;
             }
             // Do not close before the other commands have replied.
@@ -143,11 +146,11 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
         }
     }
 
-    if calls.is_empty() && queue.tail.count() == 0 && watched.keys.is_empty() {
+    if steps.is_empty() && queue.tail.count() == 0 && watched.keys.is_empty() {
         return Value::Array(known.into_iter().map(|(_, value)| value).collect()).into();
     }
 
-    let job = Job::of(Mode::Transaction(watched.keys.into_values().collect()), calls);
+    let job = Job { mode: Mode::Transaction(watched.keys.into_values().collect()), steps };
     let selected = (selected != client.info.database()).then_some(selected);
     let exec = ExecReply { known, selected };
     Plan::Transaction(Part { job, exec }, queue.tail)
@@ -158,13 +161,14 @@ fn check_node_wide(queue: &Queue) -> Result<(), Value> {
         return Ok(());
     }
 
-    let is_node_wide = |command: &Command, args: &[Bytes]| match command.spec.name {
+    let is_node_wide = |command: &Command, args: &[&[u8]]| match command.spec.name {
         // A filter searches all commands, and its reply may be too short for the limit on replies.
         "command" => args.len() > 2 && args[1].eq_ignore_ascii_case(b"LIST"),
         "memory" => !command.is_of_store(),
         name => NODE_WIDE.contains(&name),
     };
-    let commands = queue.commands().filter(|(command, args)| is_node_wide(command, args));
+    let commands =
+        queue.commands().filter(|(command, args)| is_node_wide(command, &args.first_words(3)));
     if commands.count() <= MAX_NODE_WIDE {
         return Ok(());
     }

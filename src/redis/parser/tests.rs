@@ -12,15 +12,7 @@ fn parsed(bytes: &[u8], piece: usize) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolErro
             match parser.next(&bytes[start..end]) {
                 Ok(None) => break,
                 Ok(Some(found)) => {
-                    let words = match found.words {
-                        Words::Line(words) => words,
-                        Words::Places(places) => {
-                            let words = places.into_iter();
-                            let command = &bytes[start..];
-                            words.map(|place| command[place].to_vec()).collect()
-                        }
-                    };
-                    commands.push(words);
+                    commands.push(found.words().map(<[u8]>::to_vec).collect());
                     start += found.len;
                 }
                 Err(error) => return (commands, Some(error)),
@@ -85,9 +77,8 @@ fn protocol_errors_match_the_redis_messages() {
 #[test]
 fn an_announced_length_takes_no_memory_before_the_data_arrives() {
     let mut parser = Parser::default();
-    assert_eq!(parser.next(b"*1048576\r\n$30000000\r\nabc"), Ok(None));
-    let array = parser.array.as_ref().unwrap();
-    assert!(array.words.capacity() <= 16);
+    assert!(matches!(parser.next(b"*1048576\r\n$30000000\r\nabc"), Ok(None)));
+    assert!(parser.places.capacity() <= 16);
 }
 
 #[test]
@@ -99,7 +90,7 @@ fn the_total_number_of_arguments_across_arrays_is_bounded() {
         bytes[at..at + head.len()].copy_from_slice(head.as_bytes());
         at += head.len() + MAX_ARGUMENT + 2;
     }
-    assert_eq!(Parser::default().next(&bytes), Err(ProtocolError::TooLong));
+    assert_eq!(Parser::default().next(&bytes).err(), Some(ProtocolError::TooLong));
 }
 
 #[test]

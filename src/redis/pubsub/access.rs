@@ -1,8 +1,7 @@
 //! Applies the [permissions on channels](crate::users::channels) to subscription commands.
 
-use bytes::Bytes;
-
 use crate::kv::redis::state::subscribers::Topic;
+use crate::redis::args::Word;
 use crate::resp::glob::literal_prefix;
 use crate::users::channels::{Channels, Subscriber};
 use crate::users::{DATABASES, Users};
@@ -17,7 +16,11 @@ pub fn topic(command: &[u8]) -> Topic {
 }
 
 /// Authorizes `SUBSCRIBE` or one of its variants. The error is the reason for the denial.
-pub fn allow_command(users: &Users, subscriber: Subscriber, args: &[Bytes]) -> Result<(), String> {
+pub fn allow_command(
+    users: &Users,
+    subscriber: Subscriber,
+    args: &[impl Word],
+) -> Result<(), String> {
     let topic = topic(&args[0]);
     args[1..].iter().try_for_each(|text| allow(users, subscriber, topic, text))
 }

@@ -15,7 +15,7 @@ use crate::frontend::forwarder::Outgoing;
 use crate::frontend::slow_reader::{GiveUp, Pace};
 use crate::frontend::workers::{Kind, Owner};
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
-use crate::kv::redis::request::{Job, Mode, Step};
+use crate::kv::redis::request::{EncodedCall, Job, Mode, Step};
 use crate::kv::redis::response::{End, JobResult};
 use crate::kv::redis::spool::{can_stream, needs_streaming};
 use crate::kv::redis::state::uploads::NO_ROOM;
@@ -46,7 +46,7 @@ impl Task {
     }
 
     fn words(&self) -> usize {
-        self.job.calls().map(|call| call.words.len()).sum()
+        self.job.calls().map(|call| call.word_count()).sum()
     }
 
     pub(super) fn responder(&self) -> Option<&Responder> {
@@ -75,7 +75,7 @@ impl Task {
     fn is_streamable(&self, unsent: usize) -> bool {
         let mut calls = self.job.calls().take(self.streamed_steps());
         !self.tail.writes()
-            && calls.all(|call| call.flags().is_some_and(|flags| flags & WRITE == 0))
+            && calls.all(|call| !call.is(WRITE))
             && self.responder().is_some_and(|responder| responder.try_begin_streaming(unsent))
     }
 }
@@ -92,9 +92,9 @@ impl Router {
         task.responder().inspect(|responder| responder.release_words());
 
         let bytes = task.job.size() + task.tail.size();
-        let words = task.job.calls().flat_map(|call| &call.words);
+        let long_calls = task.job.calls().filter(|call| call.size() > MAX_JOB);
         // No argument can be that long, and a node without consensus has no threads.
-        let is_hopeless = words.map(Bytes::len).max() > Some(MAX_JOB);
+        let is_hopeless = long_calls.flat_map(EncodedCall::words).any(|word| word.len() > MAX_JOB);
         let max_bytes = match self.forwarder.node() {
             Some(_) if !is_hopeless => self.max_request(),
             _ => MAX_JOB,
@@ -165,7 +165,7 @@ impl Router {
             return result.end == End::Aborted && task.is_streamable(unsent);
         }
         let step = task.job.steps.get(earlier.len());
-        matches!(step, Some(Step::Call(call)) if can_stream(&call.words[0]))
+        matches!(step, Some(Step::Call(call)) if can_stream(call))
             && task
                 .responder()
                 .is_some_and(|responder| responder.try_begin_streaming(unsent + earlier.len()))

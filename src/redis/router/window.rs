@@ -6,8 +6,6 @@
 
 use std::iter;
 
-use bytes::Bytes;
-
 use super::{Sink, Task};
 use crate::kv::redis::request::{Job, Step};
 use crate::kv::redis::table::WRITE;
@@ -23,10 +21,7 @@ pub(super) fn units(job: &Job) -> usize {
 
 /// For each unit of the job, whether it writes.
 fn writes(job: &Job) -> impl DoubleEndedIterator<Item = bool> {
-    let is_write = |step: &Step<Bytes>| match step {
-        Step::Call(call) => call.flags().is_some_and(|flags| flags & WRITE != 0),
-        Step::Effects(_) => true,
-    };
+    let is_write = |step: &Step| step.call().is_none_or(|call| call.is(WRITE));
     (0..units(job)).map(move |place| {
         if is_transaction(job) {
             job.steps.iter().any(is_write)

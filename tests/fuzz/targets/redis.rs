@@ -1,6 +1,6 @@
 //! What a Redis client sends.
 
-use raftkv::redis::{Found, Parser, ProtocolError, Words};
+use raftkv::redis::{Parser, ProtocolError};
 
 use super::depth::reached;
 
@@ -11,12 +11,14 @@ pub fn commands(data: &[u8]) {
     assert_eq!(whole, parse(data, &[middle, data.len()]));
     let single: Vec<usize> = (0..=data.len()).collect();
     assert_eq!(whole, parse(data, &single));
-    for found in &whole.0 {
-        match &found.words {
-            Words::Line(words) if !words.is_empty() => reached("a line is a command"),
-            Words::Places(places) if !places.is_empty() => reached("an array is a command"),
-            _ => {}
+    let mut start = 0;
+    for (len, words) in &whole.0 {
+        match data[start] {
+            _ if words.is_empty() => {}
+            b'*' => reached("an array is a command"),
+            _ => reached("a line is a command"),
         }
+        start += len;
     }
     if let Some(error) = whole.1 {
         assert!(!error.to_string().is_empty());
@@ -25,7 +27,7 @@ pub fn commands(data: &[u8]) {
 }
 
 /// The commands, if the bytes have come up to each of these places in turn.
-fn parse(data: &[u8], ends: &[usize]) -> (Vec<Found>, Option<ProtocolError>) {
+fn parse(data: &[u8], ends: &[usize]) -> (Vec<(usize, Vec<Vec<u8>>)>, Option<ProtocolError>) {
     let (mut parser, mut start, mut all) = (Parser::default(), 0, Vec::new());
     for end in ends {
         loop {
@@ -33,11 +35,8 @@ fn parse(data: &[u8], ends: &[usize]) -> (Vec<Found>, Option<ProtocolError>) {
                 Ok(None) => break,
                 Ok(Some(found)) => {
                     assert!(found.len > 0 && start + found.len <= *end);
-                    if let Words::Places(places) = &found.words {
-                        assert!(places.iter().all(|place| place.end <= found.len));
-                    }
                     start += found.len;
-                    all.push(found);
+                    all.push((found.len, found.words().map(<[u8]>::to_vec).collect()));
                 }
                 Err(error) => return (all, Some(error)),
             }

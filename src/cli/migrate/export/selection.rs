@@ -21,7 +21,7 @@ const MAX_BYTES: u64 = 8 << 20;
 /// How often keys may be created or deleted between the two lists, before a snapshot is used.
 const ATTEMPTS: usize = 8;
 
-fn call(database: u8, words: &[&[u8]]) -> Call<Bytes> {
+fn call(database: u8, words: &[&[u8]]) -> Call {
     Call { database, words: words.iter().map(|word| Bytes::copy_from_slice(word)).collect() }
 }
 

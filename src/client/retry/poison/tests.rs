@@ -1,5 +1,7 @@
 use std::io::ErrorKind;
 
+use bytes::Bytes;
+
 use super::*;
 use crate::client::retry::call::Idempotency;
 use crate::client::{Attempt, Dispatcher, Error, Kind, RequestKind, Routes, Step};

@@ -40,7 +40,8 @@ mod streams;
 mod strings;
 mod tools;
 
-use super::table::{Handler, Row};
+use super::table::{self, Handler, Row, Spec};
+use crate::resp::binary::Words;
 pub(crate) use arguments::database;
 
 /// What every file of commands needs.
@@ -60,22 +61,22 @@ mod prelude {
     pub(super) type Words<'a> = &'a [&'a [u8]];
 }
 
-/// The name of the read-only form of a call that could store its result, but does not.
-pub(crate) fn read_only_form(words: &[impl AsRef<[u8]>]) -> Option<&'static [u8]> {
-    let is_named = |name| arguments::is(words[0].as_ref(), name);
-    let (form, only_reads): (&[u8], fn(prelude::Words) -> bool) = if is_named("sort") {
-        (b"sort_ro", sort::only_reads)
-    } else if is_named("georadius") {
-        (b"georadius_ro", geo_search::only_reads)
-    } else if is_named("georadiusbymember") {
-        (b"georadiusbymember_ro", geo_search::only_reads)
-    } else {
-        return None;
+/// The read-only form of a call that could store its result, but does not.
+#[inline]
+pub(crate) fn read_only_form<'a>(
+    spec: &Spec,
+    words: impl FnOnce() -> Words<'a>,
+) -> Option<(&'static Spec, Words<'a>)> {
+    let (name, only_reads): (&[u8], fn(prelude::Words) -> bool) = match spec.name {
+        "sort" => (b"sort_ro", sort::only_reads),
+        "georadius" => (b"georadius_ro", geo_search::only_reads),
+        "georadiusbymember" => (b"georadiusbymember_ro", geo_search::only_reads),
+        _ => return None,
     };
 
-    let words: Vec<_> = words.iter().map(AsRef::as_ref).collect();
-    let is_valid = super::table::spec(words[0]).is_some_and(|spec| spec.accepts(words.len()));
-    (is_valid && only_reads(&words)).then_some(form)
+    let mut words = Some(words()).filter(|words| only_reads(words))?;
+    words[0] = name;
+    Some((table::spec(name)?, words))
 }
 
 /// The rows, by the group that `COMMAND DOCS` reports.

@@ -2,7 +2,7 @@
 
 use super::FULL_REPLY;
 use crate::kv::policy::cluster_version;
-use crate::kv::redis::request::{Call, Effects, Step};
+use crate::kv::redis::request::{Effects, EncodedCall, Step};
 use crate::kv::redis::table::{BLOCK, GROW, INTERNAL, SLOW, WRITE};
 
 /// A write with more words, or a script with more writes, may exceed the budget.
@@ -44,7 +44,7 @@ impl Estimate {
             Step::Call(call) => estimate.add(call),
             Step::Effects(effects) => {
                 let mut calls = 0;
-                let add = |_, call: &Call<&[u8]>| {
+                let add = |_, call: &EncodedCall<&[u8]>| {
                     calls += 1;
                     estimate.add(call);
                     Some(())
@@ -65,18 +65,18 @@ impl Estimate {
         }
     }
 
-    fn add(&mut self, call: &Call<&[u8]>) {
-        let flags = call.flags().unwrap_or(0);
+    fn add(&mut self, call: &EncodedCall<&[u8]>) {
+        let flags = call.flags;
         self.databases |= 1 << call.database;
         self.moves_keys |= flags & GROW == WRITE && moves_keys(call);
         self.is_internal |= flags & INTERNAL == INTERNAL;
         self.is_write |= flags & WRITE == WRITE;
-        self.is_costly |= flags & SLOW == SLOW || call.words.len() > FEW_WORDS;
+        self.is_costly |= flags & SLOW == SLOW || call.word_count() > FEW_WORDS;
 
         self.growth = self.growth.saturating_add(match flags {
             _ if flags & GROW != GROW => 0,
             _ if flags & SLOW == SLOW => u64::MAX,
-            _ => 3 * call.size() as u64 + WORD_GROWTH * call.words.len() as u64,
+            _ => 3 * call.size() as u64 + WORD_GROWTH * call.word_count() as u64,
         });
         if self.is_v8_or_newer && flags & GROW == GROW {
             self.growth = self.growth.saturating_add(CONVERSION_GROWTH);
@@ -87,7 +87,6 @@ impl Estimate {
     }
 }
 
-pub(super) fn moves_keys(call: &Call<&[u8]>) -> bool {
-    let is_named = |name: &&str| call.words[0].eq_ignore_ascii_case(name.as_bytes());
-    ["move", "swapdb"].iter().any(is_named)
+pub(super) fn moves_keys(call: &EncodedCall<&[u8]>) -> bool {
+    call.spec.is_some_and(|spec| matches!(spec.name, "move" | "swapdb"))
 }

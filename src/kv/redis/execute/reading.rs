@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Executor, FULL_REPLY};
 use crate::kv::policy::budget::Exceeded;
 use crate::kv::redis::context::Overdue;
-use crate::kv::redis::request::Body;
+use crate::kv::redis::request::Request;
 use crate::kv::redis::response::End;
 use crate::kv::redis::room::MAX_REPLY;
 
@@ -60,7 +60,7 @@ impl Query {
 
 impl Executor<'_> {
     /// Executes a query on a copy of the state.
-    pub fn read(mut self, body: &Body, read: Read) -> Option<Bytes> {
+    pub fn read(mut self, request: &mut Request<&[u8]>, read: Read) -> Option<Bytes> {
         let mut overdue = Overdue::Stops;
         match read {
             Read::Whole { room } => self.query.room = room.min(MAX_REPLY),
@@ -87,7 +87,7 @@ impl Executor<'_> {
             FULL_REPLY + FULL_REPLY / 4
         };
         self.out.reserve(expected.min(self.query.room));
-        self.run(body);
+        self.run(request);
 
         let can_get_more = match read {
             Read::Whole { .. } => self.query.is_quick(),

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
-use super::Executor;
+use super::{Executor, with_words};
 use crate::kv::data::digest::mix;
 use crate::kv::redis::context::{Outcome, Overdue, Stop};
-use crate::kv::redis::request::{Body, Call, Job, Mode};
+use crate::kv::redis::request::{EncodedCall, Job, Mode, Request};
 use crate::kv::redis::room::Room;
 use crate::kv::redis::spool::{self, Head, Sender};
 use crate::resp::{Value, Version};
@@ -36,23 +34,17 @@ pub enum Streamed {
 type Heads = BTreeMap<usize, Head>;
 
 impl Executor<'_> {
-    /// Runs the first job of a body that only reads: one command, or a transaction. The cluster
+    /// Runs the first job of a request that only reads: one command, or a transaction. The cluster
     /// time must be that of a log entry, so that later reads agree on which keys have expired.
-    pub fn stream(mut self, body: &Body, stream: Stream) -> Streamed {
+    pub fn stream(mut self, request: &Request<&[u8]>, stream: Stream) -> Streamed {
         self.on_overdue(Overdue::IsMissing);
-        self.begin(body.unix_us);
-        self.seed = body.seed;
+        self.begin(request.unix_us);
+        self.seed = request.seed;
         if let Some(budget) = &mut self.budget {
             budget.work = budget.work.saturating_mul(WORK_FACTOR);
         }
 
-        let mut stream = Some(stream);
-        let mut result = Streamed::Interrupted;
-        body.for_each(&Bytes::copy_from_slice, |job| {
-            result = self.stream_job(job, stream.take()?);
-            Some(())
-        });
-        result
+        request.jobs.first().map_or(Streamed::Interrupted, |job| self.stream_job(job, stream))
     }
 
     fn stream_job(&mut self, job: &Job<&[u8]>, stream: Stream) -> Streamed {
@@ -74,9 +66,10 @@ impl Executor<'_> {
     }
 
     /// Runs a command. An error that concerns only this command is its reply.
-    fn reply_to(&mut self, call: &Call<&[u8]>, place: usize) -> Outcome {
-        self.cx.room = Room::new(spool::room_for(call.words[0]));
-        match self.call(call, mix(self.seed.wrapping_add(place as u64))) {
+    fn reply_to(&mut self, call: &EncodedCall<&[u8]>, place: usize) -> Outcome {
+        self.cx.room = Room::new(spool::room_for(call));
+        let seed = mix(self.seed.wrapping_add(place as u64));
+        match with_words(call, |call| self.call(call, seed)) {
             Err(Stop::Error(text)) => Ok(Value::Error(text)),
             result => result,
         }
@@ -87,7 +80,7 @@ impl Executor<'_> {
         let _unit = self.begin_unit(true, None);
         let mut heads = Heads::new();
         for (place, call) in job.calls().enumerate() {
-            if !spool::can_stream(call.words[0]) {
+            if !spool::can_stream(call) {
                 spool::write(&self.reply_to(call, place)?)?;
                 continue;
             }

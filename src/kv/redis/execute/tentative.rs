@@ -7,18 +7,18 @@ use super::Executor;
 use super::writing::has_notices;
 use crate::kv::policy::budget;
 use crate::kv::redis::context::{Outcome, Stop};
-use crate::kv::redis::request::Call;
-use crate::kv::redis::table::{self, BLOCK, Handler, Spec, WRITE};
+use crate::kv::redis::request::EncodedCall;
+use crate::kv::redis::table::{BLOCK, Handler, Spec, WRITE};
 
 /// A blocking command is excluded, because its client would poll instead of waiting.
 fn may_be_tentative(spec: &Spec, words: &[impl AsRef<[u8]>]) -> bool {
     spec.is(WRITE) && !spec.is(BLOCK) && has_notices(spec, words)
 }
 
-impl<B: AsRef<[u8]>> Call<B> {
+impl EncodedCall {
     /// Whether this is a write that a query answers if it changes nothing.
     pub(crate) fn may_be_tentative(&self) -> bool {
-        table::spec(self.words[0].as_ref()).is_some_and(|spec| may_be_tentative(spec, &self.words))
+        self.spec.is_some_and(|spec| may_be_tentative(spec, &self.words()))
     }
 }
 

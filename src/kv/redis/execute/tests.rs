@@ -1,6 +1,7 @@
 //! Requests that no front end of this release builds, but a native client could.
 
 use super::*;
+use crate::kv::redis::request::Call;
 use crate::kv::redis::response::{self, JobResult};
 use crate::kv::store::EXPIRED_AT_ONCE;
 use crate::kv::{Command, Kv, SessionSeq};
@@ -54,8 +55,8 @@ fn logged_replies_do_not_push_those_of_executed_commands_out_of_the_response() {
     let (results, left) = apply(vec![pop(), aborted]);
     assert_eq!((results[0].replies.len(), left), (1, Value::Int(0)));
 
-    let (mut calls, words) = (Vec::new(), vec![&b"del"[..], b"jobs"]);
-    Effects::add(&mut calls, 1, &Call { database: 0, words });
+    let mut calls = Vec::new();
+    Effects::add(&mut calls, 1, 0, &[b"del", b"jobs"]);
     let script = Job {
         mode: Mode::Pipeline,
         steps: vec![Step::Effects(Effects::encode(&reply(17 << 20), &calls))],

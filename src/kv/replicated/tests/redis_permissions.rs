@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::client::*;
 use crate::kv::redis::native;
-use crate::kv::redis::request::{Call, Effects, Job, Mode, Step, Watched};
+use crate::kv::redis::request::{Effects, Job, Mode, Step, Watched};
 use crate::kv::redis::state::libraries::{Libraries, Library};
 use crate::kv::redis::table::{self, SCRIPT, Spec, WRITE};
 use crate::kv::{Op, Query, Scan};
@@ -91,7 +91,7 @@ fn is_denied(client: &Client, job: Job) -> bool {
     let mut copy = client.clone();
     let is_denied = copy.execute(job.clone()).starts_with("-NOPERM");
     assert!(!is_denied || copy.contents() == client.contents(), "{job:?}");
-    if job.calls().all(|call| call.flags().unwrap() & WRITE == 0) {
+    if job.calls().all(|call| !call.is(WRITE)) {
         assert_eq!(client.query(job).starts_with("-NOPERM"), is_denied);
     }
     is_denied
@@ -197,8 +197,7 @@ fn watching_a_key_without_the_right_to_read_it_aborts_the_transaction() {
 fn the_effects_of_a_script_need_the_rights_of_their_sender() {
     let (mut client, mut calls, mut reply) = (user(0), Vec::new(), Vec::new());
     for key in ["r/string", "w/string"] {
-        let words = vec![&b"del"[..], key.as_bytes()];
-        Effects::add(&mut calls, 1, &Call { database: 0, words });
+        Effects::add(&mut calls, 1, 0, &[b"del", key.as_bytes()]);
     }
     put_value(&mut reply, &Value::OK);
     let steps = vec![Step::Effects(Effects::encode(&reply, &calls))];

@@ -89,7 +89,7 @@ impl Leader {
     }
 }
 
-fn script(database: u8, lines: impl IntoIterator<Item = String>) -> Call<Bytes> {
+fn script(database: u8, lines: impl IntoIterator<Item = String>) -> Call {
     let mut words: Vec<Bytes> = vec!["eval".into(), SCRIPT.into(), "0".into()];
     words.extend(lines.into_iter().map(Bytes::from));
     Call { database, words }

@@ -70,7 +70,7 @@ impl Store {
     }
 }
 
-fn call(line: &str) -> Call<Bytes> {
+fn call(line: &str) -> Call {
     Call { database: 3, words: line.split(' ').map(|word| word.to_string().into()).collect() }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use raftkv::redis::{Parser, Words};
+use raftkv::redis::Parser;
 
 /// Commands, and what follows them: nothing, a part of a command, or nonsense.
 pub struct Script<'a> {
@@ -49,13 +49,9 @@ impl<'a> Script<'a> {
         let (mut parser, mut start, mut end) = (Parser::default(), 0, 0);
         let mut acts = Vec::new();
         while let Ok(Some(found)) = parser.next(&data[end..]) {
-            let own = &data[end..end + found.len];
             end += found.len;
             let text = |word: &[u8]| word.escape_ascii().to_string().to_lowercase();
-            let words: Vec<String> = match found.words {
-                Words::Line(words) => words.iter().map(|word| text(word)).collect(),
-                Words::Places(places) => places.into_iter().map(|it| text(&own[it])).collect(),
-            };
+            let words: Vec<String> = found.words().map(text).collect();
             acts.push(match &words[..] {
                 // It has no answer, and is sent with the next one.
                 [] => continue,

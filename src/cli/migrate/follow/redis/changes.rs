@@ -16,7 +16,7 @@ use crate::cli::migrate::follow::Stop;
 use crate::cli::migrate::libraries;
 use crate::client::{Error, Kind, transaction};
 use crate::kv::MAX_MESSAGE;
-use crate::kv::redis::request::{Call, Job};
+use crate::kv::redis::request::{Call, EncodedCall, Job};
 use crate::kv::redis::state::libraries::Library;
 use crate::kv::redis::table::{self, DERIVE};
 use crate::resp::Value;
@@ -312,20 +312,25 @@ impl Following<'_> {
     fn lasting_deletions(&self, job: &Job, replies: &[Value]) -> u64 {
         let margin_ms = self.comparison.expiry_margin_ms();
         let is_lasting = |ttl_ms: i64| ttl_ms == NO_TTL || ttl_ms > margin_ms;
-        let ttls =
-            job.calls().zip(replies).filter(|(call, _)| is_any(&call.words[0], &["pttl", "hpttl"]));
+        let ttls = job
+            .calls()
+            .zip(replies)
+            .filter(|(call, _)| is_any(call.words()[0], &["pttl", "hpttl"]));
         ttls.filter(|(_, reply)| integers(reply).into_iter().any(is_lasting)).count() as u64
     }
 
     fn refused(&mut self, job: &Job, error: &Error) {
         let why = error.to_string();
-        let what = match &job.calls().collect::<Vec<_>>()[..] {
+        let owned =
+            |call: &EncodedCall| call.words().into_iter().map(Bytes::copy_from_slice).collect();
+        let commands: Vec<Command> = job.calls().map(owned).collect();
+        let what = match &commands[..] {
             // The import of another database or shard has deleted it first.
-            [only] if only.words[0] == "deletelibrary" => return,
-            [only] => describe(&only.words),
-            all => format!("a part of the transaction with {}", describe(&all[0].words)),
+            [only] if only[0] == "deletelibrary" => return,
+            [only] => describe(only),
+            all => format!("a part of the transaction with {}", describe(&all[0])),
         };
         self.remark(&format!("raftkv refused {what}: {why}"));
-        job.calls().for_each(|call| self.leave_out(&call.words, &why));
+        commands.iter().for_each(|words| self.leave_out(words, &why));
     }
 }

@@ -1,0 +1,122 @@
+//! The commands of a connection that are parsed but not started.
+
+use bytes::Bytes;
+
+use super::word_budget::{FEW_WORDS, WordBudget};
+use crate::net::{LARGE_REQUEST, ReadBuffer};
+use crate::redis::args::Args;
+use crate::redis::parser::{Parser, ProtocolError};
+use crate::resp::binary::put_words;
+
+/// The parser stops after this many bytes, until the parsed commands have run. A blocked command
+/// keeps all that follow it.
+const MAX_BYTES: usize = 256 << 10;
+
+#[derive(Default)]
+pub struct Backlog {
+    parser: Parser,
+    /// The commands, one after another. Their calls share this buffer.
+    encoded: Bytes,
+    len: usize,
+    /// The size of that buffer.
+    pub memory: usize,
+    /// The words that were parsed into it, unless admission bounds them as a large request.
+    pub words: usize,
+}
+
+/// What [`Backlog::fill`] has done.
+pub struct Filled {
+    /// The bytes of input.
+    pub consumed: usize,
+    /// Whether the first command has many words, and waits for room in the word budget.
+    pub needs_room: bool,
+}
+
+impl Backlog {
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The commands, for [`Reader::words`](crate::resp::binary::Reader::words).
+    pub fn encoded(&self) -> Bytes {
+        self.encoded.clone()
+    }
+
+    /// Takes the first command, which has this many bytes.
+    pub fn pop(&mut self, bytes: usize) -> Args {
+        self.len -= 1;
+        Args::encoded(self.encoded.split_to(bytes))
+    }
+
+    /// See [`Parser::expected_len`].
+    pub fn expected_len(&self) -> usize {
+        self.parser.expected_len()
+    }
+
+    /// Moves up to `max_commands` complete commands from the input to the empty backlog.
+    pub fn fill(
+        &mut self,
+        input: &mut ReadBuffer,
+        max_commands: usize,
+        budget: &WordBudget,
+    ) -> Result<Filled, ProtocolError> {
+        let bytes = input.bytes();
+        let mut encoded = Vec::new();
+        let mut consumed = 0;
+        let mut words = 0;
+        let mut is_large = false;
+        let mut is_used_up = None;
+        let mut needs_room = false;
+
+        while self.len < max_commands && (self.len == 0 || consumed < MAX_BYTES) && !is_large {
+            let command = match self.parser.next(&bytes[consumed..]) {
+                Ok(Some(command)) => command,
+                Err(error) if self.len == 0 => return Err(error),
+                // The commands before a protocol error run first.
+                Ok(None) | Err(_) => break,
+            };
+
+            let count = command.words().len();
+            if command.len > LARGE_REQUEST {
+                // It must be alone: another command may block, and would keep its admission permit.
+                if self.len > 0 {
+                    break;
+                }
+                is_large = true;
+            } else if words + count > FEW_WORDS
+                && *is_used_up.get_or_insert_with(|| budget.is_used_up())
+            {
+                needs_room = self.len == 0;
+                break;
+            }
+
+            // Empty lines get no reply and must not count: a backlog of only empty lines would
+            // leave the commands after them unread.
+            if count > 0 {
+                if self.len == 0 {
+                    encoded.reserve_exact(MAX_BYTES.min(bytes.len() - consumed).max(command.len));
+                }
+                put_words(&mut encoded, command.words());
+                words += count;
+                self.len += 1;
+            }
+            consumed += command.len;
+        }
+
+        // The first command may have got a permit on too high an estimate of its length. The later
+        // ones would keep that for as long as they wait.
+        if consumed > 0 && !is_large {
+            drop(input.take_permit());
+        }
+        input.discard(consumed);
+        self.parser.shrink();
+        self.words = if is_large { 0 } else { words };
+        self.memory = encoded.capacity();
+        self.encoded = encoded.into();
+        Ok(Filled { consumed, needs_room })
+    }
+}
