@@ -3,7 +3,9 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use smallvec::SmallVec;
 
 use super::args::Args;
 use super::client::info::{ClientInfo, DEFAULT_USER};
@@ -12,7 +14,7 @@ use super::slow_log::SlowLog;
 use super::spikes::Spikes;
 use super::stats::{Label, Stats, Timing};
 use crate::net::{NodeApi, NodeContext};
-use crate::resp::{Value, shown};
+use crate::resp::{Value, Values, shown};
 use crate::users::name::name_as_field;
 
 /// What a node records about the requests of its Redis clients.
@@ -36,12 +38,10 @@ impl Records {
     }
 
     /// Records the error for a command that was not started. An unknown command has no label.
-    pub fn refused(&self, label: Option<Label>, reply: &Value) {
-        if let Some(text) = reply.error_text() {
-            self.stats.count_error(text);
-            if let Some(label) = label {
-                self.stats.count_rejection(label);
-            }
+    pub fn refused(&self, label: Option<Label>, error: &str) {
+        self.stats.count_error(error);
+        if let Some(label) = label {
+            self.stats.count_rejection(label);
         }
     }
 }
@@ -49,7 +49,7 @@ impl Records {
 /// The commands that a client has started together, in the order of their replies.
 #[derive(Default)]
 pub struct Started {
-    pub commands: Vec<Label>,
+    pub commands: SmallVec<[Label; 8]>,
     /// The commands of each unanswered transaction, after the place of its `EXEC`.
     transactions: VecDeque<(usize, Vec<Label>)>,
     /// The number of commands in all transactions.
@@ -90,21 +90,19 @@ pub struct PendingRequest {
 }
 
 impl PendingRequest {
-    /// Called with each part of the replies, before it is sent.
-    pub fn replied(&mut self, replies: &[Value]) {
-        let account = Account {
-            records: &self.records,
-            client: &self.client,
-            args: &self.args,
-            since: self.since,
-        };
+    /// Records the next replies before they are sent. Returns the request's time so far.
+    pub fn replied(&mut self, replies: &Values) -> Duration {
+        let took = self.since.elapsed();
+        let account =
+            Account { records: &self.records, client: &self.client, args: &self.args, took };
         account.replied(&mut self.started, replies);
+        took
     }
 
-    /// Called when the last reply is ready.
-    pub fn answered(&self) {
-        let log = &self.records.slow_log;
-        log.record(&self.client, self.since, &self.args, self.others);
+    /// As [`replied`](Self::replied), for the last replies.
+    pub fn answered(&mut self, replies: &Values) {
+        let took = self.replied(replies);
+        self.records.slow_log.record(&self.client, took, &self.args, self.others);
     }
 }
 
@@ -113,84 +111,82 @@ pub struct Account<'a> {
     pub records: &'a Records,
     pub client: &'a ClientInfo,
     pub args: &'a Args,
-    pub since: Instant,
+    pub took: Duration,
 }
 
 impl Account<'_> {
     /// Records the next replies to commands that were started.
-    fn replied(&self, started: &mut Started, replies: &[Value]) {
+    fn replied(&self, started: &mut Started, replies: &Values) {
         let first = started.answered;
         started.answered += replies.len();
         let Some(labels) = started.commands.get(first..).filter(|labels| !labels.is_empty()) else {
-            return replies.iter().for_each(|reply| self.records.refused(None, reply));
+            return replies.errors().for_each(|(_, error)| self.records.refused(None, &error));
         };
 
         let timing = self.timing(started.commands.len() + started.queued);
         self.count(labels, replies, timing, "toplevel");
+
         let answered = started.answered;
+        let mut rest = (first..).zip(replies.iter());
         while let Some((place, queued)) =
             started.transactions.pop_front_if(|transaction| transaction.0 < answered)
+            && let Some((_, reply)) = rest.find(|(other, _)| *other == place)
         {
-            self.count_queued(&queued, &replies[place - first], timing);
+            match replies.items_of(reply) {
+                Some(results) => self.count(&queued, &results, timing, "multi"),
+                // The results were streamed, so errors among them are not known.
+                None if reply.0[0] == b'r' => self.count_successes(&queued, timing),
+                None => {}
+            }
         }
     }
 
     /// Records the reply to a command that needed no request.
     pub fn replied_locally(&self, command: &Executed, reply: &Value) {
         let timing = self.timing(1 + command.queued.len());
-        self.count(&[command.label], std::slice::from_ref(reply), timing, "toplevel");
-        self.count_queued(&command.queued, reply, timing);
+        match reply.error_text() {
+            Some(error) => self.count_error(command.label, error, timing, "toplevel"),
+            None => self.count_successes(&[command.label], timing),
+        }
+        if let (Value::Array(results), [_, ..]) = (reply, &command.queued[..]) {
+            self.count(&command.queued, &Values::of(results), timing, "multi");
+        }
     }
 
     /// Measures a request of `count` commands, and tells the latency monitor.
     fn timing(&self, count: usize) -> Timing {
-        let waited_us = self.since.elapsed().as_micros() as u64;
+        let waited_us = self.took.as_micros() as u64;
         self.records.spikes.record(waited_us / 1000);
         Timing { waited_us, share_us: waited_us / count as u64 }
     }
 
-    /// Records the commands of a transaction, given the reply to its `EXEC`.
-    fn count_queued(&self, queued: &[Label], reply: &Value, timing: Timing) {
-        match reply {
-            Value::Array(results) => self.count(queued, results, timing, "multi"),
-            // The results were streamed, so errors among them are not known.
-            Value::Encoded(_) => {
-                for run in queued.chunk_by(Label::eq) {
-                    self.records.stats.count_calls(run[0], run.len() as u64, false, timing);
-                }
-            }
-            _ => {}
+    /// Records the first of these commands, as many as have a reply.
+    fn count(&self, labels: &[Label], replies: &Values, timing: Timing, context: &'static str) {
+        let labels = &labels[..labels.len().min(replies.len())];
+        let mut counted = 0;
+        for (place, error) in replies.errors().take_while(|(place, _)| *place < labels.len()) {
+            self.count_successes(&labels[counted..place], timing);
+            self.count_error(labels[place], &error, timing, context);
+            counted = place + 1;
+        }
+        self.count_successes(&labels[counted..], timing);
+    }
+
+    /// Takes a command's lock once for each run of its calls.
+    fn count_successes(&self, labels: &[Label], timing: Timing) {
+        for run in labels.chunk_by(Label::eq) {
+            self.records.stats.count_calls(run[0], run.len() as u64, false, timing);
         }
     }
 
-    /// Takes a command's lock once for each run of successful calls.
-    fn count(
-        &self,
-        mut labels: &[Label],
-        mut replies: &[Value],
-        timing: Timing,
-        context: &'static str,
-    ) {
+    fn count_error(&self, label: Label, error: &str, timing: Timing, context: &'static str) {
         let stats = &self.records.stats;
-        while let ([label, ..], [reply, ..]) = (labels, replies) {
-            let mut run = 1;
-            if let Some(text) = reply.error_text() {
-                if stats.count_error(text) {
-                    stats.count_rejection(*label);
-                } else {
-                    stats.count_calls(*label, 1, true, timing);
-                }
-                self.log_denial(stats.name(*label), text, context);
-            } else {
-                let is_alike = |(other, reply): &(&Label, &Value)| {
-                    *other == label && reply.error_text().is_none()
-                };
-                run = labels.iter().zip(replies).take_while(is_alike).count();
-                stats.count_calls(*label, run as u64, false, timing);
-            }
-            labels = &labels[run..];
-            replies = &replies[run..];
+        if stats.count_error(error) {
+            stats.count_rejection(label);
+        } else {
+            stats.count_calls(label, 1, true, timing);
         }
+        self.log_denial(stats.name(label), error, context);
     }
 
     fn log_denial(&self, command: &str, error: &str, context: &'static str) {

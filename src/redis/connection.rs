@@ -36,7 +36,7 @@ use super::router::Task;
 use super::server::Server;
 use super::stats::Label;
 use crate::net::{ConnectionHandler, ReadBuffer, ReadOutcome, ReplyTo, Service};
-use crate::resp::Value;
+use crate::resp::{Value, Values};
 use crate::wire::client::Answer;
 use crate::wire::handshake::Login;
 
@@ -183,7 +183,7 @@ impl Connection {
 
         // The replies up to `EXEC` wait for its result, which saves a write to the socket.
         if !is_transaction(&first.job) {
-            responder.send_partial(&[]);
+            responder.send_partial(&Values::default());
         }
 
         let task = Task::for_batch(self.client.info.principal(), gathered.batch, responder);

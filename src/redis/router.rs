@@ -38,7 +38,7 @@ use crate::kv::{Reply, Revision, SessionId, SessionSeq};
 use crate::memory::{Pool, Purpose};
 use crate::net::requests::{Outcome, Protocol};
 use crate::net::{ConnectionHandle, NodeContext, Replies};
-use crate::resp::Value;
+use crate::resp::{Value, Values};
 use crate::users::Principal;
 use local::LocalRead;
 
@@ -69,8 +69,8 @@ struct Sent {
 enum Sink {
     /// Gets the replies of a batch as they come.
     Client(Responder),
-    /// Gets all replies at the end; the vector collects them.
-    Callback(Callback, Vec<Value>),
+    /// Gets all replies at the end, and collects them until then.
+    Callback(Callback, Values),
 }
 
 /// Jobs in flight, with the receiver of their replies.
@@ -204,7 +204,7 @@ impl Task {
         job: Job,
         then: impl FnOnce(Result<JobResult, Value>, &mut Replies) + Send + 'static,
     ) -> Self {
-        Self::with_sink(principal, job, Sink::Callback(Box::new(then), Vec::new()))
+        Self::with_sink(principal, job, Sink::Callback(Box::new(then), Values::default()))
     }
 
     /// Gives the task a log entry of its own if its client's tracking needs that.

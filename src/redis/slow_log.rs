@@ -4,8 +4,9 @@
 //! dispatch until the reply is ready. A pipelined batch is one entry.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Instant;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -45,7 +46,7 @@ struct Entry {
     at_s: i64,
     took_us: i64,
     args: Vec<Bytes>,
-    address: String,
+    address: SocketAddr,
     name: Bytes,
 }
 
@@ -70,12 +71,12 @@ impl SlowLog {
     }
 
     /// Records a completed request if it was slow.
-    pub fn record(&self, client: &ClientInfo, since: Instant, args: &Args, others: usize) {
+    pub fn record(&self, client: &ClientInfo, took: Duration, args: &Args, others: usize) {
         let limit_us = self.limit_us.load(Ordering::Relaxed);
         if limit_us < 0 {
             return;
         }
-        let took_us = i64::try_from(since.elapsed().as_micros()).unwrap_or(i64::MAX);
+        let took_us = i64::try_from(took.as_micros()).unwrap_or(i64::MAX);
         if took_us < limit_us {
             return;
         }
@@ -93,7 +94,7 @@ impl SlowLog {
             at_s: now_us() / 1_000_000,
             took_us,
             args,
-            address: client.conn.address().to_string(),
+            address: client.conn.address(),
             name: client.attrs.lock().name.clone(),
         };
         self.ring.lock().add(entry);
@@ -137,7 +138,7 @@ impl Entry {
             Value::Int(self.at_s),
             Value::Int(self.took_us),
             Value::Array(self.args.iter().cloned().map(Value::Bulk).collect()),
-            Value::text(&*self.address),
+            Value::text(self.address.to_string()),
             Value::Bulk(self.name.clone()),
         ])
     }

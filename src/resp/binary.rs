@@ -9,6 +9,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::Value;
+use super::value::VALID;
 
 /// The deepest nesting of a reply. It bounds recursion.
 pub const MAX_DEPTH: usize = 128;
@@ -133,19 +134,8 @@ impl<'a> Reader<'a> {
             self.0 = rest;
             return Some(u64::from(*byte));
         }
-        self.long_number()
-    }
-
-    fn long_number(&mut self) -> Option<u64> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Some(number);
-            }
-        }
-        None
+        let (number, len) = long_number(self.0)?;
+        self.take(len).map(|_| number)
     }
 
     /// A number of items, each of which takes at least a byte.
@@ -167,7 +157,6 @@ impl<'a> Reader<'a> {
     /// If that is malformed, so the input must have been checked or be this process's own.
     #[inline]
     pub fn words(&mut self) -> impl ExactSizeIterator<Item = &'a [u8]> {
-        const VALID: &str = "the words are well-formed";
         (0..self.count().expect(VALID)).map(|_| self.string().expect(VALID))
     }
 
@@ -176,14 +165,19 @@ impl<'a> Reader<'a> {
         self.nested(source, MAX_DEPTH + 1)
     }
 
-    /// As [`value`](Self::value), but leaves a collection [packed](Value::Packed).
-    pub fn packed_value(&mut self, source: &Bytes) -> Option<Value> {
-        if Shape::of_tag(*self.0.first()?).is_none() {
-            return self.value(source);
-        }
+    /// Skips a value.
+    #[inline]
+    pub fn skip(&mut self) -> Option<()> {
+        self.walk(MAX_DEPTH + 1, &mut |_| {})
+    }
+
+    /// Skips a value that is known to be well-formed, and returns a reader of that value alone. It
+    /// may be deeper than [`MAX_DEPTH`], as a script's reply within that of `EXEC` is.
+    #[inline]
+    pub fn split_valid(&mut self) -> Self {
         let start = self.0;
-        self.size()?;
-        Some(Value::Packed(source.slice_ref(&start[..start.len() - self.0.len()])))
+        self.walk(usize::MAX, &mut |_| {}).expect(VALID);
+        Self(&start[..start.len() - self.0.len()])
     }
 
     /// Reads the shape and the number of items of a collection. Reads nothing of another value.
@@ -205,32 +199,61 @@ impl<'a> Reader<'a> {
     #[inline]
     pub fn size(&mut self) -> Option<Size> {
         let mut size = Size::default();
-        self.add_size(&mut size, MAX_DEPTH + 1).map(|()| size)
+        self.walk(MAX_DEPTH + 1, &mut |content| size = size + Size::of_one(content))?;
+        Some(size)
     }
 
+    /// Skips a value. Calls `visit` with its [content](Size::content), and with that of each value
+    /// in it.
     #[inline(always)]
-    fn add_size(&mut self, size: &mut Size, depth: usize) -> Option<()> {
-        size.values += 1;
-        size.content += match self.byte()? {
+    fn walk(&mut self, depth: usize, visit: &mut impl FnMut(usize)) -> Option<()> {
+        let content = match self.byte()? {
             b'$' | b'+' | b'-' | b'(' | b'=' | b'r' => self.string()?.len(),
             b':' | b',' => self.number().map(|_| Size::NUMBER)?,
             b'k' => "OK".len(),
             b'#' => self.byte().map(|_| 0)?,
             b'_' | b'n' => 0,
-            tag => return self.add_items(Shape::of_tag(tag)?, size, depth),
+            tag => self.walk_items(Shape::of_tag(tag)?, depth, visit).map(|()| 0)?,
         };
+        visit(content);
         Some(())
     }
 
-    fn add_items(&mut self, shape: Shape, size: &mut Size, depth: usize) -> Option<()> {
-        for _ in 0..self.count()? * shape.width() {
-            self.add_size(size, depth.checked_sub(1)?)?;
+    fn walk_items(
+        &mut self,
+        shape: Shape,
+        depth: usize,
+        visit: &mut impl FnMut(usize),
+    ) -> Option<()> {
+        // A local copy stays in registers.
+        let mut input = *self;
+        for _ in 0..input.count()? * shape.width() {
+            input.walk(depth.checked_sub(1)?, visit)?;
         }
+        *self = input;
         Some(())
+    }
+
+    /// Reads a value that is neither a collection nor a string of bytes.
+    #[inline]
+    pub(super) fn scalar(&mut self) -> Option<Value> {
+        let text = |input: &mut Self| Some(String::from_utf8_lossy(input.string()?).into_owned());
+        Some(match self.byte()? {
+            b'k' => Value::OK,
+            b'+' => Value::Simple(text(self)?.into()),
+            b'-' => Value::error(text(self)?),
+            b':' => Value::Int(self.number()? as i64),
+            b',' => Value::Double(f64::from_bits(self.number()?)),
+            b'#' => Value::Bool(self.byte()? != 0),
+            b'(' => Value::BigNumber(text(self)?),
+            b'=' => Value::Text(text(self)?),
+            b'_' => Value::Null,
+            b'n' => Value::NullArray,
+            _ => return None,
+        })
     }
 
     fn nested(&mut self, source: &Bytes, depth: usize) -> Option<Value> {
-        let text = |input: &mut Self| Some(String::from_utf8_lossy(input.string()?).into_owned());
         let next = |input: &mut Self| input.nested(source, depth.checked_sub(1)?);
         let items =
             |input: &mut Self| (0..input.count()?).map(|_| next(input)).collect::<Option<_>>();
@@ -239,18 +262,9 @@ impl<'a> Reader<'a> {
             pairs.collect::<Option<_>>()
         };
 
+        let start = *self;
         Some(match self.byte()? {
-            b'k' => Value::OK,
-            b'+' => Value::Simple(text(self)?.into()),
-            b'-' => Value::error(text(self)?),
-            b':' => Value::Int(self.number()? as i64),
-            b',' => Value::Double(f64::from_bits(self.number()?)),
-            b'#' => Value::Bool(self.byte()? != 0),
             b'$' => Value::Bulk(source.slice_ref(self.string()?)),
-            b'(' => Value::BigNumber(text(self)?),
-            b'=' => Value::Text(text(self)?),
-            b'_' => Value::Null,
-            b'n' => Value::NullArray,
             b'r' => Value::Encoded(source.slice_ref(self.string()?)),
             b'*' => Value::Array(items(self)?),
             b'~' => Value::Set(items(self)?),
@@ -258,9 +272,24 @@ impl<'a> Reader<'a> {
             b'%' => Value::Map(pairs(self)?),
             b'p' => Value::Pairs(pairs(self)?),
             b'g' => Value::Groups(pairs(self)?),
-            _ => return None,
+            _ => {
+                *self = start;
+                self.scalar()?
+            }
         })
     }
+}
+
+/// A number and its length. This takes no [`Reader`], which could then not stay in registers.
+fn long_number(bytes: &[u8]) -> Option<(u64, usize)> {
+    let mut number = 0;
+    for (place, byte) in bytes.iter().take(MAX_NUMBER_BYTES).enumerate() {
+        number |= u64::from(byte & 0x7f) << (7 * place);
+        if *byte < 0x80 {
+            return Some((number, place + 1));
+        }
+    }
+    None
 }
 
 pub fn put_value(out: &mut Vec<u8>, value: &Value) {
@@ -317,10 +346,10 @@ mod tests {
         let bytes = Bytes::from(out);
         for len in 0..bytes.len() {
             assert_eq!(Reader(&bytes[..len]).value(&bytes), None);
-            assert_eq!(Reader(&bytes[..len]).packed_value(&bytes), None);
+            assert_eq!(Reader(&bytes[..len]).skip(), None);
         }
         let decoded = Reader(&bytes).value(&bytes);
-        assert_eq!(Reader(&bytes).packed_value(&bytes).is_some(), decoded.is_some());
+        assert_eq!(Reader(&bytes).skip().is_some(), decoded.is_some());
         decoded
     }
 

@@ -7,8 +7,10 @@ pub(crate) mod hash_slot;
 pub(crate) mod number;
 pub(crate) mod packer;
 pub(crate) mod value;
+mod values;
 
 pub(crate) use value::{Failure, Value, Version};
+pub(crate) use values::Values;
 
 pub const SYNTAX: &str = "ERR syntax error";
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";

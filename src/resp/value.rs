@@ -30,7 +30,7 @@ pub enum Failure {
     Unknown,
 }
 
-const VALID: &str = "a packed value is valid";
+pub(super) const VALID: &str = "the encoding has been checked";
 
 /// A RESP value.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,8 +56,8 @@ pub enum Value {
     Array(Vec<Value>),
     /// A reply that is already in RESP, and alike in both versions.
     Encoded(Bytes),
-    /// Another value in the [binary](super::binary) encoding. A collection passes from the store to
-    /// a client in this form, without an allocation for each element.
+    /// Another value in the [binary](super::binary) encoding. A command builds a collection
+    /// in this form, without an allocation for each element.
     Packed(Bytes),
     Set(Vec<Value>),
     Map(Vec<(Value, Value)>),
@@ -208,7 +208,7 @@ impl Value {
             Self::Encoded(bytes) => out.extend_from_slice(bytes),
             Self::Packed(bytes) => {
                 out.reserve(bytes.len() + bytes.len() / 2);
-                translate(&mut Reader(bytes), bytes, version, out).expect(VALID);
+                Reader(bytes).translate(version, out);
             }
             Self::Array(items) | Self::Set(items) | Self::Push(items) => {
                 self.head().inspect(|head| _ = begin(out, *head, version));
@@ -245,39 +245,38 @@ fn begin(out: &mut Vec<u8>, (shape, len): (Shape, usize), version: Version) -> b
     nests
 }
 
-/// Writes the next value of `input`, which is a part of `source`.
-#[inline(always)]
-fn translate(
-    input: &mut Reader,
-    source: &Bytes,
-    version: Version,
-    out: &mut Vec<u8>,
-) -> Option<()> {
-    match input.bulk() {
-        Some(string) => bulk(out, string),
-        None => translate_other(input, source, version, out)?,
+impl Reader<'_> {
+    /// Appends the next value to `out`, in RESP. It must be well-formed.
+    #[inline(always)]
+    pub fn translate(&mut self, version: Version, out: &mut Vec<u8>) {
+        match self.bulk() {
+            Some(string) => bulk(out, string),
+            None => *self = translate_other(*self, version, out).expect(VALID),
+        }
     }
-    Some(())
 }
 
-fn translate_other(
-    input: &mut Reader,
-    source: &Bytes,
+/// Returns the rest of the input.
+fn translate_other<'a>(
+    mut input: Reader<'a>,
     version: Version,
     out: &mut Vec<u8>,
-) -> Option<()> {
-    let Some((shape, len)) = input.head() else {
-        return input.value(source).map(|scalar| scalar.write(version, out));
-    };
-
-    let nests = begin(out, (shape, len), version);
-    for place in 0..len * shape.width() {
-        if nests && place % 2 == 0 {
-            out.extend_from_slice(PAIR);
+) -> Option<Reader<'a>> {
+    if let Some((shape, len)) = input.head() {
+        let nests = begin(out, (shape, len), version);
+        for place in 0..len * shape.width() {
+            if nests && place % 2 == 0 {
+                out.extend_from_slice(PAIR);
+            }
+            input.translate(version, out);
         }
-        translate(input, source, version, out)?;
+    } else if let [b'r', rest @ ..] = input.0 {
+        input.0 = rest;
+        out.extend_from_slice(input.string()?);
+    } else {
+        input.scalar()?.write(version, out);
     }
-    Some(())
+    Some(input)
 }
 
 #[inline(always)]

@@ -38,7 +38,7 @@ pub(super) enum Stop {
     Refused(String),
     /// Also aborts a transaction or a script.
     Limit(String),
-    Blocked(Wait),
+    Blocked(Box<Wait>),
     /// A query found a key that has expired but is not deleted yet, or would change the store.
     NeedsLog,
 }
@@ -594,6 +594,6 @@ impl Context<'_> {
         // The response repeats the keys, and may repeat the command.
         { self.room }.take(keys.iter().map(|key| 2 * key.len() + 64).sum())?;
         let keys = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
-        Err(Stop::Blocked(Wait { kind, keys, timeout_ms, words: Vec::new() }))
+        Err(Stop::Blocked(Box::new(Wait { kind, keys, timeout_ms, words: Vec::new() })))
     }
 }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use super::audit::Records;
 use super::context::{Caller, Context, Outcome, Overdue, Stop, permission_work};
 use super::request::{CallRef, Effects, EncodedCall, Job, Mode, Request, Step, Watched};
-use super::response::{End, Wait};
+use super::response::End;
 use super::room::{Charge, MAX_REPLY, Room};
 use super::state::RedisState;
 use super::table::{COMMANDS, GROW, SCRIPT, WRITE};
@@ -565,7 +565,7 @@ impl<'a> Executor<'a> {
         // A response that does not fit into a message would lose the replies of executed commands.
         // A write that cannot be undone returns one element at most.
         let reply_len = match &result {
-            Err(Stop::Blocked(wait)) => Wait::size(wait),
+            Err(Stop::Blocked(wait)) => wait.size(),
             _ => self.out.len() - start,
         };
         if reply_len > MAX_UNIT_REPLY {

@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::kv::collection::Kind;
 use crate::kv::{Reply, Revision};
-use crate::resp::Value;
 use crate::resp::binary::{Reader, put_number, put_string};
+use crate::resp::{Value, Values};
 
 /// What a blocking command waits for.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,25 +39,31 @@ pub enum End {
     /// key that is not deleted yet, which only a write can delete.
     NeedsLog,
     /// The command found nothing, and did nothing.
-    Blocked(Wait),
+    Blocked(Box<Wait>),
     /// The transaction has run.
     Committed,
     /// The transaction has changed nothing. The last reply is that of `EXEC`.
     Aborted,
 }
 
+/// `R` is [`Values`] while the replies are encoded.
 #[derive(Clone, Debug, PartialEq)]
-pub struct JobResult {
+pub struct JobResult<R = Vec<Value>> {
     pub revision: Revision,
-    pub replies: Vec<Value>,
+    pub replies: R,
     pub end: End,
     /// The job's keyspace hits and misses.
     pub lookups: (u64, u64),
 }
 
-impl JobResult {
-    pub fn of(revision: Revision, replies: Vec<Value>, end: End) -> Self {
-        Self { revision, replies, end, lookups: (0, 0) }
+impl JobResult<Values> {
+    pub fn of(revision: Revision, replies: &[Value], end: End) -> Self {
+        Self { revision, replies: Values::of(replies), end, lookups: (0, 0) }
+    }
+
+    pub fn decode(self) -> JobResult {
+        let Self { revision, replies, end, lookups } = self;
+        JobResult { revision, replies: replies.decode(), end, lookups }
     }
 }
 
@@ -95,12 +101,12 @@ impl End {
         Some(match input.take(2)? {
             [0, 0] => Self::Stopped,
             [0, 1] => Self::NeedsLog,
-            [0, 2] => Self::Blocked(Wait {
+            [0, 2] => Self::Blocked(Box::new(Wait {
                 kind: Kind::from_number(input.byte()?)?,
                 timeout_ms: input.number()?,
                 keys: list(input)?,
                 words: list(input)?,
-            }),
+            })),
             [0, 3] => Self::Committed,
             [0, 4] => Self::Aborted,
             _ => return None,
@@ -127,12 +133,11 @@ pub(in crate::kv) fn with_revision(mut response: Vec<u8>, revision: Revision) ->
 
 /// The result of each job; `None` if the reply is of another kind.
 pub fn decode(reply: &Reply) -> Option<Vec<JobResult>> {
-    decode_for(reply, |_| false)
+    Some(split(reply)?.into_iter().map(JobResult::decode).collect())
 }
 
-/// As [`decode`]. `is_relayed` says by a job's position whether its replies go to a client
-/// unchanged, and may therefore stay [packed](Value::Packed).
-pub fn decode_for(reply: &Reply, is_relayed: impl Fn(usize) -> bool) -> Option<Vec<JobResult>> {
+/// As [`decode`], but the replies stay encoded.
+pub fn split(reply: &Reply) -> Option<Vec<JobResult<Values>>> {
     let Reply::Value(Some(bytes)) = reply else {
         return None;
     };
@@ -141,17 +146,9 @@ pub fn decode_for(reply: &Reply, is_relayed: impl Fn(usize) -> bool) -> Option<V
     let revision = input.number()?;
     let mut results = Vec::new();
     while !input.0.is_empty() {
-        // The jobs of a batch are mostly alike.
-        let expected = results.last().map_or(1, |previous: &JobResult| previous.replies.len());
-        let mut replies = Vec::with_capacity(expected);
-        let read = if is_relayed(results.len()) { Reader::packed_value } else { Reader::value };
-        while *input.0.first()? != 0 {
-            replies.push(read(&mut input, bytes)?);
-        }
-
         results.push(JobResult {
             revision,
-            replies,
+            replies: Values::read(&mut input, bytes)?,
             end: End::decode(&mut input)?,
             lookups: (input.number()?, input.number()?),
         });

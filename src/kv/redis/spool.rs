@@ -65,9 +65,9 @@ pub(super) fn room_for<B>(call: &EncodedCall<B>) -> usize {
 }
 
 /// Whether this is the error of a read whose reply is too large to be built in memory.
-pub fn needs_streaming(reply: &Value) -> bool {
+pub fn needs_streaming(error: &str) -> bool {
     let starts = ["ERR the reply exceeds", "ERR the memory exceeds the budget"];
-    matches!(reply, Value::Error(text) if starts.iter().any(|start| text.starts_with(start)))
+    starts.iter().any(|start| error.starts_with(start))
 }
 
 /// The start of a collection whose elements were diverted.

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use crate::resp::{Value, Version};
+use crate::resp::{Values, Version};
 
 /// A reply of the store that follows local replies, or that `CLIENT REPLY` suppresses.
 struct Mark {
@@ -56,12 +56,16 @@ impl ReplyOrder {
     }
 
     /// Writes the store's next replies, and the local replies around them.
-    pub fn write(&mut self, values: &[Value], version: Version, out: &mut Vec<u8>) {
+    pub fn write(&mut self, values: &Values, version: Version, out: &mut Vec<u8>) {
+        values.reserve_in(out);
         self.write_due(out);
-        for value in values {
+        let mut input = values.reader();
+        for _ in 0..values.len() {
             let mark = self.marks.pop_front_if(|mark| mark.place == self.answered);
-            if !mark.is_some_and(|mark| mark.is_muted) {
-                value.write(version, out);
+            if mark.is_some_and(|mark| mark.is_muted) {
+                input.split_valid();
+            } else {
+                input.translate(version, out);
             }
             self.answered += 1;
             self.write_due(out);
@@ -70,7 +74,9 @@ impl ReplyOrder {
 
     fn write_due(&mut self, out: &mut Vec<u8>) {
         let due = self.due();
-        out.extend_from_slice(due);
-        self.written += due.len();
+        if !due.is_empty() {
+            out.extend_from_slice(due);
+            self.written += due.len();
+        }
     }
 }

@@ -9,7 +9,7 @@ use crate::net::{ConnectionHandle, ReadPause, Replies};
 use crate::redis::accounting::PendingRequest;
 use crate::redis::outage::{OutageErrors, UNKNOWN_OUTCOME};
 use crate::redis::pubsub::tracking::Tracking;
-use crate::resp::{Value, Version};
+use crate::resp::{Value, Values, Version};
 
 /// A batch pauses while its client has more unread bytes than this. The limit exceeds the socket
 /// buffer, so a paused client always causes a writable event later.
@@ -18,7 +18,6 @@ const MAX_UNREAD: usize = 32 << 20;
 /// A pending reply. Dropping it unsent closes the connection, because the client would otherwise
 /// match later replies to the wrong commands.
 pub struct Responder {
-    conn: ConnectionHandle,
     encoder: Encoder,
     is_answered: bool,
     outage_errors: OutageErrors,
@@ -35,11 +34,11 @@ struct Encoder {
 }
 
 impl Encoder {
-    fn write(&mut self, values: &[Value], out: &mut Vec<u8>) {
+    fn write(&mut self, values: &Values, out: &mut Vec<u8>) {
         match &mut self.order {
             Some(order) => order.write(values, self.version, out),
             None if self.is_muted => {}
-            None => values.iter().for_each(|value| value.write(self.version, out)),
+            None => values.write(self.version, out),
         }
     }
 }
@@ -51,10 +50,8 @@ impl Responder {
         tracking: Option<Arc<Tracking>>,
         pending: PendingRequest,
     ) -> Self {
-        let conn = &pending.client.conn;
         let responder = Self {
-            _hold: conn.hold(),
-            conn: conn.clone(),
+            _hold: pending.client.conn.hold(),
             encoder: Encoder { version, is_muted, order: None },
             is_answered: false,
             outage_errors: OutageErrors::default(),
@@ -91,26 +88,29 @@ impl Responder {
     /// Closes the connection instead of replying. The socket gets the earlier replies first.
     pub fn close(mut self, why: &str) {
         self.is_answered = true;
-        self.conn.say(|out| self.encoder.write(&[], out));
-        self.conn.flush_and_cut(why);
+        self.pending.client.conn.say(|out| self.encoder.write(&Values::default(), out));
+        self.pending.client.conn.flush_and_cut(why);
+    }
+
+    /// Encodes replies of this node. `None` if the connection has to be closed instead, with
+    /// [`UNKNOWN_OUTCOME`].
+    pub fn encode(&self, values: &[Value]) -> Option<Values> {
+        self.outage_errors.translate(values).map(|values| Values::of(&values))
     }
 
     /// Sends the replies that are ready, and the batch's local replies up to the next missing one.
-    pub fn send_partial(&mut self, values: &[Value]) {
+    pub fn send_partial(&mut self, values: &Values) {
         let order = self.encoder.order.as_ref();
         if values.is_empty() && order.is_none_or(|order| order.due().is_empty()) {
             return;
         }
-        let Some(values) = self.outage_errors.translate(values) else {
-            return self.conn.flush_and_cut(UNKNOWN_OUTCOME);
-        };
-        self.pending.replied(&values);
-        self.conn.say(|out| self.encoder.write(&values, out));
+        self.pending.replied(values);
+        self.pending.client.conn.say(|out| self.encoder.write(values, out));
     }
 
     /// Whether the output buffer has room for more replies.
     pub fn has_room(&self) -> bool {
-        self.conn.queued() <= MAX_UNREAD
+        self.pending.client.conn.queued() <= MAX_UNREAD
     }
 
     /// Tries to let the reply after the next `skipped` ones be sent in pieces. Returns false if
@@ -128,7 +128,7 @@ impl Responder {
     }
 
     pub fn connection(&self) -> &ConnectionHandle {
-        &self.conn
+        &self.pending.client.conn
     }
 
     pub fn version(&self) -> Version {
@@ -138,7 +138,7 @@ impl Responder {
     /// Lets invalidations through while a blocked client has no read in flight.
     pub fn resume_invalidations(&self, replies: &mut Replies) {
         if let Some(tracking) = &self.tracking {
-            self.conn.queue(|out| tracking.resume(out), replies);
+            self.pending.client.conn.queue(|out| tracking.resume(out), replies);
         }
     }
 
@@ -159,20 +159,24 @@ impl Responder {
 
     /// Sends all remaining replies.
     pub fn send(self, values: &[Value], replies: &mut Replies) {
-        let Some(tracking) = self.tracked_write() else {
-            return self.send_now(values, replies);
-        };
-        let values = values.to_vec();
-        tracking.after_changes(Box::new(move |_, replies| self.send_now(&values, replies)));
+        match self.encode(values) {
+            Some(values) => self.send_encoded(values, replies),
+            None => self.close(UNKNOWN_OUTCOME),
+        }
     }
 
-    fn send_now(mut self, values: &[Value], replies: &mut Replies) {
-        let Some(values) = &self.outage_errors.translate(values) else {
-            return self.close(UNKNOWN_OUTCOME);
-        };
+    pub fn send_encoded(self, values: Values, replies: &mut Replies) {
+        match self.tracked_write() {
+            Some(tracking) => {
+                tracking.after_changes(Box::new(move |_, replies| self.send_now(&values, replies)));
+            }
+            None => self.send_now(&values, replies),
+        }
+    }
+
+    fn send_now(mut self, values: &Values, replies: &mut Replies) {
         self.is_answered = true;
-        self.pending.replied(values);
-        self.pending.answered();
+        self.pending.answered(values);
 
         let write = |out: &mut Vec<u8>| {
             self.encoder.write(values, out);
@@ -180,7 +184,7 @@ impl Responder {
                 tracking.answered(out);
             }
         };
-        self.conn.queue(write, replies);
+        self.pending.client.conn.queue(write, replies);
     }
 }
 
@@ -188,7 +192,7 @@ impl Drop for Responder {
     fn drop(&mut self) {
         self.pending.client.end_streaming();
         if !self.is_answered {
-            self.conn.cut("its last command was dropped without a reply");
+            self.pending.client.conn.cut("its last command was dropped without a reply");
         }
     }
 }

@@ -6,7 +6,7 @@
 use parking_lot::Mutex;
 
 use crate::kv::redis::request::{EncodedCall, Job, Mode};
-use crate::resp::Value;
+use crate::resp::Values;
 use crate::resp::binary::Reader;
 
 /// The most [evidence](Prediction::needed) that a prediction needs. Writes such as `HSET` reply 0
@@ -29,15 +29,14 @@ struct Prediction {
 pub struct Unchanged(Mutex<Vec<Prediction>>);
 
 /// Whether a write with this reply may have changed nothing.
-fn suggests_no_change(reply: &Value) -> bool {
-    match reply {
-        Value::Null | Value::NullArray | Value::Int(..=0) => true,
-        Value::Packed(bytes) => {
-            let mut items = Reader(bytes);
-            // `BITFIELD` and `HPERSIST` reply with integers, whatever they did.
-            items.head().is_some_and(|(_, len)| len == 0 || items.byte() == Some(b':'))
-        }
-        _ => false,
+fn suggests_no_change(mut reply: Reader) -> bool {
+    // `BITFIELD` and `HPERSIST` reply with integers, whatever they did.
+    if let Some((_, len)) = reply.head() {
+        return len == 0 || reply.byte() == Some(b':');
+    }
+    match reply.byte() {
+        Some(b':') => reply.number().is_some_and(|number| number as i64 <= 0),
+        tag => matches!(tag, Some(b'_' | b'n')),
     }
 }
 
@@ -56,7 +55,7 @@ impl Unchanged {
     }
 
     /// Learns from the replies to a job that was logged.
-    pub fn was_logged(&self, job: &Job, replies: &[Value]) {
+    pub fn was_logged(&self, job: &Job, replies: &Values) {
         if replies.len() == job.steps.len() && replies.iter().all(suggests_no_change) {
             self.update(job, |prediction| prediction.seen = prediction.seen.saturating_add(1));
         }
@@ -102,7 +101,7 @@ mod tests {
                 unchanged.was_tried(&job, !is_changed);
             }
             if !is_tried || *is_changed {
-                unchanged.was_logged(&job, &[Value::Int(0)]);
+                unchanged.was_logged(&job, &Values::of(&[crate::resp::Value::Int(0)]));
             }
             is_tried
         });

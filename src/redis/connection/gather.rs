@@ -231,7 +231,9 @@ impl Connection {
         if !queue.is_broken {
             self.queued.push(label);
         }
-        self.client.server.records.refused(Some(label), &reply);
+        if let Some(error) = reply.error_text() {
+            self.client.server.records.refused(Some(label), error);
+        }
         self.answer(&reply, gathered);
     }
 
@@ -289,9 +291,10 @@ impl Connection {
             Plan::Subscriptions(change) => change,
             Plan::Reply(value) => {
                 self.answer(&value, gathered);
-                self.account(executed, &args, since, &value);
+                let took = since.elapsed();
+                self.account(executed, &args, took, &value);
                 let slow_log = &self.client.server.records.slow_log;
-                slow_log.record(&self.client.info, since, &args, 0);
+                slow_log.record(&self.client.info, took, &args, 0);
                 return Continue(());
             }
             plan => {
@@ -306,7 +309,7 @@ impl Connection {
         // The notifier thread will write the next replies.
         gathered.send_local(&self.client);
         let bytes = first.words.iter().map(|arg| arg.len() + 64).sum();
-        self.account(executed, &args, since, &Value::OK);
+        self.account(executed, &args, since.elapsed(), &Value::OK);
         confirmations::submit(&self.client, bytes, change);
         self.advance_reply_mode();
         Continue(())
@@ -329,19 +332,15 @@ impl Connection {
     }
 
     /// Records a local reply in the statistics.
-    fn account(&self, executed: Option<Executed>, args: &Args, since: Instant, reply: &Value) {
-        let account = Account {
-            records: &self.client.server.records,
-            client: &self.client.info,
-            args,
-            since,
-        };
+    fn account(&self, executed: Option<Executed>, args: &Args, took: Duration, reply: &Value) {
+        let account =
+            Account { records: &self.client.server.records, client: &self.client.info, args, took };
         if let Some(executed) = executed {
             account.replied_locally(&executed, reply);
-        } else if let Value::Error(_) = reply {
+        } else if let Value::Error(error) = reply {
             let label =
                 Command::named(args.name()).map(|command| command.label(&args.first_words(2)));
-            account.records.refused(label, reply);
+            account.records.refused(label, error);
         }
     }
 }

@@ -4,12 +4,13 @@
 //! After such a job, a logged request executes nothing. A query goes on, but its later reads are
 //! repeated: they must not see an older state than the unfinished one will.
 
+use std::borrow::Cow;
 use std::mem;
 use std::sync::atomic::Ordering;
 
 use super::local::LocalRead;
 use super::window::units;
-use super::{Router, Sent, Sink, TENTATIVE, Task, only_reply};
+use super::{Router, Sent, Sink, TENTATIVE, Task};
 use crate::client::{Cause, Error};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::{SLOW, WRITE};
@@ -18,8 +19,9 @@ use crate::net::Replies;
 use crate::net::requests::Outcome;
 use crate::redis::client::responder::Responder;
 use crate::redis::errors::{cluster_error, failed, unexpected_reply};
+use crate::redis::outage::UNKNOWN_OUTCOME;
 use crate::redis::pipeline::is_transaction;
-use crate::resp::{Failure, Value};
+use crate::resp::{Failure, Value, Values};
 
 impl Task {
     /// Ends the task with an error for each remaining command or transaction.
@@ -44,7 +46,7 @@ impl Task {
     }
 
     /// Lets the client's predictions learn from the result of the first job of a write.
-    fn learn_from(&mut self, result: &JobResult) {
+    fn learn_from(&mut self, result: &JobResult<Values>) {
         if self.is_tentative {
             self.end_tentative_attempt(result.end != End::NeedsLog);
         } else if let Some(responder) = self.responder() {
@@ -53,7 +55,7 @@ impl Task {
     }
 
     /// Removes the steps that the result answers. Returns whether that finishes the job.
-    fn advance(&mut self, result: &JobResult) -> bool {
+    fn advance(&mut self, result: &JobResult<Values>) -> bool {
         if !matches!(result.end, End::Stopped | End::NeedsLog) {
             return true;
         }
@@ -72,14 +74,8 @@ impl Router {
         reply: Reply,
         replies: &mut Replies,
     ) {
-        let relayed = tasks.iter().flat_map(|task| {
-            let is_relayed = matches!(task.sink, Sink::Client(_));
-            task.jobs().map(move |_| is_relayed)
-        });
-        let relayed: Vec<bool> = relayed.collect();
-        let is_relayed = |place| relayed.get(place) == Some(&true);
-        let results = response::decode_for(&reply, is_relayed);
-        let Some(results) = results.filter(|results| results.len() == relayed.len()) else {
+        let jobs: usize = tasks.iter().map(|task| 1 + task.joined).sum();
+        let Some(results) = response::split(&reply).filter(|results| results.len() == jobs) else {
             for task in tasks {
                 task.fail(unexpected_reply("wrong reply type"), replies);
             }
@@ -87,8 +83,9 @@ impl Router {
         };
 
         let is_unexecuted =
-            |result: &JobResult| result.end == End::Stopped && result.replies.is_empty();
-        let is_left_out = |result: &JobResult| sent.needs & SLOW != 0 && is_unexecuted(result);
+            |result: &JobResult<Values>| result.end == End::Stopped && result.replies.is_empty();
+        let is_left_out =
+            |result: &JobResult<Values>| sent.needs & SLOW != 0 && is_unexecuted(result);
         // A later job may only have found the response full.
         let has_made_no_progress = is_unexecuted(&results[0]);
         let revision = results[0].revision;
@@ -151,43 +148,46 @@ impl Router {
             return task.fail(error, replies);
         };
         task.exec.abort(responder.client());
-        let errors = vec![error; units(&task.job)];
-        self.finish_job(task, errors, replies);
+        if let Some(errors) = responder.encode(&vec![error; units(&task.job)]) {
+            self.finish_job(task, errors, replies);
+        } else if let Sink::Client(responder) = task.sink {
+            responder.close(UNKNOWN_OUTCOME);
+        }
     }
 
     /// Sends a client the last replies of its first job, and goes on with the later ones.
-    pub(super) fn finish_job(&self, mut task: Task, values: Vec<Value>, replies: &mut Replies) {
+    pub(super) fn finish_job(&self, mut task: Task, values: Values, replies: &mut Replies) {
         task.is_logged = false;
         if task.next_job() {
             self.resume(task, values);
         } else if let Sink::Client(responder) = task.sink {
-            responder.send(&values, replies);
+            responder.send_encoded(values, replies);
         }
     }
 
     /// Passes on the result of the task's first job, and sends what remains of the task.
-    pub(super) fn deliver(&self, task: Task, result: JobResult, replies: &mut Replies) {
+    pub(super) fn deliver(&self, task: Task, result: JobResult<Values>, replies: &mut Replies) {
         self.deliver_all(task, [result], replies);
     }
 
     fn deliver_all(
         &self,
         mut task: Task,
-        results: impl IntoIterator<Item = JobResult>,
+        results: impl IntoIterator<Item = JobResult<Values>>,
         replies: &mut Replies,
     ) {
         task.is_logged = false;
         task.max_units = task.max_units.saturating_mul(2);
-        let mut values = Vec::new();
+        let mut values = Values::default();
 
         for mut result in results {
             self.records.stats.count_lookups(result.lookups);
             self.last_revision.fetch_max(result.revision, Ordering::SeqCst);
 
             if self.must_stream(&mut task, &result, values.len()) {
-                result.replies.pop();
+                result.replies.truncate(result.replies.len() - 1);
                 task.job.steps.drain(..result.replies.len());
-                append(&mut values, result.replies);
+                values.append(result.replies);
                 return self.retry_as_stream(task, &values);
             }
 
@@ -196,24 +196,23 @@ impl Router {
                 if result.end == End::NeedsLog && task.needs() & WRITE == 0 {
                     self.prepare_expiry(&mut task);
                 }
-                append(&mut values, result.replies);
+                values.append(result.replies);
                 break;
             }
 
             match task.sink {
-                Sink::Callback(then, earlier) => {
-                    result.replies.splice(..0, earlier);
-                    return then(Ok(result), replies);
+                Sink::Callback(then, mut all) => {
+                    all.append(result.replies);
+                    return then(Ok(JobResult { replies: all, ..result }.decode()), replies);
                 }
-                Sink::Client(ref responder) if result.end == End::Committed => {
-                    let exec = mem::take(&mut task.exec);
-                    values.push(exec.commit(result.replies, responder.version()));
+                Sink::Client(_) if result.end == End::Committed => {
+                    values.append(mem::take(&mut task.exec).commit(result.replies));
                 }
                 Sink::Client(ref responder) if result.end == End::Aborted => {
                     task.exec.abort(responder.client());
-                    values.push(only_reply(Ok(result)));
+                    values.append(result.replies);
                 }
-                Sink::Client(_) => append(&mut values, result.replies),
+                Sink::Client(_) => values.append(result.replies),
             }
 
             if !task.next_job() {
@@ -234,7 +233,7 @@ impl Router {
         }
     }
 
-    fn resume(&self, task: Task, values: Vec<Value>) {
+    fn resume(&self, task: Task, values: Values) {
         let tracking = task.responder().and_then(Responder::tracked_write);
         match tracking.filter(|_| !values.is_empty()) {
             Some(tracking) => {
@@ -244,9 +243,9 @@ impl Router {
         }
     }
 
-    fn resume_now(&self, mut task: Task, values: Vec<Value>) {
+    fn resume_now(&self, mut task: Task, values: Values) {
         match &mut task.sink {
-            Sink::Callback(_, earlier) => earlier.extend(values),
+            Sink::Callback(_, earlier) => earlier.append(values),
             Sink::Client(responder) => {
                 responder.send_partial(&values);
                 // The rest of a pipeline must not run after a command that got no reply.
@@ -270,21 +269,12 @@ pub(super) fn is_definite(error: &Error) -> bool {
     matches!(error, Error::No { .. } | Error::Denied { .. })
 }
 
-/// Saves an allocation for a batch of one job.
-fn append(values: &mut Vec<Value>, more: Vec<Value>) {
-    if values.is_empty() {
-        *values = more;
-    } else {
-        values.extend(more);
-    }
-}
-
 /// A job counts as refused if any of its commands was. Only the error codes show a refusal.
-fn outcome_of_job(result: &JobResult) -> Outcome {
-    let refusal = |reply: &Value| match reply {
-        Value::Error(text) if text.starts_with("NOPERM ") => Some(Outcome::Denied),
-        Value::Error(text) if text.starts_with("OOM ") => Some(Outcome::Refused),
+fn outcome_of_job(result: &JobResult<Values>) -> Outcome {
+    let refusal = |(_, error): (_, Cow<str>)| match error.split_once(' ') {
+        Some(("NOPERM", _)) => Some(Outcome::Denied),
+        Some(("OOM", _)) => Some(Outcome::Refused),
         _ => None,
     };
-    result.replies.iter().find_map(refusal).unwrap_or(Outcome::Ok)
+    result.replies.errors().find_map(refusal).unwrap_or(Outcome::Ok)
 }

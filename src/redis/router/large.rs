@@ -27,7 +27,7 @@ use crate::redis::client::responder::Responder;
 use crate::redis::errors::{cluster_error, failed};
 use crate::redis::pipeline::is_transaction;
 use crate::redis::time::random_number;
-use crate::resp::{Failure, Value};
+use crate::resp::{Failure, Value, Values};
 
 /// The most bytes, words, and commands or watched keys of a job that is sent as one message.
 const MAX_JOB: usize = (16 << 20) + (512 << 10);
@@ -56,7 +56,7 @@ impl Task {
         }
     }
 
-    fn send_partial(&mut self, values: &[Value]) {
+    fn send_partial(&mut self, values: &Values) {
         if let Sink::Client(responder) = &mut self.sink {
             responder.send_partial(values);
         }
@@ -152,27 +152,33 @@ impl Router {
 
     /// Whether the result ends with a read whose reply was too large, and can be streamed. `unsent`
     /// replies precede those of the result.
-    pub(super) fn must_stream(&self, task: &mut Task, result: &JobResult, unsent: usize) -> bool {
+    pub(super) fn must_stream(
+        &self,
+        task: &mut Task,
+        result: &JobResult<Values>,
+        unsent: usize,
+    ) -> bool {
         let must_not_stream = std::mem::take(&mut task.must_not_stream);
-        let Some((last, earlier)) = result.replies.split_last() else {
+        let last = result.replies.errors().find(|(place, _)| place + 1 == result.replies.len());
+        let Some((earlier, error)) = last else {
             return false;
         };
-        if must_not_stream || !needs_streaming(last) || self.forwarder.node().is_none() {
+        if must_not_stream || !needs_streaming(&error) || self.forwarder.node().is_none() {
             return false;
         }
 
         if is_transaction(&task.job) {
             return result.end == End::Aborted && task.is_streamable(unsent);
         }
-        let step = task.job.steps.get(earlier.len());
+        let step = task.job.steps.get(earlier);
         matches!(step, Some(Step::Call(call)) if can_stream(call))
             && task
                 .responder()
-                .is_some_and(|responder| responder.try_begin_streaming(unsent + earlier.len()))
+                .is_some_and(|responder| responder.try_begin_streaming(unsent + earlier))
     }
 
     /// Sends the `earlier` replies, and runs the task's first unit again as a stream.
-    pub(super) fn retry_as_stream(&self, mut task: Task, earlier: &[Value]) {
+    pub(super) fn retry_as_stream(&self, mut task: Task, earlier: &Values) {
         task.send_partial(earlier);
         self.run_large(task);
         self.context.api.wake();
@@ -270,7 +276,7 @@ impl Router {
         task.job.steps.extend(later);
 
         // The replies to `MULTI` and the queued commands may still be unsent.
-        task.send_partial(&[]);
+        task.send_partial(&Values::default());
         let responder = task.responder().expect("a streamed task has a client");
         let router = self.clone();
         let conn = responder.connection().clone();
@@ -295,10 +301,10 @@ impl Router {
         };
 
         if is_transaction(&task.job) {
-            return self.finish_job(task, vec![reply], replies);
+            return self.finish_job(task, Values::of(&[reply]), replies);
         }
         task.must_not_stream = true;
-        self.deliver(task, JobResult::of(revision, vec![reply], End::Stopped), replies);
+        self.deliver(task, JobResult::of(revision, &[reply], End::Stopped), replies);
     }
 
     /// Sends a piece of a reply once the client has read enough. Returns false if it never does.

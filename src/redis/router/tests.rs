@@ -218,7 +218,7 @@ fn a_pipeline_counts_against_the_word_budget_except_while_its_client_does_not_re
     client.hear(&mut node);
     assert!(budget.is_used_up());
     let task = router.groups.lock().remove(0).tasks.remove(0);
-    let first = JobResult::of(1, vec![Value::Bulk(vec![0; 40 << 20].into())], End::Stopped);
+    let first = JobResult::of(1, &[Value::Bulk(vec![0; 40 << 20].into())], End::Stopped);
     router.deliver(task, first, &mut Replies::new());
     assert!(!router.flush() && !budget.is_used_up());
     client.receive().unwrap();
@@ -592,7 +592,7 @@ fn a_batch_that_fails_at_any_unit_gets_an_error_for_each_remaining_one() {
             client.send(&three_jobs(KEYS[0].map(|key| format!("INCR {key}"))));
             client.hear(&mut node);
             for (unit, end) in (0..done).zip([End::Stopped, End::Stopped, End::Committed]) {
-                let result = JobResult::of(1, vec![Value::Int(unit)], end);
+                let result = JobResult::of(1, &[Value::Int(unit)], end);
                 router.deliver(take_task(router), result, &mut Replies::new());
             }
             let mut task = take_task(router);
@@ -626,7 +626,7 @@ fn a_callback_gets_all_replies_in_order_wherever_its_job_stops() {
                 *sink.lock() = result.unwrap().replies;
             }));
             for part in [0..first, first..second, second..4] {
-                let result = JobResult::of(1, all[part].to_vec(), End::Stopped);
+                let result = JobResult::of(1, &all[part], End::Stopped);
                 router.deliver(take_task(router), result, &mut Replies::new());
             }
             assert_eq!(

@@ -1,0 +1,135 @@
+//! Replies on their way from the store to a client.
+//!
+//! They stay in the [binary](super::binary) encoding of the store's response until they are
+//! translated into the client's buffer.
+
+use std::borrow::Cow;
+use std::mem;
+
+use bytes::{Bytes, BytesMut};
+
+use super::binary::{Reader, Shape, put_number, put_value};
+use super::value::VALID;
+use super::{Value, Version};
+
+/// Consecutive values, each of them well-formed.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Values {
+    bytes: Bytes,
+    len: usize,
+    /// False only if none is an error, which saves looking at each.
+    may_have_errors: bool,
+}
+
+impl Values {
+    pub fn of(values: &[Value]) -> Self {
+        let mut bytes = Vec::with_capacity(values.iter().map(Value::size).sum());
+        values.iter().for_each(|value| put_value(&mut bytes, value));
+        Self { bytes: bytes.into(), len: values.len(), may_have_errors: true }
+    }
+
+    /// Reads values up to a zero byte. `input` is a part of `source`.
+    #[inline]
+    pub fn read(input: &mut Reader, source: &Bytes) -> Option<Self> {
+        let start = input.0;
+        let mut len = 0;
+        let mut may_have_errors = false;
+        while let tag @ 1.. = *input.0.first()? {
+            may_have_errors |= tag == b'-';
+            len += 1;
+            input.skip()?;
+        }
+        let bytes = source.slice_ref(&start[..start.len() - input.0.len()]);
+        Some(Self { bytes, len, may_have_errors })
+    }
+
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// A reader at the first value.
+    pub fn reader(&self) -> Reader<'_> {
+        Reader(&self.bytes)
+    }
+
+    /// A reader of each value alone.
+    pub fn iter(&self) -> impl Iterator<Item = Reader<'_>> {
+        let mut rest = self.reader();
+        (0..self.len).map(move |_| rest.split_valid())
+    }
+
+    /// The position and the text of each error.
+    pub fn errors(&self) -> impl Iterator<Item = (usize, Cow<'_, str>)> {
+        let values = self.iter().take(if self.may_have_errors { self.len } else { 0 });
+        values.enumerate().filter_map(|(place, mut value)| {
+            let text = (value.byte() == Some(b'-')).then(|| value.string().expect(VALID))?;
+            Some((place, String::from_utf8_lossy(text)))
+        })
+    }
+
+    /// The items of the value at this position, if that is an array.
+    pub fn items_of(&self, value: Reader) -> Option<Self> {
+        let mut items = value;
+        let (_, len) = items.head().filter(|(shape, _)| *shape == Shape::Array)?;
+        Some(Self { bytes: self.bytes.slice_ref(items.0), len, may_have_errors: true })
+    }
+
+    pub fn decode(&self) -> Vec<Value> {
+        let mut input = self.reader();
+        (0..self.len).map(|_| input.value(&self.bytes).expect(VALID)).collect()
+    }
+
+    /// Appends the values to `out`.
+    pub fn write(&self, version: Version, out: &mut Vec<u8>) {
+        self.reserve_in(out);
+        let mut input = self.reader();
+        (0..self.len).for_each(|_| input.translate(version, out));
+    }
+
+    /// Makes room in `out` for most translations.
+    pub fn reserve_in(&self, out: &mut Vec<u8>) {
+        out.reserve(self.bytes.len() + (self.bytes.len() / 2).min(1 << 20));
+    }
+
+    pub fn append(&mut self, more: Self) {
+        if self.is_empty() {
+            *self = more;
+            return;
+        }
+        // This copies the earlier values only the first time.
+        let mut bytes = BytesMut::from(mem::take(&mut self.bytes));
+        bytes.extend_from_slice(&more.bytes);
+        self.bytes = bytes.freeze();
+        self.len += more.len;
+        self.may_have_errors |= more.may_have_errors;
+    }
+
+    /// Keeps the first `len` values.
+    pub fn truncate(&mut self, len: usize) {
+        self.bytes.truncate(self.iter().take(len).map(|value| value.0.len()).sum());
+        self.len = self.len.min(len);
+    }
+
+    /// One array of these values and the `others`. Each of those comes with the number of these
+    /// before it.
+    pub fn into_array(self, others: &[(usize, Value)]) -> Self {
+        let mut bytes = Vec::with_capacity(self.bytes.len() + 16);
+        bytes.push(Shape::Array as u8);
+        put_number(&mut bytes, (self.len + others.len()) as u64);
+
+        let mut rest = self.reader();
+        let mut taken = 0;
+        for (before, other) in others {
+            for _ in mem::replace(&mut taken, *before)..self.len.min(*before) {
+                bytes.extend_from_slice(rest.split_valid().0);
+            }
+            put_value(&mut bytes, other);
+        }
+        bytes.extend_from_slice(rest.0);
+        Self { bytes: bytes.into(), len: 1, may_have_errors: false }
+    }
+}
