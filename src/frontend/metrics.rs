@@ -10,9 +10,15 @@ use crate::net::requests::{Outcome, Protocol};
 impl Forwarder {
     /// Counts a request that began at this time of the forwarder's [clock](Self::now).
     pub fn count(&self, protocol: Protocol, writes: bool, began: Duration, outcome: Outcome) {
-        if let Some(node) = self.node() {
-            let kind = if writes { Kind::Write } else { Kind::Read };
-            node.requests.count(protocol, kind, outcome, self.now().saturating_sub(began));
+        self.counter(protocol, writes, began)(outcome);
+    }
+
+    /// As [`count`](Self::count), for several requests that end together.
+    pub fn counter(&self, protocol: Protocol, writes: bool, began: Duration) -> impl Fn(Outcome) {
+        let kind = if writes { Kind::Write } else { Kind::Read };
+        let took = self.now().saturating_sub(began);
+        move |outcome| {
+            _ = self.node().inspect(|node| node.requests.count(protocol, kind, outcome, took))
         }
     }
 }

@@ -51,6 +51,10 @@ impl<S: StateMachine> NodeApi for Api<S> {
         self.shared.known_users.all()
     }
 
+    fn has_users(&self) -> bool {
+        self.shared.known_users.are_any()
+    }
+
     fn events(&self, index: Index, then: OnEvents) {
         self.shared.watches.add_reader(index, then);
         self.shared.wake(Task::Watch);

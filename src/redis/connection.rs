@@ -313,7 +313,7 @@ impl ConnectionHandler for Connection {
         let may_wait_long = self.may_block || !matches!(self.state, State::Ready);
         let backlog =
             if may_wait_long && !self.backlog.is_empty() { self.backlog.memory } else { 0 };
-        queued + backlog + self.client.watched.0.lock().memory()
+        queued + backlog + self.client.info.watched.lock().memory()
     }
 
     /// Unauthenticated connections get no client slot, so they cannot exhaust the limit.

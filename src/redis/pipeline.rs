@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::args::Word;
 use super::client::exec_reply::ExecReply;
-use crate::kv::redis::request::{EncodedCall, Job, Mode, Step, Tail};
+use crate::kv::redis::request::{EncodedCall, Job, Mode, Step, Steps, Tail};
 
 /// The most writes in a request with several commands, and the most reads in one without writes.
 pub const MAX_BATCH_STEPS: usize = 1024;
@@ -24,7 +24,7 @@ pub struct Part {
 }
 
 impl Part {
-    pub fn pipeline(steps: Vec<Step<Bytes>>) -> Self {
+    pub fn pipeline(steps: Steps) -> Self {
         let mode = Mode::Pipeline;
         Self { job: Job { mode, steps }, exec: ExecReply::default() }
     }
@@ -86,10 +86,11 @@ impl Batch {
     /// `expected` is the number of calls for which the first job reserves room.
     pub fn add_call(&mut self, call: EncodedCall, size: Size, expected: usize) {
         self.size = self.size.plus(size);
-        let first = self.first.get_or_insert_with(|| Part::pipeline(Vec::with_capacity(expected)));
+        let first =
+            self.first.get_or_insert_with(|| Part::pipeline(Steps::with_capacity(expected)));
         let last = &mut self.later.back_mut().unwrap_or(first).job;
         if is_transaction(last) {
-            self.later.push_back(Part::pipeline(vec![Step::Call(call)]));
+            self.later.push_back(Part::pipeline([Step::Call(call)].into()));
         } else {
             last.steps.push(Step::Call(call));
         }

@@ -5,6 +5,8 @@
 //! the store authorizes a request for one principal, and one kind of task (see `Task::needs`). The
 //! store limits the work per request; [`delivery`] resends the commands that it did not execute.
 
+#![expect(clippy::vec_box, reason = "a task is large, and is moved a dozen times")]
+
 mod delivery;
 mod large;
 mod local;
@@ -31,7 +33,7 @@ use crate::frontend::Frontend;
 use crate::frontend::forwarder::{Forwarder, HasLeft, Outgoing};
 use crate::frontend::metrics::outcome_of;
 use crate::frontend::workers::Workers;
-use crate::kv::redis::request::{self, Job, Mode, Request, Tail};
+use crate::kv::redis::request::{self, Job, Tail};
 use crate::kv::redis::response::{self, JobResult};
 use crate::kv::redis::table::{Flags, POP, READ, SCRIPT, SLOW, WRITE};
 use crate::kv::{Reply, Revision, SessionId, SessionSeq};
@@ -41,6 +43,7 @@ use crate::net::{ConnectionHandle, NodeContext, Replies};
 use crate::resp::{Value, Values};
 use crate::users::Principal;
 use local::LocalRead;
+use window::Load;
 
 /// A read counts as this many steps of a batch. The store starts over on another thread if the
 /// replies turn out large, whereas small batches share the leader's confirmation anyway.
@@ -65,7 +68,7 @@ struct Sent {
     began: Duration,
 }
 
-#[expect(clippy::large_enum_variant, reason = "a box would cost each request an allocation")]
+#[expect(clippy::large_enum_variant, reason = "its task is boxed")]
 enum Sink {
     /// Gets the replies of a batch as they come.
     Client(Responder),
@@ -130,7 +133,7 @@ struct Group {
     needs: Flags,
     steps: usize,
     bytes: usize,
-    tasks: Vec<Task>,
+    tasks: Vec<Box<Task>>,
 }
 
 pub struct Router {
@@ -139,11 +142,11 @@ pub struct Router {
     records: Arc<Records>,
     groups: Mutex<Vec<Group>>,
     /// Tasks that wait for their clients to read.
-    paused: Mutex<Vec<Task>>,
+    paused: Mutex<Vec<Box<Task>>>,
     /// Large tasks with their bytes, until the event loop hands them to the workers.
-    large: Mutex<Vec<(usize, Task)>>,
+    large: Mutex<Vec<(usize, Box<Task>)>>,
     /// Likewise, the expensive reads.
-    local: Mutex<Vec<(LocalRead, Task)>>,
+    local: Mutex<Vec<(LocalRead, Box<Task>)>>,
     workers: Arc<Workers>,
     /// The large tasks that the workers have not finished.
     large_requests: Pool,
@@ -151,8 +154,8 @@ pub struct Router {
 }
 
 impl Task {
-    fn with_sink(principal: Principal, job: Job, sink: Sink) -> Self {
-        Self {
+    fn with_sink(principal: Principal, job: Job, sink: Sink) -> Box<Self> {
+        Box::new(Self {
             principal,
             job,
             once: None,
@@ -169,16 +172,16 @@ impl Task {
             tail: Tail::default(),
             must_not_stream: false,
             tracking: None,
-        }
+        })
     }
 
     /// A pipeline whose replies go to a client.
-    pub fn for_client(principal: Principal, job: Job, responder: Responder) -> Self {
+    pub fn for_client(principal: Principal, job: Job, responder: Responder) -> Box<Self> {
         Self::with_sink(principal, job, Sink::Client(responder))
     }
 
     /// The batch must not be empty.
-    pub fn for_batch(principal: Principal, batch: Batch, responder: Responder) -> Self {
+    pub fn for_batch(principal: Principal, batch: Batch, responder: Responder) -> Box<Self> {
         let first = batch.first.expect("the batch has a job");
         let mut task = Self::for_client(principal, first.job, responder);
         task.exec = first.exec;
@@ -194,6 +197,7 @@ impl Task {
 
         let is_predicted = |responder: &Responder| responder.client().unchanged.predicts(&task.job);
         task.is_tentative = task.later.is_empty()
+            && task.job.calls().all(|call| call.is(WRITE))
             && task.responder().is_some_and(is_predicted)
             && task.job.size() <= HARMLESS_BYTES;
         task
@@ -203,12 +207,12 @@ impl Task {
         principal: Principal,
         job: Job,
         then: impl FnOnce(Result<JobResult, Value>, &mut Replies) + Send + 'static,
-    ) -> Self {
+    ) -> Box<Self> {
         Self::with_sink(principal, job, Sink::Callback(Box::new(then), Values::default()))
     }
 
     /// Gives the task a log entry of its own if its client's tracking needs that.
-    pub fn tracked_by(mut self, tracking: Option<Arc<Tracking>>) -> Self {
+    pub fn tracked_by(mut self: Box<Self>, tracking: Option<Arc<Tracking>>) -> Box<Self> {
         self.is_tentative &= tracking.is_none();
         self.tracking = tracking.filter(|tracking| tracking.needs_own_revision());
         self
@@ -219,20 +223,20 @@ impl Task {
     /// small request for a [`SLOW`] one. A full disk would refuse a delete along with a growing
     /// write. Read-only scripts get [`READ`], because beside a write their replies would be logged.
     /// A [`POP`] waits out an outage, in which other writes should fail.
-    fn needs(&self) -> Flags {
+    fn needs(&self, load: Load) -> Flags {
         if self.is_tentative {
             return TENTATIVE;
         }
 
         let calls = || self.jobs().flat_map(Job::calls);
-        let flags = calls().fold(0, |all, call| all | call.flags);
+        let flags = load.flags;
         let logged = if self.is_logged { WRITE } else { 0 };
 
         // The cost of a write depends on its words, not its bytes. In a batch with expensive
         // transactions, a SET of one large value would wait for all of its user's earlier ones.
         let is_long = match flags & WRITE {
-            0 => self.jobs().map(Job::size).sum::<usize>() > HARMLESS_BYTES,
-            _ => calls().map(|call| call.word_count()).sum::<usize>() > FEW_WORDS,
+            0 => load.bytes > HARMLESS_BYTES,
+            _ => load.words > FEW_WORDS,
         };
         let long = if is_long { SLOW } else { 0 };
 
@@ -255,7 +259,7 @@ impl Task {
 
     /// Lets the router give up a blocking command whose client leaves before a retry. The
     /// element that it took afterwards would be lost.
-    pub fn awaited_by(mut self, client: Arc<ClientInfo>) -> Self {
+    pub fn awaited_by(mut self: Box<Self>, client: Arc<ClientInfo>) -> Box<Self> {
         self.waiter = Some(client);
         self
     }
@@ -302,23 +306,17 @@ impl Router {
 
     /// The principal of the node's own requests. Without users, they need no header.
     pub fn own_principal(&self) -> Principal {
-        if self.context.api.users().is_empty() { Principal::Anonymous } else { Principal::Node }
+        if self.context.api.has_users() { Principal::Node } else { Principal::Anonymous }
     }
 
     /// Queues a task for the next [`flush`](Self::flush). Call it on the event loop.
-    pub fn run(&self, mut task: Task) {
+    pub fn run(&self, mut task: Box<Task>) {
         task.choose_window();
         let principal = task.principal;
-        let needs = task.needs();
-        // Watched keys count against a request's limit as steps do.
-        let steps_of = |job: &Job| match &job.mode {
-            Mode::Transaction(watched) => watched.len() + job.steps.len().max(1),
-            _ => job.steps.len().max(1),
-        };
-        let steps: usize = task.jobs().map(steps_of).sum();
-        let bytes = task.jobs().map(Job::size).sum();
-
-        if task.is_large(steps, bytes) {
+        let load = task.load();
+        let needs = task.needs(load);
+        let Load { steps, bytes, .. } = load;
+        if task.is_large(load) {
             return self.run_large(task);
         }
 
@@ -354,7 +352,7 @@ impl Router {
     }
 
     /// As [`run`](Self::run), on any thread.
-    pub fn run_and_wake(&self, task: Task) {
+    pub fn run_and_wake(&self, task: Box<Task>) {
         self.run(task);
         self.context.api.wake();
     }
@@ -362,8 +360,8 @@ impl Router {
     /// Hands the queued tasks to the forwarder. Returns whether there were any.
     pub fn flush(self: &Arc<Self>) -> bool {
         // A client that reads or leaves wakes the event loop.
-        let is_ready = |task: &mut Task| task.responder().is_none_or(Responder::has_room);
-        let resumed: Vec<Task> = self.paused.lock().extract_if(.., is_ready).collect();
+        let is_ready = |task: &mut Box<Task>| task.responder().is_none_or(Responder::has_room);
+        let resumed: Vec<Box<Task>> = self.paused.lock().extract_if(.., is_ready).collect();
         resumed.into_iter().for_each(|task| self.run(task));
         self.start_large();
 
@@ -379,14 +377,8 @@ impl Router {
         has_work
     }
 
-    fn send(self: &Arc<Self>, principal: Principal, needs: Flags, mut tasks: Vec<Task>) {
-        // Move the jobs into the request to encode it, and back into their tasks for a retry.
-        let jobs = tasks.iter_mut().flat_map(Task::jobs_mut);
-        let request = new_request(jobs.map(|job| mem::replace(job, Job::empty())).collect());
-        let body = request.encode();
-        for (place, job) in tasks.iter_mut().flat_map(Task::jobs_mut).zip(request.jobs) {
-            *place = job;
-        }
+    fn send(self: &Arc<Self>, principal: Principal, needs: Flags, tasks: Vec<Box<Task>>) {
+        let body = new_body(tasks.iter().flat_map(|task| task.jobs()), &Tail::default());
 
         let is_brief = needs & (SLOW | WRITE) == SLOW && self.forwarder.node().is_some();
         let needs = if is_brief { needs } else { needs & !SLOW };
@@ -396,14 +388,14 @@ impl Router {
             Outgoing::Query(request::query(&body))
         } else if needs & POP != 0 && tasks[0].once.is_none() {
             Outgoing::Pops(body.into())
-        } else if needs & SCRIPT == SCRIPT && !tasks.iter().any(Task::needs_entry) {
+        } else if needs & SCRIPT == SCRIPT && !tasks.iter().any(|task| task.needs_entry()) {
             Outgoing::Scripts(body.into())
         } else {
             tasks[0].as_write(body)
         };
 
         let router = self.clone();
-        let has_left = has_left(needs, &tasks);
+        let has_left = has_left(needs, tasks.iter().map(|task| &**task));
         let sent = Sent { needs, began: self.forwarder.now() };
         self.forwarder.request_for(principal, outgoing, has_left, move |answer, replies| {
             match answer {
@@ -417,7 +409,7 @@ impl Router {
                         });
                     }
                     for task in router.resend_for_present_clients(sent, tasks, &error) {
-                        router.count(sent, outcome_of(&error));
+                        router.counter(sent)(outcome_of(&error));
                         router.refused(task, &error, replies);
                     }
                 }
@@ -427,7 +419,12 @@ impl Router {
 
     /// The forwarder gives up a whole batch when one of its clients has left, so this runs the
     /// tasks of the other clients again. Returns the tasks that have failed.
-    fn resend_for_present_clients(&self, sent: Sent, tasks: Vec<Task>, error: &Error) -> Vec<Task> {
+    fn resend_for_present_clients(
+        &self,
+        sent: Sent,
+        tasks: Vec<Box<Task>>,
+        error: &Error,
+    ) -> Vec<Box<Task>> {
         let is_unexecuted = matches!(error.kind(), Kind::Unavailable | Kind::Refused);
         let is_outage = self.forwarder.has_met_outage(sent.began);
         if sent.needs & WRITE == 0
@@ -445,8 +442,9 @@ impl Router {
         departed
     }
 
-    fn count(&self, sent: Sent, outcome: Outcome) {
-        self.forwarder.count(Protocol::Redis, sent.needs & WRITE != 0, sent.began, outcome);
+    /// Counts the jobs of a request that has just ended, each by its outcome.
+    fn counter(&self, sent: Sent) -> impl Fn(Outcome) {
+        self.forwarder.counter(Protocol::Redis, sent.needs & WRITE != 0, sent.began)
     }
 
     /// Drops all tasks, which closes their clients' connections.
@@ -465,28 +463,28 @@ fn is_query(needs: Flags) -> bool {
 
 /// Tells the forwarder when to give up a batch of writes. A batch that may have been executed
 /// cannot be split, so the forwarder resends it for as long as any of its clients waits.
-fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
+fn has_left<'a>(needs: Flags, tasks: impl IntoIterator<Item = &'a Task>) -> Option<HasLeft> {
     if needs & WRITE == 0 {
         return None;
     }
 
-    let clients: Vec<_> = tasks.iter().filter_map(Task::presence).collect();
-    let count = tasks.len();
+    let clients: Vec<_> = tasks.into_iter().map(Task::presence).collect();
     Some(Box::new(move |delay| {
-        let needed = if delay.is_in_doubt { count } else { 1 };
-        let departed = clients.iter().filter(|client| client.has_left(delay.is_outage));
+        let needed = if delay.is_in_doubt { clients.len() } else { 1 };
+        let departed = clients.iter().flatten().filter(|client| client.has_left(delay.is_outage));
         departed.count() >= needed
     }))
 }
 
-fn new_request(jobs: Vec<Job>) -> Request {
-    Request { unix_us: now_us() as u64, seed: random_number() >> 32, jobs }
+/// The body of a request, in which `tail` continues the last job.
+fn new_body<'a>(jobs: impl IntoIterator<Item = &'a Job, IntoIter: Clone>, tail: &Tail) -> Vec<u8> {
+    request::encode_body(now_us() as u64, random_number() >> 32, jobs.into_iter(), tail)
 }
 
 /// A write without commands. It brings the state's cluster time up to date, and the forwarder opens
 /// a new session for it if the old one has ended.
 fn empty_write() -> Outgoing {
-    Outgoing::Write(new_request(vec![Job::empty()]).encode().into())
+    Outgoing::Write(new_body([&Job::empty()], &Tail::default()).into())
 }
 
 /// The revision in the reply to an [`empty_write`].

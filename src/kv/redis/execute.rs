@@ -296,7 +296,7 @@ impl<'a> Executor<'a> {
         for jobs in request.jobs.chunks_mut(PREFETCHED) {
             // A long pipeline loads its keys as it goes.
             let short = jobs.iter().filter(|job| job.steps.len() < LONG_PIPELINE);
-            self.prefetch(short.flat_map(Job::calls));
+            self.prefetch(short.flat_map(|job| job.calls()));
             for (job, number) in jobs.iter_mut().zip(&mut numbers) {
                 self.run_job(job, request.seed, number);
             }
@@ -304,7 +304,10 @@ impl<'a> Executor<'a> {
     }
 
     /// Loads the keys of these calls into the CPU's cache.
-    fn prefetch<'b>(&self, calls: impl Iterator<Item = &'b EncodedCall<&'b [u8]>> + Clone) {
+    fn prefetch<'b, B: AsRef<[u8]> + 'b>(
+        &self,
+        calls: impl Iterator<Item = &'b EncodedCall<B>> + Clone,
+    ) {
         let databases = calls.clone().fold(0_u16, |all, call| all | 1 << call.database);
         for store in self.cx.keyspace.all().filter(|store| databases >> store.database() & 1 == 1) {
             let own = calls.clone().filter(|call| call.database == store.database());
@@ -324,7 +327,7 @@ impl<'a> Executor<'a> {
             }
             Mode::Aborted(_) => End::Stopped,
             _ if self.is_full => {
-                *job = Job { mode: Mode::Pipeline, steps: Vec::new() };
+                *job = Job::empty();
                 End::Stopped
             }
             Mode::Transaction(watched) if watched.iter().any(|key| self.has_changed(key)) => {
@@ -505,10 +508,8 @@ impl<'a> Executor<'a> {
         }
         let start = self.out.len();
         put_value(&mut self.out, reply);
-        *job = Job {
-            mode: Mode::Aborted(Bytes::copy_from_slice(&self.out[start..])),
-            steps: Vec::new(),
-        };
+        *job =
+            Job { mode: Mode::Aborted(Bytes::copy_from_slice(&self.out[start..])), ..Job::empty() };
         End::Aborted
     }
 

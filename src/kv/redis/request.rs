@@ -26,7 +26,7 @@ pub(crate) use crate::users::DATABASES;
 use crate::users::Principal;
 pub use body::Body;
 pub use call::{Call, CallRef, Effects, EncodedCall};
-pub use job::{Job, Mode, Request, Step, Tail, Watched};
+pub use job::{Job, Mode, Request, Step, Steps, Tail, Watched, encode_body};
 
 /// The first byte. No variant of `Command` or `Query` has this number.
 pub const PREFIX: u8 = 248;

@@ -116,7 +116,7 @@ pub struct NodeContext {
 impl NodeContext {
     /// Whether clients that have not logged in are refused.
     pub fn refuses_anonymous(&self) -> bool {
-        self.requires_login || !self.api.users().is_empty()
+        self.requires_login || self.api.has_users()
     }
 
     /// Whether the node itself is at this address.

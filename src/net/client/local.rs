@@ -44,6 +44,10 @@ pub(crate) trait NodeApi: Send + Sync {
 
     /// This node's current view of the users.
     fn users(&self) -> Users;
+    /// Whether there are [any](Self::users). Each command of an anonymous client asks.
+    fn has_users(&self) -> bool {
+        !self.users().is_empty()
+    }
     /// Calls back once the applied index is at least `index`.
     fn events(&self, index: Index, then: OnEvents);
     /// Returns a copy of the state machine. Blocks while a command is applied.

@@ -122,7 +122,7 @@ impl Client {
     }
 
     /// The request for the router. Its result goes to the `feed` thread.
-    fn task(&self, purpose: Purpose, notifier: Arc<Notifier>) -> Task {
+    fn task(&self, purpose: Purpose, notifier: Arc<Notifier>) -> Box<Task> {
         self.responder.defer_invalidations();
         let job = match purpose {
             Purpose::Probe => command::probe(&self.call, &self.wait),

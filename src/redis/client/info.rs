@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::push::Unconfirmed;
 use super::unchanged::Unchanged;
-use super::watched::Watched;
+use super::watched::WatchedKeys;
 use crate::kv::redis::state::subscribers::Topic;
 use crate::net::ConnectionHandle;
 use crate::redis::pubsub::tracking::Tracking;
@@ -29,6 +29,8 @@ pub struct ClientInfo {
     pub subscribed: AtomicUsize,
     pub unconfirmed: Unconfirmed,
     pub unchanged: Unchanged,
+    /// The thread that completes a `WATCH` adds its keys.
+    pub watched: Mutex<WatchedKeys>,
     /// The id of the user; 0 if the client has not logged in.
     user: AtomicU64,
     database: AtomicU8,
@@ -59,7 +61,6 @@ pub struct Attributes {
     /// The commands of an open transaction, and their bytes.
     pub queued: Option<usize>,
     pub queued_bytes: usize,
-    pub watched: Watched,
     pub tracking: Option<Arc<Tracking>>,
     pub channels: usize,
     pub patterns: usize,
@@ -95,6 +96,7 @@ impl ClientInfo {
             attrs: Mutex::default(),
             subscribed: AtomicUsize::new(0),
             unchanged: Unchanged::default(),
+            watched: Mutex::default(),
             unconfirmed: Unconfirmed::default(),
             user: AtomicU64::new(0),
             database: AtomicU8::new(0),
@@ -136,6 +138,11 @@ impl ClientInfo {
             ConnectionIdentity::Anonymous | ConnectionIdentity::Node => 0,
         };
         self.user.store(id, Ordering::SeqCst);
+    }
+
+    /// Stops watching keys, and returns them.
+    pub fn unwatch(&self) -> WatchedKeys {
+        std::mem::take(&mut self.watched.lock())
     }
 
     pub fn database(&self) -> u8 {

@@ -90,7 +90,7 @@ pub fn describe(client: &ClientInfo, users: &Users, is_running: bool, out: &mut 
     let input = if is_busy { attrs.input_bytes } else { 0 };
     let output = client.conn.queued();
 
-    let watched = attrs.watched.0.lock();
+    let watched = client.watched.lock();
     let watched_keys = watched.keys.len();
     let watched_bytes = watched.memory();
     drop(watched);

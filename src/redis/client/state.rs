@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use super::info::{ClientInfo, LastCommand};
 use super::queue::Queue;
 use super::responder::Responder;
-use super::watched::Watched;
 use crate::kv::redis::request::Call;
 use crate::net::LoginError;
 use crate::redis::accounting::PendingRequest;
@@ -26,8 +25,6 @@ pub struct ClientState {
     pub reply_mode: ReplyMode,
     /// The commands between `MULTI` and `EXEC`.
     pub queue: Option<Queue>,
-    /// The thread that completes a `WATCH` adds its keys.
-    pub watched: Watched,
     /// Whether the client has read the cluster topology, and so understands `MOVED`.
     pub is_cluster_aware: bool,
     /// Set by `CLIENT CAPA redirect`.
@@ -78,7 +75,6 @@ impl ClientState {
             version: Version::Two,
             reply_mode: ReplyMode::All,
             queue: None,
-            watched: Watched::default(),
             is_cluster_aware: false,
             can_be_redirected: false,
             is_readonly: false,
@@ -146,7 +142,6 @@ impl ClientState {
         attrs.last = self.last;
         attrs.queued = self.queue.as_ref().map(Queue::len);
         attrs.queued_bytes = self.queue.as_ref().map_or(0, Queue::bytes);
-        attrs.watched.clone_from(&self.watched);
         attrs.tracking.clone_from(&self.tracking);
         attrs.is_readonly = self.is_readonly;
         attrs.is_monitor = self.is_monitor;
@@ -169,7 +164,7 @@ impl ClientState {
 
         self.reply_mode = ReplyMode::All;
         self.queue = None;
-        self.watched = Watched::default();
+        self.info.unwatch();
         self.is_cluster_aware = false;
         self.can_be_redirected = false;
         self.is_readonly = false;

@@ -1,10 +1,8 @@
 //! The keys that a client watches.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use crate::kv::redis::request;
 
@@ -12,10 +10,6 @@ use crate::kv::redis::request;
 pub const MAX_WATCHED_KEYS: usize = 250_000;
 /// The total length of the keys that a client can watch.
 pub const MAX_WATCHED_BYTES: usize = 16 << 20;
-
-/// Shared with the thread that completes a `WATCH`.
-#[derive(Clone, Default)]
-pub struct Watched(pub Arc<Mutex<WatchedKeys>>);
 
 #[derive(Default)]
 pub struct WatchedKeys {

@@ -58,7 +58,7 @@ fn may_block(command: Command, args: &[&[u8]]) -> bool {
 pub fn size(client: &ClientState, command: Command, args: &[&[u8]]) -> Size {
     match &client.queue {
         Some(queue) if command.spec.name == "exec" => {
-            let watched = client.watched.0.lock();
+            let watched = client.info.watched.lock();
             Size {
                 reads: 0,
                 writes: queue.len() + watched.keys.len(),

@@ -96,7 +96,7 @@ static RUN_ID: LazyLock<String> = LazyLock::new(|| {
 
 fn clients(server: &Server, status: &Status) -> String {
     let all = server.clients();
-    let watched = all.iter().map(|client| client.attrs.lock().watched.0.lock().keys.len());
+    let watched = all.iter().map(|client| client.watched.lock().keys.len());
     let watched: Vec<usize> = watched.filter(|keys| *keys > 0).collect();
     info_lines(&[
         ("connected_clients", &all.len()),

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use super::table::is_store_call;
 use crate::client::RequestKind;
 use crate::frontend::forwarder::Outgoing;
-use crate::kv::redis::request::{self, Job, Mode, Step};
+use crate::kv::redis::request::{self, Job, Mode, Step, Steps};
 use crate::kv::redis::response::JobResult;
 use crate::kv::{self, Digest, Reply, SessionId};
 use crate::redis::client::exec_reply::ExecReply;
 use crate::redis::client::queue::{MAX_QUEUE, Queue, store_call};
 use crate::redis::client::state::ClientState;
-use crate::redis::client::watched::{MAX_WATCHED_BYTES, MAX_WATCHED_KEYS, Watched, WatchedKeys};
+use crate::redis::client::watched::{MAX_WATCHED_BYTES, MAX_WATCHED_KEYS, WatchedKeys};
 use crate::redis::command::Command;
 use crate::redis::errors::{cluster_error, unexpected_reply};
 use crate::redis::pipeline::Part;
@@ -87,7 +87,7 @@ pub fn discard(client: &mut ClientState, _: &[Bytes]) -> Plan {
     if client.queue.take().is_none() {
         return Value::error("ERR DISCARD without MULTI").into();
     }
-    client.watched = Watched::default();
+    client.info.unwatch();
     Value::OK.into()
 }
 
@@ -96,7 +96,7 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
     let Some(mut queue) = client.queue.take() else {
         return Value::error("ERR EXEC without MULTI").into();
     };
-    let watched = std::mem::take(&mut *client.watched.0.lock());
+    let watched = client.info.unwatch();
     if queue.is_broken || watched.is_broken {
         let error = "EXECABORT Transaction discarded because of previous errors.";
         return Value::error(error).into();
@@ -107,7 +107,7 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
 
     let selected = client.info.database();
     let mut known = Vec::new();
-    let mut steps = Vec::with_capacity(queue.commands.len());
+    let mut steps = Steps::with_capacity(queue.commands.len());
     let mut bytes = 0;
     // The calls that were kept apart, whether they precede the tail or were inserted into it.
     let mut kept = 0;
@@ -186,10 +186,10 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
         return Value::error("ERR WATCH inside MULTI is not allowed").into();
     }
 
-    let watched = client.watched.clone();
+    let info = client.info.clone();
     let database = client.info.database();
-    let Some(keys) = unwatched(&watched.0.lock(), database, &args[1..]) else {
-        client.watched.0.lock().is_broken = true;
+    let Some(keys) = unwatched(&info.watched.lock(), database, &args[1..]) else {
+        info.watched.lock().is_broken = true;
         let error = format!(
             "ERR a client can watch at most {MAX_WATCHED_KEYS} keys of {MAX_WATCHED_BYTES} bytes \
              together"
@@ -204,7 +204,7 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let principal = client.info.principal();
 
     let remember = move |result: Result<JobResult, Value>| {
-        let mut watched = watched.0.lock();
+        let mut watched = info.watched.lock();
         // A client that pipelines may not see the error, and its EXEC would be unguarded.
         let result = match result {
             Ok(result) => result,
@@ -259,7 +259,7 @@ fn unwatched(watched: &WatchedKeys, database: u8, keys: &[Bytes]) -> Option<Vec<
 
 /// `UNWATCH`
 pub fn unwatch(client: &mut ClientState, _: &[Bytes]) -> Plan {
-    client.watched = Watched::default();
+    client.info.unwatch();
     Value::OK.into()
 }
 

@@ -69,7 +69,7 @@ impl Task {
 impl Router {
     pub(super) fn distribute(
         &self,
-        tasks: Vec<Task>,
+        tasks: Vec<Box<Task>>,
         sent: Sent,
         reply: Reply,
         replies: &mut Replies,
@@ -92,6 +92,7 @@ impl Router {
         // Only the first job has had the whole budget of a brief query.
         let mut local = is_left_out(&results[0]).then_some(LocalRead::At(revision));
 
+        let count = self.counter(sent);
         let mut results = results.into_iter();
         for mut task in tasks {
             task.local = local.take();
@@ -108,7 +109,7 @@ impl Router {
             let counted = own.by_ref().inspect(|result| {
                 let is_resent = sent.needs == TENTATIVE && result.end == End::NeedsLog;
                 if !is_left_out(result) && !is_resent {
-                    self.count(sent, outcome_of_job(result));
+                    count(outcome_of_job(result));
                 }
             });
             self.deliver_all(task, counted, replies);
@@ -117,7 +118,7 @@ impl Router {
     }
 
     /// Handles a request that failed as a whole.
-    pub(super) fn refused(&self, mut task: Task, error: &Error, replies: &mut Replies) {
+    pub(super) fn refused(&self, mut task: Box<Task>, error: &Error, replies: &mut Replies) {
         if error.refusal() == Some(Cause::ResponseLost) {
             let why = format!("{RESPONSE_LOST}; the command may have been executed");
             return task.fail(failed(Failure::Unknown, why), replies);
@@ -143,7 +144,7 @@ impl Router {
     }
 
     /// Answers the first job with an error, and goes on with the later ones.
-    pub(super) fn fail_job(&self, task: Task, error: Value, replies: &mut Replies) {
+    pub(super) fn fail_job(&self, task: Box<Task>, error: Value, replies: &mut Replies) {
         let Some(responder) = task.responder() else {
             return task.fail(error, replies);
         };
@@ -156,7 +157,7 @@ impl Router {
     }
 
     /// Sends a client the last replies of its first job, and goes on with the later ones.
-    pub(super) fn finish_job(&self, mut task: Task, values: Values, replies: &mut Replies) {
+    pub(super) fn finish_job(&self, mut task: Box<Task>, values: Values, replies: &mut Replies) {
         task.is_logged = false;
         if task.next_job() {
             self.resume(task, values);
@@ -166,13 +167,18 @@ impl Router {
     }
 
     /// Passes on the result of the task's first job, and sends what remains of the task.
-    pub(super) fn deliver(&self, task: Task, result: JobResult<Values>, replies: &mut Replies) {
+    pub(super) fn deliver(
+        &self,
+        task: Box<Task>,
+        result: JobResult<Values>,
+        replies: &mut Replies,
+    ) {
         self.deliver_all(task, [result], replies);
     }
 
     fn deliver_all(
         &self,
-        mut task: Task,
+        mut task: Box<Task>,
         results: impl IntoIterator<Item = JobResult<Values>>,
         replies: &mut Replies,
     ) {
@@ -182,7 +188,10 @@ impl Router {
 
         for mut result in results {
             self.records.stats.count_lookups(result.lookups);
-            self.last_revision.fetch_max(result.revision, Ordering::SeqCst);
+            // The jobs of a request share their revision, and a load is far cheaper than a store.
+            if self.last_revision() < result.revision {
+                self.last_revision.fetch_max(result.revision, Ordering::SeqCst);
+            }
 
             if self.must_stream(&mut task, &result, values.len()) {
                 result.replies.truncate(result.replies.len() - 1);
@@ -193,7 +202,7 @@ impl Router {
 
             if !task.advance(&result) {
                 // The next attempt of a write has a log entry anyway.
-                if result.end == End::NeedsLog && task.needs() & WRITE == 0 {
+                if result.end == End::NeedsLog && task.needs(task.load()) & WRITE == 0 {
                     self.prepare_expiry(&mut task);
                 }
                 values.append(result.replies);
@@ -224,16 +233,16 @@ impl Router {
     }
 
     /// Makes the next attempt of a read follow a log entry, at whose time overdue keys are missing.
-    fn prepare_expiry(&self, task: &mut Task) {
+    fn prepare_expiry(&self, task: &mut Box<Task>) {
         // Every replica would run a logged read.
-        if task.needs() & SLOW != 0 && self.forwarder.node().is_some() {
+        if task.needs(task.load()) & SLOW != 0 && self.forwarder.node().is_some() {
             task.local = Some(LocalRead::AfterWrite);
         } else {
             task.is_logged = true;
         }
     }
 
-    fn resume(&self, task: Task, values: Values) {
+    fn resume(&self, task: Box<Task>, values: Values) {
         let tracking = task.responder().and_then(Responder::tracked_write);
         match tracking.filter(|_| !values.is_empty()) {
             Some(tracking) => {
@@ -243,7 +252,7 @@ impl Router {
         }
     }
 
-    fn resume_now(&self, mut task: Task, values: Values) {
+    fn resume_now(&self, mut task: Box<Task>, values: Values) {
         match &mut task.sink {
             Sink::Callback(_, earlier) => earlier.append(values),
             Sink::Client(responder) => {

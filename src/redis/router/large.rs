@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{Router, Sent, Sink, Task, empty_write, has_left, local, new_request, revision_of};
+use super::window::Load;
+use super::{Router, Sent, Sink, Task, empty_write, has_left, local, new_body, revision_of};
 use crate::client::{Cause, Error};
 use crate::frontend::forwarder::Outgoing;
 use crate::frontend::slow_reader::{GiveUp, Pace};
@@ -40,13 +41,10 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(250);
 
 impl Task {
-    /// Whether the job is too large for one message. `steps` includes its watched keys.
-    pub(super) fn is_large(&self, steps: usize, bytes: usize) -> bool {
-        self.tail.count() > 0 || bytes > MAX_JOB || self.words() > MAX_WORDS || steps > MAX_STEPS
-    }
-
-    fn words(&self) -> usize {
-        self.job.calls().map(|call| call.word_count()).sum()
+    /// Whether the window is too large for one message.
+    pub(super) fn is_large(&self, load: Load) -> bool {
+        let Load { steps, words, bytes, .. } = load;
+        self.tail.count() > 0 || bytes > MAX_JOB || words > MAX_WORDS || steps > MAX_STEPS
     }
 
     pub(super) fn responder(&self) -> Option<&Responder> {
@@ -87,7 +85,7 @@ impl Router {
     }
 
     /// Queues a task for [`start_large`](Self::start_large), unless it exceeds a limit.
-    pub(super) fn run_large(&self, mut task: Task) {
+    pub(super) fn run_large(&self, mut task: Box<Task>) {
         task.joined = 0;
         task.responder().inspect(|responder| responder.release_words());
 
@@ -119,7 +117,7 @@ impl Router {
 
             let user = task.principal.user();
             let max_bytes = self.max_request();
-            let bytes = max_bytes.min(bytes + task.words() * size_of::<Bytes>());
+            let bytes = max_bytes.min(bytes + task.load().words * size_of::<Bytes>());
             let Some(claim) = self.large_requests.claim_for(user, bytes) else {
                 task.fail(try_again(NO_ROOM), &mut Replies::new());
                 continue;
@@ -154,7 +152,7 @@ impl Router {
     /// replies precede those of the result.
     pub(super) fn must_stream(
         &self,
-        task: &mut Task,
+        task: &mut Box<Task>,
         result: &JobResult<Values>,
         unsent: usize,
     ) -> bool {
@@ -178,7 +176,7 @@ impl Router {
     }
 
     /// Sends the `earlier` replies, and runs the task's first unit again as a stream.
-    pub(super) fn retry_as_stream(&self, mut task: Task, earlier: &Values) {
+    pub(super) fn retry_as_stream(&self, mut task: Box<Task>, earlier: &Values) {
         task.send_partial(earlier);
         self.run_large(task);
         self.context.api.wake();
@@ -187,7 +185,7 @@ impl Router {
     /// Sends a request for the task, and waits for its result. `None` if the node stops.
     fn ask(&self, task: &Task, request: Outgoing) -> Option<Result<Reply, Error>> {
         let (sender, receiver) = mpsc::sync_channel(1);
-        let has_left = has_left(WRITE, std::slice::from_ref(task));
+        let has_left = has_left(WRITE, [task]);
         self.forwarder.request_for(task.principal, request, has_left, move |result, _| {
             drop(sender.send(result))
         });
@@ -204,12 +202,10 @@ impl Router {
         Ok(())
     }
 
-    fn upload(&self, mut task: Task, began: Duration) {
+    fn upload(&self, mut task: Box<Task>, began: Duration) {
         let replies = &mut Replies::new();
         task.must_not_stream = task.tail.count() > 0;
-        let mut request = new_request(vec![std::mem::replace(&mut task.job, Job::empty())]);
-        let body = request.encode_with(&std::mem::take(&mut task.tail));
-        task.job = request.jobs.remove(0);
+        let body = new_body([&task.job], &std::mem::take(&mut task.tail));
 
         let name = Name::of(random_number(), &body);
         let deadline = Instant::now() + PATIENCE;
@@ -260,7 +256,7 @@ impl Router {
         revision_of(&reply.map_err(|error| not_executed(&error))?)
     }
 
-    fn stream(self: &Arc<Self>, mut task: Task) {
+    fn stream(self: &Arc<Self>, mut task: Box<Task>) {
         let replies = &mut Replies::new();
         let revision = self.log_empty_write(&task);
         let state = match revision.map(|revision| self.driver(&task, revision).state()) {
@@ -269,11 +265,9 @@ impl Router {
             Err(error) => return task.fail(error, replies),
         };
 
-        let later = task.job.steps.split_off(task.streamed_steps());
-        let mut request = new_request(vec![std::mem::replace(&mut task.job, Job::empty())]);
-        let body = request.encode_with(&std::mem::take(&mut task.tail)).into();
-        task.job = request.jobs.remove(0);
-        task.job.steps.extend(later);
+        let steps = task.job.steps.iter().take(task.streamed_steps()).cloned().collect();
+        let streamed = Job { mode: task.job.mode.clone(), steps };
+        let body = new_body([&streamed], &std::mem::take(&mut task.tail)).into();
 
         // The replies to `MULTI` and the queued commands may still be unsent.
         task.send_partial(&Values::default());

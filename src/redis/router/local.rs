@@ -3,16 +3,15 @@
 //! The store leaves such a read out of a [brief query](crate::kv::redis::request::BRIEF), and its
 //! answer names the revision that the copy must have.
 
-use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::large::{not_executed, try_again};
-use super::{Router, Sent, Task, empty_write, new_request, revision_of};
+use super::{Router, Sent, Task, empty_write, new_body, revision_of};
 use crate::frontend::local_read::{Client, Driver, Read};
 use crate::frontend::local_state::{NoState, Position};
 use crate::frontend::workers::{Kind, Owner};
-use crate::kv::redis::request::Job;
+use crate::kv::redis::request::Tail;
 use crate::kv::{Kv, Reply, Revision};
 use crate::net::Replies;
 
@@ -26,13 +25,13 @@ pub(super) enum LocalRead {
 
 struct RedisRead {
     router: Arc<Router>,
-    task: Task,
+    task: Box<Task>,
     state: LocalRead,
     began: Duration,
 }
 
 impl Router {
-    pub(super) fn start_local(self: &Arc<Self>, task: Task, state: LocalRead) {
+    pub(super) fn start_local(self: &Arc<Self>, task: Box<Task>, state: LocalRead) {
         let principal = task.principal;
         let read = RedisRead { router: self.clone(), task, state, began: self.forwarder.now() };
         if let LocalRead::At(revision) = state {
@@ -79,10 +78,7 @@ impl Read for RedisRead {
     type Output = Reply;
 
     fn attempt(&mut self, state: &Kv, parts: u64) -> Option<Reply> {
-        let mut request = new_request(vec![mem::replace(&mut self.task.job, Job::empty())]);
-        let body = request.encode().into();
-        self.task.job = request.jobs.remove(0);
-
+        let body = new_body([&self.task.job], &Tail::default()).into();
         let node = self.router.forwarder.node();
         let node = node.filter(|_| matches!(self.state, LocalRead::At(_)));
         let now_ms = node.map(|node| node.api.time_ms());
@@ -101,7 +97,7 @@ impl Read for RedisRead {
     }
 }
 
-pub(super) fn refuse(task: Task, why: NoState, replies: &mut Replies) {
+pub(super) fn refuse(task: Box<Task>, why: NoState, replies: &mut Replies) {
     let reason = match why {
         // Dropping the task closes the connection.
         NoState::Stopped => return,

@@ -576,7 +576,7 @@ fn unflushed_acceptor(node: &FakeNode) -> Acceptor {
     }
 }
 
-fn take_task(router: &Router) -> Task {
+fn take_task(router: &Router) -> Box<Task> {
     router.groups.lock().remove(0).tasks.remove(0)
 }
 
@@ -621,7 +621,7 @@ fn a_callback_gets_all_replies_in_order_wherever_its_job_stops() {
             });
             let found = Arc::new(Mutex::new(Vec::new()));
             let sink = found.clone();
-            let job = Job::of(Mode::Pipeline, calls);
+            let job = Job::of(request::Mode::Pipeline, calls);
             router.run(Task::new(Principal::Anonymous, job, move |result, _| {
                 *sink.lock() = result.unwrap().replies;
             }));

@@ -7,13 +7,23 @@
 use std::iter;
 
 use super::{Sink, Task};
-use crate::kv::redis::request::{Job, Step};
-use crate::kv::redis::table::WRITE;
+use crate::kv::redis::request::{Job, Mode, Step};
+use crate::kv::redis::table::{Flags, WRITE};
 use crate::redis::pipeline::{Part, is_transaction};
 
 /// More reads than this before a batch's first write, or after its last, are sent as a query. That
 /// costs a round trip but no commit, and spares the replicas their execution.
 const FEW_READS: usize = 64;
+
+/// The sums over the jobs of a window.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Load {
+    pub flags: Flags,
+    /// Includes the watched keys, which count against a request's limit as steps do.
+    pub steps: usize,
+    pub words: usize,
+    pub bytes: usize,
+}
 
 pub(super) fn units(job: &Job) -> usize {
     if is_transaction(job) { 1 } else { job.steps.len() }
@@ -42,9 +52,20 @@ impl Task {
         self.all_jobs().take(1 + self.joined)
     }
 
-    pub(super) fn jobs_mut(&mut self) -> impl Iterator<Item = &mut Job> {
-        let joined = self.later.iter_mut().take(self.joined);
-        iter::once(&mut self.job).chain(joined.map(|part| &mut part.job))
+    pub(super) fn load(&self) -> Load {
+        let mut load = Load::default();
+        for job in self.jobs() {
+            load.bytes += job.size();
+            load.steps += job.steps.len().max(1);
+            if let Mode::Transaction(watched) = &job.mode {
+                load.steps += watched.len();
+            }
+            for call in job.calls() {
+                load.flags |= call.flags;
+                load.words += call.word_count();
+            }
+        }
+        load
     }
 
     /// Goes on to the next job. Returns false if there is none.
@@ -89,7 +110,7 @@ impl Task {
         }
 
         if count < units(last) {
-            let rest = Part::pipeline(last.steps.split_off(count));
+            let rest = Part::pipeline(last.steps.drain(count..).collect());
             // Repeated splits would otherwise keep the capacity of each longer job.
             last.steps.shrink_to_fit();
             self.later.insert(self.joined, rest);

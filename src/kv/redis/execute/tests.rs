@@ -59,7 +59,7 @@ fn logged_replies_do_not_push_those_of_executed_commands_out_of_the_response() {
     Effects::add(&mut calls, 1, 0, &[b"del", b"jobs"]);
     let script = Job {
         mode: Mode::Pipeline,
-        steps: vec![Step::Effects(Effects::encode(&reply(17 << 20), &calls))],
+        steps: [Step::Effects(Effects::encode(&reply(17 << 20), &calls))].into(),
     };
     let (results, left) = apply(vec![script]);
     assert!(matches!(results[0].replies[..], [Value::Error(_)]));

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{DATABASES, EFFECTS, EncodedCall, Job, MAX_WORDS, Mode, Request, Step, Watched};
+use super::{DATABASES, EFFECTS, EncodedCall, Job, MAX_WORDS, Mode, Request, Step, Steps, Watched};
 use crate::resp::binary::Reader;
 
 /// The maximum total number of jobs, steps and watched keys in a request.
@@ -86,7 +86,7 @@ impl<'a> Body<'a> {
         };
 
         let count = self.count()?;
-        let mut steps = Vec::with_capacity(count);
+        let mut steps = Steps::with_capacity(count);
         for _ in 0..count {
             steps.push(if let [EFFECTS, rest @ ..] = self.input.0 {
                 self.input.0 = rest;

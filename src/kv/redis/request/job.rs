@@ -1,6 +1,7 @@
 //! The jobs of a request, and their encoding.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::{Call, EFFECTS, Effects, EncodedCall, MAX_WORDS, Traits};
 use crate::kv::Revision;
@@ -16,6 +17,9 @@ pub enum Step<B = Bytes> {
     /// Encoded [`Effects`], which the leader has put in the place of a script.
     Effects(Bytes),
 }
+
+/// A client that does not pipeline has one step, which needs no allocation.
+pub type Steps<B = Bytes> = SmallVec<[Step<B>; 1]>;
 
 /// A key that must not have changed after a revision.
 #[derive(Clone, Debug)]
@@ -46,7 +50,7 @@ pub enum Mode<B> {
 #[derive(Clone, Debug)]
 pub struct Job<B = Bytes> {
     pub mode: Mode<B>,
-    pub steps: Vec<Step<B>>,
+    pub steps: Steps<B>,
 }
 
 /// A batch of jobs from clients that are logged in as the same user.
@@ -139,7 +143,7 @@ impl Job {
 
 impl<B: AsRef<[u8]>> Job<B> {
     pub fn empty() -> Self {
-        Self { mode: Mode::Pipeline, steps: Vec::new() }
+        Self { mode: Mode::Pipeline, steps: Steps::new() }
     }
 
     /// The steps that are not effects.
@@ -147,7 +151,7 @@ impl<B: AsRef<[u8]>> Job<B> {
         self.steps.iter().filter_map(Step::call)
     }
 
-    /// An upper bound on the size of its encoding, without effects.
+    /// An upper bound on the size of its encoding.
     pub fn size(&self) -> usize {
         let watched = match &self.mode {
             Mode::Transaction(all) => {
@@ -155,7 +159,11 @@ impl<B: AsRef<[u8]>> Job<B> {
             }
             _ => 0,
         };
-        8 + watched + self.calls().map(EncodedCall::size).sum::<usize>()
+        let steps = self.steps.iter().map(|step| match step {
+            Step::Call(call) => call.size(),
+            Step::Effects(effects) => effects.len() + 8,
+        });
+        8 + watched + steps.sum::<usize>()
     }
 
     /// The caller appends `more` steps.
@@ -226,8 +234,13 @@ impl Tally {
         call.spec.map(drop)
     }
 
-    fn traits(&self) -> Traits {
-        Traits::of(self.flags | if self.words > MANY_WORDS { SLOW } else { 0 })
+    /// The traits after adding these jobs.
+    fn traits_with<'a, B: AsRef<[u8]> + 'a>(
+        mut self,
+        mut jobs: impl Iterator<Item = &'a Job<B>>,
+    ) -> Option<Traits> {
+        jobs.try_for_each(|job| self.add(job))?;
+        Some(Traits::of(self.flags | if self.words > MANY_WORDS { SLOW } else { 0 }))
     }
 }
 
@@ -235,40 +248,33 @@ impl<B: AsRef<[u8]>> Request<B> {
     /// The traits of all jobs together; `None` if a command is unknown or has the wrong number of
     /// arguments.
     pub fn traits(&self) -> Option<Traits> {
-        self.traits_after(Tally::default())
-    }
-
-    fn traits_after(&self, mut tally: Tally) -> Option<Traits> {
-        self.jobs.iter().try_for_each(|job| tally.add(job))?;
-        Some(tally.traits())
+        Tally::default().traits_with(self.jobs.iter())
     }
 
     /// Encodes the body.
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_with(&Tail::default())
+        encode_body(self.unix_us, self.seed, self.jobs.iter(), &Tail::default())
     }
+}
 
-    /// Encodes the body, in which `tail` continues the last job.
-    pub fn encode_with(&self, tail: &Tail) -> Vec<u8> {
-        let size = self.jobs.iter().map(Job::size).sum::<usize>() + tail.size();
-        let steps = self.jobs.iter().flat_map(|job| &job.steps);
-        let effects = steps.map(|step| match step {
-            Step::Effects(effects) => effects.len() + 8,
-            Step::Call(_) => 0,
-        });
-        let mut out = Vec::with_capacity(24 + size + effects.sum::<usize>());
+/// Encodes the body of a [`Request`], in which `tail` continues the last job.
+pub fn encode_body<'a, B: AsRef<[u8]> + 'a>(
+    unix_us: u64,
+    seed: u64,
+    jobs: impl Iterator<Item = &'a Job<B>> + Clone,
+    tail: &Tail,
+) -> Vec<u8> {
+    let mut out = Vec::with_capacity(24 + jobs.clone().map(Job::size).sum::<usize>() + tail.size());
+    out.push(tail.tally.traits_with(jobs.clone()).unwrap_or_default().0);
+    put_number(&mut out, unix_us);
+    put_number(&mut out, seed);
 
-        out.push(self.traits_after(tail.tally).unwrap_or_default().0);
-        put_number(&mut out, self.unix_us);
-        put_number(&mut out, self.seed);
-
-        for (number, job) in (1..).zip(&self.jobs) {
-            let more = if number == self.jobs.len() { tail.count } else { 0 };
-            job.encode(more, &mut out);
-        }
-        for piece in &tail.pieces {
-            out.extend_from_slice(piece);
-        }
-        out
+    let mut jobs = jobs.peekable();
+    while let Some(job) = jobs.next() {
+        job.encode(if jobs.peek().is_none() { tail.count } else { 0 }, &mut out);
     }
+    for piece in &tail.pieces {
+        out.extend_from_slice(piece);
+    }
+    out
 }

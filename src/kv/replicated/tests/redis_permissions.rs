@@ -200,7 +200,7 @@ fn the_effects_of_a_script_need_the_rights_of_their_sender() {
         Effects::add(&mut calls, 1, 0, &[b"del", key.as_bytes()]);
     }
     put_value(&mut reply, &Value::OK);
-    let steps = vec![Step::Effects(Effects::encode(&reply, &calls))];
+    let steps = [Step::Effects(Effects::encode(&reply, &calls))].into();
     client.execute(Job { mode: Mode::Pipeline, steps });
     assert_eq!(client.redis("EXISTS r/string; EXISTS w/string"), ":1 :0");
 }
