@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use smallvec::SmallVec;
+
 use super::packed::{Builder, Entry, Packed};
 use super::{Collection, Kind, MAX_UNINDEXED};
 use crate::kv::policy::budget;
@@ -15,8 +17,19 @@ pub(super) const HASH: usize = 4;
 /// See [`Collection::index_if_long`].
 const MAX_UNINDEXED_BYTES: usize = 1 << 20;
 
-pub(super) fn index_key(name: &[u8]) -> Vec<u8> {
-    [&crc32c::crc32c(name).to_be_bytes()[..], name].concat()
+/// The key of an entry, which mostly needs no allocation.
+pub(super) type PrefixedName = SmallVec<[u8; 96]>;
+
+#[inline]
+pub(super) fn prefixed<const N: usize>(prefix: [u8; N], name: &[u8]) -> PrefixedName {
+    let mut key = SmallVec::from_slice(&prefix);
+    key.extend_from_slice(name);
+    key
+}
+
+#[inline]
+pub(super) fn index_key(name: &[u8]) -> PrefixedName {
+    prefixed(crc32c::crc32c(name).to_be_bytes(), name)
 }
 
 /// A name with its hash. The order is that of the index.

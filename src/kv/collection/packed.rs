@@ -48,6 +48,18 @@ enum Node {
     Branch(Arc<Vec<Packed>>),
 }
 
+/// The position of an entry.
+#[derive(Clone, Copy)]
+struct Place {
+    rank: usize,
+    /// The bytes before it in its leaf, if a search has passed them already.
+    offset: Option<usize>,
+}
+
+impl Place {
+    const FIRST: Self = Self { rank: 0, offset: None };
+}
+
 /// Writes twice the key's length, plus one if there is a value; the value's length; key; value.
 pub fn encode((key, value): Entry, out: &mut Vec<u8>) {
     write_lengths((key, value), |byte| out.push(byte));
@@ -124,6 +136,27 @@ fn after(leaf: &[u8], count: usize) -> &[u8] {
         rest.get(key_len.checked_add(value_len)?..)
     });
     rest.unwrap_or_default()
+}
+
+/// Where a key is or belongs in a sorted leaf, and its value.
+fn locate_in_leaf<'a>(leaf: &'a [u8], key: &[u8]) -> (Place, Option<&'a [u8]>) {
+    load_into_cache(leaf);
+    let wanted = head(key);
+    let mut entries = Entries(Reader(leaf));
+    let mut rank = 0;
+    loop {
+        let place = Place { rank, offset: Some(leaf.len() - entries.0.0.len()) };
+        let Some((other, value)) = entries.next() else {
+            return (place, None);
+        };
+        if head(other) >= wanted {
+            match other.cmp(key) {
+                Ordering::Less => {}
+                order => return (place, order.is_eq().then_some(value)),
+            }
+        }
+        rank += 1;
+    }
 }
 
 /// Whether two names are equal. Most differ in length or at their end, which saves the call of
@@ -332,56 +365,69 @@ impl Packed {
     }
 
     /// As [`find`](Self::find), but the caller charges the budget.
+    #[inline]
     pub fn find_uncharged(&self, key: &[u8]) -> (usize, Option<&[u8]>) {
+        let (place, value) = self.locate(key);
+        (place.rank, value)
+    }
+
+    /// Where a key is or belongs, and its value. Inlined, so that a caller which needs no rank does
+    /// not pay for it.
+    #[inline(always)]
+    fn locate(&self, key: &[u8]) -> (Place, Option<&[u8]>) {
         let wanted = head(key);
+        let mut before = 0;
+        let mut tree = self;
+        while let Some(Node::Branch(children)) = &tree.node {
+            let place = children[1..].partition_point(|child| match child.head.cmp(&wanted) {
+                Ordering::Equal => child.entry_at(0).is_some_and(|(first, _)| first <= key),
+                order => order.is_lt(),
+            });
+            before += children[..place].iter().map(|child| child.len).sum::<usize>();
+            tree = &children[place];
+        }
+
+        let (place, value) = locate_in_leaf(tree.leaf_bytes(), key);
+        (Place { rank: before + place.rank, ..place }, value)
+    }
+
+    /// Empty unless this is a leaf.
+    fn leaf_bytes(&self) -> &[u8] {
         match &self.node {
-            None => (0, None),
-            Some(Node::Leaf(leaf)) => {
-                load_into_cache(leaf);
-                for (rank, (other, value)) in Entries(Reader(leaf)).enumerate() {
-                    match head(other).cmp(&wanted).then_with(|| other.cmp(key)) {
-                        Ordering::Less => {}
-                        Ordering::Equal => return (rank, Some(value)),
-                        Ordering::Greater => return (rank, None),
-                    }
-                }
-                (self.len, None)
-            }
-            Some(Node::Branch(children)) => {
-                let place = children[1..].partition_point(|child| match child.head.cmp(&wanted) {
-                    Ordering::Equal => child.entry_at(0).is_some_and(|(first, _)| first <= key),
-                    order => order.is_lt(),
-                });
-                let (rank, value) = children[place].find_uncharged(key);
-                let before: usize = children[..place].iter().map(|child| child.len).sum();
-                (before + rank, value)
-            }
+            Some(Node::Leaf(leaf)) => leaf,
+            _ => &[],
         }
     }
 
     /// In a sequence with ascending keys: sets a key's value. Returns whether the key is new.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> bool {
-        let (rank, old) = self.find(key);
+        budget::search(self.len, key.len());
+        let (place, old) = self.locate(key);
         let is_new = old.is_none();
-        self.splice(rank..rank + usize::from(!is_new), Some((key, value)));
+        self.splice_at(place, usize::from(!is_new), Some((key, value)));
         is_new
     }
 
     /// In a sequence with ascending keys: removes a key. Returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        let (rank, Some(_)) = self.find(key) else {
+        budget::search(self.len, key.len());
+        let (place, Some(_)) = self.locate(key) else {
             return false;
         };
-        self.splice(rank..rank + 1, None);
+        self.splice_at(place, 1, None);
         true
     }
 
     /// Replaces a range of entries, which must exist, by one entry or none.
     pub fn splice(&mut self, ranks: Range<usize>, new: Option<Entry>) {
+        self.splice_at(Place { rank: ranks.start, offset: None }, ranks.len(), new);
+    }
+
+    fn splice_at(&mut self, start: Place, count: usize, new: Option<Entry>) {
         budget::work(SPLICE_WORK);
         new.inspect(|entry| charge_entry(*entry));
 
-        let mut siblings = self.splice_below(ranks, new);
+        let mut siblings = self.splice_below(start, count, new);
         if !siblings.is_empty() {
             siblings.insert(0, mem::take(self));
             *self = Self::above(siblings);
@@ -401,40 +447,43 @@ impl Packed {
     }
 
     /// Returns the nodes that follow this one if it has to split. May leave it empty.
-    fn splice_below(&mut self, ranks: Range<usize>, new: Option<Entry>) -> Vec<Self> {
+    fn splice_below(&mut self, mut start: Place, count: usize, new: Option<Entry>) -> Vec<Self> {
         let Some(Node::Branch(children)) = &mut self.node else {
-            return self.splice_leaf(ranks, new);
+            return self.splice_leaf(start, count, new);
         };
         let children = Arc::make_mut(children);
-
-        let mut start = ranks.start;
-        let place = child_at(children, &mut start);
-        let own = ranks.len().min(children[place].len - start);
+        let place = child_at(children, &mut start.rank);
+        let own = count.min(children[place].len - start.rank);
 
         // The rest of the range lies in the following children.
-        let mut remaining = ranks.len() - own;
+        let mut remaining = count - own;
         while remaining > 0 {
             let next = &mut children[place + 1];
             let count = remaining.min(next.len);
             if count == next.len {
                 children.remove(place + 1);
             } else {
-                let siblings = next.splice_below(0..count, None);
+                let siblings = next.splice_below(Place::FIRST, count, None);
                 children.splice(place + 2..place + 2, siblings);
             }
             remaining -= count;
         }
 
-        let siblings = children[place].splice_below(start..start + own, new);
-        if !siblings.is_empty() {
-            children.splice(place + 1..place + 1, siblings);
+        let old_bytes = children[place].bytes;
+        let siblings = children[place].splice_below(start, own, new);
+        let new_bytes = children[place].bytes;
+        // Mostly one child changes, and the sums follow without a look at the others.
+        let is_one_child = own == count && siblings.is_empty();
+        if !is_one_child || new_bytes < old_bytes {
+            if !siblings.is_empty() {
+                children.splice(place + 1..place + 1, siblings);
+            }
+            if children[place].is_empty() {
+                children.remove(place);
+            }
+            merge_next(children, place);
+            merge_next(children, place.wrapping_sub(1));
         }
-        if children[place].is_empty() {
-            children.remove(place);
-        }
-
-        merge_next(children, place);
-        merge_next(children, place.wrapping_sub(1));
         let half = children.len() / 2;
         let sibling = (children.len() > WIDTH).then(|| Self::branch(children.split_off(half)));
 
@@ -443,16 +492,19 @@ impl Packed {
             *children = moved(children);
         }
 
-        self.recount();
-        sibling.into_iter().collect()
+        if is_one_child && sibling.is_none() {
+            self.len = self.len - count + usize::from(new.is_some());
+            self.bytes = self.bytes - old_bytes + new_bytes;
+            self.head = children.first().map_or(0, |child| child.head);
+        } else {
+            self.recount();
+        }
+        sibling.map_or_else(Vec::new, |sibling| vec![sibling])
     }
 
-    fn splice_leaf(&mut self, ranks: Range<usize>, new: Option<Entry>) -> Vec<Self> {
-        let old = match &self.node {
-            Some(Node::Leaf(leaf)) => &leaf[..],
-            _ => &[],
-        };
-
+    fn splice_leaf(&mut self, start: Place, count: usize, new: Option<Entry>) -> Vec<Self> {
+        let old = self.leaf_bytes();
+        let ranks = start.rank..start.rank + count;
         let added = new.map_or(0, |(key, value)| key.len() + value.len() + 10);
         // A large entry is alone in its leaf, and must not be copied for a neighbour. Splitting the
         // last leaf in the middle would leave a queue or a stream with half-empty leaves.
@@ -460,11 +512,17 @@ impl Packed {
         let needs_leaf = is_appended || ranks.is_empty() && old.len() > LEAF_BYTES;
         if let Some(entry) = new.filter(|_| needs_leaf) {
             let mut own = Self::default();
-            own.splice_leaf(0..0, Some(entry));
+            own.splice_leaf(Place::FIRST, 0, Some(entry));
             return vec![if ranks.start == 0 { mem::replace(self, own) } else { own }];
         }
 
-        let from = if ranks.start == self.len { &[] } else { after(old, ranks.start) };
+        let from = match start.offset {
+            // The search may have ended behind the last entry of the previous leaf.
+            _ if ranks.start == 0 => old,
+            _ if ranks.start == self.len => &[],
+            Some(offset) => &old[offset..],
+            None => after(old, ranks.start),
+        };
         let before = &old[..old.len() - from.len()];
         let rest = after(from, ranks.len());
         let mut buffer = [0; 2 * MAX_NUMBER_BYTES];

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::fields::{HASH, build_index, hashed, index_key, index_of};
+use super::fields::{HASH, PrefixedName, build_index, hashed, index_key, index_of, prefixed};
 use super::packed::{Builder, Entry, Packed};
 use super::{Collection, Kind, MAX_UNINDEXED};
 use crate::kv::policy::budget::{self, Exceeded};
@@ -33,8 +33,8 @@ fn score_of(bytes: &[u8]) -> f64 {
     f64::from_bits(if bits & SIGN == 0 { !bits } else { bits & !SIGN })
 }
 
-fn item_key(member: &[u8], score: f64) -> Vec<u8> {
-    [&sortable(score).to_be_bytes()[..], member].concat()
+fn item_key(member: &[u8], score: f64) -> PrefixedName {
+    prefixed(sortable(score).to_be_bytes(), member)
 }
 
 fn scored((key, _): Entry<'_>) -> (&[u8], f64) {

@@ -131,6 +131,7 @@ struct SmallParts<'a> {
 }
 
 /// Divides a small value into the stamp and the value itself.
+#[inline(always)]
 fn split(bytes: &[u8]) -> SmallParts<'_> {
     let (stamp, value) = bytes[1..].split_at(usize::from(bytes[0] & !COLLECTION));
     SmallParts { stamp, string: if bytes[0] & COLLECTION == 0 { value } else { &[] } }
@@ -426,18 +427,35 @@ impl Value {
 }
 
 impl Value {
-    pub fn of_collection(mut collection: Collection, stamp: Option<Stamp>) -> Self {
+    pub fn of_collection(collection: Collection, stamp: Option<Stamp>) -> Self {
+        Self::replacing(None, collection, stamp)
+    }
+
+    /// As [`of_collection`](Self::of_collection). If it is large and was
+    /// [taken](Self::take_collection) from `old`, it moves back there, and the result shares that.
+    pub fn replacing(
+        old: Option<&mut Self>,
+        mut collection: Collection,
+        stamp: Option<Stamp>,
+    ) -> Self {
         collection.settle();
         let has_only_items = collection.index.is_empty() && collection.ttls.is_none();
-        match collection.items.as_leaf() {
-            Some(leaf) if has_only_items && collection.kind != Kind::Stream => {
+        match (collection.items.as_leaf(), old) {
+            (Some(leaf), _) if has_only_items && collection.kind != Kind::Stream => {
                 flagged(COLLECTION, stamp, [&[collection.kind as u8], leaf])
+            }
+            (_, Some(Self::Large(old))) => {
+                let large = Arc::make_mut(old);
+                large.stamp = stamp;
+                large.content = Content::Collection(collection);
+                Self::Large(old.clone())
             }
             _ => Self::large(stamp, Content::Collection(collection)),
         }
     }
 
     /// The type of a collection; `None` for a string.
+    #[inline]
     pub fn kind(&self) -> Option<Kind> {
         match self {
             Self::Small(bytes) => inline_collection(bytes).map(|(kind, _)| kind),
@@ -505,6 +523,7 @@ impl Value {
     }
 
     /// The bytes that count against the quota: a string's length, or a collection's size.
+    #[inline]
     pub fn size(&self) -> usize {
         let collection = match self {
             Self::Small(bytes) => {
@@ -625,6 +644,7 @@ impl<'a> ValueRef<'a> {
     }
 
     /// The length of the value, in bytes.
+    #[inline]
     pub fn len(self) -> usize {
         match self {
             Self::Small(bytes) => split(bytes).string.len(),
@@ -642,12 +662,11 @@ impl<'a> ValueRef<'a> {
     pub fn to_bytes(self) -> Bytes {
         // Whether the value is in one piece differs between replicas, so it counts as copied.
         budget::allocate(self.len());
-        if let Some(bytes) = self.shared() {
-            return bytes.clone();
+        match (self.shared(), self.content()) {
+            (Some(bytes), _) => bytes.clone(),
+            (None, Ok(bytes)) => Bytes::copy_from_slice(bytes),
+            (None, Err(rope)) => Vec::from_iter(rope.pieces()).concat().into(),
         }
-        let mut bytes = Vec::with_capacity(self.len());
-        self.pieces().for_each(|piece| bytes.extend_from_slice(piece));
-        bytes.into()
     }
 
     /// Returns the bytes of a large value that is in one piece, which a reader can share. `None`

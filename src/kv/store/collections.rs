@@ -6,7 +6,7 @@
 
 use std::ops::Deref;
 
-use super::Store;
+use super::{Store, charge_change};
 use crate::kv::api::command::{OpOf, Reply};
 use crate::kv::api::transaction::{StepOf, TestOf, TransactionOf};
 use crate::kv::collection::{Collection, Kind};
@@ -35,43 +35,35 @@ impl Store {
         event: &'static str,
         change: impl FnOnce(&mut Collection) -> T,
     ) -> Option<T> {
-        self.charge_change(key);
-        let Some((stored, value)) = self.map.entry_mut(key) else {
-            let mut collection = Collection::new(kind);
-            let result = change(&mut collection);
-            self.replace(at, key, collection, event);
-            return Some(result);
-        };
-        if value.kind() != Some(kind) {
-            return None;
-        }
+        let len = self.len();
+        let mut result = None;
+        let mut is_emptied = false;
+        let make = |mut old: Option<&mut Value>, stamp| {
+            let mut collection = match &mut old {
+                // Taken out of the value, its nodes are unshared and are changed in place.
+                Some(old) => (old.kind() == Some(kind)).then(|| old.take_collection())??,
+                None => Collection::new(kind),
+            };
+            result = Some(change(&mut collection));
 
-        // Taken out of the map, its nodes are unshared and are changed in place.
-        let first_end = value.first_field_end();
-        self.totals.remove(key, value);
-        let mut collection = value.take_collection()?;
-        let result = change(&mut collection);
-        if collection.is_changed {
-            self.totals.insert(key, value);
-            if let Some(details) = &mut self.details {
-                details.deadlines.fields_moved(&stored, first_end, None);
+            if let Some(old) = old.as_mut().filter(|_| !collection.is_changed) {
+                old.restore_collection(collection);
+                return None;
             }
-            self.replace(at, key, collection, event);
-        } else {
-            value.restore_collection(collection);
-            self.totals.insert(key, value);
-        }
-        Some(result)
-    }
+            is_emptied = !collection.exists();
+            (!is_emptied).then(|| {
+                // Charges are frozen, so a change still pays for a second search.
+                charge_change(len, key);
+                (Value::replacing(old, collection, stamp), None)
+            })
+        };
+        self.with_event(event, |keys| keys.edit(at, key, None, make));
 
-    fn replace(&mut self, at: At, key: &[u8], collection: Collection, event: &'static str) {
-        if collection.exists() {
-            let make = |_: Option<&Value>, stamp| Value::of_collection(collection, stamp);
-            self.with_event(event, |keys| keys.set(at, key, None, make));
-        } else if self.value(key).is_some() {
-            self.notify(at, key, Effect::Changed(collection.kind, 0, event.as_bytes()));
+        if is_emptied && self.value(key).is_some() {
+            self.notify(at, key, Effect::Changed(kind, 0, event.as_bytes()));
             self.remove(at, key, Now::Deleted);
         }
+        result
     }
 
     /// The refusal of a native operation that needs a string and names a collection.

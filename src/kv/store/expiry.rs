@@ -202,6 +202,10 @@ impl Deadlines {
     /// Updates the index for a key whose earliest field deadline changes.
     #[inline]
     pub fn fields_moved(&mut self, key: &MapKey, from: Option<u64>, to: Option<u64>) {
+        if from == to {
+            return;
+        }
+
         let bytes = DEADLINE_OVERHEAD + key.len() as u64;
         if let Some(end) = from {
             self.hashes_by_end.remove(&Deadline::new(end, key));

@@ -87,6 +87,12 @@ pub(super) struct Details {
     pub history: History,
 }
 
+/// Charges the [budget] for changing a key in a map of `len` keys, and in the index of deadlines.
+fn charge_change(len: usize, key: &[u8]) {
+    budget::search(len, 2 * key.len());
+    budget::work(CHANGE_WORK);
+}
+
 impl Details {
     pub fn new(since: Revision) -> Self {
         Self {
@@ -322,19 +328,22 @@ impl Store {
         until: Option<Until>,
         make: impl FnOnce(Option<&Value>, Option<Stamp>) -> Value,
     ) -> u64 {
-        self.edit(at, name, until, |old, stamp| (make(old, stamp), None))
+        self.edit(at, name, until, |old, stamp| Some((make(old.as_deref(), stamp), None)))
     }
 
     /// As [`set`](Self::set), for a value that may share memory with the old one.
+    ///
+    /// `make` may change an old collection in place, because the history keeps no collection. If it
+    /// returns `None`, the key keeps its stamp, and nobody is notified.
     fn edit(
         &mut self,
         at: At,
         name: &[u8],
         until: Option<Until>,
-        make: impl FnOnce(Option<&Value>, Option<Stamp>) -> (Value, Option<Unshared>),
+        make: impl FnOnce(Option<&mut Value>, Option<Stamp>) -> Option<(Value, Option<Unshared>)>,
     ) -> u64 {
-        self.charge_change(name);
-        let (key, place) = match self.map.entry_mut(name) {
+        charge_change(self.len(), name);
+        let (key, mut place) = match self.map.entry_mut(name) {
             Some((key, place)) => (key, Some(place)),
             None => (MapKey::new(name), None),
         };
@@ -346,21 +355,28 @@ impl Store {
             let stamp = Stamp::next(former, at.index, until.unwrap_or(former_until));
             stamps = Some((stamp, former_until));
         }
-        let (value, unshared) = make(place.as_deref(), stamps.map(|(stamp, _)| stamp));
+
+        let old = place.as_deref();
+        let old_placeholder = old.filter(|_| self.database == 0).and_then(Value::placeholder);
+        let old_field_end = old.and_then(Value::first_field_end);
+        old.inspect(|old| self.totals.remove(name, old));
+        let made = make(place.as_deref_mut(), stamps.map(|(stamp, _)| stamp));
 
         let previous = place.as_deref();
-        self.totals.insert(name, &value);
-        if let Some(previous) = previous {
-            self.totals.remove(name, previous);
+        let current = made.as_ref().map(|(value, _)| value).or(previous);
+        current.inspect(|current| self.totals.insert(name, current));
+        if let Some(details) = &mut self.details {
+            let field_end = current.and_then(Value::first_field_end);
+            details.deadlines.fields_moved(&key, old_field_end, field_end);
         }
+        let Some((value, unshared)) = made else {
+            return 0;
+        };
 
-        let new_placeholder = value.placeholder();
-        let old_placeholder = previous.and_then(Value::placeholder);
         if let (Some(details), Some((stamp, former_until))) = (&mut self.details, stamps) {
             details.deadlines.moved(&key, former_until, stamp.until);
-            let (from, to) = (previous.and_then(Value::first_field_end), value.first_field_end());
-            details.deadlines.fields_moved(&key, from, to);
             if self.database == 0 {
+                let new_placeholder = value.placeholder();
                 let unshared = unshared.filter(|_| new_placeholder.is_none());
                 let value = new_placeholder.as_ref().unwrap_or(&value);
                 let previous = old_placeholder.as_ref().or(previous);
@@ -386,12 +402,6 @@ impl Store {
         }
         self.notify_with(at, name, effect, cause);
         stamps.map_or(0, |(stamp, _)| stamp.version)
-    }
-
-    /// Charges the [budget] for changing a key in the map and in the index of deadlines.
-    fn charge_change(&self, key: &[u8]) {
-        budget::search(self.len(), 2 * key.len());
-        budget::work(CHANGE_WORK);
     }
 
     /// Runs `act`, and gives its changes this name in Redis keyspace events.
@@ -440,7 +450,7 @@ impl Store {
 
     /// Sets a key's expiry without counting that as a change. Returns whether the key exists.
     pub fn set_until(&mut self, at: At, key: &[u8], until: Until) -> bool {
-        self.charge_change(key);
+        charge_change(self.len(), key);
         let Some(((stored, value), details)) = self.map.entry_mut(key).zip(self.details.as_mut())
         else {
             return false;
@@ -471,7 +481,7 @@ impl Store {
     }
 
     fn remove_with(&mut self, at: At, key: &[u8], now: Now, effect: Effect) -> bool {
-        self.charge_change(key);
+        charge_change(self.len(), key);
         let Some((key, previous)) = self.map.remove(key) else {
             return false;
         };
@@ -530,6 +540,7 @@ impl Store {
         limits: &Limits,
     ) {
         self.edit(at, key, None, |present, stamp| {
+            let present = present.as_deref();
             let unshared = present.map(|value| unshared_by_append(part.len(), value.is_paged()));
             let value = match present {
                 // Clones in O(1).
@@ -540,7 +551,7 @@ impl Store {
                 }
                 None => Value::new(source, part, stamp),
             };
-            (value.marked_long(limits.max_value_bytes), unshared)
+            Some((value.marked_long(limits.max_value_bytes), unshared))
         });
     }
 
@@ -556,10 +567,11 @@ impl Store {
         let marks_pages = self.details().is_some_and(|details| details.history.retention.is_some());
         let version = self.version;
         self.edit(at, key, None, |old, stamp| {
+            let old = old.as_deref();
             let value = Value::overwritten(old, len, parts, stamp, version);
             let value = value.marked_long(limits.max_value_bytes);
             let unshared = old.map(|old| unshared_by_overwrite(old, parts));
-            (if marks_pages { value.into_paged() } else { value }, unshared)
+            Some((if marks_pages { value.into_paged() } else { value }, unshared))
         });
     }
 

@@ -279,7 +279,8 @@ fn an_upload_whose_client_left_while_it_waited_through_an_outage_is_not_logged()
 #[test]
 fn a_large_value_shares_no_batch_with_a_write_of_many_words() {
     let needs = |words: Vec<bytes::Bytes>| {
-        Task::new(Principal::Anonymous, Job::single(0, words), |_, _| {}).needs()
+        let task = Task::new(Principal::Anonymous, Job::single(0, words), |_, _| {});
+        task.needs(task.load())
     };
     let set = |len| needs(vec!["SET".into(), "k".into(), vec![0; len].into()]);
     let push = needs(["RPUSH"].iter().chain(&["k"; 5000]).map(|it| (*it).into()).collect());

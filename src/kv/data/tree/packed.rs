@@ -19,6 +19,10 @@ const MAX_PREFIX: usize = if cfg!(test) { 11 } else { 62 };
 /// The bytes of a head.
 const HEAD: usize = 4;
 
+/// A search finds a group of this many heads, and then its place among them.
+const GROUP: usize = CAPACITY.isqrt();
+const _: () = assert!(CAPACITY.is_multiple_of(GROUP));
+
 /// A key that is a string of bytes. A short one has at most 255.
 pub(in crate::kv) trait Packable: TreeKey {
     /// What a node holds for a long key, whose memory all trees share.
@@ -43,7 +47,7 @@ pub(in crate::kv) trait Packable: TreeKey {
 #[derive(Clone)]
 pub(in crate::kv) struct Packed<K: Packable> {
     /// Padded with zeros, so keys with different heads have the order of their heads. Unused heads
-    /// are `u32::MAX`, so that a search has a fixed length and can be vectorized.
+    /// are `u32::MAX`, so that a search has a fixed length.
     heads: [u32; CAPACITY],
     /// The bytes of each short key after the prefix, and 0 for a long key.
     lens: [u8; CAPACITY],
@@ -160,13 +164,24 @@ impl<K: Packable> Packed<K> {
         };
 
         let wanted = head(rest);
-        let mut below = 0;
-        let mut equal = 0;
-        for head in self.heads {
-            below += u32::from(head < wanted);
-            equal += u32::from(head == wanted);
-        }
-        below as usize..len.min((below + equal) as usize)
+        let start = self.count_heads(|head| head < wanted);
+        let is_equal = |place: usize| self.heads.get(place) == Some(&wanted);
+        let end = match (is_equal(start), is_equal(start + 1)) {
+            (false, _) => start,
+            (true, false) => start + 1,
+            (true, true) => self.count_heads(|head| head <= wanted),
+        };
+        start..len.min(end)
+    }
+
+    /// As `partition_point`, in two steps without a branch. The first reads each cache line once,
+    /// so their misses overlap.
+    #[inline]
+    fn count_heads(&self, is_before: impl Fn(u32) -> bool) -> usize {
+        let (groups, _) = self.heads.as_chunks::<GROUP>();
+        let earlier = &groups[..groups.len() - 1];
+        let group = earlier.iter().filter(|group| is_before(group[GROUP - 1])).count();
+        GROUP * group + groups[group].iter().filter(|head| is_before(**head)).count()
     }
 
     /// As `binary_search`, for the key with these [bytes](Packable::bytes). `compare` tells how a
