@@ -6,8 +6,9 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 
+use super::execute::Setting;
 use super::response::Wait;
-use super::room::Room;
+use super::room::{MAX_REPLY, Room};
 use super::state::RedisState;
 use crate::kv::collection::{Collection, Kind};
 use crate::kv::data::digest::mix;
@@ -141,25 +142,76 @@ pub(super) struct Context<'a> {
     /// The cluster's quota.
     pub quota: Option<u64>,
     pub overdue: Overdue,
-    pub database: u8,
-    pub caller: Caller,
     /// Whether the request is neither logged nor streamed.
     pub is_query: bool,
     /// `None` unless the leader evaluates the request: a logged `SCAN` must be charged for finding
     /// its cursor's key on every replica.
     pub script_cursor: Option<Cell<Option<ScanCursor>>>,
+
+    // The current command.
+    pub database: u8,
+    pub caller: Caller,
     pub room: Room,
     /// See [`charge_v5`](Self::charge_v5).
     pub elements_left: Cell<u64>,
     pub random: u64,
-    /// The current job's keyspace hits and misses. The response carries the counts, because the
-    /// client's node reports them in `INFO` and does not execute the commands.
-    pub lookups: Cell<(u64, u64)>,
-    /// How many more lookups of the current command count: one for each key that it names.
-    pub uncounted: Cell<usize>,
+    lookups: Cell<Lookups>,
 }
 
-impl Context<'_> {
+/// The current job's keyspace hits and misses. The response carries the counts, because the
+/// client's node reports them in `INFO` and does not execute the commands.
+#[derive(Clone, Copy, Default)]
+struct Lookups {
+    hits: u64,
+    misses: u64,
+    /// How many more lookups of the current command count.
+    left: usize,
+}
+
+impl<'a> Context<'a> {
+    pub fn new(
+        keyspace: &'a mut Keyspace,
+        state: &'a mut RedisState,
+        setting: Setting<'a>,
+    ) -> Self {
+        let Setting { version, limits, users, principal, source, at, quota, budget } = setting;
+        Self {
+            keyspace,
+            state,
+            version,
+            limits,
+            max_string: limits.max_string_bytes(version, budget.map_or(0, |budget| budget.memory)),
+            users,
+            principal,
+            has_full_access: users.allow_all(principal).is_ok(),
+            permission_work: permission_work(users, principal),
+            source,
+            at,
+            unix_ms: 0,
+            quota,
+            overdue: Overdue::Impossible,
+            is_query: false,
+            script_cursor: None,
+            database: 0,
+            caller: Caller::Client,
+            room: Room::new(MAX_REPLY),
+            elements_left: Cell::new(0),
+            random: 0,
+            lookups: Cell::default(),
+        }
+    }
+
+    /// Counts the next lookups as hits or misses: one for each key that the command names.
+    pub fn count_lookups(&mut self, keys: usize) {
+        self.lookups.get_mut().left = keys;
+    }
+
+    /// The hits and the misses since the last call.
+    pub fn take_lookups(&mut self) -> (u64, u64) {
+        let Lookups { hits, misses, .. } = self.lookups.take();
+        (hits, misses)
+    }
+
     /// The cluster's Unix time. Below cluster version 6 there is none, and the wall clock of the
     /// client's node counts.
     pub fn unix_us_or(&self, sent_us: u64) -> u64 {
@@ -264,10 +316,10 @@ impl Context<'_> {
         if value.is_some() {
             self.keyspace.eviction_of(self.database).note_read(self.database, key);
         }
-        if let Some(left) = self.uncounted.get().checked_sub(1) {
-            self.uncounted.set(left);
+        if let Lookups { hits, misses, left: left @ 1.. } = self.lookups.get() {
             let is_hit = u64::from(value.is_some());
-            self.lookups.update(|(hits, misses)| (hits + is_hit, misses + 1 - is_hit));
+            let (hits, misses) = (hits + is_hit, misses + 1 - is_hit);
+            self.lookups.set(Lookups { hits, misses, left: left - 1 });
         }
 
         Ok(value)

@@ -1,39 +1,36 @@
 //! Runs the jobs of a request.
 //!
-//! Limits, the quota and rollback apply per *unit*: one command, one script or one transaction. A
+//! Limits, the quota and rollback apply per [`unit`]: one command, one script or one transaction. A
 //! client that exceeds a limit therefore never fails another client's command.
 //!
-//! A unit is held to the [budget] unless it is a write whose cost follows from its few arguments.
-//! Such a write saves no state for a rollback, which keeps it fast.
+//! The [`Executor`] has the response so far. The state of each rule is private to that rule's file:
+//! [`unit`] for the budget, [`quota`], [`reading`] for the limits of a query, and [`evaluation`].
 
 mod estimate;
+pub(in crate::kv) mod evaluation;
 mod expiry;
 mod quota;
 pub(in crate::kv) mod reading;
 pub(crate) mod streaming;
 mod tentative;
+mod unit;
 pub(super) mod writing;
-
-use std::cell::Cell;
-use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::audit::Records;
-use super::context::{Caller, Context, Outcome, Overdue, Stop, permission_work};
+use super::context::{Caller, Context, Outcome, Overdue, Stop};
 use super::request::{CallRef, Effects, EncodedCall, Job, Mode, Request, Step, Watched};
 use super::response::End;
-use super::room::{Charge, MAX_REPLY, Room};
+use super::room::MAX_REPLY;
 use super::state::RedisState;
-use super::table::{COMMANDS, GROW, SCRIPT, WRITE};
+use super::table::{COMMANDS, WRITE};
 use super::{scripts, v5};
 use crate::audit::Record;
 use crate::kv::data::digest::mix;
 use crate::kv::data::tree::PREFETCHED;
-use crate::kv::history::HEAVY;
 use crate::kv::keyspace::Keyspace;
-use crate::kv::keyspace::savepoint::Savepoint;
-use crate::kv::policy::budget::{self, Budget, Exceeded, Running};
+use crate::kv::policy::budget::{self, Budget};
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 use crate::kv::store::Store;
@@ -41,14 +38,13 @@ use crate::machine::At;
 use crate::resp::Value;
 use crate::resp::binary::{put_number, put_value};
 use crate::users::{Principal, Range, Right, Users};
-use estimate::{Estimate, moves_keys};
-use quota::Before;
+use evaluation::Evaluation;
+use quota::QuotaCheck;
 use reading::Query;
+use unit::Costs;
 
 /// Once the replies have this many bytes, the remaining commands are left for another request.
 const FULL_REPLY: usize = 512 << 10;
-/// Likewise, once the commands have done this much work.
-const FULL_WORK: u64 = 20_000_000;
 /// The work of starting a command and encoding a short reply.
 const COMMAND_WORK: usize = 200;
 /// The most bytes that a unit adds to a response. A command may add a key's name to [`MAX_REPLY`].
@@ -77,40 +73,9 @@ pub(in crate::kv) struct Setting<'a> {
     pub budget: Option<Budget>,
 }
 
-/// The state before a unit that may have to be undone.
-struct Saved<K = Savepoint> {
-    keyspace: K,
-    state: RedisState,
-    notices: usize,
-    audited: usize,
-}
-
-/// The result of [`Executor::evaluate`].
-pub(in crate::kv) struct Run {
-    pub response: Vec<u8>,
-    /// See [`Traits::is_costly`](super::request::Traits::is_costly).
-    pub is_costly: bool,
-    /// Whether the jobs may have changed the state.
-    pub has_effects: bool,
-    /// Whether executing the rewritten request gives the same state and response.
-    pub is_replayable: bool,
-}
-
 pub(in crate::kv) struct Executor<'a> {
     pub(super) cx: Context<'a>,
-    /// The store's contents before the current unit, in bytes; `u64::MAX` if it is not checked.
-    contents_before: u64,
-    /// Whether the current unit is checked against the quota's ceiling. That includes every unit
-    /// whose contents are checked.
-    checks_ceiling: bool,
-    /// Whether the first change of the contents in the current unit has freed memory.
-    began_by_freeing: Option<bool>,
-    /// Empty unless the current unit is checked against the quota, or may evict keys.
-    shares_before: Vec<Before>,
-    /// The length of the notices before the current unit.
-    notices_before: usize,
-    /// The weight of the history before the first unit.
-    history_before: usize,
+    /// The seed of the current job.
     seed: u64,
     /// The response so far.
     out: Vec<u8>,
@@ -118,22 +83,12 @@ pub(in crate::kv) struct Executor<'a> {
     notices: Vec<u8>,
     has_lost_notices: bool,
     audited: Records,
-    /// The work of the units so far; their elements at cluster version 5.
-    work: u64,
-    budget: Option<Budget>,
-    /// The store's contents before the current unit, if that is held to the budget.
-    budgeted_since: Option<u64>,
-    query: Query,
-    /// The part of the budget that the last unit has exceeded.
-    exceeded: Option<Exceeded>,
     /// Whether the remaining commands are left for another request.
     is_full: bool,
-    has_met_limit: bool,
-    /// True only during an evaluation, while the notices show all changes.
-    are_changes_noticed: bool,
-    has_failed_script: bool,
-    /// Set while the leader evaluates the request.
-    pub(super) engine: Option<scripts::Engine>,
+    costs: Costs,
+    quota: QuotaCheck,
+    query: Query,
+    pub(super) evaluation: Evaluation,
 }
 
 impl<'a> Executor<'a> {
@@ -142,56 +97,18 @@ impl<'a> Executor<'a> {
         state: &'a mut RedisState,
         setting: Setting<'a>,
     ) -> Self {
-        let Setting { version, limits, users, principal, source, at, quota, budget } = setting;
-        let cx = Context {
-            keyspace,
-            state,
-            version,
-            limits,
-            max_string: limits.max_string_bytes(version, budget.map_or(0, |budget| budget.memory)),
-            users,
-            principal,
-            source,
-            at,
-            has_full_access: users.allow_all(principal).is_ok(),
-            permission_work: permission_work(users, principal),
-            unix_ms: 0,
-            quota,
-            overdue: Overdue::Impossible,
-            database: 0,
-            caller: Caller::Client,
-            is_query: false,
-            script_cursor: None,
-            room: Room::new(MAX_REPLY),
-            elements_left: Cell::new(0),
-            random: 0,
-            lookups: Cell::default(),
-            uncounted: Cell::new(0),
-        };
-
         Self {
-            cx,
-            contents_before: u64::MAX,
-            checks_ceiling: false,
-            began_by_freeing: None,
-            shares_before: Vec::new(),
-            notices_before: 0,
-            history_before: 0,
+            cx: Context::new(keyspace, state, setting),
             seed: 0,
             out: Vec::with_capacity(BUFFER),
             notices: Vec::new(),
             has_lost_notices: false,
             audited: Records::default(),
-            work: 0,
-            budget,
-            budgeted_since: None,
-            query: Query::UNLIMITED,
-            exceeded: None,
             is_full: false,
-            has_met_limit: false,
-            are_changes_noticed: false,
-            has_failed_script: false,
-            engine: None,
+            costs: Costs::new(setting.budget),
+            quota: QuotaCheck::default(),
+            query: Query::UNLIMITED,
+            evaluation: Evaluation::default(),
         }
     }
 
@@ -227,45 +144,6 @@ impl<'a> Executor<'a> {
         (self.out.into_boxed_slice().into(), notices)
     }
 
-    /// Executes a request ahead of the log, and rewrites it so that it has the same result
-    /// without running Lua. Scripts are off without a time limit. `room` limits the bytes of the
-    /// rewritten request.
-    pub fn evaluate(
-        mut self,
-        request: &mut Request<&[u8]>,
-        time_limit: Option<Duration>,
-        room: usize,
-    ) -> Run {
-        // The effects take the place of a script's text and arguments.
-        let scripts = request.jobs.iter().flat_map(Job::calls).filter(|call| call.is(SCRIPT));
-        let replaced: usize = scripts.flat_map(EncodedCall::words).map(<[u8]>::len).sum();
-        let room = room.saturating_sub(self.cx.source.len() - replaced + 1024);
-
-        if self.cx.version < cluster_version::V8_ISOLATION {
-            self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);
-        }
-
-        self.engine = Some(scripts::Engine::new(time_limit, room, request.unix_us));
-        self.cx.script_cursor = Some(Cell::new(None));
-
-        let pace = self.expire(true);
-        self.cx.keyspace.db0.begin();
-        self.notices.reserve(BUFFER);
-
-        let changes = self.changes();
-        self.are_changes_noticed = true;
-        self.run(request);
-
-        self.settle_history();
-        self.keep_pace(pace);
-        Run {
-            is_costly: self.budget.is_some() && self.work > FULL_WORK,
-            has_effects: !self.are_changes_noticed || self.changes() > changes,
-            is_replayable: !self.has_failed_script,
-            response: self.out,
-        }
-    }
-
     /// Grows with each change of a key. From cluster version 8 it also grows with each new
     /// database, which even a write that changes no key creates.
     pub(super) fn changes(&self) -> usize {
@@ -286,8 +164,7 @@ impl<'a> Executor<'a> {
         let unix_ms = self.cx.keyspace.clock.unix_ms(self.cx.at);
         self.cx.unix_ms = unix_ms.unwrap_or(unix_us / 1000) as i64;
         put_number(&mut self.out, self.cx.at.index);
-        self.history_before =
-            self.cx.keyspace.db0.details().map_or(0, |details| details.history.bytes());
+        self.note_history();
     }
 
     fn run(&mut self, request: &mut Request<&[u8]>) {
@@ -321,7 +198,9 @@ impl<'a> Executor<'a> {
 
         let end = match &job.mode {
             // The leader logs no more of these than fit.
-            Mode::Aborted(reply) if self.budget.is_none() || self.has_room_for(reply.len()) => {
+            Mode::Aborted(reply)
+                if self.costs.budget.is_none() || self.has_room_for(reply.len()) =>
+            {
                 self.out.extend_from_slice(reply);
                 End::Aborted
             }
@@ -337,13 +216,8 @@ impl<'a> Executor<'a> {
             Mode::Pipeline | Mode::Blocking | Mode::Woken => self.pipeline(job),
         };
 
-        end.encode(self.cx.lookups.take(), &mut self.out);
-        self.is_full |= self.budget.is_some() && self.out.len() > FULL_REPLY;
-    }
-
-    /// Leaves the rest of the request for later once its scripts have used their time or room.
-    fn end_if_scripts_are_spent(&mut self) {
-        self.is_full |= self.engine.as_ref().is_some_and(scripts::Engine::is_spent);
+        end.encode(self.cx.take_lookups(), &mut self.out);
+        self.is_full |= self.costs.budget.is_some() && self.out.len() > FULL_REPLY;
     }
 
     fn has_room_for(&self, reply_len: usize) -> bool {
@@ -417,14 +291,14 @@ impl<'a> Executor<'a> {
                 Ok(()) => continue,
                 Err(Stop::Blocked(wait)) => return End::Blocked(wait),
                 Err(Stop::NeedsLog) => return End::NeedsLog,
-                Err(Stop::Limit(_)) if self.query.is_brief => return self.leave_out(start),
+                Err(Stop::Limit(_)) if self.query.is_brief() => return self.leave_out(start),
                 Err(stop) => self.error_of(stop),
             };
 
             self.out.truncate(start);
             put_value(&mut self.out, &error);
             if is_script {
-                self.has_failed_script = true;
+                self.evaluation.fail_script();
                 // The failed script's writes are not logged, but remain on this copy of the state,
                 // so no further command may run on it.
                 *step = Step::Effects(Effects::encode(&self.out[start..], b""));
@@ -434,42 +308,10 @@ impl<'a> Executor<'a> {
         End::Stopped
     }
 
-    /// Begins the unit of a pipeline's step. Saves the state if the step may have to be undone.
-    fn begin_step(&mut self, step: &Step<&[u8]>, is_script: bool) -> (Option<Box<Saved>>, Running) {
-        if is_script {
-            self.contents_before = self.contents();
-            self.checks_ceiling = true;
-            return (None, self.begin_unit(true, None));
-        }
-
-        let estimate = Estimate::of(step, self.cx.version);
-        let may_exceed_quota = self.may_exceed_quota(&estimate);
-        self.contents_before = if may_exceed_quota { self.contents() } else { u64::MAX };
-
-        let may_exceed_budget = self.budget.is_some() && estimate.is_write && estimate.is_costly;
-        self.checks_ceiling = may_exceed_quota || self.may_exceed_ceiling(&estimate);
-
-        let is_tentative = self.cx.is_query && estimate.is_write;
-        let may_be_undone = self.checks_ceiling || may_exceed_budget || is_tentative;
-        // Most steps save nothing, and would otherwise copy a large `None`.
-        let saved = may_be_undone.then(|| Box::new(self.save()));
-        (
-            saved,
-            self.begin_unit(may_exceed_budget || !estimate.is_write, estimate.only_database(step)),
-        )
-    }
-
     fn transaction(&mut self, job: &mut Job<&[u8]>) -> End {
         let saved = self.save();
         let start = self.out.len();
-        let may_grow = job.calls().any(|call| call.is(GROW))
-            || job.calls().count() < job.steps.len()
-            || self.cx.keyspace.reserved() > 0 && job.calls().any(moves_keys);
-        self.contents_before = if may_grow { self.contents() } else { u64::MAX };
-        self.checks_ceiling = may_grow
-            || job.steps.iter().any(|step| Estimate::of(step, self.cx.version).exempt_growth > 0);
-
-        let unit = self.begin_unit(true, None);
+        let unit = self.begin_transaction(job);
         let mut steps = job.steps.iter_mut().enumerate();
         let result = steps.try_for_each(|(place, step)| {
             self.cx.caller = Caller::Client;
@@ -494,7 +336,7 @@ impl<'a> Executor<'a> {
         self.out.truncate(start);
         match stop {
             Stop::NeedsLog => return End::NeedsLog,
-            Stop::Limit(_) if self.query.is_brief => return self.leave_out(start),
+            Stop::Limit(_) if self.query.is_brief() => return self.leave_out(start),
             _ => {}
         }
         let error = self.error_of(stop);
@@ -502,9 +344,9 @@ impl<'a> Executor<'a> {
     }
 
     fn abort(&mut self, job: &mut Job<&[u8]>, reply: &Value) -> End {
-        if self.engine.is_some() {
+        if self.evaluation.engine.is_some() {
             // Replicas do not execute the aborted commands, so their response counts no lookups.
-            self.cx.lookups.take();
+            self.cx.take_lookups();
         }
         let start = self.out.len();
         put_value(&mut self.out, reply);
@@ -514,81 +356,16 @@ impl<'a> Executor<'a> {
     }
 
     fn error_of(&mut self, stop: Stop) -> Value {
-        self.has_met_limit |= matches!(stop, Stop::Limit(_));
         // A command that fails at a limit has done much work for a short reply. Ending the request
         // keeps a pipeline of such commands from stalling every replica within one log entry.
-        self.is_full |= self.has_met_limit;
+        if let Stop::Limit(_) = stop {
+            self.end_at_limit();
+        }
         match stop {
             Stop::Error(text) => Value::Error(text),
             Stop::Refused(text) | Stop::Limit(text) => Value::error(text),
             Stop::Blocked(_) | Stop::NeedsLog => Value::error("ERR this command cannot wait here"),
         }
-    }
-
-    fn begin_unit(&mut self, is_budgeted: bool, only_database: Option<u8>) -> Running {
-        let mut budget = self.budget.filter(|_| is_budgeted);
-        if self.cx.version >= cluster_version::V7_DATABASES {
-            self.cx.keyspace.db0.begin();
-        }
-
-        self.measure_shares(only_database);
-        self.budgeted_since = budget.map(|_| self.contents());
-        self.began_by_freeing = None;
-
-        let charge = if self.cx.is_query { Charge::Bytes } else { Charge::Values };
-        self.cx.room = Room { bytes: self.query.room, charge };
-        if let Some(budget) = budget.as_mut().filter(|_| self.query.is_quick()) {
-            let bytes = self.query.room.saturating_sub(self.out.len());
-            self.cx.room = Room { bytes, charge: Charge::QuickQueryBytes };
-            budget.work = self.query.work_after(self.work);
-        }
-        let elements = self.budget.map_or(v5::MAX_ELEMENTS, |_| u64::MAX);
-        self.cx.elements_left.set(elements);
-        budget::start(budget.unwrap_or(Budget::UNLIMITED))
-    }
-
-    /// Ends a unit whose replies begin at `start`. Returns its result, or the limit that it has
-    /// exceeded.
-    fn end_unit(&mut self, unit: Running, start: usize, result: Outcome<()>) -> Outcome<()> {
-        self.exceeded = budget::check().err();
-        let work = unit.finish();
-        self.is_full |= self.out.len() > FULL_REPLY;
-
-        if self.budget.is_none() {
-            self.work += v5::MAX_ELEMENTS - self.cx.elements_left.get();
-            self.is_full |= self.work > v5::FULL_ELEMENTS;
-            return result;
-        }
-
-        self.work = self.work.saturating_add(work);
-        self.is_full |= self.work > FULL_WORK;
-
-        // A response that does not fit into a message would lose the replies of executed commands.
-        // A write that cannot be undone returns one element at most.
-        let reply_len = match &result {
-            Err(Stop::Blocked(wait)) => wait.size(),
-            _ => self.out.len() - start,
-        };
-        if reply_len > MAX_UNIT_REPLY {
-            return Err(Room::exceeded());
-        }
-        result
-    }
-
-    /// Ends the history's batch of the current changes. Call once a unit's savepoint has ended.
-    /// The savepoint holds the old values, so the history's copies of a large deletion would double
-    /// their memory.
-    fn settle_history(&mut self) {
-        if self.cx.version >= cluster_version::V7_DATABASES {
-            let history = &mut self.cx.keyspace.db0.details_mut().history;
-            history.settle(self.cx.at.index);
-            // The history keeps a whole revision whatever its weight, so a heavy one must end.
-            self.is_full |= history.bytes().saturating_sub(self.history_before) > HEAVY;
-        }
-    }
-
-    fn is_script(&self, step: &Step<&[u8]>) -> bool {
-        self.engine.is_some() && step.call().is_some_and(|call| call.is(SCRIPT))
     }
 
     /// Runs a step and appends its reply.
@@ -625,15 +402,6 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    /// Advances the clock after a script that has written, so that the next script gets a later
-    /// `TIME`. The clock is replicated state, so the leader must then log the request.
-    fn end_script(&mut self, writes: &[u8]) {
-        if self.cx.version >= cluster_version::V9_CORRECTIONS && !writes.is_empty() {
-            self.cx.keyspace.clock.advance(self.cx.at, self.cx.version);
-            self.are_changes_noticed = false;
-        }
-    }
-
     /// Runs one command.
     pub(super) fn call(&mut self, call: CallRef, seed: u64) -> Outcome {
         let result = budget::with_free_work(call.words.len(), || {
@@ -641,29 +409,11 @@ impl<'a> Executor<'a> {
             self.dispatch(call, seed)
         });
 
-        if self.began_by_freeing.is_none() && self.contents_before < u64::MAX {
-            let order = self.contents().cmp(&self.contents_before);
-            self.began_by_freeing = order.is_ne().then_some(order.is_lt());
-        }
-
-        if let Some(before) = self.budgeted_since {
-            budget::end_command(self.contents().saturating_sub(before));
-        }
+        self.note_first_change();
+        self.charge_growth();
 
         // Iterators end early when the budget is exceeded, so the result may be wrong.
         budget::check()?;
-        result
-    }
-
-    /// Runs a command only for its result. Replicas never run the command, so it must not affect
-    /// the quota check of the unit.
-    pub(super) fn call_and_undo(&mut self, call: CallRef) -> Outcome {
-        // A clone, because this may run within a savepoint.
-        let saved = self.save_with(self.cx.keyspace.clone());
-        let began_by_freeing = self.began_by_freeing;
-        let result = self.call(call, 0);
-        *self.cx.keyspace = self.restore(saved);
-        self.began_by_freeing = began_by_freeing;
         result
     }
 
@@ -676,7 +426,7 @@ impl<'a> Executor<'a> {
 
         let is_counted = !spec.is(WRITE) && self.cx.caller != Caller::Script;
         let counted = is_counted.then(|| spec.keys(words).count());
-        self.cx.uncounted.set(counted.unwrap_or(0));
+        self.cx.count_lookups(counted.unwrap_or(0));
         // A query on the event loop has small limits, and restarts on another thread if it exceeds
         // them. Failing on this estimate saves looking most keys up twice.
         if let Some(keys @ 2..) = counted.filter(|_| self.query.is_quick()) {
@@ -695,40 +445,9 @@ impl<'a> Executor<'a> {
 
     fn take_notices(&mut self) {
         self.cx.keyspace.take_notices(&mut self.notices);
-        if self.notices.len() > v5::MAX_NOTICES && self.budget.is_none() {
+        if self.notices.len() > v5::MAX_NOTICES && self.costs.budget.is_none() {
             self.notices = Vec::new();
             self.has_lost_notices = true;
-        }
-    }
-
-    fn save(&mut self) -> Saved {
-        let keyspace = self.cx.keyspace.save();
-        self.save_with(keyspace)
-    }
-
-    fn save_with<K>(&self, keyspace: K) -> Saved<K> {
-        Saved {
-            keyspace,
-            state: self.cx.state.clone(),
-            notices: self.notices.len(),
-            audited: self.audited.count(),
-        }
-    }
-
-    /// Restores all but the keyspace, and returns what was saved of that.
-    fn restore<K>(&mut self, saved: Saved<K>) -> K {
-        *self.cx.state = saved.state;
-        self.notices.truncate(saved.notices);
-        self.audited.undo_after(saved.audited);
-        saved.keyspace
-    }
-
-    fn finish(&mut self, saved: Saved, is_undone: bool) {
-        if is_undone {
-            let saved = self.restore(saved);
-            self.cx.keyspace.roll_back(saved);
-        } else {
-            self.cx.keyspace.commit(saved.keyspace);
         }
     }
 

@@ -383,7 +383,7 @@ impl Recorder<'_, '_> {
 /// error, some writes may have been made, and the caller must not keep them.
 pub(super) fn run(executor: &mut Executor, call: CallRef, seed: u64) -> Outcome<(Value, Vec<u8>)> {
     debug_assert!(call.spec.is(SCRIPT));
-    let mut engine = executor.engine.take().ok_or(SCRIPTS_OFF)?;
+    let mut engine = executor.evaluation.engine.take().ok_or(SCRIPTS_OFF)?;
     let room = engine.room.saturating_sub(engine.logged);
     let (trace, traced) = Trace::of(call).unzip();
     let call = traced.unwrap_or(call);
@@ -415,6 +415,6 @@ pub(super) fn run(executor: &mut Executor, call: CallRef, seed: u64) -> Outcome<
 
     engine.logged += bytes;
     engine.overtime = recorder.overtime;
-    recorder.executor.engine = Some(engine);
+    recorder.executor.evaluation.engine = Some(engine);
     Ok((result?, recorder.writes))
 }

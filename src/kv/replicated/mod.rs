@@ -605,7 +605,8 @@ impl StateMachine for Kv {
     }
 
     /// A query that is malformed or breaks a limit is answered however little `room` there is,
-    /// because the answer is one message.
+    /// because the answer is one message. A Redis request is a batch, whose short replies need no
+    /// room: its work is limited instead.
     fn query_within(&self, now_ms: u64, query: &Bytes, room: usize) -> Option<Reply> {
         let room = room.saturating_sub(REPLY_OVERHEAD);
         match Principal::read(query) {

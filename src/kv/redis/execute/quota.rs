@@ -1,17 +1,35 @@
 //! Holds a unit to the quota of each [share](Share) that it makes larger.
 
 use super::Executor;
-use super::estimate::Estimate;
+use super::estimate::{Estimate, moves_keys};
 use crate::kv::keyspace::evict;
 use crate::kv::keyspace::eviction::Eviction;
 use crate::kv::keyspace::shares::Share;
 use crate::kv::policy::quota::{ceiling, margin};
 use crate::kv::redis::context::Outcome;
+use crate::kv::redis::request::Job;
+use crate::kv::redis::table::GROW;
 use crate::users::DATABASES;
+
+/// How the current unit is checked.
+#[derive(Default)]
+pub(super) struct QuotaCheck {
+    /// The store's contents before the unit, in bytes; `None` if they are not checked.
+    contents_before: Option<u64>,
+    /// Whether the unit is checked against the quota's ceiling. That includes every unit whose
+    /// contents are checked.
+    checks_ceiling: bool,
+    /// Whether the first change of the contents in the unit has freed memory.
+    pub began_by_freeing: Option<bool>,
+    /// Empty unless the unit is checked, or may evict keys.
+    shares_before: Vec<Before>,
+    /// The length of the notices before the unit.
+    notices_before: usize,
+}
 
 /// A share before the current unit.
 #[derive(Clone, Copy)]
-pub(super) struct Before {
+struct Before {
     share: Share,
     usage: u64,
     contents: u64,
@@ -21,7 +39,37 @@ pub(super) struct Before {
 }
 
 impl Executor<'_> {
-    pub(super) fn may_exceed_quota(&self, estimate: &Estimate) -> bool {
+    /// Decides how the next unit is checked.
+    pub(super) fn choose_checks(&mut self, contents: bool, ceiling: bool) {
+        self.quota.contents_before = contents.then(|| self.contents());
+        self.quota.checks_ceiling = contents || ceiling;
+    }
+
+    /// [Chooses the checks](Self::choose_checks) of one step. Returns whether it has any.
+    pub(super) fn check_quota_of(&mut self, estimate: &Estimate) -> bool {
+        let contents = estimate.is_write && self.may_exceed_quota(estimate);
+        self.choose_checks(contents, !contents && self.may_exceed_ceiling(estimate));
+        self.quota.checks_ceiling
+    }
+
+    pub(super) fn check_quota_of_transaction(&mut self, job: &Job<&[u8]>) {
+        let may_grow = job.calls().any(|call| call.is(GROW))
+            || job.calls().count() < job.steps.len()
+            || self.cx.keyspace.reserved() > 0 && job.calls().any(moves_keys);
+        let is_exempt = |step| Estimate::of(step, self.cx.version).exempt_growth > 0;
+        self.choose_checks(may_grow, !may_grow && job.steps.iter().any(is_exempt));
+    }
+
+    /// Call after each command.
+    #[inline]
+    pub(super) fn note_first_change(&mut self) {
+        if let (None, Some(before)) = (self.quota.began_by_freeing, self.quota.contents_before) {
+            let order = self.contents().cmp(&before);
+            self.quota.began_by_freeing = order.is_ne().then_some(order.is_lt());
+        }
+    }
+
+    fn may_exceed_quota(&self, estimate: &Estimate) -> bool {
         let keyspace = &*self.cx.keyspace;
         let is_above = |share| {
             let limit = self.cx.usage_and_quota(share);
@@ -38,7 +86,7 @@ impl Executor<'_> {
             || estimate.growth > 0 && named.any(|number| is_above(keyspace.share_of(number)))
     }
 
-    pub(super) fn may_exceed_ceiling(&self, estimate: &Estimate) -> bool {
+    fn may_exceed_ceiling(&self, estimate: &Estimate) -> bool {
         let growth = estimate.growth.saturating_add(estimate.exempt_growth);
         let is_above = |number| {
             let limit = self.cx.usage_and_quota(self.cx.keyspace.share_of(number));
@@ -53,9 +101,10 @@ impl Executor<'_> {
     /// check, so `only_database` saves measuring the others.
     pub(super) fn measure_shares(&mut self, only_database: Option<u8>) {
         let keyspace = &*self.cx.keyspace;
-        self.shares_before.clear();
-        self.notices_before = self.notices.len();
-        if !self.checks_ceiling && !keyspace.evictions().any(Eviction::is_on) {
+        self.quota.began_by_freeing = None;
+        self.quota.shares_before.clear();
+        self.quota.notices_before = self.notices.len();
+        if !self.quota.checks_ceiling && !keyspace.evictions().any(Eviction::is_on) {
             return;
         }
 
@@ -68,16 +117,16 @@ impl Executor<'_> {
             is_sole,
         };
         match only_database {
-            Some(database) => self.shares_before.push(measure(keyspace.share_of(database))),
-            None => self.shares_before.extend(keyspace.shares().map(measure)),
+            Some(database) => self.quota.shares_before.push(measure(keyspace.share_of(database))),
+            None => self.quota.shares_before.extend(keyspace.shares().map(measure)),
         }
     }
 
     /// Evicts keys for a finished unit, or else checks the quota. Nothing is evicted halfway, which
     /// would differ between the evaluation of a script and the execution of its effects.
     pub(super) fn fit_into_quota(&mut self) -> Outcome<()> {
-        for place in 0..self.shares_before.len() {
-            let before = self.shares_before[place];
+        for place in 0..self.quota.shares_before.len() {
+            let before = self.quota.shares_before[place];
             if !self.make_room(before) {
                 self.check_quota(before, |_| 0)?;
                 self.check_ceiling(before)?;
@@ -99,7 +148,7 @@ impl Executor<'_> {
             return false;
         }
 
-        let write = evict::Write::new(before.usage, &self.notices[self.notices_before..]);
+        let write = evict::Write::new(before.usage, &self.notices[self.quota.notices_before..]);
         let may_stay = evict::make_room(self.cx.keyspace, self.cx.at, before.share, quota, &write);
         self.take_notices();
         may_stay
@@ -113,14 +162,17 @@ impl Executor<'_> {
     /// its job and record the result while producers are refused.
     fn check_quota(&self, before: Before, allows: impl FnOnce(u64) -> u64) -> Outcome<()> {
         let share = before.share;
-        let is_checked = self.contents_before < u64::MAX;
+        let is_checked = self.quota.contents_before.is_some();
         let Some((usage, quota)) = is_checked.then(|| self.cx.usage_and_quota(share)).flatten()
         else {
             return Ok(());
         };
 
         let is_within_margin = || self.cx.growth_left_in(share) > 0;
-        if self.began_by_freeing == Some(true) && !self.cx.is_v5_or_older() && is_within_margin() {
+        if self.quota.began_by_freeing == Some(true)
+            && !self.cx.is_v5_or_older()
+            && is_within_margin()
+        {
             return Ok(());
         }
 
@@ -134,7 +186,7 @@ impl Executor<'_> {
     /// Bounds whatever [`check_quota`](Self::check_quota) exempts, such as TTLs.
     fn check_ceiling(&self, before: Before) -> Outcome<()> {
         let share = before.share;
-        if self.checks_ceiling
+        if self.quota.checks_ceiling
             && let Some((usage, quota)) = self.cx.usage_and_quota(share)
             && self.cx.keyspace.exceeds_ceiling(share, quota, before.usage)
         {
@@ -145,7 +197,7 @@ impl Executor<'_> {
 
     /// Stops a transaction or a script halfway, before it allocates many times the quota.
     pub(in crate::kv::redis) fn check_margin(&self) -> Outcome<()> {
-        self.shares_before.iter().try_for_each(|before| {
+        self.quota.shares_before.iter().try_for_each(|before| {
             // Eviction can make room for a whole quota, but only when the unit has ended.
             self.check_quota(*before, |quota| if before.may_evict { quota } else { margin(quota) })
         })

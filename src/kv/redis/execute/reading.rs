@@ -7,13 +7,17 @@ use crate::kv::policy::budget::Exceeded;
 use crate::kv::redis::context::Overdue;
 use crate::kv::redis::request::Request;
 use crate::kv::redis::response::End;
-use crate::kv::redis::room::MAX_REPLY;
+use crate::kv::redis::room::{Charge, MAX_REPLY, Room};
 
 /// The work of a quick query, which is one with less room than [`MAX_REPLY`].
 const QUICK_WORK: u64 = 2_000_000;
 /// The work and the reply bytes of a brief query. Every write may have to wait for one.
 const BRIEF_WORK: u64 = 500_000;
 const BRIEF_ROOM: usize = FULL_REPLY;
+
+/// A reply of at most this fraction of a quick query's room takes none of it. A pipeline of short
+/// reads is thus limited by its work, and is not discarded halfway because its replies add up.
+const SHORT_REPLY: usize = 4;
 
 /// How a query is to be answered. With too little `room` for its reply, it gets no answer.
 #[derive(Clone, Copy)]
@@ -39,22 +43,59 @@ pub(in crate::kv) enum Read {
 /// The limits of the current request besides the budget.
 #[derive(Clone, Copy)]
 pub(super) struct Query {
-    /// The room for the replies of a unit, or for all those of a quick query.
-    pub room: usize,
-    pub is_brief: bool,
+    /// The room for the replies of a unit, or for all the long ones of a quick query.
+    room: usize,
+    /// The bytes of those so far.
+    long_replies: usize,
+    is_brief: bool,
+    has_met_limit: bool,
+    /// The part of the budget that the last unit has exceeded.
+    exceeded: Option<Exceeded>,
 }
 
 impl Query {
-    pub const UNLIMITED: Self = Self { room: MAX_REPLY, is_brief: false };
+    pub const UNLIMITED: Self = Self {
+        room: MAX_REPLY,
+        long_replies: 0,
+        is_brief: false,
+        has_met_limit: false,
+        exceeded: None,
+    };
 
-    pub fn is_quick(self) -> bool {
+    pub fn is_quick(&self) -> bool {
         self.room < MAX_REPLY
     }
 
+    pub fn is_brief(&self) -> bool {
+        self.is_brief
+    }
+
+    /// The room for the next unit.
+    pub fn room(&self, is_query: bool) -> Room {
+        if self.is_quick() {
+            let bytes = self.room.saturating_sub(self.long_replies);
+            return Room { bytes, charge: Charge::QuickQueryBytes };
+        }
+        Room { bytes: self.room, charge: if is_query { Charge::Bytes } else { Charge::Values } }
+    }
+
+    pub fn end_unit(&mut self, reply_len: usize, exceeded: Option<Exceeded>) {
+        self.exceeded = exceeded;
+        if reply_len > self.room / SHORT_REPLY {
+            self.long_replies += reply_len;
+        }
+    }
+
     /// The work that a quick query has left.
-    pub fn work_after(self, done: u64) -> u64 {
+    pub fn work_after(&self, done: u64) -> u64 {
         let max_work = if self.is_brief { BRIEF_WORK } else { QUICK_WORK };
         max_work.saturating_sub(done)
+    }
+
+    /// Whether a quick query should end with the replies that it has, before its next unit runs out
+    /// of work and discards them. A brief one keeps them anyway.
+    pub fn is_spent(&self, done: u64) -> bool {
+        self.is_quick() && !self.is_brief && self.work_after(done) < QUICK_WORK / 16
     }
 }
 
@@ -72,7 +113,7 @@ impl Executor<'_> {
                 if is_at_log_time {
                     overdue = Overdue::IsMissing;
                 }
-                if let Some(budget) = &mut self.budget {
+                if let Some(budget) = &mut self.costs.budget {
                     budget.memory /= parts;
                 }
             }
@@ -91,19 +132,24 @@ impl Executor<'_> {
 
         let can_get_more = match read {
             Read::Whole { .. } => self.query.is_quick(),
-            Read::Brief { room } => room < BRIEF_ROOM && self.exceeded.is_none(),
+            Read::Brief { room } => room < BRIEF_ROOM && self.query.exceeded.is_none(),
             Read::Locally { parts, .. } => {
-                parts > 1 && matches!(self.exceeded, Some(Exceeded::Memory(_)))
+                parts > 1 && matches!(self.query.exceeded, Some(Exceeded::Memory(_)))
             }
         };
-        (!self.has_met_limit || !can_get_more).then(|| self.out.into())
+        (!self.query.has_met_limit || !can_get_more).then(|| self.out.into())
     }
 
     /// Ends a brief query before the unit whose replies begin at `start`.
     pub(super) fn leave_out(&mut self, start: usize) -> End {
         self.out.truncate(start);
-        self.is_full = true;
-        self.has_met_limit = true;
+        self.end_at_limit();
         End::Stopped
+    }
+
+    /// Leaves the remaining commands for another request.
+    pub(super) fn end_at_limit(&mut self) {
+        self.is_full = true;
+        self.query.has_met_limit = true;
     }
 }

@@ -40,7 +40,7 @@ impl Executor<'_> {
         self.on_overdue(Overdue::IsMissing);
         self.begin(request.unix_us);
         self.seed = request.seed;
-        if let Some(budget) = &mut self.budget {
+        if let Some(budget) = &mut self.costs.budget {
             budget.work = budget.work.saturating_mul(WORK_FACTOR);
         }
 

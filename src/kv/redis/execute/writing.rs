@@ -10,7 +10,8 @@ use crate::users::{Range, Right};
 
 impl Executor<'_> {
     pub(super) fn run_write(&mut self, spec: &Spec, handler: Handler, words: &[&[u8]]) -> Outcome {
-        self.are_changes_noticed = self.are_changes_noticed && has_notices(spec, words);
+        let is_noticed = &mut self.evaluation.are_changes_noticed;
+        *is_noticed = *is_noticed && has_notices(spec, words);
         self.check_write(spec, words)?;
         if self.cx.overdue != Overdue::Impossible {
             spec.keys(words).try_for_each(|key| self.cx.expire(key))?;
