@@ -31,7 +31,7 @@ impl Args {
     }
 
     pub fn words(&self) -> Words<'_> {
-        self.first_words(usize::MAX)
+        Reader(&self.0).collect_words()
     }
 
     pub fn first_words(&self, count: usize) -> Words<'_> {

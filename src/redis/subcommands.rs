@@ -158,11 +158,17 @@ pub fn of(spec: &Spec) -> &'static [Subcommand] {
     &ALL[places(spec)]
 }
 
+#[inline]
 fn places(spec: &Spec) -> std::ops::Range<usize> {
     // Most commands begin with a key or count their keys, and so skip the search.
     if spec.syntax.starts_with("key") || matches!(spec.keys, Keys::Counted(_)) {
         return 0..0;
     }
+    search(spec)
+}
+
+#[inline(never)]
+fn search(spec: &Spec) -> std::ops::Range<usize> {
     let command_name = |subcommand: &Subcommand| subcommand.parts().0;
     let start = ALL.partition_point(|subcommand| command_name(subcommand) < spec.name);
     let own = ALL[start..].iter().take_while(|subcommand| command_name(subcommand) == spec.name);
@@ -170,6 +176,7 @@ fn places(spec: &Spec) -> std::ops::Range<usize> {
 }
 
 /// The index in [`ALL`] of the subcommand that a call names.
+#[inline]
 pub fn position(spec: &Spec, args: &[impl Word]) -> Option<usize> {
     let word = args.get(1)?;
     places(spec).find(|place| word.eq_ignore_ascii_case(ALL[*place].parts().1.as_bytes()))

@@ -160,6 +160,17 @@ impl<'a> Reader<'a> {
         (0..self.count().expect(VALID)).map(|_| self.string().expect(VALID))
     }
 
+    /// As [`words`](Self::words). `collect` would take twice as long.
+    #[inline]
+    pub fn collect_words(&mut self) -> Words<'a> {
+        let words = self.words();
+        let mut all = Words::with_capacity(words.len());
+        for word in words {
+            all.push(word);
+        }
+        all
+    }
+
     /// Reads a value whose strings share `source`, of which the input is a part.
     pub fn value(&mut self, source: &Bytes) -> Option<Value> {
         self.nested(source, MAX_DEPTH + 1)

@@ -109,7 +109,7 @@ impl Connection {
             && !self.backlog.is_empty()
         {
             let start = rest.0;
-            let words = rest.words().collect();
+            let words = rest.collect_words();
             let first = First { words, encoded: &start[..start.len() - rest.0.len()], backlog };
             if let Break(next) = self.gather_first(&first, confirmation.take(), gathered) {
                 return next;

@@ -129,7 +129,7 @@ impl<B: AsRef<[u8]>> EncodedCall<B> {
 
     #[inline]
     pub fn words(&self) -> Words<'_> {
-        Reader(self.encoded.as_ref()).words().collect()
+        Reader(self.encoded.as_ref()).collect_words()
     }
 
     /// The word after the name, which is mostly a key.
