@@ -247,12 +247,15 @@ enum HeaderError {
 /// line has not ended yet. As in Redis, one byte follows the carriage return, whichever it is.
 #[inline]
 fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, HeaderError> {
-    // Most lengths have one or two digits.
+    // Most lengths have up to three digits.
     let digit = |byte: &u8| i64::from(byte - b'0');
     match &bytes[start..] {
         [ones @ b'0'..=b'9', b'\r', _, ..] => Ok(Some((digit(ones), start + 3))),
         [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', _, ..] => {
             Ok(Some((10 * digit(tens) + digit(ones), start + 4)))
+        }
+        [hundreds @ b'1'..=b'9', tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', _, ..] => {
+            Ok(Some((100 * digit(hundreds) + 10 * digit(tens) + digit(ones), start + 5)))
         }
         line => long_number(line, start),
     }

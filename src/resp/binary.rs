@@ -161,7 +161,7 @@ impl<'a> Reader<'a> {
     }
 
     /// As [`words`](Self::words). `collect` would take twice as long.
-    #[inline]
+    #[inline(always)]
     pub fn collect_words(&mut self) -> Words<'a> {
         let words = self.words();
         let mut all = Words::with_capacity(words.len());

@@ -105,54 +105,20 @@ pub struct Table<H> {
     /// binary search would take longer than many commands.
     slots: Box<[u16; SLOTS]>,
     commands: Vec<(Spec, H)>,
-    /// That of each command's name.
-    fingerprints: Vec<Fingerprint>,
 }
 
 /// Several times the number of commands, so that most lookups take one probe.
 const SLOTS: usize = 2048;
 const FREE: u16 = u16::MAX;
 
-/// The first and the last bytes of a name in lowercase, which can be compared without a loop.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Fingerprint {
-    ends: [u64; 2],
-    len: usize,
-}
-
-impl Fingerprint {
-    /// The ends cover a name of up to this many bytes.
-    const COMPLETE: usize = 16;
-
-    #[inline]
-    fn of(name: &[u8]) -> Self {
-        let ends = if let Some((first, last)) = name.first_chunk().zip(name.last_chunk()) {
-            [first, last].map(|end| lowercase(u64::from_le_bytes(*end)))
-        } else if let Some((first, last)) = name.first_chunk().zip(name.last_chunk()) {
-            let [first, last] = [first, last].map(|end| u64::from(u32::from_le_bytes(*end)));
-            [lowercase(first << 32 | last), 0]
-        } else {
-            [lowercase(name.iter().fold(0, |all, byte| all << 8 | u64::from(*byte))), 0]
-        };
-        Self { ends, len: name.len() }
-    }
-
-    /// The slots at which to look for the name.
-    #[inline]
-    fn probes(self) -> impl Iterator<Item = usize> {
-        let hash = (self.ends[0] ^ self.ends[1] << 3).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        ((hash >> (64 - SLOTS.ilog2())) as usize..).map(|slot| slot % SLOTS)
-    }
-}
-
-/// Eight bytes in ASCII lowercase.
+/// The slots at which to look for a name, whatever its case.
 #[inline]
-fn lowercase(bytes: u64) -> u64 {
-    const ONES: u64 = u64::from_ne_bytes([1; 8]);
-    // The sum sets the high bit of each byte from `first` on, and carries into no other.
-    let from = |first: u8| (bytes & (0x7f * ONES)) + u64::from(0x80 - first) * ONES;
-    let is_upper = from(b'A') & !from(b'Z' + 1) & !bytes & (0x80 * ONES);
-    bytes | is_upper >> 2
+fn probes(name: &[u8]) -> impl Iterator<Item = usize> + use<> {
+    let letter = |place: usize| name.get(place).map_or(0, |byte| byte | 0x20);
+    // These letters and the length tell nearly all names apart, and need no loop.
+    let sample = [0, 1, name.len() / 2, name.len().wrapping_sub(1)].map(letter);
+    let hash = (u32::from_le_bytes(sample) ^ (name.len() as u32) << 5).wrapping_mul(0x9e37_79b1);
+    ((hash >> (32 - SLOTS.ilog2())) as usize..).map(|slot| slot % SLOTS)
 }
 
 impl<H: Copy> Table<H> {
@@ -168,32 +134,27 @@ impl<H: Copy> Table<H> {
         }
         commands.sort_by_key(|(spec, _)| spec.name);
 
-        let names = commands.iter().map(|(spec, _)| spec.name.as_bytes());
-        let fingerprints: Vec<_> = names.map(Fingerprint::of).collect();
         let mut slots = Box::new([FREE; SLOTS]);
         for (place, (spec, _)) in commands.iter_mut().enumerate() {
             spec.place = place;
-            let slot = fingerprints[place].probes().find(|slot| slots[*slot] == FREE);
+            let slot = probes(spec.name.as_bytes()).find(|slot| slots[*slot] == FREE);
             slots[slot.expect("there are more slots than commands")] = place as u16;
         }
-        Self { slots, commands, fingerprints }
+        Self { slots, commands }
     }
 
     /// Looks up a command, ignoring case.
     #[inline]
     pub fn get(&self, name: &[u8]) -> Option<(&Spec, H)> {
-        let wanted = Fingerprint::of(name);
-        for slot in wanted.probes() {
-            let place = usize::from(self.slots[slot]);
-            if *self.fingerprints.get(place)? == wanted {
-                let (spec, handler) = &self.commands[place];
-                let is_complete = name.len() <= Fingerprint::COMPLETE;
-                if is_complete || spec.name.as_bytes().eq_ignore_ascii_case(name) {
-                    return Some((spec, *handler));
-                }
-            }
-        }
-        None
+        // The table's names are in lowercase already.
+        let is_named = |own: &[u8]| {
+            own.len() == name.len()
+                && own.iter().zip(name).all(|(own, byte)| *own == byte.to_ascii_lowercase())
+        };
+        probes(name)
+            .map_while(|slot| self.commands.get(usize::from(self.slots[slot])))
+            .find(|(spec, _)| is_named(spec.name.as_bytes()))
+            .map(|(spec, handler)| (spec, *handler))
     }
 
     /// The handler of one of this table's commands.
