@@ -380,7 +380,7 @@ impl Packed {
         let mut tree = self;
         while let Some(Node::Branch(children)) = &tree.node {
             let place = children[1..].partition_point(|child| match child.head.cmp(&wanted) {
-                Ordering::Equal => child.entry_at(0).is_some_and(|(first, _)| first <= key),
+                Ordering::Equal => child.first_key() <= key,
                 order => order.is_lt(),
             });
             before += children[..place].iter().map(|child| child.len).sum::<usize>();
@@ -389,6 +389,16 @@ impl Packed {
 
         let (place, value) = locate_in_leaf(tree.leaf_bytes(), key);
         (Place { rank: before + place.rank, ..place }, value)
+    }
+
+    /// Cheaper than a search by rank, for the many keys of a stream that share their [`head`].
+    #[inline]
+    fn first_key(&self) -> &[u8] {
+        let mut tree = self;
+        while let Some(Node::Branch(children)) = &tree.node {
+            tree = &children[0];
+        }
+        Entries(Reader(tree.leaf_bytes())).next().unwrap_or_default().0
     }
 
     /// Empty unless this is a leaf.
