@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(5);
 
 /// The node's status, and the header at its revision.
 pub(super) fn overview(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
-    let node = caller.server.context.api.overview().status;
+    let node = caller.server.context.api.status();
     let header = caller.server.headers.at(node.applied);
     (node, Some(header))
 }

@@ -57,7 +57,7 @@ struct Gateway {
 impl Gateway {
     /// Why `/health` fails, in etcd's words.
     fn failed_check(&self, request: &Request) -> Option<&'static str> {
-        let is_full = || cluster::is_full(&self.server.context.api.overview().status);
+        let is_full = || cluster::is_full(&self.server.context.api.status());
         if !request.has_parameter("exclude=NOSPACE") && is_full() {
             Some("ALARM NOSPACE")
         } else if request.has_parameter("serializable=true") {

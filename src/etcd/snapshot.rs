@@ -60,7 +60,7 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
 
 /// Sends a snapshot that includes `revision`.
 fn send(caller: &Caller, revision: Revision) -> Result<(), Status> {
-    let node = || caller.server.context.api.overview().status;
+    let node = || caller.server.context.api.status();
     wait(caller, || (node().applied >= revision).then_some(()), || false)?;
 
     let Answer::Snapshot { up_to, .. } = ask(caller, Ask::Snapshot)? else {

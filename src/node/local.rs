@@ -18,6 +18,7 @@ use crate::net::{
 };
 use crate::raft::{Index, NodeId, Raft, RoleName};
 use crate::users::{ConnectionIdentity, Users};
+use crate::wire::client::Status;
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -45,6 +46,12 @@ impl<S: StateMachine> NodeApi for Api<S> {
         let mut overview = status::overview(&self.shared, self.clients.get());
         self.clients.add_gauges(&mut overview.status);
         overview
+    }
+
+    fn status(&self) -> Status {
+        let mut status = status::without_stages(&self.shared);
+        self.clients.add_gauges(&mut status);
+        status
     }
 
     fn users(&self) -> Users {

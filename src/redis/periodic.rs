@@ -18,7 +18,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The body of the thread.
 pub fn run(server: &Server) {
-    let status = || server.context.api.overview().status;
+    let status = || server.context.api.status();
     let mut sampled_at = Instant::now();
     let mut totals = Traffic::default();
     let mut busy = HashMap::new();

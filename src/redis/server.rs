@@ -83,7 +83,7 @@ impl Server {
 
     /// Assigns an id to a new connection and adds it to the client list.
     pub fn register(&self, conn: ConnectionHandle) -> Arc<ClientInfo> {
-        let base = self.id_base.get_or_init(|| id_base(self.context.api.overview().status.id));
+        let base = self.id_base.get_or_init(|| id_base(self.context.api.status().id));
         let id = base + self.last_client_id.fetch_add(1, Ordering::Relaxed) + 1;
         let info = Arc::new(ClientInfo::new(id, conn));
         self.clients.lock().insert(id, info.clone());

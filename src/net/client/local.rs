@@ -13,6 +13,7 @@ use crate::net::stats::{Overview, Times};
 use crate::net::{ConfirmTimeout, LoginCallback};
 use crate::raft::{Index, NodeId, Term};
 use crate::users::{ConnectionIdentity, Users};
+use crate::wire::client::Status;
 
 /// Receives a copy of the machine's events, and the applied index. Must not block.
 pub(crate) type OnEvents = Box<dyn FnOnce(Index, Box<dyn Any + Send>) + Send>;
@@ -39,6 +40,10 @@ pub(crate) trait NodeApi: Send + Sync {
     fn wake(&self);
     /// The node's status and metrics.
     fn overview(&self) -> Overview;
+    /// The status, perhaps without the stages. This is much cheaper than the overview.
+    fn status(&self) -> Status {
+        self.overview().status
+    }
 
     // The state machine.
 

@@ -24,11 +24,15 @@ pub(crate) fn leader_elsewhere<S: StateMachine>(shared: &Shared<S>) -> Option<St
 
 /// Implements [`Shared::status`].
 pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
+    Status { stages: shared.stages.recent(), ..without_stages(shared) }
+}
+
+/// Summing up the histograms of the stages takes longer than all the rest.
+pub(crate) fn without_stages<S: StateMachine>(shared: &Shared<S>) -> Status {
     let mut gauges = shared.execution.gauges();
     if let Some(backups) = *shared.backup_status.lock() {
         gauges.extend(backups.gauges());
     }
-    let stages = shared.stages.recent();
     let history = &shared.history;
     let verification = shared.verification.gauges();
     let health = shared.membership.health.lock().clone();
@@ -91,7 +95,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
         } else {
             0
         },
-        stages,
+        stages: Vec::new(),
         access: AccessStatus {
             is_open: access::is_open(shared),
             certificate_left_s: shared.config.tls.as_ref().and_then(|tls| tls.left_s()),

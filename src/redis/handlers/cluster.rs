@@ -319,7 +319,7 @@ fn wait_for_copies(
     let server = client.server.clone();
     let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms.cast_unsigned()));
     Plan::handoff(move |responder| {
-        let status = server.context.api.overview().status;
+        let status = server.context.api.status();
         let voters = status.members.len().saturating_sub(status.learners.len());
         server.waits.add(Wait {
             responder,

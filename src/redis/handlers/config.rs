@@ -153,7 +153,7 @@ impl Setting {
 }
 
 fn gauge(server: &Server, name: &str) -> String {
-    let status = server.context.api.overview().status;
+    let status = server.context.api.status();
     status.gauge(name).unwrap_or(0).to_string()
 }
 

@@ -59,7 +59,7 @@ const STORE_COUNTERS: [&str; 2] = ["expired_keys", "evicted_keys"];
 
 /// `CONFIG RESETSTAT`
 pub fn reset(server: &Server) {
-    let status = server.context.api.overview().status;
+    let status = server.context.api.status();
     let baselines = STORE_COUNTERS.map(|name| (name, status.gauge(name).unwrap_or(0)));
     server.records.stats.reset(baselines.into());
     server.upkeep.reset_peak_memory();

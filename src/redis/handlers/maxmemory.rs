@@ -49,7 +49,7 @@ pub fn check_policy(value: &[u8]) -> Result<Pair, String> {
 
 /// The policy as this node last applied it.
 pub fn policy(server: &Server) -> String {
-    let gauge = server.context.api.overview().status.gauge(Policy::GAUGE);
+    let gauge = server.context.api.status().gauge(Policy::GAUGE);
     Policy::from_gauge(gauge).name().into()
 }
 

@@ -67,7 +67,7 @@ pub fn human(bytes: u64) -> String {
 
 /// `MEMORY STATS`
 pub fn stats(client: &mut ClientState, _: &[Bytes]) -> Plan {
-    let status = client.server.context.api.overview().status;
+    let status = client.server.context.api.status();
     let usage = Usage::of(&client.server, &status);
 
     let is_key_count = |name: &str| {
@@ -97,7 +97,7 @@ pub fn stats(client: &mut ClientState, _: &[Bytes]) -> Plan {
 
 /// `MEMORY DOCTOR`
 pub fn doctor(client: &mut ClientState, _: &[Bytes]) -> Plan {
-    let usage = Usage::of(&client.server, &client.server.context.api.overview().status);
+    let usage = Usage::of(&client.server, &client.server.context.api.status());
     let share = match usage.quota {
         0 => "and has no quota".into(),
         quota => {

@@ -35,7 +35,7 @@ pub fn compact(client: &mut ClientState, _: &[Bytes]) -> Plan {
 
 /// `LASTSAVE`
 pub fn last_save(client: &mut ClientState, _: &[Bytes]) -> Plan {
-    let status = client.server.context.api.overview().status;
+    let status = client.server.context.api.status();
     Value::Int(client.server.saves.last_save_s(&status)).into()
 }
 

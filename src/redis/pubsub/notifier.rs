@@ -265,7 +265,7 @@ fn announce(
         return;
     }
 
-    for text in leader.update(&context.api.overview().status) {
+    for text in leader.update(&context.api.status()) {
         let mut message = Message::new(vec![
             Value::text("message"),
             Value::Bulk(name.1.clone()),
