@@ -68,7 +68,6 @@ struct Sent {
     began: Duration,
 }
 
-#[expect(clippy::large_enum_variant, reason = "its task is boxed")]
 enum Sink {
     /// Gets the replies of a batch as they come.
     Client(Responder),

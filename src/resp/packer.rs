@@ -132,14 +132,14 @@ impl Packer {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
 
     use super::*;
     use crate::resp::Version;
 
-    fn value() -> impl Strategy<Value = Value> {
+    pub fn value() -> impl Strategy<Value = Value> {
         let len = prop_oneof![9 => 0..12_usize, 1 => 90..1100_usize];
         let scalar = prop_oneof![
             len.prop_map(|len| Value::text("x".repeat(len))),

@@ -71,7 +71,7 @@ impl Values {
         })
     }
 
-    /// The items of the value at this position, if that is an array.
+    /// The items of one of these values, if that is an array.
     pub fn items_of(&self, value: Reader) -> Option<Self> {
         let mut items = value;
         let (_, len) = items.head().filter(|(shape, _)| *shape == Shape::Array)?;
@@ -131,5 +131,66 @@ impl Values {
         }
         bytes.extend_from_slice(rest.0);
         Self { bytes: bytes.into(), len: 1, may_have_errors: false }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::resp::binary::MAX_DEPTH;
+    use crate::resp::packer::tests::value;
+
+    /// As the store sends them.
+    fn received(values: &[Value]) -> Values {
+        let response = Bytes::from([&Values::of(values).bytes[..], &[0]].concat());
+        Values::read(&mut Reader(&response), &response).unwrap()
+    }
+
+    fn assert_alike(found: &Values, expected: &[Value]) {
+        for version in [Version::Two, Version::Three] {
+            let (mut translated, mut written) = (Vec::new(), Vec::new());
+            found.write(version, &mut translated);
+            expected.iter().for_each(|value| value.write(version, &mut written));
+            assert_eq!(translated, written);
+        }
+        let errors = expected.iter().enumerate();
+        let errors = errors.filter_map(|(place, value)| Some((place, value.error_text()?.into())));
+        assert_eq!(Vec::from_iter(found.errors()), Vec::from_iter(errors));
+    }
+
+    proptest! {
+        #[test]
+        fn encoded_replies_behave_as_decoded_ones(
+            parts in vec(vec(value(), 0..4), 0..4),
+            other in value(),
+            place in 0..12_usize,
+        ) {
+            let mut all = parts.concat();
+            let mut values = Values::default();
+            parts.iter().for_each(|part| values.append(received(part)));
+            assert_alike(&values, &all);
+            prop_assert_eq!(&values.decode(), &all);
+
+            let place = place.min(all.len());
+            let mut first = values.clone();
+            first.truncate(place);
+            assert_alike(&first, &all[..place]);
+
+            let array = values.into_array(&[(place, other.clone()), (place, Value::OK)]);
+            all.splice(place..place, [other, Value::OK]);
+            assert_alike(&array.items_of(array.reader()).unwrap(), &all);
+            assert_alike(&array, &[Value::Array(all)]);
+        }
+    }
+
+    #[test]
+    fn the_deepest_reply_fits_into_that_of_exec() {
+        let deepest = (0..=MAX_DEPTH).fold(Value::Null, |inner, _| Value::Array(vec![inner]));
+        let array = received(std::slice::from_ref(&deepest)).into_array(&[]);
+        assert_eq!(array.iter().count(), 1);
+        assert_alike(&array, &[Value::Array(vec![deepest])]);
     }
 }

@@ -1,5 +1,5 @@
-//! Bounds the memory of parsed commands that wait for the cluster. A short word takes 50 times its
-//! input, so the limits on input do not.
+//! Bounds the memory of parsed commands that wait for the cluster. A short command takes ten times
+//! its input, and a short word of a handler more, so the limits on input do not.
 //!
 //! While the budget is used up, connections parse only a few words at a time, and a longer command
 //! waits unparsed. No connection is closed: that would not free its command.
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::memory::{Claim, Pool};
 use crate::net::ReadPause;
 
-/// The memory of a parsed word, besides its text.
+/// An upper bound on the memory of a parsed word, besides its text.
 const WORD_BYTES: usize = 100;
 
 /// Up to this many words of a connection are not counted, and never wait.

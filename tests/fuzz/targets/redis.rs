@@ -26,8 +26,11 @@ pub fn commands(data: &[u8]) {
     }
 }
 
+/// The length of a command in bytes, and its words.
+type Parsed = (usize, Vec<Vec<u8>>);
+
 /// The commands, if the bytes have come up to each of these places in turn.
-fn parse(data: &[u8], ends: &[usize]) -> (Vec<(usize, Vec<Vec<u8>>)>, Option<ProtocolError>) {
+fn parse(data: &[u8], ends: &[usize]) -> (Vec<Parsed>, Option<ProtocolError>) {
     let (mut parser, mut start, mut all) = (Parser::default(), 0, Vec::new());
     for end in ends {
         loop {

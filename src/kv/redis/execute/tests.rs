@@ -1,7 +1,8 @@
-//! Requests that no front end of this release builds, but a native client could.
+//! Requests at the limits of the executor. Most are built by no front end of this release, but a
+//! native client could send them.
 
 use super::*;
-use crate::kv::redis::request::Call;
+use crate::kv::redis::request::{self, Call};
 use crate::kv::redis::response::{self, JobResult};
 use crate::kv::store::EXPIRED_AT_ONCE;
 use crate::kv::{Command, Kv, SessionSeq};
@@ -93,5 +94,31 @@ fn overdue_fields_do_not_abort_a_transaction_that_watches_only_for_deletion() {
             left_ms: Some(u64::MAX),
         }]);
         assert_eq!(submit(2, 10, job), expected);
+    }
+}
+
+#[test]
+fn a_quick_query_keeps_any_number_of_short_replies_but_no_long_one() {
+    const ROOM: usize = 16 << 10;
+    let mut kv = Kv::new(Limits::default());
+    let at = |index| At { index, time_ms: 0 };
+    kv.apply(at(1), &Command::Raise { cluster_version: cluster_version::NEWEST }.to_bytes());
+    kv.apply(at(2), &Command::OpenSession.to_bytes());
+    let body = |job| Request { unix_us: 0, seed: 0, jobs: vec![job] }.encode();
+
+    for (seq, (len, count)) in (1..).zip([(128, 256), (1000, 256), (10, 50_000), (5000, 32)]) {
+        let set = Job::single(0, vec!["set".into(), "k".into(), vec![b'v'; len].into()]);
+        let numbers = SessionSeq { session: 2, seq, lowest_unanswered: seq };
+        kv.apply(at(2 + seq), &numbers.command(&body(set)));
+
+        let get = Call { database: 0, words: vec!["get".into(), "k".into()] };
+        let query = request::query(&body(Job::of(Mode::Pipeline, vec![get; count])));
+        let reply = kv.query_within(0, &query, ROOM);
+        let answered = reply.map(|reply| response::decode(&reply).unwrap()[0].replies.len());
+        match (len, count) {
+            (5000, _) => assert_eq!(answered, None, "long replies are left to another thread"),
+            (_, 50_000) => assert!(matches!(answered, Some(1000..10_000)), "work is not limited"),
+            _ => assert_eq!(answered, Some(count), "short replies were discarded"),
+        }
     }
 }
