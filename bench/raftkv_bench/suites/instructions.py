@@ -51,7 +51,11 @@ class Counted(Raftkv):
         callgrind = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={self.profile(node)}"]
         callgrind += [f"--toggle-collect={name}" for name in TIMERS]
         # A toggle turns collection off at the start, unless this option follows it.
-        callgrind += ["--collect-atstart=yes", "--instr-atstart=no", f"--vgdb-prefix={self.data}/vgdb"]
+        callgrind += [
+            "--collect-atstart=yes",
+            "--instr-atstart=no",
+            f"--vgdb-prefix={self.data}/vgdb",
+        ]
         return [builds.c_program("without_auxv"), *callgrind, *super().server_command(node)]
 
     def control(self, command: str) -> None:
