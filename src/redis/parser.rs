@@ -7,12 +7,13 @@
 
 use std::ops::Range;
 
+use crate::resp::binary::write_number;
 use crate::resp::number::integer;
 
 /// The maximum argument count. It exceeds every command's own limit, which gives a clearer error.
 const MAX_WORDS: i64 = 3 << 20;
 /// Byte limit on an inline command or a length header.
-const MAX_LINE: usize = 64 << 10;
+pub const MAX_LINE: usize = 64 << 10;
 /// Byte limits on an argument and on a whole command.
 pub const MAX_ARGUMENT: usize = 32 << 20;
 const MAX_COMMAND: usize = 256 << 20;
@@ -107,12 +108,34 @@ impl Parser {
         })
     }
 
-    /// Frees the memory that a long command has needed, unless it is incomplete.
+    /// Frees the memory that earlier commands have needed.
     pub fn shrink(&mut self) {
-        if self.array.is_none() && self.places.capacity() > IDLE_WORDS {
-            self.places = Vec::new();
+        if self.array.is_none() {
+            self.places.clear();
         }
+        // An incomplete command keeps the room that its own words have grown.
+        self.places.shrink_to(IDLE_WORDS.max(2 * self.places.len()));
         self.unescaped = Vec::new();
+    }
+
+    /// Turns the array that was found last into its [encoding](crate::resp::binary::put_words),
+    /// which is always shorter. A copy of a large one would stall the event loop.
+    pub fn encode_in_place(&self, mut array: Vec<u8>) -> Vec<u8> {
+        let put_number = |array: &mut [u8], len: &mut usize, number: usize| {
+            write_number(number as u64, |byte| {
+                array[*len] = byte;
+                *len += 1;
+            });
+        };
+        let mut len = 0;
+        put_number(&mut array, &mut len, self.places.len());
+        for place in &self.places {
+            put_number(&mut array, &mut len, place.len());
+            array.copy_within(place.clone(), len);
+            len += place.len();
+        }
+        array.truncate(len);
+        array
     }
 
     /// Parses the command at the start of `bytes`. After `None`, call again with the same bytes

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::word_budget::{FEW_WORDS, WordBudget};
 use crate::net::{LARGE_REQUEST, ReadBuffer};
 use crate::redis::args::Args;
-use crate::redis::parser::{Parser, ProtocolError};
+use crate::redis::parser::{MAX_LINE, Parser, ProtocolError};
 use crate::resp::binary::put_words;
 
 /// The parser stops after this many bytes, until the parsed commands have run. A blocked command
@@ -68,11 +68,10 @@ impl Backlog {
         let mut encoded = Vec::new();
         let mut consumed = 0;
         let mut words = 0;
-        let mut is_large = false;
         let mut is_used_up = None;
         let mut needs_room = false;
 
-        while self.len < max_commands && (self.len == 0 || consumed < MAX_BYTES) && !is_large {
+        while self.len < max_commands && (self.len == 0 || consumed < MAX_BYTES) {
             let command = match self.parser.next(&bytes[consumed..]) {
                 Ok(Some(command)) => command,
                 Err(error) if self.len == 0 => return Err(error),
@@ -86,10 +85,12 @@ impl Backlog {
                 if self.len > 0 {
                     break;
                 }
-                is_large = true;
-            } else if words + count > FEW_WORDS
-                && *is_used_up.get_or_insert_with(|| budget.is_used_up())
-            {
+                let len = command.len;
+                input.consume(consumed);
+                self.fill_with_large(input.take(len));
+                return Ok(Filled { consumed: consumed + len, needs_room: false });
+            }
+            if words + count > FEW_WORDS && *is_used_up.get_or_insert_with(|| budget.is_used_up()) {
                 needs_room = self.len == 0;
                 break;
             }
@@ -109,14 +110,21 @@ impl Backlog {
 
         // The first command may have got a permit on too high an estimate of its length. The later
         // ones would keep that for as long as they wait.
-        if consumed > 0 && !is_large {
+        if consumed > 0 {
             drop(input.take_permit());
         }
         input.discard(consumed);
         self.parser.shrink();
-        self.words = if is_large { 0 } else { words };
+        self.words = words;
         self.memory = encoded.capacity();
         self.encoded = encoded.into();
         Ok(Filled { consumed, needs_room })
+    }
+
+    fn fill_with_large(&mut self, command: Bytes) {
+        const { assert!(MAX_LINE <= LARGE_REQUEST, "a large command is an array") };
+        (self.len, self.words, self.memory) = (1, 0, command.len());
+        self.encoded = self.parser.encode_in_place(command.into()).into();
+        self.parser.shrink();
     }
 }

@@ -113,7 +113,37 @@ fn numbers_are_read_as_redis_reads_them() {
     }
 }
 
+#[test]
+fn an_incomplete_command_does_not_keep_the_memory_of_a_longer_one() {
+    let mut parser = Parser::default();
+    let line = [&b"a ".repeat(30_000)[..], b"\n"].concat();
+    assert!(parser.next(&line).unwrap().is_some());
+    assert!(parser.next(b"*2\r\n$1\r\na\r\n").unwrap().is_none());
+    parser.shrink();
+    assert!(parser.places.capacity() <= IDLE_WORDS);
+    let found = parser.next(b"*2\r\n$1\r\na\r\n$1\r\nb\r\n").unwrap().unwrap();
+    assert!(found.words().eq([b"a", b"b"]));
+}
+
 proptest! {
+    #[test]
+    fn an_array_has_the_same_encoding_in_place(
+        lengths in prop::collection::vec(prop_oneof![0..3usize, 125..130usize], 1..140),
+    ) {
+        let word = |(place, len): (usize, &usize)| (place..place + len).map(|n| n as u8).collect();
+        let words: Vec<Vec<u8>> = lengths.iter().enumerate().map(word).collect();
+        let mut array = format!("*{}\r\n", words.len()).into_bytes();
+        for word in &words {
+            array.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+        }
+        let mut expected = Vec::new();
+        crate::resp::binary::put_words(&mut expected, words.iter().map(Vec::as_slice));
+
+        let mut parser = Parser::default();
+        prop_assert!(parser.next(&array).unwrap().is_some());
+        prop_assert_eq!(parser.encode_in_place(array), expected);
+    }
+
     #[test]
     fn parsing_is_independent_of_how_the_input_is_split(
         commands in prop::collection::vec(
