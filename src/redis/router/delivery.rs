@@ -214,8 +214,9 @@ impl Router {
                     all.append(result.replies);
                     return then(Ok(JobResult { replies: all, ..result }.decode()), replies);
                 }
-                Sink::Client(_) if result.end == End::Committed => {
-                    values.append(mem::take(&mut task.exec).commit(result.replies));
+                Sink::Client(ref responder) if result.end == End::Committed => {
+                    let exec = mem::take(&mut task.exec);
+                    values.append(exec.commit(result.replies, responder.version()));
                 }
                 Sink::Client(ref responder) if result.end == End::Aborted => {
                     task.exec.abort(responder.client());
@@ -233,7 +234,7 @@ impl Router {
     }
 
     /// Makes the next attempt of a read follow a log entry, at whose time overdue keys are missing.
-    fn prepare_expiry(&self, task: &mut Box<Task>) {
+    fn prepare_expiry(&self, task: &mut Task) {
         // Every replica would run a logged read.
         if task.needs(task.load()) & SLOW != 0 && self.forwarder.node().is_some() {
             task.local = Some(LocalRead::AfterWrite);

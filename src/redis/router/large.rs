@@ -152,7 +152,7 @@ impl Router {
     /// replies precede those of the result.
     pub(super) fn must_stream(
         &self,
-        task: &mut Box<Task>,
+        task: &mut Task,
         result: &JobResult<Values>,
         unsent: usize,
     ) -> bool {
