@@ -10,6 +10,9 @@ const MAX_PARTS: usize = 100_000;
 /// An uploaded request may have one word, and one part, for this many bytes of the budget's memory.
 const MEMORY_PER_WORD: u64 = 32;
 const MEMORY_PER_PART: u64 = 100;
+/// Few requests have more jobs.
+const MANY_JOBS: usize = 8192;
+const MIN_JOB_BYTES: usize = 2;
 
 /// Returns a part of a body as `Bytes`.
 type Own<'a> = &'a dyn Fn(&[u8]) -> Bytes;
@@ -53,6 +56,10 @@ impl<'a> Body<'a> {
     fn decode_with(mut self, own: Own) -> Option<Request<&'a [u8]>> {
         let mut jobs = Vec::new();
         while !self.input.0.is_empty() {
+            if jobs.len() == MANY_JOBS {
+                // Doubling could take twice the memory that the limit on parts stands for.
+                jobs.reserve_exact(self.parts_left.min(self.input.0.len() / MIN_JOB_BYTES));
+            }
             jobs.push(self.job(own)?);
         }
         Some(Request { unix_us: self.unix_us, seed: self.seed, jobs })
@@ -98,5 +105,20 @@ impl<'a> Body<'a> {
             });
         }
         Some(Job { mode, steps })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_most_jobs_of_an_upload_take_about_its_memory() {
+        for memory in [1_000_000, 1_700_000, 3_300_000] {
+            let body = vec![0; 3 + MIN_JOB_BYTES * (memory / MEMORY_PER_PART) as usize];
+            let jobs = Body::open_uploaded(&body, memory).unwrap().decode().unwrap().jobs;
+            let taken = jobs.capacity() * size_of_val(&jobs[0]);
+            assert!(taken as u64 <= memory + memory / 10, "{taken} bytes of {memory}");
+        }
     }
 }
