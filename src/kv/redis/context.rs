@@ -148,7 +148,7 @@ pub(super) struct Context<'a> {
     /// its cursor's key on every replica.
     pub script_cursor: Option<Cell<Option<ScanCursor>>>,
 
-    // The current command.
+    // The current job, unit and command.
     pub database: u8,
     pub caller: Caller,
     pub room: Room,

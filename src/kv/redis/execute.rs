@@ -3,7 +3,7 @@
 //! Limits, the quota and rollback apply per [`unit`]: one command, one script or one transaction. A
 //! client that exceeds a limit therefore never fails another client's command.
 //!
-//! The [`Executor`] has the response so far. The state of each rule is private to that rule's file:
+//! The [`Executor`] has the response so far. Each rule has its own state and file:
 //! [`unit`] for the budget, [`quota`], [`reading`] for the limits of a query, and [`evaluation`].
 
 mod estimate;

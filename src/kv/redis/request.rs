@@ -11,7 +11,7 @@
 //! | step | a call, or 255 and a script's [`Effects`] as a string |
 //! | call | the database, the number of words, the words |
 //!
-//! A larger request than these limits allow is [uploaded](super::upload) in parts.
+//! A request beyond the limits of [`Body`] is [uploaded](super::upload) in parts.
 
 mod body;
 mod call;

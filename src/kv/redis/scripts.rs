@@ -65,7 +65,7 @@ pub fn keys_and_arguments<B: AsRef<[u8]>>(words: &[B]) -> Result<(&[B], &[B]), V
 
 /// Looks up a script's call for the store. The error is the reply to a call that needs no keys, or
 /// that scripts may not make.
-pub fn admit(
+fn admit(
     words: &[&[u8]],
     selected: &mut u8,
     unix_us: u64,

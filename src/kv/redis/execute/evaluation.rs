@@ -12,7 +12,7 @@ use crate::kv::redis::table::SCRIPT;
 /// The result of [`Executor::evaluate`].
 pub(in crate::kv) struct Run {
     pub response: Vec<u8>,
-    /// See [`Traits::is_costly`](super::request::Traits::is_costly).
+    /// See [`Traits::is_costly`](crate::kv::redis::request::Traits::is_costly).
     pub is_costly: bool,
     /// Whether the jobs may have changed the state.
     pub has_effects: bool,

@@ -19,7 +19,7 @@ const BRIEF_ROOM: usize = FULL_REPLY;
 /// reads is thus limited by its work, and is not discarded halfway because its replies add up.
 const SHORT_REPLY: usize = 4;
 
-/// How a query is to be answered. With too little `room` for its reply, it gets no answer.
+/// How a query is to be answered. With too little `room` for its long replies, it gets no answer.
 #[derive(Clone, Copy)]
 pub(in crate::kv) enum Read {
     Whole {

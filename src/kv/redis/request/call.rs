@@ -122,7 +122,7 @@ impl<B: AsRef<[u8]>> EncodedCall<B> {
         self.word_count as usize
     }
 
-    /// An upper bound on the size of its encoding.
+    /// As [`Call::size`].
     pub fn size(&self) -> usize {
         self.size
     }
