@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: 60
     env:
       # The rust-version of Cargo.toml. A newer Clippy would add warnings to unrelated changes.
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal -c rustfmt,clippy

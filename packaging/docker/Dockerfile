@@ -1,5 +1,5 @@
 # From the repository's root: docker build -f packaging/docker/Dockerfile -t raftkv:0.10.0 .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN cargo build --locked --release --bin kvnode --bin kvcli

@@ -8,7 +8,7 @@
 # usage: scripts/checks/browser.sh [FOLDER]
 #
 # FOLDER gets the pictures; without one they are removed again. It is no part of scripts/test.sh,
-# because Chromium is large. Needs: apt-get install nodejs chromium libnss3-tools openssl
+# because Chromium is large. Needs Node.js 26, and: apt-get install chromium libnss3-tools openssl
 #
 #   RAFTKV_BROWSER_SECONDS  how long the page is open before the first picture (5)
 #   RAFTKV_BIN_DIR          a folder with kvnode and kvcli to use, instead of building them
@@ -97,7 +97,7 @@ main() {
     fi
     need_number RAFTKV_BROWSER_SECONDS "$RAFTKV_BROWSER_SECONDS" 1 3600
     command -v chromium >/dev/null || die "this needs chromium: apt-get install chromium"
-    command -v node >/dev/null || die "this needs node: apt-get install nodejs"
+    command -v node >/dev/null || die "this needs Node.js 26"
     command -v certutil >/dev/null || die "this needs certutil: apt-get install libnss3-tools"
     command -v openssl >/dev/null || die "this needs openssl: apt-get install openssl"
     find_binaries

@@ -35,7 +35,7 @@ rm -f "$example"/*.js
 cp examples/job_queue/{*.js,package.json} "$example"
 npm install --silent --no-audit --prefer-offline --prefix "$example"
 (cd "$example" && node_modules/.bin/tsc --noEmit --strict --allowJs --checkJs --skipLibCheck \
-    --target es2022 --module node16 ./*.js)
+    --target esnext --module nodenext --types node ./*.js)
 
 mapfile -t ruby < <(files '*.rb')
 rubocop --cache false --format quiet --config scripts/checks/lint/rubocop.yml "${ruby[@]}"

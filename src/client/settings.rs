@@ -252,7 +252,7 @@ fn first_line(path: &Path) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     let longest = MAX_PASSWORD as u64 + 2;
     BufReader::with_capacity(1, file.take(longest)).read_until(b'\n', &mut line)?;
-    for end in [b'\n', b'\r'] {
+    for end in *b"\n\r" {
         line.pop_if(|last| *last == end);
     }
     Ok(line)

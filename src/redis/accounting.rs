@@ -49,7 +49,7 @@ impl Records {
 /// The commands that a client has started together, in the order of their replies.
 #[derive(Default)]
 pub struct Started {
-    pub commands: SmallVec<[Label; 8]>,
+    pub commands: SmallVec<Label, 8>,
     /// The commands of each unanswered transaction, after the place of its `EXEC`.
     transactions: VecDeque<(usize, Vec<Label>)>,
     /// The number of commands in all transactions.

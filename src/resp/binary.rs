@@ -38,7 +38,7 @@ pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// The name and the arguments of a command. Few commands have so many that they need an allocation.
-pub type Words<'a> = SmallVec<[&'a [u8]; 8]>;
+pub type Words<'a> = SmallVec<&'a [u8], 8>;
 
 /// Encodes a command: the number of its words, and each as a string.
 #[inline]

@@ -41,7 +41,7 @@ fn corpus(target: &Target) -> Vec<Vec<u8>> {
 fn bytes_of(hex: &str) -> Option<Vec<u8>> {
     let digits: Option<Vec<u32>> = hex.chars().map(|digit| digit.to_digit(16)).collect();
     let digits = digits.filter(|digits| digits.len() % 2 == 0)?;
-    let pairs = digits.chunks_exact(2);
+    let pairs = digits.as_chunks::<2>().0.iter();
     Some(pairs.map(|pair| (16 * pair[0] + pair[1]) as u8).collect())
 }
 

@@ -113,7 +113,7 @@ fn claims(text: &str, tables: bool) -> Vec<(usize, Claim<'_>)> {
 /// What stands in backquotes, each with the text between it and the one before.
 fn spans(line: &str) -> impl Iterator<Item = (&str, &str)> {
     let parts: Vec<&str> = line.split('`').collect();
-    let pairs = parts.chunks_exact(2).map(|pair| (pair[0], pair[1]));
+    let pairs = parts.as_chunks().0.iter().map(|&[before, code]| (before, code));
     pairs.collect::<Vec<_>>().into_iter()
 }
 

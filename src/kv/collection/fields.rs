@@ -18,12 +18,12 @@ pub(super) const HASH: usize = 4;
 const MAX_UNINDEXED_BYTES: usize = 1 << 20;
 
 /// The key of an entry, which mostly needs no allocation.
-pub(super) type PrefixedName = SmallVec<[u8; 96]>;
+pub(super) type PrefixedName = SmallVec<u8, 96>;
 
 #[inline]
 pub(super) fn prefixed<const N: usize>(prefix: [u8; N], name: &[u8]) -> PrefixedName {
-    let mut key = SmallVec::from_slice(&prefix);
-    key.extend_from_slice(name);
+    let mut key = SmallVec::from(&prefix[..]);
+    key.extend_from_slice_copy(name);
     key
 }
 

@@ -228,7 +228,7 @@ mod tests {
         ) {
             let [a, b] = [a, b].map(|end| [vec![1; shared], end].concat());
             assert_eq!(Key::new(&a).cmp(&Key::new(&b)), a.cmp(&b));
-            let (found, keys) = (Some(0).filter(|_| a == b), vec![Key::new(&a)].into());
+            let (found, keys) = ((a == b).then_some(0), vec![Key::new(&a)].into());
             let place = found.ok_or(usize::from(a < b));
             assert_eq!(Lookup::<Key>::place_in(&b[..], &keys), place);
         }

@@ -137,7 +137,7 @@ impl Store {
             return;
         }
 
-        let mut keys: SmallVec<[_; PREFETCHED]> = keys.collect();
+        let mut keys: SmallVec<_, PREFETCHED> = keys.collect();
         keys.dedup();
         // With fewer, there is too little to overlap.
         for group in keys.chunks(PREFETCHED).filter(|group| group.len() >= 4) {

@@ -14,7 +14,7 @@
 use crate::resp::binary::{put_number, put_string};
 
 /// The versions of the bytecode and of its type information.
-const VERSIONS: [u8; 2] = [9, 3];
+const VERSIONS: [u8; 2] = [14, 3];
 /// The cost of the instructions that may run between two checks.
 const MAX_COST: u8 = 4;
 /// The most operands of one concatenation. Each of them can call a metamethod. [`OPERANDS`] takes
@@ -31,6 +31,7 @@ const JUMP: u32 = 23;
 const JUMPBACK: u32 = 24;
 const CONCAT: u32 = 49;
 const JUMPX: u32 = 67;
+const CALLFB: u32 = 87;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
@@ -66,6 +67,7 @@ fn describe(opcode: u32) -> Option<(Kind, usize, bool)> {
         56 | 59 | 61 | 76 => (Costly, 1, true),
         // CALL and RETURN.
         21 | 22 | JUMPX => (Checked, 1, false),
+        CALLFB => (Checked, 2, false),
         // FORNLOOP.
         JUMPBACK | 57 => (Checked, 1, true),
         // FORGLOOP.
@@ -171,10 +173,14 @@ impl Code {
                     cost = 0;
                 }
                 cost += own;
-                instructions.push(Instruction {
-                    extra: words.get(place + 1).copied().filter(|_| len == 2),
-                    target,
-                    ..plain(word)
+                instructions.push(match opcode {
+                    // Its feedback slot names a place in the code, and only guides native code.
+                    CALLFB => plain(word & !0xff | CALL),
+                    _ => Instruction {
+                        extra: words.get(place + 1).copied().filter(|_| len == 2),
+                        target,
+                        ..plain(word)
+                    },
                 });
             }
 
@@ -291,9 +297,9 @@ impl<'a> Reader<'a> {
 }
 
 /// `name` is the number of the string [`OPERANDS`].
-fn rewrite_function(input: &mut Reader<'_>, name: usize, out: &mut Vec<u8>) -> Option<()> {
+fn rewrite_function(mut input: Reader<'_>, name: usize) -> Option<Vec<u8>> {
     let registers = input.byte()?;
-    out.push(registers.saturating_add(1));
+    let mut out = vec![registers.saturating_add(1)];
     // The other sizes and flags, and the type information.
     out.extend(input.span(|reader| reader.bytes(4).and_then(|_| reader.list(Reader::byte)))?);
 
@@ -311,15 +317,17 @@ fn rewrite_function(input: &mut Reader<'_>, name: usize, out: &mut Vec<u8>) -> O
     let code = Code::with_checkpoints(&words, &input.lines(len)?, operands)?.assemble()?;
     // The names of local variables would refer to places in the code.
     input.byte().filter(|has_names| *has_names == 0)?;
+    // The feedback slots.
+    input.list(|reader| reader.byte().and_then(|_| reader.number()))?;
 
-    put_number(out, code.len() as u64);
+    put_number(&mut out, code.len() as u64);
     out.extend(code.iter().flat_map(|(word, _)| word.to_le_bytes()));
 
-    put_number(out, count as u64 + 1);
+    put_number(&mut out, count as u64 + 1);
     out.extend(constants);
     // The added constant is a string (tag 3).
     out.push(3);
-    put_number(out, name as u64);
+    put_number(&mut out, name as u64);
     out.extend(middle);
 
     // Each word gets a base line of its own, and no offset from it.
@@ -329,8 +337,10 @@ fn rewrite_function(input: &mut Reader<'_>, name: usize, out: &mut Vec<u8>) -> O
     for (_, line) in code {
         out.extend((line - std::mem::replace(&mut previous, line)).to_le_bytes());
     }
-    out.push(0);
-    Some(())
+    // No names and no feedback slots. What remains is the cost of inlining the function.
+    out.extend([0, 0]);
+    out.extend(input.0);
+    Some(out)
 }
 
 /// Returns the bytecode with checkpoints; `None` if it is not in the expected format.
@@ -351,7 +361,8 @@ pub fn insert(bytecode: &[u8]) -> Option<Vec<u8>> {
     let functions = input.number()?;
     put_number(&mut out, functions as u64);
     for _ in 0..functions {
-        rewrite_function(&mut input, strings + 1, &mut out)?;
+        let function = input.number().and_then(|len| input.bytes(len))?;
+        put_string(&mut out, &rewrite_function(Reader(function), strings + 1)?);
     }
 
     // The number of the main function.

@@ -34,7 +34,7 @@ impl Stall {
     /// running call would keep suspending the election timer.
     pub fn step(&self, tick: Duration) -> bool {
         let increment_if_running = |steps| (steps > 0).then_some(steps + 1);
-        let Ok(steps) = self.steps.fetch_update(Relaxed, Relaxed, increment_if_running) else {
+        let Ok(steps) = self.steps.try_update(Relaxed, Relaxed, increment_if_running) else {
             return false;
         };
 

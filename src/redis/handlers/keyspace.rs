@@ -87,7 +87,7 @@ pub fn scan(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let database = client.info.database();
     let (from, progress) = server.cursors.find(&(principal, database, args[1].clone())).unzip();
 
-    let mut options = args[2..].chunks_exact(2);
+    let mut options = args[2..].as_chunks::<2>().0.iter();
     let asked = options.rfind(|option| option[0].eq_ignore_ascii_case(b"COUNT"));
     let asked = asked.and_then(|option| u64::try_from(integer(&option[1])?).ok());
     let asked = asked.unwrap_or(DEFAULT_COUNT);

@@ -158,9 +158,9 @@ impl Sectors {
         }
 
         self.start = self.memory.as_ptr().align_offset(SECTOR).min(SECTOR);
-        let sectors = self.memory[self.start..][..self.len].chunks_exact_mut(SECTOR);
+        let (sectors, _) = self.memory[self.start..][..self.len].as_chunks_mut::<SECTOR>();
         let mark = marks.present().to_le_bytes();
-        for (sector, data) in sectors.zip(data.chunks_exact(DATA)) {
+        for (sector, data) in sectors.iter_mut().zip(data.as_chunks::<DATA>().0) {
             sector[..DATA].copy_from_slice(data);
             sector[DATA..].copy_from_slice(&mark);
         }

@@ -198,7 +198,7 @@ fn overwrite(bytes: &mut [u8], new: &[u8], input: &mut Bits<'_>) {
 /// notices a change of the format.
 fn seal(name: &str, bytes: &mut [u8]) {
     let blocks = if name == "vote" { 2 } else { 1 };
-    for block in bytes.chunks_exact_mut(BLOCK).take(blocks) {
+    for block in bytes.as_chunks_mut::<BLOCK>().0.iter_mut().take(blocks) {
         let checksum = crc32c::crc32c(&block[..BLOCK - 4]);
         block[BLOCK - 4..].copy_from_slice(&checksum.to_le_bytes());
     }
@@ -223,7 +223,7 @@ fn seal_records(mut rest: &mut [u8], mark: &[u8]) {
             return;
         };
         let mut data = Vec::new();
-        for sector in record.chunks_exact_mut(SECTOR) {
+        for sector in record.as_chunks_mut::<SECTOR>().0 {
             sector[DATA..].copy_from_slice(mark);
             data.extend_from_slice(&sector[..DATA]);
         }

@@ -175,7 +175,7 @@ impl World {
             3 => ChangeRequest::Demote(id),
             4 => ChangeRequest::Remove(id),
             5 => {
-                let address = Some(address).filter(|_| self.random.chance(0.5));
+                let address = self.random.chance(0.5).then_some(address);
                 ChangeRequest::Replace { id, address }
             }
             _ => ChangeRequest::Move { id, address },

@@ -137,7 +137,7 @@ impl EtcdCaller {
         let reply = reply.map_err(|error| Outcome::Unknown(error.to_string()))?;
         let reply = self.judge(&reply, method != "range")?;
         // Reconnect occasionally to spread the clients over the nodes.
-        self.connection = Some(connection).filter(|_| self.random.chance(0.98));
+        self.connection = self.random.chance(0.98).then_some(connection);
         Ok(reply)
     }
 

@@ -148,7 +148,7 @@ impl Client<'_> {
         let outcome = match call(&mut connection, &op.words()) {
             Ok(reply) => {
                 // Reconnect occasionally to spread the clients over the nodes.
-                self.connection = Some(connection).filter(|_| self.random.chance(0.98));
+                self.connection = self.random.chance(0.98).then_some(connection);
                 op.outcome(&reply)
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {

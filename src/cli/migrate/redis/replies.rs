@@ -194,7 +194,7 @@ impl Info {
 
     /// `None` if the server does not tell, or is a node of raftkv, which can lag behind its reads.
     pub fn keys_without_ttl(&self, database: u32) -> Option<u64> {
-        let line = Some(self.field(&format!("db{database}"))).filter(|_| !self.is_raftkv())?;
+        let line = (!self.is_raftkv()).then(|| self.field(&format!("db{database}")))?;
         let count = |name| part(line, name).parse::<u64>().ok();
         count("keys")?.checked_sub(count("expires")?)
     }

@@ -89,7 +89,7 @@ impl<T> Items<T> {
     #[inline]
     pub fn search_by(&self, compare: impl Fn(&T) -> Ordering) -> Result<usize, usize> {
         let is_below = |item| compare(item).is_lt();
-        let groups = self.chunks_exact(STRIDE);
+        let groups = self.as_chunks::<STRIDE>().0.iter();
         let start = STRIDE * groups.filter(|group| is_below(&group[STRIDE - 1])).count();
         let group = self[start..].iter().take(STRIDE - 1);
         let place = start + group.filter(|item| is_below(item)).count();

@@ -19,7 +19,7 @@ pub enum Step<B = Bytes> {
 }
 
 /// A client that does not pipeline has one step, which needs no allocation.
-pub type Steps<B = Bytes> = SmallVec<[Step<B>; 1]>;
+pub type Steps<B = Bytes> = SmallVec<Step<B>, 1>;
 
 /// A key that must not have changed after a revision.
 #[derive(Clone, Debug)]

@@ -62,7 +62,7 @@ impl World {
     pub(in crate::sim) fn ask_for_transfer(&mut self) {
         let server = self.random.below(self.nodes.len() as u64) as usize;
         let to = self.random.between(1, self.nodes.len() as u64);
-        let to = Some(to).filter(|_| self.random.chance(0.5));
+        let to = self.random.chance(0.5).then_some(to);
         let nobody = Waiter { client: 0, attempt: 0 };
         self.request(nobody, server, 0, Duration::from_secs(1), Ask::Transfer(to));
     }

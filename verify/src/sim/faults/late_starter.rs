@@ -32,7 +32,7 @@ impl World {
             if n > last {
                 // A spare node, not a founder.
                 let role = *self.random.pick(&[MemberRole::Joining, MemberRole::Learner]);
-                self.nodes[n].joins = Some(role).filter(|_| self.random.chance(0.3));
+                self.nodes[n].joins = self.random.chance(0.3).then_some(role);
                 let at = self.random.exponential(1_000_000);
                 self.queue.add(at, Event::Start(n));
             } else if self.plan.late_starter && n == last {
