@@ -55,7 +55,7 @@ run_all() { # NAME...
     local program
     while IFS= read -r program; do
         # The programs themselves are run by the tests.
-        [[ $program == */deps/* ]] || continue
+        [[ $program == */out/* ]] || continue
         (cd "$ROOT" && LLVM_PROFILE_FILE=$WORK/all/%p-%m.profraw "$program" -q --include-ignored \
             "$@") </dev/null ||
             say "${program##*/} failed: its counts are in all the same"
