@@ -88,6 +88,7 @@ pub mod wire;
 // The threads of a node, and what a node reports.
 pub mod audit;
 mod health;
+mod history;
 pub mod node;
 
 // Clients, of the store and of a user's own state.

@@ -115,4 +115,4 @@ pub(crate) use snapshot::{
 };
 pub(crate) use store::WRONG_TYPE;
 #[cfg(feature = "cli")]
-pub(crate) use {policy::cluster_version::V10_OUTAGES, store::Deletion};
+pub(crate) use {policy::cluster_version::V10_OUTAGES, store::DeletedKeys, store::Deletion};

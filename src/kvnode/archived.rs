@@ -9,26 +9,14 @@ use super::backups::Lineage;
 use super::entries::Log;
 use super::exit::{Done, Exit, Failure, failed, of_offline};
 use super::output::say;
-use super::stop_point::{StopPoint, describe_cut_in};
+use super::stop_point::{StopPoint, describe_cut};
+use crate::history::time_search::Interval;
+use crate::history::{Replay, ReplayError};
 use crate::kv::Kv;
 use crate::node::offline;
-use crate::raft::{Entry, Index, SnapshotMeta};
-use crate::storage::UnixMs;
+use crate::raft::{Index, SnapshotMeta};
 use crate::storage::archive::{Archive, Base, Span, merged};
-use crate::storage::time_search::Interval;
-
-/// The store that a backup holds.
-fn load(base: &Base) -> Result<Kv, Failure> {
-    let machine = &base.identity.machine;
-    let empty = Kv::of_identity(machine).ok_or_else(|| {
-        let message = format!(
-            "this version cannot execute the commands of {machine:?}. Use the version of kvnode \
-             that wrote the directory"
-        );
-        Failure::new(Exit::DataDir, message)
-    })?;
-    offline::load(empty, Some(base.read().map_err(failed)?), u32::MAX).map_err(of_offline)
-}
+use crate::storage::{StorageError, UnixMs};
 
 /// What one cluster has written to a backup directory.
 pub(super) struct Archived {
@@ -99,7 +87,7 @@ impl Archived {
     pub fn replay(&self, stop: &StopPoint) -> Result<Replayed<'_>, Failure> {
         let log = Log::Archived(self);
         let last_archived = self.archive.last();
-        let cut = stop.index_in(&log)?;
+        let cut = stop.index(&log)?;
         if cut.is_none() && self.archive.may_end_later {
             let damage = self.archive.damage().join("; ");
             let next = last_archived + 1;
@@ -111,102 +99,68 @@ impl Archived {
         }
 
         let last = cut.map_or(last_archived, |index| index.saturating_sub(1));
-        let logged = self.archive.spans();
-        let leads_there = |base: &&Base| {
-            let windows = Self::windows([*base].into_iter(), &logged);
-            windows.iter().any(|window| window.contains(&last))
-        };
-
-        let mut failure = None;
-        // The newest intact backup that leads there has the fewest entries to replay.
-        for base in self.archive.bases().iter().rev().filter(leads_there) {
-            match load(base) {
-                Ok(state) => {
-                    let mut replayed = self.replay_from(base, state, last)?;
-
-                    replayed.report += &describe_cut_in(&log, last + 1, last_archived);
-                    if !logged.iter().any(|run| *run.end() >= last_archived)
-                        && last == last_archived
-                    {
-                        let time = UnixMs(base.info.created_ms);
-                        eprintln!(
-                            "kvnode: warning: no archived log follows this backup of {time}, so \
-                             all later writes are missing"
-                        );
-                    }
-                    for damage in self.archive.damage() {
-                        eprintln!("kvnode: warning: {damage}");
-                    }
-
-                    return Ok(replayed);
-                }
-                Err(Failure { exit, message: why }) => {
-                    eprintln!("kvnode: warning: {} is skipped: {why}", base.path.display());
-                    failure = Some(Failure::new(exit, "no backup before that point is intact"));
-                }
-            }
+        if !self.has_state_before(last + 1) {
+            let problem = match cut {
+                Some(index) => format!("it does not have the state before entry {index}"),
+                None => format!("no backup leads to its last entry, {last_archived}"),
+            };
+            let (directory, choices) = (self.directory.display(), self.choices());
+            let message = format!("{directory}: {problem}. {choices}. Nothing was changed");
+            return Err(Failure::usage(message));
         }
 
-        let directory = self.directory.display();
-        let choices = self.choices();
-        let problem = match cut {
-            Some(index) => format!("it does not have the state before entry {index}"),
-            None => format!("no backup leads to its last entry, {last_archived}"),
-        };
-        let message = format!("{directory}: {problem}. {choices}. Nothing was changed");
-        Err(failure.unwrap_or(Failure::usage(message)))
+        let machine = &self.newest().identity.machine;
+        let empty = Kv::of_identity(machine).ok_or_else(|| {
+            let message = format!(
+                "this version cannot execute the commands of {machine:?}. Use the version of kvnode \
+                 that wrote the directory"
+            );
+            Failure::new(Exit::DataDir, message)
+        })?;
+        let Replay { state, meta, base, skipped, .. } =
+            Replay::up_to(&self.archive, empty, last, u32::MAX).map_err(|it| self.explain(it))?;
+        let base = self.archive.base_at(base).expect("the replay began there");
+
+        for error in skipped {
+            eprintln!("kvnode: warning: a newer backup is skipped: {error}");
+        }
+        let is_logged = self.archive.spans().iter().any(|run| *run.end() >= last);
+        if last == last_archived && !is_logged {
+            let time = UnixMs(base.info.created_ms);
+            eprintln!(
+                "kvnode: warning: no archived log follows this backup of {time}, so all later \
+                 writes are missing"
+            );
+        }
+        for damage in self.archive.damage() {
+            eprintln!("kvnode: warning: {damage}");
+        }
+
+        let (path, count) = (base.path.display(), last - base.index());
+        let report = format!("made from  {path} and {count} archived entries\n")
+            + &describe_cut(&log, last + 1, last_archived);
+        Ok(Replayed { base, state, meta, report })
     }
 
-    fn replay_from<'a>(
-        &self,
-        base: &'a Base,
-        mut state: Kv,
-        last: Index,
-    ) -> Result<Replayed<'a>, Failure> {
-        let mut meta = base.info.meta.clone();
-        let mut result = Ok(());
-        let mut execute = offline::executor(&mut state, u32::MAX);
-        let mut execute_next = |entry: &Entry| {
-            // The same index in another term belongs to another history.
-            if entry.id == meta.last {
-                return ControlFlow::Continue(());
+    fn explain(&self, error: ReplayError<StorageError>) -> Failure {
+        let problem = match error {
+            ReplayError::Source(error) => format!("no backup before that point is intact: {error}"),
+            ReplayError::Missing(next) => {
+                let damage = self.archive.damage().join("; ");
+                let why = if damage.is_empty() {
+                    "the log does not continue the backup"
+                } else {
+                    &damage
+                };
+                format!(
+                    "entry {next} is missing: {why}. Use --before-index {next}, or another node's \
+                     archive"
+                )
             }
-
-            let follows = entry.id.index == meta.last.index + 1 && entry.id.term >= meta.last.term;
-            if !follows || entry.id.index > last {
-                return ControlFlow::Break(());
-            }
-
-            result = execute(entry).map_err(of_offline);
-            meta.extend_to(entry);
-
-            match result {
-                Ok(()) => ControlFlow::Continue(()),
-                Err(_) => ControlFlow::Break(()),
-            }
+            other => return of_offline(offline::Error::of_replay(other)),
         };
-
-        self.archive.for_each(base.index(), &mut execute_next);
-        drop(execute);
-        result?;
-
-        if meta.last.index < last {
-            let directory = self.directory.display();
-            let next = meta.last.index + 1;
-            let damage = self.archive.damage().join("; ");
-            let why =
-                if damage.is_empty() { "the log does not continue the backup" } else { &damage };
-            let message = format!(
-                "{directory}: entry {next} is missing: {why}. Use --before-index {next}, or \
-                 another node's archive. Nothing was changed"
-            );
-            return Err(Failure::new(Exit::DataDir, message));
-        }
-
-        let path = base.path.display();
-        let count = last - base.index();
-        let report = format!("made from  {path} and {count} archived entries\n");
-        Ok(Replayed { base, state, meta, report })
+        let directory = self.directory.display();
+        Failure::new(Exit::DataDir, format!("{directory}: {problem}. Nothing was changed"))
     }
 
     /// Verifies all files, and shows to which points they can restore.

@@ -5,16 +5,14 @@ use std::io::{self, BufWriter, Write as _};
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::Arc;
 
 use super::archived::Archived;
 use super::exit::{Done, Exit, Failure, failed};
-use crate::kv::Kv;
-use crate::kv::describe::{self, LogContext};
-use crate::machine::At;
-use crate::raft::{Entry, Index, Payload};
-use crate::storage::time_search::Point;
-use crate::storage::{LogReader, ReadOnlyDisk, SnapshotReader, StorageError, UnixMs, WallClock};
+use crate::history::History;
+use crate::history::dated::{self, Dated};
+use crate::kv::describe;
+use crate::raft::{Index, Payload};
+use crate::storage::{StorageError, StoredState, UnixMs};
 
 /// Which entries to list.
 #[derive(clap::Args)]
@@ -62,7 +60,7 @@ impl Selection {
     }
 
     /// An entry of unknown time passes, because it may be the one that is sought.
-    fn admits(&self, listed: &Listed<'_>) -> bool {
+    fn admits(&self, listed: &Dated<'_>) -> bool {
         let is_within = |time| {
             self.since.is_none_or(|since| since <= time)
                 && self.until.is_none_or(|until| time < until)
@@ -89,52 +87,31 @@ impl Selection {
     }
 }
 
-/// The log of a data directory or of a backup directory, with the times and users of its entries.
+/// The log of a data directory or of a backup directory.
 pub(super) enum Log<'a> {
-    Node(&'a Path, Box<LogReader>, WallClock),
+    Node(&'a Path, &'a StoredState),
     Archived(&'a Archived),
 }
 
-/// An entry as the operator sees it.
-pub(super) struct Listed<'a> {
-    pub entry: &'a Entry,
-    pub time: Option<UnixMs>,
-    /// `None` if the state machine is not the store.
-    names: Option<&'a LogContext>,
-    /// Whether this is the first listed entry of its term. A later no-op marks no election.
-    starts_term: bool,
-}
-
-impl<'a> Log<'a> {
-    pub fn open(dir: &'a Path) -> Result<Self, StorageError> {
-        let disk = Arc::new(ReadOnlyDisk::new(dir));
-        let reader = LogReader::open(disk.clone())?;
-        Ok(Self::Node(dir, reader.into(), WallClock::read(disk)))
-    }
-
+impl Log<'_> {
     pub fn path(&self) -> &Path {
         match self {
-            Self::Node(path, ..) => path,
+            Self::Node(path, _) => path,
             Self::Archived(archived) => &archived.directory,
+        }
+    }
+
+    pub fn history(&self) -> &dyn History<Error = StorageError> {
+        match self {
+            Self::Node(_, stored) => *stored,
+            Self::Archived(archived) => &archived.archive,
         }
     }
 
     fn last(&self) -> Index {
         match self {
-            Self::Node(_, reader, _) => reader.last().index,
+            Self::Node(_, stored) => stored.log_end(),
             Self::Archived(archived) => archived.archive.last(),
-        }
-    }
-
-    /// The first snapshot that the log from `index` on continues; `None` if it needs none.
-    fn snapshot_from(&self, index: Index) -> Option<SnapshotReader> {
-        match self {
-            Self::Node(_, reader, _) => reader.oldest_snapshot(),
-            Self::Archived(archived) => {
-                let bases = archived.archive.bases().iter();
-                let mut later = bases.filter(|base| index > 1 && base.index() + 1 >= index);
-                later.find_map(|base| base.read().ok())
-            }
         }
     }
 
@@ -142,62 +119,17 @@ impl<'a> Log<'a> {
     pub fn for_each(
         &self,
         from: Index,
-        mut visit: impl FnMut(Listed<'_>) -> ControlFlow<()>,
+        visit: impl FnMut(Dated<'_>) -> ControlFlow<()>,
     ) -> Result<(), StorageError> {
-        let (machine, mut clock) = match self {
-            Self::Node(_, reader, clock) => (&reader.identity().machine, clock.clone()),
-            Self::Archived(archived) => {
-                (&archived.archive.bases()[0].identity.machine, WallClock::default())
-            }
+        let base = match self {
+            Self::Node(..) => None,
+            Self::Archived(_) => self.history().bases().into_iter().rfind(|base| *base <= from),
         };
-
-        let store = Kv::of_identity(machine);
-        let mut names = None;
-        let mut next = 0;
-        let mut term = 0;
-        let visit = |entry: &Entry| {
-            let index = entry.id.index;
-            let time_ms = entry.time_ms;
-            // At the first entry and after a gap, the names are read again, from a snapshot.
-            if std::mem::replace(&mut next, index + 1) != index {
-                names = store.as_ref().map(|store| {
-                    let read = |mut snapshot| LogContext::of(&mut snapshot, store.limits()).ok();
-                    self.snapshot_from(index).and_then(read).unwrap_or_default()
-                });
-            }
-
-            let mut sent_ms = None;
-            if let (Some(names), Payload::Command(command)) = (&mut names, &entry.payload) {
-                names.follow(index, command);
-                sent_ms = describe::sent_ms(command);
-            }
-
-            let local = clock.time_of(entry, sent_ms);
-            let names = names.as_ref();
-            // The cluster's clock comes first, so that a time means the same entry on every node.
-            let common = names.and_then(|names| names.unix_ms(At { index, time_ms }));
-            let time = common.map(|ms| UnixMs::near(ms, sent_ms)).or(local);
-
-            let starts_term = std::mem::replace(&mut term, entry.id.term) != entry.id.term;
-            visit(Listed { entry, time, names, starts_term })
-        };
-
-        match self {
-            Self::Node(_, reader, _) => reader.for_each(visit),
-            Self::Archived(archived) => {
-                let base = archived.archive.bases().iter().rfind(|base| base.index() <= from);
-                archived.archive.for_each(base.map_or(0, |base| base.index()), visit);
-                Ok(())
-            }
-        }
+        dated::for_each(self.history(), base.unwrap_or(0), visit)
     }
 }
 
-impl Listed<'_> {
-    pub fn point(&self) -> Option<Point> {
-        Some(Point { index: self.entry.id.index, time: self.time?, cluster_ms: self.entry.time_ms })
-    }
-
+impl Dated<'_> {
     fn time(&self) -> String {
         self.time.map_or("unknown".into(), |time| time.to_string())
     }

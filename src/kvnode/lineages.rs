@@ -10,8 +10,9 @@ use super::backups::Lineage;
 use super::entries::Log;
 use super::exit::{Done, Exit, Failure};
 use super::output::say;
-use super::stop_point::{StopPoint, context_of, search_in};
-use crate::storage::time_search::Place;
+use super::stop_point::{StopPoint, search_in};
+use crate::history::dated;
+use crate::history::time_search::Place;
 use crate::storage::{UnixMs, archive};
 
 /// What a path selects in a backup directory; at least one lineage.
@@ -91,8 +92,10 @@ impl Lineages {
         let (holder, _) = places.remove(position);
 
         // Each restore raises the offset of the revisions, so it orders the lineages by age.
-        let offset =
-            |archived: &Archived| context_of(archived.newest()).map(|context| context.offset);
+        let offset = |archived: &Archived| {
+            dated::head(&archived.archive, archived.newest().index())
+                .map(|(_, context)| context.offset)
+        };
         let holder_offset = offset(holder)?;
         let is_excluded = |(other, place): &(&Archived, Place)| {
             let is_namesake = other.newest().identity.cluster == holder.newest().identity.cluster;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Write as _};
 use std::io;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -24,11 +25,13 @@ use crate::kv::{Kv, Records};
 use crate::machine::StateMachine;
 use crate::node::offline;
 use crate::plural::counted;
-use crate::raft::Index;
-use crate::storage::{ApplyMark, Pipe, StoredState, names_stream, open_verified};
+use crate::raft::{Index, Payload};
+use crate::storage::{ApplyMark, PARTIAL, Pipe, StoredState, names_stream, open_verified};
 use crate::storage::{CommandValidator, InspectedCommand, Inspection, ReadOnlyDisk, SnapshotInfo};
 use crate::storage::{Identity, QuarantineCause, UnixMs};
-use crate::storage::{back_up, check_target, inspect_with, origin_of, quarantine_of};
+use crate::storage::{
+    back_up, check_target, inspect_with, origin_of, quarantine_of, write_backup_for,
+};
 
 /// Work on data directories without running a node.
 #[derive(Parser)]
@@ -75,8 +78,7 @@ pub(super) enum Command {
     /// Then it shows its plan and asks for confirmation. A repetition changes nothing.
     ///
     /// The new cluster keeps the name but gets a new identity, so it and the old nodes refuse each
-    /// other. The old files are kept in DIR.before-recover, or in DIR/before-recover if DIR cannot
-    /// be renamed.
+    /// other. The old files are kept in DIR/before-recover.
     ///
     /// Exit codes: 0 done, 1 refused, not confirmed or I/O error, 2 no such directory, 3 directory
     /// in use, 4 damaged or not a data directory. Unless it is 0, nothing has changed.
@@ -121,7 +123,12 @@ fn run_inspect(path: &Path, selection: &Selection) -> Done {
             entries::list(&Log::Archived(&archived), selection)
         }
         (Some(lineages), false) => lineages.inspect(),
-        (None, true) => entries::list(&Log::open(path).map_err(failed)?, selection),
+        (None, true) => {
+            let mut stored =
+                StoredState::open(Arc::new(ReadOnlyDisk::new(path)), 0).map_err(failed)?;
+            let done = entries::list(&Log::Node(path, &stored), selection)?;
+            stored.check_log().map(|()| done).map_err(failed)
+        }
         (None, false) => inspect_data(path),
     }
 }
@@ -144,7 +151,7 @@ fn inspect_backup(file: &Path) -> Done {
             "backup     of cluster {cluster:?}: {info}\nmachine    {machine}\n\
              written    {written}\n"
         );
-        if let Some(store) = Kv::of_identity(machine) {
+        if let Some(store) = Kv::of_identity(machine.trim_start_matches(PARTIAL)) {
             text += &describe_keys(state, &store)?;
         }
         Ok(text)
@@ -206,9 +213,8 @@ fn run_backup(dir: &Path, file: &Path, stop: &StopPoint) -> Done {
 
     let mut stored = offline::read(dir).map_err(failed)?;
     warn_of_quarantine(dir, stored.quarantined());
-    let committed = stored.committed();
     let last_index = stored.last().index;
-    let cut = stop.index(dir).and_then(|index| {
+    let cut = stop.index(&Log::Node(dir, &stored)).and_then(|index| {
         let stopped = index.map(|index| stored.stop_before(index));
         stopped.transpose().map(|_| index).map_err(failed)
     });
@@ -227,13 +233,19 @@ fn run_backup(dir: &Path, file: &Path, stop: &StopPoint) -> Done {
         }
     };
 
-    let may_copy = stored.has_snapshot() && stop.is_none();
+    let may_copy = stored.snapshot().is_some() && stop.is_none();
     let give_up = |stored: &StoredState, reason: String| {
         if !may_copy {
             return Err(Failure::new(Exit::DataDir, reason));
         }
         let done = copy_snapshot(dir, file)?;
-        if stored.has_commands().map_err(failed)? {
+        let mut has_commands = false;
+        let read = stored.for_each(stored.base().index, |entry| {
+            has_commands = matches!(entry.payload, Payload::Command(_));
+            if has_commands { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        read.map_err(failed)?;
+        if has_commands {
             let text = format!("the writes after the snapshot are left out: {reason}");
             return Err(Failure::new(Exit::Failed, text));
         }
@@ -250,17 +262,17 @@ fn run_backup(dir: &Path, file: &Path, stop: &StopPoint) -> Done {
             ),
         );
     };
-    let info = match offline::write_backup(&mut stored, file, empty) {
+    let info = match offline::write_backup(&stored, dir, file, empty) {
         Ok(info) => info,
         Err(offline::Error::Storage(error)) => return Err(failed(error)),
         Err(error) => return give_up(&stored, error.to_string()),
     };
 
     let last = stored.last().index;
-    let committed = committed.min(last);
+    let committed = stored.committed();
     report(file, &format!("{}: {}\n", file.display(), Described(&info)));
     if let Some(index) = stop {
-        report(file, &describe_cut(dir, index, last_index));
+        report(file, &describe_cut(&Log::Node(dir, &stored), index, last_index));
     }
     report(file, &format!("known to be committed: up to entry {committed}\n"));
     if committed < last {
@@ -299,7 +311,8 @@ fn incomplete(last: Index) -> Failure {
 fn back_up_archived(archived: &Archived, file: &Path, stop: &StopPoint) -> Done {
     let replayed = archived.replay(stop)?;
     let write = |out: &mut dyn io::Write| Kv::write_snapshot(&replayed.state.snapshot(), out);
-    let info = replayed.base.write_later(file, replayed.meta.clone(), write).map_err(failed)?;
+    let (source, identity) = (replayed.base.path.parent(), &replayed.base.identity);
+    let info = write_backup_for(source, file, identity, replayed.meta, write).map_err(failed)?;
     report(file, &format!("{}: {}\n{}", file.display(), Described(&info), replayed.report));
     Ok(Exit::Stopped)
 }
@@ -444,7 +457,7 @@ fn describe_history(
     }
 
     // A directory on which no node starts may still be the best one to recover or back up.
-    let readable = || StoredState::read_abridged(disk.clone(), 0).ok().map(|stored| stored.last());
+    let readable = || StoredState::read(disk.clone(), 0).ok().map(|stored| stored.last());
     if let Some(last) = inspection.start.map(|(_, last)| last).or_else(readable) {
         writeln!(out, "last entry term {}, index {}", last.term, last.index)?;
     }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
+use super::entries::Log;
 use super::exit::{Done, Exit, Failure, failed, of_offline};
 use super::output::{note_root_owner, say, warn_of_quarantine};
 use super::rejoin;
@@ -15,7 +16,9 @@ use crate::machine::StateMachine;
 use crate::node::offline::{self, Options};
 use crate::node::parse_members;
 use crate::raft::{LoggedConfiguration, Member, NodeId};
-use crate::storage::{StorageError, Survivor, archive, finish_recovery, interrupted_recovery};
+use crate::storage::{
+    Recovery, StorageError, Survivor, archive, finish_recovery, interrupted_recovery,
+};
 
 #[derive(clap::Args)]
 pub(super) struct RecoverArgs {
@@ -90,7 +93,9 @@ pub(super) fn run(args: RecoverArgs) -> Done {
     let id = survivor.identity().node;
     let options = options(&survivor.identity().cluster)?;
     let address = offline::address_of(&survivor, address.as_deref()).map_err(of_offline)?;
-    let stop = stop.index(dir).map_err(|failure| with_archive_hint(dir, failure))?;
+    let stop = stop
+        .index(&Log::Node(dir, &survivor))
+        .map_err(|failure| with_archive_hint(dir, failure))?;
     if survivor.is_recovered(&address, stop) {
         let dir = dir.display();
         say(&format!("{dir}: node {id} is already recovered, so nothing was changed\n"));
@@ -101,7 +106,7 @@ pub(super) fn run(args: RecoverArgs) -> Done {
     say(&survey.to_string());
     offline::check_members(&survey).map_err(of_offline)?;
 
-    let (last_index, committed) = (survivor.last().index, survivor.committed());
+    let last_index = survivor.last().index;
     if let Some(index) = stop {
         survivor
             .stop_before(index)
@@ -110,24 +115,23 @@ pub(super) fn run(args: RecoverArgs) -> Done {
     }
 
     let store = Kv::of_identity(&survivor.identity().machine);
-    let state = store.map(|empty| offline::state_of(&survivor, empty));
+    let state =
+        store.map(|empty| offline::replay(&survivor, empty).map(|done| done.state.snapshot()));
     let state = state.transpose().map_err(of_offline)?;
 
-    say(&describe(dir, &survivor, &address, last_index, committed));
+    say(&describe(dir, &survivor, &address, last_index));
     if let Some(index) = stop {
-        say(&describe_cut(dir, index, last_index));
+        say(&describe_cut(&Log::Node(dir, &survivor), index, last_index));
     }
     if !yes && !is_confirmed() {
         return Err(not_confirmed());
     }
 
     let done = match &state {
-        Some(state) => survivor
-            .recover(&address, |out| Kv::write_snapshot(state, out))
-            .map(|done| (done.aside, done.dir)),
+        Some(state) => survivor.recover(&address, |out| Kv::write_snapshot(state, out)),
         None => survivor.recover_unexecuted(&address),
     };
-    let (aside, new) = done.map_err(failed)?;
+    let Recovery { aside, dir: new } = done.map_err(failed)?;
 
     say(&format!(
         "{}: node {id} alone, directory {new:032x}, with the state up to entry {}\nthe old files \
@@ -183,7 +187,7 @@ fn choose(named: &[PathBuf]) -> Result<(&Path, Survivor), Failure> {
         if dirs.iter().any(|seen| seen.canonicalize().ok() == real) {
             continue;
         }
-        let survivor = Survivor::find_abridged(dir, 0).map_err(refused)?;
+        let survivor = Survivor::find(dir).map_err(refused)?;
         warn_of_quarantine(dir, survivor.quarantined());
         dirs.push(dir);
         survivors.push(survivor);
@@ -257,7 +261,7 @@ fn refused(error: StorageError) -> Failure {
 }
 
 /// The plan that the operator has to confirm. `end` is the last index in the directory.
-fn describe(dir: &Path, survivor: &Survivor, address: &str, end: u64, committed: u64) -> String {
+fn describe(dir: &Path, survivor: &Survivor, address: &str, end: u64) -> String {
     let identity = survivor.identity();
     let last = survivor.last();
     let id = identity.node;
@@ -270,11 +274,11 @@ fn describe(dir: &Path, survivor: &Survivor, address: &str, end: u64, committed:
     line("members", members(survivor.members().as_ref(), id));
     line("log", format!("up to entry {} of term {}", last.index, last.term));
 
-    let certain = committed.min(last.index);
+    let certain = survivor.committed();
     line(
         "committed",
         match certain {
-            0 => "unknown: there is no snapshot".into(),
+            0 => "unknown".into(),
             index => format!("at least up to entry {index}"),
         },
     );

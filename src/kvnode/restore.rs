@@ -13,8 +13,8 @@ use super::stop_point::StopPoint;
 use crate::kv::Kv;
 use crate::machine::StateMachine;
 use crate::raft::{Configuration, LoggedConfiguration, NodeId};
-use crate::storage::overwriting::{Replaced, check_replace, replace};
-use crate::storage::{Identity, ReadOnlyDisk, Source, check_restorable, origin_of, restore_state};
+use crate::storage::overwriting::{self, Replaced, check_replace, replace};
+use crate::storage::{Identity, ReadOnlyDisk, Source, check_restorable, origin_of};
 
 #[derive(clap::Args)]
 pub(super) struct RestoreArgs {
@@ -71,11 +71,15 @@ impl RestoreArgs {
 pub(super) fn run(args: &RestoreArgs) -> Done {
     let RestoreArgs { file: from, data, id, cluster_name: name, stop, .. } = args;
     let founders = args.founders().map_err(Failure::usage)?;
+    if !args.dry_run {
+        overwriting::finish(data).map_err(failed)?;
+    }
+    let origin = || origin_of(Arc::new(ReadOnlyDisk::new(data)));
 
     let source = match Lineages::open(from) {
         Some(lineages) => {
-            // The replay may take long.
-            if !args.replace {
+            // The replay may take long. Only it shows whether this repeats an earlier restore.
+            if !args.replace && !matches!(origin(), Ok(Some(_))) {
                 check_restorable(data).map_err(failed)?;
             }
             let archived = lineages.choose(stop)?;
@@ -87,6 +91,7 @@ pub(super) fn run(args: &RestoreArgs) -> Done {
             Source {
                 identity: Identity { cluster: name.clone(), node: *id, machine },
                 meta: replayed.meta,
+                bytes: replayed.base.info.bytes,
                 write_state: Box::new(move |out| Kv::write_snapshot(&state, out)),
             }
         }
@@ -109,7 +114,7 @@ pub(super) fn run(args: &RestoreArgs) -> Done {
 
     let restored = match args.replace {
         true => replace(data, source, args.force),
-        false => restore_state(data, source).map(|info| Replaced::Done(info, None)),
+        false => overwriting::fill(data, source),
     };
     match restored.map_err(failed)? {
         Replaced::Already => say(&format!("{node} is already restored from this backup\n")),
@@ -120,7 +125,7 @@ pub(super) fn run(args: &RestoreArgs) -> Done {
             }
         }
     }
-    if let Some(origin) = origin_of(Arc::new(ReadOnlyDisk::new(data))).map_err(failed)? {
+    if let Some(origin) = origin().map_err(failed)? {
         say(&format!("origin {:08x}: it must be the same on every node\n", origin.checksum));
     }
     note_root_owner(data);

@@ -13,15 +13,17 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
 use super::apply_loop::validation;
 use super::recovery_check::{Subject, Survey};
 use super::{Config, parse_members, store};
-use crate::machine::{At, StateMachine};
-use crate::raft::{Configuration, Entry, Index, NodeId, Payload};
-use crate::storage::{self, Identity, Quarantined, ReadOnlyDisk, SnapshotInfo, SnapshotReader};
+use crate::history::{Replay, ReplayError};
+use crate::machine::StateMachine;
+use crate::raft::{Configuration, Index, NodeId};
+use crate::storage::{self, Identity, Quarantined, ReadOnlyDisk, SnapshotInfo};
 use crate::storage::{StorageError, StoredState, Survivor};
 use crate::tls::Credentials;
 
@@ -89,6 +91,17 @@ pub enum Error {
     Refused(String),
 }
 
+impl Error {
+    pub(crate) fn of_replay(error: ReplayError<StorageError>) -> Self {
+        match error {
+            ReplayError::Source(error) => Self::Storage(error),
+            ReplayError::Snapshot(error) => Self::Snapshot(error),
+            ReplayError::Entry(index, reason) => Self::Entry { index, reason },
+            ReplayError::Missing(index) => Self::Incomplete(format!("entry {index} is missing")),
+        }
+    }
+}
+
 /// Rewrites a stopped node's data directory so that the node is the only voter of a new cluster.
 /// A cluster that has permanently lost its majority cannot commit that membership change itself.
 /// Returns the index of the last log entry in the recovered state.
@@ -96,7 +109,7 @@ pub enum Error {
 /// It refuses if the other members serve, have a majority, or have a newer log. Those that do not
 /// answer count as lost: writes that only they had are lost, and if they come back, they form a
 /// separate cluster. So call this on an operator's order, never at each start. The old files are
-/// kept in `DIR.before-recover`. After a crash, repeat the call; a repetition changes nothing else.
+/// kept in `DIR/before-recover`. After a crash, repeat the call; a repetition changes nothing else.
 ///
 /// # Errors
 /// Any [`Error`]. The directory is unchanged, or a repetition finishes the recovery.
@@ -106,7 +119,7 @@ pub fn recover<S: StateMachine>(
     options: &Options,
 ) -> Result<Index, Error> {
     let was_interrupted = storage::finish_recovery(data.as_ref())?;
-    let mut survivor = Survivor::find_abridged(data.as_ref(), 0)?;
+    let mut survivor = Survivor::find(data.as_ref())?;
     check_machine(survivor.identity(), &machine)?;
 
     if was_interrupted {
@@ -120,7 +133,7 @@ pub fn recover<S: StateMachine>(
         if let Some(index) = options.before_index {
             survivor.stop_before(index)?;
         }
-        let state = Checked::<S>::of(state_of(&survivor, machine)?)?;
+        let state = Checked::of(replay(&survivor, machine)?.state)?;
         survivor.recover(&address, |out| state.write(out))?;
     }
     Ok(survivor.last().index)
@@ -166,7 +179,7 @@ pub fn back_up<S: StateMachine>(
     if let Some(index) = options.before_index {
         stored.stop_before(index)?;
     }
-    let written = write_backup(&mut stored, file.as_ref(), machine)?;
+    let written = write_backup(&stored, data.as_ref(), file.as_ref(), machine)?;
     Ok(written.meta.last.index)
 }
 
@@ -218,19 +231,20 @@ fn check_complete(
 pub(crate) fn read(data: &Path) -> Result<StoredState, StorageError> {
     // A running node soon removes a short log, so only a long one is read a second time.
     const LOG_MEMORY: usize = 128 << 20;
-    StoredState::read_abridged(Arc::new(ReadOnlyDisk::new(data)), LOG_MEMORY)
+    StoredState::read(Arc::new(ReadOnlyDisk::new(data)), LOG_MEMORY)
 }
 
-/// Executes the stored log, and writes the resulting state to `file`.
+/// Executes the log of the directory `data`, and writes the resulting state to `file`.
 pub(crate) fn write_backup<S: StateMachine>(
-    stored: &mut StoredState,
+    stored: &StoredState,
+    data: &Path,
     file: &Path,
     empty: S,
 ) -> Result<SnapshotInfo, Error> {
-    let snapshot = stored.take_snapshot();
-    let state = replay(empty, snapshot, |visit| stored.visit_entries(visit)?)?;
-    let state = Checked::<S>::of(state)?;
-    Ok(stored.back_up(file, |out| state.write(out))?)
+    let Replay { state, meta, .. } = replay(stored, empty)?;
+    let state = Checked::of(state)?;
+    let write = |out: &mut dyn Write| state.write(out);
+    Ok(storage::write_backup_for(Some(data), file, stored.identity(), meta, write)?)
 }
 
 /// A state that has passed its machine's [trial](StateMachine::snapshot_trial), if there is one.
@@ -241,7 +255,9 @@ enum Checked<S: StateMachine> {
 }
 
 impl<S: StateMachine> Checked<S> {
-    fn of(state: S::Snapshot) -> Result<Self, Error> {
+    fn of(machine: S) -> Result<Self, Error> {
+        let state = machine.snapshot();
+        drop(machine);
         let Some(decode) = S::snapshot_trial() else {
             return Ok(Self::State(state));
         };
@@ -260,37 +276,26 @@ impl<S: StateMachine> Checked<S> {
     }
 }
 
-/// The state after a survivor's last entry.
-pub(crate) fn state_of<S: StateMachine>(
-    survivor: &Survivor,
+/// The state after a directory's last entry.
+pub(crate) fn replay<S: StateMachine>(
+    stored: &StoredState,
     empty: S,
-) -> Result<S::Snapshot, Error> {
-    replay(empty, survivor.open_snapshot()?, |visit| survivor.visit_entries(visit)?)
-}
-
-type Visit<'a> = &'a mut dyn FnMut(&Entry) -> Result<(), Error>;
-
-/// The state after a snapshot and the entries that follow it, with the checks of a start.
-fn replay<S: StateMachine>(
-    empty: S,
-    snapshot: Option<SnapshotReader>,
-    visit_entries: impl Fn(Visit<'_>) -> Result<(), Error>,
-) -> Result<S::Snapshot, Error> {
+) -> Result<Replay<'_, StoredState, S>, Error> {
+    let last = stored.last().index;
     let mut cluster_version = 1;
     // This pass finds the cluster version for the checks that decoding loses no data. The store
     // needs no such checks, so its long log is read only once.
     if store::of(&empty).is_none() {
         let gate = empty.gate();
-        visit_entries(&mut |entry| {
+        stored.for_each(stored.base().index, |entry| {
+            if entry.id.index > last {
+                return ControlFlow::Break(());
+            }
             cluster_version = cluster_version.max(validation::required_version::<S>(&gate, entry));
-            Ok(())
+            ControlFlow::Continue(())
         })?;
     }
-
-    let mut state = load(empty, snapshot, cluster_version)?;
-    let cluster_version = cluster_version.max(state.level());
-    visit_entries(&mut executor(&mut state, cluster_version))?;
-    Ok(state.snapshot())
+    Replay::up_to(stored, empty, last, cluster_version).map_err(Error::of_replay)
 }
 
 /// The advertised address of a recovered node: the given one, or else the one in its log.
@@ -308,36 +313,4 @@ pub(crate) fn address_of(survivor: &Survivor, given: Option<&str>) -> Result<Str
     address.filter(|address| !address.is_empty()).ok_or_else(|| {
         Error::Config(format!("the directory has no address for node {id}: set one with {SETTING}"))
     })
-}
-
-/// The state that a snapshot holds, or the empty one. The log reaches `cluster_version`.
-pub(crate) fn load<S: StateMachine>(
-    empty: S,
-    snapshot: Option<SnapshotReader>,
-    cluster_version: u32,
-) -> Result<S, Error> {
-    match snapshot {
-        Some(mut reader) => empty
-            .restore_stored(&mut reader, cluster_version)
-            .map_err(|error| error.downcast().map_or_else(Error::Snapshot, Error::Storage)),
-        None => Ok(empty),
-    }
-}
-
-/// A function that applies the next entry to `state`. The log reaches `cluster_version`.
-pub(crate) fn executor<S: StateMachine>(
-    state: &mut S,
-    cluster_version: u32,
-) -> impl FnMut(&Entry) -> Result<(), Error> {
-    let gate = state.gate();
-    move |entry| {
-        if let Payload::Command(command) = &entry.payload {
-            let index = entry.id.index;
-            let time_ms = entry.time_ms;
-            let checked = gate(command).and_then(|()| S::check_command(command, cluster_version));
-            checked.map_err(|reason| Error::Entry { index, reason })?;
-            state.apply(At { index, time_ms }, command);
-        }
-        Ok(())
-    }
 }

@@ -69,7 +69,6 @@ pub struct SnapshotMeta {
 
 impl SnapshotMeta {
     /// Makes the snapshot end with the next entry.
-    #[cfg(feature = "cli")]
     pub(crate) fn extend_to(&mut self, entry: &crate::raft::Entry) {
         self.last = entry.id;
         self.time_ms = entry.time_ms;

@@ -41,6 +41,10 @@ const COPIED_BYTES: u64 = 1 << 20;
 
 const ANOTHER_BACKUP: &str = "Use another backup, and look for the cause";
 
+/// Precedes the state machine's identity in a backup that has only some keys, so that no node can
+/// start from it.
+pub(crate) const PARTIAL: &str = "part of ";
+
 /// What a backup has copied, and what it could not use.
 #[derive(Debug)]
 pub struct Backup {
@@ -105,20 +109,26 @@ pub fn gather<E: From<StorageError>>(
     publish(to, Owner::default(), |dir, name| gather_into(dir, name, next))
 }
 
-/// Opens a snapshot from downloaded chunks, which are kept in a temporary file without a name.
+/// A downloaded snapshot, in a temporary file without a name.
 #[cfg(feature = "cli")]
-pub(crate) fn receive<E: From<StorageError>>(
-    mut next: impl FnMut(u64) -> Result<Option<Bytes>, E>,
-) -> Result<SnapshotReader, E> {
+pub(crate) struct Received(DataDir);
+
+#[cfg(feature = "cli")]
+impl Received {
     const NAME: &str = "the downloaded snapshot";
-    let disk = super::disk::temporary::Temporary::new().map_err(at(Path::new(NAME), "write to"))?;
-    let file = DataDir::new(Arc::new(disk)).open(NAME)?;
-    let mut offset = 0;
-    while let Some(bytes) = next(offset)? {
-        file.write(&bytes, offset)?;
-        offset += bytes.len() as u64;
+
+    /// Saves and verifies the chunks, as [`gather`] does.
+    pub fn gather<E: From<StorageError>>(
+        next: impl FnMut(u64) -> Result<Option<Bytes>, E>,
+    ) -> Result<Self, E> {
+        let disk = super::disk::temporary::Temporary::new();
+        let dir = DataDir::new(Arc::new(disk.map_err(at(Path::new(Self::NAME), "write to"))?));
+        write_pieces(&dir, Self::NAME, next).map(|_| Self(dir))
     }
-    Ok(snapshot::open_any(file)?.1)
+
+    pub fn open(&self) -> Result<SnapshotReader, StorageError> {
+        Ok(snapshot::open_any(self.0.open(Self::NAME)?)?.1)
+    }
 }
 
 /// Lets `write` create and verify a backup, which ends up in the file or the pipe `to`.
@@ -160,15 +170,16 @@ fn copy(from: &Path, to: &Path) -> Result<(), StorageError> {
     publish(to, Owner::of(parent(from)), |dir, name| copy_into(&source, dir, name))
 }
 
-/// Writes a backup of the state that `write_state` writes.
-pub(super) fn write(
+/// Writes and verifies a backup of the state that `write_state` writes. If root writes it, it belongs
+/// to the owner of the directory `source`.
+pub(crate) fn write_backup_for(
+    source: Option<&Path>,
     to: &Path,
-    owner: Owner,
     identity: &Identity,
     meta: SnapshotMeta,
     write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
 ) -> Result<SnapshotInfo, StorageError> {
-    publish(to, owner, |dir, name| {
+    publish(to, source.map(Owner::of).unwrap_or_default(), |dir, name| {
         check_no_leftover(dir, &unfinished(name))?;
         snapshot::export(dir, name, identity.into(), meta, |writer| {
             write_state(writer).map_err(|error| error.downcast().unwrap_or_else(at(to, "write to")))
@@ -176,14 +187,14 @@ pub(super) fn write(
     })
 }
 
-/// As [`write()`], for a file that belongs to the user of this process.
+/// As [`write_backup_for`], for a file that belongs to the user of this process.
 pub(crate) fn write_backup(
     to: &Path,
     identity: &Identity,
     meta: SnapshotMeta,
     write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
 ) -> Result<SnapshotInfo, StorageError> {
-    write(to, Owner::default(), identity, meta, write_state)
+    write_backup_for(None, to, identity, meta, write_state)
 }
 
 fn check_no_leftover(dir: &DataDir, temp: &str) -> Result<(), StorageError> {
@@ -393,6 +404,9 @@ pub(crate) struct Source {
     pub identity: Identity,
     /// Has the new cluster's members.
     pub meta: SnapshotMeta,
+    /// About how large its snapshot will be.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only a dry run reads it"))]
+    pub bytes: u64,
     pub write_state: WriteState,
 }
 
@@ -405,6 +419,10 @@ impl Source {
         members: Configuration,
     ) -> Result<Self, StorageError> {
         let (owner, reader) = open(file)?;
+        if owner.machine.starts_with(PARTIAL) {
+            let problem = "it holds only the keys of one deletion, which kvcli undo has saved";
+            return Err(unusable(file, problem, "Write them to a cluster with kvcli restore"));
+        }
         let identity = Identity { cluster: cluster.into(), node, machine: owner.machine };
         Ok(Self::of(identity, reader, members))
     }
@@ -418,8 +436,9 @@ impl Source {
             configuration: LoggedConfiguration::founding(members),
             ..reader.info().meta.clone()
         };
+        let bytes = reader.info().bytes;
         let copy = move |out: &mut dyn io::Write| io::copy(&mut reader, out).map(drop);
-        Self { identity, meta, write_state: Box::new(copy) }
+        Self { identity, meta, bytes, write_state: Box::new(copy) }
     }
 
     /// Writes the state, which verifies it. `dir` names the target in errors.

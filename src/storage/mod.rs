@@ -3,7 +3,7 @@
 //! [`Node::start`](crate::node::Node::start) manages the directory by itself. Use this module to
 //! run a node on another disk, or to handle its errors.
 //!
-//! - [`Disk`], [`DiskFile`] and [`Parent`] are the file operations that a node needs.
+//! - [`Disk`] and [`DiskFile`] are the file operations that a node needs.
 //! - [`RealDisk`] implements them on the file system.
 //! - [`SimDisk`] implements them in memory. It simulates power failures ([`Outcome`]) and failed
 //!   reads ([`Unreadable`]).
@@ -29,8 +29,7 @@
 // | `backup.rs` | makes backups, and data directories from backups | |
 // | `pipe.rs` | sends and receives backups through pipes | |
 // | `archive/` | writes and reads the log archive in a backup directory | `archive` |
-// | `stored_state.rs` | reads snapshot and log for a backup, also of a running or damaged node | |
-// | `log_reader.rs` | lists the log, and finds the state before an entry | |
+// | `stored_state.rs` | reads the snapshots and the log, also of a running or damaged node | |
 // | `apply_marker.rs` | records the entry on which a node dies | `applying` |
 // | `clean_stop.rs` | records the end of the log for the next start | `stopped` |
 // | `wall_clock.rs` | maps cluster time to the wall clock | `clock` |
@@ -103,7 +102,6 @@ mod error;
 mod inspection;
 mod layout;
 mod log;
-mod log_reader;
 mod options;
 mod pipe;
 mod recovery;
@@ -114,28 +112,22 @@ mod store;
 mod stored_state;
 #[cfg(test)]
 mod tests;
-#[cfg(feature = "cli")]
-pub(crate) mod time_search;
 mod voter;
 mod wall_clock;
 
 pub(crate) use apply_marker::{ApplyMark, ApplyMarker};
 #[cfg(feature = "cli")]
-pub(crate) use backup::{
-    Source, check_restorable, cluster_of_backup, foreign_snapshot, restore_state,
-};
-pub(crate) use backup::{check_target, write_backup};
+pub(crate) use backup::{PARTIAL, Received, open_verified};
 #[cfg(feature = "cli")]
-pub(crate) use backup::{open_verified, receive};
+pub(crate) use backup::{Source, check_restorable, cluster_of_backup, foreign_snapshot};
+pub(crate) use backup::{check_target, write_backup, write_backup_for};
 pub(crate) use clean_stop::CleanStop;
 #[cfg(feature = "cli")]
 pub(crate) use disk::temporary::{check_space, unlinked_file};
-pub use disk::{Disk, DiskFile, Outcome, Parent, RealDisk, SimDisk, Unreadable};
+pub use disk::{Disk, DiskFile, Outcome, RealDisk, SimDisk, Unreadable};
 pub use error::StorageError;
 pub(crate) use layout::HeldIdentity;
 pub(crate) use log::{Abridger, OldEntries};
-#[cfg(feature = "cli")]
-pub(crate) use log_reader::LogReader;
 #[cfg(feature = "cli")]
 pub(crate) use pipe::{Pipe, names_stream};
 #[cfg(feature = "cli")]
@@ -155,7 +147,6 @@ pub(crate) use {
     repair::{finish_interrupted, finish_recovery, interrupted_recovery},
     scrub::{DamagedPart, Scrubbed},
     snapshot::{Sealed, SnapshotReader, SnapshotWriter},
-    stored_state::StoredState,
     voter::{Quarantine, Quarantined, WitnessFacts, may_witness},
 };
 
@@ -170,11 +161,12 @@ unstable! {
         scrub::Scrub,
         snapshot::{Incoming, SnapshotInfo, Snapshots},
         store::{Recovered, Storage},
+        stored_state::StoredState,
         voter::{AddressBook, Identity, Origin, Peers, welcomes_needed},
     };
 }
 #[cfg(feature = "unstable")]
-pub use {backup::restore_in, inspection::inspect};
+pub use {backup::restore_in, inspection::inspect, repair::finish_replacement};
 
 /// As `buffer.resize(len, 0)`, which takes several function calls per byte in an unoptimised build.
 fn resize_zeroed(buffer: &mut Vec<u8>, len: usize) {

@@ -285,7 +285,8 @@ impl Cluster {
         let addresses: Vec<_> = ids.iter().map(|id| self.address(*id).to_string()).collect();
         let mut command = kvcli();
         command.args(["--cluster", &addresses.join(",")]);
-        command.env("RAFTKV_TIMEOUT", "60s");
+        // An undo saves a file in its directory.
+        command.env("RAFTKV_TIMEOUT", "60s").current_dir(self.dir());
         command
     }
 

@@ -22,7 +22,7 @@ const FIRST_RECORD: usize = 4096;
 pub fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap());
     files
-        .filter(|file| file.file_name() != "lock")
+        .filter(|file| file.file_name() != "lock" && file.path().is_file())
         .map(|file| {
             let name = file.file_name().into_string().unwrap();
             (name, fs::read(file.path()).unwrap())

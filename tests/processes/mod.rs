@@ -34,6 +34,7 @@ mod globs;
 mod health;
 mod holding;
 mod inadmissible;
+mod interruptions;
 mod isolation;
 mod joining;
 mod load;

@@ -124,11 +124,23 @@ fn a_flushall_is_undone_from_the_older_snapshot_and_a_wrong_point_changes_nothin
     let done = offline("recover", &data, &["--yes", "--before-index", &index]);
     let cut = format!("first cut  entry {index}, time {time}, user anonymous: flushall");
     assert!(text(&done.stdout).contains(&cut), "{done:?}");
-    assert!(contents(&data.with_extension("before-recover")) == before);
+    assert!(contents(&data.join("before-recover")) == before);
     cluster.restart([1]).unwrap();
     let clerk = cluster.clerk();
     assert_eq!(clerk.get("b"), Ok(Some("2".into())));
     assert_eq!(clerk.get("c"), Ok(None));
+
+    // The old files lead to a later point.
+    cluster.kill([1]).unwrap();
+    let later = cluster.dir().join("later.backup");
+    let later = later.to_str().unwrap();
+    assert!(offline("backup", &data.join("before-recover"), &[later]).status.success());
+    let members = format!("1={}", cluster.address(1));
+    let settings =
+        ["--replace", "--data", data.to_str().unwrap(), "--id", "1", "--cluster", &members];
+    assert!(offline("restore", later.as_ref(), &settings).status.success());
+    cluster.restart([1]).unwrap();
+    assert_eq!(cluster.clerk().get("c"), Ok(Some("3".into())));
 }
 
 #[test]

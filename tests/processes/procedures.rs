@@ -175,7 +175,7 @@ impl Site {
         let output =
             chosen(kvnode()).args(["recover", "--yes"]).arg(&data).args(options).output().unwrap();
         assert!(output.status.success(), "{output:?}");
-        fs::remove_dir_all(data.with_extension("before-recover")).unwrap();
+        fs::remove_dir_all(data.join("before-recover")).unwrap();
     }
 
     fn run_procedure(&mut self, random: &mut ChaCha8Rng) {

@@ -34,12 +34,6 @@ fn clerk_of(cluster: &Cluster, id: NodeId) -> Client {
     cluster.client_over(clerk_at(vec![cluster.address(id).to_string()], PATIENCE))
 }
 
-fn beside(cluster: &Cluster, id: NodeId, ending: &str) -> PathBuf {
-    let data = cluster.data(id);
-    let name = data.file_name().unwrap().to_str().unwrap();
-    data.with_file_name(format!("{name}.{ending}"))
-}
-
 /// The store's reply to a command that is sent as it is.
 fn execute(raw: &mut Raw, command: &Command) -> Reply {
     raw.send_within(Ask::Submit(command.to_bytes()), 30_000);
@@ -112,7 +106,7 @@ fn recovered_when_asked(cluster: &Cluster) {
     for part in ["members    1, 2, 3 (this one)", "log        up to entry", "lost       what the"] {
         assert!(said.contains(part), "{part}: {said}");
     }
-    assert!(contents(&beside(cluster, 3, "before-recover")) == before);
+    assert!(contents(&cluster.data(3).join("before-recover")) == before);
 }
 
 /// `kvcli` that knows this node alone.

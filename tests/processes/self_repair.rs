@@ -59,14 +59,8 @@ fn flip(dir: &Path, (prefix, offset): &Place, bit: u8) -> String {
 
 /// The directories that were set aside, with all that is in them.
 fn set_aside(cluster: &Cluster, id: NodeId) -> BTreeMap<PathBuf, BTreeMap<String, Vec<u8>>> {
-    let data = cluster.data(id);
-    let prefix = format!("{}.", data.file_name().unwrap().to_str().unwrap());
-    let beside = fs::read_dir(data.parent().unwrap()).unwrap();
-    let beside = beside.map(|entry| entry.unwrap().path()).filter(|path| {
-        let name = path.file_name().unwrap().to_str().unwrap();
-        path.is_dir() && name.starts_with(&prefix)
-    });
-    beside.map(|path| (path.clone(), contents(&path))).collect()
+    let inside = fs::read_dir(cluster.data(id)).unwrap().map(|entry| entry.unwrap().path());
+    inside.filter(|path| path.is_dir()).map(|path| (path.clone(), contents(&path))).collect()
 }
 
 /// Waits until the members are those of a quiet cluster in which the node votes with the directory

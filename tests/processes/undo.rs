@@ -8,12 +8,12 @@ use std::thread;
 use super::tls;
 use crate::common::processes::{Cluster, kvcli, text};
 
-fn succeeded(output: Output) -> String {
+pub fn succeeded(output: Output) -> String {
     assert!(output.status.success(), "{output:?}");
     text(&output.stdout).into()
 }
 
-fn said(cluster: &Cluster, words: &[&str]) -> String {
+pub fn said(cluster: &Cluster, words: &[&str]) -> String {
     succeeded(cluster.run(words))
 }
 
@@ -24,12 +24,12 @@ fn listed(mut kvcli: Command) -> Vec<BTreeMap<String, String>> {
     rows.lines().map(|row| row.split(' ').map(field).collect()).collect()
 }
 
-fn last_id(cluster: &Cluster) -> String {
+pub fn last_id(cluster: &Cluster) -> String {
     listed(cluster.cli()).pop().unwrap()["id"].clone()
 }
 
 /// Writes the keys `{prefix}0` and so on.
-fn fill(cluster: &Cluster, prefix: &str, count: usize) {
+pub fn fill(cluster: &Cluster, prefix: &str, count: usize) {
     let mut redis = cluster.redis(cluster.leader());
     for chunk in Vec::from_iter(0..count).chunks(1000) {
         let pairs = String::from_iter(chunk.iter().map(|n| format!(" {prefix}{n} v{n}")));
@@ -182,16 +182,22 @@ fn a_backup_holds_the_moment_before_an_index_or_a_time_and_takes_no_snapshot() {
 
 /// Deletes a key after a snapshot, and takes snapshots until none from before is left.
 fn delete_and_compact(cluster: &Cluster) -> String {
-    let clerk = cluster.clerk();
-    clerk.put("app/key", "value").unwrap();
+    cluster.clerk().put("app/key", "value").unwrap();
     said(cluster, &["delete", "--prefix", "app/"]);
     let id = last_id(cluster);
+    compact(cluster);
+    id
+}
+
+/// Takes snapshots until the log has no command on the keys `app/`.
+pub fn compact(cluster: &Cluster) {
+    let clerk = cluster.clerk();
     cluster.await_that("the log is compacted", || {
         (0..8).for_each(|_| clerk.put("large", vec![0; 1 << 20]).unwrap());
         said(cluster, &["snapshot"]);
         !super::point_in_time::listed(cluster, &["--key", "app/"]).contains("app/")
     });
-    id
+    clerk.delete("large").unwrap();
 }
 
 #[test]
@@ -224,4 +230,22 @@ fn the_log_archive_reaches_further_than_the_log() {
     assert_eq!(last_id(&cluster), id);
     said(&cluster, &["undo", &id, "--yes"]);
     assert_eq!(cluster.clerk().get("app/key"), Ok(Some("value".into())));
+}
+
+#[test]
+fn a_damaged_snapshot_is_replaced_by_an_older_one_and_more_of_the_log() {
+    let cluster = Cluster::start_newest(1, &[]);
+    fill(&cluster, "app/", 3);
+    said(&cluster, &["snapshot"]);
+    said(&cluster, &["delete", "--prefix", "app/"]);
+    let id = last_id(&cluster);
+
+    let files = std::fs::read_dir(cluster.data(1)).unwrap().map(|file| file.unwrap().path());
+    let mut files = files.filter(|path| path.to_str().unwrap().contains("/snapshot-"));
+    let file = std::fs::File::options().write(true).open(files.next().unwrap()).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, b"damage", 4096 + 30).unwrap();
+
+    let done = cluster.run(&["undo", &id, "--yes"]);
+    assert!(text(&done.stderr).contains("a snapshot is skipped"), "{done:?}");
+    assert_eq!(cluster.clerk().get("app/2"), Ok(Some("v2".into())));
 }

@@ -23,6 +23,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("lua", &["resp", "memory::Plan", "time_slice"]),
     ("kv", &["machine", "wire::codec", "users", "resp", "lua", "audit", "memory::replicated"]),
     ("storage", &["raft", "wire::codec"]),
+    ("history", &["raft", "storage", "machine", "kv"]),
     ("tls", &["input", "plural"]),
     ("net", &["dial", "wire", "raft", "tls", "users", "audit", "memory", "time_slice"]),
     ("grpc", &["net"]),
@@ -35,6 +36,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "fair_queue",
             "health",
+            "history",
             "net",
             "storage",
             "kv",
@@ -119,7 +121,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "kvnode",
         &[
             "audit", "node", "etcd", "http", "redis", "storage", "kv", "machine", "wire", "raft",
-            "tls", "users", "input", "plural", "frontend", "net", "memory",
+            "tls", "users", "input", "plural", "frontend", "net", "memory", "history",
         ],
     ),
     // The names are what a status and a report about the members, which are `wire`'s, are made of.
@@ -144,10 +146,9 @@ const ARROWS: &[(&str, &[&str])] = &[
             "raft::MemberRole",
             // An undo replays the log, within the free memory.
             "raft::Entry",
-            "raft::EntryId",
             "raft::Payload",
             "raft::SnapshotMeta",
-            "raft::LoggedConfiguration",
+            "history",
             "audit::steps",
             "memory::process",
             // A Redis command gets a hint.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::cli::commands::backup::args::{RestoreArgs, UndoArgs};
-use crate::cli::commands::backup::replay::Before;
+use crate::cli::commands::backup::earlier::Before;
 use crate::cli::commands::status::wait::Wait;
 use crate::cli::commands::{history, quota, show, tls};
 use crate::cli::migrate::{export, import};

@@ -259,17 +259,17 @@ impl Kv {
         self.last.time_ms + self.unix_ms().map_or(0, |last_ms| unix_ms.saturating_sub(last_ms))
     }
 
-    /// As [`time_at`](Self::time_at), in the time in which keys have their deadlines.
-    #[cfg(feature = "cli")]
-    pub(crate) fn ttl_time_at(&self, unix_ms: u64) -> u64 {
-        self.keyspace.ttl_time(self.time_at(unix_ms))
-    }
-
     /// The range deletions and flushes since the last call. The first call starts their recording.
     #[cfg(feature = "cli")]
     pub(crate) fn take_deletions(&mut self) -> Vec<super::Deletion> {
         let stores = self.keyspace.all_mut();
         stores.flat_map(|store| store.deletions.replace(Vec::new())).flatten().collect()
+    }
+
+    /// Replaces all keys by those of a deletion. Afterwards only a snapshot may be taken.
+    #[cfg(feature = "cli")]
+    pub(crate) fn keep_only(&mut self, mut deleted: super::DeletedKeys) {
+        self.keyspace.all_mut().for_each(|store| deleted.move_to(store, self.last));
     }
 
     /// The revision of the last command that was applied; 0 if there was none.

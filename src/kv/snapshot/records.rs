@@ -9,7 +9,7 @@ use super::{DETAILED, PLAIN, Reader, Snapshot, WITH_USERS, invalid};
 use crate::kv::collection::Collection;
 use crate::kv::data::stamp::{Stamp, Until};
 use crate::kv::data::value::Value;
-use crate::kv::store::{Deletion, Details};
+use crate::kv::store::Details;
 use crate::kv::{Expiry, Limits, Revision};
 use crate::machine::At;
 use crate::users::Users;
@@ -80,14 +80,6 @@ impl Snapshot {
         self.keyspace.all().flat_map(move |store| {
             store.iter().map(move |(key, value)| Record::of(store.database(), &key, value, now_ms))
         })
-    }
-}
-
-impl Deletion {
-    /// The keys that this step has removed. TTLs count from the TTL time `now_ms`.
-    pub(crate) fn records(&self, now_ms: u64) -> impl Iterator<Item = Record> {
-        let removed = self.before.range(&self.start[..], None).take(self.count);
-        removed.map(move |(key, value)| Record::of(self.database, &key, value, now_ms))
     }
 }
 

@@ -19,7 +19,50 @@ pub(crate) struct Deletion {
     /// Whether the range has keys left, which a further step may remove.
     pub has_more: bool,
     /// The database just before.
-    pub(in crate::kv) before: Map,
+    before: Map,
+}
+
+/// The keys that the steps of one deletion have removed, by database.
+#[cfg(feature = "cli")]
+#[derive(Default)]
+pub(crate) struct DeletedKeys(std::collections::BTreeMap<u8, Map>);
+
+#[cfg(feature = "cli")]
+impl DeletedKeys {
+    /// A key that was written between two steps and deleted again gets its later value.
+    pub fn add(&mut self, step: Deletion) {
+        let keys = self.0.entry(step.database).or_default();
+        if keys.len() == 0 && step.count == step.before.len() {
+            *keys = step.before;
+            return;
+        }
+        for (key, value) in step.before.range(&step.start[..], None).take(step.count) {
+            keys.insert(key, value.clone());
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.values().all(|keys| keys.len() == 0)
+    }
+
+    /// Replaces the keys of a store by those deleted from its database. Its indexes and totals then
+    /// lack them, so it can only be written to a snapshot, which has none.
+    pub(in crate::kv) fn move_to(&mut self, store: &mut Store, at: crate::machine::At) {
+        store.take_keys(at);
+        let mut keys = self.0.remove(&store.database).unwrap_or_default();
+        // A snapshot cannot hold a key whose lease has ended since an earlier step.
+        let has_ended = |value: &super::Value| match value.stamp().map(|stamp| stamp.until) {
+            Some(super::Until::Lease(id)) => {
+                store.details().is_none_or(|details| details.deadlines.lease(id).is_none())
+            }
+            _ => false,
+        };
+        let ended = keys.iter().filter(|(_, value)| has_ended(value)).map(|(key, _)| key);
+        for key in Vec::from_iter(ended) {
+            keys.remove(&key);
+        }
+        store.map = keys.into();
+    }
 }
 
 impl Store {

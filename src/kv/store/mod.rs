@@ -36,6 +36,8 @@ mod steps;
 mod totals;
 
 pub(crate) use collections::WRONG_TYPE;
+#[cfg(feature = "cli")]
+pub(crate) use deletions::DeletedKeys;
 pub(crate) use deletions::Deletion;
 pub(super) use growth::{FEW_STEPS, STEP_GROWTH, most_growth};
 pub(super) use overdue::ReadTime;

@@ -2,8 +2,8 @@ mod archived;
 mod moments;
 
 use super::*;
-use crate::raft::{Entry, EntryId, HardState, Term, Write};
-use crate::storage::{Identity, Options, RealDisk, Storage, WallClock};
+use crate::raft::{Entry, EntryId, HardState, Payload, Term, Write};
+use crate::storage::{Identity, Options, RealDisk, Storage, StoredState, WallClock};
 
 /// Logs a command of each term and cluster time. The node has recorded its clock, which is 1000 ms
 /// ahead, in the terms 1 and 3. Returns the stop for each time, or its error.
@@ -28,8 +28,9 @@ fn stops<const N: usize>(log: &[(Term, u64)], times: [u64; N]) -> [Result<Index,
     let mut clock = WallClock::default();
     clock.observe(1, 0, 1000);
     clock.observe(3, 0, 1000);
-    clock.write(disk).unwrap();
-    let log = Log::open(directory.path()).unwrap();
+    clock.write(disk.clone()).unwrap();
+    let stored = StoredState::read(disk, 0).unwrap();
+    let log = Log::Node(directory.path(), &stored);
     times.map(|time| first_at(&log, UnixMs(time)).map_err(|failure| failure.message))
 }
 

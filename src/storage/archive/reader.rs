@@ -2,14 +2,13 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{Span, file_name, frames, last_after_damage, merged, parse_name};
-use crate::raft::{Entry, Index, SnapshotMeta};
-use crate::storage::disk::{DataDir, Disk, NamedFile, Owner};
+use crate::raft::{Entry, Index};
+use crate::storage::disk::{DataDir, Disk, NamedFile};
 use crate::storage::error::StorageError;
 use crate::storage::{Identity, SnapshotInfo, SnapshotReader, backup};
 
@@ -51,17 +50,6 @@ impl Base {
 
     pub fn verify(&self) -> Result<(), StorageError> {
         self.read()?.verify().map(drop).map_err(backup::for_backup)
-    }
-
-    /// Writes and verifies a backup of a later state, with the same owner as this one.
-    pub fn write_later(
-        &self,
-        to: &Path,
-        meta: SnapshotMeta,
-        write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
-    ) -> Result<SnapshotInfo, StorageError> {
-        let owner = Owner::of(self.path.parent().unwrap_or(&self.path));
-        backup::write(to, owner, &self.identity, meta, write_state)
     }
 }
 
@@ -157,6 +145,13 @@ impl Archive {
     /// Oldest first.
     pub fn bases(&self) -> &[Base] {
         &self.bases
+    }
+
+    /// The backup up to this entry. Of several, one that is intact.
+    pub fn base_at(&self, index: Index) -> Option<&Base> {
+        let mut all = self.bases.iter().filter(|base| base.index() == index);
+        let last = all.next_back();
+        all.rfind(|base| base.verify().is_ok()).or(last)
     }
 
     /// The entries that the files' names promise, ascending.

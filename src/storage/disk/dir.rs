@@ -36,6 +36,10 @@ impl DataDir {
         Self { disk }
     }
 
+    pub(in crate::storage) fn disk(&self) -> Arc<dyn Disk> {
+        self.disk.clone()
+    }
+
     fn file(&self, path: PathBuf, file: Box<dyn DiskFile>) -> NamedFile {
         NamedFile { path, file, end: None }
     }

@@ -31,7 +31,6 @@
 
 mod dir;
 mod ownership;
-mod parent;
 mod prefixed;
 pub(super) mod read_only_disk;
 pub(super) mod real_disk;
@@ -42,7 +41,6 @@ pub(super) mod temporary;
 use std::io;
 use std::path::Path;
 
-pub use parent::Parent;
 pub use read_only_disk::ReadOnlyDisk;
 pub use real_disk::RealDisk;
 pub use sim::crash::Outcome;
@@ -50,7 +48,6 @@ pub use sim::{SimDisk, Unreadable};
 
 pub(super) use dir::{DataDir, NamedFile, is_unfinished, unfinished};
 pub(super) use ownership::Owner;
-pub(super) use parent::RealParent;
 pub(super) use prefixed::Prefixed;
 
 /// The unit in bytes that a disk writes as a whole. The log's memory and files are aligned to it.
@@ -86,8 +83,8 @@ pub trait Disk: Send + Sync {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Moves files into a subdirectory, which is created if it is missing. Each move is atomic, and
-    /// durable after [`sync_dir`](Self::sync_dir). Only a data directory that cannot be renamed
-    /// needs this, to set its files aside.
+    /// durable after [`sync_dir`](Self::sync_dir). A self-repair, a recovery and a restore set
+    /// the old files aside with this.
     ///
     /// # Errors
     /// Any I/O error; by default `Unsupported`.

@@ -45,10 +45,16 @@ impl Owner {
     }
 
     /// Opens a file for reading and writing, and creates it with mode 0600 if it is missing.
-    pub(super) fn create(self, path: &Path, truncate: bool) -> io::Result<File> {
+    pub(super) fn create(self, path: &Path, replaces: bool) -> io::Result<File> {
         let mut options = without_links();
-        options.write(true).create(true).truncate(truncate);
-        let file = options.mode(0o600).open(path)?;
+        options.write(true).create(true).create_new(replaces).mode(0o600);
+        let file = match options.open(path) {
+            // In a shared directory, the old file may be another user's, who could read it.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                fs::remove_file(path).and_then(|()| options.open(path))
+            }
+            opened => opened,
+        }?;
         self.give(&file);
         Ok(file)
     }

@@ -77,7 +77,7 @@ impl RealDisk {
     }
 
     /// Opens a data directory for writing while the caller holds its lock, if it has a lock file.
-    pub(super) fn reopen(dir: PathBuf) -> Result<Self, StorageError> {
+    pub(in crate::storage) fn reopen(dir: PathBuf) -> Result<Self, StorageError> {
         let owner = Owner::of(&dir);
         if !dir.join(LOCK).exists() {
             return Self::open_for(dir, owner);

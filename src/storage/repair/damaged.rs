@@ -27,20 +27,19 @@ use std::sync::Arc;
 
 use crate::raft::{Configuration, DirectoryId, HardState, LoggedConfiguration, Write};
 use crate::storage::address_setting;
-use crate::storage::disk::{DataDir, Disk};
+use crate::storage::disk::{DataDir, Disk, RealDisk};
 use crate::storage::error::StorageError;
+use crate::storage::layout::DAMAGED;
 use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner};
 use crate::storage::voter::identity;
 use crate::storage::voter::owner::{DirOwner, Identity};
 use crate::storage::voter::{members, quarantine};
 use crate::storage::{Abridger, Options, Storage, backup, recovery};
 
-use super::in_place;
-use super::replacing::{Place, Purpose};
+use super::{in_place, siblings};
 
 /// A data directory that is damaged, locked against other processes.
 pub struct DamagedDir {
-    place: Place,
     disk: Arc<dyn Disk>,
     identity: Identity,
     options: Options,
@@ -52,7 +51,7 @@ pub struct DamagedDir {
 /// What was done with a damaged directory.
 #[derive(Debug)]
 pub struct SetAside {
-    /// Where the damaged directory is now.
+    /// Where the damaged files are now.
     pub aside: PathBuf,
     /// The id of the new directory.
     pub dir: DirectoryId,
@@ -62,49 +61,30 @@ pub struct SetAside {
 
 impl DamagedDir {
     /// Checks whether the data directory at this path, which must be there, is damaged. `None` if
-    /// it is intact. Nothing is changed, except that an interrupted replacement is finished.
+    /// it is intact. Nothing is changed but the leftovers of an interrupted replacement.
     ///
     /// # Errors
     /// Whatever keeps a node from opening the directory and is not damage.
     pub fn find(path: &Path, identity: &Identity) -> Result<Option<Self>, StorageError> {
-        Self::inspect_at(Place::of(path)?, identity, Options::default())
+        let disk = Arc::new(RealDisk::open(path)?);
+        siblings::remove_stale(path)?;
+        Self::find_on(disk, identity, Options::default())
     }
 
-    /// As [`find`](Self::find), for the directory of this name in `parent`. The new directory gets
-    /// a log with these options.
+    /// As [`find`](Self::find), on any disk. The new directory gets a log with these options.
     ///
     /// # Errors
     /// As [`find`](Self::find).
-    #[cfg(feature = "unstable")]
-    pub fn find_in(
-        parent: Arc<dyn crate::storage::Parent>,
-        name: &str,
+    pub fn find_on(
+        disk: Arc<dyn Disk>,
         identity: &Identity,
         options: Options,
     ) -> Result<Option<Self>, StorageError> {
-        let name = name.to_string();
-        Self::inspect_at(Place { parent, name }, identity, options)
-    }
-
-    fn inspect_at(
-        place: Place,
-        identity: &Identity,
-        options: Options,
-    ) -> Result<Option<Self>, StorageError> {
-        let disk = place.parent.open(&place.name)?;
         let dir = DataDir::new(disk.clone());
         let Some((owner, problem)) = problem_of(&dir, identity)? else {
             return Ok(None);
         };
-        Ok(Some(Self {
-            place,
-            disk,
-            identity: identity.clone(),
-            options,
-            owner,
-            problem,
-            founders: None,
-        }))
+        Ok(Some(Self { disk, identity: identity.clone(), options, owner, problem, founders: None }))
     }
 
     /// Sets the initial members, through which the node rejoins if the directory names no members.
@@ -133,9 +113,7 @@ impl DamagedDir {
         self.disk.clone()
     }
 
-    /// Sets the directory aside, as `NAME.damaged-N`, and puts a new one in its place; see
-    /// [`replacing`](super::replacing) for the steps. A directory that cannot be renamed keeps its
-    /// old files in `NAME/damaged-N`.
+    /// Moves the files to the subdirectory `damaged-N`, and puts new ones in their place.
     ///
     /// The caller has made sure that the cluster will admit the new directory.
     ///
@@ -143,7 +121,7 @@ impl DamagedDir {
     /// [`StorageError::Io`]; then the directory is as it was, or the next start finishes the work.
     pub fn set_aside(self) -> Result<SetAside, StorageError> {
         let (aside, (dir_id, snapshot)) =
-            self.place.replace(Purpose::Healing, |new| self.renew(new))?;
+            in_place::set_aside(self.disk.clone(), DAMAGED, |new| self.renew(new))?;
         Ok(SetAside { aside, dir: dir_id, snapshot })
     }
 

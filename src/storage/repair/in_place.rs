@@ -1,7 +1,6 @@
 //! Replaces the files of a data directory without renaming it or writing to its parent.
 //!
-//! A restore always works this way; self-repair and recovery do if the directory is a mount point
-//! or its parent is not writable. The steps, each durable before the next:
+//! That also works on a mount point. The steps, each durable before the next:
 //!
 //! 1. Staged files of an earlier attempt are removed.
 //! 2. The new files are written, each with `staged.` before its name.
@@ -21,15 +20,32 @@
 //! - *From step 3 on* the next start takes the remaining steps. Until then the directory holds an
 //!   incomplete set of files, and commands that only read refuse it.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::storage::disk::{DataDir, Disk, Prefixed};
 use crate::storage::error::StorageError;
-use crate::storage::layout::{BEFORE_RECOVER, is_node_file, is_set_aside};
+use crate::storage::layout::{BEFORE_RECOVER, DAMAGED, is_node_file, is_set_aside};
 
 const STAGED: &str = "staged.";
 const REPLACING: &str = "replacing";
 const INSTALLING: &str = "installing";
+
+/// As [`replace`], with the first free name that begins with `stem`. Also returns where the old
+/// files are.
+pub(super) fn set_aside<T>(
+    disk: Arc<dyn Disk>,
+    stem: &str,
+    make: impl FnOnce(Arc<dyn Disk>) -> Result<T, StorageError>,
+) -> Result<(PathBuf, T), StorageError> {
+    let names = DataDir::new(disk.clone()).list()?;
+    let mut candidates = (1..).map(|number| match number {
+        1 if stem != DAMAGED => stem.into(),
+        _ => format!("{stem}-{number}"),
+    });
+    let aside = candidates.find(|name| !names.contains(name)).expect("there is a free number");
+    Ok((disk.dir().join(&aside), replace(disk, Some(&aside), make)?))
+}
 
 /// Takes all the steps. `make` writes the new files, which must be durable when it returns. The
 /// caller holds the directory's lock.
@@ -98,7 +114,16 @@ pub(in crate::storage) fn finish(dir: &DataDir) -> Result<Vec<String>, StorageEr
     dir.list()
 }
 
-fn is_committed(names: &[String]) -> bool {
+/// Takes the remaining steps of a committed replacement, as opening a real directory does.
+///
+/// # Errors
+/// [`StorageError::Io`].
+#[cfg(feature = "unstable")]
+pub fn finish_replacement(disk: Arc<dyn Disk>) -> Result<(), StorageError> {
+    finish(&DataDir::new(disk)).map(drop)
+}
+
+pub(super) fn is_committed(names: &[String]) -> bool {
     names.iter().any(|name| name == REPLACING || name == INSTALLING)
 }
 

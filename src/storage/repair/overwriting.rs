@@ -6,11 +6,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::in_place;
-use super::replacing::free_name;
+use rustix::fs::{Access, access};
+
+use super::{in_place, siblings};
 use crate::storage::backup::{Source, check_restorable, restore_state};
 use crate::storage::disk::{DataDir, Disk, Owner, ReadOnlyDisk, RealDisk};
-use crate::storage::error::StorageError;
+use crate::storage::error::{StorageError, at};
 use crate::storage::layout::{BEFORE_RECOVER, BEFORE_RESTORE, is_node_file};
 use crate::storage::voter::origin::Origin;
 use crate::storage::{Options, SnapshotInfo, StoredState, origin_of};
@@ -29,19 +30,21 @@ pub(crate) fn has_node_files(path: &Path) -> Result<bool, StorageError> {
     Ok(path.exists() && names()?.iter().any(|name| is_node_file(name)))
 }
 
-/// Locks the directory. Also returns a free name for its files.
-fn open(path: &Path, stem: &str) -> Result<(Arc<dyn Disk>, String), StorageError> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::open_for(path.into(), Owner::of_new(path))?);
-    let names = in_place::finish(&DataDir::new(disk.clone()))?;
-    let aside = free_name(stem, |name| Ok(names.iter().any(|taken| taken == name)))?;
-    Ok((disk, aside))
+fn lock(path: &Path) -> Result<Arc<dyn Disk>, StorageError> {
+    let disk = RealDisk::open_for(path.into(), Owner::of_new(path))?;
+    siblings::remove_stale(path)?;
+    Ok(Arc::new(disk))
+}
+
+/// Finishes a replacement that was interrupted after its commit point.
+pub(crate) fn finish(path: &Path) -> Result<(), StorageError> {
+    let names = ReadOnlyDisk::new(path).list().unwrap_or_default();
+    if in_place::is_committed(&names) { lock(path).map(drop) } else { Ok(()) }
 }
 
 /// Empties a stopped node's directory, and returns where its files are.
 pub(crate) fn set_aside(path: &Path) -> Result<PathBuf, StorageError> {
-    let (disk, aside) = open(path, BEFORE_RECOVER)?;
-    in_place::replace(disk, Some(&aside), |_| Ok(()))?;
-    Ok(path.join(aside))
+    Ok(in_place::set_aside(lock(path)?, BEFORE_RECOVER, |_| Ok(()))?.0)
 }
 
 /// What an earlier restore has left in a directory.
@@ -65,7 +68,7 @@ impl Earlier {
         let disk = Arc::new(ReadOnlyDisk::new(path));
         // Without an origin no restore counts as a repetition, which is what `--force` asks for.
         let origin = origin_of(disk.clone()).ok().flatten().filter(|_| !is_forced);
-        let stored = origin.and_then(|_| StoredState::read_abridged(disk, 0).ok());
+        let stored = origin.and_then(|_| StoredState::read(disk, 0).ok());
         let unused =
             stored.filter(|stored| stored.last() == source.meta.last && stored.damage().is_empty());
 
@@ -102,18 +105,48 @@ fn repeated(path: &Path) -> StorageError {
     }
 }
 
-/// Verifies the backup and refuses a repeated restore, as [`replace`] does. This function writes
-/// nothing and takes no lock, so an operator can find a bad backup before stopping the node.
+/// Verifies the backup, and refuses what [`replace`] would fail on. This function writes nothing and
+/// takes no lock, so an operator can find that out before stopping the node.
 pub(crate) fn check_replace(
     path: &Path,
     source: Source,
     is_forced: bool,
 ) -> Result<(), StorageError> {
-    if !has_node_files(path)? {
+    let names = ReadOnlyDisk::new(path).list().unwrap_or_default();
+    if !has_node_files(path)? && !in_place::is_committed(&names) {
         check_restorable(path)?;
     }
-    let earlier = Earlier::of(path, &source, is_forced);
-    earlier.is_equal(source.write_to(io::sink(), path)?.origin(), path).map(drop)
+    let (earlier, bytes) = (Earlier::of(path, &source, is_forced), source.bytes);
+    earlier.is_equal(source.write_to(io::sink(), path)?.origin(), path)?;
+
+    let absolute = std::path::absolute(path).map_err(at(path, "find"))?;
+    let dir = absolute.ancestors().find(|dir| dir.is_dir()).unwrap_or(path);
+    access(dir, Access::WRITE_OK).map_err(|error| at(dir, "write to")(error.into()))?;
+    // The old files stay. The next attempt removes those that an interrupted one has staged.
+    let staged = names.iter().filter(|name| in_place::is_leftover(name));
+    let staged: u64 = staged.flat_map(|name| path.join(name).metadata()).map(|it| it.len()).sum();
+    let free = RealDisk::unlocked(dir, Owner::default()).ok().and_then(|disk| disk.free_bytes());
+    let needed = bytes.saturating_add(Options::default().allocate_bytes);
+    match free.map(|free| free + staged).filter(|free| *free < needed) {
+        None => Ok(()),
+        Some(free) => Err(StorageError::Unusable {
+            path: path.into(),
+            problem: format!("its disk has {free} bytes free, and the backup needs {needed}"),
+            advice: "The node's old files are kept, so make room for both. Nothing was changed",
+        }),
+    }
+}
+
+/// Restores into an empty directory. A repetition succeeds as long as no node has used it.
+pub(crate) fn fill(path: &Path, source: Source) -> Result<Replaced, StorageError> {
+    let earlier = Earlier::of(path, &source, false);
+    if !matches!(earlier.condition, Condition::Equal) {
+        return restore_state(path, source).map(|info| Replaced::Done(info, None));
+    }
+    if !earlier.is_equal(source.write_to(io::sink(), path)?.origin(), path)? {
+        check_restorable(path)?;
+    }
+    Ok(Replaced::Already)
 }
 
 /// Restores into a directory that may have files. They are set aside once the backup is verified.
@@ -128,12 +161,12 @@ pub(crate) fn replace(
         return restore_state(path, source).map(|info| Replaced::Done(info, None));
     }
 
-    let (disk, aside) = open(path, BEFORE_RESTORE)?;
+    let disk = lock(path)?;
     let earlier = Earlier::of(path, &source, is_forced);
     // The origin is a checksum of the whole state, so a repetition shows only after the backup has
     // been written to the staged files.
     let mut is_equal = false;
-    let replaced = in_place::replace(disk, Some(&aside), |new| {
+    let replaced = in_place::set_aside(disk, BEFORE_RESTORE, |new| {
         let info = source.fill(new.clone(), Options::default())?;
         let origin = origin_of(new)?.expect("a restore records its origin");
         is_equal = earlier.is_equal(origin, path)?;
@@ -143,5 +176,34 @@ pub(crate) fn replace(
     if is_equal {
         return Ok(Replaced::Already);
     }
-    replaced.map(|info| Replaced::Done(info, Some(path.join(aside))))
+    replaced.map(|(aside, info)| Replaced::Done(info, Some(aside)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{Configuration, EntryId, LoggedConfiguration, SnapshotMeta};
+    use crate::storage::Identity;
+
+    #[test]
+    fn a_dry_run_refuses_a_backup_that_does_not_fit_on_the_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let check = |bytes| {
+            let configuration = LoggedConfiguration::founding(Configuration::of_voters([1]));
+            let source = Source {
+                identity: Identity { cluster: "c".into(), node: 1, machine: "m".into() },
+                meta: SnapshotMeta {
+                    last: EntryId { term: 1, index: 1 },
+                    time_ms: 0,
+                    configuration,
+                },
+                bytes,
+                write_state: Box::new(|_| Ok(())),
+            };
+            check_replace(&directory.path().join("missing/data"), source, false)
+        };
+        check(4096).unwrap();
+        let refused = check(u64::MAX).expect_err("the nodes would be stopped in vain");
+        assert!(refused.to_string().contains("bytes free"), "{refused}");
+    }
 }

@@ -45,7 +45,7 @@ fn a_log_is_damaged_exactly_if_it_ends_below_the_durable_index_of_a_clean_stop()
 
             let inspected = inspect(Arc::new(disk.clone())).unwrap();
             assert_eq!(inspected.start.is_none(), is_short, "a shortened log goes unnoticed");
-            let saved = StoredState::read(Arc::new(disk.clone())).unwrap();
+            let saved = StoredState::read(Arc::new(disk.clone()), usize::MAX).unwrap();
             assert_eq!((saved.last().index, saved.damage().is_empty()), (end, !is_short));
             assert_eq!(matches!(start(&disk), Err(StorageError::Damaged { .. })), is_short);
         }

@@ -3,7 +3,7 @@
 use crate::storage::{Origin, Survivor, inspect, origin_of};
 
 use super::archives::restore_from;
-use super::repairs::{NAME, lived, of};
+use super::repairs::lived;
 use super::story::*;
 use super::*;
 
@@ -34,10 +34,10 @@ fn origins_are_equal_only_for_the_same_state_at_the_same_entry() {
 #[test]
 fn a_recovery_gives_a_directory_its_origin() {
     let disk = lived();
-    assert_eq!(origin(&of(&disk, NAME)), None);
-    let survivor = Survivor::find_in(Arc::new(disk.clone()), NAME, small()).unwrap();
+    assert_eq!(origin(&disk), None);
+    let survivor = Survivor::find_on(Arc::new(disk.clone()), small(), usize::MAX).unwrap();
     survivor.recover("a:1", |_| Ok(())).unwrap();
-    assert_eq!(origin(&of(&disk.crash(), NAME)).unwrap().index, 8);
+    assert_eq!(origin(&disk.crash()).unwrap().index, 8);
 }
 
 #[test]

@@ -3,19 +3,19 @@
 use crate::storage::QuarantineCause::{self, Conflict, Diverged, RolledBack, SecondCluster};
 use crate::storage::{DamagedDir, Outcome, StoredState, Survivor, inspect, quarantine_of};
 
-use super::repairs::{NAME, assert_begins_anew, lived, number, of};
+use super::repairs::{assert_begins_anew, lived, number};
 use super::*;
 
 fn quarantined(cause: QuarantineCause) -> SimDisk {
     let disk = lived();
-    open(&of(&disk, NAME)).0.quarantine().impose(cause, "node 2 says so");
+    open(&disk).0.quarantine().impose(cause, "node 2 says so");
     disk.crash_with(Outcome::Lost)
 }
 
 #[test]
 fn a_quarantine_survives_a_crash_and_is_reported_with_its_evidence() {
     for cause in [RolledBack, Diverged, SecondCluster, Conflict] {
-        let disk = Arc::new(of(&quarantined(cause), NAME));
+        let disk = Arc::new(quarantined(cause));
         let error = try_open(&disk).err().expect("it is quarantined").to_string();
         assert!(error.contains("node 2 says so") && !error.contains("offset"), "{error}");
         assert_eq!(quarantine_of(disk.clone()).unwrap().unwrap().cause, cause);
@@ -35,10 +35,9 @@ fn an_unreadable_cause_counts_as_diverged() {
 
 #[test]
 fn self_repair_keeps_no_quarantined_snapshot_and_leaves_a_second_cluster_alone() {
-    let find =
-        |disk: &SimDisk| DamagedDir::find_in(Arc::new(disk.clone()), NAME, &identity(), small());
+    let find = |disk: &SimDisk| DamagedDir::find_on(Arc::new(disk.clone()), &identity(), small());
     for disk in [RolledBack, Diverged].map(quarantined) {
-        let former = number(&of(&disk, NAME)).unwrap();
+        let former = number(&disk).unwrap();
         find(&disk).unwrap().unwrap().set_aside().unwrap();
         assert_begins_anew(&disk, former, None);
     }
@@ -51,8 +50,8 @@ fn self_repair_keeps_no_quarantined_snapshot_and_leaves_a_second_cluster_alone()
 fn a_diverged_directory_is_neither_recovered_nor_backed_up() {
     for cause in [RolledBack, Diverged, SecondCluster, Conflict] {
         let disk = quarantined(cause);
-        let stored = StoredState::read(Arc::new(of(&disk, NAME))).ok();
-        let survivor = Survivor::find_in(Arc::new(disk), NAME, small()).ok();
+        let stored = StoredState::read(Arc::new(disk.clone()), usize::MAX).ok();
+        let survivor = Survivor::find_on(Arc::new(disk), small(), usize::MAX).ok();
         let used = [
             stored.map(|it| it.quarantined().unwrap().cause),
             survivor.map(|it| it.quarantined().unwrap().cause),

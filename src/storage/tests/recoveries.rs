@@ -3,38 +3,34 @@
 use std::io;
 
 use crate::raft::{LoggedConfiguration, Member, MemberRole};
-use crate::storage::repair::finish_recovery_in;
-use crate::storage::{DamagedDir, Parent, RealDisk, Recovery, Survivor, finish_recovery};
+use crate::storage::{DamagedDir, RealDisk, Recovery, Survivor, finish_recovery};
+use crate::storage::{Disk, StoredState, finish_replacement};
 
 use super::crashes::stop_everywhere;
-use super::repairs::{NAME, contents, lived, number, of};
+use super::repairs::{contents, is_kept, lived, number};
 use super::story::*;
 use super::*;
 
-const ASIDE: &str = "1.before-recover";
+const ASIDE: &str = "before-recover";
 /// The length of the state, in bytes.
 pub(super) const STATE: usize = 2_000;
 pub(super) const ADDRESS: &str = "host:7001";
 
 fn find(disk: &SimDisk) -> Result<Survivor, StorageError> {
-    Survivor::find_in(Arc::new(disk.clone()), NAME, small())
+    Survivor::find_on(Arc::new(disk.clone()), small(), usize::MAX)
 }
 
 /// What `kvnode recover` does, with a state that the last entry determines.
-fn recover(disk: &SimDisk) -> Result<Option<Recovery>, StorageError> {
-    if finish_recovery_in(Arc::new(disk.clone()), NAME)? {
-        return Ok(None);
-    }
+fn recover(disk: &SimDisk) -> Result<Recovery, StorageError> {
     let survivor = find(disk)?;
     let state = state(survivor.last(), STATE);
-    let done = survivor.recover(ADDRESS, |out| out.write_all(&state))?;
-    Ok(Some(done))
+    survivor.recover(ADDRESS, |out| out.write_all(&state))
 }
 
 /// Checks that the directory is that of a cluster of one, which goes on behind the survivor's log.
 #[track_caller]
 pub(super) fn assert_alone(disk: &SimDisk, former: u128) {
-    let (storage, recovered) = open(&of(disk, NAME));
+    let (storage, recovered) = open(disk);
     let last = id(4, 8);
     let dir = storage.own_dir();
     assert_ne!(dir, former);
@@ -55,29 +51,31 @@ pub(super) fn assert_alone(disk: &SimDisk, former: u128) {
 #[test]
 fn a_survivor_reports_its_state_and_becomes_a_single_node_cluster() {
     let disk = lived();
-    let former = number(&of(&disk, NAME)).expect("it is sound");
-    let before = contents(&of(&disk, NAME));
+    let former = number(&disk).expect("it is sound");
+    let before = contents(&disk);
     let survivor = find(&disk).expect("it is sound");
     assert_eq!(survivor.last(), id(4, 8));
     let certain = survivor.snapshot().map(|info| info.meta.last);
     assert_eq!(certain, Some(id(2, 5)));
     assert_eq!(survivor.entries().len(), 3);
-    assert!(contents(&of(&disk, NAME)) == before, "it was only asked");
-    let done = recover(&disk).expect("a good disk").expect("it is done");
+    assert!(contents(&disk) == before, "it was only asked");
+    let done = recover(&disk).expect("a good disk");
     assert!(done.aside.ends_with(ASIDE), "{:?}", done.aside);
-    assert!(contents(&of(&disk, ASIDE)) == before);
+    assert!(is_kept(&disk, ASIDE, &before));
     assert_alone(&disk, former);
-    // Once more: the first directory stays.
-    let second = recover(&disk).expect("a good disk").expect("it is done");
-    assert!(second.aside.ends_with("1.before-recover-2"));
-    assert!(contents(&of(&disk, ASIDE)) == before);
+    // Once more: the first files stay, as do those that are not the node's.
+    disk.set_contents("staged.notes", b"mine");
+    let second = recover(&disk).expect("a good disk");
+    assert!(disk.contents("staged.notes").is_some());
+    assert!(second.aside.ends_with("before-recover-2"));
+    assert!(is_kept(&disk, ASIDE, &before));
 }
 
 #[test]
 fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
     use crate::raft::{Configuration, Entry, Payload, Write};
     let disk = lived();
-    let (mut storage, old) = open(&of(&disk, NAME));
+    let (mut storage, old) = open(&disk);
     let lost = Member { id: 2, dir: Some(22), address: ADDRESS.into(), role: MemberRole::Voter };
     let entry = Entry {
         id: id(4, 9),
@@ -87,13 +85,13 @@ fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
     let write = Write { id: 1, hard_state: None, entries: vec![entry], restart: None };
     storage.write(&write).unwrap();
     drop(storage);
-    let (_, dir) = find(&disk).unwrap().recover_unexecuted(ADDRESS).unwrap();
+    let dir = find(&disk).unwrap().recover_unexecuted(ADDRESS).unwrap().dir;
 
     let disk = disk.crash();
     let members = find(&disk).unwrap().members().unwrap().configuration;
     let voters: Vec<_> = members.voters().map(|it| it.dir).collect();
     assert_eq!(voters, [Some(dir)]);
-    let (storage, new) = open(&of(&disk, NAME));
+    let (storage, new) = open(&disk);
     assert_eq!((new.base, &new.entries[..3]), (old.base, &old.entries[..]));
     assert_eq!(new.entries[3].payload, Payload::Empty, "the lost members are back");
     assert_eq!(storage.origin().unwrap().index, 10);
@@ -102,7 +100,6 @@ fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
 #[test]
 fn a_recovery_keeps_the_address_settings_or_else_takes_the_recorded_address() {
     use crate::raft::{Configuration, Entry, Payload, Write};
-    use crate::storage::Disk;
     use crate::storage::address_setting::{self as setting, LISTEN};
 
     // Each of the lowest four bits is one property of the survivor or of the recovery.
@@ -120,9 +117,9 @@ fn a_recovery_keeps_the_address_settings_or_else_takes_the_recorded_address() {
         let entry =
             Entry { id: id(4, 9), time_ms: 90, payload: Payload::Configuration(members.into()) };
         let write = Write { id: 1, hard_state: None, entries: vec![entry], restart: None };
-        open(&of(&disk, NAME)).0.write(&write).unwrap();
+        open(&disk).0.write(&write).unwrap();
 
-        let old: Arc<dyn Disk> = Arc::new(of(&disk, NAME));
+        let old: Arc<dyn Disk> = Arc::new(disk.clone());
         setting::write(old.clone(), LISTEN, "listen:1").unwrap();
         if is_saved {
             setting::write(old.clone(), setting::NAME, "saved:1").unwrap();
@@ -130,7 +127,7 @@ fn a_recovery_keeps_the_address_settings_or_else_takes_the_recorded_address() {
         if is_moving {
             setting::begin_move(old).unwrap();
         }
-        let before = contents(&of(&disk, NAME));
+        let before = contents(&disk);
 
         if is_executed {
             recover(&disk).unwrap();
@@ -139,25 +136,25 @@ fn a_recovery_keeps_the_address_settings_or_else_takes_the_recorded_address() {
         }
 
         let disk = disk.crash();
-        let new: Arc<dyn Disk> = Arc::new(of(&disk, NAME));
+        let new: Arc<dyn Disk> = Arc::new(disk.clone());
         let expected = if is_saved { Some("saved:1") } else { is_member.then_some("recorded:1") };
         assert_eq!(setting::read(new.clone(), setting::NAME).as_deref(), expected, "{case:04b}");
         assert_eq!(setting::read(new.clone(), LISTEN).as_deref(), Some("listen:1"), "{case:04b}");
         assert_eq!(setting::is_moving(new), is_moving, "{case:04b}");
-        assert!(contents(&of(&disk, ASIDE)) == before, "the survivor has changed: {case:04b}");
+        assert!(is_kept(&disk, ASIDE, &before), "the survivor has changed: {case:04b}");
     }
 }
 
 #[test]
 fn an_unexecuted_recovery_copies_a_log_of_several_records() {
     let disk = lived();
-    let (mut storage, _) = open(&of(&disk, NAME));
+    let (mut storage, _) = open(&disk);
     // The copy begins a new record after each MiB.
     storage.write(&crate::raft::Write { hard_state: None, ..write(4, 9, 7, 400 << 10) }).unwrap();
     drop(storage);
-    let old = open(&of(&disk, NAME)).1;
+    let old = open(&disk).1;
     find(&disk).unwrap().recover_unexecuted(ADDRESS).expect("the log cannot be copied");
-    let new = open(&of(&disk.crash(), NAME)).1;
+    let new = open(&disk.crash()).1;
     assert_eq!((new.base, new.entries.len()), (old.base, old.entries.len() + 1));
     assert!(new.entries.starts_with(&old.entries), "the entries have changed");
 }
@@ -165,86 +162,89 @@ fn an_unexecuted_recovery_copies_a_log_of_several_records() {
 #[test]
 fn recovery_keeps_the_old_directory_if_any_one_operation_fails() {
     let original = lived();
-    let former = number(&of(&original, NAME)).unwrap();
-    let before = contents(&of(&original, NAME));
+    let former = number(&original).unwrap();
+    let before = contents(&original);
     let healthy = original.fork();
     recover(&healthy).unwrap();
     for operation in original.operations()..healthy.operations() {
-        let mut disk = original.fork();
+        let disk = original.fork();
         disk.fail_at(operation);
         let has_failed = recover(&disk).is_err();
-        disk = disk.crash();
-        if has_failed {
-            repeat(&disk, former);
+        // A crash could hide an ignored error.
+        for disk in [disk.crash(), disk] {
+            if has_failed {
+                repeat(&disk, former);
+            }
+            let disk = disk.crash();
+            assert!(is_kept(&disk, ASIDE, &before), "a file was not kept, at {operation}");
+            assert_alone(&disk, former);
         }
-        assert_alone(&disk, former);
-        assert!(contents(&of(&disk, ASIDE)) == before, "at {operation}");
     }
 }
 
 #[test]
-fn a_crash_during_recovery_leaves_the_node_unchanged_waiting_or_recovered() {
+fn a_crash_during_recovery_leaves_the_node_unchanged_or_recovered() {
     let disk = lived();
-    let former = number(&of(&disk, NAME)).expect("it is sound");
-    let before = contents(&of(&disk, NAME));
-    let there = |disk: &SimDisk| disk.dir_named(NAME);
-    stop_everywhere(
-        &disk,
-        40,
-        |disk| recover(disk).map(drop),
-        |disk| {
-            match there(disk) {
-                Some(dir) if number(&dir) == Some(former) => {
-                    assert!(contents(&dir) == before, "it is no longer what it was");
-                }
-                Some(_) => assert_alone(disk, former),
-                None => {
-                    let refused = Parent::open(disk, NAME).err();
-                    let message = refused.expect("a node would begin with nothing").to_string();
-                    assert!(message.contains("Repeat `kvnode recover`"), "{message}");
-                }
-            }
-            // The operator repeats the command, until the directory is another one.
-            let next = disk.fork();
-            next.stop_at(next.operations() + 5);
-            drop(recover(&next));
-            for disk in [disk.clone(), next.crash()] {
-                repeat(&disk, former);
-                assert_alone(&disk, former);
-                // After a kill the last name may not be durable yet.
-                let disk = disk.crash();
-                repeat(&disk, former);
-                assert_alone(&disk, former);
-                assert!(contents(&of(&disk, ASIDE)) == before, "it was not kept");
-                assert!(disk.dir_named("1.before-recover-2").is_none());
-            }
-        },
-    );
+    let former = number(&disk).unwrap();
+    let before = contents(&disk);
+    let old = recovered(&disk.fork());
+    let check = |disk: &SimDisk| {
+        // A backup sees the old state, the new one, or a refusal.
+        match StoredState::read(Arc::new(disk.clone()), 0) {
+            Ok(state) => assert_eq!(state.last(), id(4, 8), "the directory is a mixture"),
+            Err(error) => assert!(
+                error.to_string().contains("Start the node"),
+                "the directory is a mixture: {error}"
+            ),
+        }
+        // Either the node starts,
+        let started = disk.fork();
+        let (storage, found) = try_open(&started).expect("the directory is a mixture");
+        if storage.own_dir() == former {
+            assert_eq!(Memory::from(&found), old);
+            let names = started.list().unwrap();
+            assert!(names.iter().all(|name| before.contains_key(name)), "{names:?}");
+        } else {
+            assert_alone(&started.crash(), former);
+        }
+        // or the operator repeats the command, which may be interrupted too.
+        let next = disk.fork();
+        next.stop_at(next.operations() + 5);
+        drop(finish_replacement(Arc::new(next.clone())));
+        for disk in [disk.clone(), next.crash()] {
+            repeat(&disk, former);
+            let disk = disk.crash();
+            assert_alone(&disk, former);
+            assert!(is_kept(&disk, ASIDE, &before), "a file was not kept");
+            assert!(!disk.list().unwrap().contains(&"before-recover-2".into()));
+        }
+    };
+    stop_everywhere(&disk, 50, |disk| recover(disk).map(drop), check);
 }
 
 #[test]
 fn a_crash_during_an_unexecuted_recovery_loses_no_entry() {
     let disk = lived();
-    let old = open(&of(&disk, NAME)).1;
-    let former = number(&of(&disk, NAME));
+    let old = open(&disk).1;
+    let former = number(&disk);
     let copy = |disk: &SimDisk| find(disk)?.recover_unexecuted(ADDRESS).map(drop);
     stop_everywhere(&disk, 40, copy, |disk| {
-        finish_recovery_in(Arc::new(disk.clone()), NAME).unwrap();
-        if number(&of(disk, NAME)) == former {
+        finish_replacement(Arc::new(disk.clone())).unwrap();
+        if number(disk) == former {
             copy(disk).unwrap();
         }
-        let (storage, new) = open(&of(disk, NAME));
+        let (storage, new) = open(disk);
         assert_eq!((new.base, &new.entries[..3]), (old.base, &old.entries[..]));
         assert_eq!(new.entries.len(), 4);
         assert_eq!(storage.origin().unwrap().index, 9);
     });
 }
 
-/// The command again, if the directory is still the former one, or is not there.
+/// The command again, if the directory is still the former one.
 #[track_caller]
 fn repeat(disk: &SimDisk, former: u128) {
-    let dir = disk.dir_named(NAME);
-    if dir.is_none_or(|dir| number(&dir) == Some(former)) {
+    finish_replacement(Arc::new(disk.clone())).expect("this disk does not fail");
+    if number(disk) == Some(former) {
         recover(disk).expect("this disk does not fail");
     }
 }
@@ -252,9 +252,9 @@ fn repeat(disk: &SimDisk, former: u128) {
 #[test]
 fn recovery_tolerates_a_damaged_vote_but_not_a_damaged_log() {
     let disk = lived();
-    of(&disk, NAME).take_away("vote");
+    disk.take_away("vote");
     assert_eq!(find(&disk).expect("nobody needs it").last(), id(4, 8));
-    of(&disk, NAME).flip_bit("log-00000000000000000001", 4096 + 20, 3);
+    disk.flip_bit("log-00000000000000000001", 4096 + 20, 3);
     let refused = find(&disk).err().expect("it is not known what is missing");
     assert!(matches!(refused, StorageError::Damaged { .. }), "{refused}");
 }
@@ -262,13 +262,13 @@ fn recovery_tolerates_a_damaged_vote_but_not_a_damaged_log() {
 #[test]
 fn a_state_that_cannot_be_written_leaves_the_directory_as_it_is() {
     let disk = lived();
-    let before = contents(&of(&disk, NAME));
+    let before = contents(&disk);
     let survivor = find(&disk).expect("it is sound");
     let failed = survivor.recover(ADDRESS, |_| Err(io::Error::other("no state")));
     let message = failed.expect_err("it failed").to_string();
     assert!(message.contains("no state"), "{message}");
-    assert!(contents(&of(&disk, NAME)) == before);
-    assert!(disk.dir_named(ASIDE).is_none());
+    assert!(contents(&disk) == before);
+    assert!(!disk.list().unwrap().contains(&ASIDE.into()));
 }
 
 #[test]
@@ -296,7 +296,7 @@ fn empty_locked_and_missing_directories_are_not_recovered() {
 }
 
 #[test]
-fn a_node_does_not_start_empty_after_an_interrupted_recovery() {
+fn a_node_does_not_start_empty_after_an_interrupted_recovery_of_an_older_release() {
     let above = tempfile::tempdir().expect("a temporary directory");
     let (path, half) = (above.path().join("1"), above.path().join("1.recovered"));
     std::fs::create_dir(&half).expect("it can be made");

@@ -8,13 +8,11 @@ use crate::raft::{Configuration, LoggedConfiguration, SnapshotMeta};
 use crate::storage::disk::DataDir;
 use crate::storage::repair::SetAside;
 use crate::storage::voter::identity;
-use crate::storage::{DamagedDir, Disk, Parent, RealDisk, Unreadable, block, snapshot};
+use crate::storage::{DamagedDir, Disk, RealDisk, Unreadable, block, snapshot};
 
 use super::crashes::stop_everywhere;
 use super::story::*;
 use super::*;
-
-pub(super) const NAME: &str = "1";
 
 /// The damage done to a directory, and a part of the message that reports it.
 type Case<'a> = (&'static str, &'a dyn Fn(&SimDisk));
@@ -30,8 +28,7 @@ fn members() -> LoggedConfiguration {
 /// entries 3 and 5, and a log up to entry 8 that reaches back to the first of them.
 pub(super) fn lived() -> SimDisk {
     let disk = SimDisk::new(51);
-    Parent::open(&disk, NAME).expect("a good disk");
-    let (mut storage, _) = open(&of(&disk, NAME));
+    let (mut storage, _) = open(&disk);
     let write_one = |storage: &mut Storage, index, term| {
         let next = write(term, index, 1, 300);
         storage.write(&next).expect("a good disk");
@@ -54,18 +51,22 @@ pub(super) fn lived() -> SimDisk {
     disk
 }
 
-/// The data directory of this name.
-pub(super) fn of(disk: &SimDisk, name: &str) -> SimDisk {
-    disk.dir_named(name).expect("the directory is there")
+type Files = BTreeMap<String, Vec<u8>>;
+
+/// The files outside of subdirectories.
+pub(super) fn contents(disk: &SimDisk) -> Files {
+    let names = disk.list().expect("a good disk").into_iter();
+    names.filter_map(|name| Some((name.clone(), disk.contents(&name)?))).collect()
 }
 
-pub(super) fn contents(disk: &SimDisk) -> BTreeMap<String, Vec<u8>> {
-    let names = disk.list().expect("a good disk").into_iter();
-    names.map(|name| (name.clone(), disk.contents(&name).expect("it is listed"))).collect()
+pub(super) fn is_kept(disk: &SimDisk, aside: &str, files: &Files) -> bool {
+    files
+        .iter()
+        .all(|(name, bytes)| disk.contents(&format!("{aside}/{name}")).as_ref() == Some(bytes))
 }
 
 fn find(disk: &SimDisk) -> Result<Option<DamagedDir>, StorageError> {
-    DamagedDir::find_in(Arc::new(disk.clone()), NAME, &identity(), small())
+    DamagedDir::find_on(Arc::new(disk.clone()), &identity(), small())
 }
 
 /// What a node does at its start.
@@ -82,7 +83,7 @@ pub(super) fn number(disk: &SimDisk) -> Option<u128> {
 /// this snapshot and nothing else.
 #[track_caller]
 pub(super) fn assert_begins_anew(disk: &SimDisk, former: u128, kept: Option<EntryId>) {
-    let dir = of(disk, NAME);
+    let dir = disk.clone();
     let (storage, recovered) = open(&dir);
     assert_ne!(storage.own_dir(), former, "it goes on as the same member");
     assert_eq!(recovered.base, kept.unwrap_or_default());
@@ -107,7 +108,7 @@ fn a_damaged_directory_is_set_aside_and_rebuilt_from_the_newest_valid_snapshot()
         ("identity", 20, Some(id(2, 5))),
     ] {
         let disk = lived();
-        let dir = of(&disk, NAME);
+        let dir = disk.clone();
         let former = number(&dir).expect("it is sound");
         dir.flip_bit(name, offset, 3);
         if name.starts_with("snapshot") {
@@ -121,12 +122,12 @@ fn a_damaged_directory_is_set_aside_and_rebuilt_from_the_newest_valid_snapshot()
         let problem = damaged.problem().to_string();
         assert_eq!((damaged.dir(), damaged.members()), (former, Some(members())));
         let done = damaged.set_aside().expect("a good disk");
-        assert!(done.aside.ends_with("1.damaged-1"), "{:?}: {problem}", done.aside);
+        assert!(done.aside.ends_with("damaged-1"), "{:?}: {problem}", done.aside);
         assert_eq!(done.snapshot.map(|info| info.meta.last), kept, "{problem}");
-        assert_eq!(Some(done.dir), number(&of(&disk, NAME)));
-        assert!(contents(&of(&disk, "1.damaged-1")) == before, "{name}");
+        assert_eq!(Some(done.dir), number(&disk));
+        assert!(is_kept(&disk, "damaged-1", &before), "{name}");
         assert_begins_anew(&disk, former, kept);
-        let (storage, _) = open(&of(&disk, NAME));
+        let (storage, _) = open(&disk);
         let book = storage.address_book().expect("a good disk");
         assert_eq!((book.members(), book.begins_anew()), (Some(&members()), true));
         assert!(heal(&disk).expect("a good disk").is_none(), "it is sound now");
@@ -135,7 +136,7 @@ fn a_damaged_directory_is_set_aside_and_rebuilt_from_the_newest_valid_snapshot()
 
 #[test]
 fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_directory() {
-    let old_vote = of(&lived(), NAME).contents("vote");
+    let old_vote = lived().contents("vote");
     let cases: [Case<'_>; 5] = [
         ("both copies", &|dir| {
             dir.flip_bit("vote", 20, 1);
@@ -156,9 +157,9 @@ fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_directory() {
     ];
     for (problem, damage) in cases {
         let disk = lived();
-        assert_eq!(of(&disk, NAME).contents("vote"), old_vote);
-        let former = number(&of(&disk, NAME)).expect("it is sound");
-        damage(&of(&disk, NAME));
+        assert_eq!(disk.contents("vote"), old_vote);
+        let former = number(&disk).expect("it is sound");
+        damage(&disk);
         let damaged = find(&disk).expect("it is damage").expect("it is damage");
         let message = damaged.problem().to_string();
         assert!(message.contains(problem), "{message}");
@@ -173,7 +174,7 @@ fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_directory() {
 fn a_snapshot_from_before_the_members_were_in_the_log_is_not_kept() {
     let disk = lived();
     let founders = Configuration::founding([(1, "a:1".into()), (2, "b:1".into())]);
-    let (storage, _) = open(&of(&disk, NAME));
+    let (storage, _) = open(&disk);
     let founding = SnapshotMeta {
         configuration: LoggedConfiguration::founding(founders.clone()),
         ..meta(id(4, 7))
@@ -181,13 +182,13 @@ fn a_snapshot_from_before_the_members_were_in_the_log_is_not_kept() {
     let writer = storage.snapshots().create(founding);
     writer.and_then(|it| it.finish()).expect("a good disk");
     drop(storage);
-    let former = number(&of(&disk, NAME)).expect("it is sound");
-    of(&disk, NAME).take_away("members");
-    of(&disk, NAME).flip_bit("peers", 20, 1);
+    let former = number(&disk).expect("it is sound");
+    disk.take_away("members");
+    disk.flip_bit("peers", 20, 1);
     let done = heal(&disk).expect("a good disk").expect("it is damaged");
     assert_eq!(done.snapshot, None);
     assert_begins_anew(&disk, former, None);
-    let (storage, _) = open(&of(&disk, NAME));
+    let (storage, _) = open(&disk);
     let book = storage.address_book().expect("a good disk");
     let known = book.members().map(|known| &known.configuration);
     assert_eq!((known, book.begins_anew()), (Some(&founders), true));
@@ -197,17 +198,16 @@ fn a_snapshot_from_before_the_members_were_in_the_log_is_not_kept() {
 #[test]
 fn a_rebuilt_founder_remembers_the_other_founders() {
     let disk = SimDisk::new(52);
-    Parent::open(&disk, NAME).expect("a good disk");
-    let (storage, _) = open(&of(&disk, NAME));
+    let (storage, _) = open(&disk);
     let mut peers = storage.peers().expect("a good disk");
     peers.meet(2, 22).expect("a good disk");
     drop(storage);
-    of(&disk, NAME).flip_bit("peers", 20, 1);
+    disk.flip_bit("peers", 20, 1);
     let founders = Configuration::founding([(1, "a:1".into()), (2, "b:1".into())]);
     let damaged = find(&disk).expect("it is damage").expect("it is damage");
     let damaged = damaged.with_founders(founders.clone());
     damaged.set_aside().expect("a good disk");
-    let (storage, _) = open(&of(&disk, NAME));
+    let (storage, _) = open(&disk);
     let book = storage.address_book().expect("a good disk");
     let known = book.members().map(|known| &known.configuration);
     assert_eq!((known, book.begins_anew()), (Some(&founders), true));
@@ -216,24 +216,24 @@ fn a_rebuilt_founder_remembers_the_other_founders() {
 #[test]
 fn a_second_damaged_directory_gets_a_name_of_its_own() {
     let disk = lived();
-    of(&disk, NAME).flip_bit("peers", 20, 1);
+    disk.flip_bit("peers", 20, 1);
     heal(&disk).expect("a good disk").expect("it is damaged");
-    of(&disk, NAME).flip_bit("identity", 20, 1);
+    disk.flip_bit("identity", 20, 1);
     let second = heal(&disk).expect("a good disk").expect("it is damaged");
-    assert!(second.aside.ends_with("1.damaged-2"), "{:?}", second.aside);
-    let first = of(&disk, "1.damaged-1").contents("peers");
+    assert!(second.aside.ends_with("damaged-2"), "{:?}", second.aside);
+    let first = disk.contents("damaged-1/peers");
     assert!(first.is_some(), "the first one is gone");
 }
 
 #[test]
 fn a_crash_at_any_step_leaves_the_damaged_directory_or_a_complete_new_one() {
     let disk = lived();
-    let former = number(&of(&disk, NAME)).expect("it is sound");
-    of(&disk, NAME).flip_bit("log-00000000000000000001", 4096 + 20, 3);
-    let before = contents(&of(&disk, NAME));
+    let former = number(&disk).expect("it is sound");
+    disk.flip_bit("log-00000000000000000001", 4096 + 20, 3);
+    let before = contents(&disk);
     stop_everywhere(
         &disk,
-        40,
+        50,
         |disk| heal(disk).map(drop),
         |disk| {
             // The next start, whenever it comes, ends in the same way. It may be interrupted too.
@@ -241,56 +241,15 @@ fn a_crash_at_any_step_leaves_the_damaged_directory_or_a_complete_new_one() {
             next.stop_at(next.operations() + 7);
             drop(heal(&next));
             for disk in [disk.clone(), next.crash()] {
-                let done = heal(&disk).expect("this disk does not fail");
+                let done = heal(&disk).expect("the directory is a mixture");
                 assert_begins_anew(&disk, former, Some(id(2, 5)));
-                let once = done.is_none_or(|done| done.aside.ends_with("1.damaged-1"));
-                assert!(once && disk.dir_named("1.damaged-2").is_none());
+                assert!(done.is_none_or(|done| done.aside.ends_with("damaged-1")));
+                assert!(!disk.list().unwrap().contains(&"damaged-2".into()));
                 // After a kill the last name may not be durable yet: the next start gives it again.
                 let disk = disk.crash();
                 assert!(heal(&disk).expect("it is sound").is_none());
                 assert_begins_anew(&disk, former, Some(id(2, 5)));
-                let aside = contents(&of(&disk, "1.damaged-1"));
-                assert!(aside == before, "what was set aside has changed");
-            }
-        },
-    );
-}
-
-#[test]
-fn leftovers_of_an_earlier_repair_are_neither_used_nor_block_it() {
-    let disk = lived();
-    of(&disk, NAME).flip_bit("peers", 20, 1);
-    for left in ["1.healing", "1.healed", "1.recovering", "1.recovered"] {
-        let dir = Parent::open(&disk, left).expect("a good disk");
-        dir.create("rest").expect("a good disk");
-    }
-    heal(&disk).expect("a good disk").expect("it is damaged");
-    let names = contents(&of(&disk, NAME));
-    assert!(!names.contains_key("rest"), "{:?}", names.keys());
-    for left in ["1.healing", "1.healed", "1.recovering", "1.recovered"] {
-        assert!(disk.dir_named(left).is_none(), "{left}");
-    }
-}
-
-/// Somebody may take the damaged directory away, and then the next start would use what is left.
-#[test]
-fn a_staged_directory_stays_complete_as_long_as_it_has_its_name() {
-    let disk = lived();
-    of(&disk, NAME).flip_bit("peers", 20, 1);
-    let left = Parent::open(&disk, "1.healed").expect("a good disk");
-    for name in ["left", "of an", "earlier attempt"] {
-        left.create(name).expect("a good disk");
-    }
-    left.sync_dir().expect("a good disk");
-    let whole = contents(&of(&disk, "1.healed"));
-    stop_everywhere(
-        &disk,
-        40,
-        |disk| heal(disk).map(drop),
-        |disk| {
-            if let Some(left) = disk.dir_named("1.healed") {
-                let is_new = number(&left).is_some();
-                assert!(is_new || contents(&left) == whole, "a part of it is gone");
+                assert!(is_kept(&disk, "damaged-1", &before), "what was set aside has changed");
             }
         },
     );
@@ -336,7 +295,7 @@ fn a_foreign_newer_or_unreadable_directory_is_left_alone() {
     ];
     for (problem, change) in cases {
         let disk = lived();
-        change(&of(&disk, NAME));
+        change(&disk);
         let before = disk.operations();
         let error = find(&disk).err().unwrap_or_else(|| panic!("no refusal: {problem}"));
         assert!(error.to_string().contains(problem), "{error}");
@@ -346,7 +305,7 @@ fn a_foreign_newer_or_unreadable_directory_is_left_alone() {
 }
 
 #[test]
-fn a_directory_in_use_or_without_a_name_is_not_set_aside() {
+fn a_directory_in_use_is_not_set_aside() {
     let above = tempfile::tempdir().expect("a temporary directory");
     let path = above.path().join("1");
     let disk = Arc::new(RealDisk::open(&path).expect("it is nobody's"));
@@ -356,8 +315,6 @@ fn a_directory_in_use_or_without_a_name_is_not_set_aside() {
     drop(disk);
     let sound = DamagedDir::find(&path, &identity()).expect("it is sound");
     assert!(sound.is_none());
-    let refused = DamagedDir::find(std::path::Path::new("/"), &identity()).err();
-    assert!(matches!(refused, Some(StorageError::Unusable { .. })), "{refused:?}");
 }
 
 #[test]
@@ -368,11 +325,14 @@ fn a_real_directory_is_set_aside_in_place_even_through_a_symlink() {
     drop(Storage::open(disk, &identity(), small()).expect("a good disk"));
     std::os::unix::fs::symlink(&path, &link).expect("a link can be made");
     std::fs::remove_file(path.join("vote")).expect("it is there");
+    let stale = ["healing", "healed", "recovering", "recovered"].map(|it| path.with_extension(it));
+    stale.iter().for_each(|dir| std::fs::create_dir_all(dir.join("rest")).unwrap());
     let damaged = DamagedDir::find(&link, &identity()).expect("it is damage");
     let done = damaged.expect("it is damage").set_aside().expect("it can be renamed");
-    assert!(done.aside.ends_with("big/1.damaged-1"), "{:?}", done.aside);
+    assert!(done.aside.ends_with("link/damaged-1"), "{:?}", done.aside);
     assert!(done.aside.join("identity").is_file() && path.join("vote").is_file());
-    // As a crash before the last step leaves it: the next start takes that step.
+    assert!(!stale.iter().any(|dir| dir.exists()), "a later start could install them");
+    // As a crash of 0.10.0 before its last step leaves it: the next start takes that step.
     std::fs::rename(&path, above.path().join("big/1.healed")).expect("it can be renamed");
     let disk = RealDisk::open(&link).expect("it is nobody's");
     assert!(disk.list().expect("a list").contains(&"vote".to_string()));
@@ -390,7 +350,7 @@ proptest! {
         bit in 0..8_u8,
     ) {
         let disk = lived();
-        let dir = of(&disk, NAME);
+        let dir = disk.clone();
         let former = number(&dir).expect("it is sound");
         let files: Vec<(String, Vec<u8>)> = contents(&dir).into_iter().collect();
         let (name, bytes) = &files[which.index(files.len())];

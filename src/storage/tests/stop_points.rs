@@ -1,9 +1,10 @@
 //! Backups and recoveries that stop before an entry.
 
-use super::repairs::{NAME, lived, of};
+use super::repairs::lived;
+use super::stored_states::entries_of;
 use super::story::*;
 use super::*;
-use crate::storage::{LogReader, StoredState, Survivor};
+use crate::storage::{StoredState, Survivor};
 
 /// The entries 6 to 20 with snapshots at 7 and 15. Term 2 has replaced the entries from 10 on.
 fn compacted() -> (SimDisk, Memory) {
@@ -24,23 +25,18 @@ fn compacted() -> (SimDisk, Memory) {
 
 fn assert_stops_from(earliest: Index, disk: SimDisk, memory: &Memory) {
     let disk = Arc::new(disk);
-    let reader = LogReader::open(disk.clone()).unwrap();
-    assert_eq!(reader.earliest_stop().unwrap(), Some(earliest));
     for (index, log_memory) in (0..=22).flat_map(|it| [(it, usize::MAX), (it, 0)]) {
-        let mut state = StoredState::read_abridged(disk.clone(), log_memory).unwrap();
-        let is_accepted = state.stop_before(index).is_ok();
+        let mut state = StoredState::read(disk.clone(), log_memory).unwrap();
+        let stopped = state.stop_before(index).map_err(|error| error.to_string());
+        let hint = format!("the earliest point is before entry {earliest}");
+        assert!(index >= earliest || stopped.as_ref().is_err_and(|why| why.contains(&hint)));
+        let is_accepted = stopped.is_ok();
         assert_eq!(is_accepted, (earliest..=21).contains(&index), "before {index}");
         let last = if is_accepted { index as usize - 1 } else { 20 };
         let base = if last < 15 { 7 } else { 15 };
-        assert_eq!(state.take_snapshot().unwrap().info().meta.last.index, base as u64);
+        assert_eq!(state.base().index, base as u64);
         assert!(log_memory > 0 || state.entries().len() <= 3);
-        let mut entries = Vec::new();
-        let visited = state.visit_entries(|entry| {
-            entries.push(entry.clone());
-            Ok::<(), ()>(())
-        });
-        assert_eq!(visited.unwrap(), Ok(()));
-        assert!(entries == memory.entries[base..last], "wrong entries before {index}");
+        assert!(entries_of(&state) == memory.entries[base..last], "wrong entries before {index}");
     }
 }
 
@@ -60,12 +56,12 @@ fn a_damaged_older_snapshot_is_no_base_for_a_stop() {
 #[test]
 fn a_recovery_keeps_the_term_of_the_entries_that_it_leaves_out() {
     let disk = lived();
-    of(&disk, NAME).take_away("vote");
-    let mut survivor = Survivor::find_in(Arc::new(disk.clone()), NAME, small()).unwrap();
+    disk.take_away("vote");
+    let mut survivor = Survivor::find_on(Arc::new(disk.clone()), small(), usize::MAX).unwrap();
     assert!(survivor.stop_before(1).is_err());
     survivor.stop_before(2).unwrap();
     assert!(survivor.snapshot().is_none());
     survivor.recover("host:1", |out| out.write_all(b"state")).unwrap();
-    let (_, recovered) = open(&of(&disk, NAME));
+    let (_, recovered) = open(&disk);
     assert_eq!((recovered.base, recovered.hard_state.term), (id(2, 1), 4));
 }

@@ -1,5 +1,7 @@
 //! What a backup reads from a data directory.
 
+use std::ops::ControlFlow;
+
 use crate::storage::{StoredState, Unreadable};
 
 use super::story::*;
@@ -15,8 +17,19 @@ fn used() -> SimDisk {
     disk
 }
 
+/// All entries of the state, even if it has abridged them.
+pub(super) fn entries_of(state: &StoredState) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    let visit = |entry: &Entry| {
+        entries.extend((entry.id.index <= state.last().index).then(|| entry.clone()));
+        ControlFlow::Continue(())
+    };
+    state.for_each(state.base().index, visit).unwrap();
+    entries
+}
+
 fn stored(disk: &SimDisk) -> StoredState {
-    StoredState::read(Arc::new(disk.clone())).unwrap()
+    StoredState::read(Arc::new(disk.clone()), usize::MAX).unwrap()
 }
 
 #[test]
@@ -47,16 +60,10 @@ fn a_damaged_log_is_salvaged_without_loading_it() {
         let disk = used();
         disk.flip_bit(&segments(&disk)[at / 5], 4096 + at % 5 * 512 + 60, 0);
         let mut expected = stored(&disk).entries().to_vec();
-        let mut state = StoredState::read_abridged(Arc::new(disk), 0).unwrap();
+        let mut state = StoredState::read(Arc::new(disk), 0).unwrap();
         while !expected.is_empty() {
             assert!(state.entries().len() <= 2, "damage at {at}");
-            let mut entries = Vec::new();
-            let visited = state.visit_entries(|entry| {
-                entries.push(entry.clone());
-                Ok::<(), ()>(())
-            });
-            assert_eq!(visited.unwrap(), Ok(()));
-            assert_eq!(entries, expected, "damage at {at}");
+            assert_eq!(entries_of(&state), expected, "damage at {at}");
             state.stop_before(expected.pop().unwrap().id.index).unwrap();
         }
     }
@@ -70,7 +77,7 @@ fn the_log_substitutes_for_a_damaged_snapshot() {
     assert_eq!(state.entries(), write(1, 1, 20, 100).entries);
     assert_eq!((state.committed(), state.damage().len()), (0, 1));
     disk.take_away(&segments(&disk)[0]);
-    assert!(StoredState::read(Arc::new(disk)).is_err());
+    assert!(StoredState::read(Arc::new(disk), usize::MAX).is_err());
 }
 
 #[test]
@@ -78,7 +85,7 @@ fn a_read_that_fails_once_does_not_shorten_a_backup() {
     let disk = used();
     let retried = (0..60).filter(|after| {
         disk.fail_reads(Unreadable::Once(*after));
-        let found = StoredState::read(Arc::new(disk.clone()));
+        let found = StoredState::read(Arc::new(disk.clone()), usize::MAX);
         if let Ok(state) = &found {
             assert_eq!((state.last().index, state.damage().len()), (20, 0));
         }

@@ -1,15 +1,15 @@
 //! The choice among several survivors.
 
 use crate::raft::Configuration;
-use crate::storage::{Parent, Survivor};
+use crate::storage::Survivor;
 
 use super::*;
 
 /// A survivor whose log ends with this term and index. Lineage 0: no members are in its log.
 fn survivor(cluster: &str, lineage: u64, term: Term, index: Index) -> Survivor {
-    let parent = Arc::new(SimDisk::new(71));
+    let disk = Arc::new(SimDisk::new(71));
     let identity = Identity { cluster: cluster.into(), ..identity() };
-    let (mut storage, _) = Storage::open(parent.open("1").unwrap(), &identity, small()).unwrap();
+    let (mut storage, _) = Storage::open(disk.clone(), &identity, small()).unwrap();
     let mut log = write(term, 1, index, 10);
     if lineage > 0 {
         let members = Configuration::of_voters([1, 2, 3]).members().to_vec();
@@ -17,7 +17,7 @@ fn survivor(cluster: &str, lineage: u64, term: Term, index: Index) -> Survivor {
         log.entries[0].payload = Payload::Configuration(members.into());
     }
     storage.write(&log).unwrap();
-    Survivor::find_in(parent, "1", small()).unwrap()
+    Survivor::find_on(disk, small(), 0).unwrap()
 }
 
 #[test]

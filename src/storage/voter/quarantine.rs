@@ -97,9 +97,7 @@ pub(in crate::storage) fn check(dir: &DataDir) -> Result<(), StorageError> {
 
 /// Refuses to copy the state of a diverged replica. Returns any other quarantine: that state is one
 /// that a cluster had.
-pub(in crate::storage) fn check_not_diverged(
-    dir: &DataDir,
-) -> Result<Option<Quarantined>, StorageError> {
+pub(in crate::storage) fn check_not_diverged(dir: &DataDir) -> Result<(), StorageError> {
     match read(dir)? {
         Some(found) if found.cause == QuarantineCause::Diverged => {
             Err(StorageError::WrongDirectory {
@@ -110,7 +108,7 @@ pub(in crate::storage) fn check_not_diverged(
                          the copy",
             })
         }
-        found => Ok(found),
+        _ => Ok(()),
     }
 }
 

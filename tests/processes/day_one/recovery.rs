@@ -160,7 +160,7 @@ const PROCEDURES: [[&str; 3]; 11] = [
         "kvcli put config/colour shade$round; sleep 0.2
          kvcli put mistake$round yes; kvcli delete config/colour; kvcli put later$round yes
          eventually listed later$round
-         db=0 key=config/colour time=$(listed mistake$round | awk '{ print $3 }')",
+         db=0 prefix=config/ time=$(listed mistake$round | awk '{ print $3 }')",
         "@1; healthy shade$round
          kvcli put config/colour red; @2; healthy shade$round",
     ],
@@ -185,8 +185,7 @@ const PROCEDURES: [[&str; 3]; 11] = [
     [
         "A damaged data directory",
         "on 2 'systemctl stop; echo damage >/var/lib/raftkv/node/vote'",
-        "healthy green; on 2 'test -d /var/lib/raftkv/node.damaged-1 -o \
-         -d /var/lib/raftkv/node/damaged-1'",
+        "healthy green; on 2 'test -d /var/lib/raftkv/node/damaged-1'",
     ],
     [
         "A backup without a quorum",
@@ -230,7 +229,7 @@ fn follow_the_page(layout: &str) {
         let section = sections.iter().find(has_title).expect(title);
         let first = &blocks(section)[0][0].command;
         let expand = |text: &str| {
-            text.replace("@1", &last_step("named keys were deleted"))
+            text.replace("@1", &last_step("keys were deleted by name, as with `SCAN` and `UNLINK`"))
                 .replace("@2", &last_step("keys were swapped or overwritten"))
                 // Under `!`, bash would ignore a `set -e` within the command.
                 .replace("@refused", &format!("set +e\n{first}code=$?; set -e; [ $code != 0 ]"))

@@ -83,7 +83,9 @@ impl UnsyncedDisk {
         }
         let mut rng = Rng(real.unique_id());
         let mut files = BTreeMap::new();
-        for name in real.list().map_err(at(dir, "list the directory"))? {
+        let names = real.list().map_err(at(dir, "list the directory"))?;
+        // A self-repair leaves a subdirectory with the old files.
+        for name in names.into_iter().filter(|name| !dir.join(name).is_dir()) {
             let buffered = real
                 .open(&name)
                 .and_then(|file| BufferedFile::new(file, &dir.join(&name), &mut rng));

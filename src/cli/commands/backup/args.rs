@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use super::replay::Before;
+use super::earlier::Before;
 use crate::cli::commands::database::DB_ONLY;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
@@ -63,7 +63,8 @@ pub const UNDO: Spec = Spec {
     details: "Lists those, of any protocol, that the nodes' logs or log archives still reach. With \
               an ID, it asks and then restores the deleted keys. It overwrites no key, but also \
               brings back those that were deleted on purpose since. It needs an administrator, and \
-              as much memory here as the store had.",
+              as much memory here as the store had. It first saves the keys in the current \
+              directory or in TMPDIR, so it can be repeated after an interruption.",
     examples: &["undo 5212"],
     options: &[
         DB_ONLY,

@@ -10,7 +10,7 @@ use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport};
 use crate::kv::{Kv, Record, Revision, without_newer_extension};
 use crate::machine::{At, StateMachine};
 use crate::raft::Index;
-use crate::storage::{StorageError, open_backup};
+use crate::storage::{PARTIAL, StorageError, open_backup};
 use crate::users::Principal;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
@@ -36,11 +36,7 @@ impl Contents {
     /// As [`open`](Self::open). If the backup has a clock, its TTLs run on until the Unix time
     /// `unix_ms`.
     pub(super) fn open_at(file: &Path, unix_ms: Option<u64>) -> Result<Arc<Self>, String> {
-        let store = read(file).map_err(|error| match error.downcast::<StorageError>() {
-            Ok(error) => describe_file_error(&error),
-            Err(error) => format!("{} is not a valid backup: {error}", file.display()),
-        })?;
-
+        let store = load(file)?;
         let now_ms = unix_ms.map_or(store.last().time_ms, |unix_ms| store.time_at(unix_ms));
         let users = store.users();
         let admin = users.iter().find(|user| user.is_admin());
@@ -69,9 +65,17 @@ impl Contents {
     }
 }
 
+/// The store in a backup.
+pub(super) fn load(file: &Path) -> Result<Kv, String> {
+    read(file).map_err(|error| match error.downcast::<StorageError>() {
+        Ok(error) => describe_file_error(&error),
+        Err(error) => format!("{} is not a valid backup: {error}", file.display()),
+    })
+}
+
 fn read(file: &Path) -> io::Result<Kv> {
     let (machine, state) = open_backup(file).map_err(io::Error::other)?;
-    let store = Kv::of_identity(&machine).ok_or_else(|| {
+    let store = Kv::of_identity(machine.trim_start_matches(PARTIAL)).ok_or_else(|| {
         io::Error::other(format!(
             "it belongs to another state machine, {machine:?}, and has no keys. Use kvnode restore"
         ))

@@ -1,12 +1,14 @@
 //! `kvcli backup` downloads a node's snapshot to a file, and `kvcli restore` writes that file's
 //! keys to a running cluster. `contents` serves `kvcli --backup FILE`. `undo`, and a backup of an
-//! earlier moment, `replay` the `past` that the nodes send.
+//! `earlier` moment, replay the `past` that the nodes send.
 
 pub mod args;
 pub mod contents;
+pub(crate) mod earlier;
+mod memory_guard;
 mod past;
-pub(crate) mod replay;
 pub(crate) mod restore;
+mod saved_keys;
 pub(crate) mod undo;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -91,12 +93,12 @@ pub(in crate::cli) fn download(
     clerk: &Clerk,
     file: &Path,
     node: Option<NodeId>,
-    before: Option<replay::Before>,
+    before: Option<earlier::Before>,
     interrupt: &Interrupt,
 ) -> Result<BackupFile, Failure> {
     check_target(file)?;
     if let Some(before) = before {
-        return replay::save(&mut past::Past::open(clerk, node, interrupt)?, file, before);
+        return earlier::save(&past::Past::open(clerk, node, interrupt)?, file, before);
     }
 
     // An empty transaction returns the current revision, linearizably.

@@ -1,24 +1,29 @@
 //! Reads a running cluster's past: the snapshots and committed entries in its nodes' data
 //! directories and log archives. Those are equal on all nodes, so each may come from any of them.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::thread;
 use std::time::Instant;
 
+use super::memory_guard::{Guarded, MemoryGuard};
 use super::{RETRY_INTERVAL, unavailable};
 use crate::cli::commands::status;
-use crate::cli::error::{Failure, exit};
+use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::format::progress_bar;
 use crate::client::{Clerk, NodeRequestError};
+use crate::history::{History, Replay, ReplayError, Snapshot, Visit};
 use crate::kv::{Kv, V10_OUTAGES};
 use crate::raft::{Entry, Index, NodeId};
-use crate::storage::{Identity, SnapshotReader, UnixMs, receive};
+use crate::storage::{Identity, Received, UnixMs};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
 use crate::wire::replay::{Catalog, Request, What};
 
 /// A node's data directory, or its log archive.
+#[derive(Clone)]
 struct Source {
     node: NodeId,
     address: String,
@@ -29,14 +34,17 @@ struct Source {
 
 pub(super) struct Past<'a> {
     clerk: &'a Clerk,
-    pub interrupt: &'a Interrupt,
+    interrupt: &'a Interrupt,
     /// The one that has answered last comes first.
-    sources: Vec<Source>,
+    sources: RefCell<Vec<Source>>,
     /// The archives that were not asked yet. They may be slow, so they are the last resort.
-    archives: Vec<(NodeId, String)>,
+    archives: RefCell<Vec<(NodeId, String)>>,
     /// Why nodes were left out.
-    problems: Vec<String>,
-    pub identity: Identity,
+    problems: RefCell<Vec<String>>,
+    /// The last download, which a search by time and the replay after it both need.
+    received: RefCell<Option<(Index, Received)>>,
+    pub guard: MemoryGuard,
+    identity: Identity,
     /// The last committed entry when the nodes were asked.
     pub last: Index,
 }
@@ -51,9 +59,11 @@ impl<'a> Past<'a> {
         let mut past = Self {
             clerk,
             interrupt,
-            sources: Vec::new(),
-            archives: Vec::new(),
-            problems: Vec::new(),
+            sources: RefCell::default(),
+            archives: RefCell::default(),
+            problems: RefCell::default(),
+            received: RefCell::default(),
+            guard: MemoryGuard::new(),
             identity: Identity { cluster: String::new(), node: 0, machine: String::new() },
             last: 0,
         };
@@ -61,53 +71,56 @@ impl<'a> Past<'a> {
             match server.result {
                 Ok(status) if wanted.is_some_and(|wanted| wanted != status.id) => {}
                 Ok(status) if status.max_version < V10_OUTAGES => {
-                    past.problems.push(format!(
+                    past.note(format!(
                         "node {} cannot send its log before it runs 0.10.0",
                         status.id
                     ));
                 }
                 Ok(status) => {
-                    if past.add(status.id, &server.address, false)? {
-                        past.archives.push((status.id, server.address));
+                    if let Some(catalog) = past.add(status.id, &server.address, false)? {
+                        let Catalog { cluster, machine, commit, .. } = catalog;
+                        past.identity = Identity { cluster, node: 0, machine };
+                        past.last = past.last.max(commit);
+                        past.archives.get_mut().push((status.id, server.address));
                     }
                 }
-                Err(error) => past.problems.push(format!("{}: {error}", server.address)),
+                Err(error) => past.note(format!("{}: {error}", server.address)),
             }
         }
 
-        if past.sources.is_empty() {
-            past.problems.extend(wanted.map(|id| format!("node {id} was to send it")));
-            return Err(unavailable(format!(
-                "no node has sent its log: {}",
-                past.problems.join("; ")
-            )));
+        if past.sources.get_mut().is_empty() {
+            let mut problems = past.problems();
+            problems.extend(wanted.map(|id| format!("node {id} was to send it")));
+            return Err(unavailable(format!("no node has sent its log: {}", problems.join("; "))));
         }
         Ok(past)
     }
 
-    /// Returns whether the node has answered.
-    fn add(&mut self, node: NodeId, address: &str, is_archived: bool) -> Result<bool, Failure> {
+    fn note(&self, problem: String) {
+        self.problems.borrow_mut().push(problem);
+    }
+
+    /// Adds a source if it answers.
+    fn add(
+        &self,
+        node: NodeId,
+        address: &str,
+        is_archived: bool,
+    ) -> Result<Option<Catalog>, Failure> {
         let mut source =
             Source { node, address: address.into(), is_archived, snapshots: BTreeMap::new() };
-        let catalog: Catalog = match self.ask(&source, What::Catalog)?.and_then(decode) {
-            Ok(catalog) => catalog,
-            Err(why) => {
-                self.problems.push(format!("node {node}: {why}"));
-                return Ok(false);
-            }
-        };
-        if !is_archived {
-            self.last = self.last.max(catalog.commit);
+        let answer = self.ask(&source, What::Catalog)?.and_then(decode::<Catalog>);
+        let catalog = answer.map_err(|why| self.note(format!("node {node}: {why}"))).ok();
+        if let Some(catalog) = &catalog {
+            source.snapshots.extend(catalog.snapshots.iter().copied());
+            self.sources.borrow_mut().push(source);
         }
-        self.identity = Identity { cluster: catalog.cluster, node: 0, machine: catalog.machine };
-        source.snapshots.extend(catalog.snapshots);
-        self.sources.push(source);
-        Ok(true)
+        Ok(catalog)
     }
 
     /// Adds the log archives. Returns whether that was left to do.
-    pub fn add_archives(&mut self) -> Result<bool, Failure> {
-        let archives = std::mem::take(&mut self.archives);
+    fn add_archives(&self) -> Result<bool, Failure> {
+        let archives = self.archives.take();
         for (node, address) in &archives {
             self.add(*node, address, true)?;
         }
@@ -136,7 +149,7 @@ impl<'a> Past<'a> {
     /// Asks the sources that `may_have` something until one has it. `None` once all lack it, or if
     /// some lack it and the others do not answer in time.
     fn find<T>(
-        &mut self,
+        &self,
         what: What,
         may_have: impl Fn(&Source) -> bool,
         read: impl Fn(Answer) -> Result<Option<T>, String>,
@@ -145,14 +158,11 @@ impl<'a> Past<'a> {
         loop {
             let mut failures = Vec::new();
             let mut is_lacking = false;
-            for place in 0..self.sources.len() {
-                let source = &self.sources[place];
-                if !may_have(source) {
-                    continue;
-                }
+            let sources = self.sources.borrow().clone();
+            for (place, source) in sources.iter().enumerate().filter(|(_, it)| may_have(it)) {
                 match self.ask(source, what)?.and_then(&read) {
                     Ok(Some(found)) => {
-                        self.sources[..=place].rotate_right(1);
+                        self.sources.borrow_mut()[..=place].rotate_right(1);
                         return Ok(Some(found));
                     }
                     Ok(None) => is_lacking = true,
@@ -164,7 +174,7 @@ impl<'a> Past<'a> {
                 continue;
             }
             if failures.is_empty() || is_lacking && Instant::now() >= deadline {
-                self.problems.extend(failures);
+                self.problems.borrow_mut().extend(failures);
                 return Ok(None);
             }
             if Instant::now() >= deadline {
@@ -179,26 +189,18 @@ impl<'a> Past<'a> {
 
     /// Fetches one chunk of committed entries that begins at `from`. Returns `None` if no log or
     /// archive has that entry, in which case a replay cannot continue.
-    pub fn entries(&mut self, from: Index) -> Result<Option<Vec<Entry>>, Failure> {
+    fn chunk(&self, from: Index) -> Result<Option<Vec<Entry>>, Failure> {
         let read = |answer| decode(answer).map(|all: Vec<Entry>| (!all.is_empty()).then_some(all));
         self.find(What::Entries { from }, |_| true, read)
     }
 
-    /// The indexes from which a replay may begin, ascending. 0 stands for the empty state.
-    pub fn bases(&self) -> BTreeMap<Index, UnixMs> {
-        let snapshots = self.sources.iter().flat_map(|source| &source.snapshots);
-        let snapshots = snapshots.map(|(index, created_ms)| (*index, UnixMs(*created_ms)));
-        snapshots.chain([(0, UnixMs(0))]).collect()
-    }
-
-    /// Downloads a snapshot; `None` for the empty state. Its files differ between nodes, so all of
-    /// one comes from one source.
-    pub fn snapshot(&mut self, index: Index) -> Result<Option<SnapshotReader>, Failure> {
-        let sources = self.sources.iter().filter(|source| source.snapshots.contains_key(&index));
-        let sources = Vec::from_iter(sources.map(|source| (source.node, source.is_archived)));
+    /// Downloads a snapshot. Its files differ between nodes, so all of one comes from one source.
+    fn download(&self, index: Index) -> Result<Received, Failure> {
+        let mut sources = self.sources.borrow().clone();
+        sources.retain(|source| source.snapshots.contains_key(&index));
         let bar = progress_bar("copying [{bar:24}] {bytes} of {total_bytes}, {eta} left");
-        let mut result = Ok(None);
-        for chosen in sources {
+        let mut result = Err(unavailable(format!("no node has a snapshot up to entry {index}")));
+        for chosen in sources.iter().map(|source| (source.node, source.is_archived)) {
             let piece = |answer| match answer {
                 Answer::Piece { bytes, length } => {
                     bar.set_length(length);
@@ -206,13 +208,12 @@ impl<'a> Past<'a> {
                 }
                 _ => Err(UNEXPECTED.into()),
             };
-            let received = receive(|offset| {
+            result = Received::gather(|offset| {
                 bar.set_position(offset);
                 let is_chosen = |source: &Source| (source.node, source.is_archived) == chosen;
                 let bytes = self.find(What::Snapshot { index, offset }, is_chosen, piece)?;
                 Ok::<_, Failure>(bytes.filter(|bytes| !bytes.is_empty()))
             });
-            result = received.map(Some);
             if matches!(result, Ok(_) | Err(Failure::Interrupted)) {
                 break;
             }
@@ -221,47 +222,84 @@ impl<'a> Past<'a> {
         result
     }
 
-    pub fn empty_store(&self) -> Result<Kv, Failure> {
-        Kv::of_identity(&self.identity.machine).ok_or_else(|| {
-            Failure::Input(format!(
-                "this kvcli cannot execute the log of {:?}: see docs/operate/embedded.md",
-                self.identity.machine
-            ))
-        })
-    }
-
     /// The node that has sent the last part.
     pub fn last_node(&self) -> NodeId {
-        self.sources[0].node
+        self.sources.borrow()[0].node
     }
 
-    /// The first base after `index` that the log continues.
-    pub fn base_after(&mut self, index: Option<Index>) -> Result<Option<Index>, Failure> {
+    /// The last base that was written before this time, by its node's clock.
+    pub fn base_written_before(&self, time: UnixMs) -> Result<Index, Failure> {
         self.add_archives()?;
-        for base in self.bases().into_keys().filter(|base| Some(*base) > index) {
-            if base >= self.last || self.entries(base + 1)?.is_some() {
+        let sources = self.sources.borrow();
+        let all = sources.iter().flat_map(|source| &source.snapshots);
+        Ok(all.filter(|(_, written)| **written < time.0).map(|(base, _)| *base).max().unwrap_or(0))
+    }
+
+    /// The first base from `index` on that the log continues.
+    pub fn base_from(&self, index: Index) -> Result<Option<Index>, Failure> {
+        self.add_archives()?;
+        for base in self.bases().into_iter().filter(|base| *base >= index) {
+            if base >= self.last || self.chunk(base + 1)?.is_some() {
                 return Ok(Some(base));
             }
         }
         Ok(None)
     }
 
-    /// The newest base from which to replay up to the entry `last`.
-    pub fn base_for(&mut self, last: Index) -> Result<Index, Failure> {
-        loop {
-            let bases = self.bases();
-            let base = bases.range(..=last).next_back().map_or(0, |(base, _)| *base);
-            // Asking for entries may add the archives, and so a later base.
-            let is_usable = base == last || self.entries(base + 1)?.is_some();
-            if self.bases() == bases {
-                return if is_usable { Ok(base) } else { Err(self.gone(base + 1)?) };
+    /// Begins a replay that is to reach the entry `last`.
+    pub fn replay_towards(&self, last: Index) -> Result<Replay<'_, Self, Kv>, Failure> {
+        let empty = Kv::of_identity(&self.identity.machine).ok_or_else(|| {
+            Failure::Input(format!(
+                "this kvcli cannot execute the log of {:?}: see docs/operate/embedded.md",
+                self.identity.machine
+            ))
+        })?;
+
+        // A snapshot is large, so first find out whether the log continues it. Asking for entries
+        // may add the archives, and so a later base.
+        let newest = || self.bases().into_iter().rfind(|base| *base <= last).unwrap_or(0);
+        while let base = newest()
+            && base != last
+            && self.chunk(base + 1)?.is_none()
+        {
+            if newest() == base {
+                return Err(self.gone(base + 1)?);
             }
         }
+
+        let replay = Replay::start(self, empty, last, u32::MAX).map_err(|it| self.explain(it))?;
+        for error in &replay.skipped {
+            if matches!(error, Failure::Interrupted) {
+                return Err(Failure::Interrupted);
+            }
+            write_line(
+                &mut io::stderr(),
+                &format!("kvcli: warning: a snapshot is skipped: {error}"),
+            );
+        }
+        // The state has been loaded, and an undo needs the space.
+        self.received.take();
+        Ok(replay)
+    }
+
+    pub fn explain(&self, error: ReplayError<Failure>) -> Failure {
+        let (what, why) = match error {
+            ReplayError::Source(failure) => return failure,
+            ReplayError::Missing(index) => return self.gone(index).unwrap_or_else(|other| other),
+            ReplayError::Snapshot(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                return self.guard.exceeded();
+            }
+            ReplayError::Snapshot(error) => ("a snapshot".into(), error.to_string()),
+            ReplayError::Entry(index, why) => (format!("entry {index}"), why),
+        };
+        let message =
+            format!("{what} cannot be replayed: {why}. Use the kvcli of the nodes' release");
+        Failure::Unfinished { message, code: exit::NO }
     }
 
     /// The failure for a missing entry, which says what is left.
-    pub fn gone(&mut self, index: Index) -> Result<Failure, Failure> {
-        let left = match self.base_after(Some(index - 1))? {
+    fn gone(&self, index: Index) -> Result<Failure, Failure> {
+        let left = match self.base_from(index)? {
             Some(base) => format!("The next point that is left is before entry {}", base + 1),
             None => "No later point is left either".into(),
         };
@@ -270,16 +308,69 @@ impl<'a> Past<'a> {
              reach it. {left}. For an earlier one, restore keys from a backup. Before a restore \
              or a recovery, the cluster had another archive, which kvnode backup can still read"
         );
-        if !self.problems.is_empty() {
-            message +=
-                &format!(". Repeat this when all nodes answer ({})", self.problems.join("; "));
+        let problems = self.problems();
+        if !problems.is_empty() {
+            message += &format!(". Repeat this when all nodes answer ({})", problems.join("; "));
         }
         Ok(Failure::Unfinished { message, code: exit::NO })
     }
 
     /// Why a listing may be incomplete.
-    pub fn problems(&self) -> &[String] {
-        &self.problems
+    pub fn problems(&self) -> Vec<String> {
+        self.problems.borrow().clone()
+    }
+}
+
+impl History for Past<'_> {
+    type Error = Failure;
+
+    fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    fn bases(&self) -> Vec<Index> {
+        let sources = self.sources.borrow();
+        let all = sources.iter().flat_map(|source| source.snapshots.keys().copied());
+        Vec::from_iter(BTreeSet::from_iter(all.chain([0])))
+    }
+
+    fn snapshot(&self, base: Index) -> Result<Option<Snapshot>, Failure> {
+        if base == 0 {
+            return Ok(None);
+        }
+        let kept = self.received.take().filter(|(index, _)| *index == base);
+        let received = kept.map_or_else(|| self.download(base), |(_, kept)| Ok(kept))?;
+        let reader = received.open()?;
+        self.received.replace(Some((base, received)));
+        let meta = reader.info().meta.clone();
+        Ok(Some(Snapshot { meta, state: Box::new(Guarded(reader, self.guard)) }))
+    }
+
+    fn entries(&self, mut after: Index, visit: Visit<'_>) -> Result<(), Failure> {
+        let bar = progress_bar("reading [{bar:24}] {pos} of {len} entries, {eta} left")
+            .with_finish(indicatif::ProgressFinish::AndClear);
+        bar.set_length(self.last.saturating_sub(after));
+        while after < self.last {
+            let Some(entries) = self.chunk(after + 1)? else {
+                after = self.base_from(after + 1)?.unwrap_or(self.last);
+                continue;
+            };
+            for entry in entries.iter().take_while(|entry| entry.id.index <= self.last) {
+                if self.interrupt.is_set() {
+                    return Err(Failure::Interrupted);
+                }
+                // Reading the resident memory takes longer than most entries.
+                if entry.id.index.is_multiple_of(64) || entry.weight() > 64 << 10 {
+                    self.guard.check()?;
+                }
+                if visit(entry).is_break() {
+                    return Ok(());
+                }
+                after = entry.id.index;
+                bar.inc(1);
+            }
+        }
+        Ok(())
     }
 }
 

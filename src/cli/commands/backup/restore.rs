@@ -42,6 +42,8 @@ pub struct Restored {
     expired: u64,
     /// Keys skipped because the cluster has them; `None` without `--missing`.
     pub(super) existing: Option<u64>,
+    /// Those of them that have, or may have, another value than was saved.
+    pub(super) differing: u64,
     /// The databases of the restored keys.
     databases: BTreeSet<u8>,
     /// Set in a dry run, in which the counts say what would be restored.
@@ -423,7 +425,7 @@ impl<'a> Restore<'a> {
         restored.keys = loader.written;
         if let Some(existing) = &loader.existing {
             restored.existing = Some(existing.len() as u64);
-            self.name_differing(|key| existing.contains(key))?;
+            restored.differing = self.name_differing(|key| existing.contains(key))?;
         }
         drop(loader);
         restored.refused = refusals.refused;
@@ -432,7 +434,8 @@ impl<'a> Restore<'a> {
 
     /// Warns of skipped keys that have another value in the cluster. Collections come first: an
     /// application may have created one again after the deletion, without its former elements.
-    fn name_differing(&self, is_skipped: impl Fn(&Key) -> bool) -> Result<(), Failure> {
+    /// Returns their number.
+    fn name_differing(&self, is_skipped: impl Fn(&Key) -> bool) -> Result<u64, Failure> {
         let mut collections = Vec::new();
         let mut strings = Vec::new();
         self.select(self.args.database, |key, content, _| {
@@ -457,7 +460,7 @@ impl<'a> Restore<'a> {
                     let warning =
                         format!("kvcli: warning: cannot compare the skipped keys: {error}");
                     write_line(&mut io::stderr(), &warning);
-                    break;
+                    return Ok((collections.len() + strings.len()) as u64);
                 }
             };
 
@@ -487,7 +490,7 @@ impl<'a> Restore<'a> {
             );
             write_line(&mut io::stderr(), &warning);
         }
-        Ok(())
+        Ok(differing as u64)
     }
 
     /// Writes the key itself, because the loader's Redis commands cannot attach a lease.

@@ -3,16 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
-use std::io;
 use std::ops::ControlFlow;
+use std::{fs, io};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::args::{RestoreArgs, UndoArgs};
+use super::contents;
 use super::past::Past;
-use super::replay::{MemoryGuard, Replay};
-use super::restore::{Restore, Restored};
+use super::restore::{Restore, Restored, Visit};
+use super::saved_keys::SavedKeys;
 use crate::audit::steps::{Step, Unfinished};
 use crate::cli::confirm;
 use crate::cli::error::{Failure, exit, write_line};
@@ -21,10 +22,11 @@ use crate::cli::output::Forms;
 use crate::cli::output::format::{new_table, text};
 use crate::cli::parse::lexer;
 use crate::client::Clerk;
-use crate::kv::{Deletion, Kv, describe};
+use crate::history::{History, ReplayError};
+use crate::kv::{DeletedKeys, Deletion, Kv, describe};
 use crate::machine::StateMachine;
-use crate::raft::{Entry, Index, Payload};
-use crate::storage::UnixMs;
+use crate::raft::{Entry, Index, Payload, SnapshotMeta};
+use crate::storage::{Identity, UnixMs};
 use crate::users::prefix_end;
 
 /// Finds the deletion to which each step belongs.
@@ -37,15 +39,14 @@ struct Steps {
 impl Steps {
     /// The steps of the entry that was just applied, each with the id of its deletion and its user.
     fn take(&mut self, entry: &Entry, store: &mut Kv) -> Vec<(Index, String, Deletion)> {
-        let (Payload::Command(command), steps @ [_, ..]) =
-            (&entry.payload, &store.take_deletions()[..])
-        else {
+        let steps = store.take_deletions();
+        let (Payload::Command(command), [_, ..]) = (&entry.payload, &steps[..]) else {
             return Vec::new();
         };
         let users = store.users();
         let user = describe::user(command, |id| users.get(id).map(|user| &user.name[..]));
 
-        let with_id = |deletion: &Deletion| {
+        let with_id = |deletion: Deletion| {
             let step = Step {
                 // A deletion that was interrupted and repeated has several sessions.
                 session: self.hasher.hash_one(&user),
@@ -54,9 +55,9 @@ impl Steps {
                 is_empty: deletion.count == 0 && !deletion.has_more,
             };
             let id = self.unfinished.follow(step, entry.id.index, entry.time_ms)?;
-            Some((id, user.trim_matches('"').into(), deletion.clone()))
+            Some((id, user.trim_matches('"').into(), deletion))
         };
-        steps.iter().filter_map(with_id).collect()
+        steps.into_iter().filter_map(with_id).collect()
     }
 }
 
@@ -147,25 +148,35 @@ impl Forms for Deletions {
     }
 }
 
+fn note(text: &str) {
+    write_line(&mut io::stderr(), &format!("kvcli: note: {text}"));
+}
+
 /// Lists the deletions that can still be undone, oldest first.
 pub(crate) fn list(clerk: &Clerk, interrupt: &Interrupt) -> Result<Deletions, Failure> {
-    let mut past = Past::open(clerk, None, interrupt)?;
+    let past = Past::open(clerk, None, interrupt)?;
     let mut deletions = Deletions::default();
-    let guard = MemoryGuard::new();
-    let mut next = past.base_after(None)?;
+    let mut next = past.base_from(0)?;
     deletions.first = next.unwrap_or(past.last) + 1;
     while let Some(base) = next {
-        let mut replay = Replay::start(&mut past, base, guard)?;
+        let mut replay = past.replay_towards(base)?;
+        replay.skipped.clear();
+        replay.state.take_deletions();
         let mut steps = Steps::default();
-        let last = past.last;
-        let is_whole = replay.run(&mut past, last, |entry, store| {
-            for (id, user, step) in steps.take(entry, store) {
+        let result = replay.run(past.last, |entry, store| {
+            // In place of a damaged snapshot, an older one may repeat entries.
+            let found = steps.take(entry, store).into_iter().filter(|_| entry.id.index > base);
+            for (id, user, step) in found {
                 let time = store.unix_ms().map(UnixMs);
                 deletions.rows.entry(Row::of(id, user, &step)).or_insert((time, 0)).1 += step.count;
             }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        next = if is_whole { None } else { past.base_after(Some(replay.index()))? };
+            ControlFlow::Continue(())
+        });
+        next = match result {
+            Ok(()) => None,
+            Err(ReplayError::Missing(index)) => past.base_from(index.max(base + 1))?,
+            Err(error) => return Err(past.explain(error)),
+        };
     }
 
     for problem in past.problems() {
@@ -175,6 +186,52 @@ pub(crate) fn list(clerk: &Clerk, interrupt: &Interrupt) -> Result<Deletions, Fa
         );
     }
     Ok(deletions)
+}
+
+/// What a replay has found of one deletion.
+struct Found {
+    identity: Identity,
+    meta: SnapshotMeta,
+    ranges: BTreeSet<String>,
+}
+
+/// Replays a deletion. Returns a store that has only the deleted keys.
+fn find(past: &Past, id: Index, database: Option<u8>) -> Result<(Kv, Found), Failure> {
+    let place = database.map_or(String::new(), |number| format!(" in database {number}"));
+    let no_deletion = || Failure::Unfinished {
+        message: format!("no deletion has the id {id}{place}: kvcli undo lists them"),
+        code: exit::NO,
+    };
+    if !(2..=past.last).contains(&id) {
+        return Err(no_deletion());
+    }
+
+    let mut replay = past.replay_towards(id - 1)?;
+    replay.state.take_deletions();
+    let mut steps = Steps::default();
+    let mut unfinished = BTreeSet::new();
+    let mut ranges = BTreeSet::new();
+    let mut deleted = DeletedKeys::default();
+    let result = replay.run(past.last, |entry, store| {
+        for (owner, user, step) in steps.take(entry, store) {
+            if owner != id || database.is_some_and(|number| number != step.database) {
+                continue;
+            }
+            let row = Row::of(id, user, &step);
+            ranges.insert(format!("{} in database {}", row.range(), row.database));
+            _ = if step.has_more { unfinished.insert(row) } else { unfinished.remove(&row) };
+            deleted.add(step);
+        }
+        let is_done = entry.id.index >= id && unfinished.is_empty();
+        if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    result.map_err(|error| past.explain(error))?;
+    if deleted.is_empty() {
+        return Err(no_deletion());
+    }
+
+    replay.state.keep_only(deleted);
+    Ok((replay.state, Found { identity: past.identity().clone(), meta: replay.meta, ranges }))
 }
 
 /// Restores the missing keys of a deletion, in one database or in all. `may_ask` is set if standard
@@ -192,80 +249,66 @@ pub(crate) fn run(
             "undo asks before it writes: in a script, add --yes or --dry-run".into(),
         ));
     }
-    let mut past = Past::open(clerk, None, interrupt)?;
-    let place = database.map_or(String::new(), |number| format!(" in database {number}"));
-    let no_deletion = || Failure::Unfinished {
-        message: format!("no deletion has the id {id}{place}: kvcli undo lists them"),
-        code: exit::NO,
-    };
-    if !(2..=past.last).contains(&id) {
-        return Err(no_deletion());
-    }
 
-    let base = past.base_for(id - 1)?;
-    let guard = MemoryGuard::new();
-    let mut replay = Replay::start(&mut past, base, guard)?;
-    let mut steps = Steps::default();
-    let mut unfinished = BTreeSet::new();
-    let mut ranges = BTreeSet::new();
-    // A key that was written between two steps and deleted again gets its later value.
-    let mut records = BTreeMap::new();
-    let last = past.last;
-    let is_whole = replay.run(&mut past, last, |entry, store| {
-        for (owner, user, step) in steps.take(entry, store) {
-            if owner != id || database.is_some_and(|number| number != step.database) {
-                continue;
-            }
-            for (count, record) in step.records(store.ttl_time_at(UnixMs::now().0)).enumerate() {
-                records.insert((record.database, record.key.clone()), record);
-                if count.is_multiple_of(1024) {
-                    guard.check()?;
-                }
-            }
-            let row = Row::of(id, user, &step);
-            ranges.insert(format!("{} in database {}", row.range(), row.database));
-            _ = if step.has_more { unfinished.insert(row) } else { unfinished.remove(&row) };
+    let saved = SavedKeys::of(clerk.members()?.configuration.configuration.lineage(), id, database);
+    let earlier = saved.find();
+    let (keys, found) = match earlier {
+        Some(file) => {
+            note(&format!("using the keys that an earlier undo has saved in {}", file.display()));
+            let advice = "Move it away to read the cluster's log again";
+            let keys = contents::load(file);
+            (keys.map_err(|why| Failure::Input(format!("{why}. {advice}")))?, None)
         }
-        let is_done = entry.id.index >= id && unfinished.is_empty();
-        Ok(if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    })?;
-    if !is_whole {
-        return Err(past.gone(replay.index() + 1)?);
-    }
-    if records.is_empty() {
-        return Err(no_deletion());
-    }
+        None => {
+            let (keys, found) = find(&Past::open(clerk, None, interrupt)?, id, database)?;
+            (keys, Some(found))
+        }
+    };
 
-    let revision = id - 1 + replay.store.index_offset();
-    let time = shown(replay.store.unix_ms().map(UnixMs));
-    drop(replay);
     let options = RestoreArgs {
         is_missing_only: true,
         includes_leased: args.includes_leased,
         is_dry_run: true,
         ..RestoreArgs::default()
     };
-    let each = |visit: &mut dyn FnMut(_) -> _| records.values().cloned().try_for_each(visit);
-    let restore = Restore::new(clerk, &each, revision, &options, interrupt)?;
+    let each =
+        |visit: Visit| keys.snapshot().records(keys.time_at(UnixMs::now().0)).try_for_each(visit);
+    let restore = Restore::new(clerk, &each, id - 1 + keys.index_offset(), &options, interrupt)?;
     let plan = restore.check(&[], false)?;
-    let note = |text: String| write_line(&mut io::stderr(), &format!("kvcli: note: {text}"));
-    if plan.existing.is_some_and(|count| count > 0) {
-        note(format!("for the old values of skipped keys: kvcli backup FILE --before-index {id}"));
-    }
     if plan.leased > 0 && !args.includes_leased {
-        note("--leased also restores the keys whose lease still exists".into());
+        note("--leased also restores the keys whose lease still exists");
     }
     if args.is_dry_run {
         return Ok(plan);
     }
     if !args.is_confirmed {
+        let ranges = found.iter().flat_map(|found| &found.ranges).map(|range| format!(", {range}"));
         let question = format!(
-            "Deleted at {time}: {}.\n{}.\nKeys that were deleted on purpose since then come back \
-             too. Restore the missing keys",
-            Vec::from_iter(ranges).join(", "),
+            "Deleted at {}{}.\n{}.\nKeys that were deleted on purpose since then come back too. \
+             Restore the missing keys",
+            shown(keys.unix_ms().map(UnixMs)),
+            String::from_iter(ranges),
             plan.table()
         );
         confirm::ask_to(&question, "restored", &clerk.servers(), interrupt)?;
     }
-    restore.finish(&plan)
+
+    let file = match &found {
+        Some(found) => saved.write(&found.identity, &found.meta, &keys)?,
+        None => earlier.expect("the keys have one of two sources"),
+    };
+    let name = file.display();
+    note(&format!(
+        "the keys are saved in {name}. If this is interrupted, repeat it in this directory"
+    ));
+    let restored = restore.finish(&plan)?;
+    if restored.leased + restored.differing > 0 {
+        note(&format!(
+            "{name} is kept, because it has the old values of the skipped keys. Read them with \
+             kvcli --backup FILE show KEY, and then delete it"
+        ));
+    } else if let Err(error) = fs::remove_file(file) {
+        note(&format!("{name} is no longer needed, but cannot be deleted: {error}"));
+    }
+    Ok(restored)
 }

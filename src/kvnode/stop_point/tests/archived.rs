@@ -1,6 +1,7 @@
 //! Restores from a backup directory, against the states that the cluster has had.
 
 use std::fs;
+use std::path::Path;
 use std::path::PathBuf;
 
 use tempfile::TempDir;

@@ -2,6 +2,7 @@
 //! each entry.
 
 use std::fs;
+use std::path::Path;
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};

@@ -15,7 +15,7 @@ pub(crate) mod names;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -26,21 +26,15 @@ use contents::Contents;
 use names::{Names, Renaming};
 
 /// A simulated disk. Clones are the same disk.
-///
-/// It is the data directory of a node. As a [`Parent`](super::Parent) it is the parent directory of
-/// other data directories, each of which is a `SimDisk`, too: they crash together.
 #[derive(Clone)]
 pub struct SimDisk {
-    dir: Arc<PathBuf>,
-    /// Which of the disk's directories this is, as an index into [`DiskState::dirs`].
-    at: usize,
     state: Arc<Mutex<DiskState>>,
 }
 
 /// Omits the files, which are behind a lock and may hold password hashes.
 impl fmt::Debug for SimDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SimDisk").field("dir", &self.dir).finish_non_exhaustive()
+        f.debug_struct("SimDisk").finish_non_exhaustive()
     }
 }
 
@@ -59,13 +53,10 @@ pub enum Unreadable {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct DiskState {
+struct DiskState {
     random: u64,
     files: Vec<Contents>,
-    /// The names of the files in each directory. The first is the one that the disk is made with.
-    pub(super) dirs: Vec<Names>,
-    /// The names of directories; the first directory has none.
-    pub(super) dir_names: Names,
+    names: Names,
     /// How many operations have changed the disk or tried to, since it was made.
     operations: u64,
     stop_at: Option<u64>,
@@ -84,8 +75,7 @@ impl SimDisk {
         let state = DiskState {
             random: seed,
             files: Vec::new(),
-            dirs: vec![Names::default()],
-            dir_names: Names::default(),
+            names: Names::default(),
             operations: 0,
             stop_at: None,
             fail_at: None,
@@ -95,25 +85,11 @@ impl SimDisk {
             unreadable: Unreadable::Nothing,
             failed_reads: BTreeSet::new(),
         };
-        Self {
-            dir: Arc::new(PathBuf::from("/simulated")),
-            at: 0,
-            state: Arc::new(Mutex::new(state)),
-        }
+        Self::with(state)
     }
 
-    /// The same directory on a disk in this state.
-    fn with(&self, state: DiskState) -> Self {
-        Self { dir: self.dir.clone(), at: self.at, state: Arc::new(Mutex::new(state)) }
-    }
-
-    /// The directory of this number, called `name`, on the same disk.
-    pub(super) fn dir_at(&self, at: usize, name: &str) -> Self {
-        Self { dir: Arc::new(self.dir.join(name)), at, state: self.state.clone() }
-    }
-
-    pub(super) fn state(&self) -> &Mutex<DiskState> {
-        &self.state
+    fn with(state: DiskState) -> Self {
+        Self { state: Arc::new(Mutex::new(state)) }
     }
 
     /// Returns the disk as it may be after a power failure at this moment. Everything on the
@@ -129,18 +105,14 @@ impl SimDisk {
         let mut state = self.state.lock();
         let mut random = next(&mut state.random);
 
-        let dirs = state.dirs.iter();
-        let dirs = dirs.map(|names| names.after_crash(outcome, &mut random));
-        let dirs = dirs.collect();
-        let dir_names = state.dir_names.after_crash(outcome, &mut random);
+        let names = state.names.after_crash(outcome, &mut random);
         let files = state.files.iter();
         let files = files.map(|file| file.after_crash(outcome, &mut random));
         let files = files.collect();
 
-        self.with(DiskState {
+        Self::with(DiskState {
             files,
-            dirs,
-            dir_names,
+            names,
             random,
             operations: 0,
             stop_at: None,
@@ -220,7 +192,7 @@ impl SimDisk {
     /// If there is no such file, or the file ends before the offset.
     pub fn flip_bit(&self, name: &str, offset: usize, bit: u8) {
         let mut state = self.state.lock();
-        let id = state.dirs[self.at].now[name];
+        let id = state.names.now[name];
         let file = &mut state.files[id];
         file.flip(offset, bit);
     }
@@ -229,7 +201,7 @@ impl SimDisk {
     /// one's byte, and its place in the byte. None if the file is not there.
     pub fn flipped_bits(&self, name: &str) -> Vec<(usize, u8)> {
         let state = self.state.lock();
-        let id = state.dirs[self.at].now.get(name);
+        let id = state.names.now.get(name);
         let file = id.map(|id| &state.files[*id]);
         file.map_or(Vec::new(), |file| file.flipped.iter().copied().collect())
     }
@@ -237,7 +209,7 @@ impl SimDisk {
     /// Returns all bytes of a file, durable or not; `None` if there is no such file.
     pub fn contents(&self, name: &str) -> Option<Vec<u8>> {
         let state = self.state.lock();
-        let id = *state.dirs[self.at].now.get(name)?;
+        let id = *state.names.now.get(name)?;
         Some(state.files[id].written.clone())
     }
 
@@ -246,26 +218,26 @@ impl SimDisk {
         let mut state = self.state.lock();
         let id = state.files.len();
         state.files.push(Contents::durable(bytes));
-        state.dirs[self.at].change_durably(vec![(name.into(), Some(id))]);
+        state.names.change_durably(vec![(name.into(), Some(id))]);
     }
 
     /// Removes a file, durably.
     pub fn take_away(&self, name: &str) {
         let mut state = self.state.lock();
-        state.dirs[self.at].change_durably(vec![(name.into(), None)]);
+        state.names.change_durably(vec![(name.into(), None)]);
     }
 
     /// Returns a copy of this disk, with the same contents, durable and not. Later changes to one
     /// disk do not affect the other.
     pub fn fork(&self) -> Self {
-        self.with(self.state.lock().clone())
+        Self::with(self.state.lock().clone())
     }
 }
 
 impl DiskState {
     /// Counts an operation that is about to change the disk. Returns whether this operation has to
     /// fail; an error if the machine has stopped.
-    pub(super) fn operate(&mut self) -> io::Result<bool> {
+    fn operate(&mut self) -> io::Result<bool> {
         let number = self.operations;
         if self.stop_at.is_some_and(|stop| number >= stop) {
             return Err(io::Error::other("the simulated machine has stopped"));
@@ -278,10 +250,7 @@ impl DiskState {
     fn read(&mut self, file: Option<usize>) -> io::Result<()> {
         let fails = match &mut self.unreadable {
             Unreadable::Nothing => false,
-            Unreadable::File(name) => {
-                let has_file = |names: &Names| names.now.get(name) == file.as_ref();
-                file.is_some() && self.dirs.iter().any(has_file)
-            }
+            Unreadable::File(name) => file.is_some() && self.names.now.get(name) == file.as_ref(),
             Unreadable::Everything => true,
             Unreadable::Once(after) => match after.checked_sub(1) {
                 Some(left) => {
@@ -298,29 +267,27 @@ impl DiskState {
             return Ok(());
         }
 
-        let mut names = self.dirs.iter().flat_map(|names| &names.now);
-        let name = names.find(|(_, id)| Some(**id) == file);
+        let name = self.names.now.iter().find(|(_, id)| Some(**id) == file);
         let name = name.map(|(name, _)| name.clone()).unwrap_or_default();
         self.failed_reads.insert(name);
         Err(io::Error::other("the simulated disk cannot read this"))
     }
 
-    fn rename(&mut self, at: usize, renaming: Renaming) -> io::Result<()> {
+    fn rename(&mut self, renaming: Renaming) -> io::Result<()> {
         if self.operate()? {
             return Err(failure());
         }
-        self.dirs[at].change(renaming);
+        self.names.change(renaming);
         Ok(())
     }
 
     fn used(&self) -> u64 {
-        let names = self.dirs.iter().flat_map(|names| names.now.values());
-        let files = names.map(|id| &self.files[*id]);
+        let files = self.names.now.values().map(|id| &self.files[*id]);
         files.map(|file| file.written.len() as u64).sum()
     }
 }
 
-pub(super) fn failure() -> io::Error {
+fn failure() -> io::Error {
     io::Error::other("the simulated disk failed")
 }
 
@@ -332,13 +299,13 @@ struct SimFile {
 
 impl Disk for SimDisk {
     fn dir(&self) -> &Path {
-        &self.dir
+        Path::new("/simulated")
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
         let mut state = self.state.lock();
         state.read(None)?;
-        let paths = state.dirs[self.at].now.keys();
+        let paths = state.names.now.keys();
         let names = paths.filter_map(|path| path.split('/').next());
         let mut names: Vec<String> = names.map(String::from).collect();
         names.dedup();
@@ -354,7 +321,7 @@ impl Disk for SimDisk {
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         let mut state = self.state.lock();
         let id = state.files.len();
-        state.rename(self.at, vec![(name.into(), Some(id))])?;
+        state.rename(vec![(name.into(), Some(id))])?;
         state.files.push(Contents::default());
         let state = self.state.clone();
         Ok(Box::new(SimFile { state, id }))
@@ -362,7 +329,7 @@ impl Disk for SimDisk {
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
         let mut state = self.state.lock();
-        let id = state.dirs[self.at].id(name)?;
+        let id = state.names.id(name)?;
         state.read(Some(id))?;
         let state = self.state.clone();
         Ok(Box::new(SimFile { state, id }))
@@ -370,15 +337,15 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        let id = state.dirs[self.at].id(from)?;
+        let id = state.names.id(from)?;
         let renaming = vec![(from.into(), None), (to.into(), Some(id))];
-        state.rename(self.at, renaming)
+        state.rename(renaming)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.dirs[self.at].id(name)?;
-        state.rename(self.at, vec![(name.into(), None)])
+        state.names.id(name)?;
+        state.rename(vec![(name.into(), None)])
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -386,7 +353,7 @@ impl Disk for SimDisk {
         if state.operate()? {
             return Err(failure());
         }
-        state.dirs[self.at].sync();
+        state.names.sync();
         Ok(())
     }
 

@@ -165,7 +165,10 @@ impl World {
         let unreadable = disk.fail_reads(Unreadable::Nothing);
         let names = disk.list();
         disk.fail_reads(unreadable);
-        names.unwrap_or_default()
+        let mut names = names.unwrap_or_default();
+        // A self-repair leaves a subdirectory with the old files.
+        names.retain(|name| !name.starts_with("damaged-"));
+        names
     }
 
     /// The snapshots on the disk of a node, damaged or not.

@@ -7,7 +7,6 @@
 use crate::sim::check::durable::Durable;
 use crate::sim::check::{Promises, member};
 use crate::sim::node::address;
-use crate::sim::node::disk::data_directory;
 use crate::sim::world::World;
 use crate::sim::world::trace::trace;
 use raftkv::raft::{Configuration, Member, MemberId, MemberRole, NodeId, Raft};
@@ -156,8 +155,7 @@ impl World {
         self.crash(n, true);
         let seed = self.random.number();
         let node = &mut self.nodes[n];
-        node.machine = SimDisk::new(seed);
-        node.disk = data_directory(&node.machine);
+        node.disk = SimDisk::new(seed);
         let durable = std::mem::replace(&mut node.durable, Durable::new());
         let lost: Option<MemberId> = member(n, node);
         self.lost.extend(lost.map(|who| (who, durable)));

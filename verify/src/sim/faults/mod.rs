@@ -93,7 +93,7 @@ impl World {
         match fault {
             Fault::HangDisk => return self.disk_hangs(n),
             Fault::FullDisk => {
-                let room = self.nodes[n].machine.used_bytes() + self.random.below(2 * BLOCK as u64);
+                let room = self.nodes[n].disk.used_bytes() + self.random.below(2 * BLOCK as u64);
                 self.nodes[n].disk.set_capacity(Some(room));
             }
             _ => self.nodes[n].slowness = SLOW,

@@ -13,7 +13,6 @@ use super::snapshot_name;
 use crate::sim::check::durable::Durable;
 use crate::sim::check::{Promises, member};
 use crate::sim::membership::{MembershipPacket, place_of};
-use crate::sim::node::disk::{DATA, data_directory};
 use crate::sim::world::trace::trace;
 use crate::sim::world::{Event, World};
 use crate::sim::{Failure, Time};
@@ -28,7 +27,7 @@ const TIMEOUT: Time = 10_000_000;
 const ROUND: Time = 2_000_000;
 const PAUSE: Time = 200_000;
 /// An upper bound on the disk operations needed to set a directory aside.
-const MAX_OPERATIONS: u64 = 60;
+const MAX_OPERATIONS: u64 = 90;
 
 type Report = Box<MembersReport>;
 
@@ -53,8 +52,8 @@ impl World {
         if !self.plan.has_handshakes || !self.plan.rejoins {
             return Ok(());
         }
-        let machine = Arc::new(self.nodes[n].machine.clone());
-        let found = DamagedDir::find_in(machine, DATA, &self.identity(n), self.storage_options());
+        let disk = Arc::new(self.nodes[n].disk.clone());
+        let found = DamagedDir::find_on(disk, &self.identity(n), self.storage_options());
         let damaged = match found {
             Ok(Some(damaged)) => damaged,
             Ok(None) => {
@@ -179,14 +178,14 @@ impl World {
         };
         let newest = self.newest_intact_snapshot(n);
         self.failed_reads(n);
-        let machine = self.nodes[n].machine.clone();
+        let disk = self.nodes[n].disk.clone();
         let is_interrupted = self.in_fault_phase && self.random.chance(0.3);
         if is_interrupted {
             let operations = self.random.below(MAX_OPERATIONS);
-            machine.stop_at(machine.operations() + operations);
+            disk.stop_at(disk.operations() + operations);
         }
         let done = repair.damaged.set_aside();
-        machine.heal();
+        disk.heal();
         let cannot_read = !self.failed_reads(n).is_empty();
         match done {
             Ok(done) if !is_interrupted => {
@@ -215,7 +214,7 @@ impl World {
                 return Err(Failure::new("a damaged directory can be set aside", detail));
             }
         }
-        self.nodes[n].disk = data_directory(&self.nodes[n].machine);
+        self.nodes[n].finish_replacement();
         self.restart_later(n);
         Ok(())
     }

@@ -25,13 +25,11 @@ use raftkv::machine::StateMachine;
 use raftkv::node::steps::{self, Task};
 use raftkv::node::{self, ApplyBudget, ApplyBudgets, ApplyScope, NodeError, Timing};
 use raftkv::raft::{self, EntryId, NodeId, Write};
-use raftkv::storage::{self, Identity, Parent, Recovered, SimDisk, Storage, StorageError};
+use raftkv::storage::{self, Identity, Recovered, SimDisk, Storage, StorageError, Unreadable};
 use raftkv::testkit::HookedDisk;
 
 /// An upper bound on the disk operations of one write.
 const MAX_OPERATIONS: u64 = 14;
-/// The name of the data directory on a node's disk.
-pub(crate) const DATA: &str = "data";
 /// Smaller apply budgets than in production, so that batches are split and replies count as large.
 const APPLY_BUDGETS: ApplyBudgets = ApplyBudgets {
     own: ApplyBudget {
@@ -52,10 +50,8 @@ pub(crate) const CLUSTER: &str = "simulated";
 
 impl Node {
     pub fn new(seed: u64) -> Self {
-        let machine = SimDisk::new(seed);
         Self {
-            disk: data_directory(&machine),
-            machine,
+            disk: SimDisk::new(seed),
             dir: None,
             incarnation: 0,
             running: None,
@@ -84,18 +80,17 @@ impl Node {
 
     /// Simulates a power failure: unsynced data is kept, lost or torn.
     pub fn lose_power(&mut self) {
-        self.machine = self.machine.crash();
-        self.disk = data_directory(&self.machine);
+        self.disk = self.disk.crash();
+        self.finish_replacement();
     }
-}
 
-/// Opens the data directory on a machine's disk. Like every start, this completes a replacement of
-/// the directory that a power failure interrupted.
-pub(crate) fn data_directory(machine: &SimDisk) -> SimDisk {
-    let opened = Parent::open(machine, DATA);
-    opened.expect("a restarted disk has no faults");
-    let dir = machine.dir_named(DATA);
-    dir.expect("it was opened")
+    /// Completes an interrupted replacement of the files, as opening a real directory does.
+    pub fn finish_replacement(&self) {
+        let unreadable = self.disk.fail_reads(Unreadable::Nothing);
+        let finished = storage::finish_replacement(Arc::new(self.disk.clone()));
+        finished.expect("a restarted disk has no faults");
+        self.disk.fail_reads(unreadable);
+    }
 }
 
 impl World {

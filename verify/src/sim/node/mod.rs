@@ -82,8 +82,6 @@ pub(super) enum Step {
 
 /// A node, running or not.
 pub(super) struct Node {
-    /// The machine's whole disk, which contains the data directory.
-    pub machine: SimDisk,
     /// Its data directory.
     pub disk: SimDisk,
     /// The id of its data directory; `None` until the directory is initialized.

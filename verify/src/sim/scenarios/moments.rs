@@ -178,7 +178,7 @@ impl Trial {
 impl CrashCounter {
     /// Starts counting.
     fn begin(nodes: &[Node], crash: Option<(usize, Moment)>) -> Self {
-        let disks = nodes.iter().map(|node| node.machine.operations());
+        let disks = nodes.iter().map(|node| node.disk.operations());
         Self { disks: disks.collect(), messages: vec![0; nodes.len()], crash }
     }
 
@@ -186,7 +186,7 @@ impl CrashCounter {
     fn made(&self, nodes: &[Node]) -> Vec<(u64, u64)> {
         let before = self.disks.iter().zip(&self.messages);
         let made = nodes.iter().zip(before).map(|(node, (before, messages))| {
-            let operations = node.machine.operations().saturating_sub(*before);
+            let operations = node.disk.operations().saturating_sub(*before);
             (operations, *messages)
         });
         made.collect()
@@ -288,14 +288,14 @@ impl World {
     /// Before a node uses its disk, makes the disk stop at the crash point.
     pub(in crate::sim) fn arm_crash_point(&mut self, n: usize) {
         if let Some(last) = self.last_operation(n) {
-            self.nodes[n].machine.stop_at(last);
+            self.nodes[n].disk.stop_at(last);
         }
     }
 
     /// Whether a node's disk has reached the crash point.
     pub(in crate::sim) fn reached_crash_point(&mut self, n: usize) -> bool {
         let last = self.last_operation(n);
-        let has_come = last.is_some_and(|last| self.nodes[n].machine.operations() >= last);
+        let has_come = last.is_some_and(|last| self.nodes[n].disk.operations() >= last);
         if let Some(count) = &mut self.count
             && has_come
         {

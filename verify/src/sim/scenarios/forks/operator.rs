@@ -17,7 +17,7 @@ use super::peers::committed_role;
 use super::server::{STORAGE, Server, position};
 use super::{Event, MS, SECOND, Site};
 use crate::sim::node::address;
-use crate::sim::node::disk::{CLUSTER, DATA, data_directory};
+use crate::sim::node::disk::CLUSTER;
 use crate::sim::world::trace::trace;
 use crate::sim::{Failure, Time};
 
@@ -200,7 +200,7 @@ impl Site {
         self.wipe(n);
         trace!(self, "operator: node {} is restored from backup {backup}", n + 1);
         let from = Arc::new(self.backups[backup].clone());
-        let to = Arc::new(data_directory(&self.servers[n].disk));
+        let to = Arc::new(self.servers[n].disk.clone());
         let id = n as NodeId + 1;
         let members = Configuration::founding(self.founders());
         let info = restore_in(from, BACKUP, to, CLUSTER, id, members, STORAGE).map_err(failed)?;
@@ -240,11 +240,11 @@ impl Site {
     fn recover_node(&mut self, n: usize) -> Result<(), Failure> {
         self.power_off(n);
         let disk = Arc::new(self.servers[n].disk.clone());
-        let survivor = Survivor::find_in(disk, DATA, STORAGE).map_err(failed)?;
+        let survivor = Survivor::find_on(disk, STORAGE, usize::MAX).map_err(failed)?;
         trace!(self, "operator: node {} is recovered at {}", n + 1, survivor.last());
         let cut = self.cut_at(survivor.last().index);
         let mut state = Tracked::new(&self.ledger, cut);
-        if let Some(mut reader) = survivor.open_snapshot().map_err(failed)? {
+        if let Some(mut reader) = survivor.open_snapshot(survivor.base().index).map_err(failed)? {
             state = state.restore(&mut reader).map_err(failed)?;
         }
         for entry in survivor.entries() {

@@ -18,7 +18,6 @@ use super::{Event, MS, Site};
 use crate::sim::membership::place_of;
 use crate::sim::network::handshake::{DIALS, REDIALS};
 use crate::sim::node::address;
-use crate::sim::node::disk::DATA;
 use crate::sim::world::trace::trace;
 use crate::sim::{Failure, Time};
 
@@ -126,7 +125,7 @@ impl Site {
             Failure::new("a quarantined node is rebuilt", format!("node {}: {why}", n + 1))
         };
         let disk = Arc::new(self.servers[n].disk.clone());
-        let damaged = DamagedDir::find_in(disk, DATA, &identity(n), STORAGE)
+        let damaged = DamagedDir::find_on(disk, &identity(n), STORAGE)
             .map_err(|error| failed(error.to_string()))?
             .ok_or_else(|| failed("its data directory is reported as intact".into()))?;
         let config = self.config(n);

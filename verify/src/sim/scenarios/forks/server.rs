@@ -20,7 +20,7 @@ use super::{Event, MS, Site};
 use crate::sim::Failure;
 use crate::sim::network::handshake::{Handshakes, Stored};
 use crate::sim::node::clock::{self, NodeClock};
-use crate::sim::node::disk::{CLUSTER, data_directory};
+use crate::sim::node::disk::CLUSTER;
 use crate::sim::node::environment::Outbox;
 use crate::sim::node::verifier::POLL;
 use crate::sim::node::{Waiter, address};
@@ -152,7 +152,7 @@ impl Site {
 
     fn assemble(&mut self, n: usize) -> Result<Process, StartError> {
         let (config, identity) = (self.config(n), identity(n));
-        let disk = data_directory(&self.servers[n].disk);
+        let disk = self.servers[n].disk.clone();
         // Forks take their revisions from the time of day, so it follows virtual time.
         let disk = Arc::new(HookedDisk::with_clock(disk, clock::unix_ms));
         let (storage, recovered) = Storage::open(disk, &identity, STORAGE)?;

@@ -86,7 +86,7 @@ struct Crossing {
 pub(crate) struct Search {
     time: UnixMs,
     /// The state before this entry is the earliest that can be restored.
-    pub earliest: Index,
+    earliest: Index,
     /// The index after that of the last entry.
     next: Index,
     pub first: Option<Point>,
@@ -192,5 +192,37 @@ impl Search {
         };
         let found = Place::Entry(crossing.interval.to.index);
         crossing.obstacle.map_or(found, Place::Unknown)
+    }
+
+    /// The first entry from the time on, or why the log does not tell.
+    pub fn first_entry(&self) -> Result<Index, String> {
+        let time = self.time;
+        Err(match self.place() {
+            Place::Entry(index) => return Ok(index),
+            Place::Ambiguous(indexes) => {
+                let indexes = Vec::from_iter(indexes.iter().map(Index::to_string));
+                format!(
+                    "{time} is ambiguous, because the clock was wrong: it passed that time at \
+                     entry {}",
+                    indexes.join(" and at entry ")
+                )
+            }
+            Place::Unknown(Obstacle::Undated(index)) => format!(
+                "the time of entry {index} is unknown, because no clock was recorded in that term"
+            ),
+            Place::Unknown(Obstacle::Gap) => {
+                format!("it does not have the state at {time}, which is in a gap of the log")
+            }
+            Place::AfterEnd(last) => format!(
+                "no entry is from {time} or later: entry {} at the end is from {}. To keep all \
+                 entries, omit --before-time",
+                last.index, last.time
+            ),
+            Place::BeforeStart => format!(
+                "it does not have the state at {time}: the earliest point is before entry {}{}",
+                self.earliest,
+                self.first.map(|first| format!(", or after {}", first.time)).unwrap_or_default()
+            ),
+        })
     }
 }

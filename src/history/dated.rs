@@ -1,0 +1,106 @@
+//! Gives the entries of a history their times and users, without building its state.
+
+use std::ops::ControlFlow;
+
+use super::History;
+use super::time_search::{Point, Search};
+use crate::kv::Kv;
+use crate::kv::describe::{self, LogContext};
+use crate::machine::At;
+use crate::raft::{Entry, Index, Payload};
+use crate::storage::UnixMs;
+
+/// An entry as the operator sees it.
+pub struct Dated<'a> {
+    pub entry: &'a Entry,
+    pub time: Option<UnixMs>,
+    /// `None` if the state machine is not the store.
+    pub names: Option<&'a LogContext>,
+    /// Whether this is the first visited entry of its term. A later no-op marks no election.
+    pub starts_term: bool,
+}
+
+impl Dated<'_> {
+    pub fn point(&self) -> Option<Point> {
+        Some(Point { index: self.entry.id.index, time: self.time?, cluster_ms: self.entry.time_ms })
+    }
+}
+
+/// Reads the head of a snapshot. `None` if it is damaged, not the store's, or the empty state.
+pub fn head<H: History + ?Sized>(history: &H, base: Index) -> Option<(At, LogContext)> {
+    let store = Kv::of_identity(&history.identity().machine)?;
+    let mut snapshot = history.snapshot(base).ok()??;
+    let context = LogContext::of(&mut snapshot.state, store.limits()).ok()?;
+    Some((At { index: base, time_ms: snapshot.meta.time_ms }, context))
+}
+
+/// As [`History::entries`].
+pub fn for_each<H: History + ?Sized>(
+    history: &H,
+    after: Index,
+    mut visit: impl FnMut(Dated<'_>) -> ControlFlow<()>,
+) -> Result<(), H::Error> {
+    let is_store = Kv::of_identity(&history.identity().machine).is_some();
+    let mut clock = history.wall_clock();
+    let mut names = None;
+    let mut next = 0;
+    let mut term = 0;
+    history.entries(after, &mut |entry| {
+        let index = entry.id.index;
+        // At the first entry and after a gap, the names are read again, from a snapshot.
+        if std::mem::replace(&mut next, index + 1) != index && is_store {
+            let mut later = history.bases().into_iter().filter(|base| base + 1 >= index);
+            let head = (index > 1).then(|| later.find_map(|base| head(history, base))).flatten();
+            names = Some(head.map(|(_, context)| context).unwrap_or_default());
+        }
+
+        let mut sent_ms = None;
+        if let (Some(names), Payload::Command(command)) = (&mut names, &entry.payload) {
+            names.follow(index, command);
+            sent_ms = describe::sent_ms(command);
+        }
+
+        let local = clock.time_of(entry, sent_ms);
+        let names = names.as_ref();
+        // The cluster's clock comes first, so that a time means the same entry on every node.
+        let common = names.and_then(|names| names.unix_ms(At { index, time_ms: entry.time_ms }));
+        let time = common.map(|ms| UnixMs::near(ms, sent_ms)).or(local);
+
+        let starts_term = std::mem::replace(&mut term, entry.id.term) != entry.id.term;
+        visit(Dated { entry, time, names, starts_term })
+    })
+}
+
+/// Looks for a time, from the snapshot `base` on. Reads to the end of the log, because any later
+/// entry may show that the clock was wrong.
+pub fn search<H: History + ?Sized>(
+    history: &H,
+    base: Index,
+    time: UnixMs,
+) -> Result<Search, H::Error> {
+    let mut search = Search::new(time, base.max(1) + 1);
+    let mut bases = history.bases().into_iter().filter(|later| *later >= base).peekable();
+    // A snapshot dates its last entry, which the log may lack.
+    let mut add_snapshots = |search: &mut Search, before: Index| {
+        while let Some(index) = bases.next_if(|index| *index < before) {
+            if search.last.is_none_or(|last| last.index < index)
+                && let Some((at, context)) = head(history, index)
+                && let Some(unix_ms) = context.unix_ms(at)
+            {
+                search.add(Point { index, time: UnixMs(unix_ms), cluster_ms: at.time_ms });
+            }
+        }
+    };
+
+    for_each(history, base, |dated| {
+        let index = dated.entry.id.index;
+        add_snapshots(&mut search, index);
+        match dated.point() {
+            Some(point) => search.add(point),
+            None => search.add_undated(index, matches!(dated.entry.payload, Payload::Command(_))),
+        }
+        ControlFlow::Continue(())
+    })?;
+    add_snapshots(&mut search, Index::MAX);
+    Ok(search)
+}

@@ -1,0 +1,142 @@
+//! Rebuilds a state from a snapshot and the entries after it.
+
+use std::io;
+use std::ops::ControlFlow;
+
+use super::History;
+use crate::machine::{At, StateMachine};
+use crate::raft::{Configuration, Entry, EntryId, Index, LoggedConfiguration};
+use crate::raft::{Payload, SnapshotMeta};
+use crate::storage::StorageError;
+
+pub enum ReplayError<E> {
+    /// The history cannot be read.
+    Source(E),
+    /// The state machine refuses an intact snapshot.
+    Snapshot(io::Error),
+    /// The state machine refuses the command of this entry, for this reason.
+    Entry(Index, String),
+    /// The history lacks this entry.
+    Missing(Index),
+}
+
+/// The state after some entry.
+pub struct Replay<'a, H: History + ?Sized, S> {
+    history: &'a H,
+    cluster_version: u32,
+    pub state: S,
+    pub meta: SnapshotMeta,
+    /// The snapshot from which it began.
+    pub base: Index,
+    /// What is wrong with the later snapshots that would have served.
+    pub skipped: Vec<H::Error>,
+}
+
+impl<'a, H: History + ?Sized, S: StateMachine> Replay<'a, H, S> {
+    /// The state after the entry `last`. The log reaches `cluster_version`.
+    pub fn up_to(
+        history: &'a H,
+        empty: S,
+        last: Index,
+        cluster_version: u32,
+    ) -> Result<Self, ReplayError<H::Error>> {
+        let mut replay = Self::start(history, empty, last, cluster_version)?;
+        replay.run(last, |_, _| ControlFlow::Continue(()))?;
+        Ok(replay)
+    }
+
+    /// Loads the newest intact snapshot that ends with the entry `last` or before it. Any older one
+    /// and more of the log give the same state.
+    pub fn start(
+        history: &'a H,
+        empty: S,
+        last: Index,
+        cluster_version: u32,
+    ) -> Result<Self, ReplayError<H::Error>> {
+        let mut skipped = Vec::new();
+        let mut end = last + 1;
+        // A source may find further snapshots while it looks for one.
+        while let Some(base) = history.bases().into_iter().rfind(|base| *base < end) {
+            end = base;
+            let (state, meta) = match history.snapshot(base) {
+                Ok(None) => (empty, before_the_log(history)),
+                Ok(Some(mut snapshot)) => {
+                    match empty.restore_stored(&mut snapshot.state, cluster_version) {
+                        Ok(state) => (state, snapshot.meta),
+                        Err(error) => {
+                            let damage = error.downcast::<StorageError>();
+                            skipped.push(damage.map_err(ReplayError::Snapshot)?.into());
+                            continue;
+                        }
+                    }
+                }
+                Err(error) => {
+                    skipped.push(error);
+                    continue;
+                }
+            };
+            let cluster_version = cluster_version.max(state.level());
+            return Ok(Self { history, cluster_version, state, meta, base, skipped });
+        }
+        Err(skipped.into_iter().next().map_or(ReplayError::Missing(1), ReplayError::Source))
+    }
+
+    /// Applies the entries up to `last`, with the checks of a node's start, and calls `visit` after
+    /// each.
+    pub fn run(
+        &mut self,
+        last: Index,
+        mut visit: impl FnMut(&Entry, &mut S) -> ControlFlow<()>,
+    ) -> Result<(), ReplayError<H::Error>> {
+        let Self { history, cluster_version, state, meta, .. } = self;
+        if meta.last.index >= last {
+            return Ok(());
+        }
+
+        let gate = state.gate();
+        let mut end = None;
+        let read = history.entries(meta.last.index, &mut |entry| {
+            // The same index in another term belongs to another history.
+            if entry.id == meta.last {
+                return ControlFlow::Continue(());
+            }
+            let index = entry.id.index;
+            if index != meta.last.index + 1 || entry.id.term < meta.last.term {
+                return ControlFlow::Break(());
+            }
+
+            if let Payload::Command(command) = &entry.payload {
+                let checked =
+                    gate(command).and_then(|()| S::check_command(command, *cluster_version));
+                if let Err(reason) = checked {
+                    end = Some(Err(ReplayError::Entry(index, reason)));
+                    return ControlFlow::Break(());
+                }
+                state.apply(At { index, time_ms: entry.time_ms }, command);
+            }
+            meta.extend_to(entry);
+            if visit(entry, state).is_break() || index == last {
+                end = Some(Ok(()));
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        });
+        read.map_err(ReplayError::Source)?;
+
+        end.unwrap_or_else(|| {
+            // If the log does not reach back to this snapshot, the damaged one is the cause.
+            let is_stuck = self.meta.last.index == self.base && !self.skipped.is_empty();
+            Err(match is_stuck {
+                true => ReplayError::Source(self.skipped.remove(0)),
+                false => ReplayError::Missing(self.meta.last.index + 1),
+            })
+        })
+    }
+}
+
+fn before_the_log(history: &(impl History + ?Sized)) -> SnapshotMeta {
+    // A snapshot must name a voter. The log does so soon, and a restore replaces them anyway.
+    let alone = Configuration::founding([(history.identity().node.max(1), String::new())]);
+    let configuration = LoggedConfiguration::founding(alone);
+    SnapshotMeta { last: EntryId::ZERO, time_ms: 0, configuration }
+}
