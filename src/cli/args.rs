@@ -1,7 +1,7 @@
 //! The command line of `kvcli`.
 
 use std::ffi::OsString;
-use std::io::{self, BufReader, BufWriter, IsTerminal};
+use std::io::{self, BufReader, BufWriter, IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -235,7 +235,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         return Ok(failure.code());
     }
 
-    let mut out = BufWriter::new(&stdout);
+    let mut out = BufWriter::new(Unbuffered(stdout));
     let code = match request {
         Some(request) => batch::invoke(&mut session, &request, &mut out, &mut errors),
         None if interactive => {
@@ -253,6 +253,20 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         write_line(&mut errors, &session.stats());
     }
     Ok(code)
+}
+
+/// Standard output without its line buffer, which would make an export that is killed end with a
+/// whole line.
+struct Unbuffered(io::Stdout);
+
+impl Write for Unbuffered {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(rustix::io::write(&self.0, bytes)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl Args {

@@ -1,7 +1,7 @@
 //! `kvcli export` and `import`, also from a real Redis and a real etcd.
 
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -98,6 +98,64 @@ fn an_export_is_imported_with_its_bytes_and_ttls() {
 }
 
 #[test]
+fn an_export_that_is_killed_fails_its_import() {
+    let cluster = Cluster::start(1);
+    assert!(import(&cluster, &[], many().as_bytes()).status.success());
+    // The pipe holds less than the rest, so the export cannot finish.
+    for read_bytes in [1, 5_000, 70_000, 200_000] {
+        let mut export = cluster.cli().arg("export").stdout(Stdio::piped()).spawn().unwrap();
+        let mut stdout = export.stdout.take().unwrap();
+        let mut file = vec![0; read_bytes];
+        stdout.read_exact(&mut file).unwrap();
+        export.kill().unwrap();
+        export.wait().unwrap();
+        stdout.read_to_end(&mut file).unwrap();
+
+        let output = import(&cluster, &["--dry-run"], &file);
+        let is_noticed = text(&output.stderr).contains("the input ends inside it");
+        assert!(is_noticed && !output.status.success(), "a cut export looks whole: {output:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn a_wrong_clock_of_kvcli_moves_no_deadline() {
+    let (from, to) = (Cluster::start(1), Cluster::start(1));
+    let (mut source, mut target) = (from.redis(1), to.redis(1));
+    // A stream with a consumer is exported from a snapshot.
+    for command in
+        ["SET k v EX 3600", "XGROUP CREATE s g 0 MKSTREAM", "XGROUP CREATECONSUMER s g c"]
+    {
+        source.ask(command);
+    }
+    let end_ms = |reply: String| reply[1..].trim().parse::<i64>().unwrap();
+    let expected = end_ms(source.ask("PEXPIRETIME k"));
+    let backup = from.back_up("backup");
+
+    for offset in ["+2h", "-2h"] {
+        let run = |cluster: &Cluster, words: &[&str], input: &[u8]| {
+            let mut command = Command::new("faketime");
+            command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").args(["-m", "-f", offset]);
+            command.arg(kvcli().get_program()).args(["--timeout", "60s", "--cluster"]);
+            let output = with_input(command.arg(&cluster.clerk().servers()[0]).args(words), input);
+            assert!(output.status.success(), "{output:?}");
+            output.stdout
+        };
+        for carrier in ["jsonl", "rdb", "backup"] {
+            target.ask("FLUSHALL");
+            if carrier == "backup" {
+                run(&to, &["restore", backup.to_str().unwrap()], b"");
+            } else {
+                run(&to, &["import", "-"], &run(&from, &["export", "--format", carrier], b""));
+            }
+            // Each leader corrects its cluster's clock now and then.
+            let error_ms = end_ms(target.ask("PEXPIRETIME k")) - expected;
+            assert!(error_ms.abs() < 600_000, "{carrier}, {offset}: off by {error_ms} ms");
+        }
+    }
+}
+
+#[test]
 fn an_export_under_writes_has_one_revision() {
     let cluster = Cluster::start(1);
     assert!(import(&cluster, &[], many().as_bytes()).status.success());
@@ -137,7 +195,7 @@ fn an_import_names_each_line_and_key_that_it_skips() {
         "line 4: value must be a string",
         "line 5: value is not valid base64",
         "key e: ",
-        "line 8: EOF",
+        "line 8: the input ends inside it",
     ];
     let output = import(&cluster, &[], lines.join("\r\n").as_bytes());
     check(&output, 1, "imported=2 skipped=5", &errors);

@@ -241,10 +241,17 @@ fn with_expiry_times(line: &str) -> serde_json::Value {
         let ms = ttl.as_u64().unwrap_or_else(|| ttl.as_str().unwrap().parse().unwrap());
         *ttl = ((now_ms + ms + TIME_STEP_MS / 2) / TIME_STEP_MS).into();
     };
+    let round_end = |end: &mut serde_json::Value| {
+        let ms = end.as_u64().unwrap_or_else(|| end.as_str().unwrap().parse().unwrap());
+        *end = ((ms + TIME_STEP_MS / 2) / TIME_STEP_MS).into();
+    };
     line.get_mut("ttl_ms").into_iter().for_each(round);
+    line.get_mut("expires_at_ms").into_iter().for_each(round_end);
     if line["type"] == "hash" {
-        let rows = line["value"].as_array_mut().unwrap().iter_mut();
-        rows.filter_map(|row| row.get_mut(2)).for_each(round);
+        for row in line["value"].as_array_mut().unwrap() {
+            row.get_mut(2).into_iter().for_each(round);
+            row.get_mut(3).into_iter().for_each(round_end);
+        }
     }
     line
 }

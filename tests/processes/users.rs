@@ -276,6 +276,20 @@ fn a_program_that_kvcli_runs_is_logged_in_as_well() {
 }
 
 #[test]
+fn deadlines_and_large_keys_are_imported_with_rights_in_one_database() {
+    let cluster = start(1);
+    assert_done(&add(&cluster, "bob", &["--db", "3", "--write", "b/"]));
+    let file = cluster.dir().join("keys.jsonl");
+    let element = "x".repeat(200_000);
+    let line = serde_json::json!({
+        "key": "b/1", "db": 3, "type": "list", "value": [element, element],
+        "expires_at_ms": 9_000_000_000_000_u64,
+    });
+    fs::write(&file, line.to_string()).unwrap();
+    assert_done(&run(&cluster, "bob", &format!("import {}", file.display())));
+}
+
+#[test]
 fn a_dry_run_of_an_import_needs_the_right_to_write_and_changes_nothing() {
     let cluster = start(1);
     assert_done(&add(&cluster, "bob", &["--read", "a/"]));

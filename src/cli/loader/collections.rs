@@ -4,123 +4,64 @@
 //! A small collection is one transaction. A large one is built under a staging key, which is
 //! renamed at the end. So bad input, a full store or a crash leaves the old value as it was.
 
-use std::hash::{BuildHasher, RandomState};
-
 use bytes::Bytes;
 
-use super::{BATCH_BYTES, Key, Loader, is_about_keys, ttl_ms};
+use super::staging::{STAGING_TTL_MS, leftovers, staging_key};
+use super::write::{Piece, Write};
+use super::{BATCH_BYTES, Key, Loader, is_about_keys};
 use crate::cli::error::Failure;
-use crate::client::transaction;
+use crate::client::{Replies, transaction};
 use crate::kv::collection::rows::RowType;
 use crate::kv::redis::request::{Mode, Watched};
 use crate::kv::{Life, Revision};
 
-/// Removes the staging key of a load that was killed. Each batch renews it.
-const STAGING_TTL_MS: &str = "3600000";
-/// What a word adds to a batch besides its bytes, so that empty words fill one too.
-const WORD_BYTES: usize = 8;
-
 /// A string that one message could not hold is sent in parts of this size.
 pub const STRING_PART: usize = 4 << 20;
 
-/// The suffix of a key's name while the key is being built. Eight random digits follow it.
-const STAGING: &str = "~load-";
-
 /// The collection that is being loaded.
 pub(super) struct Open {
-    key: Key,
-    life: Life,
-    /// The arguments of each `LOADROWS` that is not sent yet, or without a type of an `APPEND`.
-    unsent: Vec<(Option<RowType>, Vec<Bytes>)>,
-    bytes: usize,
+    write: Write,
     /// Set once a batch was sent.
     staging: Option<Bytes>,
-}
-
-impl Open {
-    fn take_commands(&mut self, key: &Bytes) -> Vec<Vec<Bytes>> {
-        self.bytes = 0;
-        let command = |(row_type, words): (Option<RowType>, Vec<Bytes>)| {
-            let head = match row_type {
-                Some(row_type) => vec!["loadrows".into(), key.clone(), row_type.name().into()],
-                None => vec!["append".into(), key.clone()],
-            };
-            head.into_iter().chain(words).collect()
-        };
-        self.unsent.drain(..).map(command).collect()
-    }
-
-    /// The commands that give the complete staging key its TTL and its name.
-    fn rename_commands(&self, staging: Bytes, keeps_existing: bool) -> Vec<Vec<Bytes>> {
-        let rename = if keeps_existing { "renamenx" } else { "rename" };
-        let rename = vec![rename.into(), staging.clone(), self.key.name.clone()];
-        let mut commands = vec![self.expiry_command(&staging), rename];
-        commands.extend(keeps_existing.then(|| vec!["del".into(), staging]));
-        commands
-    }
-
-    fn expiry_command(&self, key: &Bytes) -> Vec<Bytes> {
-        match ttl_ms(self.life) {
-            Some(ms) => vec!["pexpire".into(), key.clone(), ms],
-            None => vec!["persist".into(), key.clone()],
-        }
-    }
+    /// The Unix time at which the last field of the staging key expires, and the key with it.
+    staged_end_ms: u64,
 }
 
 impl Loader<'_> {
     /// Begins a collection, which [`finish`](Self::finish) or [`abandon`](Self::abandon) ends.
-    pub fn begin(&mut self, key: Key, life: Life) {
-        self.open = Some(Open { key, life, unsent: Vec::new(), bytes: 0, staging: None });
+    /// `end_ms` is as for [`put`](Self::put).
+    pub fn begin(&mut self, key: Key, life: Life, end_ms: Option<u64>) {
+        let write = Write::new(key, life, end_ms);
+        self.open = Some(Open { write, staging: None, staged_end_ms: 0 });
     }
 
-    /// Does nothing after the collection was refused or skipped.
+    /// Does nothing after the collection was refused or skipped. A hash field may have a
+    /// [deadline](super::deadline::Deadline::of_field).
     pub fn row(&mut self, row_type: RowType, row: Vec<Bytes>) -> Result<(), Failure> {
-        let bytes: usize = row.iter().map(|word| word.len() + WORD_BYTES).sum();
-        let is_full = |open: &Open| open.bytes > 0 && open.bytes + bytes > BATCH_BYTES;
-        if self.open.as_ref().is_some_and(is_full) {
+        self.add(Piece::Row(row_type, row))
+    }
+
+    fn add(&mut self, piece: Piece) -> Result<(), Failure> {
+        let unsent = self.open.as_ref().map_or(0, |open| open.write.bytes);
+        if unsent > 0 && unsent + piece.size() > BATCH_BYTES {
             self.stage(false)?;
         }
-
-        let Some(open) = &mut self.open else {
-            return Ok(());
-        };
-        open.bytes += bytes;
-        let words = [row.len().to_string().into()].into_iter().chain(row);
-        match open.unsent.last_mut() {
-            Some((last, unsent)) if *last == Some(row_type) => unsent.extend(words),
-            _ => open.unsent.push((Some(row_type), words.collect())),
+        if let Some(open) = &mut self.open {
+            open.write.push(piece);
         }
         Ok(())
     }
 
-    pub(super) fn put_long(&mut self, key: Key, value: &Bytes, life: Life) -> Result<(), Failure> {
-        self.begin(key, life);
-        for part in value.chunks(STRING_PART) {
-            if let Some(open) = &mut self.open {
-                open.unsent.push((None, vec![value.slice_ref(part)]));
-            }
-            self.stage(false)?;
-        }
-        self.stage(true)
+    /// Adds a long string to the key that was begun.
+    pub(super) fn add_parts(&mut self, value: &Bytes) -> Result<(), Failure> {
+        value.chunks(STRING_PART).try_for_each(|part| self.add(Piece::Part(value.slice_ref(part))))
     }
 
     pub fn finish(&mut self) -> Result<(), Failure> {
-        let Some(mut open) = self.open.take_if(|open| open.staging.is_none()) else {
-            return self.stage(true);
-        };
-
-        let name = open.key.name.clone();
-        if self.existing.is_some() {
-            let staging = staging_key(&name);
-            let mut commands = open.take_commands(&staging);
-            commands.extend(open.rename_commands(staging, true));
-            return self.queue(open.key, commands);
+        match self.open.take_if(|open| open.staging.is_none()) {
+            Some(open) => self.queue(open.write),
+            None => self.stage(true),
         }
-
-        let mut commands = vec![vec!["del".into(), name.clone()]];
-        commands.extend(open.take_commands(&name));
-        commands.extend(ttl_ms(open.life).map(|_| open.expiry_command(&name)));
-        self.queue(open.key, commands)
     }
 
     /// Discards an unfinished collection. If this fails, the staging key expires.
@@ -128,7 +69,7 @@ impl Loader<'_> {
         if let Some(open) = self.open.take()
             && let Some(staging) = open.staging
         {
-            let delete = transaction(open.key.database, [vec!["del".into(), staging]]);
+            let delete = transaction(open.write.key.database, [vec!["del".into(), staging]]);
             let _ = self.clerk.redis(vec![delete]);
         }
     }
@@ -136,17 +77,83 @@ impl Loader<'_> {
     /// Sends the unsent rows to the staging key, and renames that after the last ones.
     fn stage(&mut self, is_last: bool) -> Result<(), Failure> {
         self.flush()?;
-
-        let unsent = self.open.as_ref().filter(|open| open.staging.is_none());
-        let key = unsent.map(|open| open.key.clone());
-        if self.skip_existing(key.iter())? == [true] {
-            self.open = None;
-        }
-        let Some(open) = &mut self.open else {
+        let Some(open) = &self.open else {
             return Ok(());
         };
+        let key = open.write.key.clone();
+        let is_first = open.staging.is_none();
+        let needs_time = open.write.needs_time();
 
-        let key = open.key.clone();
+        if is_first && self.skip_existing([&key].into_iter())? == [true] {
+            self.open = None;
+            return Ok(());
+        }
+        if is_first {
+            self.delete_leftovers(&key)?;
+        }
+        let now_ms = if needs_time { self.time()? } else { 0 };
+        if self.skip_expired(now_ms) {
+            return Ok(());
+        }
+
+        let staged_end_ms = self.open.as_ref().map_or(0, |open| open.staged_end_ms);
+        match self.send_to_staging(is_last, now_ms) {
+            Ok(replies) if is_last => {
+                self.open = None;
+                self.count(&key, &replies);
+            }
+            Ok(_) => self.open.iter_mut().for_each(|open| open.write.clear()),
+            Err(error) if is_about_keys(&error) => {
+                // The staging key is also gone if it has expired, with the key or with its fields.
+                let now_ms = self.time()?;
+                if self.skip_expired(now_ms) {
+                    return Ok(());
+                }
+                if let Some(open) = self.open.as_mut().filter(|_| !is_first)
+                    && staged_end_ms <= now_ms
+                {
+                    open.staging = None;
+                    return if is_last { self.finish() } else { self.stage(false) };
+                }
+                self.abandon();
+                (self.on_refusal)(key, error, self.written)?;
+            }
+            Err(error) => return Err(self.failure(error)),
+        }
+        Ok(())
+    }
+
+    /// Discards the open collection if its deadline has passed.
+    fn skip_expired(&mut self, now_ms: u64) -> bool {
+        let has_expired = self.open.as_ref().is_some_and(|open| open.write.has_expired(now_ms));
+        if has_expired {
+            self.abandon();
+            self.expired += 1;
+        }
+        has_expired
+    }
+
+    /// Frees the room that a killed load of this key still takes. A load that is still running
+    /// notices the loss of its staging key, and reports the key.
+    fn delete_leftovers(&mut self, key: &Key) -> Result<(), Failure> {
+        let deleted = leftovers(self.clerk, key).and_then(|found| {
+            let delete = |(name, _)| transaction(key.database, [vec!["del".into(), name]]);
+            self.send(found.into_iter().map(delete).collect())
+        });
+        deleted.map(drop).map_err(|error| self.failure(error))
+    }
+
+    fn send_to_staging(&mut self, is_last: bool, now_ms: u64) -> Replies {
+        let Some(open) = &mut self.open else {
+            return Ok(Vec::new());
+        };
+        let key = &open.write.key;
+        let end_ms = open.write.pieces_end_ms(now_ms);
+        if end_ms.is_none() && !is_last {
+            return Ok(Vec::new());
+        }
+        open.staged_end_ms = open.staged_end_ms.max(end_ms.unwrap_or(0));
+
         // If the staging key has vanished, the transaction must not start it again.
         let watched = open.staging.clone().map(|staging| Watched {
             database: key.database,
@@ -156,38 +163,15 @@ impl Loader<'_> {
         });
 
         let staging = open.staging.get_or_insert_with(|| staging_key(&key.name)).clone();
-        let mut commands = open.take_commands(&staging);
+        let mut commands = open.write.append_to(&staging, now_ms);
         if is_last {
-            commands.extend(open.rename_commands(staging, self.existing.is_some()));
+            commands.extend(open.write.rename(staging, self.existing.is_some(), now_ms));
         } else {
-            commands.push(vec!["pexpire".into(), staging, STAGING_TTL_MS.into()]);
+            commands.push(vec!["pexpire".into(), staging, STAGING_TTL_MS.to_string().into()]);
         }
         let mut job = transaction(key.database, commands);
         job.mode = Mode::Transaction(watched.into_iter().collect());
 
-        let results = self.send(vec![job]);
-        match results.and_then(|mut results| results.pop().unwrap_or(Ok(Vec::new()))) {
-            Ok(replies) if is_last => {
-                self.open = None;
-                self.count(&key, &replies);
-            }
-            Ok(_) => {}
-            Err(error) if is_about_keys(&error) => {
-                self.abandon();
-                (self.on_refusal)(key, error, self.written)?;
-            }
-            Err(error) => return Err(self.failure(error)),
-        }
-        Ok(())
+        self.send(vec![job])?.pop().unwrap_or(Ok(Vec::new()))
     }
-}
-
-/// Begins with the key, so that the same permissions apply.
-fn staging_key(key: &[u8]) -> Bytes {
-    let suffix = format!("{STAGING}{:08x}", RandomState::new().hash_one(0) as u32);
-    [key, suffix.as_bytes()].concat().into()
-}
-
-pub fn is_staging_key(key: &[u8]) -> bool {
-    key[..key.len().saturating_sub(8)].ends_with(STAGING.as_bytes())
 }

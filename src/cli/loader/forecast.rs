@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::hash::BuildHasher;
 use std::mem;
 
+use super::staging::leftovers;
 use super::{BATCH_BYTES, BATCH_JOBS, Key};
 use crate::cli::error::{Failure, exit};
 use crate::cli::output::format::size;
@@ -183,7 +184,8 @@ impl Share {
         Err(Failure::Unfinished {
             message: format!(
                 "{OVER_QUOTA}: {sizes}. Nothing was written. Raise the quota above {needed} \
-                 (kvcli{option} quota), delete keys, or select fewer with --prefix"
+                 (kvcli{option} quota), or delete keys. Import and restore can also select fewer, \
+                 with --prefix"
             ),
             code: exit::NO,
         })
@@ -329,6 +331,16 @@ impl<'a> Forecast<'a> {
         }
     }
 
+    /// The load deletes what a killed one has staged of this key, before it stages the key again.
+    fn free_leftovers(&mut self, key: &Key) -> Result<(), Error> {
+        for (name, bytes) in leftovers(self.clerk, key)? {
+            let key = Key { name, ..*key };
+            let nothing = Footprint { bytes: 0, has_ttl: false, is_staged: false };
+            self.replace(&key, bytes + ttl_bytes(&key, true), nothing);
+        }
+        Ok(())
+    }
+
     /// `SETRANGE` with an empty string needs the right to write, but changes and creates nothing.
     fn check_rights(&self) -> Result<(), Error> {
         let jobs = self.batch.iter().map(|(key, _)| {
@@ -361,8 +373,14 @@ impl<'a> Forecast<'a> {
         };
 
         for ((key, footprint), replies) in batch.into_iter().zip(results) {
+            let is_kept =
+                self.keeps_existing && matches!(replies.as_deref(), Ok([Value::Int(_), _]));
+            if footprint.is_staged && !is_kept {
+                self.free_leftovers(&key)?;
+            }
+
             match replies.as_deref() {
-                Ok([Value::Int(_), _]) if self.keeps_existing => self.overwritten += 1,
+                Ok(_) if is_kept => self.overwritten += 1,
                 Ok([Value::Int(bytes), Value::Int(ttl)]) => {
                     self.overwritten += 1;
                     self.replace(
@@ -386,6 +404,15 @@ mod tests {
     use super::*;
     use crate::cli::loader::tests::{key, run, store};
     use crate::wire::codec;
+
+    #[test]
+    fn the_staging_key_of_a_killed_load_counts_as_freed() {
+        let clerk = store("SET k~load-0000000c v EX 3600");
+        let mut forecast = Forecast::new(&clerk);
+        let large = Footprint::of_string(&key("k"), 1 << 30, Life::UntilDeleted);
+        forecast.add(key("k"), large).unwrap();
+        assert!(forecast.finish().unwrap().changes[0].freed > 0);
+    }
 
     /// Database 1 has 30 bytes left of its own quota, and the others share 100. Database 2 evicts
     /// within those.

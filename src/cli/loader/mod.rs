@@ -1,9 +1,13 @@
 //! Writes many keys in batched transactions, for `restore` and `import`.
 //!
-//! Strings of database 0 are native puts. All other keys are written with Redis commands.
+//! Strings of database 0 without a [deadline] are native puts. All other keys are written with
+//! Redis commands.
 
 mod collections;
+pub mod deadline;
 pub mod forecast;
+mod staging;
+mod write;
 
 use std::collections::BTreeSet;
 use std::{fmt, mem};
@@ -18,7 +22,10 @@ use crate::kv::redis::request::Job;
 use crate::kv::{Life, Limits, MAX_STEPS, Step, Transaction};
 use crate::plural::counted;
 use crate::resp::Value;
-pub use collections::{STRING_PART, is_staging_key};
+pub use collections::STRING_PART;
+use deadline::cluster_time;
+pub use staging::is_staging_key;
+use write::{Piece, Write};
 
 /// The maximum size of a batch of puts. A larger value is sent alone.
 const BATCH_BYTES: usize = 256 << 10;
@@ -56,12 +63,14 @@ pub struct Loader<'a> {
     verb: &'static str,
     steps: Vec<Step>,
     /// Sent after `steps`.
-    jobs: Vec<(Key, Job)>,
+    jobs: Vec<Write>,
     /// The keys of `jobs`. A put of one of them must not overtake its job.
     job_keys: BTreeSet<Key>,
     bytes: usize,
     open: Option<collections::Open>,
     pub written: u64,
+    /// Keys that were left out because their deadline had passed.
+    pub expired: u64,
     /// If set, keys that exist are left as they are, and listed here.
     pub existing: Option<BTreeSet<Key>>,
 }
@@ -84,20 +93,29 @@ impl<'a> Loader<'a> {
             bytes: 0,
             open: None,
             written: 0,
+            expired: 0,
             existing: None,
         }
     }
 
-    pub fn put(&mut self, key: Key, value: Bytes, life: Life) -> Result<(), Failure> {
+    /// `end_ms` is the Unix time at which the TTL ends. Without it, the TTL counts from the write.
+    pub fn put(
+        &mut self,
+        key: Key,
+        value: Bytes,
+        life: Life,
+        end_ms: Option<u64>,
+    ) -> Result<(), Failure> {
         if value.len() > Limits::default().max_value_bytes {
-            return self.put_long(key, &value, life);
+            self.begin(key, life, end_ms);
+            self.add_parts(&value)?;
+            return self.finish();
         }
 
-        if key.database != 0 || self.existing.is_some() {
-            let mut words = vec!["set".into(), key.name.clone(), value];
-            words.extend(self.existing.as_ref().map(|_| "nx".into()));
-            words.extend(ttl_ms(life).into_iter().flat_map(|ms| ["px".into(), ms]));
-            return self.queue(key, vec![words]);
+        if key.database != 0 || self.existing.is_some() || end_ms.is_some() {
+            let mut write = Write::new(key, life, end_ms);
+            write.push(Piece::String(value));
+            return self.queue(write);
         }
 
         let bytes = key.name.len() + value.len();
@@ -119,15 +137,19 @@ impl<'a> Loader<'a> {
         (self.on_refusal)(key, Error::No { server, reason }, self.written)
     }
 
-    /// Adds the transaction that writes a key to the batch.
-    fn queue(&mut self, key: Key, commands: Vec<Vec<Bytes>>) -> Result<(), Failure> {
-        let job = transaction(key.database, commands);
-        let bytes = job.size();
+    /// The cluster's Unix time.
+    pub fn time(&mut self) -> Result<u64, Failure> {
+        cluster_time(self.clerk).map_err(|error| self.failure(error))
+    }
+
+    /// Adds a key that one transaction writes to the batch.
+    fn queue(&mut self, write: Write) -> Result<(), Failure> {
+        let bytes = write.size();
         if self.jobs.len() == BATCH_JOBS || self.bytes + bytes > BATCH_BYTES {
             self.flush()?;
         }
-        self.job_keys.insert(key.clone());
-        self.jobs.push((key, job));
+        self.job_keys.insert(write.key.clone());
+        self.jobs.push(write);
         self.bytes += bytes;
         Ok(())
     }
@@ -141,24 +163,39 @@ impl<'a> Loader<'a> {
 
     fn write_jobs(&mut self) -> Result<(), Failure> {
         self.job_keys.clear();
-        let jobs = mem::take(&mut self.jobs);
-        let is_skipped = self.skip_existing(jobs.iter().map(|(key, _)| key))?;
-        let jobs = jobs.into_iter().zip(is_skipped).filter(|(_, is_skipped)| !*is_skipped);
-        let (keys, jobs): (Vec<_>, Vec<_>) = jobs.map(|(key_and_job, _)| key_and_job).unzip();
+        let writes = mem::take(&mut self.jobs);
+        let is_skipped = self.skip_existing(writes.iter().map(|write| &write.key))?;
+        let needs_time = writes.iter().any(Write::needs_time);
+        let mut now_ms = if needs_time { self.time()? } else { 0 };
 
-        let results = self.send(jobs);
-        let results = results.unwrap_or_else(|error| vec![Err(error); keys.len()]);
-
-        // Count all written keys first, because a refusal or an error reports that number.
-        for (key, result) in keys.iter().zip(&results) {
-            result.iter().for_each(|replies| self.count(key, replies));
+        let (mut sent, mut jobs) = (Vec::new(), Vec::new());
+        for (write, _) in writes.into_iter().zip(is_skipped).filter(|(_, is_skipped)| !is_skipped) {
+            let Some(commands) = write.whole(self.existing.is_some(), now_ms) else {
+                self.expired += 1;
+                continue;
+            };
+            jobs.push(transaction(write.key.database, commands));
+            sent.push(write);
         }
 
-        for (key, result) in keys.into_iter().zip(results) {
+        let results = self.send(jobs);
+        let results = results.unwrap_or_else(|error| vec![Err(error); sent.len()]);
+
+        // Count all written keys first, because a refusal or an error reports that number.
+        for (write, result) in sent.iter().zip(&results) {
+            result.iter().for_each(|replies| self.count(&write.key, replies));
+        }
+
+        // A staging key whose deadline has passed on the way cannot be renamed.
+        if needs_time && results.iter().any(|result| result.as_ref().is_err_and(is_about_keys)) {
+            now_ms = self.time()?;
+        }
+        for (write, result) in sent.into_iter().zip(results) {
             match result {
                 Ok(_) => {}
-                Err(error) if is_about_keys(&error) => (self.on_refusal)(key, error, self.written)?,
-                Err(error) => return Err(self.failure(error)),
+                Err(error) if !is_about_keys(&error) => return Err(self.failure(error)),
+                Err(_) if write.has_expired(now_ms) => self.expired += 1,
+                Err(error) => (self.on_refusal)(write.key, error, self.written)?,
             }
         }
         Ok(())
@@ -254,14 +291,6 @@ impl Drop for Loader<'_> {
 /// Whether the cluster has refused particular keys, and may take others.
 pub fn is_about_keys(error: &Error) -> bool {
     matches!(error, Error::No { .. }) && !error.is_store_full()
-}
-
-/// A TTL as an argument of a Redis command, which takes no more than an `i64`.
-fn ttl_ms(life: Life) -> Option<Bytes> {
-    match life {
-        Life::For(ms) => Some(ms.min(i64::MAX as u64).to_string().into()),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

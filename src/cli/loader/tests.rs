@@ -1,5 +1,7 @@
-//! Loads into a store in memory. Its time stands still, so TTLs can be compared exactly.
+//! Loads into a store in memory. Its time stands still unless a test moves it, so TTLs can be
+//! compared exactly.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,14 +13,101 @@ use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport, transaction};
 use crate::kv::collection::rows::RowType;
-use crate::kv::{Command, Kv, Life, Limits};
+use crate::kv::{Command, Kv, Life, Limits, Record};
 use crate::machine::{At, StateMachine};
-use crate::raft::Index;
+use crate::raft::{Configuration, EntryId, Index, LoggedConfiguration, SnapshotMeta};
 use crate::resp::Version;
+use crate::storage::{Identity, write_backup};
 use crate::wire::client::{Answer, Ask};
 
-/// A store at the newest cluster version, and the index of its last command.
-struct Store(Mutex<(Kv, Index)>);
+/// A store at the newest cluster version.
+pub struct Store(Mutex<State>);
+
+struct State {
+    kv: Kv,
+    /// The index of the last command, and the current time.
+    at: At,
+    /// How much time passes before each request.
+    step_ms: u64,
+    /// If set, gets a copy of the store after each command.
+    copies: Option<Vec<Arc<Store>>>,
+}
+
+impl State {
+    fn apply(&mut self, command: &Bytes) -> <Kv as StateMachine>::Reply {
+        self.at.index += 1;
+        let reply = self.kv.apply(self.at, command);
+        if let Some(copies) = &mut self.copies {
+            let mut bytes = Vec::new();
+            Kv::write_snapshot(&self.kv.snapshot(), &mut bytes).unwrap();
+            copies.push(Store::of(self.kv.restore(&mut &bytes[..]).unwrap(), self.at));
+        }
+        reply
+    }
+}
+
+impl Store {
+    fn of(kv: Kv, at: At) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(State { kv, at, step_ms: 0, copies: None })))
+    }
+
+    fn new() -> Arc<Self> {
+        let kv = Kv::new(Limits::default());
+        let raise = Command::Raise { cluster_version: kv.newest_level() };
+        let store = Self::of(kv, At { index: 0, time_ms: 0 });
+        store.0.lock().apply(&raise.to_bytes());
+        store
+    }
+
+    /// A store whose time 0 is this Unix time.
+    pub fn with_clock(unix_ms: u64) -> Arc<Self> {
+        let store = Self::new();
+        store.0.lock().apply(&Kv::set_unix_clock(unix_ms.cast_signed(), false).unwrap());
+        store
+    }
+
+    pub fn clerk(self: &Arc<Self>) -> Clerk {
+        let options = Options { deadline: Duration::from_secs(60), ..Options::default() };
+        Clerk::over(Arc::clone(self) as _, ["127.0.0.1:1"], options).unwrap()
+    }
+
+    pub fn time_ms(&self) -> u64 {
+        self.0.lock().at.time_ms
+    }
+
+    pub fn pass(&self, ms: u64) {
+        self.0.lock().at.time_ms += ms;
+    }
+
+    pub fn set_step(&self, ms: u64) {
+        self.0.lock().step_ms = ms;
+    }
+
+    pub fn record_states(&self) {
+        self.0.lock().copies = Some(Vec::new());
+    }
+
+    pub fn take_states(&self) -> Vec<Arc<Self>> {
+        self.0.lock().copies.take().unwrap()
+    }
+
+    /// The keys, with the TTLs that they have now.
+    pub fn records(&self) -> Vec<Record> {
+        let state = self.0.lock();
+        state.kv.snapshot().records(state.at.time_ms).collect()
+    }
+
+    pub fn back_up(&self, file: &Path) {
+        let kv = &self.0.lock().kv;
+        let identity = Identity { cluster: "c".into(), node: 1, machine: kv.identity() };
+        let meta = SnapshotMeta {
+            last: EntryId { term: 1, index: kv.last().index },
+            time_ms: kv.last().time_ms,
+            configuration: LoggedConfiguration::founding(Configuration::of_voters([1])),
+        };
+        write_backup(file, &identity, meta, |out| Kv::write_snapshot(&kv.snapshot(), out)).unwrap();
+    }
+}
 
 impl Transport for Store {
     fn call(
@@ -29,16 +118,16 @@ impl Transport for Store {
         _: Duration,
         _: &Stop,
     ) -> Result<Answered, CallError> {
-        let (kv, last) = &mut *self.0.lock();
+        let state = &mut *self.0.lock();
+        state.at.time_ms += state.step_ms;
         let reply = match ask {
             Ask::Submit(command) => {
-                if let Err(reason) = kv.gate()(command) {
+                if let Err(reason) = state.kv.gate()(command) {
                     return Ok(Answer::Invalid(reason).into());
                 }
-                *last += 1;
-                kv.apply(at(*last), command)
+                state.apply(command)
             }
-            Ask::Query(query) => kv.query(0, query),
+            Ask::Query(query) => state.kv.query(state.at.time_ms, query),
             _ => return Ok(Answer::Invalid("this is only a store".into()).into()),
         };
         let mut bytes = Vec::new();
@@ -47,18 +136,9 @@ impl Transport for Store {
     }
 }
 
-fn at(index: Index) -> At {
-    At { index, time_ms: 0 }
-}
-
 /// The client of a new store, which has [`run`] these commands.
 pub fn store(commands: &str) -> Clerk {
-    let mut kv = Kv::new(Limits::default());
-    let cluster_version = kv.newest_level();
-    kv.apply(at(1), &Command::Raise { cluster_version }.to_bytes());
-    let options = Options { deadline: Duration::from_secs(60), ..Options::default() };
-    let store: Arc<dyn Transport> = Arc::new(Store(Mutex::new((kv, 1))));
-    let clerk = Clerk::over(store, ["127.0.0.1:1"], options).unwrap();
+    let clerk = Store::new().clerk();
     run(&clerk, commands);
     clerk
 }
@@ -97,7 +177,7 @@ fn load(clerk: &Clerk, keeps_existing: bool, fill: impl FnOnce(&mut Loader)) -> 
 
 /// Begins a list of two elements of this size.
 fn begin_list(loader: &mut Loader, name: &'static str, bytes: usize, life: Life) {
-    loader.begin(key(name), life);
+    loader.begin(key(name), life, None);
     for _ in 0..2 {
         loader.row(RowType::List, vec![vec![b'x'; bytes].into()]).unwrap();
     }
@@ -109,7 +189,7 @@ fn a_key_that_appears_after_the_lookup_is_kept_too() {
     let counts = load(&clerk, true, |loader| {
         // One batch looks up all its keys before it writes the first.
         for (name, value) in [("old", "1"), ("new", "2"), ("new", "3")] {
-            loader.put(key(name), value.into(), Life::For(7)).unwrap();
+            loader.put(key(name), value.into(), Life::For(7), None).unwrap();
         }
         for name in ["old", "new", "list"] {
             begin_list(loader, name, 1, Life::For(9));
@@ -154,7 +234,8 @@ fn a_string_that_is_one_byte_too_long_for_a_put_is_loaded_in_parts() {
     let mut value = vec![b'a'; Limits::default().max_value_bytes];
     value.push(b'z');
     let expected = format!(":{} az :7 :1", value.len());
-    let put = |loader: &mut Loader| loader.put(key("k"), Bytes::from(value), Life::For(7)).unwrap();
+    let put =
+        |loader: &mut Loader| loader.put(key("k"), Bytes::from(value), Life::For(7), None).unwrap();
     assert_eq!(load(&clerk, false, put), [1, 0]);
     assert_eq!(run(&clerk, "STRLEN k; GETRANGE k -2 -1; PTTL k; DBSIZE"), expected);
 }
@@ -173,7 +254,7 @@ fn a_refused_key_anywhere_in_a_batch_is_skipped_alone_or_fails_the_load() {
         };
         let mut loader = Loader::new(&clerk, &interrupt, "loaded", &mut on_refusal);
         for key in keys {
-            loader.put(key, "v".into(), Life::UntilDeleted).unwrap();
+            loader.put(key, "v".into(), Life::UntilDeleted, None).unwrap();
         }
         assert_eq!(loader.flush().is_err(), stops, "key {place}: the load has the wrong result");
         let expected = if stops { place as u64 } else { 3 };
@@ -192,7 +273,7 @@ fn a_collection_whose_staging_key_vanishes_after_any_batch_keeps_the_old_value()
         let clerk = store("SET k old");
         let mut on_refusal = |_: Key, error: crate::client::Error, _| Err(Failure::Client(error));
         let mut loader = Loader::new(&clerk, &interrupt, "loaded", &mut on_refusal);
-        loader.begin(key("k"), Life::UntilDeleted);
+        loader.begin(key("k"), Life::UntilDeleted, None);
         // Each row sends the one before it.
         let result = (0..3).try_for_each(|sent| -> Result<(), Failure> {
             loader.row(RowType::List, vec![element.clone()])?;
@@ -206,4 +287,48 @@ fn a_collection_whose_staging_key_vanishes_after_any_batch_keeps_the_old_value()
         assert!(result.is_err(), "a part of a collection counts as loaded");
         assert_eq!(run(&clerk, "GET k; DBSIZE"), "old :1");
     }
+}
+
+#[test]
+fn a_large_key_whose_deadline_passes_at_any_request_of_its_load_is_no_failure() {
+    let element = Bytes::from(vec![b'x'; BATCH_BYTES / 2]);
+    for (end_ms, keeps_existing) in (1..16).flat_map(|ms| [(ms, false), (ms, true)]) {
+        let store = Store::with_clock(0);
+        store.set_step(1);
+        let clerk = store.clerk();
+        let end = Bytes::from(end_ms.to_string());
+        load(&clerk, keeps_existing, |loader| {
+            loader.begin(key("fields"), Life::UntilDeleted, None);
+            for name in ["a", "b", "c"] {
+                let row = vec![name.into(), element.clone(), end.clone(), end.clone()];
+                loader.row(RowType::Hash, row).unwrap();
+            }
+            loader.row(RowType::Hash, vec!["lasting".into(), element.clone()]).unwrap();
+            loader.finish().unwrap();
+        });
+        for rows in [1, 2] {
+            let end_ms = Some(store.time_ms() + end_ms);
+            load(&clerk, keeps_existing, |loader| {
+                loader.begin(key("list"), Life::For(100), end_ms);
+                (0..rows).for_each(|_| loader.row(RowType::List, vec![element.clone()]).unwrap());
+                loader.finish().unwrap();
+            });
+            store.pass(100);
+        }
+        assert_eq!(run(&clerk, "HKEYS fields; KEYS *"), "lasting fields", "{end_ms}");
+    }
+}
+
+#[test]
+fn a_load_deletes_only_the_staging_keys_of_its_own_key() {
+    let kept = ["k~load-0000000a", "k~load-0000000b", "k~load-whatever", "kk~load-0000000d"];
+    let clerk = store("SET k~load-0000000c v EX 3600");
+    for (name, ttl) in kept.iter().zip(["", " EX 3601", " EX 60", " EX 60"]) {
+        run(&clerk, &format!("SET {name} v{ttl}"));
+    }
+    load(&clerk, false, |loader| {
+        begin_list(loader, "k", BATCH_BYTES / 2, Life::UntilDeleted);
+        loader.finish().unwrap();
+    });
+    assert_eq!(run(&clerk, &format!("EXISTS k {}; DBSIZE", kept.join(" "))), ":5 :5");
 }

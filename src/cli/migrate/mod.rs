@@ -41,7 +41,7 @@ fn address(host: &str, default_port: u16) -> Result<String, &'static str> {
 }
 
 /// The glob pattern of the keys with this prefix.
-fn pattern(prefix: &[u8]) -> Vec<u8> {
+pub(super) fn pattern(prefix: &[u8]) -> Vec<u8> {
     let escaped = prefix.iter().flat_map(|byte| [b'\\', *byte]);
     escaped.chain(*b"*").collect()
 }

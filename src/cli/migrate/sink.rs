@@ -11,6 +11,7 @@ use indicatif::ProgressBar;
 
 use crate::cli::error::{Failure, write_line};
 use crate::cli::interrupt::Interrupt;
+use crate::cli::loader::deadline::{Deadline, cluster_time};
 use crate::cli::loader::forecast::{Footprint, Forecast};
 use crate::cli::loader::{Key, Loader};
 use crate::cli::output::format::progress_bar;
@@ -23,6 +24,8 @@ use crate::kv::{Expiry, Life, Limits, MAX_MESSAGE};
 pub struct Report {
     pub bar: ProgressBar,
     pub skipped: Cell<u64>,
+    /// Keys of a file whose deadline has passed. They are no failure.
+    pub expired: Cell<u64>,
     /// Set once the import is known not to be a true copy, although no key was skipped.
     pub is_inconsistent: Cell<bool>,
     noted_once: RefCell<HashSet<String>>,
@@ -34,6 +37,7 @@ impl Report {
         Self {
             bar: progress_bar("importing {spinner} {pos} keys, {elapsed}"),
             skipped: Cell::new(0),
+            expired: Cell::new(0),
             is_inconsistent: Cell::new(false),
             noted_once: RefCell::default(),
             is_quiet: false,
@@ -45,6 +49,7 @@ impl Report {
         Self {
             bar: progress_bar("checking the quota {spinner} {pos} keys, {elapsed}"),
             skipped: Cell::new(0),
+            expired: Cell::new(0),
             is_inconsistent: Cell::new(false),
             noted_once: RefCell::default(),
             is_quiet: true,
@@ -67,6 +72,10 @@ impl Report {
     pub fn skip(&self, what: &str, why: &str) {
         self.skipped.set(self.skipped.get() + 1);
         self.note(&format!("skipped {what}: {why}"));
+    }
+
+    pub fn count_expired(&self) {
+        self.expired.update(|count| count + 1);
     }
 
     pub fn skip_key(&self, key: &Key, why: &str) {
@@ -95,12 +104,16 @@ pub struct Sink<'a> {
     pub accepted: u64,
     /// The collection whose rows are arriving, unless it is skipped.
     pub open: Option<Open>,
+    /// The cluster's Unix time, once it was read; 0 if it is unknown. It only spares work on keys
+    /// that had expired by then, since the loader compares again before it writes.
+    pub time_ms: Option<u64>,
 }
 
 pub struct Open {
     key: Key,
     life: Life,
     has_rows: bool,
+    has_expired_fields: bool,
     /// A dry run builds the collection to learn its size.
     built: Option<Collection>,
 }
@@ -123,12 +136,23 @@ impl Open {
 
 impl Sink<'_> {
     pub fn put(&mut self, key: Key, value: Bytes, expiry: Expiry) -> Result<(), Failure> {
-        let Some((key, life)) = self.admit(key, expiry)? else {
+        self.put_until(key, value, expiry, None)
+    }
+
+    /// `end_ms` is the Unix time at which the TTL ends, if the source tells it.
+    pub fn put_until(
+        &mut self,
+        key: Key,
+        value: Bytes,
+        expiry: Expiry,
+        end_ms: Option<u64>,
+    ) -> Result<(), Failure> {
+        let Some((key, life)) = self.admit(key, expiry, end_ms)? else {
             return Ok(());
         };
 
         if let Some(loader) = &mut self.loader {
-            loader.put(key, value, life)?;
+            loader.put(key, value, life, end_ms)?;
         } else if let Err(why) = self.check_string(&key, value.len()) {
             self.report.skip_key(&key, &why);
             return Ok(());
@@ -148,21 +172,34 @@ impl Sink<'_> {
     }
 
     /// Begins a collection, which [`finish`](Self::finish) or [`abandon`](Self::abandon) ends.
-    pub fn begin(&mut self, key: Key, expiry: Expiry) -> Result<(), Failure> {
-        if let Some((key, life)) = self.admit(key, expiry)? {
-            self.open = Some(Open { key: key.clone(), life, has_rows: false, built: None });
+    pub fn begin(&mut self, key: Key, expiry: Expiry, end_ms: Option<u64>) -> Result<(), Failure> {
+        if let Some((key, life)) = self.admit(key, expiry, end_ms)? {
+            self.open = Some(Open {
+                key: key.clone(),
+                life,
+                has_rows: false,
+                has_expired_fields: false,
+                built: None,
+            });
             if let Some(loader) = &mut self.loader {
-                loader.begin(key, life);
+                loader.begin(key, life, end_ms);
             }
         }
         Ok(())
     }
 
-    pub fn row(&mut self, row_type: RowType, row: Vec<Bytes>) -> Result<(), Failure> {
+    /// A hash field may have a [deadline](Deadline::of_field).
+    pub fn row(&mut self, row_type: RowType, mut row: Vec<Bytes>) -> Result<(), Failure> {
         self.check_interrupt()?;
+        let deadline = Deadline::of_field(row_type, &row);
+        let has_expired = self.has_passed(deadline)?;
         let Some(open) = &mut self.open else {
             return Ok(());
         };
+        if has_expired {
+            open.has_expired_fields = true;
+            return Ok(());
+        }
         open.has_rows = true;
 
         if let Some(len) = row.iter().map(Bytes::len).find(|len| *len > MAX_MESSAGE / 2) {
@@ -175,6 +212,9 @@ impl Sink<'_> {
         if let Some(loader) = &mut self.loader {
             return loader.row(row_type, row);
         }
+        if deadline.is_some() {
+            row.truncate(3);
+        }
         if let Err(why) = open.check(row_type, &row, self.max_collection_bytes) {
             self.report.skip_key(&open.key, &why);
             self.open = None;
@@ -183,6 +223,9 @@ impl Sink<'_> {
     }
 
     pub fn finish(&mut self) -> Result<(), Failure> {
+        if self.open.as_ref().is_some_and(|open| open.has_expired_fields && !open.has_rows) {
+            self.report.count_expired();
+        }
         // Without rows, the key was deleted at the source while it was being read.
         let Some(open) = self.open.take().filter(|open| open.has_rows) else {
             self.abandon();
@@ -212,9 +255,11 @@ impl Sink<'_> {
         if let Some(loader) = &mut self.loader {
             loader.flush()?;
             loader.written = 0;
+            loader.expired = 0;
         }
         self.accepted = 0;
         self.report.skipped.set(0);
+        self.report.expired.set(0);
         Ok(())
     }
 
@@ -225,8 +270,28 @@ impl Sink<'_> {
         Ok(())
     }
 
+    /// The cluster's Unix time when this was first called; 0 if it is unknown.
+    pub fn time(&mut self) -> Result<u64, Failure> {
+        let time_ms = match (self.time_ms, &mut self.loader) {
+            (Some(time_ms), _) => time_ms,
+            (None, Some(loader)) => loader.time()?,
+            (None, None) => cluster_time(self.clerk)?,
+        };
+        Ok(*self.time_ms.insert(time_ms))
+    }
+
+    fn has_passed(&mut self, deadline: Option<Deadline>) -> Result<bool, Failure> {
+        let Some(deadline) = deadline else { return Ok(false) };
+        Ok(deadline.left_ms(self.time()?).is_none())
+    }
+
     /// Where a key goes and how long it lives; `None` if it is not imported.
-    fn admit(&mut self, mut key: Key, expiry: Expiry) -> Result<Option<(Key, Life)>, Failure> {
+    fn admit(
+        &mut self,
+        mut key: Key,
+        expiry: Expiry,
+        end_ms: Option<u64>,
+    ) -> Result<Option<(Key, Life)>, Failure> {
         self.check_interrupt()?;
         if !key.name.starts_with(self.prefix) {
             return Ok(None);
@@ -242,6 +307,11 @@ impl Sink<'_> {
                 return Ok(None);
             }
         };
+
+        if self.has_passed(Deadline::of_key(life, end_ms))? {
+            self.report.count_expired();
+            return Ok(None);
+        }
 
         if let Some(origins) = &mut self.origins {
             let hash = origins.hasher().hash_one(&key.name);

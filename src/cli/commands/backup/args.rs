@@ -104,8 +104,8 @@ pub const RESTORE: Spec = Spec {
     summary: "restore keys from a backup",
     details: "At a terminal it asks before it overwrites keys. Keys not in the backup are \
               unchanged. If no key matches, or the keys exceed the memory quota, nothing is \
-              written and the exit code is 1. Restored keys get a new revision, and their TTLs \
-              have run on. Expired keys are skipped, and without --leased so are keys with a \
+              written and the exit code is 1. Restored keys get a new revision. Keys that have \
+              expired by the cluster's clock are skipped, and without --leased so are keys with a \
               lease, because they may be released locks. Keys over the size limits are listed, \
               with exit code 1. Without KEY, --prefix, --db and --missing, the function libraries \
               are restored too. An interrupted restore is safe to repeat. FILE may be a pipe, or - \
@@ -114,6 +114,7 @@ pub const RESTORE: Spec = Spec {
     options: &[
         Opt::taking("--prefix", "P", "only keys with this prefix"),
         Opt::taking("--db", "N", "only keys of this database; default: all"),
+        Opt::flag("--remaining-ttls", "keys get the TTL they had left, even if expired"),
         Opt::flag("--missing", "only keys that the cluster does not have"),
         Opt::flag("--leased", "also keys whose lease still exists"),
         Opt::flag("--dry-run", "count and check, but write nothing"),
@@ -136,6 +137,8 @@ pub struct RestoreArgs {
     /// `None`: every database.
     pub database: Option<u8>,
     pub is_missing_only: bool,
+    /// Whether TTLs count from the restore instead of the backup.
+    pub keeps_ttls: bool,
     pub includes_leased: bool,
     pub is_dry_run: bool,
     pub is_confirmed: bool,
@@ -168,6 +171,7 @@ impl RestoreArgs {
             end,
             database: arguments.take("--db").map(|text| database(&text)).transpose()?,
             is_missing_only,
+            keeps_ttls: arguments.flag("--remaining-ttls"),
             includes_leased: arguments.flag("--leased"),
             is_dry_run: arguments.flag("--dry-run"),
             is_confirmed: arguments.flag("--yes"),

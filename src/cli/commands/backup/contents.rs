@@ -18,8 +18,6 @@ use crate::wire::codec;
 /// The state that a backup holds, in memory. It answers queries as the leader of a cluster does.
 pub struct Contents {
     store: Kv,
-    /// The cluster time from which TTLs count; at first that of the last applied command.
-    now_ms: u64,
     /// The principal for reads: an administrator, since the file's owner has all its data anyway.
     by: Principal,
 }
@@ -30,31 +28,40 @@ impl Contents {
     /// # Errors
     /// If the file is not a valid backup of the key/value store.
     pub fn open(file: &Path) -> Result<Arc<Self>, String> {
-        Self::open_at(file, None)
-    }
-
-    /// As [`open`](Self::open). If the backup has a clock, its TTLs run on until the Unix time
-    /// `unix_ms`.
-    pub(super) fn open_at(file: &Path, unix_ms: Option<u64>) -> Result<Arc<Self>, String> {
         let store = load(file)?;
-        let now_ms = unix_ms.map_or(store.last().time_ms, |unix_ms| store.time_at(unix_ms));
         let users = store.users();
         let admin = users.iter().find(|user| user.is_admin());
         let by = admin.map_or(Principal::Anonymous, |admin| Principal::User(admin.id));
-        Ok(Arc::new(Self { store, now_ms, by }))
+        Ok(Arc::new(Self { store, by }))
     }
 
     pub(crate) fn revision(&self) -> Revision {
         self.store.revision()
     }
 
-    /// Visits the keys of all databases, in order.
+    /// The Unix time of the backup's last command, if its cluster had a clock.
+    pub(crate) fn unix_ms(&self) -> Option<u64> {
+        self.store.unix_ms()
+    }
+
+    /// Visits the keys of all databases, in order. Their TTLs count from the backup's last command.
     pub(crate) fn try_for_each<E>(
         &self,
         visit: impl FnMut(Record) -> Result<(), E>,
     ) -> Result<(), E> {
+        self.try_for_each_at(None, visit)
+    }
+
+    /// As [`try_for_each`](Self::try_for_each). If the backup has a clock, its TTLs run on until
+    /// the later Unix time `unix_ms`.
+    pub(super) fn try_for_each_at<E>(
+        &self,
+        unix_ms: Option<u64>,
+        visit: impl FnMut(Record) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let now_ms = self.store.time_at(unix_ms.unwrap_or(0));
         let state = self.store.snapshot();
-        state.records(self.now_ms).try_for_each(visit)
+        state.records(now_ms).try_for_each(visit)
     }
 
     /// A Clerk that reads from the backup. Its writes are refused.
@@ -104,7 +111,8 @@ impl Transport for Contents {
     ) -> Result<Answered, CallError> {
         let answer = match ask {
             Ask::Query(query) => {
-                let reply = self.store.query(self.now_ms, &self.by.with_header(query));
+                let reply =
+                    self.store.query(self.store.last().time_ms, &self.by.with_header(query));
                 Answer::Reply(codec::to_bytes(&reply))
             }
             _ => Answer::Invalid("a backup is read-only".into()),
@@ -137,11 +145,10 @@ mod tests {
             Kv::write_snapshot(&store.snapshot(), &mut bytes).unwrap();
             store.restore(&mut &bytes[..]).unwrap()
         });
-        let (now_ms, by) = (store.last().time_ms + HOUR_MS, Principal::Anonymous);
-        let backup = Contents { store, now_ms, by };
+        let now_ms = store.last().time_ms + HOUR_MS;
         clerk.txn().put("due", "new").delete("later").commit().unwrap();
 
-        let each = |visit: Visit| backup.try_for_each(visit);
+        let each = |visit: Visit| store.snapshot().records(now_ms).try_for_each(visit);
         let (args, interrupt) = (RestoreArgs::default(), Interrupt::that_ends());
         let restored = Restore::new(&clerk, &each, 0, &args, &interrupt).unwrap().copy();
         let restored = restored.expect("a sound backup is restored");

@@ -11,6 +11,7 @@ use super::contents::Contents;
 use crate::cli::confirm;
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
+use crate::cli::loader::deadline::{add_field_deadline, cluster_time};
 use crate::cli::loader::forecast::{Capacity, Effect, Footprint, Forecast, leader_status};
 use crate::cli::loader::{Key, Loader, is_about_keys};
 use crate::cli::migrate::libraries;
@@ -22,7 +23,6 @@ use crate::kv::redis::rdb::Fingerprint;
 use crate::kv::{Condition, Content, Expiry, LeaseId, Life, Record, Revision};
 use crate::plural::counted;
 use crate::resp;
-use crate::storage::UnixMs;
 use crate::wire::client::Status;
 
 /// After this many refused keys the cause is probably a general one, so the restore stops.
@@ -76,8 +76,10 @@ impl Forms for Restored {
         let keys = self.keys;
         let leased = self.leased;
         let existing = self.existing.map_or(String::new(), |count| format!(" existing={count}"));
+        let expired =
+            if self.expired > 0 { format!(" expired={}", self.expired) } else { String::new() };
         let Some(effect) = self.dry_run else {
-            return vec![format!("restored={keys} leased={leased}{existing}")];
+            return vec![format!("restored={keys} leased={leased}{existing}{expired}")];
         };
 
         let overwritten = effect.overwritten;
@@ -85,7 +87,7 @@ impl Forms for Restored {
         let databases = join(&self.databases, ",");
         vec![format!(
             "valid={keys} leased={leased} overwritten={overwritten} \
-             databases={databases}{existing}"
+             databases={databases}{existing}{expired}"
         )]
     }
 
@@ -162,9 +164,14 @@ pub(crate) fn run(
     may_ask: bool,
     interrupt: &Interrupt,
 ) -> Result<Restored, Failure> {
-    let backup = Contents::open_at(&args.file, Some(UnixMs::now().0)).map_err(Failure::Input)?;
-    let each = |visit: Visit| backup.try_for_each(visit);
-    let restore = Restore::new(clerk, &each, backup.revision(), args, interrupt)?;
+    let backup = Contents::open(&args.file).map_err(Failure::Input)?;
+    let since_ms = match backup.unix_ms() {
+        Some(saved_ms) if !args.keeps_ttls => Some(saved_ms.max(cluster_time(clerk)?)),
+        _ => None,
+    };
+    let each = |visit: Visit| backup.try_for_each_at(since_ms, visit);
+    let mut restore = Restore::new(clerk, &each, backup.revision(), args, interrupt)?;
+    restore.since_ms = since_ms;
 
     let source = backup.clerk(Options::default());
     let names = if args.is_whole() { libraries::names(&source)? } else { Vec::new() };
@@ -208,6 +215,9 @@ pub(super) type Visit<'a> = &'a mut dyn FnMut(Record) -> Result<(), Failure>;
 pub(super) struct Restore<'a> {
     /// Visits the saved keys of all databases, in order.
     each: &'a dyn Fn(Visit) -> Result<(), Failure>,
+    /// The Unix time from which their TTLs count, so that a question or a long restore prolongs
+    /// none. `None`: they count from each key's write.
+    pub since_ms: Option<u64>,
     /// The revision at which they were saved.
     revision: Revision,
     clerk: &'a Clerk,
@@ -231,7 +241,8 @@ impl<'a> Restore<'a> {
         if args.includes_leased {
             leases.extend(clerk.leases()?.iter().map(|lease| lease.id));
         }
-        Ok(Self { each, revision, clerk, status: leader_status(clerk)?, leases, args, interrupt })
+        let status = leader_status(clerk)?;
+        Ok(Self { each, since_ms: None, revision, clerk, status, leases, args, interrupt })
     }
 
     /// Writes the keys of a [checked](Self::check) plan without libraries.
@@ -416,13 +427,14 @@ impl<'a> Restore<'a> {
                 Content::String(value) if matches!(life, Life::Lease(_)) => {
                     self.put_leased(&mut loader, key, value, life)
                 }
-                content => write(&mut loader, key, content, life),
+                content => write(&mut loader, key, content, life, self.since_ms),
             }
         })?;
         loader.flush()?;
         bar.finish_and_clear();
 
         restored.keys = loader.written;
+        restored.expired += loader.expired;
         if let Some(existing) = &loader.existing {
             restored.existing = Some(existing.len() as u64);
             restored.differing = self.name_differing(|key| existing.contains(key))?;
@@ -530,16 +542,27 @@ fn footprint(key: &Key, content: &Content, life: Life) -> Footprint {
     }
 }
 
-fn write(loader: &mut Loader, key: Key, content: Content, life: Life) -> Result<(), Failure> {
+fn write(
+    loader: &mut Loader,
+    key: Key,
+    content: Content,
+    life: Life,
+    since_ms: Option<u64>,
+) -> Result<(), Failure> {
+    let end_ms = match life {
+        Life::For(ttl_ms) => since_ms.map(|since_ms| since_ms.saturating_add(ttl_ms)),
+        _ => None,
+    };
     let collection = match content {
-        Content::String(value) => return loader.put(key, value, life),
+        Content::String(value) => return loader.put(key, value, life, end_ms),
         Content::Collection(collection) => collection,
     };
 
-    loader.begin(key, life);
+    loader.begin(key, life, end_ms);
     for (row_type, row) in collection.rows() {
-        let words = row.into_iter().map(|word| word.into_owned().into());
-        loader.row(row_type, words.collect())?;
+        let mut words = Vec::from_iter(row.into_iter().map(|word| word.into_owned().into()));
+        add_field_deadline(row_type, &mut words, since_ms);
+        loader.row(row_type, words)?;
     }
     loader.finish()
 }

@@ -5,6 +5,7 @@
 
 mod rdb;
 mod selection;
+mod unfinished;
 
 use std::fs::{self, DirBuilder, File};
 use std::hash::{BuildHasher, RandomState};
@@ -17,11 +18,12 @@ use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
 use super::files::lines;
-use super::{libraries, path, pattern, unix_ms};
+use super::{libraries, path, pattern};
 use crate::cli::commands::backup::contents::Contents;
 use crate::cli::commands::backup::download;
 use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
+use crate::cli::loader::deadline::cluster_time;
 use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
 use crate::cli::parse::request::Command;
@@ -35,6 +37,7 @@ use crate::kv::{
 use crate::plural::counted;
 use crate::resp;
 use crate::storage::{SnapshotReader, check_absent, open_backup};
+use unfinished::Unfinished;
 
 pub const SPEC: Spec = Spec {
     name: "export",
@@ -52,6 +55,7 @@ pub const SPEC: Spec = Spec {
         Opt::taking("--format", "jsonl|rdb", "the file's format; jsonl by default"),
         Opt::taking("--for", "SERVER", "RDB for this server, such as redis-7.2"),
         Opt::taking("--leased-ttl", "TIME", "write leased keys to RDB, with this TTL"),
+        Opt::flag("--remaining-ttls", "write remaining TTLs instead of deadlines"),
         Opt::flag("--no-libraries", "leave out the function libraries"),
     ],
     operands: &[Operand::Value],
@@ -68,6 +72,7 @@ pub struct Args {
     pub file: Option<PathBuf>,
     pub prefix: Bytes,
     has_libraries: bool,
+    keeps_ttls: bool,
     /// `None`: JSON Lines.
     rdb: Option<rdb::Options>,
 }
@@ -95,6 +100,7 @@ impl Args {
         Ok(Self {
             file,
             has_libraries: !arguments.flag("--no-libraries") && prefix.is_empty(),
+            keeps_ttls: arguments.flag("--remaining-ttls"),
             prefix,
             rdb,
         })
@@ -142,9 +148,17 @@ impl Forms for Exported {
     }
 }
 
+/// Keys that one request has read.
+struct Page {
+    records: Vec<Record>,
+    revision: Revision,
+    /// The cluster's Unix time, from which their TTLs count; 0 if it has no clock.
+    time_ms: u64,
+}
+
 enum Source<'a> {
     Backup(&'a Contents),
-    Page(Vec<Record>, Revision),
+    Page(Page),
     /// For each pass, the name of the snapshot's state machine and a reader of its state.
     Snapshot(Vec<(String, SnapshotReader)>),
 }
@@ -154,36 +168,35 @@ pub(super) struct Keys<'a> {
     source: Source<'a>,
     prefix: &'a [u8],
     interrupt: &'a Interrupt,
-    /// The Unix time from which TTLs count, unless a live snapshot has its own.
-    began_ms: i64,
 }
 
 impl Keys<'_> {
-    /// Calls `each` with every key, and with the Unix time from which its TTLs count.
+    /// Calls `each` with every key, and with the Unix time from which its TTLs count, if the source
+    /// has a clock.
     pub fn visit(
         &mut self,
-        mut each: impl FnMut(&Record, i64) -> io::Result<()>,
+        mut each: impl FnMut(&Record, Option<u64>) -> io::Result<()>,
     ) -> Result<Revision, Failure> {
-        let mut pass_on = |record: &Record, now_ms: i64| {
+        let mut pass_on = |record: &Record, since_ms: Option<u64>| {
             if self.interrupt.is_set() {
                 return Err(Failure::Interrupted);
             }
             // A key without time left is about to be removed.
             if record.key.starts_with(self.prefix) && record.expiry != Expiry::In(0) {
-                each(record, now_ms)?;
+                each(record, since_ms)?;
             }
             Ok(())
         };
 
-        let began_ms = self.began_ms;
         let (machine, state) = match &mut self.source {
             Source::Backup(backup) => {
-                backup.try_for_each(|record| pass_on(&record, began_ms))?;
+                backup.try_for_each(|record| pass_on(&record, backup.unix_ms()))?;
                 return Ok(backup.revision());
             }
-            Source::Page(records, revision) => {
-                records.iter().try_for_each(|record| pass_on(record, began_ms))?;
-                return Ok(*revision);
+            Source::Page(page) => {
+                let since_ms = Some(page.time_ms).filter(|ms| *ms > 0);
+                page.records.iter().try_for_each(|record| pass_on(record, since_ms))?;
+                return Ok(page.revision);
             }
             Source::Snapshot(passes) => passes.pop().expect("there are at most two passes"),
         };
@@ -195,9 +208,9 @@ impl Keys<'_> {
         let records = Records::new(&mut state, store.limits()).map_err(invalid)?;
 
         let revision = records.revision();
-        let now_ms = records.unix_ms().unwrap_or(began_ms);
+        let since_ms = records.unix_ms().and_then(|ms| u64::try_from(ms).ok());
         for record in records {
-            pass_on(&record.map_err(invalid)?, now_ms)?;
+            pass_on(&record.map_err(invalid)?, since_ms)?;
         }
         Ok(revision)
     }
@@ -252,24 +265,22 @@ impl Export<'_> {
     }
 
     fn write(&self, out: &mut dyn Write, bar: &ProgressBar) -> Result<Exported, Failure> {
-        let mut keys = Keys {
-            source: self.source()?,
-            prefix: &self.args.prefix,
-            interrupt: self.interrupt,
-            began_ms: unix_ms(),
-        };
+        let mut keys =
+            Keys { source: self.source()?, prefix: &self.args.prefix, interrupt: self.interrupt };
         let read = self.args.has_libraries.then(|| libraries::read(self.clerk));
         let functions = read.transpose()?.unwrap_or_default();
 
         if let Some(options) = self.args.rdb {
-            return rdb::write(&mut keys, &functions, options, out, bar);
+            return rdb::write(&mut keys, &functions, options, self.args.keeps_ttls, out, bar);
         }
 
-        let revision = keys.visit(|record, _| {
+        let mut out = Unfinished::new(out);
+        let revision = keys.visit(|record, since_ms| {
             bar.inc(1);
-            lines::write(out, record)
+            lines::write(&mut out, record, since_ms.filter(|_| !self.args.keeps_ttls))
         })?;
-        libraries::export(&functions, out)?;
+        libraries::export(&functions, &mut out)?;
+        out.finish()?;
         Ok(Exported { keys: bar.position(), revision, ..Exported::default() })
     }
 
@@ -282,13 +293,13 @@ impl Export<'_> {
             page => page,
         };
         match read {
-            Some((records, revision)) => Ok(Source::Page(records, revision)),
+            Some(page) => Ok(Source::Page(page)),
             None => self.snapshot(),
         }
     }
 
     /// The keys, if they are one page of strings in database 0.
-    fn one_page(&self) -> Result<Option<(Vec<Record>, Revision)>, Error> {
+    fn one_page(&self) -> Result<Option<Page>, Error> {
         // Asked before and after the scan, because a key may move between databases.
         if self.is_in_other_databases()? {
             return Ok(None);
@@ -299,6 +310,10 @@ impl Export<'_> {
         let Some(Outcome::Records { records, next }) = read.outcomes.into_iter().next() else {
             return Err(Error::BadAnswer("a range was answered without records".into()));
         };
+
+        // Read after the scan, so that no deadline is too early.
+        let has_ttls = records.iter().any(|(_, record)| matches!(record.expiry, Expiry::In(_)));
+        let time_ms = if has_ttls { cluster_time(self.clerk)? } else { 0 };
 
         if next.is_some() || self.is_in_other_databases()? {
             return Ok(None);
@@ -322,7 +337,7 @@ impl Export<'_> {
             content: Content::String(record.value),
             expiry: record.expiry,
         });
-        Ok(Some((records.collect(), read.revision)))
+        Ok(Some(Page { records: records.collect(), revision: read.revision, time_ms }))
     }
 
     /// Whether another database may have a key with the prefix.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use indicatif::ProgressBar;
 
-use super::{Exported, Keys};
+use super::super::unix_ms;
+use super::{Exported, Keys, Source};
 use crate::cli::error::{Failure, write_line};
 use crate::cli::loader::Key;
 use crate::cli::parse::spec::Arguments;
@@ -44,8 +45,8 @@ impl Options {
         })
     }
 
-    /// A key's TTL in the file, or why the file cannot hold the key.
-    fn admit(self, record: &Record) -> Result<Option<u64>, &'static str> {
+    /// A key's TTL in the file, or why the file cannot hold the key. TTLs count from `age_ms` ago.
+    fn admit(self, record: &Record, age_ms: i64) -> Result<Option<u64>, &'static str> {
         if matches!(&record.content, Content::Collection(collection) if collection.has_field_ttls())
             && self.dialect.is_some_and(|dialect| dialect < Dialect::Redis7_4)
         {
@@ -54,7 +55,9 @@ impl Options {
         match record.expiry {
             Expiry::Never => Ok(None),
             Expiry::In(ms) => Ok(Some(ms)),
-            Expiry::Lease(_) if self.leased_ttl_ms.is_some() => Ok(self.leased_ttl_ms),
+            Expiry::Lease(_) if let Some(ms) = self.leased_ttl_ms => {
+                Ok(Some(ms.saturating_add_signed(age_ms)))
+            }
             Expiry::Lease(_) => Err("it has a lease, which Redis lacks: see --leased-ttl"),
         }
     }
@@ -120,6 +123,7 @@ pub(super) fn write(
     keys: &mut Keys,
     libraries: &Libraries,
     options: Options,
+    keeps_ttls: bool,
     out: &mut dyn Write,
     bar: &ProgressBar,
 ) -> Result<Exported, Failure> {
@@ -147,13 +151,20 @@ pub(super) fn write(
         }
     }
 
-    let revision = keys.visit(|record, now_ms| {
-        match options.admit(record) {
+    // The format has only deadlines. A TTL that counts from now needs this host's clock, unless
+    // the source is a running cluster.
+    let host_ms = unix_ms();
+    let is_backup = matches!(keys.source, Source::Backup(_));
+    let revision = keys.visit(|record, saved_ms| {
+        let saved_ms = saved_ms.map_or(host_ms, u64::cast_signed);
+        let now_ms = if is_backup { host_ms } else { saved_ms };
+        let since_ms = if keeps_ttls { now_ms } else { saved_ms };
+        match options.admit(record, now_ms - since_ms) {
             Ok(ttl_ms) => {
                 if let Some(caveat) = caveat(record, dialect) {
                     note(bar, &format!("warning: key {} {caveat}", name(record)));
                 }
-                writer.key(record, ttl_ms, now_ms)?;
+                writer.key(record, ttl_ms, since_ms)?;
                 bar.inc(1);
             }
             Err(why) => skip(format!("key {}", name(record)), why),

@@ -6,14 +6,15 @@
 use bytes::Bytes;
 
 use super::super::pattern;
+use super::Page;
+use crate::cli::loader::deadline::parse_time;
 use crate::client::{Clerk, Error, Preview};
 use crate::kv::collection::Collection;
 use crate::kv::collection::rows::{Parsed, RowType};
 use crate::kv::redis::rdb::{self, Payload, Visitor};
 use crate::kv::redis::request::{Call, DATABASES, Job, Mode};
-use crate::kv::{Content, Record, Revision};
+use crate::kv::{Content, Record};
 use crate::resp::Value;
-use crate::resp::number::integer;
 
 /// The most keys, and the most bytes of their values. Writes wait while the leader reads them.
 const MAX_KEYS: usize = 1000;
@@ -25,8 +26,8 @@ fn call(database: u8, words: &[&[u8]]) -> Call {
     Call { database, words: words.iter().map(|word| Bytes::copy_from_slice(word)).collect() }
 }
 
-/// The keys with the prefix and their revision; `None` if they have to come from a snapshot.
-pub fn read(clerk: &Clerk, prefix: &[u8]) -> Result<Option<(Vec<Record>, Revision)>, Error> {
+/// The keys with the prefix; `None` if they have to come from a snapshot.
+pub fn read(clerk: &Clerk, prefix: &[u8]) -> Result<Option<Page>, Error> {
     let (pattern, count) = (pattern(prefix), MAX_KEYS.to_string());
     let scan = [b"scan", &b"0"[..], b"count", count.as_bytes(), b"match", &pattern];
     let scans = || (0..DATABASES).map(|database| call(database, &scan));
@@ -54,9 +55,14 @@ pub fn read(clerk: &Clerk, prefix: &[u8]) -> Result<Option<(Vec<Record>, Revisio
         let calls = scans().chain([call(0, &[b"clock"])]).chain(reads);
         let Some((replies, revision)) = run(calls.collect())? else { break };
         if let Some([clock, reads @ ..]) = replies.strip_prefix(&pages[..]) {
+            let Some(time_ms) = parse_time(clock) else { break };
             let records = keys.into_iter().zip(reads.as_chunks().0);
-            let records = records.map(|(key, replies)| record(key, replies, unix_ms(clock)?));
-            return Ok(records.collect::<Option<_>>().map(|records| (records, revision)));
+            let records = records.map(|(key, replies)| record(key, replies, time_ms.cast_signed()));
+            return Ok(records.collect::<Option<_>>().map(|records| Page {
+                records,
+                revision,
+                time_ms,
+            }));
         }
     }
     Ok(None)
@@ -77,12 +83,6 @@ fn keys_of(pages: &[Value]) -> Option<Vec<(u8, Bytes)>> {
         }
     }
     Some(keys)
-}
-
-fn unix_ms(clock: &Value) -> Option<i64> {
-    let Value::Array(parts) = clock else { return None };
-    let [Value::Bulk(seconds), Value::Bulk(micros)] = &parts[..] else { return None };
-    Some(integer(seconds)? * 1000 + integer(micros)? / 1000)
 }
 
 fn record(

@@ -31,6 +31,9 @@ pub const AOF_ADVICE: &str = "Let Redis convert it: copy appendonlydir, or appen
     --port 0 --unixsocket aof.sock`. Once that has loaded, run `redis-cli -s DIR/aof.sock \
     SHUTDOWN SAVE` and `kvcli import DIR/dump.rdb`";
 
+/// The `jq` filter that turns an entry of `consul kv export` into a line.
+pub const FROM_CONSUL: &str = r#"{key, value: {base64: (.value // "")}}"#;
+
 pub fn is_gzip(file: &File) -> bool {
     let mut head = [0; 2];
     file.read_exact_at(&mut head, 0).is_ok() && head == GZIP
@@ -63,6 +66,17 @@ pub fn saved(mut input: impl Read, interrupt: &Interrupt) -> io::Result<Option<F
 pub fn advice(head: &[u8]) -> Option<String> {
     if let Some((_, command)) = COMPRESSED.iter().find(|(magic, _)| head.starts_with(magic)) {
         return Some(format!("it is compressed. Run: {command} FILE | kvcli import -"));
+    }
+
+    let text = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head);
+    if let Some(elements) = text.trim_ascii_start().strip_prefix(b"[")
+        && matches!(elements.trim_ascii_start(), [] | [b'{' | b']', ..])
+    {
+        return Some(format!(
+            "it is a JSON array, so convert it to lines with jq -c '.[]' FILE or, if it is \
+             Consul's export with values in base64, with: jq -c '.[] | {FROM_CONSUL}' FILE | kvcli \
+             import -"
+        ));
     }
 
     let what = match head {

@@ -1,5 +1,8 @@
 //! The JSON Lines format: `{"key":"k","value":{"base64":"AP8="},"ttl_ms":5000}` on each line.
 //!
+//! If the source has a clock, `expires_at_ms` follows the TTL, and a hash field has its deadline as
+//! a fourth word.
+//!
 //! The line of a collection also has a `type`, and its value is an array of [rows](RowType). If it
 //! takes several lines, each but the first has a `part` number and each but the last has `more`, so
 //! that a lost line is noticed.
@@ -11,10 +14,13 @@ use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
+use super::formats::FROM_CONSUL;
 use crate::cli::error::Failure;
 use crate::cli::loader::Key;
+use crate::cli::loader::deadline::{Deadline, add_field_deadline};
 use crate::cli::migrate::libraries;
 use crate::cli::migrate::sink::Sink;
 use crate::cli::output::format::text;
@@ -34,6 +40,9 @@ const FULL_LINE: usize = 64 << 10;
 /// If this many lines at the start are bad, the file has another format.
 const MAX_BAD_START: u64 = 10;
 
+/// March 1973. An earlier deadline without a TTL was probably given in seconds.
+const MIN_DEADLINE_MS: u64 = 100_000_000_000;
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with a key and a value")]
 struct Line {
@@ -45,6 +54,7 @@ struct Line {
     value: Value,
     more: Option<bool>,
     ttl_ms: Option<u64>,
+    expires_at_ms: Option<u64>,
     lease: Option<LeaseId>,
 }
 
@@ -52,6 +62,8 @@ struct Line {
 struct Parsed {
     key: Key,
     expiry: Expiry,
+    /// The Unix time at which the TTL ends.
+    end_ms: Option<u64>,
     body: Body,
 }
 
@@ -68,13 +80,17 @@ struct Part {
     has_more: bool,
 }
 
-pub fn write(out: &mut dyn Write, record: &Record) -> io::Result<()> {
+/// `since_ms` is the Unix time from which the record's TTLs count, if that is known.
+pub fn write(out: &mut dyn Write, record: &Record, since_ms: Option<u64>) -> io::Result<()> {
     let mut head = format!("{{\"key\":{}", text(&record.key));
     if record.database != 0 {
         head += &format!(",\"db\":{}", record.database);
     }
     let expiry = match record.expiry {
         Expiry::Never => String::new(),
+        Expiry::In(ms) if let Some(since_ms) = since_ms => {
+            format!(",\"ttl_ms\":{ms},\"expires_at_ms\":{}", since_ms.saturating_add(ms))
+        }
         Expiry::In(ms) => format!(",\"ttl_ms\":{ms}"),
         Expiry::Lease(id) => format!(",\"lease\":{id}"),
     };
@@ -88,7 +104,9 @@ pub fn write(out: &mut dyn Write, record: &Record) -> io::Result<()> {
         Content::String(value) => {
             out.write_all(format!("{head},\"value\":{}{expiry}}}\n", text(value)).as_bytes())
         }
-        Content::Collection(collection) => write_collection(out, &head, collection, &expiry),
+        Content::Collection(collection) => {
+            write_collection(out, &head, collection, &expiry, since_ms)
+        }
     }
 }
 
@@ -97,14 +115,16 @@ fn write_collection(
     head: &str,
     collection: &Collection,
     expiry: &str,
+    since_ms: Option<u64>,
 ) -> io::Result<()> {
     let mut rows = collection.rows().peekable();
     let mut number = 1;
     while let Some(&(row_type, _)) = rows.peek() {
         let mut value = String::new();
-        while let Some((_, row)) =
+        while let Some((_, mut row)) =
             rows.next_if(|(next_type, _)| *next_type == row_type && value.len() < FULL_LINE)
         {
+            add_field_deadline(row_type, &mut row, since_ms);
             let row = match &row[..] {
                 [word] => text(word),
                 words => words.iter().map(|word| text(word)).collect(),
@@ -127,7 +147,13 @@ fn write_collection(
     Ok(())
 }
 
-pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), Failure> {
+/// With `keeps_ttls`, keys and fields get the TTL that they had left, whatever their deadline.
+pub fn read(
+    name: &str,
+    input: &mut dyn BufRead,
+    keeps_ttls: bool,
+    sink: &mut Sink,
+) -> Result<(), Failure> {
     let unreadable = |error| Failure::Input(format!("cannot read {name}: {error}"));
     let mut line = Vec::new();
     let mut bad_start = Some(0);
@@ -148,7 +174,10 @@ pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), 
                 libraries::import(code, sink)?;
                 continue;
             }
-            _ => parse(line.trim_ascii_end()),
+            _ if is_cut(&line) => {
+                Err("the input ends inside it, so later keys are missing. Export them again".into())
+            }
+            _ => parse(line.trim_ascii_end(), keeps_ttls),
         };
 
         match parsed {
@@ -185,12 +214,12 @@ struct Assembler {
 
 impl Assembler {
     fn take(&mut self, line: u64, parsed: Parsed, sink: &mut Sink) -> Result<(), Failure> {
-        let Parsed { key, expiry, body } = parsed;
+        let Parsed { key, expiry, end_ms, body } = parsed;
         let part = match body {
             Body::Rows(part) => part,
             Body::String(value) => {
                 self.give_up(format_args!("line {line}"), sink);
-                return sink.put(key, value, expiry);
+                return sink.put_until(key, value, expiry, end_ms);
             }
         };
 
@@ -204,7 +233,7 @@ impl Assembler {
                 return Ok(());
             }
             self.broken = None;
-            sink.begin(key.clone(), expiry)?;
+            sink.begin(key.clone(), expiry, end_ms)?;
         }
 
         for row in part.rows {
@@ -240,16 +269,34 @@ fn library(line: &[u8]) -> Option<Bytes> {
     bytes("library", line.library).ok()
 }
 
-fn parse(line: &[u8]) -> Result<Parsed, String> {
+/// Whether this is the last line of an export that did not finish.
+fn is_cut(line: &[u8]) -> bool {
+    !line.ends_with(b"\n")
+        && serde_json::from_slice::<IgnoredAny>(line).is_err_and(|error| error.is_eof())
+}
+
+fn parse(line: &[u8], keeps_ttls: bool) -> Result<Parsed, String> {
     let line: Line = serde_json::from_slice(line).map_err(|error| {
         let why = error.to_string();
         if why.starts_with("unknown field `library`") {
             return r#"the line of a library must be {"library":"CODE"}"#.to_owned();
         }
+        if why.starts_with("unknown field `flags`") {
+            return format!(
+                "Consul's values are in base64: convert each with jq -c '{FROM_CONSUL}'"
+            );
+        }
         why.replace(" at line 1 column ", " at column ")
     })?;
 
+    let end_ms = line.expires_at_ms.filter(|_| !keeps_ttls || line.ttl_ms.is_none());
     let expiry = match (line.ttl_ms, line.lease) {
+        (None, _) if let Some(end_ms) = end_ms => {
+            if end_ms < MIN_DEADLINE_MS {
+                return Err(format!("expires_at_ms is {end_ms}: give Unix time in milliseconds"));
+            }
+            Expiry::In(u64::MAX)
+        }
         (None, None) => Expiry::Never,
         (Some(0), _) => return Err("ttl_ms is 0: leave it out for no expiry".into()),
         (Some(ms), _) => Expiry::In(ms),
@@ -268,7 +315,7 @@ fn parse(line: &[u8]) -> Result<Parsed, String> {
     let body = match line.kind.as_deref() {
         _ if number == 0 => return Err("part counts from 1".into()),
         _ if number > 1 && expiry != Expiry::Never => {
-            return Err("ttl_ms and lease belong in the first part".into());
+            return Err("ttl_ms, expires_at_ms and lease belong in the first part".into());
         }
         None | Some("string") if number > 1 || has_more => {
             return Err("part and more need the type of a collection".into());
@@ -280,15 +327,20 @@ fn parse(line: &[u8]) -> Result<Parsed, String> {
         Some(name) => {
             let row_type = RowType::named(name.as_bytes());
             let row_type = row_type.ok_or_else(|| format!("type {name:?} is not {TYPES}"))?;
-            Body::Rows(Part { row_type, rows: rows(row_type, line.value)?, number, has_more })
+            Body::Rows(Part {
+                row_type,
+                rows: rows(row_type, line.value, keeps_ttls)?,
+                number,
+                has_more,
+            })
         }
     };
-    Ok(Parsed { key, expiry, body })
+    Ok(Parsed { key, expiry, end_ms, body })
 }
 
 const TYPES: &str = "list, set, hash, zset or stream";
 
-fn rows(row_type: RowType, value: Value) -> Result<Vec<Vec<Bytes>>, String> {
+fn rows(row_type: RowType, value: Value, keeps_ttls: bool) -> Result<Vec<Vec<Bytes>>, String> {
     let name = row_type.name();
     let rows = match value {
         Value::Array(rows) if !rows.is_empty() => rows,
@@ -301,8 +353,17 @@ fn rows(row_type: RowType, value: Value) -> Result<Vec<Vec<Bytes>>, String> {
             word => vec![word],
         };
         let words = words.into_iter().map(|word| bytes("each item", word));
-        let words = words.collect::<Result<Vec<_>, _>>()?;
-        row_type.parse(&words.iter().map(|word| &word[..]).collect::<Vec<_>>())?;
+        let mut words = words.collect::<Result<Vec<_>, _>>()?;
+        let has_deadline = row_type == RowType::Hash && words.len() == 4;
+        let stored = words.len() - usize::from(has_deadline);
+        row_type.parse(&words[..stored].iter().map(|word| &word[..]).collect::<Vec<_>>())?;
+
+        if has_deadline && Deadline::of_field(row_type, &words).is_none() {
+            return Err("its fourth item must be a Unix time in milliseconds".into());
+        }
+        if keeps_ttls {
+            words.truncate(stored);
+        }
         Ok(words)
     };
 
@@ -336,7 +397,7 @@ mod tests {
     fn a_malformed_library_is_not_reported_as_an_unknown_field() {
         for line in [r#"{"library":null}"#, r#"{"library":"x","db":1}"#] {
             assert!(library(line.as_bytes()).is_none());
-            let why = parse(line.as_bytes()).err().unwrap();
+            let why = parse(line.as_bytes(), false).err().unwrap();
             assert!(why.starts_with("the line of a library"), "{why}");
         }
     }

@@ -15,14 +15,26 @@ use crate::kv::collection::rows::{Parsed, RowType};
 use crate::kv::redis::rdb::file::{File, Record};
 use crate::kv::redis::rdb::{Error, Payload, Visitor};
 use crate::kv::redis::request::DATABASES;
+use crate::resp::number::integer;
 
 /// What is read of a file.
 #[derive(Clone, Copy, Default)]
 pub struct Selection {
     /// `None`: all databases.
     pub database: Option<u64>,
-    /// How far the clock of the file's server is ahead of this host's.
-    pub clock_ahead_ms: i64,
+    pub clock: Clock,
+}
+
+/// What the deadlines in a file are compared with.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Clock {
+    /// The cluster's time, when the key is written.
+    #[default]
+    Target,
+    /// The time of the file's server, which is running, and this far ahead of this host.
+    Source { ahead_ms: i64 },
+    /// The time at which the file was written, so that keys get the TTL that they had left.
+    Saved,
 }
 
 fn open<R: Read>(name: &str, input: R) -> Result<File<BufReader<R>>, Failure> {
@@ -54,7 +66,7 @@ pub fn verify(name: &str, input: impl Read, interrupt: &Interrupt) -> Result<i64
             Ok(Some(Record::Key { .. })) => file.skip_value(),
             Ok(Some(Record::Property(name, value))) => {
                 if name == b"repl-stream-db" {
-                    selected = crate::resp::number::integer(&value).unwrap_or(0);
+                    selected = integer(&value).unwrap_or(0);
                 }
                 Ok(())
             }
@@ -79,12 +91,25 @@ pub fn read(
         ));
     }
 
+    let clock = match selection.clock {
+        // The file has no TTLs to fall back on if the cluster has no clock, or is not asked.
+        Clock::Target if sink.time()? == 0 => Clock::Source { ahead_ms: 0 },
+        clock => clock,
+    };
+    let mut saved_ms = None;
+
     loop {
         sink.check_interrupt()?;
-        let record = file.next_record();
-        let (database, key, end_ms) = match record
-            .map_err(|error| invalid(name, file.position(), &error))?
-        {
+        let record = file.next_record().map_err(|error| invalid(name, file.position(), &error))?;
+        let now_ms = match clock {
+            Clock::Source { ahead_ms } => Some(unix_ms() + ahead_ms),
+            Clock::Saved if matches!(record, Some(Record::Key { .. } | Record::Library(_))) => {
+                Some(saved_ms.ok_or_else(|| lacks_time(name))?)
+            }
+            Clock::Saved | Clock::Target => None,
+        };
+
+        let (database, key, end_ms) = match record {
             None => return Ok(()),
             Some(Record::Key { database, name, end_ms }) => (database, Bytes::from(name), end_ms),
             Some(Record::Library(code)) => {
@@ -92,6 +117,9 @@ pub fn read(
                 continue;
             }
             Some(Record::Property(property, value)) => {
+                if property == b"ctime" {
+                    saved_ms = integer(&value).map(|seconds| seconds.saturating_mul(1000));
+                }
                 if matches!(&property[..], b"aof-base" | b"aof-preamble") && value == b"1" {
                     let why =
                         format!("{name} is only the start of an append-only file. {AOF_ADVICE}");
@@ -101,11 +129,21 @@ pub fn read(
             }
         };
 
-        let mut value = Value::new(sink, selection, database, key, end_ms);
+        let mut value = Value::new(sink, now_ms);
+        if selection.database.is_none_or(|selected| selected == database) {
+            value.select(database, key, end_ms)?;
+        }
         let decoded = file.value(&mut value);
         value.finish()?;
         decoded.map_err(|error| invalid(name, file.position(), &error))?;
     }
+}
+
+fn lacks_time(name: &str) -> Failure {
+    Failure::Input(format!(
+        "cannot import {name} with --remaining-ttls: it does not record when it was written. Give \
+         that option to kvcli export instead"
+    ))
 }
 
 /// Passes a payload of `DUMP` to the sink.
@@ -116,8 +154,8 @@ pub fn read_dump(
     clock_ahead_ms: i64,
     sink: &mut Sink,
 ) -> Result<(), Failure> {
-    let selection = Selection { database: None, clock_ahead_ms };
-    let mut value = Value::new(sink, selection, key.database.into(), key.name.clone(), None);
+    let mut value = Value::new(sink, Some(unix_ms() + clock_ahead_ms));
+    value.select(key.database.into(), key.name.clone(), None)?;
     value.expiry = left_ms.map_or(Expiry::Never, Expiry::In);
     let decoded = Payload::visit(payload, &mut value);
     value.finish()?;
@@ -130,41 +168,47 @@ struct Value<'a, 'b> {
     /// `None` if the key is not imported.
     key: Option<Key>,
     expiry: Expiry,
-    /// The Unix time from which TTLs count.
-    now_ms: i64,
+    /// The key's deadline, if the sink compares it with the cluster's time.
+    end_ms: Option<u64>,
+    /// The Unix time from which TTLs count; `None` if the sink gets the deadlines.
+    now_ms: Option<i64>,
     has_begun: bool,
     failure: Option<Failure>,
 }
 
 impl<'a, 'b> Value<'a, 'b> {
-    fn new(
-        sink: &'a mut Sink<'b>,
-        selection: Selection,
-        database: u64,
-        name: Bytes,
-        end_ms: Option<i64>,
-    ) -> Self {
-        let now_ms = unix_ms() + selection.clock_ahead_ms;
-        let is_selected = selection.database.is_none_or(|selected| selected == database)
-            && end_ms.is_none_or(|end| end > now_ms)
-            && name.starts_with(sink.prefix);
+    fn new(sink: &'a mut Sink<'b>, now_ms: Option<i64>) -> Self {
+        let expiry = Expiry::Never;
+        Self { sink, key: None, expiry, end_ms: None, now_ms, has_begun: false, failure: None }
+    }
 
-        let is_lost = database >= DATABASES.into() && sink.database.is_none();
-        if is_selected && is_lost {
+    /// Makes the value that of this key, unless the key is left out.
+    fn select(&mut self, database: u64, name: Bytes, end_ms: Option<i64>) -> Result<(), Failure> {
+        if !name.starts_with(self.sink.prefix) {
+            return Ok(());
+        }
+
+        if let Some(end_ms) = end_ms {
+            let now_ms = match self.now_ms {
+                Some(now_ms) => now_ms,
+                None => self.sink.time()?.cast_signed(),
+            };
+            if end_ms <= now_ms {
+                self.sink.report.count_expired();
+                return Ok(());
+            }
+            self.expiry = Expiry::In(end_ms.abs_diff(now_ms));
+            self.end_ms = self.now_ms.is_none().then_some(end_ms.cast_unsigned());
+        }
+
+        if database >= DATABASES.into() && self.sink.database.is_none() {
             let what = format!("key {} in database {database}", name.escape_ascii());
             let why = "the cluster has databases 0 to 15: choose one with --db";
-            sink.report.skip(&what, why);
+            self.sink.report.skip(&what, why);
+            return Ok(());
         }
-
-        let database = u8::try_from(database).unwrap_or(u8::MAX);
-        Self {
-            sink,
-            key: (is_selected && !is_lost).then_some(Key { database, name }),
-            expiry: end_ms.map_or(Expiry::Never, |end| Expiry::In(end.abs_diff(now_ms))),
-            now_ms,
-            has_begun: false,
-            failure: None,
-        }
+        self.key = Some(Key { database: u8::try_from(database).unwrap_or(u8::MAX), name });
+        Ok(())
     }
 
     /// Keeps the sink's error for [`finish`](Self::finish).
@@ -184,7 +228,10 @@ impl<'a, 'b> Value<'a, 'b> {
 
 impl Visitor for Value<'_, '_> {
     fn string(&mut self, bytes: Vec<u8>) -> Result<(), Error> {
-        let put = self.key.take().map(|key| self.sink.put(key, bytes.into(), self.expiry));
+        let put = self
+            .key
+            .take()
+            .map(|key| self.sink.put_until(key, bytes.into(), self.expiry, self.end_ms));
         self.keep(put.unwrap_or(Ok(())))
     }
 
@@ -193,15 +240,16 @@ impl Visitor for Value<'_, '_> {
             return Ok(());
         };
         if !std::mem::replace(&mut self.has_begun, true) {
-            let begun = self.sink.begin(key.clone(), self.expiry);
+            let begun = self.sink.begin(key.clone(), self.expiry, self.end_ms);
             self.keep(begun)?;
         }
 
         let mut words = Vec::from_iter(row.iter().copied().map(Bytes::copy_from_slice));
         match row_type.parse(row) {
-            Ok(Parsed::ExpiringField(.., end)) => match end.saturating_add_signed(-self.now_ms) {
-                0 => return Ok(()),
-                left_ms => words[2] = left_ms.to_string().into(),
+            Ok(Parsed::ExpiringField(.., end)) => match self.now_ms {
+                // As a TTL, the deadline is too long to limit anything.
+                None => words.push(words[2].clone()),
+                Some(now_ms) => words[2] = end.saturating_sub_signed(now_ms).to_string().into(),
             },
             Ok(_) => {}
             Err(why) => self.refuse(why),

@@ -26,7 +26,8 @@ pub const SPEC: Spec = Spec {
               number. Existing keys are overwritten, so an interrupted import is safe to repeat; \
               with --follow, check the source and empty the target database first. --follow ends \
               by comparing both sides. A difference, or a skipped key or line, gives exit code 1. \
-              If the keys exceed the memory quota, nothing is written.",
+              Keys that have expired by the cluster's clock are left out. If the keys exceed the \
+              memory quota, nothing is written.",
     examples: &["import keys.jsonl", "import redis://db1 --follow"],
     options: &[
         Opt::taking("--prefix", "P", "only keys with this prefix"),
@@ -35,6 +36,7 @@ pub const SPEC: Spec = Spec {
         Opt::flag("--follow", "keep up with a URL until Ctrl-C"),
         Opt::taking("--until-idle", "TIME", "stop following after this long without a change"),
         Opt::taking("--leased-ttl", "TIME", "import leased keys, with this TTL"),
+        Opt::flag("--remaining-ttls", "keys get the TTL they had left, even if expired"),
         Opt::flag("--empty-values", "accept etcd output without any value"),
         Opt::taking("--redis-ca", "FILE", "the CA certificate for rediss://"),
         Opt::taking("--redis-cert", "FILE", "a client certificate for rediss://"),
@@ -56,6 +58,7 @@ pub struct Args {
     pub(super) database: Option<u8>,
     pub(super) is_dry_run: bool,
     pub(super) leased_ttl: Option<Duration>,
+    pub(super) keeps_ttls: bool,
     pub(super) allows_empty_values: bool,
     pub(super) follow: Option<Until>,
 }
@@ -132,6 +135,7 @@ impl Args {
             database: arguments.take("--db").map(|word| database(&word)).transpose()?,
             is_dry_run: arguments.flag("--dry-run"),
             leased_ttl,
+            keeps_ttls: arguments.flag("--remaining-ttls"),
             allows_empty_values: arguments.flag("--empty-values"),
             follow: arguments.flag("--follow").then_some(Until { idle }),
         };
@@ -143,6 +147,9 @@ impl Args {
             }
             (Source::Redis(_) | Source::Etcd(_), _) if args.allows_empty_values => {
                 Err("--empty-values is for the output of etcdctl: leave it out".into())
+            }
+            (Source::Redis(_) | Source::Etcd(_), _) if args.keeps_ttls => {
+                Err("--remaining-ttls is for a file: leave it out".into())
             }
             (_, None) => Ok(args),
             (Source::File(_), _) => Err("--follow needs the URL of a running server".into()),

@@ -11,6 +11,8 @@ use crate::plural::counted;
 pub struct Imported {
     pub keys: u64,
     pub(in crate::cli::migrate) skipped: u64,
+    /// Keys that are left out because their deadline has passed.
+    pub(in crate::cli::migrate) expired: u64,
     pub(in crate::cli::migrate) is_dry_run: bool,
     /// The existing keys that a dry run would overwrite, if that is known.
     pub(in crate::cli::migrate) overwritten: Option<u64>,
@@ -42,12 +44,17 @@ impl Forms for Imported {
             let is_equal = self.is_equal();
             line += &format!(" changes={changes} differing={differing} equal={is_equal}");
         }
+        if self.expired > 0 {
+            line += &format!(" expired={}", self.expired);
+        }
         vec![line]
     }
 
     fn json(&self) -> Value {
-        let mut fields =
-            json!({"keys": self.keys, "skipped": self.skipped, "dry_run": self.is_dry_run});
+        let mut fields = json!({
+            "keys": self.keys, "skipped": self.skipped, "expired": self.expired,
+            "dry_run": self.is_dry_run,
+        });
         if self.is_dry_run {
             fields["overwritten"] = json!(self.overwritten);
         }
@@ -70,6 +77,9 @@ impl Forms for Imported {
         let keys = counted(self.keys, "key", "keys");
         let skipped = self.skipped;
         let mut text = format!("{keys}{would} imported, {skipped} skipped");
+        if self.expired > 0 {
+            text += &format!(", {} had expired", self.expired);
+        }
         if let Some(count @ 1..) = self.overwritten {
             text += &format!(
                 "; {} would be overwritten",

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::etcd;
 use super::etcd::copy::Copy;
 use super::files::formats;
-use super::files::rdb::{self, Selection};
+use super::files::rdb::{self, Clock, Selection};
 use super::files::{etcdctl, lines};
 use super::follow::{self, Until};
 use super::redis::server::Server;
@@ -187,6 +187,7 @@ impl Import<'_> {
         Ok(Imported {
             keys: keys.get(),
             skipped: report.skipped.get(),
+            expired: 0,
             is_dry_run: false,
             overwritten: None,
             is_inconsistent: report.is_inconsistent.get(),
@@ -213,6 +214,11 @@ impl Import<'_> {
             self.check_quota(read)?;
         }
         Ok((self.load(read)?, selected))
+    }
+
+    fn whole_file(&self) -> Selection {
+        let clock = if self.args.keeps_ttls { Clock::Saved } else { Clock::Target };
+        Selection { database: None, clock }
     }
 
     fn timeout(&self) -> Duration {
@@ -301,6 +307,7 @@ impl Import<'_> {
         result.map(|(keys, followed)| Imported {
             keys,
             skipped: report.skipped.get(),
+            expired: 0,
             is_dry_run: false,
             overwritten: None,
             is_inconsistent: false,
@@ -311,7 +318,7 @@ impl Import<'_> {
     fn file(&mut self, name: &str, file: &File, bytes: u64) -> Result<Imported, Failure> {
         let args = self.args;
         if is_rdb(&head_of(name, file)?) {
-            return Ok(self.rdb(name, file, Selection::default())?.0);
+            return Ok(self.rdb(name, file, self.whole_file())?.0);
         }
 
         let read = |sink: &mut Sink| {
@@ -339,7 +346,7 @@ impl Import<'_> {
             // An RDB file is read at least twice, because its checksum is verified first.
             let saved = formats::saved(input, self.interrupt).map_err(failed)?;
             let saved = saved.ok_or(Failure::Interrupted)?;
-            return Ok(self.rdb(name, &saved, Selection::default())?.0);
+            return Ok(self.rdb(name, &saved, self.whole_file())?.0);
         }
 
         let Some(capacity) = self.connect()? else {
@@ -399,6 +406,7 @@ impl Import<'_> {
                 .unwrap_or(MAX_COLLECTION_BYTES),
             accepted: 0,
             open: None,
+            time_ms: (!self.is_online).then_some(0),
         }
     }
 
@@ -478,6 +486,7 @@ impl Import<'_> {
         Ok(Imported {
             keys: written.unwrap_or(sink.accepted),
             skipped: report.skipped.get(),
+            expired: report.expired.get() + sink.loader.as_ref().map_or(0, |loader| loader.expired),
             is_dry_run,
             overwritten: effect.overwritten,
             is_inconsistent: report.is_inconsistent.get() && !is_dry_run,
@@ -541,6 +550,6 @@ fn read_file(name: &str, mut file: impl Read, args: &Args, sink: &mut Sink) -> R
     if is_etcd {
         etcdctl::read(name, input, args.allows_empty_values, sink)
     } else {
-        lines::read(name, input, sink)
+        lines::read(name, input, args.keeps_ttls, sink)
     }
 }

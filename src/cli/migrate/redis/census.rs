@@ -92,6 +92,18 @@ impl Digest {
         }
     }
 
+    /// Whether two reads of a value are equal, apart from the fields that are due at the source's
+    /// Unix time `now_ms`.
+    pub fn differs_only_by_expiry(&self, other: &Self, now_ms: i64) -> bool {
+        let has_all_of = |one: &Self, other: &Self| {
+            let known = HashSet::<_>::from_iter(one.fields.iter().map(|field| (field.0, field.1)));
+            other.fields.iter().all(|&(name, value, end_ms)| {
+                known.contains(&(name, value)) || end_ms <= now_ms + TOLERANCE_MS
+            })
+        };
+        self.lasting == other.lasting && has_all_of(self, other) && has_all_of(other, self)
+    }
+
     /// Call it as soon as the value is read: a slow read makes its deadlines less certain.
     pub fn items(self, name: &[u8], ttl: Ttl, clock_ahead_ms: i64) -> Vec<Item> {
         let id = xxh3_64(name);

@@ -26,8 +26,7 @@ use crate::cli::error::Failure;
 use crate::cli::loader::Key;
 use crate::cli::resp::{Client, Reply};
 use crate::kv::Expiry;
-use crate::kv::collection::rows::RowType;
-use crate::kv::redis::rdb::{Fingerprint, Payload};
+use crate::kv::redis::rdb::Payload;
 use crate::kv::redis::request::DATABASES;
 use crate::plural::counted;
 use crate::tls::Settings;
@@ -36,7 +35,7 @@ use clocks::ahead_ms;
 use collections::{Collection, Reader};
 use replies::{Info, is_temporary, temporary};
 use server::{Cursor, Server};
-use values::{Fetched, Value};
+use values::{Fetched, Ttl, Value};
 
 /// How often a copy starts over.
 const MAX_RESTARTS: u32 = 10;
@@ -283,10 +282,8 @@ fn copy_key(
         })
         .and_then(|()| sink.put(key.clone(), value, expiry).map_err(Stop::Sink)),
         Value::Collection(collection) => {
-            sink.begin(key.clone(), expiry).map_err(Stop::Sink)?;
-            copy_rows(server, &key.name, collection, sink, |row_type, row| {
-                digest.add_row(row_type, row, unix_ms() + clock_ahead_ms);
-            })
+            sink.begin(key.clone(), expiry, None).map_err(Stop::Sink)?;
+            copy_rows(server, &key.name, collection, fetched.ttl, clock_ahead_ms, digest, sink)
         }
     };
 
@@ -298,32 +295,35 @@ fn copy_key(
     sink.finish().map_err(Stop::Sink)
 }
 
-/// `observe` sees each row that is copied.
+/// Also adds each row that is copied to `digest`.
 fn copy_rows(
     server: &mut Server,
     key: &[u8],
     collection: Collection,
+    ttl: Ttl,
+    clock_ahead_ms: i64,
+    digest: &mut Digest,
     sink: &mut Sink,
-    mut observe: impl FnMut(RowType, &[Bytes]),
 ) -> Result<(), Stop> {
-    let mut read = |server: &mut Server, mut sink: Option<&mut Sink>| {
-        let mut fingerprint = Fingerprint::default();
+    let read = |server: &mut Server, digest: &mut Digest, mut sink: Option<&mut Sink>| {
         let on_row = &mut |row_type, row: Vec<Bytes>| {
-            fingerprint.add_row(row_type, &row);
-            let Some(sink) = &mut sink else {
-                return Ok(());
-            };
-            observe(row_type, &row);
-            sink.row(row_type, row).map_err(Stop::Sink)
+            digest.add_row(row_type, &row, unix_ms() + clock_ahead_ms);
+            sink.as_mut().map_or(Ok(()), |sink| sink.row(row_type, row).map_err(Stop::Sink))
         };
-        let has_parts = Reader { server, key, ttl_command: b"HPTTL", on_row }.read(collection)?;
-        Ok::<_, Stop>((has_parts, fingerprint))
+        Reader { server, key, ttl_command: b"HPTTL", on_row }.read(collection)
     };
 
-    match read(server, Some(sink))? {
-        (true, first) => check_unchanged(server, sink, |server| Ok(read(server, None)?.1 == first)),
-        (false, _) => Ok(()),
+    let has_parts = read(server, digest, Some(sink))?;
+    if !has_parts {
+        return Ok(());
     }
+    // A row may have waited this long, while its TTL ran on.
+    let slack_ms = ttl.age_ms();
+    check_unchanged(server, sink, |server| {
+        let mut again = Digest::default();
+        read(server, &mut again, None)?;
+        Ok(digest.differs_only_by_expiry(&again, unix_ms() + clock_ahead_ms + slack_ms))
+    })
 }
 
 /// The parts of a value may come from different versions of it. So if the source has had any write

@@ -1,5 +1,6 @@
 //! Imports from scripted sources into a store whose time stands still.
 
+mod carriers;
 mod etcd;
 mod libraries;
 mod rdb;
@@ -62,6 +63,7 @@ fn load(clerk: &Clerk, read: impl FnOnce(&mut Sink)) -> Report {
         max_collection_bytes: 0,
         accepted: 0,
         open: None,
+        time_ms: None,
     };
     read(&mut sink);
     sink.loader.as_mut().unwrap().flush().unwrap();
@@ -75,6 +77,7 @@ fn any_doubt_about_the_copy_makes_the_exit_code_1() {
         let imported = Imported {
             keys: 1,
             skipped: (doubt == "skipped").into(),
+            expired: 1,
             is_dry_run: false,
             overwritten: None,
             is_inconsistent: doubt == "inconsistent",
@@ -112,6 +115,8 @@ fn arguments_that_are_in_doubt_or_without_effect_are_refused() {
         ("import etcd://127.0.0.1 --leased-ttl 1h", true),
         ("import etcd://127.0.0.1 --empty-values", false),
         ("import - --empty-values", true),
+        ("import - --remaining-ttls", true),
+        ("import redis://127.0.0.1 --remaining-ttls", false),
         ("import redis://127.0.0.1?password=secret", false),
         ("import redis://localhost,password=secret", false),
         ("import redis://:a=b?c@127.0.0.1", true),

@@ -3,7 +3,7 @@
 use super::load;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::tests::{run, store};
-use crate::cli::migrate::files::rdb::{Selection, read, verify};
+use crate::cli::migrate::files::rdb::{Clock, Selection, read, verify};
 use crate::cli::migrate::unix_ms;
 
 /// A file without a checksum.
@@ -24,7 +24,8 @@ fn keys_and_fields_expire_at_their_time_on_the_clock_of_their_server() {
             let clerk = store("");
             let began = unix_ms();
             let file = expiring_at(began + left_ms + clock_ahead_ms);
-            let selection = Selection { database: None, clock_ahead_ms };
+            let selection =
+                Selection { database: None, clock: Clock::Source { ahead_ms: clock_ahead_ms } };
             load(&clerk, |sink| read("", &file[..], selection, sink).unwrap());
             let expected = match left_ms {
                 0 => -2..=-2,

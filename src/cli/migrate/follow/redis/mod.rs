@@ -29,7 +29,7 @@ use super::{Compared, Comparison, Followed, POLL, Progress, STALLED, Source, Sto
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::{Key, is_staging_key};
-use crate::cli::migrate::files::rdb::Selection;
+use crate::cli::migrate::files::rdb::{Clock, Selection};
 use crate::cli::migrate::redis::clocks::{self, Clocks, ahead_ms};
 use crate::cli::migrate::redis::replies::Tree;
 use crate::cli::migrate::redis::role;
@@ -181,21 +181,24 @@ impl rdb::Visitor for LastDeadline {
 }
 
 impl Names {
-    fn read(mut file: &File, selection: Selection, imported: &Keys) -> Result<Self, rdb::Error> {
+    /// `now_ms` is the source's Unix time.
+    fn read(
+        mut file: &File,
+        selected: u64,
+        now_ms: i64,
+        imported: &Keys,
+    ) -> Result<Self, rdb::Error> {
         file.rewind().map_err(rdb::Error::Io)?;
         let mut file = rdb::file::File::open(BufReader::new(file))?;
 
         let mut names = Self::default();
-        let now_ms = unix_ms() + selection.clock_ahead_ms;
         while let Some(record) = file.next_record()? {
             match record {
                 Record::Key { database, name, end_ms } => {
                     let mut value = LastDeadline(None);
                     file.value(&mut value)?;
 
-                    if selection.database == Some(database)
-                        && end_ms.is_none_or(|end_ms| end_ms > now_ms)
-                    {
+                    if database == selected && end_ms.is_none_or(|end_ms| end_ms > now_ms) {
                         names.key_hashes.insert(hash(&name));
                         let end_ms = end_ms.into_iter().chain(value.of_all_fields()).min();
                         if let Some(end_ms) = end_ms.filter(|_| imported.owns(&name)) {
@@ -226,14 +229,13 @@ impl Following<'_> {
         // An outage during the copy prolongs TTLs too.
         self.notice_target_changes()?;
 
-        let selection = Selection {
-            database: Some(url.database.into()),
-            clock_ahead_ms: self.clocks.source_ahead_ms,
-        };
-        let names = Names::read(&file, selection, &self.keys).map_err(|error| {
-            let why = format!("its RDB file is unusable: {error}. Import without --follow");
-            unreadable(url, &io::Error::other(why))
-        })?;
+        let (database, ahead_ms) = (url.database.into(), self.clocks.source_ahead_ms);
+        let selection = Selection { database: Some(database), clock: Clock::Source { ahead_ms } };
+        let names =
+            Names::read(&file, database, unix_ms() + ahead_ms, &self.keys).map_err(|error| {
+                let why = format!("its RDB file is unusable: {error}. Import without --follow");
+                unreadable(url, &io::Error::other(why))
+            })?;
 
         let imported = self.keys.count();
         // Deleting comes first, because it makes room for the copy.
@@ -252,7 +254,7 @@ impl Following<'_> {
         self.translator.selected = (self.load)(&file, selection, interrupt)?;
 
         // The load skips a key that expires before its turn, which leaves its former value.
-        let now_ms = unix_ms() + selection.clock_ahead_ms;
+        let now_ms = unix_ms() + ahead_ms;
         let expired = names.deadlines.iter().filter(|(_, end_ms)| *end_ms <= now_ms);
         self.target.delete(&expired.map(|(key, _)| *key).collect())?;
 

@@ -54,6 +54,7 @@ impl Following<'_> {
             max_collection_bytes: 0,
             accepted: 0,
             open: None,
+            time_ms: None,
         };
 
         copy_keys(&mut self.server, self.target.database, &present, &mut sink)?;

@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::commands::Command;
 use super::keys::hash;
+use crate::cli::loader::deadline::cluster_time;
 use crate::client::{Clerk, Error, Replies, transaction};
 use crate::kv::redis::request::Job;
 use crate::resp::Value;
-use crate::resp::number::integer;
 
 /// The limits of one request. A larger transaction is sent alone.
 pub const BATCH_JOBS: usize = 2000;
@@ -86,14 +86,7 @@ impl Target<'_> {
 
     /// The cluster's Unix time in milliseconds.
     pub(super) fn clock(&self) -> Result<i64, Error> {
-        let reply = self.run_one(vec!["clock".into()])?;
-        if let Value::Array(parts) = &reply
-            && let [Value::Bulk(seconds), Value::Bulk(micros)] = &parts[..]
-            && let Some((seconds, micros)) = integer(seconds).zip(integer(micros))
-        {
-            return Ok(seconds * 1000 + micros / 1000);
-        }
-        Err(Error::bad_answer(&reply, "TIME"))
+        Ok(cluster_time(self.clerk)?.cast_signed())
     }
 
     /// The names of the function libraries. Unlike their code, any user may read them.

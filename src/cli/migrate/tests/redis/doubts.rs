@@ -318,6 +318,30 @@ fn a_collection_that_changes_before_any_page_is_copied_in_one_version_or_skipped
 }
 
 #[test]
+fn a_paged_hash_may_lose_fields_only_by_expiry() {
+    for (ttl_ms, change, skipped) in [
+        (500, "HDEL k b", 0),
+        (900_000, "HDEL k b", 1),
+        (900_000, "HSETEX k KEEPTTL FIELDS 1 b 2", 1),
+        (500, "HDEL k a", 1),
+        (500, "HSETEX k EX 900 FIELDS 1 d 1", 1),
+    ] {
+        let redis = Redis::with(&format!("HSET k a 1 b 1 c 1; HPEXPIRE k {ttl_ms} FIELDS 1 b"));
+        let mut page = 0;
+        let report = redis.copy_observed(&store(""), move |redis, command| {
+            let reply = reply_in_pages(redis, command);
+            page += u32::from(is_page(command));
+            // After the last page of the first read.
+            if is_page(command) && page == 3 {
+                redis.write(change);
+            }
+            reply
+        });
+        assert_eq!(report.skipped.get(), skipped, "{change} with a TTL of {ttl_ms} ms");
+    }
+}
+
+#[test]
 fn a_paged_collection_is_read_again_unless_the_source_has_certainly_not_changed() {
     let counted = |saved_at, changes| {
         format!("rdb_last_save_time:{saved_at}\nrdb_changes_since_last_save:{changes}\n")
