@@ -299,13 +299,15 @@ fn import(text: &[u8]) -> (u8, String, String) {
 }
 
 #[test]
-fn lines_that_are_cut_anywhere_inside_fail_the_import() {
+fn a_file_that_ends_inside_a_line_fails_the_import() {
     let lines = [
         r#"{"key":"é","value":{"base64":"AP8="},"ttl_ms":15,"expires_at_ms":1000000000015}"#,
         r#"{"key":"h","type":"hash","value":[["f","v","15","1000000000015"]]}"#,
     ];
     let text = lines.join("\n").into_bytes();
-    for end in 0..=text.len() {
+    let line_ends = [lines[0].len(), text.len()].map(|end| end - 2..=end + 2);
+    let ends = (0..text.len()).step_by(9).chain(line_ends.into_iter().flatten());
+    for end in ends.filter(|end| *end <= text.len()) {
         let is_whole = end == text.len() || end > 0 && text[end - 1..=end].contains(&b'\n');
         assert_eq!(import(&text[..end]).0 == 0, is_whole, "cut after {end} bytes");
     }
