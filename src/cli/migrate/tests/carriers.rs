@@ -266,7 +266,11 @@ fn a_load_that_is_killed_after_any_write_and_repeated_gives_the_same_keys() {
         for (writes, killed) in states.into_iter().enumerate() {
             killed.pass(pause_ms);
             succeed(&killed, &load);
-            let [expected, found] = [&target, &killed].map(|store| contents(store));
+            let [expected, mut found] = [&target, &killed].map(|store| contents(store));
+            // If the large key has expired or shrunk meanwhile, its staging key is left to expire.
+            if expected.iter().all(|(_, words)| words.len() < 256 << 10) {
+                found.retain(|(name, _)| !name.contains("~load-"));
+            }
             let names = |all: &[(String, _)]| Vec::from_iter(all.iter().map(|it| it.0.clone()));
             let case = format!("seed {seed}, {carrier:?}, killed after {writes} writes");
             assert_eq!(names(&found), names(&expected), "{case}: the repetition has other keys");
@@ -275,18 +279,23 @@ fn a_load_that_is_killed_after_any_write_and_repeated_gives_the_same_keys() {
     }
 }
 
-/// The name and the exported lines of each key that is alive.
+/// The name, TTL and words of each key. What is exactly at its deadline does not count: the store
+/// keeps it for that millisecond, but a load, like `PEXPIREAT`, does not.
 fn contents(store: &Store) -> Vec<(String, Vec<u8>)> {
     let records = store.records().into_iter().filter(|record| record.expiry != Expiry::In(0));
-    Vec::from_iter(records.map(|record| {
-        let mut words = format!("{:?}", record.expiry).into_bytes();
-        match &record.content {
-            Content::String(value) => words.extend_from_slice(value),
+    Vec::from_iter(records.filter_map(|record| {
+        let mut words = match &record.content {
+            Content::String(value) => value.to_vec(),
             Content::Collection(all) => {
-                all.rows().for_each(|row| words.append(&mut row.1.concat()))
+                let rows = all.rows().filter(|(_, row)| row.get(2).is_none_or(|ms| **ms != *b"1"));
+                rows.map(|(_, row)| row.concat()).collect::<Vec<_>>().concat()
             }
+        };
+        if words.is_empty() {
+            return None;
         }
-        (format!("{} {:?}", record.database, record.key), words)
+        words.extend(format!("{:?}", record.expiry).bytes());
+        Some((format!("{} {:?}", record.database, record.key), words))
     }))
 }
 
