@@ -17,7 +17,7 @@ use crate::wire::codec;
 
 /// The state that a backup holds, in memory. It answers queries as the leader of a cluster does.
 pub struct Contents {
-    store: Kv,
+    pub(super) store: Kv,
     /// The principal for reads: an administrator, since the file's owner has all its data anyway.
     by: Principal,
 }
@@ -49,19 +49,7 @@ impl Contents {
         &self,
         visit: impl FnMut(Record) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.try_for_each_at(None, visit)
-    }
-
-    /// As [`try_for_each`](Self::try_for_each). If the backup has a clock, its TTLs run on until
-    /// the later Unix time `unix_ms`.
-    pub(super) fn try_for_each_at<E>(
-        &self,
-        unix_ms: Option<u64>,
-        visit: impl FnMut(Record) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let now_ms = self.store.time_at(unix_ms.unwrap_or(0));
-        let state = self.store.snapshot();
-        state.records(now_ms).try_for_each(visit)
+        self.store.snapshot().records(self.store.last().time_ms).try_for_each(visit)
     }
 
     /// A Clerk that reads from the backup. Its writes are refused.
@@ -127,7 +115,7 @@ mod tests {
 
     use super::*;
     use crate::cli::commands::backup::args::RestoreArgs;
-    use crate::cli::commands::backup::restore::{Restore, Visit};
+    use crate::cli::commands::backup::restore::Restore;
     use crate::cli::interrupt::Interrupt;
     use crate::cli::output::Forms;
     use crate::kv::Life;
@@ -148,10 +136,10 @@ mod tests {
         let now_ms = store.last().time_ms + HOUR_MS;
         clerk.txn().put("due", "new").delete("later").commit().unwrap();
 
-        let each = |visit: Visit| store.snapshot().records(now_ms).try_for_each(visit);
         let (args, interrupt) = (RestoreArgs::default(), Interrupt::that_ends());
-        let restored = Restore::new(&clerk, &each, 0, &args, &interrupt).unwrap().copy();
-        let restored = restored.expect("a sound backup is restored");
+        let mut restore = Restore::new(&clerk, &store, 0, &args, &interrupt).unwrap();
+        restore.now_ms = now_ms;
+        let restored = restore.copy().expect("a sound backup is restored");
         assert_eq!(
             restored.json(),
             json!({

@@ -20,7 +20,8 @@ use crate::cli::output::format::progress_bar;
 use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Options, transaction};
 use crate::kv::redis::rdb::Fingerprint;
-use crate::kv::{Condition, Content, Expiry, LeaseId, Life, Record, Revision};
+use crate::kv::{Condition, Content, Expiry, Kv, LeaseId, Life, Revision};
+use crate::machine::StateMachine;
 use crate::plural::counted;
 use crate::resp;
 use crate::wire::client::Status;
@@ -165,13 +166,7 @@ pub(crate) fn run(
     interrupt: &Interrupt,
 ) -> Result<Restored, Failure> {
     let backup = Contents::open(&args.file).map_err(Failure::Input)?;
-    let since_ms = match backup.unix_ms() {
-        Some(saved_ms) if !args.keeps_ttls => Some(saved_ms.max(cluster_time(clerk)?)),
-        _ => None,
-    };
-    let each = |visit: Visit| backup.try_for_each_at(since_ms, visit);
-    let mut restore = Restore::new(clerk, &each, backup.revision(), args, interrupt)?;
-    restore.since_ms = since_ms;
+    let restore = Restore::new(clerk, &backup.store, backup.revision(), args, interrupt)?;
 
     let source = backup.clerk(Options::default());
     let names = if args.is_whole() { libraries::names(&source)? } else { Vec::new() };
@@ -210,14 +205,14 @@ pub(crate) fn run(
     Ok(restored)
 }
 
-pub(super) type Visit<'a> = &'a mut dyn FnMut(Record) -> Result<(), Failure>;
-
 pub(super) struct Restore<'a> {
-    /// Visits the saved keys of all databases, in order.
-    each: &'a dyn Fn(Visit) -> Result<(), Failure>,
+    /// Has the saved keys.
+    store: &'a Kv,
     /// The Unix time from which their TTLs count, so that a question or a long restore prolongs
     /// none. `None`: they count from each key's write.
-    pub since_ms: Option<u64>,
+    since_ms: Option<u64>,
+    /// That moment in the cluster time of `store`.
+    pub now_ms: u64,
     /// The revision at which they were saved.
     revision: Revision,
     clerk: &'a Clerk,
@@ -232,7 +227,7 @@ pub(super) struct Restore<'a> {
 impl<'a> Restore<'a> {
     pub fn new(
         clerk: &'a Clerk,
-        each: &'a dyn Fn(Visit) -> Result<(), Failure>,
+        store: &'a Kv,
         revision: Revision,
         args: &'a RestoreArgs,
         interrupt: &'a Interrupt,
@@ -242,7 +237,12 @@ impl<'a> Restore<'a> {
             leases.extend(clerk.leases()?.iter().map(|lease| lease.id));
         }
         let status = leader_status(clerk)?;
-        Ok(Self { each, since_ms: None, revision, clerk, status, leases, args, interrupt })
+        let since_ms = match store.unix_ms() {
+            Some(saved_ms) if !args.keeps_ttls => Some(saved_ms.max(cluster_time(clerk)?)),
+            _ => None,
+        };
+        let now_ms = store.time_at(since_ms.unwrap_or(0));
+        Ok(Self { store, since_ms, now_ms, revision, clerk, status, leases, args, interrupt })
     }
 
     /// Writes the keys of a [checked](Self::check) plan without libraries.
@@ -372,7 +372,7 @@ impl<'a> Restore<'a> {
     ) -> Result<Restored, Failure> {
         let (start, end) = (&self.args.start, self.args.end.as_ref());
         let mut restored = Restored::default();
-        (self.each)(&mut |record| {
+        self.store.snapshot().records(self.now_ms).try_for_each(|record| {
             let is_outside = record.key < start || end.is_some_and(|end| record.key >= end);
             if is_outside || database.is_some_and(|wanted| wanted != record.database) {
                 return Ok(());

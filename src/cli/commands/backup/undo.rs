@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::args::{RestoreArgs, UndoArgs};
 use super::contents;
 use super::past::Past;
-use super::restore::{Restore, Restored, Visit};
+use super::restore::{Restore, Restored};
 use super::saved_keys::SavedKeys;
 use crate::audit::steps::{Step, Unfinished};
 use crate::cli::confirm;
@@ -271,9 +271,7 @@ pub(crate) fn run(
         is_dry_run: true,
         ..RestoreArgs::default()
     };
-    let each =
-        |visit: Visit| keys.snapshot().records(keys.time_at(UnixMs::now().0)).try_for_each(visit);
-    let restore = Restore::new(clerk, &each, id - 1 + keys.index_offset(), &options, interrupt)?;
+    let restore = Restore::new(clerk, &keys, id - 1 + keys.index_offset(), &options, interrupt)?;
     let plan = restore.check(&[], false)?;
     if plan.leased > 0 && !args.includes_leased {
         note("--leased also restores the keys whose lease still exists");
