@@ -511,6 +511,8 @@ pub struct Resources {
     pub(crate) release: Option<&'static [u8]>,
     /// `None` unless the state machine is the store, at a cluster version that counts outages.
     pub(crate) outage_commands: Option<OutageCommands>,
+    /// By how much the last [end of an outage](OutageCommands::end) has shortened TTLs.
+    pub(crate) last_outage_ms: u64,
     /// Finds the commands that change users, so that a login need not wait for the others. `None`
     /// if logins must wait for all commands.
     pub(crate) user_commands: Option<Decoder>,
@@ -523,12 +525,16 @@ pub struct Resources {
     pub(crate) speculation: Option<speculation::Factory>,
 }
 
+/// This much of an outage is ignored, so that neither an election nor the skew between two leaders'
+/// clocks expires a key early. Changing it needs a new cluster version.
+pub(crate) const OUTAGE_MARGIN_MS: u64 = 1000;
+
 /// The commands by which a leader tells the state machine how long the cluster had none.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutageCommands {
-    /// Replaces [`StateMachine::set_unix_clock`] for the first offset of a term.
+    /// Replaces [`StateMachine::set_unix_clock`] for the first offset of a term, or after a pause.
     pub end: fn(i64) -> Bytes,
-    /// Precedes a client's command that does not wait for that offset.
+    /// Precedes the commands of clients while the logged offset may be too low.
     pub ignore: fn() -> Bytes,
 }
 

@@ -28,12 +28,15 @@ pub(super) struct ClusterTime {
     /// How far cluster time has advanced while lease renewals have been blocked; `None` if they are
     /// not. The cap applies to this sum, because each tick alone would stay below the cap.
     stall: Option<Duration>,
+    /// The time that the last reading has not counted on a leader, outside a reported stall.
+    pub dropped: Duration,
 }
 
 impl ClusterTime {
     /// Resumes from the timestamp of the log's last entry.
     pub fn new(last_entry_ms: u64) -> Self {
-        Self { time: Duration::from_millis(last_entry_ms), clock: Duration::ZERO, stall: None }
+        let time = Duration::from_millis(last_entry_ms);
+        Self { time, clock: Duration::ZERO, stall: None, dropped: Duration::ZERO }
     }
 
     pub fn ms(&self) -> u64 {
@@ -49,6 +52,8 @@ impl ClusterTime {
             self.time += counted;
             self.stall = self.stall.map(|before| before + counted);
         }
+        let may_be_pause = has_led && self.stall.is_none();
+        self.dropped = if may_be_pause { passed.saturating_sub(most) } else { Duration::ZERO };
     }
 
     /// Limits cluster time to advancing one election timeout in total while the node is stalled.

@@ -111,6 +111,12 @@ impl Raft {
         self.common.time.clock_shows(now, has_led, most);
     }
 
+    /// How much of a pause of this leader the last [`clock_shows`](Self::clock_shows) has left out
+    /// of cluster time. A [reported stall](Self::limit_time) is no pause.
+    pub(crate) fn dropped_time(&self) -> Duration {
+        self.common.time.dropped
+    }
+
     /// Gives the current leader one more tick to be heard, or to hear its quorum. This is always
     /// safe, because no decision depends on time. It only delays a failover.
     pub(crate) fn extend_timeout(&mut self) {

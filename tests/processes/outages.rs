@@ -1,9 +1,10 @@
 //! TTLs end on time although the cluster was down, or its keys were in a backup.
 
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use crate::common::processes::{Cluster, text};
+use crate::common::wait_until;
 
 #[test]
 fn an_expired_token_returns_neither_after_a_restart_nor_from_a_backup() {
@@ -27,6 +28,9 @@ fn an_expired_token_returns_neither_after_a_restart_nor_from_a_backup() {
     };
     cluster.restart([1]).unwrap();
     check(&cluster, "after a restart");
+    wait_until("no log line has the outage's length", || {
+        fs::read_to_string(cluster.log(1)).unwrap().contains("an outage of ")
+    });
 
     cluster.redis(1).ask("FLUSHALL");
     let restored = cluster.run(&["-o", "json", "restore", file.to_str().unwrap()]);

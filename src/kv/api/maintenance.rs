@@ -98,8 +98,8 @@ pub enum Maintenance {
         /// Whether the threshold falls or rises.
         lower: bool,
     },
-    /// As [`Clock`](Self::Clock), for the first offset of a term. Its rise is the time without a
-    /// leader, which counts against the TTLs of keys. Needs cluster version 10.
+    /// As [`Clock`](Self::Clock), for the first offset of a term, or after a pause. Its rise is the
+    /// time without a leader, which counts against the TTLs of keys. Needs cluster version 10.
     EndOutage {
         /// Unix time minus cluster time.
         offset_ms: i64,

@@ -4,12 +4,12 @@
 //! renew them meanwhile, but a login token must expire on time. So the deadlines of keys and fields
 //! are in *TTL time*: cluster time plus all outages. An outage then rewrites no key.
 //!
-//! An outage shows as a rise of the [Unix clock](super::clock)'s offset at the start of a term. Any
-//! other rise is a correction of the wall clocks or a stall of the leader, and must delete no key.
+//! An outage shows as a rise of the [Unix clock](super::clock)'s offset at the start of a term, or
+//! after a pause of the leader. Any other rise is a correction of the wall clocks or a stall of the
+//! leader, and must delete no key.
 
-/// This much of a rise is ignored, so that neither an election nor the skew between two leaders'
-/// clocks expires a key early.
-const MARGIN_MS: u64 = 1000;
+use crate::machine::OUTAGE_MARGIN_MS;
+
 /// Keeps TTL time far from overflowing, whatever the wall clocks show.
 const MAX_TOTAL_MS: u64 = 1 << 52;
 
@@ -31,12 +31,12 @@ impl Outages {
         self.ignores_next = false;
     }
 
-    /// Counts the outage that a term's first offset shows. Call before
+    /// Counts the outage that an offset shows. Call before
     /// [`note_offset`](Self::note_offset).
     pub fn count(&mut self, offset_ms: i64) {
         let earlier = self.highest_offset_ms.filter(|highest| *highest < offset_ms);
         if let Some(highest) = earlier.filter(|_| !self.ignores_next) {
-            let outage_ms = offset_ms.abs_diff(highest).saturating_sub(MARGIN_MS);
+            let outage_ms = offset_ms.abs_diff(highest).saturating_sub(OUTAGE_MARGIN_MS);
             self.total_ms = self.total_ms.saturating_add(outage_ms).min(MAX_TOTAL_MS);
         }
     }

@@ -15,6 +15,8 @@ use crate::kv::store::defragment::Cursor;
 pub(super) struct Local {
     /// The log index from which the offset of revisions is known to be the current one.
     pub offset_since: u64,
+    /// By how much the last end of an outage has shortened TTLs, for the operator's log.
+    pub last_outage_ms: u64,
     /// Recent notices, for this node's subscribers and blocked clients.
     pub feed: Feed,
     /// A buffer for the notices of one command.
@@ -42,6 +44,7 @@ impl Default for Local {
     fn default() -> Self {
         Self {
             offset_since: 0,
+            last_outage_ms: 0,
             feed: Feed::default(),
             notices: Vec::new(),
             audited: Vec::new(),

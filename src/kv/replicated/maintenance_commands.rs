@@ -161,6 +161,7 @@ impl Kv {
             Maintenance::EndOutage { offset_ms } => {
                 let mut outages = self.keyspace.outages;
                 outages.count(offset_ms);
+                self.local.last_outage_ms = outages.total_ms - self.keyspace.outages.total_ms;
                 self.keyspace.set_outages(outages);
                 self.set_clock(offset_ms, false)
             }

@@ -519,6 +519,7 @@ impl StateMachine for Kv {
             unix_offset_ms: self.keyspace.clock.offset_ms,
             outage_commands: (self.version >= cluster_version::V10_OUTAGES)
                 .then_some(OUTAGE_COMMANDS),
+            last_outage_ms: self.local.last_outage_ms,
             user_commands: (self.version >= cluster_version::V6_BUDGET)
                 .then_some(Decoder(user_command)),
             // Eviction ranks keys by the reads that the leader sees.

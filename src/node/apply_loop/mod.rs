@@ -40,7 +40,7 @@ use super::replica::defragmentation::Effort;
 use super::replica::output::ReadyFilter;
 use super::runtime::sync::{self, Nudged};
 use super::shared::Shared;
-use crate::machine::StateMachine;
+use crate::machine::{OUTAGE_MARGIN_MS, StateMachine};
 use crate::raft::Write;
 use answers::Answers;
 use state::{Machine, StateCopy};
@@ -269,17 +269,25 @@ fn report<S: StateMachine>(
     let awaits_fork = fork.is_some();
     let next = if has_moved { machine.next_command(fork) } else { None };
 
-    let (snapshot, old_version, version) = shared.update(|replica| {
+    let (snapshot, old_version, version, outage) = shared.update(|replica| {
         let old_version = replica.cluster_version();
         replica.awaits_fork = awaits_fork;
         replica.give_back(unanswered);
         replica.note_apply_time(std::mem::take(&mut machine.apply_time));
         let snapshot = machine.applier.report(&machine.state, next, replica);
-        (snapshot, old_version, replica.cluster_version())
+        (snapshot, old_version, replica.cluster_version(), replica.take_counted_outage())
     });
 
     if old_version != version {
         log::info!("the cluster version is now {version}");
+    }
+    if let Some(counted) = outage {
+        let length = counted + Duration::from_millis(OUTAGE_MARGIN_MS);
+        log::info!(
+            "an outage of {:.1} s has ended; the TTLs of keys and fields are {:.1} s shorter",
+            length.as_secs_f64(),
+            counted.as_secs_f64()
+        );
     }
     if has_moved {
         shared.notify_applied();

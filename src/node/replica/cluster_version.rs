@@ -139,6 +139,18 @@ impl<W> Replica<W> {
         self.cluster_version() < self.cluster_version.newest && !self.knows_cluster_version()
     }
 
+    /// Whether this leader is raising the cluster version, or knows of no member that prevents it.
+    pub(super) fn expects_raise(&self) -> bool {
+        let newest = self.cluster_version.newest;
+        self.awaits_raise_to(newest) && (self.is_raising() || !self.lacking(newest).is_known())
+    }
+
+    /// Whether this leader has proposed a raise that it has not applied yet.
+    fn is_raising(&self) -> bool {
+        let ClusterVersion { raising, in_force, .. } = self.cluster_version;
+        raising.is_some_and(|(id, target)| id.term == self.raft().term() && target > in_force)
+    }
+
     pub(super) fn has_raised_in_term(&self) -> bool {
         self.cluster_version.raising.is_some_and(|(id, _)| id.term == self.raft().term())
     }
@@ -286,11 +298,7 @@ impl<W> Replica<W> {
         let newest = self.cluster_version.newest;
         let in_force = self.cluster_version.in_force;
         let raft = self.raft();
-        let term = raft.term();
-        let raising = self.cluster_version.raising;
-        let is_pending = raising
-            .is_some_and(|(id, cluster_version)| id.term == term && cluster_version > in_force);
-        if in_force >= newest || is_pending || !self.knows_cluster_version() {
+        if in_force >= newest || self.is_raising() || !self.knows_cluster_version() {
             return;
         }
 

@@ -281,6 +281,8 @@ impl<W> Replica<W> {
     /// whether all have entered the log at the index and the time of their evaluation.
     pub(crate) fn finish_round(&mut self, round: &Round, results: Vec<Verdict>) -> bool {
         self.evaluations.reserved_until = None;
+        // After a pause this may log an entry, which must not come between the results.
+        self.ignore_outage();
         let mut last = self.evaluations.base;
         let mut unlogged = results.len();
         // If commands have commuted with the round, only its first result is still valid.

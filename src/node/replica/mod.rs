@@ -231,6 +231,7 @@ impl<W> Replica<W> {
     pub fn clock_shows(&mut self, now: Duration) {
         self.raft.clock_shows(now);
         self.unix_clock.note_uptime(now);
+        self.note_pause(self.raft.dropped_time());
     }
 
     /// How many ticks have passed.

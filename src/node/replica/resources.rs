@@ -6,6 +6,7 @@
 //! also moves the eviction threshold by the members' [headroom](super::headroom).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -166,6 +167,11 @@ impl MemberResources {
 
     pub fn outage_commands(&self) -> Option<OutageCommands> {
         self.own?.outage_commands
+    }
+
+    /// See [`Resources::last_outage_ms`].
+    pub fn last_outage(&self) -> Duration {
+        Duration::from_millis(self.own.map_or(0, |own| own.last_outage_ms))
     }
 
     pub fn allows_follower_reads(&self) -> bool {

@@ -6,8 +6,16 @@
 //! if a quorum is far behind it. One wrong clock therefore has no effect, even the leader's.
 //!
 //! The rise of a term's first offset is the length of the outage before it, by which the store
-//! shortens TTLs. It must not shorten those that were set after the outage. So if a client's
-//! command does not wait for that offset, the outage is [ignored](Replica::ignore_outage).
+//! shortens TTLs. So is the rise after a pause of the leader's process. An outage must not shorten
+//! the TTLs that were set after it, so the next one is [ignored](Replica::ignore_outage) while the
+//! logged offset may be too low:
+//!
+//! - A client's command has not waited for the offset.
+//! - The offset is *in doubt*: the reachable clocks disagree, and it follows the earlier one.
+//!
+//! Every offset ends the ignoring, so an offset in doubt is logged in one step with the command
+//! that resumes it. A crash can still cut the log between the two, so such an offset is logged only
+//! if it advances the clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,8 +23,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Replica;
-use crate::machine::StateMachine;
-use crate::raft::{EntryId, Envelope, Extension, Index, Member, Message, NodeId, RoleName, Term};
+use crate::machine::{OUTAGE_MARGIN_MS, StateMachine};
+use crate::raft::{Envelope, Extension, Index, Member, Message, NodeId, RoleName, Term};
 use crate::wire::replica::gauge;
 
 /// Later times, after the year 4000, are ignored, so that no sum overflows.
@@ -30,6 +38,10 @@ const MAX_DELAY_US: i64 = 100_000;
 /// The clock is corrected within a term once it is this far behind, or this far ahead.
 const MAX_BEHIND_MS: i64 = 20;
 const MAX_AHEAD_MS: i64 = 1000;
+/// The store ignores this much of each outage.
+const MARGIN_MS: i64 = OUTAGE_MARGIN_MS as i64;
+/// An offset is in doubt once the true one may be this much higher, not counting a report's delay.
+const MAX_DOUBT_MS: i64 = MARGIN_MS - MAX_DELAY_US / 1000;
 
 /// A member's Unix time minus this node's uptime, in microseconds. A delay only lowers a reading,
 /// so the highest recent one is the most exact.
@@ -37,6 +49,62 @@ const MAX_AHEAD_MS: i64 = 1000;
 struct Readings {
     current: Option<i64>,
     previous: Option<i64>,
+}
+
+/// The offsets between which the true one lies, if a majority of the voters has the right time.
+#[derive(Clone, Copy)]
+struct Bounds {
+    /// Of the latest time that a quorum has reached.
+    reached: i64,
+    /// Of the earliest time that a quorum has not passed.
+    not_passed: i64,
+}
+
+/// Time that cluster time has missed, and for which the leader has yet to log an offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outage {
+    /// Before this term. Only the wall clocks show its length.
+    Election,
+    /// Of this process, in milliseconds by its monotonic clock.
+    Pause(i64),
+    /// A client's command has followed it, so it must shorten no TTL.
+    Uncounted,
+}
+
+/// What this node has logged about the clock in one term.
+#[derive(Clone, Copy, Debug)]
+struct Leadership {
+    term: Term,
+    outage: Option<Outage>,
+    /// The tick from which this node could log an offset for the last outage.
+    able_since: Option<u64>,
+    /// Whether the term began with the pending fork of a restore or a recovery.
+    began_with_fork: bool,
+    is_in_doubt: bool,
+    /// Whether the last clock command of this term has the next outage ignored.
+    is_ignoring: bool,
+    /// The entry of the last offset, and the clock's offset after it.
+    proposed: Option<(Index, i64)>,
+    /// The entry of the last outage's offset, for which reads wait; 0 for none.
+    outage_end: Index,
+    /// Whether that entry may shorten TTLs, and the operator has not been told yet.
+    is_unreported: bool,
+}
+
+impl Leadership {
+    fn new(term: Term) -> Self {
+        Self {
+            term,
+            outage: Some(Outage::Election),
+            able_since: None,
+            began_with_fork: false,
+            is_in_doubt: false,
+            is_ignoring: false,
+            proposed: None,
+            outage_end: 0,
+            is_unreported: false,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -51,13 +119,7 @@ pub(super) struct UnixClock {
     readings: BTreeMap<NodeId, Readings>,
     /// The term and the uptime of this node's last report.
     reported: Option<(Term, i64)>,
-    /// The term in which this node first could log an offset, and the tick at which it could.
-    able_since: Option<(Term, u64)>,
-    /// The first offset that this node has proposed in a term, and the last.
-    first: EntryId,
-    proposed: EntryId,
-    /// The last term in which a client's command preceded the first offset.
-    ignored: Term,
+    leadership: Option<Leadership>,
 }
 
 impl UnixClock {
@@ -157,57 +219,87 @@ impl<W> Replica<W> {
         (PERIOD_MS / self.raft.tick_ms().max(1)).max(1)
     }
 
-    /// For how many ticks this node has led and been able to log an offset.
+    fn leadership(&self) -> Leadership {
+        let term = self.raft.term();
+        let current = self.unix_clock.leadership.filter(|leadership| leadership.term == term);
+        current.unwrap_or(Leadership::new(term))
+    }
+
+    fn leadership_mut(&mut self) -> &mut Leadership {
+        let current = self.leadership();
+        self.unix_clock.leadership.insert(current)
+    }
+
+    /// For how many ticks this node has led and been able to log an offset for the last outage.
     fn ticks_with_clock(&self) -> Option<u64> {
         if self.own_unix_us().is_none() || self.raft.role() != RoleName::Leader {
             return None;
         }
-        let since = self.unix_clock.able_since;
-        let since =
-            since.filter(|(term, _)| *term == self.raft.term() && !self.awaits_log_for_outage());
-        Some(since.map_or(0, |(_, tick)| self.ticks - tick))
+        let since = self.leadership().able_since.filter(|_| !self.awaits_log_for_outage());
+        Some(since.map_or(0, |tick| self.ticks - tick))
     }
 
-    /// Whether this leader's unapplied entries may raise the cluster to a version that counts
-    /// outages.
+    /// Whether the cluster may be about to reach a version that counts the outage before this term.
     fn awaits_log_for_outage(&self) -> bool {
-        self.resources.outage_commands().is_none() && self.may_have_unapplied_raise()
+        if self.resources.outage_commands().is_some() {
+            return false;
+        }
+        // An offset before the raise would revive the keys that have expired in an old backup.
+        let Leadership { began_with_fork, outage, .. } = self.leadership();
+        self.may_have_unapplied_raise()
+            || began_with_fork && outage == Some(Outage::Election) && self.expects_raise()
+    }
+
+    /// Treats the time that cluster time has just dropped as an outage. Its offset is logged at
+    /// once, so that it precedes the input of whichever thread has woken first.
+    pub(super) fn note_pause(&mut self, dropped: Duration) {
+        let dropped_ms = dropped.as_millis() as i64;
+        if dropped_ms <= MARGIN_MS || self.resources.outage_commands().is_none() {
+            return;
+        }
+        let leadership = self.leadership_mut();
+        leadership.able_since = None;
+        leadership.outage = match leadership.outage {
+            None => Some(Outage::Pause(dropped_ms)),
+            Some(Outage::Pause(earlier_ms)) => Some(Outage::Pause(earlier_ms + dropped_ms)),
+            longer => longer,
+        };
+        self.propose_unix_offset();
     }
 
     /// Call before a client's command enters the log.
     pub(super) fn ignore_outage(&mut self) {
-        let term = self.raft.term();
-        let clock = &mut self.unix_clock;
-        if clock.first.term == term || std::mem::replace(&mut clock.ignored, term) == term {
+        if self.raft.role() != RoleName::Leader {
             return;
         }
-        // This term may end without an offset, and the next would then count the outage.
-        let commands = self.resources.outage_commands();
-        if let Some(commands) = commands.filter(|_| self.resources.unix_offset_ms().is_some()) {
-            self.propose_internal((commands.ignore)());
+        let leadership = self.leadership_mut();
+        leadership.outage = leadership.outage.and(Some(Outage::Uncounted));
+        let is_low = leadership.outage.is_some() || leadership.is_in_doubt;
+
+        // This term may end without a better offset, and the next would then count the rest.
+        if is_low
+            && !leadership.is_ignoring
+            && self.logged_offset().is_some()
+            && let Some(commands) = self.resources.outage_commands()
+        {
+            let is_logged = self.propose_internal((commands.ignore)()).is_some();
+            self.leadership_mut().is_ignoring = is_logged;
         }
     }
 
-    /// Whether reads must wait for this term's first offset, which may expire keys, if the entries
+    /// Whether reads must wait for the offset of an outage, which may expire keys, if the entries
     /// up to `readable` precede them.
     pub(super) fn reads_await_unix_offset(&self, readable: Index) -> bool {
         let may_have_clock =
             self.resources.unix_offset_ms().is_some() || !self.knows_cluster_version();
-        readable < self.unix_offset_index() || may_have_clock && self.awaits_unix_offset()
+        readable < self.leadership().outage_end || may_have_clock && self.awaits_unix_offset()
     }
 
-    /// Whether commands must wait for the first offset of this term. After an election timeout they
-    /// go on with the old one, which is too low at worst.
+    /// Whether commands must wait for the offset of an outage. After an election timeout they go on
+    /// with the old one, which is too low at worst.
     pub(super) fn awaits_unix_offset(&self) -> bool {
         let is_early = |ticks| ticks < u64::from(self.raft.election_ticks());
-        self.unix_clock.first.term != self.raft.term()
-            && self.ticks_with_clock().is_some_and(is_early)
-    }
-
-    /// The index of the first offset of this term; 0 if there is none yet.
-    fn unix_offset_index(&self) -> Index {
-        let first = self.unix_clock.first;
-        if first.term == self.raft.term() { first.index } else { 0 }
+        self.leadership().outage.is_some() && self.ticks_with_clock().is_some_and(is_early)
     }
 
     /// The latest time that a quorum has reached, in microseconds; `None` without their reports.
@@ -218,63 +310,142 @@ impl<W> Replica<W> {
         (time > 0).then(|| self.own_unix_us().filter(is_near).unwrap_or(time))
     }
 
-    /// The offset to log now, and whether it may set the clock back.
-    fn wanted_offset(&self, ticks: u64) -> Option<(i64, bool)> {
+    fn bounds(&self) -> Option<Bounds> {
         let offset_of = |unix_us: u64| (unix_us / 1000) as i64 - self.raft.time_ms() as i64;
-        let clock = &self.unix_clock;
-        let reached = offset_of(self.quorum_unix_us()?);
-        if clock.first.term != self.raft.term() {
-            return Some((reached, false));
+        let members = &self.raft.configuration().configuration;
+        // A voter without a report may have any time.
+        let inverted = |member: &Member| self.unix_clock.time_of(member.id).map_or(0, |time| !time);
+        Some(Bounds {
+            reached: offset_of(self.quorum_unix_us()?),
+            not_passed: offset_of(!members.quorum_value(inverted)),
+        })
+    }
+
+    /// The offset after this leader's last proposal, until that is applied.
+    fn unapplied_offset(&self) -> Option<i64> {
+        let (index, offset_ms) = self.leadership().proposed?;
+        (index > self.raft.applied_index()).then_some(offset_ms)
+    }
+
+    fn logged_offset(&self) -> Option<i64> {
+        self.unapplied_offset().or(self.resources.unix_offset_ms())
+    }
+
+    /// The offset to log now, and whether it may set the clock back.
+    fn wanted_offset(&self, bounds: Bounds, ticks: u64) -> Option<(i64, bool)> {
+        let Bounds { reached, not_passed } = bounds;
+        let leadership = self.leadership();
+        match leadership.outage {
+            Some(Outage::Election | Outage::Uncounted) => return Some((reached, false)),
+            // The wall clocks may have been set during the pause, which must not count.
+            Some(Outage::Pause(ms)) => {
+                return Some((reached.min(self.logged_offset()?.saturating_add(ms)), false));
+            }
+            None if self.unapplied_offset().is_some() => return None,
+            None => {}
         }
 
-        let is_applied = self.raft.applied_index() >= clock.proposed.index;
-        let logged = self.resources.unix_offset_ms()?;
-        if !is_applied {
-            return None;
-        }
+        let logged = self.logged_offset()?;
         if reached > logged.saturating_add(MAX_BEHIND_MS) {
             return Some((reached, false));
         }
+        // Without an offset after the doubt, the next outage would be ignored.
+        if leadership.is_ignoring && !self.is_in_doubt(bounds, logged) {
+            return Some((reached, false));
+        }
 
-        // The earliest time that a quorum has not passed. The first reports may all be delayed.
-        let members = &self.raft.configuration().configuration;
-        let inverted = |member: &Member| clock.time_of(member.id).map_or(0, |time| !time);
-        let not_passed = offset_of(!members.quorum_value(inverted));
+        // The first reports may all be delayed.
         let is_ahead = not_passed < logged.saturating_sub(MAX_AHEAD_MS);
         (is_ahead && ticks >= self.period_ticks()).then_some((not_passed, true))
     }
 
-    fn offset_command(&self, offset_ms: i64, may_go_back: bool) -> Option<Bytes> {
-        let clock = &self.unix_clock;
-        let term = self.raft.term();
-        // An outage before the raise happened under the rules of the lower version.
-        let ends_outage =
-            clock.first.term != term && clock.ignored != term && !self.has_raised_in_term();
-        match self.resources.outage_commands().filter(|_| ends_outage) {
-            Some(commands) => Some((commands.end)(offset_ms)),
-            None => clock.command?(offset_ms, may_go_back),
-        }
+    /// Whether a later term might take the error of this offset for an outage.
+    fn is_in_doubt(&self, bounds: Bounds, offset_ms: i64) -> bool {
+        self.resources.outage_commands().is_some()
+            && bounds.not_passed > offset_ms.saturating_add(MAX_DOUBT_MS)
     }
 
-    /// Logs an offset if one is due.
+    /// Logs an offset if one is due, and has the next outage ignored while the offset is in doubt.
     pub(super) fn propose_unix_offset(&mut self) {
+        // Until the log is applied, a fork that is long past may seem to be pending.
+        if self.is_forking() && self.knows_cluster_version() {
+            self.leadership_mut().began_with_fork = true;
+        }
         let Some(ticks) = self.ticks_with_clock() else {
             return;
         };
-        self.unix_clock.able_since = Some((self.raft.term(), self.ticks - ticks));
-        if !self.awaits_lineage()
-            && !self.awaits_log_for_outage()
-            && !self.evaluations.is_reserved()
-            && let Some((offset_ms, may_go_back)) = self.wanted_offset(ticks)
-            && let Some(command) = self.offset_command(offset_ms, may_go_back)
-            && let Some(id) = self.propose_internal(command)
-        {
-            self.unix_clock.proposed = id;
-            if self.unix_clock.first.term != id.term {
-                self.unix_clock.first = id;
-                self.release_held();
-            }
+        self.leadership_mut().able_since = Some(self.ticks - ticks);
+
+        // An evaluation from before a pause has seen expired keys, and is better repeated.
+        let outage = self.leadership().outage;
+        let is_reserved =
+            self.evaluations.is_reserved() && !matches!(outage, Some(Outage::Pause(_)));
+        if self.awaits_lineage() || self.awaits_log_for_outage() || is_reserved {
+            return;
         }
+        let Some(bounds) = self.bounds() else {
+            return;
+        };
+
+        let logged = self.logged_offset();
+        let wanted = self.wanted_offset(bounds, ticks);
+        let highest = logged.max(wanted.map(|(offset_ms, _)| offset_ms));
+        let is_in_doubt = highest.is_some_and(|highest| self.is_in_doubt(bounds, highest));
+        // The report of a further voter may end the doubt, and then the whole outage counts.
+        if is_in_doubt && outage == Some(Outage::Election) && self.awaits_unix_offset() {
+            return;
+        }
+
+        if let Some((offset_ms, may_go_back)) = wanted.filter(|_| !is_in_doubt || highest > logged)
+            && self.log_offset(offset_ms, may_go_back).is_none()
+        {
+            return;
+        }
+        let leadership = self.leadership_mut();
+        leadership.outage = None;
+        leadership.is_in_doubt = is_in_doubt;
+        self.ignore_outage();
+        if outage.is_some() {
+            self.release_held();
+        }
+    }
+
+    /// Returns `None` if the log does not take the entry.
+    fn log_offset(&mut self, offset_ms: i64, may_go_back: bool) -> Option<Index> {
+        let Leadership { outage, began_with_fork, .. } = self.leadership();
+        let counts = match outage {
+            // An outage before the raise happened under the rules of the lower version. A backup
+            // has aged under any version.
+            Some(Outage::Election) => began_with_fork || !self.has_raised_in_term(),
+            Some(Outage::Pause(_)) => true,
+            Some(Outage::Uncounted) | None => false,
+        };
+        let commands = self.resources.outage_commands().filter(|_| counts);
+        let command = match commands {
+            Some(commands) => (commands.end)(offset_ms),
+            None => self.unix_clock.command?(offset_ms, may_go_back)?,
+        };
+
+        let floor = self.logged_offset().filter(|_| !may_go_back).unwrap_or(offset_ms);
+        let index = self.propose_internal(command)?.index;
+        let leadership = self.leadership_mut();
+        leadership.proposed = Some((index, offset_ms.max(floor)));
+        leadership.is_ignoring = false;
+        if outage.is_some() {
+            leadership.outage_end = index;
+            leadership.is_unreported = commands.is_some();
+        }
+        Some(index)
+    }
+
+    /// By how much the outage that this leader has logged has shortened TTLs, once it is applied.
+    pub(crate) fn take_counted_outage(&mut self) -> Option<Duration> {
+        let Leadership { is_unreported, outage_end, .. } = self.leadership();
+        if !is_unreported || self.raft.applied_index() < outage_end {
+            return None;
+        }
+        self.leadership_mut().is_unreported = false;
+        Some(self.resources.last_outage()).filter(|counted| !counted.is_zero())
     }
 
     /// At the leader, the largest distance of a clock from the majority's, and its member.
@@ -287,3 +458,6 @@ impl<W> Replica<W> {
         [(gauge::CLOCK_SKEW_MS, skew_ms), (gauge::CLOCK_SKEW_NODE, id)]
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -133,3 +133,23 @@ fn each_period_in_which_renewals_wait_counts_for_no_more_than_an_election_timeou
         assert_eq!(cluster.node(leader).time_ms() - begun, counted * TICK_MS);
     }
 }
+
+#[test]
+fn only_a_leader_outside_a_stall_reports_the_time_that_it_drops() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.elect();
+    let timeout = TICK * cluster.node(leader).election_ticks();
+    let mut now = cluster.clock;
+    let mut dropped = |id, passed, is_stalled| {
+        let node = cluster.node(id);
+        now += passed;
+        node.limit_time(is_stalled);
+        node.clock_shows(now);
+        node.dropped_time()
+    };
+
+    assert_eq!(dropped(leader, 3 * timeout, false), 2 * timeout);
+    assert_eq!(dropped(leader, timeout, false), Duration::ZERO);
+    assert_eq!(dropped(leader, 3 * timeout, true), Duration::ZERO);
+    assert_eq!(dropped(leader % 3 + 1, 3 * timeout, false), Duration::ZERO);
+}

@@ -2,18 +2,18 @@
 //! and clients translate those.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raftkv::client::{Answered, CallError, Clerk, Login, Options, Stop, Tcp, Transport};
 use raftkv::kv::{Kv, Limits};
 use raftkv::node::{Config, Handle};
 use raftkv::raft::{Configuration, Index, NodeId};
-use raftkv::storage::restore;
-use raftkv::testkit::free_addresses;
-use raftkv::testkit::server;
+use raftkv::storage::{Disk, SimDisk, restore};
+use raftkv::testkit::{HookedDisk, free_addresses, server};
 use raftkv::wire::client::Ask;
 
 use crate::common::PATIENCE;
@@ -42,27 +42,47 @@ impl Cluster {
     pub fn of_fixture(directory: &Path, running: &[NodeId]) -> Self {
         let addresses = free_addresses(5).unwrap();
         let addresses = addresses.iter().map(ToString::to_string);
-        Self::start(directory, running, (1..).zip(addresses).collect())
+        Self::start(directory, running, (1..).zip(addresses).collect(), None)
     }
 
+    /// The node's clock is before the recording, so that no TTL has run on in the backup.
     pub fn of_backup(file: &Path, directory: &Path) -> Self {
+        Self::of_backup_at(file, directory, 1_700_000_000_000)
+    }
+
+    /// Restores a backup on a node whose wall clock starts at this time.
+    pub fn of_backup_at(file: &Path, directory: &Path, unix_ms: u64) -> Self {
         let members = [(1, free_addresses(1).unwrap()[0].to_string())];
         let founding = Configuration::founding(members.clone());
         restore(file, &directory.join("1"), CLUSTER, 1, founding).unwrap();
-        Self::start(directory, &[1], members.into())
+
+        let disk = SimDisk::new(1);
+        for file in fs::read_dir(directory.join("1")).unwrap().map(Result::unwrap) {
+            disk.set_contents(file.file_name().to_str().unwrap(), &fs::read(file.path()).unwrap());
+        }
+        let started = Instant::now();
+        let clock = move || unix_ms + started.elapsed().as_millis() as u64;
+        let disk = Arc::new(HookedDisk::with_clock(disk, clock));
+        Self::start(directory, &[1], members.into(), Some(disk))
     }
 
     pub fn of_one_node(directory: &Path) -> Self {
         let members = [(1, free_addresses(1).unwrap()[0].to_string())];
-        Self::start(directory, &[1], members.into())
+        Self::start(directory, &[1], members.into(), None)
     }
 
     pub fn first_address(&self) -> SocketAddr {
         self.listening[&1].parse().unwrap()
     }
 
-    /// Returns once every node has the newest cluster version that these members can reach.
-    fn start(directory: &Path, ids: &[NodeId], listening: BTreeMap<NodeId, String>) -> Self {
+    /// Returns once every node has the newest cluster version that these members can reach. A
+    /// `disk` replaces the data directory of a sole node.
+    fn start(
+        directory: &Path,
+        ids: &[NodeId],
+        listening: BTreeMap<NodeId, String>,
+        disk: Option<Arc<dyn Disk>>,
+    ) -> Self {
         let store = || Kv::new(Limits::default());
         let start = |id: &NodeId| {
             let mut config = Config::new(*id, Vec::new(), directory.join(id.to_string()));
@@ -73,7 +93,11 @@ impl Cluster {
             }
             config.reach = listening.clone();
             config.listen = config.reach.remove(id);
-            server::start(config, store()).unwrap_or_else(|error| panic!("node {id}: {error}"))
+            let started = match disk.clone() {
+                Some(disk) => server::start_with(config, store(), |_| Ok(disk)),
+                None => server::start(config, store()),
+            };
+            started.unwrap_or_else(|error| panic!("node {id}: {error}"))
         };
         let nodes: Vec<_> = ids.iter().map(start).collect();
         for node in &nodes {

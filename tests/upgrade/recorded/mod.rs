@@ -231,6 +231,18 @@ fn backups_of_0_7_0_become_clusters() {
     assert_restores([("0.7.0/open", 10, None), ("0.7.0/users", 10, Some("root"))]);
 }
 
+#[test]
+fn ttls_have_run_on_in_a_backup_of_an_old_release_and_leases_have_not() {
+    const YEAR_2100_MS: u64 = 4_102_444_800_000;
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("backup");
+    unpack(&fixture("0.7.0/open/backup.lz4"), &file);
+    let cluster = Cluster::of_backup_at(&file, directory.path(), YEAR_2100_MS);
+    let clerk = cluster.clerk(None);
+    assert_eq!(clerk.get("snapshot/ttl").unwrap(), None);
+    assert_eq!(clerk.get("snapshot/leased").unwrap().unwrap(), "held");
+}
+
 fn assert_restores(backups: [(&str, u32, Option<&str>); 2]) {
     for (name, state_version, admin) in backups {
         let directory = TempDir::new().unwrap();
