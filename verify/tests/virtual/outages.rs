@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftkv::kv::{Life, Op, Reply, Step, Transaction};
+use raftkv::testkit::resp::Resp;
 use raftkv_verify::course::Procedures;
 use raftkv_verify::sim::lab::{Every, Lab, Setup, T};
 use raftkv_verify::sim::{Action, Trace};
@@ -24,15 +25,32 @@ struct Token {
     is_gone: bool,
 }
 
+impl Token {
+    /// Checks a read that found this TTL, or nothing.
+    fn check(&mut self, called: u64, replied: u64, left_ms: Option<u64>) {
+        let key = &self.key;
+        let early_ms = self.valid_until.saturating_sub(replied + left_ms.unwrap_or(0));
+        assert!(early_ms == 0, "{key:?} expires early by {early_ms} ms at {replied} ms");
+        if let Some(left_ms) = left_ms {
+            assert!(!self.is_gone, "{key:?} comes back");
+            let late_ms = (called + left_ms).saturating_sub(self.gone_from);
+            assert!(late_ms == 0, "{key:?} outlives its TTL by {late_ms} ms at {called} ms");
+        }
+        self.is_gone = left_ms.is_none();
+    }
+}
+
 struct Run {
     lab: Lab,
     tokens: Vec<Token>,
+    /// The fields of the hash `fields`.
+    fields: Vec<Token>,
 }
 
 impl Run {
-    fn new(seed: u64) -> Self {
-        let lab = Lab::with_wall_clocks(Setup { seed, servers: 3, clients: 1, trace: Trace::Off });
-        Self { lab, tokens: Vec::new() }
+    fn new(seed: u64, servers: usize) -> Self {
+        let lab = Lab::with_wall_clocks(Setup { seed, servers, clients: 1, trace: Trace::Off });
+        Self { lab, tokens: Vec::new(), fields: Vec::new() }
     }
 
     fn now_ms(&self) -> u64 {
@@ -63,8 +81,34 @@ impl Run {
         self.tokens.push(Token { key, valid_until, gone_from, is_gone: false });
     }
 
+    fn add_field(&mut self, ttl_ms: u64) {
+        let name = format!("field{}", self.fields.len());
+        let valid_until = self.now_ms() + ttl_ms - MAX_EARLY_MS;
+        let words = ["HSETEX", "fields", "PX", &ttl_ms.to_string(), "FIELDS", "1", &name, "valid"];
+        assert_eq!(self.lab.redis(&words), Resp::Int(1));
+        let gone_from = self.now_ms() + ttl_ms + MAX_EARLY_MS;
+        self.fields.push(Token { key: name.into(), valid_until, gone_from, is_gone: false });
+    }
+
     fn allow_lateness(&mut self, ms: u64) {
-        self.tokens.iter_mut().for_each(|token| token.gone_from += ms);
+        self.tokens.iter_mut().chain(&mut self.fields).for_each(|token| token.gone_from += ms);
+    }
+
+    /// As [`check_tokens`](Self::check_tokens), by the TTL that each field has left. That shows a
+    /// wrong deadline long before it is reached.
+    fn check_fields(&mut self) {
+        for place in 0..self.fields.len() {
+            if self.fields[place].is_gone && place + 4 < self.fields.len() {
+                continue;
+            }
+            let called = self.now_ms();
+            let reply =
+                self.lab.redis(&["HPTTL", "fields", "FIELDS", "1", &format!("field{place}")]);
+            let Resp::Array(replies) = &reply else { panic!("{reply:?}") };
+            let [Resp::Int(left_ms @ (-2 | 0..))] = replies[..] else { panic!("{reply:?}") };
+            let replied = self.now_ms();
+            self.fields[place].check(called, replied, u64::try_from(left_ms).ok());
+        }
     }
 
     /// Checks that no key expires early, comes back or outlives its TTL. Only the newest keys are
@@ -76,15 +120,9 @@ impl Run {
                 self.call(Action::Get(self.tokens[place].key.clone())) == Reply::Value(None);
             let replied = self.now_ms();
             let token = &mut self.tokens[place];
-            assert!(!is_gone || replied >= token.valid_until, "{:?} expires early", token.key);
-            assert!(is_gone || !token.is_gone, "{:?} comes back", token.key);
-            assert!(
-                is_gone || called <= token.gone_from,
-                "{:?} outlives its TTL by {} ms at {called} ms",
-                token.key,
-                called - token.gone_from
-            );
-            token.is_gone = is_gone;
+            // A get shows no TTL, so assume the least that is right.
+            let left_ms = (!is_gone).then(|| token.valid_until.saturating_sub(replied));
+            token.check(called, replied, left_ms);
         }
     }
 
@@ -106,7 +144,7 @@ impl Run {
 }
 
 fn run(seed: u64) -> usize {
-    let mut run = Run::new(seed);
+    let mut run = Run::new(seed, SERVERS.len());
     if seed.is_multiple_of(2) {
         run.lab.snapshot(Every::Entries(12));
     }
@@ -141,7 +179,7 @@ fn run(seed: u64) -> usize {
         run.check_tokens();
     }
 
-    // Last, because no outage counts until the true time has reached that of the jump.
+    // Last, because later outages are not counted until they add up to the jump.
     run.add_token(30_000);
     run.jump(HOUR_MS);
     run.lab.check_states_equal_replay();
@@ -153,11 +191,142 @@ fn ttls_end_on_time_through_outages_and_wrong_clocks() {
     assert!(crate::seeds::all().map(run).sum::<usize>() > 0);
 }
 
+/// A cluster in which one server's wall clock is wrong, by an error that changes.
+struct WrongClock {
+    run: Run,
+    wrong: usize,
+    error_ms: i64,
+}
+
+impl WrongClock {
+    /// Whether a quorum of the servers is up and has the right time.
+    fn knows_time(&self) -> bool {
+        let lab = &self.run.lab;
+        let right = (0..lab.servers()).filter(|server| *server != self.wrong && lab.is_up(*server));
+        right.count() > lab.servers() / 2
+    }
+
+    fn set_error(&mut self) {
+        let lab = &mut self.run.lab;
+        let small_ms = lab.below(5000) as i64;
+        let error_ms = [-HOUR_MS, -HOUR_MS, -small_ms, -small_ms, 0, small_ms, HOUR_MS];
+        let error_ms = error_ms[lab.below(error_ms.len() as u64) as usize];
+        println!("server {} is {error_ms} ms ahead", self.wrong);
+        lab.set_wall_clock(self.wrong, error_ms);
+        self.error_ms = error_ms;
+    }
+
+    /// Starts the servers that are down, or only enough for a quorum with the wrong clock.
+    fn start(&mut self, is_bare: bool) {
+        let lab = &mut self.run.lab;
+        let servers = lab.servers();
+        let count = if is_bare { servers / 2 + 1 } else { servers };
+        for server in (self.wrong..self.wrong + count).map(|server| server % servers) {
+            if !lab.is_up(server) {
+                lab.start(server);
+            }
+        }
+    }
+
+    fn disturb(&mut self) {
+        let servers = 0..self.run.lab.servers();
+        let time = Duration::from_millis(1500 + self.run.lab.below(4000));
+        let fault = self.run.lab.below(8);
+        println!("{} ms: fault {fault} for {time:?}", self.run.now_ms());
+        match fault {
+            0 => self.set_error(),
+            1 => self.start(false),
+            2 => {
+                servers.for_each(|server| self.run.lab.pause(server, time));
+                self.run.wait(time);
+            }
+            3 => {
+                // The operator restarts the server, perhaps with a better clock.
+                self.run.lab.crash(self.wrong);
+                self.run.wait(T);
+                self.set_error();
+                self.run.lab.start(self.wrong);
+            }
+            _ => {
+                servers.for_each(|server| self.run.lab.crash(server));
+                self.run.wait(time);
+                self.set_error();
+                self.start(fault < 6);
+            }
+        }
+    }
+
+    fn round(&mut self) {
+        let ttl_ms = 1000 + self.run.lab.below(6000);
+        self.run.add_token(ttl_ms);
+        self.run.add_field(ttl_ms);
+        self.run.add_field(100_000);
+
+        let (began_ms, knew_time) = (self.run.now_ms(), self.knows_time());
+        self.disturb();
+        self.run.allow_lateness(LATE_PER_FAULT_MS);
+        if (-1000..0).contains(&self.error_ms) {
+            // A leader follows a clock that is only a little behind without waiting for others.
+            self.run.allow_lateness(self.error_ms.unsigned_abs());
+        }
+        if !(knew_time && self.knows_time()) {
+            // Nothing tells which clock is wrong, so the time without a leader may be lost.
+            self.run.call(Action::Get("ready".into()));
+            self.run.allow_lateness(self.run.now_ms() - began_ms);
+        }
+        self.run.check_tokens();
+        // The leader compares the clocks of all servers that are up, and stays.
+        self.run.wait(T);
+        self.run.check_fields();
+    }
+}
+
+#[test]
+fn one_wrong_clock_expires_nothing_early_and_revives_nothing_beside_a_right_quorum() {
+    for seed in crate::seeds::all() {
+        for servers in [3, 5] {
+            println!("seed {seed}, {servers} servers");
+            let mut run = Run::new(seed, servers);
+            if seed.is_multiple_of(2) {
+                run.lab.snapshot(Every::Entries(40));
+            }
+            let wrong = run.lab.below(servers as u64) as usize;
+            let mut cluster = WrongClock { run, wrong, error_ms: 0 };
+            (0..8).for_each(|_| cluster.round());
+            cluster.start(false);
+            cluster.run.wait(T);
+            cluster.run.lab.check_states_equal_replay();
+        }
+    }
+}
+
+#[test]
+fn a_pause_of_all_servers_counts_against_ttls_and_a_step_of_their_clocks_does_not() {
+    for seed in crate::seeds::all() {
+        for servers in [1, 3] {
+            let mut run = Run::new(seed, servers);
+            for error_ms in [0, HOUR_MS] {
+                run.add_token(2000);
+                run.add_field(100_000);
+                for server in 0..servers {
+                    run.lab.pause(server, 5 * T);
+                    run.lab.set_wall_clock(server, error_ms);
+                }
+                run.wait(5 * T - T / 100);
+                run.allow_lateness(LATE_PER_FAULT_MS);
+                // This read already waits when the servers wake.
+                run.check_tokens();
+                run.check_fields();
+            }
+        }
+    }
+}
+
 /// A command that is submitted at the leader itself does not wait for the term's first offset.
 #[test]
 fn a_key_that_is_written_before_the_first_offset_keeps_its_ttl() {
     for (seed, ends_term) in crate::seeds::all().zip([true, false].into_iter().cycle()) {
-        let mut run = Run::new(seed);
+        let mut run = Run::new(seed, SERVERS.len());
         let leader = run.lab.check_one_leader();
         let open = run.lab.submit(leader, raftkv::kv::Command::OpenSession.to_bytes()).unwrap();
         run.lab.snapshot(Every::Entries(1));

@@ -3,11 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use raftkv::kv::Kv;
+use bytes::Bytes;
+use raftkv::kv::{Command, Kv, Reply};
 use raftkv::machine::{At, StateMachine};
-use raftkv::raft::Payload;
+use raftkv::raft::{Payload, Raft, RoleName};
+use raftkv::testkit::RedisRequest;
+use raftkv::testkit::resp::Resp;
 
-use super::{Lab, Setup, T};
+use super::{Ended, Lab, Setup, T};
 use crate::sim::node::clock;
 use crate::sim::world::plan::{Plan, max_version};
 
@@ -37,6 +40,34 @@ impl Lab {
     pub fn set_wall_clock(&mut self, server: usize, error_ms: i64) {
         let clock = self.world.nodes[server].wall_clock_error_ms.as_ref();
         clock.expect("the lab has wall clocks").store(error_ms, Ordering::Relaxed);
+    }
+
+    /// Executes a Redis command in database 0 through the log, at the leader itself. Unlike a
+    /// client's, it waits for no offset and is not retried, so the cluster must have a leader.
+    pub fn redis(&mut self, words: &[&str]) -> Resp {
+        let session = match self.numbering.session {
+            Some(session) => session,
+            None => match self.execute_at_leader(Command::OpenSession.to_bytes()) {
+                Reply::Opened(session) => *self.numbering.session.insert(session),
+                other => panic!("no session: {other:?}"),
+            },
+        };
+        self.numbering.last_seq += 1;
+        let request = RedisRequest::new(0, words).expect("the store knows the command");
+        let reply = self.execute_at_leader(request.command(session, self.numbering.last_seq));
+        let encoded = RedisRequest::reply(&reply).unwrap_or_else(|| panic!("{words:?}: {reply:?}"));
+        Resp::read(&mut &encoded[..]).expect("a valid reply")
+    }
+
+    fn execute_at_leader(&mut self, command: Bytes) -> Reply {
+        let led_term = |raft: &Raft| (raft.role() == RoleName::Leader).then(|| raft.term());
+        let leader = (0..self.servers()).max_by_key(|it| self.with_raft(*it, led_term).flatten());
+        let ticket = leader.and_then(|it| self.submit(it, command)).expect("a leader").ticket;
+        self.run_until(T, |lab| lab.ended(ticket).is_some());
+        match self.ended(ticket) {
+            Some(Ended::Reply(reply)) => reply.clone(),
+            other => panic!("the leader does not execute a command: {other:?}"),
+        }
     }
 
     /// Checks that each server, whatever snapshots it has started from, has the state that the
