@@ -39,8 +39,8 @@ pub struct Options {
     /// [`Error::Incomplete`]. [`recover`] still refuses a damaged log: restore a backup of it.
     /// A diverged directory is always refused.
     pub allows_incomplete: bool,
-    /// The node's [`Config::tls`], with which [`recover`] asks the other members. Without it, they
-    /// may not answer, and then count as lost.
+    /// The node's [`Config::tls`], with which [`recover`] asks the other members. Without it, one
+    /// that runs may refuse to answer, which prevents the recovery.
     pub tls: Option<Arc<Credentials>>,
     /// The node's [`Config::reach`].
     pub reach: BTreeMap<NodeId, String>,

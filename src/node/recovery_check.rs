@@ -2,6 +2,8 @@
 //!
 //! A directory cannot tell a lost majority from one that still serves. The members can, as far as
 //! they answer. They are asked as a node would ask them, which needs no login.
+//!
+//! Only a member that has given no answer at all may count as lost. A refusal shows that it runs.
 
 use std::fmt::{self, Display};
 use std::io::{self, Read, Write};
@@ -51,7 +53,7 @@ pub(crate) enum State {
     Foreign,
     Empty,
     Silent(String),
-    /// It runs, but tells neither its status nor whether it is ready.
+    /// It runs, but does not tell its status, so its log may be newer.
     Closed(String),
 }
 
@@ -79,8 +81,9 @@ impl Survey {
             return Self::default();
         }
         let begun = Instant::now();
+        let mut survey = Self::default();
         loop {
-            let survey = Self::from_answers(subject, ask_all(subject, options));
+            survey = Self::from_answers(subject, ask_all(subject, options)).after(&survey);
             if survey.serving(|_| true).is_none() || begun.elapsed() >= SETTLING {
                 return survey;
             }
@@ -108,6 +111,18 @@ impl Survey {
         Self { reports, quorum: is_quorum.then_some(voters) }
     }
 
+    /// Keeps a member that has answered in the `earlier` round from counting as lost.
+    fn after(mut self, earlier: &Self) -> Self {
+        for (report, earlier) in self.reports.iter_mut().zip(&earlier.reports) {
+            if let State::Silent(why) = &report.state
+                && !matches!(earlier.state, State::Silent(_))
+            {
+                report.state = State::Closed(format!("it answered a moment ago, but now: {why}"));
+            }
+        }
+        self
+    }
+
     fn serving(&self, counts: impl Fn(bool) -> bool) -> Option<&Report> {
         let mut all = self.reports.iter();
         all.find(
@@ -129,12 +144,15 @@ impl Survey {
                  go back to an earlier point, stop all nodes first"
             ));
         }
-        if let Some(Report { id, .. }) =
-            self.reports.iter().find(|report| matches!(report.state, State::Closed(_)))
-        {
+        let closed = self.reports.iter().find_map(|report| match &report.state {
+            State::Closed(why) => Some((report, why)),
+            _ => None,
+        });
+        if let Some((Report { id, address, .. }, why)) = closed {
             return Some(format!(
-                "node {id} runs, and does not say whether it serves. Give this node's certificate \
-                 or cluster secret, as with --config"
+                "node {id} at {address} runs, and may have a newer log, but does not tell ({why}). \
+                 Give this node's certificate or cluster secret, as with --config. If that does \
+                 not help, stop that node, and compare the logs with kvnode inspect"
             ));
         }
         // Logs compare as in an election, by term and then by index. The advice names the newest
@@ -173,7 +191,7 @@ impl Display for Survey {
                 State::Older(last) => ("older", log(last) + ", and adds nothing"),
                 State::Foreign => ("empty", "its data is that of another cluster".into()),
                 State::Empty => ("empty", "it has no data".into()),
-                State::Closed(why) => ("running", format!("it may be serving ({why})")),
+                State::Closed(why) => ("running", format!("it may have a newer log ({why})")),
                 State::Silent(why) => ("silent", format!("it may have a newer log ({why})")),
             };
             writeln!(f, "{word:<10} node {id} at {address}: {detail}")
@@ -229,16 +247,17 @@ fn ask_all<'a>(
 
 /// A node's status, or else what can be told without it.
 fn ask(cluster: &str, own: &str, address: &str, options: &Options) -> Result<Status, State> {
-    let why = match ask_as_node(cluster, own, address, &Ask::Status, options) {
+    let (why, has_answered) = match ask_as_node(cluster, own, address, &Ask::Status, options) {
         Ok(Answer::Status(status)) => return Ok(*status),
-        Ok(_) => "it tells its status only with the nodes' credentials".into(),
-        Err(why) => why,
+        Ok(_) => ("it tells its status only with the nodes' credentials".into(), true),
+        Err(why) => (why, false),
     };
     // A node that refuses the credentials still says whether it serves.
     Err(match readiness(address) {
         Some(true) => State::Serving { is_foreign: false },
-        None if is_node(cluster, address, TIMEOUT) => State::Closed(why),
-        _ => State::Silent(why),
+        Some(false) => State::Closed(why),
+        None if has_answered || is_node(cluster, address, TIMEOUT) => State::Closed(why),
+        None => State::Silent(why),
     })
 }
 
@@ -285,4 +304,24 @@ fn readiness(address: &str) -> Option<bool> {
     let socket = connect().ok()?;
     let secured = || probe(tls::unverified::over(connect()?, address)?, address);
     probe(socket, address).ok().flatten().or_else(|| secured().ok().flatten())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn survey(state: State) -> Survey {
+        let report = Report { id: 2, address: "b:1".into(), state, can_vote: false };
+        Survey { reports: vec![report], quorum: None }
+    }
+
+    #[test]
+    fn a_member_that_falls_silent_during_the_check_prevents_a_recovery() {
+        let silent = || survey(State::Silent("timeout".into()));
+        assert_eq!(silent().after(&Survey::default()).after(&silent()).objection(), None);
+        for state in [State::Serving { is_foreign: false }, State::Newer(EntryId::ZERO)] {
+            let second = silent().after(&survey(state));
+            assert!(silent().after(&second).objection().is_some());
+        }
+    }
 }
