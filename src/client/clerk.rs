@@ -46,9 +46,9 @@ use crate::wire::members::{ChangeRequest, MembersReport};
 /// [`Error::Cancelled`], its write may still be executed, at most once.
 ///
 /// # Membership changes
-/// Responses carry the member list, so an active Clerk outlives all the servers it started with. If
-/// they turn out to belong to another cluster of the same name, calls fail with
-/// [`Error::MadeAnew`].
+/// Responses carry the member list, so an active Clerk outlives all the servers it started with. It
+/// stays with the first cluster that serves it. If another cluster of the same name answers later,
+/// calls fail with [`Error::MadeAnew`].
 ///
 /// Dropping the Clerk closes the session, and waits for that at most 100 ms.
 pub struct Clerk {

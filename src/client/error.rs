@@ -116,13 +116,12 @@ pub enum Error {
         /// Whether a write may have been executed before the call was cancelled, or may still be.
         maybe_executed: bool,
     },
-    /// Another cluster of the same name answered: the cluster was restored or recovered while this
-    /// client was running.
+    /// Another cluster of the same name answered than the one that has served this client, as after
+    /// a restore or a recovery.
     #[error(
-        "{server} belongs to another cluster of the same name: it was restored or recovered while \
-         this client was running, and this client refuses it, because it may lack \
-         what this client wrote; {}. Make sure that the server is one of the cluster that you \
-         mean, and start the client again",
+        "{server} belongs to another cluster of the same name than this client's: one of the two \
+         was restored or recovered, and may lack writes of the other; {}. Stop the nodes of the \
+         cluster that was replaced, and start the client again with addresses of the other",
         if *maybe_executed { "outcome unknown" } else { "not executed" }
     )]
     MadeAnew {

@@ -132,7 +132,7 @@ impl LeaderProbe {
 
         let routes = &mut self.clerk.lock().routes;
         // A server sends each member list once on a connection.
-        answered.members.as_deref().map_or(Ok(()), |list| routes.learned(list)).ok()?;
+        routes.heard(routes.index_of(address), &answered).ok()?;
 
         let Answer::NotLeader(refusal) = answered.answer else {
             return None;

@@ -146,7 +146,7 @@ pub(super) fn call_within(
 }
 
 /// Sends one request to `address`, and updates the routes from the answer's member list. Returns
-/// the answer, and whether that list belongs to another cluster. A caller that acts on this cluster
+/// the answer, and whether it comes from another cluster. A caller that acts on this cluster
 /// must then discard the answer.
 fn exchange(
     shared: &ClerkInner,
@@ -159,8 +159,8 @@ fn exchange(
     let known = shared.state.lock().routes.known();
     let answered = shared.transport.call(address, ask, known, timeout, &stop)?;
 
-    let is_other_cluster =
-        answered.members.is_some_and(|list| shared.state.lock().routes.learned(&list).is_err());
+    let routes = &mut shared.state.lock().routes;
+    let is_other_cluster = routes.heard(routes.index_of(address), &answered).is_err();
     Ok((answered.answer, is_other_cluster))
 }
 

@@ -471,13 +471,8 @@ impl Watcher {
             })
         })?;
 
-        if let Some(list) = answered.members {
-            let learned = self.shared.state.lock().routes.learned(&list);
-            learned.map_err(|_| {
-                let server = address.clone();
-                let maybe_executed = false;
-                Refusal::Final(Error::MadeAnew { server, maybe_executed })
-            })?;
+        if self.shared.state.lock().routes.heard(Some(self.server), &answered).is_err() {
+            return Err(Refusal::Final(Error::MadeAnew { server: address, maybe_executed: false }));
         }
 
         match answered.answer {

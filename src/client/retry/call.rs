@@ -364,9 +364,9 @@ impl Call {
         self.answered += usize::from(result.is_ok() && !routes.is_gone(server));
 
         let result = result.map(|answered| {
-            let Answered { answer, members } = answered.into();
-            let learned = members.map_or(Ok(()), |list| routes.learned(&list));
-            (answer, learned)
+            let answered = answered.into();
+            let checked = routes.heard(Some(server), &answered);
+            (answered.answer, checked)
         });
         match result {
             Ok((answer, Err(ClusterIdMismatch))) => {

@@ -7,6 +7,11 @@
 //! *gone*. The client keeps it, because it may be another name of a member, but tries it only if no
 //! majority answers.
 //!
+//! After a restore or a recovery, the addresses may lead to nodes of two clusters. The client
+//! *binds* to the lineage of the first server that serves it, and from then on accepts results only
+//! from that lineage. A refusal binds nothing, since it may be an abandoned node's. Until the
+//! client is bound, member lists only add addresses.
+//!
 //! Invariants: there are at least one and at most [`MAX_SERVERS`] addresses, and none twice. Calls
 //! in flight name servers by index. An index keeps its address until there is no room for another
 //! member; then the address that has been gone longest gives its index up. A call that was in
@@ -14,6 +19,7 @@
 //! attempt.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
@@ -21,8 +27,11 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::poison::KnownGood;
 use crate::client::error::Error;
+use crate::client::transport::Answered;
+use crate::kv::Reply;
 use crate::latency::Latency;
-use crate::raft::Index;
+use crate::raft::{Index, RoleName};
+use crate::wire::client::Answer;
 use crate::wire::members::MemberList;
 
 /// How many servers a client knows at most: those that its user named, and those that it learned
@@ -38,10 +47,20 @@ pub(super) const READER_PAUSE: Duration = Duration::from_secs(2);
 pub struct Routes {
     /// The addresses, as host:port, by server index.
     servers: Vec<String>,
+    /// How many of them the user has named. They come first until the client is bound.
+    named: usize,
     /// Per server, the index of the first member list that lacked it; 0 if it is not gone.
     gone: Vec<Index>,
-    /// The index of the newest member list and the lineage of its cluster; 0 without a list.
+    /// The index of the newest member list and the lineage of its cluster; 0 until the client is
+    /// bound.
     newest: (Index, u64),
+    /// The last list of each server until then. A server sends a list only once on a connection.
+    offered: BTreeMap<usize, MemberList>,
+    /// The servers that have served the client until then, one bit each. Their lists may be with
+    /// the answer to another call.
+    served: u64,
+    /// The servers whose last list had another lineage, one bit each.
+    foreign: u64,
     /// The server to ask first: the one that acted as the leader last, or that another server has
     /// named as the leader since. `None` after that server turned out not to lead.
     leader: Option<usize>,
@@ -99,8 +118,12 @@ impl Routes {
         }
 
         Ok(Routes {
+            named: addresses.len(),
             gone: vec![0; addresses.len()],
             newest: (0, 0),
+            offered: BTreeMap::new(),
+            served: 0,
+            foreign: 0,
             servers: addresses,
             leader: None,
             answered_last: None,
@@ -135,10 +158,14 @@ impl Routes {
         self.leader_changes
     }
 
+    pub(crate) fn index_of(&self, address: &str) -> Option<usize> {
+        self.servers.iter().position(|server| server == address)
+    }
+
     /// Returns the index of an address that a server has named. A new address is added; `None` if
     /// there is no room for it, or if it is not of the form host:port.
     pub fn learn(&mut self, address: &str) -> Option<usize> {
-        if let Some(known) = self.servers.iter().position(|server| server == address) {
+        if let Some(known) = self.index_of(address) {
             return Some(known);
         }
         check(address).ok()?;
@@ -153,15 +180,80 @@ impl Routes {
         } else {
             self.servers[place] = address.to_string();
             self.gone[place] = 0;
+            self.foreign &= !(1 << place);
         }
         Some(place)
     }
 
-    /// Adopts a member list, unless it is stale: responses can be reordered.
+    /// Takes in an answer and its member list. `server` is `None` for an unknown address.
+    ///
+    /// # Errors
+    /// [`ClusterIdMismatch`] if the answer is from another cluster, and must not be used.
+    pub(crate) fn heard(
+        &mut self,
+        server: Option<usize>,
+        Answered { answer, members }: &Answered,
+    ) -> Result<(), ClusterIdMismatch> {
+        if self.newest.0 == 0 {
+            let list = members.as_deref();
+            return server.map_or(Ok(()), |server| self.heard_unbound(server, answer, list));
+        }
+
+        let bit = server.map_or(0, |server| 1 << server);
+        let Some(list) = members else {
+            // The node may have been emptied to join this cluster, and have no list to send yet.
+            let is_usable = self.foreign & bit == 0 || !is_result(answer);
+            return if is_usable { Ok(()) } else { Err(ClusterIdMismatch) };
+        };
+
+        self.foreign &= !bit;
+        self.learned(list).or_else(|mismatch| {
+            self.foreign |= bit;
+            // A node without a leader does not show that the client's cluster was replaced.
+            let is_abandoned = matches!(answer, Answer::NotLeader(it) if it.leader.is_none());
+            if is_abandoned { Ok(()) } else { Err(mismatch) }
+        })
+    }
+
+    /// Binds the client once one server has both served it and sent its list.
+    fn heard_unbound(
+        &mut self,
+        server: usize,
+        answer: &Answer,
+        list: Option<&MemberList>,
+    ) -> Result<(), ClusterIdMismatch> {
+        self.offered.extend(list.map(|list| (server, list.clone())));
+        if !self.may_bind_to(server) {
+            return if is_result(answer) { Err(ClusterIdMismatch) } else { Ok(()) };
+        }
+        for (_, address) in list.iter().flat_map(|list| &list.members) {
+            self.learn(address);
+        }
+
+        self.served |= u64::from(shows_service(answer)) << server;
+        if self.served & (1 << server) != 0
+            && let Some(own) = self.offered.remove(&server)
+        {
+            for (server, list) in [(server, own)].into_iter().chain(take(&mut self.offered)) {
+                self.foreign |= u64::from(self.learned(&list).is_err()) << server;
+            }
+        }
+        Ok(())
+    }
+
+    /// False if the server's lineage differs from those of the servers that the user has named. An
+    /// old list may have an address that an unrelated cluster uses now.
+    fn may_bind_to(&self, server: usize) -> bool {
+        let mut named = self.offered.range(..self.named).map(|(_, list)| list.lineage).peekable();
+        let own = self.offered.get(&server).filter(|_| named.peek().is_some());
+        own.is_none_or(|own| named.any(|lineage| lineage == own.lineage))
+    }
+
+    /// Adopts a member list, unless it is stale: responses can be reordered. The first one binds.
     ///
     /// # Errors
     /// [`ClusterIdMismatch`] if the list belongs to another cluster. Nothing is changed then.
-    pub fn learned(&mut self, list: &MemberList) -> Result<(), ClusterIdMismatch> {
+    pub(super) fn learned(&mut self, list: &MemberList) -> Result<(), ClusterIdMismatch> {
         let (index, lineage) = self.newest;
         if index > 0 && list.lineage != lineage {
             return Err(ClusterIdMismatch);
@@ -188,9 +280,10 @@ impl Routes {
         Ok(())
     }
 
-    /// The index of the client's member list, which each request carries; 0 without one.
+    /// The index of the client's member list, which each request carries; 0 without one. Also 0
+    /// while a server is foreign: after joining this cluster, it must send its list to be accepted.
     pub fn known(&self) -> Index {
-        self.newest.0
+        if self.foreign == 0 { self.newest.0 } else { 0 }
     }
 
     /// Whether the newest member list does not have this server's address.
@@ -281,6 +374,22 @@ impl Routes {
 /// A member list belongs to another cluster of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterIdMismatch;
+
+/// Whether the answer comes from a cluster that has a leader, and gives the caller its state.
+fn shows_service(answer: &Answer) -> bool {
+    match answer {
+        Answer::Reply(bytes) => !matches!(Reply::decode_shared(bytes), Ok(Reply::NotYet)),
+        Answer::Transferring | Answer::Changed { .. } => true,
+        Answer::Status(status) => status.role == RoleName::Leader,
+        Answer::Members(report) => report.leader == Some(report.id),
+        _ => false,
+    }
+}
+
+/// Whether the caller would use the answer, instead of trying again.
+fn is_result(answer: &Answer) -> bool {
+    !matches!(answer, Answer::NotLeader(_) | Answer::Busy | Answer::Denied(_) | Answer::Unknown(_))
+}
 
 /// Refuses an address that is not of the form host:port.
 fn check(address: &str) -> Result<(), Error> {

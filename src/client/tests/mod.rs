@@ -1,5 +1,6 @@
 //! Tests of the whole Clerk: over a simulated cluster that loses requests, and over real sockets.
 
+mod abandoned;
 mod cluster;
 mod debug;
 mod distance;

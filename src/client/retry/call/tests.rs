@@ -271,7 +271,7 @@ fn from_another_cluster(idempotency: Idempotency, before: &[Answered], answer: A
         Some(Box::new(MemberList { index: 50, lineage: 8, members: vec![(1, "x:1".into())] }));
     let answered = answer.map(|answer| super::Answered { answer, members });
     let heard = call.heard(Duration::ZERO, 1, answered, &mut routes);
-    assert_eq!(routes.known(), 5, "the list is not taken in");
+    assert_eq!(routes.index_of("x:1"), None, "the list is not taken in");
     match heard {
         AttemptOutcome::Failed(error @ Error::MadeAnew { .. }) => error,
         other => panic!("{other:?}"),
@@ -285,7 +285,7 @@ fn an_answer_from_a_recreated_cluster_ends_the_call_and_flags_a_possible_executi
     };
     let done = || reply(Reply::Done);
     assert_eq!(kind(Idempotency::Once, &[], done()), Kind::Unknown);
-    assert_eq!(kind(Idempotency::Once, &[], not_leader(None)), Kind::Usage);
+    assert_eq!(kind(Idempotency::Once, &[], not_leader(Some("x:1"))), Kind::Usage);
     assert_eq!(kind(Idempotency::Once, &[lost()], busy()), Kind::Unknown);
     assert_eq!(kind(Idempotency::Harmless, &[lost()], done()), Kind::Usage);
     let error = from_another_cluster(Idempotency::Once, &[], done()).to_string();
