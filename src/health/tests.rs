@@ -315,7 +315,7 @@ fn nodes_that_are_down_or_damaged_are_not_called_lost() {
 fn without_a_reachable_survivor_the_advice_is_its_directory_or_a_backup() {
     let says = ["only node 1 can hold a copy", "stop node 1, run kvnode recover"];
     check(&[outsider(2, 3), empty(3, 3)], State::LostMajority, &says);
-    let says = ["no node holds a copy", "kvnode restore"];
+    let says = ["no node holds a copy", "log archive with kvnode backup", "kvnode restore"];
     check(&[1, 2, 3].map(|id| outsider(id, 3)), State::LostMajority, &says);
     // These two cannot know whether the cluster is new.
     let says = ["start node 1", "keep the data of node 1", "kvnode recover"];

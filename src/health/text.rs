@@ -3,6 +3,11 @@
 use super::{Condition, Health, State};
 use crate::raft::NodeId;
 
+/// The procedure after a total loss. The log archive comes first: a backup may be a day older.
+pub(crate) const RESTORE: &str = "save the end of the log archive with kvnode backup BACKUP_DIR \
+    FILE, or take the newest backup if there is no archive. Give that file to kvnode restore \
+    on every node";
+
 impl Health {
     /// The state of the cluster in one sentence.
     pub fn summary(&self) -> String {
@@ -168,9 +173,7 @@ impl Health {
         let is_certain = are_all_lost || self.are_all_copies_known();
 
         match (self.survivor.filter(|_| is_certain), &candidates[..]) {
-            (_, []) => "stop all nodes, and restore a backup on each with kvnode restore \
-                        (docs/operate/recovery.md)"
-                .into(),
+            (_, []) => format!("stop all nodes, and {RESTORE} (docs/operate/recovery.md)"),
             (Some(id), _) | (None, &[id]) => {
                 format!("stop node {id}, run kvnode recover with its settings, {REST}")
             }

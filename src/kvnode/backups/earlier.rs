@@ -33,10 +33,11 @@ impl Schedule {
         log::warn!(
             "the data directory is empty, but {} is a backup of this node's cluster. The node \
              rejoins that cluster if it runs, and founds no new one. If all nodes are empty, stop \
-             them, and mount their volumes, or empty the data directories and run `kvnode \
-             restore`. To start without the data, move the contents of {} away, and restart",
+             them, and mount their volumes, or save the latest state with `kvnode backup \
+             {directory} FILE` and run `kvnode restore` with that file. To start without the data, \
+             move the contents of {directory} away, and restart",
             file.display(),
-            self.directory.display()
+            directory = self.directory.display()
         );
         true
     }

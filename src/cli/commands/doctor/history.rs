@@ -7,6 +7,7 @@ use crate::cli::error::exit;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
 use crate::client::Clerk;
+use crate::health::text::RESTORE;
 use crate::health::{Condition, Health, State, lineage};
 use crate::raft::RoleName;
 use crate::wire::client::Status;
@@ -84,9 +85,11 @@ fn earlier_backups(report: &Report) -> Option<Finding> {
         Severity::Danger,
         what,
         effect,
-        "stop the nodes. Put their data directories back if they still exist, as on volumes that \
-         are not mounted, or else see kvnode restore. If an empty cluster is intended, move the \
-         earlier backups out of --backup-dir",
+        format!(
+            "stop the nodes. Put their data directories back if they still exist, as on volumes \
+             that are not mounted. Otherwise {RESTORE}. If an empty cluster is intended, move the \
+             earlier backups out of --backup-dir"
+        ),
     ))
 }
 
