@@ -33,12 +33,12 @@ impl Lineages {
     /// path.
     pub fn open(path: &Path) -> Option<Self> {
         let real = path.canonicalize().ok().filter(|real| !real.join("identity").exists())?;
-        let wanted = Lineage::of_archive(&real);
-        let directory = wanted.as_ref().and(real.parent()).unwrap_or(path);
+        let is_archive = Lineage::is_archive(&real);
+        let directory = real.parent().filter(|_| is_archive).unwrap_or(path);
 
         let mut all = Vec::new();
         for (number, lineage) in Lineage::all_in(directory) {
-            if wanted.as_ref().is_some_and(|wanted| *wanted != number) {
+            if is_archive && !lineage.archives.contains(&real) {
                 continue;
             }
             let archived = Archived::open(directory, &lineage);
@@ -114,8 +114,8 @@ impl Lineages {
 
     fn list(&self, stop: &StopPoint) -> String {
         let mut message = format!(
-            "{} has the files of several clusters, or of one before and after a restore. Name one \
-             of these instead:",
+            "{} has the files of several clusters, of one and its copy, or of one before and after \
+             a restore. Name one of these instead:",
             self.directory.display()
         );
         for candidate in &self.all {

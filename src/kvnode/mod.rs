@@ -188,7 +188,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, Failure> {
         node.update_backup_status(|status| status.earlier = 1);
     }
 
-    let backups = schedule.map(|schedule| schedule.start(node.clone())).transpose();
+    let backups = schedule.map(|schedule| schedule.start(node.clone(), &config)).transpose();
     let backups = backups
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start backups: {error}")))?;
 

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
+use super::backups::later;
 use super::entries::Log;
 use super::exit::{Done, Exit, Failure, failed, of_offline};
 use super::output::{note_root_owner, say, warn_of_quarantine};
@@ -35,7 +36,7 @@ pub(super) struct RecoverArgs {
     /// Do not ask for confirmation: members that do not answer count as lost.
     #[arg(long)]
     yes: bool,
-    /// Ask no other member, for a rehearsal on a copy of the directory.
+    /// Check neither the other members nor the log archive, as for a rehearsal on a copy of the directory.
     #[arg(long)]
     force: bool,
     /// On each other node, instead: move its files to DIR/before-recover, so that it can be added
@@ -105,6 +106,11 @@ pub(super) fn run(args: RecoverArgs) -> Done {
     let survey = offline::survey(&survivor, &Options { before_index: stop, ..options });
     say(&survey.to_string());
     offline::check_members(&survey).map_err(of_offline)?;
+    if let Some(logged) = survivor.members().filter(|_| !force && stop.is_none())
+        && let Some(why) = later::after_log(dir, &logged.configuration, survivor.last())
+    {
+        return Err(Failure::new(Exit::Failed, format!("nothing was changed: {why}")));
+    }
 
     let last_index = survivor.last().index;
     if let Some(index) = stop {

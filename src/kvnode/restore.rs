@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::args::{id, members};
+use super::backups::later;
 use super::exit::{Done, Exit, Failure, failed};
 use super::lineages::Lineages;
 use super::offline::{Described, has_no_log, is_one_backup};
@@ -15,6 +16,7 @@ use crate::machine::StateMachine;
 use crate::raft::{Configuration, LoggedConfiguration, NodeId};
 use crate::storage::overwriting::{self, Replaced, check_replace, replace};
 use crate::storage::{Identity, ReadOnlyDisk, Source, check_restorable, origin_of};
+use crate::storage::{SnapshotInfo, UnixMs};
 
 #[derive(clap::Args)]
 pub(super) struct RestoreArgs {
@@ -36,6 +38,9 @@ pub(super) struct RestoreArgs {
     /// Comes from the settings file, and is only refused.
     #[arg(long, hide = true, value_delimiter = ',')]
     join: Vec<String>,
+    /// Comes from the settings file, and is searched for later writes.
+    #[arg(long, env = "RAFTKV_BACKUP_DIR", hide = true)]
+    backup_dir: Option<PathBuf>,
     /// The new cluster's name. One that differs from the old cluster's keeps the two apart.
     #[arg(long, env = "RAFTKV_CLUSTER_NAME", default_value = "raftkv", value_name = "NAME")]
     cluster_name: String,
@@ -64,6 +69,15 @@ impl RestoreArgs {
             )),
             (Some(cluster), _) => Ok(Configuration::founding(members(cluster, self.id)?)),
             (None, _) => Err(format!("give --cluster, or --config with a file that sets {list}")),
+        }
+    }
+
+    /// Says how old the backup is, and where later writes are.
+    fn describe(&self, SnapshotInfo { meta, created_ms, .. }: &SnapshotInfo) {
+        let (time, index) = (UnixMs(*created_ms), meta.last.index);
+        say(&format!("backup     written at {time}, up to entry {index}\n"));
+        for warning in later::after_backup(&self.file, meta, self.backup_dir.clone()) {
+            eprintln!("kvnode: warning: {warning}");
         }
     }
 }
@@ -102,7 +116,11 @@ pub(super) fn run(args: &RestoreArgs) -> Done {
             return Err(Failure::usage(message));
         }
         None if stop.is_given() && is_one_backup(from)? => return Err(has_no_log(from)),
-        None => Source::open(from, name, *id, founders).map_err(failed)?,
+        None => {
+            let (source, backup) = Source::open(from, name, *id, founders).map_err(failed)?;
+            args.describe(&backup);
+            source
+        }
     };
 
     let node = format!("{}: node {id} of cluster {name:?}", data.display());

@@ -322,7 +322,7 @@ pub fn restore(
     members: Configuration,
 ) -> Result<SnapshotInfo, StorageError> {
     // Check both paths before anything is created.
-    restore_state(dir, Source::open(from, cluster, node, members)?)
+    restore_state(dir, Source::open(from, cluster, node, members)?.0)
 }
 
 /// As [`restore`], from any source.
@@ -411,20 +411,21 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// The state in a backup, for one node of a new cluster.
+    /// The state in a backup, for one node of a new cluster, and what the backup says of itself.
     pub fn open(
         file: &Path,
         cluster: &str,
         node: NodeId,
         members: Configuration,
-    ) -> Result<Self, StorageError> {
+    ) -> Result<(Self, SnapshotInfo), StorageError> {
         let (owner, reader) = open(file)?;
         if owner.machine.starts_with(PARTIAL) {
             let problem = "it holds only the keys of one deletion, which kvcli undo has saved";
             return Err(unusable(file, problem, "Write them to a cluster with kvcli restore"));
         }
         let identity = Identity { cluster: cluster.into(), node, machine: owner.machine };
-        Ok(Self::of(identity, reader, members))
+        let info = reader.info().clone();
+        Ok((Self::of(identity, reader, members), info))
     }
 
     pub(super) fn of(

@@ -4,7 +4,7 @@ mod archive;
 mod check;
 mod offline;
 mod pipes;
-mod scheduled;
+pub mod scheduled;
 mod undo;
 
 use std::fs;

@@ -1,17 +1,22 @@
 //! `kvnode recover` and `kvnode restore` check for themselves that they lose no write.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Output;
+use std::process::{Output, Stdio};
 
 use raftkv::kv::Kv;
 use raftkv::node::offline::{self, Options};
 use raftkv::raft::NodeId;
+use raftkv::testkit::{free_addresses, scaled};
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
+use super::backups::scheduled;
 use super::data_dirs::contents;
 use super::point_in_time::offline;
 use super::tls;
-use crate::common::processes::{Cluster, kvnode, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 fn all_of(output: &Output) -> String {
     format!("{}{}", text(&output.stdout), text(&output.stderr))
@@ -114,7 +119,130 @@ fn with_tls_the_members_are_asked_with_the_settings_or_else_by_their_readiness()
     unchanged(&cluster.data(3), 1, &["node 2", "would make a second cluster"], || {
         kvnode().args(["recover", "--yes", "--config"]).arg(file).output().unwrap()
     });
-    assert!(recovered(&cluster, 3, &[]).contains("silent     node 2"));
+    cluster.await_that("no leader", || {
+        clerk.status_of(&cluster.address(2).to_string()).is_ok_and(|it| it.leader.is_none())
+    });
+    refused(&cluster, 3, &[], &["running    node 2", "may have a newer log", "--config"]);
+}
+
+/// Options with which a node refuses some callers. Those in `credentials` are also `recover`'s.
+struct Protection {
+    credentials: Vec<String>,
+    others: Vec<String>,
+}
+
+fn protections(cluster: &Cluster) -> Vec<Protection> {
+    let file = |name: &str| {
+        let path = cluster.dir().join(name);
+        fs::write(&path, format!("{name:x<44}\n")).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+        path.display().to_string()
+    };
+    let secret = |name| vec!["--cluster-secret-file".into(), file(name)];
+    let certificate = |name| tls::options(&tls::certificates(cluster, name), "node");
+    let free = free_addresses(1).unwrap()[0].to_string();
+    let all = [
+        (vec![], vec![]),
+        (vec![], vec!["--cluster-name".into(), "other".into()]),
+        (secret("Zm9yIHRoaXMgdGVzdCBvbmx5"), vec![]),
+        (secret("YW5vdGhlciBvbmUgb2YgdGhl"), vec!["--admin-password-file".into(), file("admin")]),
+        (secret("d2l0aCBhbiBhZG1pbiBwb3J0"), vec!["--admin-listen".into(), free]),
+        (certificate("tls"), vec![]),
+        (certificate("mutual"), vec!["--tls-client-auth".into()]),
+    ];
+    all.map(|(credentials, others)| Protection { credentials, others }).into()
+}
+
+#[test]
+fn a_member_counts_as_lost_only_if_no_node_runs_at_its_address_whatever_the_credentials() {
+    let seed = std::env::var("RAFTKV_SEED").map_or(1, |it| it.parse().unwrap());
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let mut cluster = Cluster::start_settled(3);
+    replicate(&cluster, "key");
+
+    // Each is one of two founders, so it has no leader.
+    let protections = protections(&cluster);
+    let running = Vec::from_iter(protections.iter().map(|Protection { credentials, others }| {
+        let mut node = Cluster::not_started(2);
+        node.give(1, &Vec::from_iter(credentials.iter().chain(others).map(String::as_str)));
+        node.restart([1]).unwrap();
+        node
+    }));
+
+    cluster.kill([1, 2, 3]).unwrap();
+    let lost = [1, 2, 3].map(|id| cluster.address(id));
+    // The first has no credentials, like the one before it.
+    for Protection { credentials, .. } in protections[1..].iter().step_by(scaled(2, 1)) {
+        let mut addresses = Vec::from_iter(running.iter().map(|node| node.address(1)));
+        addresses.extend(lost);
+        addresses.sort_by_cached_key(|_| random.next_u64());
+        for pair in addresses.chunks(2) {
+            let reach = format!("1={},2={}", pair[0], pair[1]);
+            let words = [&["--reach".to_string(), reach], &credentials[..]].concat();
+            // Without --yes, it ends at its question.
+            let mut command = kvnode();
+            command.arg("recover").arg(cluster.data(3)).args(&words).stdin(Stdio::null());
+            let said = all_of(&command.output().unwrap());
+            let context = format!("RAFTKV_SEED={seed}, {words:?}: {said}");
+
+            for (id, address) in (1..).zip(pair) {
+                let is_silent = said.contains(&format!("silent     node {id}"));
+                assert_eq!(
+                    is_silent,
+                    lost.contains(address),
+                    "a running member is lost: {context}"
+                );
+            }
+            assert_eq!(said.contains("Type yes"), !said.contains("running    node"), "{context}");
+        }
+    }
+}
+
+#[test]
+fn a_recovery_is_refused_and_a_restore_warns_if_the_log_archive_has_later_writes() {
+    let (mut cluster, directory) = scheduled::start(3, "backups", &[]);
+    cluster.await_that("node 3 has a backup and an archive", || {
+        scheduled::reported(&cluster, 3, "archive_window_ms") > Some(0)
+    });
+    cluster.stop(3).unwrap();
+    replicate(&cluster, "late");
+    // A clean stop completes the archive.
+    [1, 2].into_iter().for_each(|id| drop(cluster.stop(id).unwrap()));
+    refused(&cluster, 3, &[], &["the log archive", "that this log lacks", "--force"]);
+
+    let backup = scheduled::backups(&directory, 3).remove(0);
+    let elsewhere = cluster.dir().join("elsewhere");
+    fs::copy(&backup, &elsewhere).unwrap();
+    let restore = |from: &Path, more: &str| {
+        let file = settings(&cluster, 3, &format!("{}\n{more}", founders(&cluster)));
+        let words = ["--config", file.to_str().unwrap(), "--replace", "--dry-run"];
+        let output = offline("restore", from, &words);
+        assert!(output.status.success() && text(&output.stdout).contains("written at 2"));
+        text(&output.stderr).to_string()
+    };
+    let configured = format!("backup-dir = {directory:?}");
+    assert_eq!(restore(&elsewhere, ""), "");
+    assert!(restore(&elsewhere, &configured).contains("the log archive"));
+    let warning = restore(&backup, "");
+    assert_eq!(restore(&backup, &configured), warning);
+
+    // The advised command saves the later write, and leaves nothing to warn of.
+    let (_, advised) = warning.split_once("run kvnode backup ").expect(&warning);
+    let (archive, _) = advised.split_once(" FILE").unwrap();
+    let latest = cluster.dir().join("latest");
+    assert!(offline("backup", Path::new(archive), &[latest.to_str().unwrap()]).status.success());
+    assert_eq!(restore(&latest, &configured), "");
+    assert!(
+        kvcli()
+            .arg("--backup")
+            .arg(&latest)
+            .args(["get", "late"])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    recovered(&cluster, 3, &["--force"]);
 }
 
 #[test]
@@ -192,6 +320,38 @@ fn an_old_node_sets_its_files_aside_only_for_a_recovered_cluster_that_serves_alo
         assert!(added.status.success(), "{added:?}");
     }
     assert_eq!(cluster.clerk().get("key"), Ok(Some("value".into())));
+}
+
+#[test]
+fn a_new_client_reaches_the_recovered_cluster_past_an_abandoned_node() {
+    let mut cluster = Cluster::start_settled(3);
+    replicate(&cluster, "key");
+    // A node that is killed would forget that its member list is committed.
+    cluster.freeze(1);
+    cluster.kill([2, 3]).unwrap();
+    recovered(&cluster, 3, &["--force"]);
+    cluster.restart([3]).unwrap();
+    cluster.node(1).signal("CONT").unwrap();
+    cluster.await_that("only node 3 leads", || {
+        cluster.status(1).leader.is_none() && cluster.status(3).leader == Some(3)
+    });
+
+    let backup = cluster.dir().join("backup");
+    let backup = ["backup", backup.to_str().unwrap()];
+    let commands: [&[&str]; 6] = [
+        &["get", "key"],
+        &["put", "key", "new"],
+        &["member", "list"],
+        &["verify"],
+        &["undo"],
+        &backup,
+    ];
+    for words in commands {
+        let output = cluster.cli_by(&[1, 2, 3]).args(words).output().unwrap();
+        assert!(output.status.success(), "{words:?}: {output:?}");
+    }
+    let said = cluster.doctor();
+    assert!(said.contains("node 1 has a different history"), "{said}");
 }
 
 #[test]

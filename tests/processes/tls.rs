@@ -19,7 +19,7 @@ use crate::common::native::{hello, opening};
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 /// Makes the certificates for the nodes of a cluster, in its directory.
-fn certificates(cluster: &Cluster, name: &str) -> PathBuf {
+pub fn certificates(cluster: &Cluster, name: &str) -> PathBuf {
     let dir = cluster.dir().join(name);
     let host = cluster.address(1).ip().to_string();
     let made =

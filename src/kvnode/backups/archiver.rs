@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::catalog::{Backup, Catalog};
 use super::inspected::Inspected;
+use super::lineage::{Lineage, count_other_archives};
 use super::series::{Series, delete, written_bytes};
 use super::space::{self, MIN_FILE_BYTES, NextBackup, Plan, Volume};
 use super::{Link, MIN_RETRY, Schedule, Writing, describe, lacks_room, survey_pause};
@@ -152,7 +153,7 @@ impl Archiver {
     fn step(&mut self, slot: &mut Option<Open>, is_last: bool) -> Result<Progress, String> {
         let mut open = match slot.take() {
             Some(open) => open,
-            None => match self.schedule.series(&self.node) {
+            None => match self.schedule.series(&self.node)? {
                 Some(series) => self.open(series)?,
                 None => {
                     self.reached_at = Instant::now();
@@ -303,14 +304,15 @@ impl Archiver {
     /// the oldest backup.
     fn survey(&mut self, open: &mut Open) -> Result<(), String> {
         let started = Instant::now();
-        if !open.writer.is_unchanged() {
-            *open = self.open(open.series.clone())?;
+        let series = self.schedule.series(&self.node)?.unwrap_or_else(|| open.series.clone());
+        if series != open.series || !open.writer.is_unchanged() {
+            *open = self.open(series)?;
         }
 
         let newest = self.catalog.backups.last().cloned();
         self.catalog.refresh(&open.series, self.node.now_ms())?;
-        let lineage = open.series.lineage();
-        open.other_nodes = lineage.archives.len().saturating_sub(1) as u64;
+        let own = open.series.of_archive();
+        open.other_nodes = count_other_archives(own.directory()) as u64;
         open.next_survey = Instant::now() + survey_pause(started.elapsed());
 
         if self.catalog.backups.last() != newest.as_ref() {
@@ -334,6 +336,7 @@ impl Archiver {
         if merged(open.writer.spans()).len() <= 1 || self.inspected.damaged().next().is_some() {
             open.others.clear();
         } else if open.others_read.is_none_or(|at| at.elapsed() >= OTHERS_INTERVAL) {
+            let (_, lineage) = Lineage::with_archive(own.directory()).unwrap_or_default();
             open.others = Archive::open(&[], lineage.disks()).spans();
             open.others_read = Some(Instant::now());
         }

@@ -3,6 +3,9 @@
 //! | file | job |
 //! | --- | --- |
 //! | `series` | the names of a node's files |
+//! | `owner` | whether those names need the node's address |
+//! | `lineage` | which files belong to one history |
+//! | `later` | what a restore or a recovery would leave out |
 //! | `catalog` | which backups exist, and which are obsolete |
 //! | `earlier` | whether an empty node may found a cluster |
 //! | `inspected` | which files were read since they last changed |
@@ -17,10 +20,14 @@ mod archiver;
 mod catalog;
 mod earlier;
 mod inspected;
+pub(super) mod later;
+mod lineage;
+mod owner;
 mod scheduler;
 mod series;
 mod space;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,14 +40,15 @@ use rustix::fs::{Access, access};
 use super::args::{bytes, seconds};
 use crate::input::quote;
 use crate::kv::Kv;
-use crate::node::Handle;
 use crate::node::backup::{ArchiveStatus, BackupError};
+use crate::node::{Config, Handle};
 use crate::raft::Index;
 use crate::storage::StorageError;
 use crate::wire::replica::gauge;
 use archiver::Archiver;
+pub(super) use lineage::Lineage;
+use owner::{Naming, Owner};
 use scheduler::Scheduler;
-pub(super) use series::Lineage;
 use series::{Series, failure};
 
 const DEFAULT_INTERVAL_SECONDS: u64 = 86_400;
@@ -109,6 +117,8 @@ impl BackupArgs {
             interval: Duration::from_secs(self.backup_interval),
             keep: self.backup_keep as usize,
             archive_bytes: self.backup_archive_size as u64,
+            address: None,
+            naming: Arc::default(),
         }))
     }
 }
@@ -145,6 +155,9 @@ pub(super) struct Schedule {
     keep: usize,
     /// 0 if the log is not archived.
     archive_bytes: u64,
+    /// The node's address, if its settings have one.
+    address: Option<String>,
+    naming: Arc<Mutex<Naming>>,
 }
 
 impl Schedule {
@@ -168,13 +181,31 @@ impl Schedule {
     }
 
     /// The series of this node's backups; `None` until the node belongs to a cluster.
-    fn series(&self, node: &Handle<Kv>) -> Option<Series> {
+    fn series(&self, node: &Handle<Kv>) -> Result<Option<Series>, String> {
         let status = node.status();
-        let lineage = status.gauge(gauge::LINEAGE).filter(|lineage| *lineage != 0)?;
-        Some(Series::new(&self.directory, &status.cluster, status.id, lineage))
+        let Some(lineage) = status.gauge(gauge::LINEAGE).filter(|lineage| *lineage != 0) else {
+            return Ok(None);
+        };
+        let plain = Series::new(&self.directory, &status.cluster, status.id, lineage);
+
+        let id = status.id;
+        let recorded = node.with_raft(|raft| {
+            raft.configuration().configuration.contact(id).map(|own| own.address.clone())
+        });
+        // A node that is joining has no recorded address yet.
+        let Some(address) = self.address.as_ref().or(recorded.as_ref()) else {
+            return Ok(None);
+        };
+        let owner = Owner { id, address, recorded: recorded.as_ref().unwrap_or(address) };
+        self.naming.lock().choose(plain, &owner).map(Some)
     }
 
-    pub fn start(self, node: Arc<Handle<Kv>>) -> io::Result<BackupThread> {
+    pub fn start(mut self, node: Arc<Handle<Kv>>, config: &Config) -> io::Result<BackupThread> {
+        let is_wildcard = |it: SocketAddr| it.ip().is_unspecified() || it.port() == 0;
+        let listed = config.members.get(&config.id).or(config.listen.as_ref());
+        let address = config.address.as_ref().or(listed);
+        self.address = address.filter(|address| !address.parse().is_ok_and(is_wildcard)).cloned();
+
         let (stop, stopped) = bounded(0);
         let (running, ended) = bounded(0);
 

@@ -84,6 +84,7 @@ pub(super) struct Scheduler {
     link: Arc<Mutex<Link>>,
     started: Instant,
     directory: Option<MountedDirectory>,
+    series: Option<Series>,
     catalog: Catalog,
     inspected: Inspected,
     last_scheduled: Option<Written>,
@@ -107,6 +108,7 @@ impl Scheduler {
             link,
             started: Instant::now(),
             directory: None,
+            series: None,
             catalog: Catalog::default(),
             inspected: Inspected::default(),
             last_scheduled: None,
@@ -121,8 +123,8 @@ impl Scheduler {
 
     pub fn run(mut self, stopped: &Receiver<()>) {
         loop {
-            let series = self.schedule.series(&self.node);
-            let wait = series.map_or(MIN_RETRY, |series| self.step(&series));
+            let series = self.schedule.series(&self.node).transpose();
+            let wait = series.map_or(MIN_RETRY, |series| self.step(series));
             if stopped.recv_timeout(wait) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
@@ -130,16 +132,23 @@ impl Scheduler {
     }
 
     /// Returns how long to wait before the next step.
-    fn step(&mut self, series: &Series) -> Duration {
+    fn step(&mut self, series: Result<Series, String>) -> Duration {
+        if series.as_ref().ok() != self.series.as_ref() {
+            // The files so far are no longer this node's, and the schedule begins again.
+            self.series = series.clone().ok();
+            self.catalog = Catalog::default();
+            self.directory = None;
+        }
+
         self.set_damaged_aside();
         let started = Instant::now();
-        let surveyed = self.survey(series);
+        let surveyed = series.and_then(|series| self.survey(&series).map(|()| series));
         let pause = survey_pause(started.elapsed());
 
         if !self.retry.is_over() {
             return pause;
         }
-        match surveyed.and_then(|()| self.back_up_if_due(series)) {
+        match surveyed.and_then(|series| self.back_up_if_due(&series)) {
             Ok(()) => self.retry = Backoff::default(),
             Err(_) if self.node.is_stopping() => {}
             Err(error) => {

@@ -5,29 +5,34 @@
 //! series, and never deletes the backups that still have that data.
 //!
 //! The node's log archive is the directory `CLUSTER-nodeID-LINEAGE.archive` beside them.
+//!
+//! If these plain names [may be another node's](super::owner), `@ADDRESS` precedes `-nodeID`.
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use jiff::Timestamp;
 
 use crate::raft::NodeId;
-use crate::storage::{Disk, ReadOnlyDisk, cluster_of_backup};
+use crate::storage::cluster_of_backup;
 
 /// The suffix of a file until it is complete and verified.
 const UNFINISHED: &str = ".new";
 
 /// How much of the cluster's name is in a file name.
 const MAX_CLUSTER_CHARS: usize = 64;
+/// A longer address is cut, and ends with its checksum.
+const MAX_ADDRESS_CHARS: usize = 80;
+
+/// Precedes the address. It is in no other part of a name.
+pub(super) const AT: char = '@';
 
 pub(super) const BACKUP: &str = ".backup";
 pub(super) const ARCHIVE: &str = ".archive";
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Series {
     directory: PathBuf,
     /// What precedes and follows the time in a file name.
@@ -37,10 +42,6 @@ pub(super) struct Series {
 
 impl Series {
     pub fn new(directory: &Path, cluster: &str, node: NodeId, lineage: u64) -> Self {
-        let portable = |c: char| match c {
-            'a'..='z' | 'A'..='Z' | '0'..='9' | '-' => c,
-            _ => '_',
-        };
         let cluster = cluster.chars().take(MAX_CLUSTER_CHARS).map(portable);
         Self {
             directory: directory.into(),
@@ -49,14 +50,23 @@ impl Series {
         }
     }
 
+    /// This plain series, with the address in its names.
+    pub fn at(&self, address: &str) -> Self {
+        let mut name = String::from_iter(address.chars().take(MAX_ADDRESS_CHARS).map(portable));
+        if address.len() > MAX_ADDRESS_CHARS {
+            name += &format!("{:08x}", crc32c::crc32c(address.as_bytes()));
+        }
+        Self { suffix: format!("{AT}{name}{}", self.suffix), ..self.clone() }
+    }
+
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
     /// The extra backups in the directory of the log archive.
     pub fn of_archive(&self) -> Self {
-        let stem = self.suffix[1..].trim_end_matches(BACKUP);
-        let name = format!("{}{stem}{ARCHIVE}", self.prefix);
+        let cluster = &self.prefix[..self.prefix.len() - 1];
+        let name = format!("{cluster}{}{ARCHIVE}", self.suffix.trim_end_matches(BACKUP));
         Self { directory: self.directory.join(name), ..self.clone() }
     }
 
@@ -101,20 +111,13 @@ impl Series {
         Ok(self.names()?.iter().filter_map(file).collect())
     }
 
-    /// The files of all nodes of this cluster.
-    pub fn lineage(&self) -> Lineage {
-        let number = Lineage::of_archive(self.of_archive().directory());
-        let lineage = number.and_then(|number| Lineage::all_in(&self.directory).remove(&number));
-        lineage.unwrap_or_default()
-    }
-
     /// How many backups another cluster with this name had written when this one was founded. Later
     /// ones are of a copy, such as a restore drill.
     pub fn count_earlier(&self, cluster: &str, founded_ms: u64) -> Result<u64, String> {
         let lineage = |name: &str| Some(name.rsplit_once('-')?.1.to_owned());
         let is_earlier = |name: &&String| {
             let rest = name.strip_prefix(&self.prefix).unwrap_or_default();
-            let time = rest.split_once("-node").map(|(time, _)| time.parse::<Timestamp>());
+            let time = rest.split_once(['-', AT]).map(|(time, _)| time.parse::<Timestamp>());
             time.is_some_and(|parsed| {
                 parsed.is_ok_and(|time| time.as_millisecond() <= founded_ms as i64)
             })
@@ -160,56 +163,8 @@ impl Series {
     }
 }
 
-/// The files that all nodes of one cluster have written since it was founded or restored.
-#[derive(Default)]
-pub(in crate::kvnode) struct Lineage {
-    pub backups: Vec<PathBuf>,
-    /// The directories of the log archives.
-    pub archives: Vec<PathBuf>,
-}
-
-impl Lineage {
-    /// The lineages in a backup directory, by their numbers. Empty for any other directory.
-    pub fn all_in(directory: &Path) -> BTreeMap<String, Self> {
-        let paths = |directory: &Path| {
-            let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-            let mut paths = Vec::from_iter(entries.map(|entry| entry.path()));
-            paths.sort_unstable();
-            paths
-        };
-
-        let mut lineages = BTreeMap::<String, Self>::new();
-        for path in paths(directory) {
-            if let Some(number) = Self::number_in(&path, BACKUP) {
-                lineages.entry(number).or_default().backups.push(path);
-            } else if let Some(number) = Self::of_archive(&path) {
-                let is_own =
-                    |file: &PathBuf| Self::number_in(file, BACKUP).as_ref() == Some(&number);
-                let extra = Vec::from_iter(paths(&path).into_iter().filter(is_own));
-                let lineage = lineages.entry(number).or_default();
-                lineage.backups.extend(extra);
-                lineage.archives.push(path);
-            }
-        }
-        lineages
-    }
-
-    /// The archives, for reading.
-    pub fn disks(&self) -> impl Iterator<Item = Arc<dyn Disk>> {
-        self.archives.iter().map(|path| Arc::new(ReadOnlyDisk::new(path)) as _)
-    }
-
-    /// The number of the lineage that an archive's directory belongs to.
-    pub fn of_archive(path: &Path) -> Option<String> {
-        Self::number_in(path, ARCHIVE)
-    }
-
-    fn number_in(path: &Path, extension: &str) -> Option<String> {
-        let stem = path.file_name()?.to_str()?.strip_suffix(extension)?;
-        let (node, number) = stem.rsplit_once("-node")?.1.split_once('-')?;
-        let is_number = number.len() >= 13 && u64::from_str_radix(number, 16).is_ok();
-        (is_number && node.parse::<NodeId>().is_ok()).then(|| number.into())
-    }
+fn portable(c: char) -> char {
+    if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' }
 }
 
 /// Succeeds if the file is gone already: both threads delete extra backups.

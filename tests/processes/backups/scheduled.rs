@@ -3,13 +3,14 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use raftkv::raft::NodeId;
 use raftkv::wire::replica::gauge;
 
 use super::{refused, said};
 use crate::common::http;
-use crate::common::processes::{Cluster, kvcli, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 const OFTEN: [&str; 4] = ["--backup-interval", "1s", "--backup-keep", "2"];
 
@@ -257,4 +258,41 @@ fn doctor_reports_a_cluster_that_started_empty_beside_its_old_backups() {
     cluster.await_that("doctor's report", || is_reported(&cluster));
     old.iter().for_each(|file| fs::remove_file(file).unwrap());
     cluster.await_that("the report ends", || !is_reported(&cluster));
+}
+
+#[test]
+fn a_copy_at_another_address_leaves_the_backups_and_the_archive_of_its_original() {
+    let (mut cluster, directory) = start(1, "backups", &OFTEN);
+    cluster.clerk().put("k", "original").unwrap();
+    await_rotation(&cluster, &directory, 1);
+    cluster.stop(1).unwrap();
+    let before = backups(&directory, 1);
+
+    let mut copy = Cluster::not_started(1);
+    let copied = Command::new("cp").arg("-aT").arg(cluster.data(1)).arg(copy.data(1)).status();
+    assert!(copied.unwrap().success());
+    copy.give(1, &["--backup-dir", directory.to_str().unwrap()]);
+    copy.give(1, &OFTEN);
+    copy.restart([1]).unwrap();
+    copy.clerk().put("k", "copy").unwrap();
+    await_rotation(&copy, &directory, 1);
+    copy.stop(1).unwrap();
+    assert!(before.iter().all(|file| file.exists()), "a copy has deleted its original's backups");
+    assert!(fs::read_to_string(copy.log(1)).unwrap().contains("neither counts nor deletes"));
+
+    // So far this is a move, whose files continue each other.
+    let save = |from: &Path, name: &str| {
+        let file = directory.with_file_name(name);
+        (kvnode().arg("backup").arg(from).arg(&file).output().unwrap(), file)
+    };
+    assert_eq!(value_in(&save(&directory, "moved").1), "copy");
+
+    cluster.restart([1]).unwrap();
+    cluster.clerk().put("k", "later").unwrap();
+    let lineage = cluster.status(1).gauge("lineage").unwrap();
+    await_rotation(&cluster, &directory, 1);
+    cluster.stop(1).unwrap();
+    refused(&save(&directory, "mixed").0, 2, "of one and its copy");
+    let archive = directory.join(format!("raftkv-node1-{lineage:013x}.archive"));
+    assert_eq!(value_in(&save(&archive, "original").1), "later");
 }

@@ -27,8 +27,11 @@ impl Fixture {
             interval: Duration::MAX,
             keep: 2,
             archive_bytes: 1 << 20,
+            address: Some("moved:1".into()),
+            naming: Arc::default(),
         };
-        let series = Series::new(&schedule.directory, "c", 1, 7);
+        let series =
+            cluster.wait_for("a lineage", |cluster| schedule.series(&cluster.node(1)).unwrap());
         let mut archiver = Archiver::new(schedule, cluster.node(1), Arc::default());
         let mut open = archiver.open(series).unwrap();
         let entry =
