@@ -136,14 +136,17 @@ fn a_wrong_clock_of_kvcli_moves_no_deadline() {
         let run = |cluster: &Cluster, words: &[&str], input: &[u8]| {
             let mut command = Command::new("faketime");
             command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").args(["-m", "-f", offset]);
+            command.current_dir(cluster.dir());
             command.arg(kvcli().get_program()).args(["--timeout", "60s", "--cluster"]);
             let output = with_input(command.arg(&cluster.clerk().servers()[0]).args(words), input);
             assert!(output.status.success(), "{output:?}");
             output.stdout
         };
-        for carrier in ["jsonl", "rdb", "backup"] {
+        for carrier in ["jsonl", "rdb", "backup", "undo"] {
             target.ask("FLUSHALL");
-            if carrier == "backup" {
+            if carrier == "undo" {
+                run(&to, &["undo", &super::undo::last_id(&to), "--yes"], b"");
+            } else if carrier == "backup" {
                 run(&to, &["restore", backup.to_str().unwrap()], b"");
             } else {
                 run(&to, &["import", "-"], &run(&from, &["export", "--format", carrier], b""));
