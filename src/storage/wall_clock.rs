@@ -149,11 +149,6 @@ impl UnixMs {
         })
     }
 
-    #[cfg(feature = "cli")]
-    pub fn now() -> Self {
-        Self(jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0))
-    }
-
     /// `sent_ms` if that is close to `mapped_ms`; see [`WallClock::time_of`].
     pub fn near(mapped_ms: u64, sent_ms: Option<u64>) -> Self {
         let sent_ms = sent_ms.filter(|sent| sent.abs_diff(mapped_ms) <= DELAY_MS / 2);
