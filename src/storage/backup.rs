@@ -179,11 +179,35 @@ pub(crate) fn write_backup_for(
     meta: SnapshotMeta,
     write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
 ) -> Result<SnapshotInfo, StorageError> {
-    publish(to, source.map(Owner::of).unwrap_or_default(), |dir, name| {
-        check_no_leftover(dir, &unfinished(name))?;
-        snapshot::export(dir, name, identity.into(), meta, |writer| {
-            write_state(writer).map_err(|error| error.downcast().unwrap_or_else(at(to, "write to")))
-        })
+    let owner = source.map(Owner::of).unwrap_or_default();
+    publish(to, owner, |dir, name| export(dir, name, to, identity, meta, write_state))
+}
+
+/// Writes a [partial](PARTIAL) backup. Its name is predictable, so another user's pipe of that name
+/// must not receive it.
+#[cfg(feature = "cli")]
+pub(crate) fn write_partial(
+    to: &Path,
+    of: &Identity,
+    meta: SnapshotMeta,
+    write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+) -> Result<SnapshotInfo, StorageError> {
+    check_absent(to)?;
+    let identity = Identity { machine: format!("{PARTIAL}{}", of.machine), ..of.clone() };
+    export(&beside(to, Owner::default())?, file_name(to)?, to, &identity, meta, write_state)
+}
+
+fn export(
+    dir: &DataDir,
+    name: &str,
+    to: &Path,
+    identity: &Identity,
+    meta: SnapshotMeta,
+    write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+) -> Result<SnapshotInfo, StorageError> {
+    check_no_leftover(dir, &unfinished(name))?;
+    snapshot::export(dir, name, identity.into(), meta, |writer| {
+        write_state(writer).map_err(|error| error.downcast().unwrap_or_else(at(to, "write to")))
     })
 }
 
@@ -421,7 +445,7 @@ impl Source {
         let (owner, reader) = open(file)?;
         if owner.machine.starts_with(PARTIAL) {
             let problem = "it holds only the keys of one deletion, which kvcli undo has saved";
-            return Err(unusable(file, problem, "Write them to a cluster with kvcli restore"));
+            return Err(unusable(file, problem, "Write them back with kvcli restore --missing"));
         }
         let identity = Identity { cluster: cluster.into(), node, machine: owner.machine };
         let info = reader.info().clone();

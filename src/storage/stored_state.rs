@@ -306,6 +306,7 @@ impl StoredState {
     }
 
     /// The state's entries after the snapshot, abridged.
+    #[cfg(feature = "unstable")]
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }

@@ -191,8 +191,15 @@ fn an_undo_keeps_its_file_for_skipped_keys_and_writes_nothing_without_one() {
         |words: &[&str]| succeeded(kvcli().arg("--backup").arg(file).args(words).output().unwrap());
     assert_eq!((read(&["get", "app/1"]).trim(), read(&["count"]).trim()), ("v1", "5"));
 
+    // A pipe of that name could lead to another user.
+    let saved = directory.path().join("saved");
+    fs::rename(file, &saved).unwrap();
+    assert!(Command::new("mkfifo").arg(file).status().unwrap().success());
+    let refused = command.output().unwrap();
+    assert!(text(&refused.stderr).contains("cannot be saved first"), "{refused:?}");
+
     let mut restore = kvnode();
-    restore.arg("restore").arg(file).arg("--data").arg(cluster.dir().join("partial"));
+    restore.arg("restore").arg(saved).arg("--data").arg(cluster.dir().join("partial"));
     let refused = restore.args(["--id", "1", "--cluster", "1=127.0.0.1:1"]).output().unwrap();
     let is_refused = text(&refused.stderr).contains("only the keys of one deletion");
     assert!(is_refused, "a node was restored from a part: {refused:?}");

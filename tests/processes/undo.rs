@@ -249,3 +249,30 @@ fn a_damaged_snapshot_is_replaced_by_an_older_one_and_more_of_the_log() {
     assert!(text(&done.stderr).contains("a snapshot is skipped"), "{done:?}");
     assert_eq!(cluster.clerk().get("app/2"), Ok(Some("v2".into())));
 }
+
+#[test]
+fn a_snapshot_that_cannot_be_saved_does_not_give_an_empty_list() {
+    let cluster = Cluster::start_newest(1, &[]);
+    delete_and_compact(&cluster);
+    fill(&cluster, "new/", 1);
+    said(&cluster, &["delete", "--prefix", "new/"]);
+    let refused = cluster.cli().arg("undo").env("TMPDIR", "/proc").output().unwrap();
+    assert!(!refused.status.success() && text(&refused.stderr).contains("TMPDIR"), "{refused:?}");
+}
+
+#[test]
+fn a_key_whose_lease_ends_between_the_steps_of_a_deletion_is_counted_and_saved() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let clerk = cluster.clerk();
+    let lease = clerk.grant(std::time::Duration::from_secs(3600)).unwrap();
+    clerk.put_with("app/ lock", "mine", raftkv::kv::Life::Lease(lease)).unwrap();
+    fill(&cluster, "app/", raftkv::kv::MAX_DELETED);
+    // This step leaves a key, and no other follows.
+    assert!(clerk.delete_some("app/".into(), Some("app0".into())).unwrap().1);
+    clerk.revoke(lease).unwrap();
+
+    let id = last_id(&cluster);
+    let (undo, count) = (|| said(&cluster, &["undo", &id, "--yes"]), raftkv::kv::MAX_DELETED - 1);
+    assert_eq!(undo(), format!("restored={count} leased=1 existing=0\n"));
+    assert_eq!(undo(), format!("restored=0 leased=1 existing={count}\n"));
+}

@@ -230,7 +230,10 @@ impl Routes {
             self.learn(address);
         }
 
-        self.served |= u64::from(shows_service(answer)) << server;
+        // A node's own forwarder may never get a list, and must not decode each reply twice.
+        if self.served & (1 << server) == 0 && shows_service(answer) {
+            self.served |= 1 << server;
+        }
         if self.served & (1 << server) != 0
             && let Some(own) = self.offered.remove(&server)
         {

@@ -270,6 +270,8 @@ impl Kv {
     #[cfg(feature = "cli")]
     pub(crate) fn keep_only(&mut self, mut deleted: super::DeletedKeys) {
         self.keyspace.all_mut().for_each(|store| deleted.move_to(store, self.last));
+        // A restore of the file would roll them back.
+        self.keyspace.libraries = Default::default();
     }
 
     /// The revision of the last command that was applied; 0 if there was none.

@@ -49,17 +49,15 @@ impl DeletedKeys {
     /// lack them, so it can only be written to a snapshot, which has none.
     pub(in crate::kv) fn move_to(&mut self, store: &mut Store, at: crate::machine::At) {
         store.take_keys(at);
-        let mut keys = self.0.remove(&store.database).unwrap_or_default();
-        // A snapshot cannot hold a key whose lease has ended since an earlier step.
-        let has_ended = |value: &super::Value| match value.stamp().map(|stamp| stamp.until) {
-            Some(super::Until::Lease(id)) => {
-                store.details().is_none_or(|details| details.deadlines.lease(id).is_none())
+        let keys = self.0.remove(&store.database).unwrap_or_default();
+        // A lease may have ended since an earlier step, but a snapshot needs that of each key.
+        for stamp in keys.iter().filter_map(|(_, value)| value.stamp()) {
+            if let super::Until::Lease(id) = stamp.until
+                && let deadlines = &mut store.details_mut().deadlines
+                && deadlines.lease(id).is_none()
+            {
+                deadlines.grant_as(id, id.min(at.index), 1, at.time_ms);
             }
-            _ => false,
-        };
-        let ended = keys.iter().filter(|(_, value)| has_ended(value)).map(|(key, _)| key);
-        for key in Vec::from_iter(ended) {
-            keys.remove(&key);
         }
         store.map = keys.into();
     }

@@ -71,12 +71,13 @@ pub(in crate::kvnode) fn after_backup(
             }
             let ends = all.iter().filter_map(|(_, lineage)| End::after(lineage, meta.last));
             warnings.extend(ends.map(|End { last, cluster_ms, place, advice }| {
-                let seconds = cluster_ms.saturating_sub(meta.time_ms) / 1000;
+                let ms = cluster_ms.saturating_sub(meta.time_ms);
+                let ms = if ms < 1000 { ms } else { ms - ms % 1000 };
                 format!(
                     "{place} reaches entry {}, at least {:#} further than this backup. To keep the \
                      writes in between, {advice} on every node",
                     last.index,
-                    SignedDuration::from_secs(seconds as i64)
+                    SignedDuration::from_millis(ms as i64)
                 )
             }));
         }

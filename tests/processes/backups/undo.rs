@@ -21,7 +21,7 @@ const PAGE: &str = include_str!("../../../docs/operate/recovery.md");
 /// What `kvcli undo` is for.
 const DELETED: &str = "a range was deleted";
 /// The rows of the page's table.
-const NAMED: &str = "named keys were deleted";
+const NAMED: &str = "keys were deleted by name, as with `SCAN` and `UNLINK`";
 const CHANGED: &str = "keys were swapped or overwritten";
 const REVOKED: &str = "a lease was revoked";
 const LIBRARIES: &str = "libraries were deleted or replaced";
@@ -180,13 +180,13 @@ fn undo(cluster: &Cluster, index: u64, row: &str, databases: &str) -> Command {
         let undo = format!("kvcli undo {index} --db $db --leased --yes || exit");
         return shell(cluster, &format!("{listed} && for db in {databases}; do {undo}; done"));
     }
-    let row = PAGE.lines().find(|it| it.starts_with(&format!("| {row} |"))).unwrap();
+    let row = PAGE.lines().find_map(|it| it.strip_prefix(&format!("| {row} |"))).unwrap();
     let mut script = format!(
         "mkdir -p \"$TMPDIR\"; file=earlier.backup; rm -f $file; kvcli backup $file --before-index {index}"
     );
     for step in row.replace("\\|", "|").split('`').skip(1).step_by(2) {
-        if step.contains("$key") {
-            script += &format!(" && db=0 && for key in a/0 a/1 a/2; do {step} || exit; done");
+        if step.contains("$prefix") {
+            script += &format!(" && db=0 && prefix=a/ && {step}");
         } else if step.contains("$db") {
             script += &format!(" && for db in {databases}; do {step} || exit; done");
         } else {

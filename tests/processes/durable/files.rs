@@ -88,7 +88,7 @@ impl Files {
             _ if call.result < 0 => {}
             "openat" | "open" | "creat" => {
                 let path = call.strings().pop().unwrap();
-                if within(&path) && call.has("O_TRUNC") {
+                if within(&path) && call.has("O_EXCL") {
                     self.paths.insert(path, self.files.len());
                     self.files.push(File { named: Some(call.end), ..File::default() });
                 }

@@ -306,7 +306,8 @@ impl<'a> Past<'a> {
         let mut message = format!(
             "that point is gone, so nothing was changed: the cluster's logs and archives do not \
              reach it. {left}. For an earlier one, restore keys from a backup. Before a restore \
-             or a recovery, the cluster had another archive, which kvnode backup can still read"
+             or a recovery, the cluster had another archive, which kvnode backup can still read. \
+             To finish an interrupted undo, repeat it in the directory with its undo-*.backup"
         );
         let problems = self.problems();
         if !problems.is_empty() {

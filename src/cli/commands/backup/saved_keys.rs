@@ -5,11 +5,11 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::cli::error::Failure;
+use crate::cli::error::{Failure, describe_file_error};
 use crate::kv::Kv;
 use crate::machine::StateMachine;
 use crate::raft::{Index, SnapshotMeta};
-use crate::storage::{Identity, PARTIAL, write_backup};
+use crate::storage::{Identity, write_partial};
 
 /// The paths at which the file of one undo may be, in the order of preference.
 pub(super) struct SavedKeys([PathBuf; 2]);
@@ -35,7 +35,6 @@ impl SavedKeys {
 
     /// Saves a store that has only the deleted keys, durably.
     pub fn write(&self, of: &Identity, meta: &SnapshotMeta, keys: &Kv) -> Result<&Path, Failure> {
-        let identity = Identity { machine: format!("{PARTIAL}{}", of.machine), ..of.clone() };
         let mut problems = Vec::new();
         for path in &self.0 {
             // An attempt that was killed has left this.
@@ -44,9 +43,9 @@ impl SavedKeys {
                 let _ = fs::remove_file(unfinished);
             }
             let write = |out: &mut dyn std::io::Write| Kv::write_snapshot(&keys.snapshot(), out);
-            match write_backup(path, &identity, meta.clone(), write) {
+            match write_partial(path, of, meta.clone(), write) {
                 Ok(_) => return Ok(path),
-                Err(error) => problems.push(crate::cli::error::describe_file_error(&error)),
+                Err(error) => problems.push(describe_file_error(&error)),
             }
         }
         Err(Failure::Input(format!(

@@ -158,9 +158,10 @@ pub(crate) fn list(clerk: &Clerk, interrupt: &Interrupt) -> Result<Deletions, Fa
     let mut deletions = Deletions::default();
     let mut next = past.base_from(0)?;
     deletions.first = next.unwrap_or(past.last) + 1;
+    let mut unread = None;
     while let Some(base) = next {
         let mut replay = past.replay_towards(base)?;
-        replay.skipped.clear();
+        unread = unread.or(replay.skipped.drain(..).next());
         replay.state.take_deletions();
         let mut steps = Steps::default();
         let result = replay.run(past.last, |entry, store| {
@@ -177,6 +178,11 @@ pub(crate) fn list(clerk: &Clerk, interrupt: &Interrupt) -> Result<Deletions, Fa
             Err(ReplayError::Missing(index)) => past.base_from(index.max(base + 1))?,
             Err(error) => return Err(past.explain(error)),
         };
+    }
+
+    // An empty list would say that nothing can be undone.
+    if let Some(failure) = unread.filter(|_| deletions.rows.is_empty()) {
+        return Err(failure);
     }
 
     for problem in past.problems() {
