@@ -135,10 +135,13 @@ fn a_flushall_is_undone_from_the_older_snapshot_and_a_wrong_point_changes_nothin
     let later = cluster.dir().join("later.backup");
     let later = later.to_str().unwrap();
     assert!(offline("backup", &data.join("before-recover"), &[later]).status.success());
-    let members = format!("1={}", cluster.address(1));
+    let lost = Cluster::not_started(2);
+    let unused = [1, 2].map(|id| lost.address(id));
+    let members = format!("1={},2={},3={}", cluster.address(1), unused[0], unused[1]);
     let settings =
         ["--replace", "--data", data.to_str().unwrap(), "--id", "1", "--cluster", &members];
     assert!(offline("restore", later.as_ref(), &settings).status.success());
+    assert!(offline("recover", &data, &["--yes"]).status.success());
     cluster.restart([1]).unwrap();
     assert_eq!(cluster.clerk().get("c"), Ok(Some("3".into())));
 }

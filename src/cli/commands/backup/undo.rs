@@ -261,7 +261,7 @@ pub(crate) fn run(
     let (keys, found) = match earlier {
         Some(file) => {
             note(&format!("using the keys that an earlier undo has saved in {}", file.display()));
-            let advice = "Move it away to read the cluster's log again";
+            let advice = "To read the cluster's log instead, move that file away";
             let keys = contents::load(file);
             (keys.map_err(|why| Failure::Input(format!("{why}. {advice}")))?, None)
         }
@@ -302,9 +302,11 @@ pub(crate) fn run(
         None => earlier.expect("the keys have one of two sources"),
     };
     let name = file.display();
-    note(&format!(
-        "the keys are saved in {name}. If this is interrupted, repeat it in this directory"
-    ));
+    if found.is_some() {
+        note(&format!(
+            "the keys are saved in {name}. If this is interrupted, repeat it in the same directory"
+        ));
+    }
     let restored = restore.finish(&plan)?;
     if restored.leased + restored.differing > 0 {
         note(&format!(

@@ -62,7 +62,12 @@ fn earlier_backups(report: &Report) -> Option<Finding> {
     // A node that still has the data is newer than any backup, so a restore would lose writes.
     // Other findings say how to continue from that node.
     let can_rejoin = !has_cluster(status) && report.statuses().any(has_cluster);
-    if can_rejoin || report.health.survivor.is_some() {
+    // A node that has just joined does not know yet that its cluster began with data.
+    let is_restored = report.statuses().any(|other| {
+        other.gauge(gauge::LINEAGE) == status.gauge(gauge::LINEAGE)
+            && (other.gauge(gauge::ORIGIN) > Some(0) || other.fork_offset() > 0)
+    });
+    if can_rejoin || is_restored || report.health.survivor.is_some() {
         return None;
     }
 

@@ -375,6 +375,20 @@ fn neither_the_jump_of_a_restore_nor_another_history_counts_as_lag() {
     assert!(!table.contains("entries behind"), "{table}");
 }
 
+#[test]
+fn a_recovered_cluster_has_not_started_empty_for_a_node_that_joins_it() {
+    for origin in [0, 5] {
+        let mut answers = sound();
+        for status in answers.iter_mut().flatten() {
+            status.gauges.push((gauge::LINEAGE.into(), 7));
+        }
+        answers[0].as_mut().unwrap().gauges.push((gauge::ORIGIN.into(), origin));
+        answers[1].as_mut().unwrap().gauges.push((gauge::EARLIER_BACKUPS.into(), 1));
+        let table = found(answers).raw().join("\n");
+        assert_eq!(table.contains("started empty"), origin == 0, "{table}");
+    }
+}
+
 /// The cluster after these nodes have come back on empty directories.
 fn wiped(ids: &[u64]) -> Answers {
     let mut answers = sound();
