@@ -445,7 +445,7 @@ impl Source {
         let (owner, reader) = open(file)?;
         if owner.machine.starts_with(PARTIAL) {
             let problem = "it holds only the keys of one deletion, which kvcli undo has saved";
-            return Err(unusable(file, problem, "Write them back with kvcli restore --missing"));
+            return Err(unusable(file, problem, "Repeat that undo in the directory of the file"));
         }
         let identity = Identity { cluster: cluster.into(), node, machine: owner.machine };
         let info = reader.info().clone();
