@@ -88,12 +88,12 @@ fn lock_times(checks: &Checks, logged: &[(i64, &Event)], events: &[Event]) -> Re
         let detail = format!("the lock ends at {deadline} ms of cluster time: {event:?}");
         Err(Failure::new("a script sees a key until its TTL ends in the log", detail))
     };
-    // The deadline of the lock at each count.
-    let mut deadlines = vec![0];
+    // The deadline of the lock at each count. As in Redis, a key still exists in that millisecond.
+    let mut deadlines = vec![-1];
     for &(time_ms, event) in logged {
         if let (Op::Count { variant, .. }, Outcome::Counted(..)) = (&event.op, &event.outcome) {
             let deadline = deadlines[deadlines.len() - 1];
-            if *variant == Variant::IfExpired && time_ms < deadline {
+            if *variant == Variant::IfExpired && time_ms <= deadline {
                 return wrong(event, deadline);
             }
             deadlines.push(time_ms + LOCK_TTL_MS);
@@ -106,9 +106,9 @@ fn lock_times(checks: &Checks, logged: &[(i64, &Event)], events: &[Event]) -> Re
     for event in events {
         if let Outcome::Saw { count, is_locked, .. } = event.outcome {
             let is_right = if is_locked {
-                time_before(event.called_us) < deadlines[count]
+                time_before(event.called_us) <= deadlines[count]
             } else {
-                time_before(event.returned_us + 1) >= deadlines[count]
+                time_before(event.returned_us + 1) > deadlines[count]
             };
             if !is_right {
                 return wrong(event, deadlines[count]);
