@@ -38,7 +38,10 @@ ROWS = {
     "bullmq": "BullMQ job",
 }
 # These run on timers, so their share of a request's instructions grows on a busy machine.
-TIMERS = ("raftkv::node::ticker::Ticker::step", "raftkv::node::metrics::status::status")
+TIMERS = (
+    "<raftkv::node::ticker::Ticker>::step::<raftkv::kv::replicated::Kv>",
+    "raftkv::node::metrics::status::status::<raftkv::kv::replicated::Kv>",
+)
 
 
 class Counted(Raftkv):
