@@ -47,7 +47,8 @@ pub fn for_each<H: History + ?Sized>(
     let mut term = 0;
     history.entries(after, &mut |entry| {
         let index = entry.id.index;
-        // At the first entry and after a gap, the names are read again, from a snapshot.
+        // Entries that were not visited may have added users or set the clock. So at the start and
+        // after a gap, a snapshot supplies the user names and the clock's offset.
         if std::mem::replace(&mut next, index + 1) != index && is_store {
             let mut later = history.bases().into_iter().filter(|base| base + 1 >= index);
             let head = (index > 1).then(|| later.find_map(|base| head(history, base))).flatten();

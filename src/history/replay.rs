@@ -124,7 +124,8 @@ impl<'a, H: History + ?Sized, S: StateMachine> Replay<'a, H, S> {
         read.map_err(ReplayError::Source)?;
 
         end.unwrap_or_else(|| {
-            // If the log does not reach back to this snapshot, the damaged one is the cause.
+            // If no entry continues the older snapshot, report the damage of the newer one: the
+            // missing entries would not have been needed otherwise.
             let is_stuck = self.meta.last.index == self.base && !self.skipped.is_empty();
             Err(match is_stuck {
                 true => ReplayError::Source(self.skipped.remove(0)),

@@ -118,7 +118,8 @@ impl Archived {
             Failure::new(Exit::DataDir, message)
         })?;
         let Replay { state, meta, base, skipped, .. } =
-            Replay::up_to(&self.archive, empty, last, u32::MAX).map_err(|it| self.explain(it))?;
+            Replay::up_to(&self.archive, empty, last, u32::MAX)
+                .map_err(|error| self.explain(error))?;
         let base = self.archive.base_at(base).expect("the replay began there");
 
         for error in skipped {

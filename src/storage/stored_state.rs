@@ -138,7 +138,7 @@ impl StoredState {
 
         let older = snapshot::newest_first(dir)?.into_iter().chain([EntryId::ZERO]).rev();
         state.bases =
-            older.filter(|it| it.index < base.index && state.outline.agrees(*it)).collect();
+            older.filter(|last| last.index < base.index && state.outline.agrees(*last)).collect();
         state.bases.push(base);
         state.committed = state.proven_commit();
         Ok(state)
@@ -225,7 +225,8 @@ impl StoredState {
     /// # Errors
     /// As [`Snapshots::open`](crate::storage::Snapshots::open).
     pub fn open_snapshot(&self, index: Index) -> Result<Option<SnapshotReader>, StorageError> {
-        let open = self.reader.borrow_mut().take_if(|it| it.info().meta.last.index == index);
+        let open =
+            self.reader.borrow_mut().take_if(|reader| reader.info().meta.last.index == index);
         if open.is_some() || index == 0 {
             return Ok(open);
         }

@@ -331,7 +331,8 @@ impl<'a> Forecast<'a> {
         }
     }
 
-    /// The load deletes what a killed one has staged of this key, before it stages the key again.
+    /// Counts the staging keys that a killed import or restore has left for `key` as freed, because
+    /// the loader deletes them first. Otherwise a repetition near the quota would be refused.
     fn free_leftovers(&mut self, key: &Key) -> Result<(), Error> {
         for (name, bytes) in leftovers(self.clerk, key)? {
             let key = Key { name, ..*key };

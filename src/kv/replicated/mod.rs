@@ -270,7 +270,7 @@ impl Kv {
     #[cfg(feature = "cli")]
     pub(crate) fn keep_only(&mut self, mut deleted: super::DeletedKeys) {
         self.keyspace.all_mut().for_each(|store| deleted.move_to(store, self.last));
-        // A restore of the file would roll them back.
+        // `kvcli restore` of the undo's file would replace newer function libraries by these.
         self.keyspace.libraries = Default::default();
     }
 

@@ -58,7 +58,7 @@ pub(in crate::kvnode) fn after_backup(
         let beside = file.ancestors().skip(1).find(|path| !Lineage::is_archive(path));
         let configured = backup_dir.and_then(|path| path.canonicalize().ok());
         let directories =
-            beside.into_iter().chain(configured.as_deref().filter(|it| Some(*it) != beside));
+            beside.into_iter().chain(configured.as_deref().filter(|path| Some(*path) != beside));
 
         let own = number_of(&meta.configuration.configuration);
         let mut warnings = Vec::new();

@@ -100,7 +100,7 @@ fn series_in(directory: &Path) -> BTreeMap<Name, Lineage> {
             all.entry(name).or_default().backups.push(path);
         } else if let Some(name) = Name::of(&path, ARCHIVE) {
             let is_own = |file: &PathBuf| {
-                Name::of(file, BACKUP).is_some_and(|it| it.lineage == name.lineage)
+                Name::of(file, BACKUP).is_some_and(|other| other.lineage == name.lineage)
             };
             let extra = Vec::from_iter(paths_in(&path).filter(is_own));
             let series = all.entry(name).or_default();
@@ -163,8 +163,8 @@ fn is_move(one: &Archive, other: &Archive) -> bool {
     // A backup has every earlier write, so in one history a later backup is never behind.
     let is_behind = |base: &Base| {
         let mut earlier =
-            longer.bases().iter().filter(|it| it.info.created_ms < base.info.created_ms);
-        earlier.any(|it| it.index() > shorter.last())
+            longer.bases().iter().filter(|other| other.info.created_ms < base.info.created_ms);
+        earlier.any(|other| other.index() > shorter.last())
     };
     let begins_after = || longer.bases().first().is_none_or(|base| base.index() >= shorter.last());
     !shorter.bases().iter().any(is_behind) && agree(longer, shorter).unwrap_or_else(begins_after)
@@ -189,5 +189,9 @@ pub(super) fn point(archive: &Archive, index: Index) -> Option<(EntryId, u64)> {
 /// The addresses in the newest backup.
 fn members(archive: &Archive) -> Vec<&str> {
     let newest = archive.bases().last().map(|base| &base.info.meta.configuration.configuration);
-    newest.iter().flat_map(|it| it.members()).map(|member| member.address.as_str()).collect()
+    newest
+        .iter()
+        .flat_map(|configuration| configuration.members())
+        .map(|member| member.address.as_str())
+        .collect()
 }

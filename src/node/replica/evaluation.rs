@@ -281,7 +281,8 @@ impl<W> Replica<W> {
     /// whether all have entered the log at the index and the time of their evaluation.
     pub(crate) fn finish_round(&mut self, round: &Round, results: Vec<Verdict>) -> bool {
         self.evaluations.reserved_until = None;
-        // After a pause this may log an entry, which must not come between the results.
+        // After a pause, `ignore_outage` may log an entry. That entry goes first, because between
+        // two results it would move the later one from the index at which its script ran.
         self.ignore_outage();
         let mut last = self.evaluations.base;
         let mut unlogged = results.len();

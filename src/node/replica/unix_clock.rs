@@ -244,7 +244,9 @@ impl<W> Replica<W> {
         if self.resources.outage_commands().is_some() {
             return false;
         }
-        // An offset before the raise would revive the keys that have expired in an old backup.
+        // Only cluster version 10 charges an outage to TTLs. A leader that was restored from an
+        // older backup therefore logs its first offset after raising the version. Otherwise the
+        // backup's age would not count, and keys that have expired since would be valid again.
         let Leadership { began_with_fork, outage, .. } = self.leadership();
         self.may_have_unapplied_raise()
             || began_with_fork && outage == Some(Outage::Election) && self.expects_raise()
@@ -337,7 +339,8 @@ impl<W> Replica<W> {
         let leadership = self.leadership();
         match leadership.outage {
             Some(Outage::Election | Outage::Uncounted) => return Some((reached, false)),
-            // The wall clocks may have been set during the pause, which must not count.
+            // The monotonic length of the pause caps the offset. Otherwise a wall clock that was
+            // set forward meanwhile would lengthen the outage, and keys would expire early.
             Some(Outage::Pause(ms)) => {
                 return Some((reached.min(self.logged_offset()?.saturating_add(ms)), false));
             }

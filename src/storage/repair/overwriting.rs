@@ -124,7 +124,8 @@ pub(crate) fn check_replace(
     access(dir, Access::WRITE_OK).map_err(|error| at(dir, "write to")(error.into()))?;
     // The old files stay. The next attempt removes those that an interrupted one has staged.
     let staged = names.iter().filter(|name| in_place::is_leftover(name));
-    let staged: u64 = staged.flat_map(|name| path.join(name).metadata()).map(|it| it.len()).sum();
+    let staged: u64 =
+        staged.flat_map(|name| path.join(name).metadata()).map(|file| file.len()).sum();
     let free = RealDisk::unlocked(dir, Owner::default()).ok().and_then(|disk| disk.free_bytes());
     let needed = bytes.saturating_add(Options::default().allocate_bytes);
     match free.map(|free| free + staged).filter(|free| *free < needed) {

@@ -44,7 +44,8 @@ impl Contents {
         self.store.unix_ms()
     }
 
-    /// Visits the keys of all databases, in order. Their TTLs count from the backup's last command.
+    /// Visits the keys of all databases, in order. Each record has the TTL that its key had left at
+    /// the backup's last command, so adding [`unix_ms`](Self::unix_ms) gives the key's deadline.
     pub(crate) fn try_for_each<E>(
         &self,
         visit: impl FnMut(Record) -> Result<(), E>,

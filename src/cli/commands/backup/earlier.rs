@@ -35,7 +35,7 @@ pub(super) fn save(past: &Past, file: &Path, before: Before) -> Result<BackupFil
     }
 
     let mut replay = past.replay_towards(index - 1)?;
-    replay.run(index - 1, |_, _| ControlFlow::Continue(())).map_err(|it| past.explain(it))?;
+    replay.run(index - 1, |_, _| ControlFlow::Continue(())).map_err(|error| past.explain(error))?;
     let store = &replay.state;
     let info = write_backup(file, past.identity(), replay.meta.clone(), |out| {
         Kv::write_snapshot(&store.snapshot(), out)

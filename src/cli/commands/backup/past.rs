@@ -159,7 +159,8 @@ impl<'a> Past<'a> {
             let mut failures = Vec::new();
             let mut is_lacking = false;
             let sources = self.sources.borrow().clone();
-            for (place, source) in sources.iter().enumerate().filter(|(_, it)| may_have(it)) {
+            for (place, source) in sources.iter().enumerate().filter(|(_, source)| may_have(source))
+            {
                 match self.ask(source, what)?.and_then(&read) {
                     Ok(Some(found)) => {
                         self.sources.borrow_mut()[..=place].rotate_right(1);
@@ -267,7 +268,8 @@ impl<'a> Past<'a> {
             }
         }
 
-        let replay = Replay::start(self, empty, last, u32::MAX).map_err(|it| self.explain(it))?;
+        let replay =
+            Replay::start(self, empty, last, u32::MAX).map_err(|error| self.explain(error))?;
         for error in &replay.skipped {
             if matches!(error, Failure::Interrupted) {
                 return Err(Failure::Interrupted);
@@ -277,7 +279,7 @@ impl<'a> Past<'a> {
                 &format!("kvcli: warning: a snapshot is skipped: {error}"),
             );
         }
-        // The state has been loaded, and an undo needs the space.
+        // The downloaded snapshot is deleted, because an undo may save its keys in `TMPDIR` too.
         self.received.take();
         Ok(replay)
     }

@@ -43,7 +43,8 @@ pub struct Restored {
     expired: u64,
     /// Keys skipped because the cluster has them; `None` without `--missing`.
     pub(super) existing: Option<u64>,
-    /// Those of them that have, or may have, another value than was saved.
+    /// Existing keys whose value differs from the saved one, or could not be compared. An undo
+    /// keeps its file for these keys, because the file has their only old value.
     pub(super) differing: u64,
     /// The databases of the restored keys.
     databases: BTreeSet<u8>,

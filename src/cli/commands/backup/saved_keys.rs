@@ -37,7 +37,7 @@ impl SavedKeys {
     pub fn write(&self, of: &Identity, meta: &SnapshotMeta, keys: &Kv) -> Result<&Path, Failure> {
         let mut problems = Vec::new();
         for path in &self.0 {
-            // An attempt that was killed has left this.
+            // A killed undo may have left an unfinished file, which would block the write.
             let unfinished = path.with_added_extension("new");
             if is_own_file(&unfinished) {
                 let _ = fs::remove_file(unfinished);

@@ -165,7 +165,8 @@ pub(crate) fn list(clerk: &Clerk, interrupt: &Interrupt) -> Result<Deletions, Fa
         replay.state.take_deletions();
         let mut steps = Steps::default();
         let result = replay.run(past.last, |entry, store| {
-            // In place of a damaged snapshot, an older one may repeat entries.
+            // If the snapshot `base` is damaged, the replay starts from an older one. The entries
+            // up to `base` would then be counted twice.
             let found = steps.take(entry, store).into_iter().filter(|_| entry.id.index > base);
             for (id, user, step) in found {
                 let time = store.unix_ms().map(UnixMs);
@@ -180,7 +181,7 @@ pub(crate) fn list(clerk: &Clerk, interrupt: &Interrupt) -> Result<Deletions, Fa
         };
     }
 
-    // An empty list would say that nothing can be undone.
+    // An unread snapshot may hide deletions, and an empty list would tell the operator to give up.
     if let Some(failure) = unread.filter(|_| deletions.rows.is_empty()) {
         return Err(failure);
     }

@@ -61,8 +61,10 @@ impl Lab {
 
     fn execute_at_leader(&mut self, command: Bytes) -> Reply {
         let led_term = |raft: &Raft| (raft.role() == RoleName::Leader).then(|| raft.term());
-        let leader = (0..self.servers()).max_by_key(|it| self.with_raft(*it, led_term).flatten());
-        let ticket = leader.and_then(|it| self.submit(it, command)).expect("a leader").ticket;
+        let leader =
+            (0..self.servers()).max_by_key(|server| self.with_raft(*server, led_term).flatten());
+        let ticket =
+            leader.and_then(|server| self.submit(server, command)).expect("a leader").ticket;
         self.run_until(T, |lab| lab.ended(ticket).is_some());
         match self.ended(ticket) {
             Some(Ended::Reply(reply)) => reply.clone(),
