@@ -63,7 +63,7 @@ pub const UNDO: Spec = Spec {
     details: "Lists those, of any protocol, that the nodes' logs or log archives still reach. With \
               an ID, it asks and then restores the deleted keys. It overwrites no key, but also \
               brings back those that were deleted on purpose since. It needs an administrator, and \
-              as much memory here as the store had. It first saves the keys in the current \
+              up to twice the store's memory here. It first saves the keys in the current \
               directory or in TMPDIR, so it can be repeated after an interruption.",
     examples: &["undo 5212"],
     options: &[
