@@ -122,6 +122,7 @@ mod dial;
 mod fair_queue;
 mod input;
 mod latency;
+mod load;
 mod plural;
 mod time_slice;
 mod watch_index;

@@ -173,6 +173,7 @@ impl Session {
                 printer.answer(&Answer::Done)?;
                 Ok(Outcome::default())
             }
+            Command::Top { is_once: true } => print(top::once(&self.clerk), printer),
             Command::Verify => print(verify::run(&self.clerk, &self.interrupt), printer),
             Command::Quota(args) => {
                 let usage = quota::run(&self.clerk, *args, chosen)?;
@@ -292,7 +293,7 @@ impl Session {
                     ..Outcome::default()
                 });
             }
-            Command::Top => top::run(&self.clerk, &self.interrupt, printer)?,
+            Command::Top { is_once: false } => top::run(&self.clerk, &self.interrupt, printer)?,
             Command::Hold(args) => {
                 refuse_program_in_pipe(&args.program, printer)?;
                 let mut outcome = lock::hold(&self.clerk, args, &self.interrupt)?;
@@ -397,7 +398,7 @@ impl Session {
             | Command::Transact(_)
             | Command::Watch(_)
             | Command::Hold(_)
-            | Command::Top
+            | Command::Top { .. }
             | Command::Timing(_)
             | Command::Output(_)
             | Command::Exit => Answer::Done,

@@ -11,12 +11,15 @@ use super::load::Loads;
 use super::pb;
 use super::server::Server;
 use super::status::{self, status_of, status_of_error};
+use crate::audit::ETCD;
 use crate::frontend::forwarder::{Delay, Outgoing};
 use crate::frontend::local_state::Position;
 use crate::grpc::{Code, Status};
 use crate::kv::Reply;
+use crate::kv::describe::sampled;
 use crate::kv::etcd::request::{self, MAX_REQUEST, Request};
 use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
+use crate::load::{self, Origin};
 use crate::memory::{Claim, Pool};
 use crate::net::Replies;
 use crate::net::requests::{self, Protocol};
@@ -89,13 +92,22 @@ impl Caller {
     /// Makes `then` count a request that begins now in the node's metrics.
     pub fn counting<F: FnOnce(Self, Result<Response, Status>, &mut Replies)>(
         &self,
-        writes: bool,
+        request: &Request,
         then: F,
     ) -> impl FnOnce(Self, Result<Response, Status>, &mut Replies) + use<F> {
         let began = self.server.frontend.forwarder.now();
+        let (writes, command) = (request.writes(), sampled::etcd_name(request));
         move |caller, result, replies| {
             let outcome = result.as_ref().err().map_or(requests::Outcome::Ok, status::outcome_of);
-            caller.server.frontend.forwarder.count(Protocol::Etcd, writes, began, outcome);
+            let forwarder = &caller.server.frontend.forwarder;
+            let took = forwarder.count(Protocol::Etcd, writes, began, outcome);
+            if let Some(connection) = caller.sink.connection() {
+                forwarder.count_client(took, || load::Caller {
+                    address: connection.client.address(),
+                    protocol: ETCD,
+                    origin: Origin::new(caller.principal, 0, command),
+                });
+            }
             then(caller, result, replies);
         }
     }
@@ -108,7 +120,7 @@ impl Caller {
         then: impl FnOnce(Self, Result<Response, Status>, &mut Replies) + Send + 'static,
     ) {
         let writes = request.writes();
-        let then = self.counting(writes, then);
+        let then = self.counting(request, then);
 
         let body = request.encode();
         let permits = match body.len() {

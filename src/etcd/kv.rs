@@ -55,10 +55,13 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
     if let Some(node) = caller.server.headers.node.get().filter(|_| is_local) {
         if let Some(floor) = node.api.read_floor() {
             let position = Position::Unconfirmed(floor);
-            let then = caller.counting(false, then);
+            let then = caller.counting(&request, then);
             let read = |state: &Kv| state.read_etcd_briefly(caller.principal, &request);
             // A client that does not read its replies waits with the large reads.
-            match (!caller.is_behind()).then(|| read_now(node, position, read)).flatten() {
+            let forwarder = &caller.server.frontend.forwarder;
+            let attempt =
+                || forwarder.charge_brief_read(caller.principal, || read_now(node, position, read));
+            match (!caller.is_behind()).then(attempt).flatten() {
                 Some(result) => then(caller, result.map_err(status_of), &mut Replies::new()),
                 None => large_reads::start(caller, request.encode(), position, Box::new(then)),
             }

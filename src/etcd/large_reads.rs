@@ -85,7 +85,9 @@ impl Read for EtcdRead {
         let Some(request) = Request::decode(&self.body) else {
             return Some(Err(status::TOO_MANY_OPS));
         };
-        match state.read_etcd(self.caller.principal, &request, parts) {
+        let principal = self.caller.principal;
+        let read = || state.read_etcd(principal, &request, parts);
+        match self.caller.server.frontend.forwarder.charge_read(principal, read) {
             Err(Refusal::Exceeded(_)) if long_range::is_possible(&self.caller, &request) => {
                 Some(Ok(Response { revision: state.revision(), outcome: Outcome::LongRange }))
             }

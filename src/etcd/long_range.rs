@@ -40,7 +40,9 @@ pub(super) fn start(caller: Caller, range: Range) {
     let workers = driver.workers.clone();
     workers.submit(large_reads::owner(&caller, Kind::Stream), move || {
         let state = driver.state().map_err(|why| large_reads::status_without_state(&caller, why));
-        let sent = state.and_then(|state| send(&caller, &state, &range));
+        let sent = state.and_then(|state| {
+            driver.forwarder.charge_read(caller.principal, || send(&caller, &state, &range))
+        });
         caller.sink.finish(sent.err().unwrap_or(Status::OK));
         drop(permits);
     });

@@ -8,10 +8,13 @@ use super::keys::{self, KeyOp, StoreRequest};
 use super::preview;
 use super::watch::Streams;
 use super::worker::{Job, Worker};
+use crate::audit::HTTP;
 use crate::client::{Database, Error, RequestKind};
 use crate::frontend::forwarder::{Delay, Outgoing};
 use crate::frontend::metrics::outcome_of;
 use crate::kv::Reply;
+use crate::kv::describe::sampled;
+use crate::load::{Caller, Origin};
 use crate::net::requests::{Outcome, Protocol};
 use crate::users::Principal;
 
@@ -28,6 +31,7 @@ pub struct Sent {
     /// In a database other than 0, a native request is the argument of a Redis command.
     is_wrapped: bool,
     at: Duration,
+    origin: Origin,
 }
 
 impl KeyRequest {
@@ -37,6 +41,13 @@ impl KeyRequest {
         let writes = matches!(request, StoreRequest::Write(..));
         let is_wrapped =
             matches!(request, StoreRequest::Read(Some(_), _) | StoreRequest::Write(Some(_), _));
+        let (database, command) = match &request {
+            StoreRequest::Read(database, query) => (*database, sampled::read(query)),
+            StoreRequest::Write(database, op) => (*database, sampled::operation(op)),
+            StoreRequest::Redis(query) => (None, sampled::query(query)),
+        };
+        let database = database.map_or(command.database, Database::number);
+        let origin = Origin::new(self.principal, database, command.name);
         let outgoing = match request {
             StoreRequest::Read(None, query) => Outgoing::Native(RequestKind::Read(query)),
             StoreRequest::Write(None, op) => Outgoing::Native(RequestKind::Write(op)),
@@ -47,7 +58,7 @@ impl KeyRequest {
 
         let frontend = &worker.frontend;
         let worker = worker.clone();
-        let sent = Sent { writes, is_wrapped, at: frontend.forwarder.now() };
+        let sent = Sent { writes, is_wrapped, at: frontend.forwarder.now(), origin };
         let output = self.exchange.output.clone();
         let is_abandoned = Box::new(move |delay: Delay| delay.is_outage && output.has_hung_up());
         frontend.forwarder.request_for(
@@ -73,7 +84,10 @@ impl KeyRequest {
             result = Database::native_result(result);
         }
         let outcome = result.as_ref().err().map_or(Outcome::Ok, outcome_of);
-        worker.frontend.forwarder.count(Protocol::Http, sent.writes, sent.at, outcome);
+        let forwarder = &worker.frontend.forwarder;
+        let took = forwarder.count(Protocol::Http, sent.writes, sent.at, outcome);
+        let address = self.exchange.output.conn.address();
+        forwarder.count_client(took, || Caller { address, protocol: HTTP, origin: sent.origin });
 
         let response = match (self.op, result) {
             (KeyOp::Watch(watch), Ok(Reply::Transacted(read))) => {

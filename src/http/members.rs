@@ -1,4 +1,5 @@
-//! `GET /status/ID`: another member's status, for a client that reaches only this node.
+//! `GET /status/ID` and `GET /load`: what other members know, for a client that reaches only this
+//! node.
 //!
 //! The node asks over the native protocol, so it needs neither a leader nor the member's HTTP port.
 //! The client names an id and never an address. Concurrent requests for a member share one fetch.
@@ -8,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{io, thread};
+use std::{fmt, io, thread};
 
 use bytes::Bytes;
 
@@ -17,6 +18,7 @@ use super::response::{Response, Status};
 use super::status;
 use super::worker::{Job, Worker};
 use crate::client::Multiplexer;
+use crate::load::report::{self, ClusterLoad};
 use crate::net::{NodeContext, Overview};
 use crate::raft::NodeId;
 use crate::users::LOG_IN;
@@ -29,6 +31,8 @@ pub const MAGIC: &[u8] = b"http-status/1:";
 
 /// How long a client waits for a member.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a member may take for its load. The others' figures then still arrive in time.
+const LOAD_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long unused connections stay open.
 const IDLE: Duration = Duration::from_secs(30);
 
@@ -41,9 +45,25 @@ pub struct StatusRequest {
     pub is_anonymous: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Wanted {
+    Status(StatusRequest),
+    /// That of all members.
+    Load,
+}
+
+impl fmt::Display for Wanted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Status(request) => write!(f, "the status of node {}", request.id),
+            Self::Load => f.write_str("the load"),
+        }
+    }
+}
+
 /// The result of a fetch, which hands its connections back.
 pub struct Fetched {
-    request: StatusRequest,
+    request: Wanted,
     connections: Connections,
     result: Result<Bytes, Failure>,
 }
@@ -53,9 +73,9 @@ enum Failure {
     Unavailable(String),
 }
 
-/// The fetches of the `http` thread: at most two for each member.
+/// The fetches of the `http` thread: at most two for each member, and one for the load.
 #[derive(Default)]
-pub struct Members(BTreeMap<StatusRequest, Fetch>);
+pub struct Members(BTreeMap<Wanted, Fetch>);
 
 enum Fetch {
     Running {
@@ -71,18 +91,18 @@ enum Fetch {
 }
 
 impl Members {
-    /// Responds once the member at `address` has answered or timed out.
+    /// Responds once the members have answered or timed out. A status is that of the only one.
     pub fn ask(
         &mut self,
         worker: &Arc<Worker>,
         now: Duration,
-        request: StatusRequest,
-        address: String,
+        request: Wanted,
+        members: Vec<(NodeId, String)>,
         exchange: Exchange,
     ) {
         match self.0.get_mut(&request) {
             Some(Fetch::Running { clients, .. }) => return clients.push(exchange),
-            Some(Fetch::Overdue) => return exchange.respond(unavailable(request.id, "timed out")),
+            Some(Fetch::Overdue) => return exchange.respond(unavailable(request, "timed out")),
             Some(Fetch::Idle { .. }) | None => {}
         }
 
@@ -96,14 +116,17 @@ impl Members {
         let worker = Arc::downgrade(worker);
         let started = connections.and_then(|mut connections| {
             thread::Builder::new().name("status".into()).spawn(move || {
-                let result = connections.fetch(&address, request);
+                let result = match request {
+                    Wanted::Status(request) => connections.fetch(&members[0].1, request),
+                    Wanted::Load => connections.fetch_load(&members),
+                };
                 if let Some(worker) = worker.upgrade() {
                     worker.queue(Job::Fetched(Box::new(Fetched { request, connections, result })));
                 }
             })
         });
         if let Err(error) = started {
-            return exchange.respond(unavailable(request.id, &error.to_string()));
+            return exchange.respond(unavailable(request, &error.to_string()));
         }
 
         let running = Fetch::Running { until: now + TIMEOUT, clients: vec![exchange] };
@@ -111,7 +134,6 @@ impl Members {
     }
 
     pub fn finish(&mut self, now: Duration, fetched: Fetched) {
-        let id = fetched.request.id;
         let idle = Fetch::Idle { until: now + IDLE, connections: Box::new(fetched.connections) };
         let Some(Fetch::Running { clients, .. }) = self.0.insert(fetched.request, idle) else {
             return;
@@ -120,10 +142,13 @@ impl Members {
         for client in clients {
             client.respond(match &fetched.result {
                 Ok(json) => Response::new(Status::Ok, "application/json", json.clone()),
-                Err(Failure::Denied(why)) => {
-                    Response::text(Status::Forbidden, format!("node {id} refuses: {why}\n"))
+                Err(Failure::Denied(why)) if let Wanted::Status(request) = fetched.request => {
+                    let why = format!("node {} refuses: {why}\n", request.id);
+                    Response::text(Status::Forbidden, why)
                 }
-                Err(Failure::Unavailable(why)) => unavailable(id, why),
+                Err(Failure::Denied(why) | Failure::Unavailable(why)) => {
+                    unavailable(fetched.request, why)
+                }
             });
         }
     }
@@ -138,7 +163,7 @@ impl Members {
                 }
                 Fetch::Running { clients, .. } => {
                     for client in clients.drain(..) {
-                        client.respond(unavailable(request.id, "timed out"));
+                        client.respond(unavailable(*request, "timed out"));
                     }
                     *fetch = Fetch::Overdue;
                 }
@@ -151,8 +176,8 @@ impl Members {
     }
 }
 
-fn unavailable(id: NodeId, why: &str) -> Response {
-    let why = format!("cannot get the status of node {id}: {why}\n");
+fn unavailable(wanted: Wanted, why: &str) -> Response {
+    let why = format!("cannot get {wanted}: {why}\n");
     Response::text(Status::Unavailable, why)
 }
 
@@ -203,6 +228,27 @@ impl Connections {
                 "the server at {address} does not answer as this node"
             ))),
         }
+    }
+
+    fn fetch_load(&mut self, members: &[(NodeId, String)]) -> Result<Bytes, Failure> {
+        let failed = |error: io::Error| Failure::Unavailable(error.to_string());
+        let link = &mut self.as_node;
+        let mut completions = Vec::new();
+        link.wait(Duration::ZERO, &mut completions).map_err(failed)?;
+        for (place, (_, address)) in members.iter().enumerate() {
+            let ask = Ask::Replay(report::REQUEST.into());
+            link.ask(0, (place, address), place, (ask, 0), LOAD_TIMEOUT);
+        }
+
+        let mut answers = BTreeMap::new();
+        while answers.len() < members.len() {
+            link.wait(Duration::MAX, &mut completions).map_err(failed)?;
+            for completion in completions.drain(..) {
+                let answer = completion.result.map(|answered| answered.answer);
+                answers.insert(members[completion.tag].0, answer.map_err(|why| why.to_string()));
+            }
+        }
+        Ok(ClusterLoad::of(answers).json().to_string().into())
     }
 }
 

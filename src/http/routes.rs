@@ -12,6 +12,7 @@ const PATHS: &str = "not found. Available paths:\n\
                      /livez     liveness probe\n\
                      /readyz    readiness probe; details: /readyz?verbose\n\
                      /status    node status as JSON; of another member: /status/ID\n\
+                     /load      who causes the cluster's load, as JSON\n\
                      /metrics   Prometheus metrics\n\
                      /user      current user and permissions\n\
                      /keys      list keys: /keys?prefix=P&after=KEY&limit=N\n\
@@ -29,6 +30,7 @@ pub enum Route {
     },
     /// The status of this node, or of the member with this id.
     Status(Option<NodeId>),
+    Load,
     Metrics,
     User,
     Keys,
@@ -71,6 +73,7 @@ impl Route {
             path if let Some(Ok(id)) = path.strip_prefix("/status/").map(str::parse::<NodeId>) => {
                 Self::Status(Some(id))
             }
+            "/load" => Self::Load,
             "/user" => Self::User,
             "/keys" => Self::Keys,
             path if path.starts_with("/keys/") || is_watch(path) => Self::Keys,

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::exchange::Exchange;
 use super::gateway::{Gateway, Responder};
 use super::key_requests::{KeyRequest, Sent};
-use super::members::{self, Fetched, Members, StatusRequest};
+use super::members::{self, Fetched, Members, StatusRequest, Wanted};
 use super::request::split_at_user;
 use super::response::{Response, Status};
 use super::routes::Route;
@@ -161,7 +161,7 @@ impl Worker {
             worker.submit(route, exchange);
         };
         match route {
-            Route::Keys => self.frontend.authenticate(client, login, then),
+            Route::Keys | Route::Load => self.frontend.authenticate(client, login, then),
             // Diagnostics accept a provisional login.
             _ => self.frontend.log_in(client, login, then),
         }
@@ -375,7 +375,7 @@ impl Batch<'_> {
 
         let response = match route {
             Route::Page => Response::new(Status::Ok, "text/html; charset=utf-8", PAGE),
-            Route::Ready { .. } if exchange.is_current.is_none() => {
+            Route::Ready { .. } | Route::Load if exchange.is_current.is_none() => {
                 return self.worker.check_readiness(route, exchange);
             }
             Route::Ready { is_verbose } => {
@@ -399,6 +399,7 @@ impl Batch<'_> {
             Route::Status(Some(id)) if id != overview.status.id => {
                 return self.ask_member(id, principal, exchange);
             }
+            Route::Load => return self.ask_for_load(principal, exchange),
             Route::Status(_) => json(
                 self.status
                     .get_or_insert_with(|| status::json(context, overview).to_string().into()),
@@ -426,8 +427,22 @@ impl Batch<'_> {
             return exchange.refuse(Status::NotFound, &why);
         };
         let request = StatusRequest { id, is_anonymous: principal == Principal::Anonymous };
-        let address = self.worker.dialled(address);
-        self.members.ask(self.worker, self.now, request, address, exchange);
+        let members = vec![(id, self.worker.dialled(address))];
+        self.members.ask(self.worker, self.now, Wanted::Status(request), members, exchange);
+    }
+
+    /// The members trust this node, so it checks the client, by users that it has just confirmed.
+    fn ask_for_load(&mut self, principal: Principal, exchange: Exchange) {
+        if let Some(Err(LoginError::NotNow(why) | LoginError::Wrong(why))) = &exchange.is_current {
+            let why = why.clone();
+            return exchange.refuse(Status::Unavailable, &why);
+        }
+        if let Err(why) = self.worker.context().api.users().allow_all(principal) {
+            return exchange.refuse(Status::Forbidden, &why);
+        }
+        let members = self.overview.status.members.iter();
+        let members = members.map(|(id, address)| (*id, self.worker.dialled(address))).collect();
+        self.members.ask(self.worker, self.now, Wanted::Load, members, exchange);
     }
 
     fn pass_to_gateway(&mut self, mut exchange: Exchange) {

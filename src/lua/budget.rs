@@ -92,6 +92,11 @@ impl TimeBudget {
             || time_slice::is_over(self.compiling, FULL_COMPILE_TIME)
     }
 
+    /// The time of all scripts so far.
+    pub fn used(&self) -> Duration {
+        self.running + self.compiling
+    }
+
     /// Checks that a script compiles. The error is a reply.
     pub fn compile(&mut self, script: Script<'_>) -> Result<(), Value> {
         self.prepare(script.into()).map(drop)

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::metrics::charge::{Meter, Place};
 use super::replica::apply_batch::Prepared;
 use super::replica::evaluation::{Round, Verdict};
 use super::runtime::sync::{self, Mutex, Nudger};
@@ -130,11 +131,14 @@ pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
             claim.is_some() && shared.uptime() < deadline
         };
         let options = Options { keeps_backup, may_bypass_log: &mut may_bypass_log };
+        let meter = Meter::begin(shared);
         let evaluation = state.evaluate(round.time_ms, command, options);
         let mut evaluation = checked(shared, evaluation, command);
 
         let before = std::mem::replace(&mut now, shared.uptime());
         times.push(now - before);
+        meter.charge(Place::Evaluator, command, now - before);
+        drop(meter);
         progress = evaluation.progress;
         let result = evaluation.commands.pop();
         round.parts = evaluation.commands;

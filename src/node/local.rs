@@ -6,18 +6,20 @@ use std::time::Duration;
 
 use super::auth::confirmation::Subject;
 use super::auth::{access, confirmer};
-use super::metrics::status;
+use super::metrics::{charge, status};
 use super::nudge::Task;
 use super::shared::Shared;
 use super::store;
 use super::watch::stall;
+use crate::load::Account;
+use crate::load::sampler::Samples;
 use crate::machine::StateMachine;
 use crate::net::{
     ClientCount, ConfirmTimeout, Identity, LocalNode, LoginCallback, Net, NodeApi, OnConfirmed,
     OnEvents, Overview, Times,
 };
 use crate::raft::{Index, NodeId, Raft, RoleName};
-use crate::users::{ConnectionIdentity, Users};
+use crate::users::{ConnectionIdentity, Principal, Users};
 use crate::wire::client::Status;
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,6 +54,14 @@ impl<S: StateMachine> NodeApi for Api<S> {
         let mut status = status::without_stages(&self.shared);
         self.clients.add_gauges(&mut status);
         status
+    }
+
+    fn account(&self) -> Option<&Account> {
+        Some(&self.shared.account)
+    }
+
+    fn charge_read(&self, principal: Principal, took: Duration, samples: Samples) {
+        charge::local_read(&self.shared, principal, took, samples);
     }
 
     fn users(&self) -> Users {

@@ -40,6 +40,8 @@ use super::runtime::sync::{self, AtomicBool, Condvar, Mutex, MutexGuard};
 use super::watch::inbox::Inbox;
 use super::watch::stall::Stall;
 use super::{NodeError, Transport, evaluator};
+use crate::load::Account;
+use crate::load::stalls::Stalls;
 use crate::machine::StateMachine;
 use crate::memory::{Memory, Purpose};
 use crate::net::Replies;
@@ -103,6 +105,9 @@ pub struct Shared<S: StateMachine> {
     pub(super) evaluator: evaluator::Evaluator,
     pub(super) stages: Stages,
     pub(super) slow_log: SlowLog,
+    pub(super) account: Account,
+    /// Only the locks of `account` are taken under this one.
+    pub(super) stalls: parking_lot::Mutex<Stalls>,
     pub(super) counters: Counters,
     pub(super) scheduling: Scheduling,
     /// Set before the threads start.
@@ -131,6 +136,8 @@ impl<S: StateMachine> Shared<S> {
             history,
             identity,
             slow_log: SlowLog::new(config.slow_request),
+            account: Account::new(sync::now()),
+            stalls: parking_lot::Mutex::default(),
             stall: Mutex::default(),
             lifecycle: LifecycleState::default(),
             has_front_ends: AtomicBool::new(!config.hosts.is_empty()),
@@ -304,7 +311,7 @@ impl<S: StateMachine> Shared<S> {
         let now = sync::now();
         for (waiter, end) in ended {
             self.counters.ended(&waiter, &end);
-            self.slow_log.ended(&waiter, &end, now);
+            self.slow_log.ended(self, &waiter, &end, now);
             match waiter {
                 Waiter::Remote(to) => to.queue(self.answer_to_end(end), &mut replies),
                 Waiter::Local(respond) => respond(Outcome::Ended(end)),

@@ -13,6 +13,8 @@ use super::denials::{Denial, Denials, Reason};
 use super::slow_log::SlowLog;
 use super::spikes::Spikes;
 use super::stats::{Label, Stats, Timing};
+use crate::audit::REDIS;
+use crate::load::{Caller, Origin};
 use crate::net::{NodeApi, NodeContext};
 use crate::resp::{Value, Values, shown};
 use crate::users::name::name_as_field;
@@ -103,6 +105,19 @@ impl PendingRequest {
     pub fn answered(&mut self, replies: &Values) {
         let took = self.replied(replies);
         self.records.slow_log.record(&self.client, took, &self.args, self.others);
+
+        let started = &self.started;
+        if let (Some(account), Some(first)) = (self.records.api.account(), started.commands.first())
+        {
+            account.count(started.commands.len() + started.queued, took, || {
+                let (client, command) = (&self.client, self.records.stats.name(*first));
+                let origin = Origin::new(client.principal(), client.database(), command);
+                (
+                    self.since + took,
+                    Caller { address: client.conn.address(), protocol: REDIS, origin },
+                )
+            });
+        }
     }
 }
 

@@ -443,7 +443,8 @@ impl Router {
 
     /// Counts the jobs of a request that has just ended, each by its outcome.
     fn counter(&self, sent: Sent) -> impl Fn(Outcome) {
-        self.forwarder.counter(Protocol::Redis, sent.needs & WRITE != 0, sent.began)
+        let took = self.forwarder.now().saturating_sub(sent.began);
+        self.forwarder.counter(Protocol::Redis, sent.needs & WRITE != 0, took)
     }
 
     /// Drops all tasks, which closes their clients' connections.

@@ -70,8 +70,8 @@ pub enum Ask {
         /// Where in the file the chunk begins.
         offset: u64,
     },
-    /// Read a part of the node's snapshots or log, for `kvcli undo` and for backups of the past.
-    /// Needs an administrator.
+    /// Read a part of the node's snapshots or log, for `kvcli undo` and for backups of the past, or
+    /// the node's load, for `kvcli top`. Needs an administrator.
     Replay(Bytes),
 }
 

@@ -9,6 +9,7 @@ mod certificate_errors;
 mod collections;
 mod commands;
 mod connection_flood;
+mod culprits;
 mod data_dirs;
 mod day_one;
 mod dev;

@@ -17,15 +17,28 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("audit", &["users"]),
     ("fair_queue", &["users"]),
     ("memory", &["users"]),
+    ("load", &["users", "wire", "raft::NodeId"]),
     ("machine", &["raft", "users", "audit"]),
     ("watch_index", &["machine::Names", "users"]),
     ("resp", &["users"]),
     ("lua", &["resp", "memory::Plan", "time_slice"]),
-    ("kv", &["machine", "wire::codec", "users", "resp", "lua", "audit", "memory::replicated"]),
+    (
+        "kv",
+        &[
+            "machine",
+            "wire::codec",
+            "users",
+            "resp",
+            "lua",
+            "audit",
+            "memory::replicated",
+            "load::sampler",
+        ],
+    ),
     ("storage", &["raft", "wire::codec"]),
     ("history", &["raft", "storage", "machine", "kv"]),
     ("tls", &["input", "plural"]),
-    ("net", &["dial", "wire", "raft", "tls", "users", "audit", "memory", "time_slice"]),
+    ("net", &["dial", "wire", "raft", "tls", "users", "audit", "memory", "time_slice", "load"]),
     ("grpc", &["net"]),
     (
         "client",
@@ -35,6 +48,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "node",
         &[
             "fair_queue",
+            "load",
             "health",
             "history",
             "net",
@@ -58,11 +72,12 @@ const ARROWS: &[(&str, &[&str])] = &[
         "embed",
         &["client", "kv", "machine", "raft::Index", "users", "wire::codec", "wire::embedded"],
     ),
-    ("frontend", &["fair_queue", "client", "net", "kv", "wire", "users", "memory"]),
+    ("frontend", &["fair_queue", "client", "net", "kv", "wire", "users", "memory", "load"]),
     // The names are what the status of a node is made of.
     (
         "redis",
         &[
+            "load",
             "time_slice",
             "memory",
             "audit",
@@ -82,6 +97,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "http",
         &[
+            "load",
             "memory",
             "frontend",
             "grpc",
@@ -102,6 +118,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "etcd",
         &[
+            "load",
             "memory",
             "audit",
             "grpc",
@@ -128,6 +145,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "load",
             "health",
             "resp",
             "dial",

@@ -121,7 +121,7 @@ fn why_ignored(command: &Command, number: u8) -> Option<&'static str> {
         Command::Verify
         | Command::User(_)
         | Command::Status { .. }
-        | Command::Top
+        | Command::Top { .. }
         | Command::Doctor
         | Command::Transfer { .. }
         | Command::Snapshot { .. }

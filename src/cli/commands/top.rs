@@ -1,4 +1,6 @@
-//! `kvcli top`: prints node statistics every second until Ctrl-C.
+//! `kvcli top`: prints node statistics and the cluster's load every second until Ctrl-C.
+
+pub(super) mod load;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,8 +14,9 @@ use crate::cli::interrupt::Interrupt;
 use crate::cli::output::format::{new_table, size};
 use crate::cli::output::{Answer, Forms, Printer};
 use crate::cli::parse::request::Command;
-use crate::cli::parse::spec::Spec;
+use crate::cli::parse::spec::{Opt, Spec};
 use crate::client::Clerk;
+use crate::load::report::ClusterLoad;
 use crate::raft::{Index, NodeId};
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
@@ -21,23 +24,30 @@ use crate::wire::replica::gauge;
 /// The `top` command.
 pub const SPEC: Spec = Spec {
     name: "top",
-    usage: "top",
-    summary: "show live node statistics",
-    details: "Shows each node's applied entries per second, lag, fsync latency (over the last 10 \
-              to 20 seconds), log size, free disk space, keys and sessions, until Ctrl-C. -o json \
-              and -o raw print one line per second.",
-    examples: &["top"],
-    build: |_| Ok(Command::Top),
+    usage: "top [--once]",
+    summary: "show live node statistics, and who causes the load",
+    details: "Shows each node's applied entries per second, lag, fsync latency, log size, free \
+              disk space, keys and sessions, until Ctrl-C. An administrator also sees the users \
+              and commands that take the most execution time, the hottest keys and the busiest \
+              clients. -o json and -o raw print one line per second.",
+    examples: &["top", "top --once"],
+    options: &[Opt::flag("--once", "print one report, with longer tables, and exit")],
+    build: |arguments| Ok(Command::Top { is_once: arguments.flag("--once") }),
     ..Spec::BASE
 };
 
 const SECOND: Duration = Duration::from_secs(1);
+/// The rows of each table of the load: few enough for one screen, or for a single report.
+const LIVE_ROWS: usize = 3;
+const REPORT_ROWS: usize = 10;
 
 /// One refresh of the display.
 #[derive(Debug)]
-struct Frame {
+pub struct Frame {
     summary: String,
     nodes: Vec<Sample>,
+    load: Option<ClusterLoad>,
+    rows: usize,
 }
 
 /// One node that answers.
@@ -56,7 +66,7 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt, printer: &mut Printer) -> Resul
     let mut last = BTreeMap::new();
     loop {
         let begun = Instant::now();
-        let frame = Frame::new(&Report::survey(clerk)?, begun, &mut last);
+        let frame = Frame::take(clerk, &mut last)?;
         printer.clear()?;
         printer.answer(&Answer::Of(std::rc::Rc::new(frame)))?;
         if interrupt.wait(SECOND.saturating_sub(begun.elapsed())) {
@@ -65,7 +75,18 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt, printer: &mut Printer) -> Resul
     }
 }
 
+/// A single report. It has no rate of entries, which needs two.
+pub fn once(clerk: &Clerk) -> Result<Frame, Failure> {
+    Ok(Frame { rows: REPORT_ROWS, ..Frame::take(clerk, &mut BTreeMap::new())? })
+}
+
 impl Frame {
+    fn take(clerk: &Clerk, last: &mut BTreeMap<NodeId, (Instant, Index)>) -> Result<Self, Failure> {
+        let now = Instant::now();
+        let report = Report::survey(clerk)?;
+        Ok(Self { load: load::collect(clerk, &report), ..Self::new(&report, now, last) })
+    }
+
     /// `last` holds the time and applied index of each node's previous sample.
     fn new(report: &Report, now: Instant, last: &mut BTreeMap<NodeId, (Instant, Index)>) -> Self {
         let max_applied = report.statuses().map(|status| status.applied).max();
@@ -88,6 +109,8 @@ impl Frame {
                 Some(advice) => format!("{}\ndo: {advice}", report.summary()),
                 None => report.summary(),
             },
+            load: None,
+            rows: LIVE_ROWS,
         }
     }
 }
@@ -145,7 +168,8 @@ impl Forms for Frame {
     }
 
     fn json(&self) -> Value {
-        json!({"nodes": self.nodes.iter().map(Sample::json).collect::<Vec<_>>()})
+        let nodes = Value::from_iter(self.nodes.iter().map(Sample::json));
+        json!({"nodes": nodes, "load": self.load.as_ref().map(ClusterLoad::json)})
     }
 
     fn table(&self) -> String {
@@ -162,7 +186,8 @@ impl Forms for Frame {
             "sessions",
         ]);
         table.add_rows(self.nodes.iter().map(Sample::row));
-        format!("{table}\n{}", self.summary)
+        let load = self.load.as_ref().map(|load| format!("\n\n{}", load::text(load, self.rows)));
+        format!("{table}\n{}{}", self.summary, load.unwrap_or_default())
     }
 }
 

@@ -45,7 +45,7 @@ impl Invocation {
                 | Command::Restore(_)
                 | Command::Undo(_)
                 | Command::Status { .. }
-                | Command::Top
+                | Command::Top { .. }
                 | Command::Doctor
                 | Command::Transfer { .. }
                 | Command::Snapshot { .. }

@@ -112,7 +112,10 @@ pub enum Command {
         wait: Option<Wait>,
     },
     /// Show live node statistics.
-    Top,
+    Top {
+        /// Whether to print one report and exit.
+        is_once: bool,
+    },
     /// Diagnose the cluster.
     Doctor,
     /// Transfer the leadership of the cluster.

@@ -24,6 +24,11 @@ use crate::wire::codec;
 pub(crate) struct Database(u8);
 
 impl Database {
+    #[cfg(feature = "cli")]
+    pub fn number(self) -> u8 {
+        self.0
+    }
+
     /// The database with this number. `None` for database 0, which takes native requests directly.
     pub fn other_than_0(number: u8) -> Option<Self> {
         (number != 0).then_some(Self(number))

@@ -3,6 +3,7 @@
 
 #[cfg(feature = "cli")]
 mod log_context;
+pub(crate) mod sampled;
 
 use std::fmt;
 
@@ -16,6 +17,7 @@ use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Query};
 use crate::kv::api::maintenance::Maintenance;
 use crate::kv::api::transaction::{StepOf, TransactionOf};
+use crate::load::sampler;
 use crate::users::{Principal, UserId};
 use crate::wire::codec;
 #[cfg(feature = "cli")]
@@ -86,6 +88,15 @@ pub(super) fn query(bytes: &[u8]) -> String {
         return etcd_request(body);
     }
     native_query(without_header(bytes))
+}
+
+/// What a sampled command does: `eval "report" in database 3`.
+pub(crate) fn sample(command: &sampler::Command) -> String {
+    let text = command.key.as_ref().map_or(command.name.into(), |key| with_key(command.name, key));
+    match command.database {
+        0 => text,
+        database => format!("{text} in database {database}"),
+    }
 }
 
 fn etcd_request(body: &[u8]) -> String {

@@ -75,6 +75,8 @@ struct Meter {
     exceeded: Cell<Option<Exceeded>>,
     /// The work of all units that have ended on this thread.
     total_work: Cell<u64>,
+    /// The work between those units.
+    other_work: Cell<u64>,
 }
 
 thread_local! {
@@ -89,6 +91,7 @@ thread_local! {
             retained: Cell::new(0),
             exceeded: Cell::new(None),
             total_work: Cell::new(0),
+            other_work: Cell::new(0),
         }
     };
     /// This is no field of the meter: a thread-local with a destructor is checked at every access.
@@ -181,7 +184,10 @@ pub(in crate::kv) struct Running(());
 
 /// Starts a unit on this thread.
 pub(in crate::kv) fn start(budget: Budget) -> Running {
-    METER.with(|meter| meter.reset(budget));
+    METER.with(|meter| {
+        meter.other_work.update(|other| other.wrapping_add(meter.work_done()));
+        meter.reset(budget);
+    });
     Running(())
 }
 
@@ -204,6 +210,18 @@ impl Drop for Running {
 /// The work of all units that have ended on this thread.
 pub(crate) fn total_work() -> u64 {
     METER.with(|meter| meter.total_work.get())
+}
+
+/// Runs a command, and returns its work within and outside units.
+#[inline]
+pub(in crate::kv) fn measure<T>(command: impl FnOnce() -> T) -> (T, u64) {
+    let so_far = |meter: &Meter| {
+        let ended = meter.total_work.get().wrapping_add(meter.other_work.get());
+        ended.wrapping_add(meter.work_done())
+    };
+    let before = METER.with(so_far);
+    let result = command();
+    (result, METER.with(so_far).wrapping_sub(before))
 }
 
 /// Runs a command of `words` words with their free work. Other commands cannot use the rest of it.

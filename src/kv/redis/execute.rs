@@ -25,15 +25,17 @@ use super::response::End;
 use super::room::MAX_REPLY;
 use super::state::RedisState;
 use super::table::{COMMANDS, WRITE};
-use super::{scripts, v5};
+use super::v5;
 use crate::audit::Record;
 use crate::kv::data::digest::mix;
 use crate::kv::data::tree::PREFETCHED;
+use crate::kv::describe::sampled;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::policy::budget::{self, Budget};
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 use crate::kv::store::Store;
+use crate::load::sampler;
 use crate::machine::At;
 use crate::resp::Value;
 use crate::resp::binary::{put_number, put_value};
@@ -371,14 +373,29 @@ impl<'a> Executor<'a> {
     /// Runs a step and appends its reply.
     fn step(&mut self, step: &mut Step<&[u8]>, place: usize) -> Outcome<()> {
         let seed = mix(self.seed.wrapping_add(place as u64));
-        match &*step {
-            Step::Call(call) if self.is_script(step) => {
-                let (reply, calls) = with_words(call, |call| scripts::run(self, call, seed))?;
-                self.end_script(&calls);
-                let start = self.out.len();
-                put_value(&mut self.out, &reply);
-                *step = Step::Effects(Effects::encode(&self.out[start..], &calls));
-            }
+        if let Step::Call(call) = &*step
+            && self.is_script(step)
+        {
+            let (reply, calls) = self.run_script(call, seed)?;
+            self.end_script(&calls);
+            let start = self.out.len();
+            put_value(&mut self.out, &reply);
+            *step = Step::Effects(Effects::encode(&self.out[start..], &calls));
+            return Ok(());
+        }
+
+        let (result, work) = budget::measure(|| self.run_step(step, seed));
+        // A query that gives up is sent again, and an evaluated command runs again from the log.
+        let is_repeated = self.evaluation.engine.is_some()
+            || self.cx.is_query && matches!(result, Err(Stop::NeedsLog | Stop::Limit(_)));
+        sampler::note(work, !is_repeated && step.call().is_some(), || sampled::redis_step(step));
+        result
+    }
+
+    /// Runs a step that needs no Lua.
+    #[inline]
+    fn run_step(&mut self, step: &Step<&[u8]>, seed: u64) -> Outcome<()> {
+        match step {
             Step::Call(call) => {
                 let reply = with_words(call, |call| self.call(call, seed))?;
                 put_value(&mut self.out, &reply);

@@ -50,6 +50,11 @@ impl Engine {
         }
     }
 
+    /// The time of the scripts so far, in nanoseconds.
+    pub fn used_ns(&self) -> u64 {
+        self.time.as_ref().map_or(0, |time| time.used().as_nanos() as u64)
+    }
+
     pub fn is_spent(&self) -> bool {
         self.time.as_ref().is_some_and(TimeBudget::is_spent) || self.logged > FULL_EFFECTS
     }

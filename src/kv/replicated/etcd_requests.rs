@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{Kv, audit, renewals};
 use crate::kv::api::command::Reply;
 use crate::kv::data::stamp::Revision;
+use crate::kv::describe::sampled;
 use crate::kv::etcd::Executor;
 use crate::kv::etcd::request::{Envelope, Keys, MAX_REQUEST, Op, Request};
 use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
@@ -16,6 +17,7 @@ use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::check_seq;
 use crate::kv::redis::execute::MAX_RESPONSE;
 use crate::kv::store::{STEP_GROWTH, Store};
+use crate::load::sampler;
 use crate::machine::At;
 use crate::users::Principal;
 use crate::wire::codec;
@@ -234,7 +236,11 @@ impl Kv {
 
         let _running = budget::start(budget);
         executor.check(request)?;
-        let outcome = executor.read(&self.keyspace.db0, request, page_bytes)?;
+        let (outcome, work) =
+            budget::measure(|| executor.read(&self.keyspace.db0, request, page_bytes));
+        let is_repeated = matches!(outcome, Err(Refusal::Exceeded(_)));
+        sampler::note(work.max(1), !is_repeated, || sampled::etcd(request));
+        let outcome = outcome?;
         if let Request::Op(Op::Range(range)) = request
             && range.keys.is_one()
         {

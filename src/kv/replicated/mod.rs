@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::describe;
+use super::describe::{self, sampled};
 use super::etcd;
 use super::keyspace::{Keyspace, Replacement};
 use super::redis::execute::reading::Read;
@@ -28,7 +28,7 @@ use crate::kv::api::maintenance::{Maintenance, MaintenanceState};
 use crate::kv::data::digest::Digest;
 use crate::kv::history::feed::Feed;
 use crate::kv::history::query::Events;
-use crate::kv::policy::budget::Budget;
+use crate::kv::policy::budget::{self, Budget};
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::{Quota, QuotaState};
@@ -39,6 +39,7 @@ use super::snapshot::Snapshot;
 use crate::audit::Record;
 use crate::kv::api::transaction::Transaction;
 use crate::kv::data::stamp::Revision;
+use crate::load::sampler;
 use crate::machine::speculation::Factory;
 use crate::machine::{At, EarlyReplies, Gate, OutageCommands, Resources, StateMachine};
 use crate::users::pending::Decoder;
@@ -347,6 +348,31 @@ impl Kv {
         self.redis.uploads.expire(at.time_ms);
         at
     }
+
+    /// Applies an entry that is one command, unlike a Redis request.
+    #[inline]
+    fn apply_single(&mut self, at: At, command: &Bytes, logged: Logged) -> Reply {
+        let reply = match logged {
+            Logged::Native => self.earning_history(|kv| kv.apply_native(at, command)),
+            Logged::Etcd(envelope) => self.earning_history(|kv| kv.apply_etcd(at, &envelope)),
+            Logged::Redis(_) => unreachable!("a Redis request is a batch"),
+            Logged::Maintenance(principal, command) => return self.maintain(principal, command),
+            Logged::Administration(principal, command) => {
+                self.earning_history(|kv| kv.administer(at, principal, command))
+            }
+            Logged::Reads(reads) => return self.apply_reads(at, command, &reads),
+        };
+
+        if self.version >= cluster_version::V5_REDIS {
+            self.keyspace.take_notices(&mut self.local.notices);
+        } else {
+            self.keyspace.db0.move_notices(&mut self.local.notices);
+        }
+        self.local.feed.push(self.last.index, &self.local.notices, self.limits.history_bytes);
+        self.local.notices.clear();
+        self.local.notices.shrink_to(4096);
+        reply
+    }
 }
 
 impl StateMachine for Kv {
@@ -414,25 +440,12 @@ impl StateMachine for Kv {
         }
 
         self.size_history(command.len());
-        let reply = match logged {
-            Logged::Native => self.earning_history(|kv| kv.apply_native(at, command)),
-            Logged::Etcd(envelope) => self.earning_history(|kv| kv.apply_etcd(at, &envelope)),
-            Logged::Redis(envelope) => return self.apply_redis(at, command, &envelope),
-            Logged::Maintenance(principal, command) => return self.maintain(principal, command),
-            Logged::Administration(principal, command) => {
-                self.earning_history(|kv| kv.administer(at, principal, command))
-            }
-            Logged::Reads(reads) => return self.apply_reads(at, command, &reads),
-        };
-
-        if self.version >= cluster_version::V5_REDIS {
-            self.keyspace.take_notices(&mut self.local.notices);
-        } else {
-            self.keyspace.db0.move_notices(&mut self.local.notices);
+        if let Logged::Redis(envelope) = &logged {
+            return self.apply_redis(at, command, envelope);
         }
-        self.local.feed.push(self.last.index, &self.local.notices, self.limits.history_bytes);
-        self.local.notices.clear();
-        self.local.notices.shrink_to(4096);
+
+        let (reply, work) = budget::measure(|| self.apply_single(at, command, logged));
+        sampler::note(work + command.len() as u64, true, || sampled::command(command));
         reply
     }
 
@@ -629,7 +642,12 @@ impl StateMachine for Kv {
             Ok((principal, query)) if let Some(body) = query.strip_prefix(CHANGED_KEYS_QUERY) => {
                 self.changed_keys(principal, body, room)
             }
-            _ => self.query_native(now_ms, query, room),
+            _ => {
+                let (reply, work) = budget::measure(|| self.query_native(now_ms, query, room));
+                let work = work + reply.as_ref().map_or(0, Self::weight) as u64;
+                sampler::note(work, reply.is_some(), || sampled::query(query));
+                reply
+            }
         }
     }
 

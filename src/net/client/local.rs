@@ -7,12 +7,14 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::load::Account;
+use crate::load::sampler::Samples;
 use crate::memory::Memory;
 use crate::net::requests::Requests;
 use crate::net::stats::{Overview, Times};
 use crate::net::{ConfirmTimeout, LoginCallback};
 use crate::raft::{Index, NodeId, Term};
-use crate::users::{ConnectionIdentity, Users};
+use crate::users::{ConnectionIdentity, Principal, Users};
 use crate::wire::client::Status;
 
 /// Receives a copy of the machine's events, and the applied index. Must not block.
@@ -44,6 +46,13 @@ pub(crate) trait NodeApi: Send + Sync {
     fn status(&self) -> Status {
         self.overview().status
     }
+
+    /// Where the front ends count their clients' requests.
+    fn account(&self) -> Option<&Account> {
+        None
+    }
+    /// Charges a front end's read of the local state.
+    fn charge_read(&self, _principal: Principal, _took: Duration, _samples: Samples) {}
 
     // The state machine.
 

@@ -1,5 +1,6 @@
 //! The replies of a batch, and their metrics.
 
+use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use bytes::Bytes;
 use crate::machine::StateMachine;
 use crate::net::requests::{Outcome, Protocol};
 use crate::net::{Replies, RequestInfo};
+use crate::node::metrics::charge;
 use crate::node::metrics::counters::{native_request, outcome_of};
 use crate::node::outcome::{Waiter, reply};
 use crate::node::runtime::sync;
@@ -16,8 +18,9 @@ pub(super) struct Answers {
     pub replies: Replies,
     /// The answered requests.
     asked: Vec<(RequestInfo, Bytes)>,
-    /// The answered requests of this node's native clients, with their outcomes.
-    native: Vec<(RequestInfo, Outcome)>,
+    /// The answered requests of this node's native clients: the place in `asked`, the outcome and
+    /// the client's address.
+    native: Vec<(usize, Outcome, Option<SocketAddr>)>,
 }
 
 impl Answers {
@@ -29,22 +32,28 @@ impl Answers {
     pub fn add<S: StateMachine>(
         &mut self,
         waiter: Waiter<S::Reply>,
-        request: Bytes,
+        request: &Bytes,
         answer: S::Reply,
     ) {
-        self.asked.extend(waiter.asked().map(|asked| (asked, request)));
-        let native = native_request(&waiter);
-        self.native.extend(native.map(|native| (native, outcome_of(&answer))));
+        if let (Some(_), Waiter::Remote(to)) = (native_request(&waiter), &waiter) {
+            self.native.push((self.asked.len(), outcome_of(&answer), to.address()));
+        }
+        self.asked.extend(waiter.asked().map(|asked| (asked, request.clone())));
         reply::<S>(waiter, answer, &mut self.replies);
     }
 
     /// Sends the replies. Records the batch's latency too, if `began` gives its start.
     pub fn send<S: StateMachine>(&mut self, shared: &Shared<S>, began: Option<Instant>) {
         let executed = sync::now();
-        for (asked, outcome) in self.native.drain(..) {
+        for (place, outcome, address) in self.native.drain(..) {
+            let (asked, request) = &self.asked[place];
             let took = executed.saturating_duration_since(asked.at);
             shared.counters.requests.count(Protocol::Native, asked.kind, outcome, took);
+            if let Some(address) = address {
+                charge::native_client(shared, address, asked.kind, request, took);
+            }
         }
+        charge::answered(shared, &self.asked, executed);
 
         let replied = (!self.replies.is_empty()).then(|| {
             self.replies.flush();
@@ -52,12 +61,8 @@ impl Answers {
         });
 
         if let Some(began) = began {
-            shared.slow_log.executed::<S>(
-                began,
-                executed,
-                replied.unwrap_or(executed),
-                &self.asked,
-            );
+            let times = [began, executed, replied.unwrap_or(executed)];
+            shared.slow_log.executed(shared, times, &self.asked);
             let asked = self.asked.iter().map(|(asked, _)| *asked);
             shared.stages.executed(began, executed, replied, asked);
         }

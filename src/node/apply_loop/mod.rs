@@ -32,6 +32,7 @@ use std::time::{Duration, Instant};
 
 use super::NodeError;
 use super::auth::confirmer;
+use super::metrics::charge::{Meter, Place};
 use super::nudge::Task;
 use super::outcome::Waiter;
 use super::replica::Replica;
@@ -100,11 +101,13 @@ fn apply_with_large_reads<S: StateMachine>(
         let began = sync::now();
         let started = now();
         let budget = shared.apply_budgets().own;
+        let meter = Meter::begin(shared);
         large_reads.answer(
             &state,
             now_ms,
             &budget,
             || now() - started,
+            |query, took| meter.charge(Place::Copy, query, took),
             |waiter, query, answer| answers.add::<S>(waiter, query, answer),
         );
         answers.send(shared, Some(began));

@@ -11,7 +11,7 @@ use super::early::{self, Early};
 use super::marker::Observations;
 use super::tracker::Tracker;
 use crate::machine::{Gate, StateMachine};
-use crate::node::auditor;
+use crate::node::metrics::charge::{Meter, Place};
 use crate::node::outcome::Waiter;
 use crate::node::replica::apply_batch::{
     ApplyBatch, ApplyBudget, ApplyBudgets, ApplyScope, ReadyReads,
@@ -19,6 +19,7 @@ use crate::node::replica::apply_batch::{
 use crate::node::runtime::stall::Stall;
 use crate::node::runtime::sync::Mutex;
 use crate::node::shared::Shared;
+use crate::node::{auditor, store};
 use crate::raft::{Index, LoggedConfiguration, Payload, SnapshotMeta};
 use crate::users::Users;
 
@@ -32,7 +33,8 @@ pub(crate) struct ApplyState<S: StateMachine> {
     /// Copied after each batch, so that a status never waits for the machine lock.
     pub(super) gauges: Mutex<Vec<(&'static str, u64)>>,
     gate: Gate,
-    pub(super) tracker: Tracker,
+    pub is_store: bool,
+    pub tracker: Tracker,
     pub(super) early: Early<S::Reply>,
     pub observations: Observations,
     pub event_loop_stall: Stall,
@@ -47,6 +49,7 @@ impl<S: StateMachine> ApplyState<S> {
         Self {
             gauges: Mutex::new(machine.state.gauges()),
             gate: machine.state.gate(),
+            is_store: store::of(&machine.state).is_some(),
             machine: Mutex::new(machine),
             tracker: Tracker::default(),
             early: Early::default(),
@@ -167,8 +170,10 @@ impl<S: StateMachine> Machine<S> {
         budget: &ApplyBudget,
         elapsed: impl Fn() -> Duration,
     ) -> ReadyReads<Waiter<S::Reply>> {
-        let began = (!work.entries.is_empty()).then(&elapsed);
-        let spent = || began.map_or(Duration::ZERO, |began| elapsed() - began);
+        let meter = Meter::begin(shared);
+        let place = if work.leads { Place::LeadersLog } else { Place::FollowersLog };
+        let began = if work.entries.is_empty() { Duration::ZERO } else { elapsed() };
+        let mut now = began;
         let mut entries = work.entries.into_iter();
         let is_inline = budget.takes == ApplyScope::Short;
         let mut is_first = true;
@@ -177,11 +182,11 @@ impl<S: StateMachine> Machine<S> {
         while let Some((next, _)) = entries.as_slice().first() {
             let is_slow = matches!(&next.payload, Payload::Command(command) if S::is_slow(command));
             let has_begun = !std::mem::take(&mut is_first);
-            let is_overdue = || has_begun && elapsed() > LONGEST_INLINE;
-            if is_inline && (is_slow || is_overdue()) {
+            let is_overdue = has_begun && now > LONGEST_INLINE;
+            if is_inline && (is_slow || is_overdue) {
                 let rest = ApplyBatch { install: None, entries: entries.collect(), ..work };
                 self.taken = Some((rest, ApplyBudgets::default().own));
-                self.apply_time += spent();
+                self.apply_time += now - began;
                 return ReadyReads::default();
             }
 
@@ -192,11 +197,12 @@ impl<S: StateMachine> Machine<S> {
 
             let has_early_replies = is_slow
                 && early::begin(shared, &self.state, entry.id.index, entries.as_mut_slice());
-            if has_early_replies || is_slow && is_overdue() {
+            if has_early_replies || is_slow && is_overdue {
                 // Send the replies so far, so that their clients do not also wait for this slow
                 // command. A client that waits for the reply to a renewal sends no further one, and
                 // its lease could expire.
                 self.answers.replies.flush();
+                now = elapsed();
             }
 
             let mut apply = || self.applier.apply_entry(&mut self.state, &entry);
@@ -209,7 +215,7 @@ impl<S: StateMachine> Machine<S> {
                 early::end(shared, entries.as_mut_slice());
             }
 
-            if let Some(result) = result {
+            if let (Some(result), Payload::Command(command)) = (result, &entry.payload) {
                 let records = self.state.take_audit_records();
                 if !records.is_empty() {
                     auditor::applied(shared, &entry, waiter.as_ref(), records);
@@ -218,15 +224,17 @@ impl<S: StateMachine> Machine<S> {
                     // If the thread cannot start, this thread frees the garbage.
                     let _ = std::thread::Builder::new().name("free".into()).spawn(|| drop(garbage));
                 }
-                if let (Some(waiter), Payload::Command(command)) = (waiter, entry.payload) {
+                if let Some(waiter) = waiter {
                     self.answers.add::<S>(waiter, command, result);
                 }
+                let before = std::mem::replace(&mut now, elapsed());
+                meter.charge(place, command, now - before);
             }
         }
 
         // A read that kills the node must not be blamed on the last entry.
         drop(tracked);
-        self.apply_time += spent();
+        self.apply_time += now - began;
 
         let mut reads = work.reads;
         if !reads.large.is_empty() {
@@ -234,7 +242,8 @@ impl<S: StateMachine> Machine<S> {
             self.answers.replies.flush();
         }
         let answers = &mut self.answers;
-        reads.answer(&self.state, work.now_ms, budget, elapsed, |waiter, query, answer| {
+        let ran = |query: &Bytes, took| meter.charge(Place::State, query, took);
+        reads.answer(&self.state, work.now_ms, budget, elapsed, ran, |waiter, query, answer| {
             answers.add::<S>(waiter, query, answer)
         });
         reads

@@ -167,6 +167,11 @@ impl Tracker {
         self.slow.swap(slow, Relaxed) != slow
     }
 
+    /// Whether one entry has been running for more than a tick.
+    pub fn is_slow(&self) -> bool {
+        self.slow.load(Relaxed) != 0
+    }
+
     /// Marks the entry that is being applied if it is slow, and otherwise clears the mark.
     pub fn mark_slow(&self) {
         if let Some(file) = &mut *self.file.lock() {

@@ -1,17 +1,21 @@
 //! Logs requests and disk writes that exceed [`slow_request`](crate::node::Config::slow_request).
 //!
-//! Only the slowest request of a batch is logged. `kvnode` rate-limits these lines further.
+//! A request that is slow to execute always gets a line. Of those that have waited, only the slowest
+//! of a batch does. `kvnode` rate-limits these lines further.
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::charge::{id_of, principal_of, user_text, wait};
 use super::stages::Written;
+use crate::load::stalls::{RequestId, Stalls, Wait};
 use crate::machine::StateMachine;
 use crate::net::{Kind, RequestInfo};
 use crate::node::outcome::Waiter;
 use crate::node::replica::output::End;
 use crate::node::runtime::sync::Mutex;
+use crate::node::shared::Shared;
 use crate::plural::counted;
 use crate::wire::client::UnknownCause;
 
@@ -44,41 +48,64 @@ impl SlowLog {
         );
     }
 
+    /// A request has been executed. `user` is empty, or continues the sentence.
+    pub fn ran(&self, what: &str, user: &str, took: Duration) {
+        if self.limit.is_some_and(|limit| took >= limit) {
+            log::warn!("slow request: {what} took {took:.1?}{user}, all of it to execute");
+        }
+    }
+
     /// Reports the slowest request of a batch, by the times at which the batch began, had been
     /// executed, and had been answered.
     pub fn executed<S: StateMachine>(
         &self,
-        began: Instant,
-        executed: Instant,
-        replied: Instant,
+        shared: &Shared<S>,
+        [began, executed, replied]: [Instant; 3],
         asked: &[(RequestInfo, Bytes)],
     ) {
         let Some(limit) = self.limit else { return };
         let took = |(asked, _): &&(RequestInfo, Bytes)| replied.saturating_duration_since(asked.at);
-        let slow = asked.iter().filter(|request| took(request) >= limit);
+        let has_own_line = |(asked, bytes): &&(RequestInfo, Bytes)| {
+            let stalls = shared.stalls.lock();
+            let mut own = stalls.since(asked.at).filter(|stall| stall.request == id_of::<S>(bytes));
+            own.any(|stall| stall.ended - stall.began >= limit)
+        };
+        let slow = asked.iter().filter(|request| took(request) >= limit && !has_own_line(request));
         let Some(slowest) = slow.clone().max_by_key(took) else {
             return;
         };
 
-        let (RequestInfo { kind, at }, bytes) = slowest;
-        let (what, awaited) = match kind {
+        let (asked, bytes) = slowest;
+        let (what, awaited) = match asked.kind {
             Kind::Write => (S::describe(bytes), "until a majority had written it"),
             Kind::Read => (S::describe_query(bytes), "until a majority had confirmed it"),
         };
-        let others = match slow.count() - 1 {
+        let others = match slow.count().saturating_sub(1) {
             0 => String::new(),
             1 => ", and 1 other with it".into(),
             more => format!(", and {more} others with it"),
         };
 
+        let id = Some(id_of::<S>(bytes));
+        let stalls = shared.stalls.lock();
+        let before = Stalled::of(&stalls, wait(asked, began), id);
+        let in_all = Stalled::of(&stalls, wait(asked, executed), id);
+        drop(stalls);
+        let behind = in_all.longest.map_or_else(String::new, |longest| {
+            format!("{:.1?} behind {longest}, ", in_all.by_others)
+        });
+        // A script runs before its batch, and the batch may hold another request's stall.
+        let executing = executed.saturating_duration_since(began) + before.own + before.by_others;
+
         log::warn!(
-            "slow request: {what} took {:.1?}{others}: {:.1?} {awaited} and its turn came, {:.1?} \
-             to execute, {:.1?} to answer{}",
+            "slow request: {what} took {:.1?}{}{others}: {behind}{:.1?} {awaited} and its turn \
+             came, {:.1?} to execute, {:.1?} to answer{}",
             took(&slowest),
-            began.saturating_duration_since(*at),
-            executed.saturating_duration_since(began),
+            user_text(shared, principal_of(bytes)),
+            began.saturating_duration_since(asked.at).saturating_sub(before.own + before.by_others),
+            executing.saturating_sub(in_all.by_others),
             replied.saturating_duration_since(executed),
-            self.slow_disk_remark(*at)
+            self.slow_disk_remark(asked.at)
         );
     }
 
@@ -93,19 +120,64 @@ impl SlowLog {
     }
 
     /// A request has ended without having been executed here.
-    pub fn ended<R>(&self, waiter: &Waiter<R>, end: &End, now: Instant) {
-        if let (Some(asked), End::Unknown(UnknownCause::Timeout)) = (waiter.asked(), end)
-            && self.limit.is_some()
-        {
-            let (what, lacks) = match asked.kind {
-                Kind::Write => ("write", "written"),
-                Kind::Read => ("read", "confirmed"),
-            };
-            log::warn!(
-                "slow request: no majority has {lacks} a {what} within its time, {:.1?}{}",
-                now.saturating_duration_since(asked.at),
-                self.slow_disk_remark(asked.at)
-            );
+    pub fn ended<S: StateMachine>(
+        &self,
+        shared: &Shared<S>,
+        waiter: &Waiter<S::Reply>,
+        end: &End,
+        now: Instant,
+    ) {
+        let (Some(asked), End::Unknown(UnknownCause::Timeout), Some(_)) =
+            (waiter.asked(), end, self.limit)
+        else {
+            return;
+        };
+        let (what, lacks) = match asked.kind {
+            Kind::Write => ("write", "written"),
+            Kind::Read => ("read", "confirmed"),
+        };
+
+        let took = now.saturating_duration_since(asked.at);
+        let stalled = Stalled::of(&shared.stalls.lock(), wait(&asked, now), None);
+        let cause = match stalled.longest {
+            Some(longest) if stalled.by_others >= took / 2 => {
+                format!("a {what} has timed out while this node executed {longest}")
+            }
+            _ if shared.execution.tracker.is_slow() => {
+                format!("a {what} has timed out while this node executes a slow command")
+            }
+            _ => format!("no majority has {lacks} a {what} within its time"),
+        };
+        log::warn!("slow request: {cause}, {took:.1?}{}", self.slow_disk_remark(asked.at));
+    }
+}
+
+/// The parts of a wait in which the node executed something slow.
+#[derive(Default)]
+struct Stalled {
+    /// The request's own execution.
+    own: Duration,
+    by_others: Duration,
+    /// The other request that took most of that time.
+    longest: Option<String>,
+}
+
+impl Stalled {
+    fn of(stalls: &Stalls, wait: Wait, request: Option<RequestId>) -> Self {
+        let mut stalled = Self::default();
+        let mut longest = Duration::ZERO;
+        for stall in stalls.since(wait.from) {
+            let overlap = stall.overlap(wait);
+            if Some(stall.request) == request {
+                stalled.own += overlap;
+                continue;
+            }
+            stalled.by_others += overlap;
+            if overlap > longest {
+                longest = overlap;
+                stalled.longest = Some(stall.text.clone());
+            }
         }
+        stalled
     }
 }

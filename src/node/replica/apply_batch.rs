@@ -87,6 +87,8 @@ pub struct ApplyBatch<W> {
     pub install: Option<SnapshotMeta>,
     /// Committed entries in log order, each with the waiter for its reply, if there is one.
     pub entries: Vec<(Entry, Option<W>)>,
+    /// Whether this node is the leader.
+    pub leads: bool,
     /// The current cluster time: never lower than that of any of the entries.
     pub now_ms: u64,
     /// Reads to answer after these entries.
@@ -108,7 +110,13 @@ impl<W> ApplyBatch<W> {
 
 impl<W> Default for ApplyBatch<W> {
     fn default() -> Self {
-        Self { install: None, entries: Vec::new(), now_ms: 0, reads: ReadyReads::default() }
+        Self {
+            install: None,
+            entries: Vec::new(),
+            leads: false,
+            now_ms: 0,
+            reads: ReadyReads::default(),
+        }
     }
 }
 
@@ -145,26 +153,31 @@ impl<W> ReadyReads<W> {
     /// Answers reads within the budget, at cluster time `now_ms`.
     ///
     /// A read that proves large is set aside for the `apply` thread. Small and large reads each get
-    /// the full budget, so neither kind starves the other.
+    /// the full budget, so neither kind starves the other. `ran` gets the time of each attempt.
     pub(crate) fn answer<S: StateMachine>(
         &mut self,
         machine: &S,
         now_ms: u64,
         budget: &ApplyBudget,
         clock: impl Fn() -> Duration,
-        mut reply: impl FnMut(W, Bytes, S::Reply),
+        ran: impl Fn(&Bytes, Duration),
+        mut reply: impl FnMut(W, &Bytes, S::Reply),
     ) {
         if self.is_empty() {
             return;
         }
 
         let mut produced = 0;
-        let mut began = clock();
-        let has_room = |produced, began: Duration| {
-            produced == 0 || produced < budget.reply_bytes && clock() < began + READ_TIME
+        let mut now = clock();
+        let mut began = now;
+        let has_room = |produced, took| produced < budget.reply_bytes && took < READ_TIME;
+        let end_attempt = |query: &Bytes, since: Duration| {
+            let now = clock();
+            ran(query, now.saturating_sub(since));
+            now
         };
 
-        while has_room(produced, began)
+        while (produced == 0 || has_room(produced, now.saturating_sub(began)))
             && let Some(read) = self.untried.pop_front()
         {
             let answer = match read.prepared::<S>() {
@@ -174,24 +187,27 @@ impl<W> ReadyReads<W> {
             if let Some(answer) = answer {
                 // A long query costs time even if its answer is short.
                 produced += S::weight(&answer).max(read.query.len());
-                reply(read.waiter, read.query, answer);
+                reply(read.waiter, &read.query, answer);
+                now = end_attempt(&read.query, now);
             } else {
                 // The machine has gathered about this many bytes before it gave up.
                 produced += budget.large_from;
+                now = end_attempt(&read.query, now);
                 self.found_large.push_back(read);
             }
         }
 
         produced = 0;
-        began = clock();
-        while has_room(produced, began)
+        began = now;
+        while (produced == 0 || has_room(produced, now.saturating_sub(began)))
             && let Some(read) = self.large.pop_front()
         {
             let prepared = read.prepared::<S>();
             let answer = prepared.unwrap_or_else(|| machine.query(now_ms, &read.query));
             produced += S::weight(&answer).max(1);
-            self.charge = Some((user_of(&read.query), clock().saturating_sub(began)));
-            reply(read.waiter, read.query, answer);
+            reply(read.waiter, &read.query, answer);
+            now = end_attempt(&read.query, now);
+            self.charge = Some((user_of(&read.query), now.saturating_sub(began)));
         }
     }
 

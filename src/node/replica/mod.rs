@@ -688,6 +688,7 @@ impl<W> Replica<W> {
         ApplyBatch {
             install,
             entries: entries.collect(),
+            leads: self.raft.role() == RoleName::Leader,
             now_ms: self.raft.read_time_ms(),
             reads: self.reads.take_ready(self.readable_index(), self.query_filter(), budget),
         }

@@ -21,7 +21,7 @@ use super::auth::login::Logins;
 use super::auth::{access, confirmer};
 use super::history::handshake::judge_hello;
 use super::membership::change;
-use super::metrics::status;
+use super::metrics::{charge, status};
 use super::outcome::Waiter;
 use super::peers::handshake::HandshakeHandler;
 use super::peers::handshake_rules::HelloVerdict;
@@ -31,6 +31,7 @@ use super::runtime::sync;
 use super::runtime::threads::Threads;
 use super::shared::Shared;
 use super::{StartError, watch};
+use crate::load;
 use crate::machine::StateMachine;
 use crate::memory::{Claim, Pool, Purpose};
 use crate::net::{
@@ -285,6 +286,9 @@ fn serve<S: StateMachine>(
         Ask::Snapshot => reply.send(snapshot(shared)),
         Ask::Change { change, force } => change::change(shared, change, force, respond(reply)),
         Ask::Join(request) => change::join(shared, request, respond(reply)),
+        Ask::Replay(request) if request == load::report::REQUEST => {
+            reply.send(charge::report(shared))
+        }
         Ask::Replay(request) => super::replay_source::serve(shared, &request, respond(reply)),
         Ask::Fetch { snapshot, offset } => {
             admin::fetch_snapshot_chunk(shared, snapshot, offset, respond(reply))

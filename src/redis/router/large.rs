@@ -281,7 +281,8 @@ impl Router {
             send: Box::new(move |piece| router.send_piece(&conn, piece, &pace)),
         };
         let revision = state.revision();
-        let streamed = state.stream_redis(task.principal, &body, stream);
+        let read = || state.stream_redis(task.principal, &body, stream);
+        let streamed = self.forwarder.charge_read(task.principal, read);
         drop(state);
 
         let reply = match streamed {

@@ -82,7 +82,9 @@ impl Read for RedisRead {
         let node = self.router.forwarder.node();
         let node = node.filter(|_| matches!(self.state, LocalRead::At(_)));
         let now_ms = node.map(|node| node.api.time_ms());
-        state.read_redis(self.task.principal, &body, now_ms, parts)
+        let principal = self.task.principal;
+        let read = || state.read_redis(principal, &body, now_ms, parts);
+        self.router.forwarder.charge_read(principal, read)
     }
 
     fn finish(self, result: Result<Reply, NoState>) {

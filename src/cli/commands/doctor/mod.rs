@@ -7,6 +7,7 @@
 //! | `certificates` | the expiry of the nodes' certificates and of this client's |
 //! | `history` | nodes whose history or state differs |
 //! | `links` | voters that do not reach each other, or do not keep up with the leader |
+//! | `load` | expensive commands for which other requests wait |
 //! | `membership` | blocked changes, unfinished moves, and outdated addresses and member lists |
 //! | `memory` | the quotas, and eviction |
 //! | `node` | each node's disk, lag, version, clients, clock and security |
@@ -17,6 +18,7 @@ mod archive;
 mod certificates;
 mod history;
 mod links;
+mod load;
 mod membership;
 mod memory;
 mod node;
@@ -119,6 +121,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
     history::compare_embedded(&mut findings, &report, clerk);
     findings.extend(links::lagging_voters(&report, clerk));
     findings.extend(memory::shared_database(&report, clerk));
+    findings.extend(super::top::load::collect(clerk, &report).iter().flat_map(load::findings));
     findings.extend(clerk.options().tls.as_deref().and_then(certificates::of_client));
     if is_tcp {
         findings.extend(service::findings(&report, clerk.options()));

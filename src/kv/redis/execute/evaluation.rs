@@ -3,11 +3,15 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use super::{BUFFER, Executor};
-use crate::kv::policy::cluster_version;
+use super::{BUFFER, Executor, with_words};
+use crate::kv::describe::sampled;
+use crate::kv::policy::{budget, cluster_version};
+use crate::kv::redis::context::Outcome;
 use crate::kv::redis::request::{EncodedCall, Job, Request, Step};
 use crate::kv::redis::scripts;
 use crate::kv::redis::table::SCRIPT;
+use crate::load::sampler;
+use crate::resp::Value;
 
 /// The result of [`Executor::evaluate`].
 pub(in crate::kv) struct Run {
@@ -74,6 +78,23 @@ impl Executor<'_> {
             is_replayable: !self.evaluation.has_failed_script,
             response: self.out,
         }
+    }
+
+    /// Returns a script's reply and its encoded writes.
+    pub(super) fn run_script(
+        &mut self,
+        call: &EncodedCall<&[u8]>,
+        seed: u64,
+    ) -> Outcome<(Value, Vec<u8>)> {
+        let used_ns = |executor: &Self| {
+            executor.evaluation.engine.as_ref().map_or(0, scripts::Engine::used_ns)
+        };
+        let before = used_ns(self);
+        let (result, work) =
+            budget::measure(|| with_words(call, |call| scripts::run(self, call, seed)));
+        // The budget counts only the script's calls, and its time limit the rest.
+        sampler::note(work.max(used_ns(self) - before), true, || sampled::redis(call));
+        result
     }
 
     /// Leaves the rest of the request for later once its scripts have used their time or room.

@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 
 use super::{Executor, with_words};
 use crate::kv::data::digest::mix;
+use crate::kv::describe::sampled;
+use crate::kv::policy::budget;
 use crate::kv::redis::context::{Outcome, Overdue, Stop};
 use crate::kv::redis::request::{EncodedCall, Job, Mode, Request};
 use crate::kv::redis::room::Room;
 use crate::kv::redis::spool::{self, Head, Sender};
+use crate::load::sampler;
 use crate::resp::{Value, Version};
 
 /// A streamed read holds up no other request, so it gets this multiple of the budget's work.
@@ -66,10 +69,13 @@ impl Executor<'_> {
     }
 
     /// Runs a command. An error that concerns only this command is its reply.
-    fn reply_to(&mut self, call: &EncodedCall<&[u8]>, place: usize) -> Outcome {
+    fn reply_to(&mut self, call: &EncodedCall<&[u8]>, place: usize, is_sent: bool) -> Outcome {
         self.cx.room = Room::new(spool::room_for(call));
         let seed = mix(self.seed.wrapping_add(place as u64));
-        match with_words(call, |call| self.call(call, seed)) {
+        let (result, work) = budget::measure(|| with_words(call, |call| self.call(call, seed)));
+        // Each command runs twice.
+        sampler::note(work, is_sent, || sampled::redis(call));
+        match result {
             Err(Stop::Error(text)) => Ok(Value::Error(text)),
             result => result,
         }
@@ -81,11 +87,11 @@ impl Executor<'_> {
         let mut heads = Heads::new();
         for (place, call) in job.calls().enumerate() {
             if !spool::can_stream(call) {
-                spool::write(&self.reply_to(call, place)?)?;
+                spool::write(&self.reply_to(call, place, false)?)?;
                 continue;
             }
 
-            let (reply, elements) = spool::divert(None, || self.reply_to(call, place));
+            let (reply, elements) = spool::divert(None, || self.reply_to(call, place, false));
             let reply = reply?;
             if elements == 0 {
                 spool::write(&reply)?;
@@ -110,8 +116,10 @@ impl Executor<'_> {
                 spool::write(value)?;
             }
             match heads.get(&place) {
-                Some(head) => drop(spool::divert(Some(head), || self.reply_to(call, place)).0?),
-                None => spool::write(&self.reply_to(call, place)?)?,
+                Some(head) => {
+                    drop(spool::divert(Some(head), || self.reply_to(call, place, true)).0?)
+                }
+                None => spool::write(&self.reply_to(call, place, true)?)?,
             }
         }
 

@@ -85,7 +85,14 @@ fn reads(weights: &[usize]) -> Reads<usize> {
 fn answered(reads: &mut Reads<usize>, budget: ApplyBudget) -> Vec<usize> {
     let mut answered = Vec::new();
     let mut ready = reads.take_ready(7, |_| true, budget);
-    ready.answer(&Echo, 0, &budget, Duration::default, |place, _, _| answered.push(place));
+    ready.answer(
+        &Echo,
+        0,
+        &budget,
+        Duration::default,
+        |_, _| {},
+        |place, _, _| answered.push(place),
+    );
     reads.give_back(ready);
     answered
 }
@@ -139,8 +146,8 @@ fn a_requeued_read_still_ends_at_its_deadline_or_at_shutdown() {
 fn reads_with_short_answers_end_a_batch_by_their_time() {
     let (mut all, now) = (reads(&[1; 10]), std::cell::Cell::new(Duration::ZERO));
     let mut ready = all.take_ready(7, |_| true, APPLY);
-    let take_time = |_, _, _| now.set(now.get() + READ_TIME / 2);
-    ready.answer(&Echo, 0, &APPLY, || now.get(), take_time);
+    let take_time = |_, _: &Bytes, _| now.set(now.get() + READ_TIME / 2);
+    ready.answer(&Echo, 0, &APPLY, || now.get(), |_, _| {}, take_time);
     assert_eq!(ready.untried.len(), 8, "a write waits for all these reads");
 }
 

@@ -1,0 +1,39 @@
+//! Finds expensive commands for which other requests wait. Many cheap ones are no finding.
+
+use super::{Finding, Severity, finding};
+use crate::load::report::{ClusterLoad, Row};
+
+/// From this share of the time, about every twentieth write of the others waits.
+const MIN_BLOCKING: f64 = 0.05;
+
+pub(super) fn findings(load: &ClusterLoad) -> Vec<Finding> {
+    let blocking = load.commands.iter().filter(|row| row.figures.blocking >= MIN_BLOCKING);
+    blocking.map(|row| of_command(load, row)).collect()
+}
+
+fn of_command(load: &ClusterLoad, row: &Row<()>) -> Finding {
+    let source = &row.source;
+    let who = match (&source.user, load.client_of(source)) {
+        (Some(user), Some(address)) => format!("user {user} at {address}"),
+        (Some(user), None) => format!("user {user}"),
+        (None, Some(address)) => format!("the client at {address}"),
+        (None, None) => "a client".into(),
+    };
+    let is_script = ["eval", "fcall", "script"].iter().any(|name| source.command.starts_with(name));
+    finding(
+        Severity::Warning,
+        format!(
+            "{who} makes other requests wait: its {} in database {} has held them for {:.0}% of \
+             the last 10 seconds",
+            source.command,
+            source.database,
+            100.0 * row.figures.blocking
+        ),
+        "the cluster executes one write at a time, so every application's writes are slow",
+        if is_script {
+            "see kvcli top, and shorten the script. To stop it early, lower --script-time-limit"
+        } else {
+            "see kvcli top for its keys, and let each request handle fewer elements"
+        },
+    )
+}

@@ -1,0 +1,124 @@
+//! Collects the nodes' load, and shows it as tables.
+
+use std::thread;
+
+use comfy_table::{CellAlignment, Table, presets};
+
+use crate::cli::commands::status::Report;
+use crate::cli::output::escape;
+use crate::cli::output::format::shortened;
+use crate::client::{Clerk, NodeRequestError};
+use crate::load::report::{ClusterLoad, REQUEST, Row};
+use crate::wire::client::Ask;
+
+/// `None` for a user who is no administrator, for an embedded state, and without a leader, since a
+/// node then cannot confirm who is an administrator.
+pub fn collect(clerk: &Clerk, report: &Report) -> Option<ClusterLoad> {
+    report.leader?;
+    report.statuses().find_map(|status| status.keys())?;
+
+    let ask = |address: &str| clerk.ask_server(address, &Ask::Replay(REQUEST.into()));
+    let answers: Vec<_> = thread::scope(|scope| {
+        let asked = report.nodes.iter().filter_map(|node| {
+            Some((node.id?, node.answer.is_ok().then(|| scope.spawn(|| ask(&node.address)))))
+        });
+        let asked: Vec<_> = asked.collect();
+        asked.into_iter().map(|(id, thread)| (id, thread.and_then(|t| t.join().ok()))).collect()
+    });
+    if answers.iter().any(|(_, answer)| matches!(answer, Some(Err(NodeRequestError::Denied(_))))) {
+        return None;
+    }
+
+    Some(ClusterLoad::of(answers.into_iter().map(|(id, answer)| {
+        let answer = answer.ok_or_else(|| "it is unreachable".to_string());
+        (id, answer.and_then(|answer| answer.map_err(|error| error.to_string())))
+    })))
+}
+
+/// The first `rows` of each table.
+pub fn text(load: &ClusterLoad, rows: usize) -> String {
+    let client_of = |row: &Row<()>| load.client_of(&row.source).map(|address| address.to_string());
+    let tables = [
+        table(&load.users, rows, ["time", "calls/s", "db", "user", "mostly"], |row| {
+            [percent(row), calls(row), database(row), user(row), command(row)]
+        }),
+        table(
+            &load.commands,
+            rows,
+            ["time", "calls/s", "db", "user", "command", "client"],
+            |row| {
+                let client = client_of(row).unwrap_or("-".into());
+                [percent(row), calls(row), database(row), user(row), command(row), client]
+            },
+        ),
+        table(
+            &load.keys,
+            rows,
+            ["time", "calls/s", "db", "user", "mostly", "hottest key"],
+            |row| {
+                let key = shortened(&row.of.name);
+                let key =
+                    if row.of.is_cut { key.replace(" bytes)", " bytes or more)") } else { key };
+                [percent(row), calls(row), database(row), user(row), command(row), key]
+            },
+        ),
+        table(&load.clients, rows, ["", "calls/s", "db", "user", "command", "client"], |row| {
+            let (address, protocol) = (row.of.address, escape::message(&row.of.protocol));
+            let client = match row.of.connections {
+                0 | 1 => format!("{address} ({protocol})"),
+                count => format!("{address} and {} more ({protocol})", count - 1),
+            };
+            [String::new(), calls(row), database(row), user(row), command(row), client]
+        }),
+    ];
+
+    let mut parts = Vec::from_iter(tables.into_iter().flatten());
+    let title = if parts.is_empty() {
+        "no requests in the last 10 seconds"
+    } else {
+        "estimates for the last 10 seconds; time is a share of one CPU"
+    };
+    let missing = load.missing.iter();
+    let missing =
+        missing.map(|(id, why)| format!("\nnode {id} gives no figures: {}", escape::message(why)));
+    parts.insert(0, format!("{title}{}", String::from_iter(missing)));
+    parts.join("\n\n")
+}
+
+/// Has no borders, so that all tables fit into a small terminal. `None` without rows.
+fn table<T, const N: usize>(
+    rows: &[Row<T>],
+    count: usize,
+    header: [&str; N],
+    cells: impl Fn(&Row<T>) -> [String; N],
+) -> Option<String> {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    table.set_header(header.map(|name| if name.is_empty() { "    " } else { name }));
+    table.add_rows(rows.iter().take(count).map(cells));
+    for numbers in table.column_iter_mut().take(3) {
+        numbers.set_cell_alignment(CellAlignment::Right);
+    }
+    (!rows.is_empty()).then(|| table.trim_fmt())
+}
+
+fn percent<T>(row: &Row<T>) -> String {
+    format!("{:.1}%", 100.0 * row.figures.time)
+}
+
+fn calls<T>(row: &Row<T>) -> String {
+    let calls = row.figures.calls;
+    format!("{calls:.*}", usize::from(calls < 10.0))
+}
+
+fn database<T>(row: &Row<T>) -> String {
+    row.source.database.to_string()
+}
+
+fn user<T>(row: &Row<T>) -> String {
+    row.source.user.as_deref().map_or("-".into(), escape::message)
+}
+
+fn command<T>(row: &Row<T>) -> String {
+    escape::message(&row.source.command)
+}

@@ -1,0 +1,191 @@
+//! Samples the commands that a thread executes.
+//!
+//! Every heavy command is sampled, and stands for itself. A light one is sampled after a random
+//! gap, and stands for all light commands in that gap. The state belongs to the thread, like the
+//! store's meter of work, and never affects the result of a command.
+
+use std::cell::{Cell, RefCell};
+
+/// A command with this much work is always sampled. A step of work takes about a nanosecond.
+pub(super) const HEAVY_WORK: u64 = 500_000;
+/// The largest mean gap between two samples, which bounds their cost under load.
+pub(super) const MAX_GAP: u32 = 64;
+/// Longer keys are cut.
+pub(super) const MAX_KEY_BYTES: usize = 256;
+
+/// What a sampled command does.
+#[derive(Debug)]
+pub struct Command {
+    pub name: &'static str,
+    pub database: u8,
+    /// A random one of its keys, which stands for all `key_count` of them.
+    pub key: Option<Box<[u8]>>,
+    pub key_count: u32,
+}
+
+impl Command {
+    pub fn new(
+        name: &'static str,
+        database: u8,
+        keys: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Self {
+        let mut key_count = 0;
+        let mut chosen = None;
+        for key in keys {
+            key_count += 1;
+            if STATE.with(State::random).is_multiple_of(key_count) {
+                chosen = Some(key);
+            }
+        }
+        let cut = |key: &[u8]| key[..key.len().min(MAX_KEY_BYTES)].into();
+        Self { name, database, key: chosen.map(|key| cut(key.as_ref())), key_count }
+    }
+
+    pub fn without_key(name: &'static str) -> Self {
+        Self { name, database: 0, key: None, key_count: 0 }
+    }
+}
+
+#[derive(Debug)]
+pub struct Sample {
+    pub command: Command,
+    pub work: u64,
+    /// How many commands it stands for.
+    pub weight: u32,
+    /// False for an attempt that will be repeated, and for the logged writes of a script. Their
+    /// time counts, but the client has made only one call.
+    pub is_call: bool,
+}
+
+/// The samples of one request.
+#[derive(Debug, Default)]
+pub struct Samples {
+    pub all: Vec<Sample>,
+    /// The work of all its commands, sampled or not.
+    pub work: u64,
+}
+
+impl Samples {
+    /// The sample that has done most of the request's work, if one has.
+    pub fn dominant(&self) -> Option<&Sample> {
+        self.all.iter().find(|sample| sample.work > self.work / 2)
+    }
+}
+
+struct State {
+    is_on: Cell<bool>,
+    work: Cell<u64>,
+    has_samples: Cell<bool>,
+    /// The current gap, and how many of its commands are left.
+    gap: Cell<u32>,
+    left: Cell<u32>,
+    mean_gap: Cell<u32>,
+    seed: Cell<u32>,
+}
+
+thread_local! {
+    static STATE: State = const {
+        State {
+            is_on: Cell::new(false),
+            work: Cell::new(0),
+            has_samples: Cell::new(false),
+            gap: Cell::new(1),
+            left: Cell::new(1),
+            mean_gap: Cell::new(1),
+            seed: Cell::new(1),
+        }
+    };
+    /// This is no field of the state: a thread-local with a destructor is checked at every access.
+    static SAMPLES: RefCell<Vec<Sample>> = const { RefCell::new(Vec::new()) };
+}
+
+impl State {
+    /// Marsaglia's xorshift.
+    fn random(&self) -> u32 {
+        let mut number = self.seed.get();
+        number ^= number << 13;
+        number ^= number >> 17;
+        number ^= number << 5;
+        self.seed.set(number);
+        number
+    }
+}
+
+/// A gap with this mean. A fixed one would miss every other command of a client that alternates.
+pub(super) fn draw_gap(mean: u32) -> u32 {
+    1 + STATE.with(State::random) % (2 * mean - 1)
+}
+
+/// Reports a command that has run. Only a sampled one is described.
+#[inline]
+pub fn note(work: u64, is_call: bool, describe: impl Fn() -> Command) {
+    let is_due = STATE.with(|state| {
+        state.work.update(|total| total.wrapping_add(work));
+        work >= HEAVY_WORK || state.left.replace(state.left.get() - 1) == 1
+    });
+    if is_due {
+        record(work, is_call, &describe);
+    }
+}
+
+#[cold]
+fn record(work: u64, is_call: bool, describe: &dyn Fn() -> Command) {
+    STATE.with(|state| {
+        let mut weight = 1;
+        if state.left.get() == 0 {
+            state.left.set(draw_gap(state.mean_gap.get()));
+            weight = state.gap.replace(state.left.get());
+        }
+        if !state.is_on.get() {
+            return;
+        }
+
+        let sample = Sample { command: describe(), work, weight, is_call };
+        let count = SAMPLES.with_borrow_mut(|samples| {
+            samples.push(sample);
+            samples.len()
+        });
+        state.has_samples.set(true);
+        // One request may have a million commands, and the account sets the gap only afterwards.
+        state.mean_gap.update(|mean| mean.max(count as u32 / 4));
+    });
+}
+
+/// Collects this thread's samples until it is dropped.
+pub struct Sampling(());
+
+impl Sampling {
+    #[inline]
+    pub fn begin() -> Self {
+        STATE.with(|state| {
+            state.is_on.set(true);
+            state.work.set(0);
+        });
+        Self(())
+    }
+
+    /// The samples since the last call. Most requests have none.
+    #[inline]
+    pub fn take(&self) -> Option<Samples> {
+        let (work, has_samples) = STATE.with(|state| (state.work.take(), state.has_samples.take()));
+        has_samples.then(|| Samples { all: SAMPLES.take(), work })
+    }
+}
+
+impl Drop for Sampling {
+    #[inline]
+    fn drop(&mut self) {
+        STATE.with(|state| state.is_on.set(false));
+        self.take();
+    }
+}
+
+/// Sets the mean of this thread's later gaps.
+pub(super) fn set_mean_gap(mean: u32) {
+    STATE.with(|state| state.mean_gap.set(mean));
+}
+
+/// For a thread whose samples are discarded.
+pub fn sample_rarely() {
+    set_mean_gap(MAX_GAP);
+}

@@ -1,0 +1,232 @@
+use std::time::{Duration, Instant};
+
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
+
+use super::report::Report;
+use super::sampler::{self, Command, HEAVY_WORK, MAX_KEY_BYTES, Sampling};
+use super::stalls::{MIN_STALL, Stall, Stalls, Wait};
+use super::tally::{MAX_ROWS, SECONDS, Tally};
+use super::*;
+use crate::users::Users;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// An account in virtual time, in which a step of work takes a nanosecond.
+struct Node {
+    account: Account,
+    now: Instant,
+}
+
+impl Node {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self { account: Account::new(now), now }
+    }
+
+    /// Runs a request. Each command has its name, its key and its work.
+    fn run(&mut self, user: u64, commands: &[(&'static str, &str, u64)]) {
+        let sampling = Sampling::begin();
+        for (name, key, work) in commands {
+            sampler::note(*work, true, || Command::new(name, 0, [key]));
+        }
+        let took = Duration::from_nanos(commands.iter().map(|(.., work)| work).sum());
+        if let Some(samples) = sampling.take() {
+            self.account.charge(self.now, Principal::NodeFor(user), took, samples);
+        }
+    }
+
+    fn report(&self) -> Report {
+        self.account.report(self.now, &Users::default())
+    }
+
+    /// The figures per second of a command.
+    fn figures(&self, command: &str) -> Figures {
+        let rows = self.report().commands;
+        rows.iter().find(|row| row.source.command == command).unwrap().figures
+    }
+}
+
+#[track_caller]
+fn assert_near(estimate: f64, truth: f64, tolerance: f64) {
+    assert!((estimate / truth - 1.0).abs() <= tolerance, "{estimate} estimates {truth}");
+}
+
+#[test]
+fn estimates_are_close_at_every_rate_and_batch_size() {
+    for (requests_per_ms, batch) in [(1, 1), (1, 50), (20, 1), (5, 8)] {
+        let mut node = Node::new();
+        // The two alternate, which a fixed gap would miss.
+        let commands = [("get", "a", 1000), ("set", "b", 4000)].repeat(batch);
+        for _ in 0..12_000 {
+            node.now += MS;
+            (0..requests_per_ms).for_each(|_| node.run(1, &commands));
+        }
+        let calls = (1000 * requests_per_ms * batch) as f64;
+        for (command, seconds) in [("get", 1e-6), ("set", 4e-6)] {
+            assert_near(node.figures(command).calls, calls, 0.1);
+            assert_near(node.figures(command).time, calls * seconds, 0.1);
+        }
+    }
+}
+
+#[test]
+fn one_heavy_command_in_a_batch_gets_its_own_time_and_is_never_missed() {
+    for place in [0, 1, 499, 500] {
+        let mut node = Node::new();
+        let mut commands = vec![("get", "a", 1000); 500];
+        (0..100).for_each(|_| node.run(1, &commands));
+        commands.insert(place, ("sort", "large", 1000 * HEAVY_WORK));
+        node.run(1, &commands);
+
+        let first = &node.report().commands[0];
+        assert_eq!(first.source.command, "sort", "the batch's other commands are blamed");
+        let window = (SECONDS - 1) as f64;
+        assert_near(first.figures.calls, 1.0 / window, 0.001);
+        assert_near(first.figures.time, 0.5 / window, 0.001);
+    }
+}
+
+#[test]
+fn a_light_command_is_not_charged_for_waiting_for_a_cpu() {
+    let node = Node::new();
+    let sampling = Sampling::begin();
+    sampler::note(1000, true, || Command::without_key("get"));
+    node.account.charge(node.now, Principal::Anonymous, SECOND, sampling.take().unwrap());
+    assert!(node.figures("get").time < 0.001);
+}
+
+#[test]
+fn a_key_with_a_hundredth_of_the_calls_ranks_first_among_100_000() {
+    for seed in 0..3 {
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut node = Node::new();
+        for _ in 0..100_000 {
+            node.now += MS / 10;
+            let number = random.next_u32() % 101_000;
+            let key = if number < 100_000 { number.to_string() } else { "hot".into() };
+            node.run(u64::from(number % 3), &[("get", &key, 1000)]);
+        }
+        assert_eq!(node.report().keys[0].of.name, b"hot", "seed {seed}");
+    }
+}
+
+#[test]
+fn a_sample_stands_for_every_key_of_its_command() {
+    let node = Node::new();
+    for _ in 0..20_000 {
+        let sampling = Sampling::begin();
+        sampler::note(HEAVY_WORK, true, || Command::new("mget", 0, ["a", "b", "c", "d"]));
+        node.account.charge(node.now, Principal::Anonymous, MS, sampling.take().unwrap());
+    }
+    let keys = node.report().keys;
+    assert_eq!(keys.len(), 4);
+    keys.iter().for_each(|key| assert_near(key.figures.calls, node.figures("mget").calls, 0.05));
+}
+
+#[test]
+fn figures_are_forgotten_after_ten_seconds() {
+    let mut node = Node::new();
+    node.run(1, &[("get", "a", 1000)]);
+    node.now += 10 * SECOND - MS;
+    assert_eq!(node.report().keys.len(), 1);
+    node.now += MS;
+    assert!(node.report().keys.is_empty() && node.report().commands.is_empty());
+
+    // This second reuses the place of the first.
+    node.run(1, &[("set", "b", HEAVY_WORK)]);
+    assert_eq!(node.report().commands.len(), 1);
+}
+
+#[test]
+fn memory_is_bounded_and_keeps_the_dominant_row() {
+    let mut tally = Tally::new(BY_CALLS);
+    let once = Figures { calls: 1.0, ..Figures::default() };
+    for row in 1..100_000 {
+        tally.add(Duration::ZERO, if row % 100 == 0 { 0 } else { row }, once);
+    }
+    let rates = tally.rates(Duration::ZERO);
+    assert!(rates.len() <= MAX_ROWS, "{} rows", rates.len());
+    assert_near(rates[&0].calls, 1000.0 / (SECONDS - 1) as f64, 0.01);
+
+    let sampling = Sampling::begin();
+    let key = vec![b'k'; 10 * MAX_KEY_BYTES];
+    (0..1_000_000).for_each(|_| sampler::note(1, true, || Command::new("get", 0, [&key])));
+    let samples = sampling.take().unwrap().all;
+    assert!(samples.len() < 4000, "one request has {} samples", samples.len());
+    assert_eq!(samples[0].command.key.as_ref().unwrap().len(), MAX_KEY_BYTES);
+}
+
+#[test]
+fn a_thread_keeps_no_samples_unless_it_collects_them() {
+    sampler::note(HEAVY_WORK, true, || unreachable!());
+    let abandoned = Sampling::begin();
+    sampler::note(HEAVY_WORK, true, || Command::without_key("sort"));
+    drop(abandoned);
+    assert!(Sampling::begin().take().is_none());
+}
+
+#[test]
+fn a_hosts_connections_are_one_client_and_a_slow_client_is_never_missed() {
+    let mut node = Node::new();
+    let caller = |port, command| Caller {
+        address: ([10, 0, 0, 1], port).into(),
+        protocol: "redis",
+        origin: Origin::new(Principal::Anonymous, 3, command),
+    };
+    for number in 0..120_000 {
+        node.now += MS / 10;
+        let port = [1, 2, 2, 3][number % 4];
+        node.account.count(5, MS, || (node.now, caller(port, "get")));
+    }
+    node.account.count(1, SECOND, || (node.now, caller(4, "eval")));
+
+    let [flood, script] = &node.report().clients[..] else { panic!("{:?}", node.report()) };
+    assert_eq!((flood.of.address.port(), flood.of.connections), (2, 3));
+    assert_near(flood.figures.calls, 50_000.0, 0.01);
+    assert_eq!(script.of.address.port(), 4);
+}
+
+#[test]
+fn a_stall_is_blamed_once_and_only_if_it_has_held_another_request() {
+    let start = Instant::now();
+    let ended = start + 5 * MIN_STALL;
+    let stall = |request, user, holds_reads| Stall {
+        began: start,
+        ended,
+        request,
+        principal: Principal::NodeFor(user),
+        holds_reads,
+        text: String::new(),
+        culprit: Some(Origin::new(Principal::User(user), 0, "eval")),
+    };
+    let write = Wait { from: start, to: ended + MS, is_read: false };
+    let read = Wait { is_read: true, ..write };
+    let arriving = |from| Wait { from, ..write };
+
+    // The stalls are requests 1 and 2 of user 1.
+    for (request, user, wait, holds_reads, expected) in [
+        (3, 2, write, false, 2),
+        (3, 1, write, false, 2),
+        (1, 1, write, false, 0),
+        (3, 2, read, true, 2),
+        (3, 2, read, false, 0),
+        (3, 2, arriving(ended - MIN_STALL / 2), true, 2),
+        (3, 2, arriving(ended - MIN_STALL / 2 + MS), true, 0),
+    ] {
+        let mut stalls = Stalls::default();
+        [1, 2].into_iter().for_each(|request| stalls.add(stall(request, 1, holds_reads)));
+        let mut blamed = 0;
+        for _ in 0..2 {
+            stalls.blame_for(request, Principal::User(user), wait, |_, _| blamed += 1);
+        }
+        assert_eq!(blamed, expected, "request {request} of user {user}, {holds_reads}");
+    }
+
+    let mut stalls = Stalls::default();
+    [1, 2].into_iter().for_each(|user| stalls.add(stall(user.into(), user, true)));
+    let mut blamed = Vec::new();
+    stalls.blame_for(2, Principal::User(2), write, |origin, _| blamed.push(origin.user));
+    assert_eq!(blamed, [Principal::User(1)], "two slow users hold each other");
+}

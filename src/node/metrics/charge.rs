@@ -1,0 +1,194 @@
+//! Feeds the [account](crate::load) and the slow log with the requests that this node executes.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::audit::NATIVE;
+use crate::kv::describe;
+use crate::load::report::name_of;
+use crate::load::sampler::{self, Samples, Sampling};
+use crate::load::stalls::{MIN_BLAMED_WORK, MIN_STALL, RequestId, Stall, Wait};
+use crate::load::{Caller, Origin};
+use crate::machine::StateMachine;
+use crate::net::{Kind, RequestInfo};
+use crate::node::runtime::sync;
+use crate::node::shared::Shared;
+use crate::users::Principal;
+use crate::wire::client::Answer;
+use crate::wire::codec;
+
+/// Where a request runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Place {
+    LeadersLog,
+    /// The leader has charged the same entry.
+    FollowersLog,
+    Evaluator,
+    /// A query on the state itself.
+    State,
+    /// A query on a copy, for which no other request waits.
+    Copy,
+}
+
+/// Charges the requests that its thread executes, one after the other.
+pub(crate) struct Meter<'a, S: StateMachine> {
+    shared: &'a Shared<S>,
+    sampling: Sampling,
+}
+
+impl<'a, S: StateMachine> Meter<'a, S> {
+    pub fn begin(shared: &'a Shared<S>) -> Self {
+        Self { shared, sampling: Sampling::begin() }
+    }
+
+    /// Charges the request that has just run.
+    #[inline]
+    pub fn charge(&self, place: Place, request: &Bytes, took: Duration) {
+        let samples = self.sampling.take();
+        if samples.is_some() || took >= MIN_STALL {
+            let describe = || match place {
+                Place::State | Place::Copy => S::describe_query(request),
+                _ => S::describe(request),
+            };
+            let run = Run { place, principal: principal_of(request), took };
+            run.charge(self.shared, samples.unwrap_or_default(), &describe, request);
+        }
+    }
+}
+
+/// Charges a front end's read of this node's state.
+pub(crate) fn local_read<S: StateMachine>(
+    shared: &Shared<S>,
+    principal: Principal,
+    took: Duration,
+    samples: Samples,
+) {
+    let run = Run { place: Place::Copy, principal, took };
+    run.charge(shared, samples, &|| "a read of several commands".into(), &[]);
+}
+
+struct Run {
+    place: Place,
+    principal: Principal,
+    took: Duration,
+}
+
+impl Run {
+    #[cold]
+    fn charge<S: StateMachine>(
+        self,
+        shared: &Shared<S>,
+        samples: Samples,
+        describe_request: &dyn Fn() -> String,
+        request: &[u8],
+    ) {
+        let Self { place, principal, took } = self;
+        let now = sync::now();
+        let is_charged = place != Place::FollowersLog;
+
+        if took >= MIN_STALL {
+            // The first command of a batch is rarely the slow one.
+            let dominant = samples.dominant();
+            let what =
+                dominant.map_or_else(describe_request, |sample| describe::sample(&sample.command));
+            let user = user_text(shared, principal);
+            if is_charged {
+                shared.slow_log.ran(&what, &user, took);
+            }
+
+            let culprit = dominant.filter(|sample| is_charged && sample.work >= MIN_BLAMED_WORK);
+            if place != Place::Copy {
+                shared.stalls.lock().add(Stall {
+                    began: now - took,
+                    ended: now,
+                    request: id_of::<S>(request),
+                    principal,
+                    holds_reads: place != Place::Evaluator,
+                    text: what + &user,
+                    culprit: culprit.map(|sample| {
+                        Origin::new(principal, sample.command.database, sample.command.name)
+                    }),
+                });
+            }
+        }
+
+        if is_charged {
+            shared.account.charge(now, principal, took, samples);
+        } else {
+            sampler::sample_rarely();
+        }
+    }
+}
+
+/// Counts an answered request of a native client.
+#[inline]
+pub(crate) fn native_client<S: StateMachine>(
+    shared: &Shared<S>,
+    address: SocketAddr,
+    kind: Kind,
+    request: &[u8],
+    took: Duration,
+) {
+    if !shared.execution.is_store {
+        return;
+    }
+    shared.account.count(1, took, || {
+        let command = match kind {
+            Kind::Write => describe::sampled::command(request),
+            Kind::Read => describe::sampled::query(request),
+        };
+        let origin = Origin::new(principal_of(request), command.database, command.name);
+        (sync::now(), Caller { address, protocol: NATIVE, origin })
+    });
+}
+
+/// Blames the expensive commands for which these answered requests have waited.
+pub(crate) fn answered<S: StateMachine>(
+    shared: &Shared<S>,
+    asked: &[(RequestInfo, Bytes)],
+    now: Instant,
+) {
+    if asked.is_empty() {
+        return;
+    }
+    let mut stalls = shared.stalls.lock();
+    for (asked, request) in asked {
+        if stalls.since(asked.at).all(|stall| stall.culprit.is_none()) {
+            continue;
+        }
+        let blame = |origin, took| shared.account.blame(now, origin, took);
+        stalls.blame_for(id_of::<S>(request), principal_of(request), wait(asked, now), blame);
+    }
+}
+
+/// Answers an administrator's request for the figures.
+pub(crate) fn report<S: StateMachine>(shared: &Shared<S>) -> Answer {
+    if !shared.execution.is_store {
+        return Answer::Invalid("its state machine is not the key/value store".into());
+    }
+    let report = shared.account.report(sync::now(), &shared.known_users.applied());
+    Answer::Reply(codec::to_bytes(&report))
+}
+
+pub(super) fn wait(asked: &RequestInfo, to: Instant) -> Wait {
+    Wait { from: asked.at, to, is_read: asked.kind == Kind::Read }
+}
+
+/// A request without a session is known by its buffer, which no other has while it waits.
+pub(super) fn id_of<S: StateMachine>(request: &[u8]) -> RequestId {
+    S::request_id(request).unwrap_or(request.as_ptr() as RequestId)
+}
+
+pub(super) fn principal_of(request: &[u8]) -> Principal {
+    Principal::read(request).map_or(Principal::Anonymous, |(principal, _)| principal)
+}
+
+/// Such as ` for user "app"`, or nothing without a user.
+pub(super) fn user_text<S: StateMachine>(shared: &Shared<S>, principal: Principal) -> String {
+    let name = name_of(principal, &shared.known_users.applied());
+    name.map_or_else(String::new, |name| {
+        format!(" for user \"{}\"", name.as_bytes().escape_ascii())
+    })
+}
