@@ -12,7 +12,7 @@ use super::commands::backup::contents::Contents;
 use super::commands::member::list::Listing;
 use super::commands::status::Report;
 use super::commands::{
-    backup, database, doctor, help, history, lease, lock, member, nodes, quota, show, snapshot,
+    backup, database, doctor, du, help, history, lease, lock, member, nodes, quota, show, snapshot,
     top, txn, user, verify, watch,
 };
 use super::error::{Failure, Outcome, exit, write_line};
@@ -162,6 +162,11 @@ impl Session {
             Command::Count => {
                 printer.answer(&Answer::Number(database::count(&self.clerk, database)?))?;
                 Ok(Outcome::default())
+            }
+            Command::Du(args) => {
+                let sizes = du::run(&self.clerk, chosen, args, &self.interrupt)?;
+                let hint = globs::hint(&args.prefix).filter(|_| sizes.total.keys == 0);
+                print_with_note(sizes, hint, printer)
             }
             Command::Select(number) if printer.is_single() => Err(Failure::Input(format!(
                 "select lasts only for a shell or a pipe: add --db {number} to each command"
@@ -385,6 +390,7 @@ impl Session {
             // Handled by the callers.
             Command::User(_)
             | Command::Count
+            | Command::Du(_)
             | Command::Select(_)
             | Command::Verify
             | Command::Quota(_)

@@ -124,6 +124,8 @@ pub(crate) mod tests;
 
 #[cfg(feature = "cli")]
 pub(crate) use api::database::Database;
+#[cfg(feature = "cli")]
+pub(crate) use api::key_sizes::SizeReport;
 pub use api::keys::PutOutcome;
 pub use api::lease::Lease;
 pub use api::lock::Lock;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::exchange::Exchange;
 use super::keys::{self, KeyOp, StoreRequest};
 use super::preview;
+use super::response::{Response, Status};
 use super::watch::Streams;
 use super::worker::{Job, Worker};
 use crate::audit::HTTP;
@@ -44,7 +45,7 @@ impl KeyRequest {
         let (database, command) = match &request {
             StoreRequest::Read(database, query) => (*database, sampled::read(query)),
             StoreRequest::Write(database, op) => (*database, sampled::operation(op)),
-            StoreRequest::Redis(query) => (None, sampled::query(query)),
+            StoreRequest::Encoded(query) => (None, sampled::query(query)),
         };
         let database = database.map_or(command.database, Database::number);
         let origin = Origin::new(self.principal, database, command.name);
@@ -53,7 +54,7 @@ impl KeyRequest {
             StoreRequest::Write(None, op) => Outgoing::Native(RequestKind::Write(op)),
             StoreRequest::Read(Some(database), query) => Outgoing::Query(database.query(&query)),
             StoreRequest::Write(Some(database), op) => Outgoing::Write(database.write(&op)),
-            StoreRequest::Redis(query) => Outgoing::Query(query),
+            StoreRequest::Encoded(query) => Outgoing::Query(query),
         };
 
         let frontend = &worker.frontend;
@@ -101,10 +102,21 @@ impl KeyRequest {
                 }
                 Ok(true) if let Some(query) = listing.query() => {
                     let op = KeyOp::Types(listing);
-                    return Self { op, ..self }.send(worker, StoreRequest::Redis(query));
+                    return Self { op, ..self }.send(worker, StoreRequest::Encoded(query));
                 }
                 Ok(true) => listing.response(&[]),
                 Err(response) => response,
+            },
+            (KeyOp::Du(mut sizes), result) => match sizes.add(result) {
+                Ok(true) => Response::new(Status::Ok, "application/json", sizes.json().to_string()),
+                Ok(false) if self.exchange.output.has_hung_up() => {
+                    Response::text(Status::ClientClosedRequest, "the client has hung up\n")
+                }
+                Ok(false) => {
+                    let read = StoreRequest::Encoded(sizes.next_query());
+                    return Self { op: KeyOp::Du(sizes), ..self }.send(worker, read);
+                }
+                Err(error) => keys::failed(&error),
             },
             (KeyOp::Types(listing), result) => listing.answer(result),
             (KeyOp::Preview, result) => preview::answer(result),

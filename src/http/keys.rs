@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::listing::Listing;
-use super::preview;
 use super::request::{Method, Request};
 use super::response::{Response, Status};
 use super::target::{Target, parameter, parameters, text_parameter};
-use crate::client::{Cause, Database, Error, Kind};
+use super::{du, preview};
+use crate::client::{Cause, Database, Error, Kind, SizeReport};
 use crate::input;
 use crate::kv::{
     Comparison, Condition, Expiry, Life, Op, Outcome, Query, Reply, Step, Test, Transacted,
@@ -26,6 +26,8 @@ pub enum KeyOp {
     List(Listing),
     /// The read of their types.
     Types(Listing),
+    /// A page of a report on memory.
+    Du(Box<SizeReport>),
     /// Get, with the request's `If-None-Match`.
     Value(Option<String>),
     /// See [`preview`].
@@ -42,8 +44,8 @@ pub enum KeyOp {
 pub enum StoreRequest {
     Read(Option<Database>, Query),
     Write(Option<Database>, Op),
-    /// An encoded Redis query, which names its database.
-    Redis(Bytes),
+    /// An encoded query that names its database, such as a Redis query.
+    Encoded(Bytes),
 }
 
 pub fn is_watch(path: &str) -> bool {
@@ -78,6 +80,12 @@ fn watch(request: &Request, target: Target) -> Result<(KeyOp, StoreRequest), Str
 
 /// Translates a request. The error is the text of a 400 response.
 pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
+    if request.path == "/du" {
+        let sizes = du::sizes(request)?;
+        let read = StoreRequest::Encoded(sizes.next_query());
+        return Ok((KeyOp::Du(Box::new(sizes)), read));
+    }
+
     let target = Target::of(request)?;
     if is_watch(&request.path) {
         return watch(request, target);
@@ -109,7 +117,7 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
         Method::Delete => Step::Delete { key: key.clone() },
         _ if is_preview => {
             let (op, query) = preview::query(request, database, key)?;
-            return Ok((op, StoreRequest::Redis(query)));
+            return Ok((op, StoreRequest::Encoded(query)));
         }
         Method::Post => return Err("POST is for the etcd routes only".into()),
         Method::Get | Method::Head | Method::Options => {

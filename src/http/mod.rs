@@ -10,6 +10,8 @@
 //! | `/metrics` | Prometheus [metrics] |
 //! | `/user` | the authenticated user and its permissions |
 //! | `/keys`, `/keys/KEY` | list, get, put and delete keys of any database, on the leader |
+//! | `/du` | the memory of the keys, by prefix |
+//! | `/load` | who causes the load of the cluster |
 //! | `/watch`, `/watch/KEY` | a stream of changes |
 //! | `/status` | the node's `kvcli -o json status`, and replication progress |
 //! | `/status/ID` | the same of any member, which this node asks |
@@ -25,6 +27,7 @@
 mod chunks;
 mod connection;
 mod date;
+mod du;
 mod exchange;
 mod gateway;
 mod hosts;

@@ -17,8 +17,9 @@ const PATHS: &str = "not found. Available paths:\n\
                      /user      current user and permissions\n\
                      /keys      list keys: /keys?prefix=P&after=KEY&limit=N\n\
                      /keys/KEY  the value of a key; PUT and DELETE change it, PATCH its TTL\n\
+                     /du        memory by prefix, and the largest keys: /du?prefix=P&limit=N\n\
                      /watch     a stream of changes: /watch/KEY or /watch?prefix=P&from=REVISION\n\
-                     For /keys and /keys/KEY, db=N selects a database from 0 to 15.\n";
+                     For /keys, /keys/KEY and /du, db=N selects a database from 0 to 15.\n";
 const METRICS_PATHS: &str =
     "not found. This port serves only /livez, /readyz, /health and /metrics\n";
 
@@ -75,7 +76,7 @@ impl Route {
             }
             "/load" => Self::Load,
             "/user" => Self::User,
-            "/keys" => Self::Keys,
+            "/keys" | "/du" => Self::Keys,
             path if path.starts_with("/keys/") || is_watch(path) => Self::Keys,
             path if call_name(path).is_some() && has_gateway => Self::Gateway,
             _ => return Err(Response::text(Status::NotFound, PATHS)),

@@ -106,7 +106,8 @@ impl Requests {
         let awaits_login = !self.is_authenticated() && self.worker.context().refuses_anonymous();
         let is_read = matches!(request.method, Method::Get | Method::Head);
         let request = Request { body, ..request };
-        if request.path.starts_with("/keys") && (is_read || awaits_login) {
+        let is_for_keys = request.path.starts_with("/keys") || request.path == "/du";
+        if is_for_keys && (is_read || awaits_login) {
             self.waiting.push_back((call, request));
         } else {
             self.serve(call, request);

@@ -18,18 +18,22 @@ pub struct Target {
 impl Target {
     /// For a path below `/keys` or `/watch`.
     pub fn of(request: &Request) -> Result<Self, String> {
-        let database = match text_parameter(request, "db").map(|text| text.parse()) {
-            None => 0,
-            Some(Ok(number @ ..DATABASES)) => number,
-            Some(_) => return Err("db must be a number from 0 to 15".into()),
-        };
-
+        let database = database(request)?.unwrap_or(0);
         let in_path = request.path.splitn(3, '/').nth(2);
         let in_path = in_path.filter(|key| !key.is_empty()).map(decoded);
         // A proxy may have its own `key` parameter, so the path and `prefix` take precedence.
         let in_query = parameter(request, "key").filter(|_| parameter(request, "prefix").is_none());
         let key = in_path.or(in_query);
         Ok(Self { database, key })
+    }
+}
+
+/// The database that `db` names, if any.
+pub fn database(request: &Request) -> Result<Option<u8>, String> {
+    match text_parameter(request, "db").map(|text| text.parse()) {
+        None => Ok(None),
+        Some(Ok(number @ ..DATABASES)) => Ok(Some(number)),
+        Some(_) => Err("db must be a number from 0 to 15".into()),
     }
 }
 

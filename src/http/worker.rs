@@ -50,6 +50,8 @@ const PAGE: &str = concat!(
     include_str!("page/drafts.js"),
     include_str!("page/value.js"),
     include_str!("page/editor.js"),
+    include_str!("page/du.js"),
+    include_str!("page/load.js"),
     include_str!("page/keys.js"),
     "</script></body></html>\n",
 );

@@ -81,6 +81,8 @@ pub(crate) use api::administration::{
 #[cfg(feature = "cli")]
 pub(crate) use api::changed_keys::{CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery};
 pub use api::command::{Command, CommandOf, Lease, Op, OpOf, Query, Reply, SessionId};
+#[cfg(feature = "cli")]
+pub(crate) use api::key_sizes;
 pub use api::maintenance::Maintenance;
 pub(crate) use api::numbers::SessionSeq;
 pub use api::scan::{Item, Page, Scan};

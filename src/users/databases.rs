@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Change, Grant, MAX_GRANTS, MAX_PREFIX, Principal, Right, User, UserId, Users};
@@ -77,6 +78,33 @@ impl Users {
         let limited = limited.filter(move |grant| Some(grant.database) == database);
         let general = user.grants.iter().filter(|grant| !grant.is_backup());
         general.chain(limited.map(|database_grant| &database_grant.grant))
+    }
+
+    /// The prefixes of the keys with `prefix` that a principal may read in a database: ascending,
+    /// and without overlaps.
+    pub(crate) fn readable_within(
+        &self,
+        principal: Principal,
+        database: u8,
+        prefix: &Bytes,
+    ) -> Result<Vec<Bytes>, String> {
+        self.allow_any(principal)?;
+        let Some(user) = principal.user().and_then(|id| self.get(id)) else {
+            return Ok(vec![prefix.clone()]);
+        };
+
+        let mut readable = Vec::new();
+        for grant in self.key_grants(user, Some(database)) {
+            if prefix.starts_with(&grant.prefix) {
+                return Ok(vec![prefix.clone()]);
+            }
+            if grant.prefix.starts_with(prefix) {
+                readable.push(grant.prefix.clone());
+            }
+        }
+        readable.sort();
+        readable.dedup_by(|later, earlier| later.starts_with(earlier));
+        Ok(readable)
     }
 
     /// Keeps a user out of a database if the user's grants are all for other databases. This guards

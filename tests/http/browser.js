@@ -78,7 +78,12 @@ async function users(wide) {
   await assert("a reader has editing controls", `${find("#list textarea")}.readOnly &&
     !${find("#list .value :is(button, input)")} && ${find("#add")}.hidden`);
   await pictures("reader");
+  await until("a reader sees the load", `${find("#load")}.hidden`);
+  await click("#measure");
+  await until("a reader sees no memory", says("#du", "that you may read"));
+  await assert("a reader sees the memory of others", `!${says("#du", "big:")}`);
   await click("#user button");
+  await assert("a logout leaves the report", `!${find("#du-report")}.textContent`);
   await read("document.querySelector('#login input').select()");
   await logIn("bob", "bob's");
   await until("it does not name the database", says("#user", "in database 1"));
@@ -310,6 +315,32 @@ async function databases() {
   await select(0);
 }
 
+/** The load view names a slow script, and its key stays text. */
+async function load() {
+  await redis(8, 'EVAL "local t = os.clock() while os.clock() - t < 0.5 do end" 1 <b>report');
+  await until("the script is not shown", says("#load", "eval from 127.0.0.1:"));
+  await pictures("load");
+  await redis(8, "MGET" + " <i>hot".repeat(2000));
+  await until("the hot key is not text", says("#load", "<i>hot"));
+}
+
+/** The memory view leads down to a large key, whatever bytes its name has. */
+async function memory() {
+  await redis(9, 'SETRANGE "<b>big:\\xff/<i>x\\x1b" 4000000 v');
+  const first = "#du tbody tr";
+  await click("#measure");
+  for (const prefix of ["<b>big:", "<b>big:\\xff/"]) {
+    await until(`${prefix} is not first`, `${find(`${first} button`)}?.textContent ===
+      ${JSON.stringify(prefix)} && ${says(first, "3.8 MiB")}`);
+    await click(`${first} button`);
+  }
+  await until("the last prefix has no key", says(first, "keys without a further"));
+  await assert("the name is not text", says("#du-report", "<b>big:\\xff/<i>x\\x1b"));
+  await pictures("memory");
+  await click("#du .trail button");
+  await until("there is no way back", `!${find("#du .trail")} && !!${find(first)}`);
+}
+
 async function main() {
   const state = "document.getElementById('state').innerText";
   await throughOnePort(follower);
@@ -353,6 +384,8 @@ async function main() {
   await folding();
   await ttls();
   await databases();
+  await memory();
+  await load();
   await rareWrites();
   await checkEdits(url);
   await throughOnePort(url, follower);

@@ -2,6 +2,7 @@
 
 mod apart;
 mod databases;
+mod du;
 mod http2;
 mod keys;
 mod members;

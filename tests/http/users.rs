@@ -28,7 +28,7 @@ fn node_details_need_a_login_and_health_checks_do_not() {
         for path in ["/", "/livez", "/readyz"] {
             assert_eq!(get(at, path).status, 200, "{path}");
         }
-        for path in ["/readyz?verbose", "/status", "/metrics", "/user", "/keys"] {
+        for path in ["/readyz?verbose", "/status", "/metrics", "/user", "/keys", "/du", "/load"] {
             let refused = get(at, path);
             assert_eq!(refused.status, 401, "{path}");
             let how = refused.header("www-authenticate").unwrap();

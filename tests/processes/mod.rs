@@ -15,6 +15,7 @@ mod day_one;
 mod dev;
 mod diagnosis;
 mod distance;
+mod du;
 mod durability;
 mod durable;
 mod embedding;

@@ -2,6 +2,7 @@
 
 import os
 import random
+import re
 import resource
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
@@ -63,7 +64,7 @@ COMMANDS = {
         "a loop of 100,000": Request(["EVAL", LOOP, 0], times=20),
     },
 }
-ROWS = (*COMMANDS, "awaited", "export", "local", "range", "undo")
+ROWS = (*COMMANDS, "awaited", "du", "export", "local", "range", "undo")
 
 
 def features(run: Run) -> None:
@@ -73,7 +74,14 @@ def features(run: Run) -> None:
     """
     if rows := run.select(COMMANDS):
         commands(run, {label: it for requests in rows.values() for label, it in requests.items()})
-    others = {"awaited": awaited, "export": export, "local": local, "range": ranges, "undo": undo}
+    others = {
+        "awaited": awaited,
+        "du": du,
+        "export": export,
+        "local": local,
+        "range": ranges,
+        "undo": undo,
+    }
     for measure in run.select(others).values():
         measure(run)
 
@@ -142,6 +150,25 @@ def awaited(run: Run) -> None:
                 figures = cost(node, partial(node.ask, *words))
                 figures["elapsed_per_cpu"] = figures["duration_ms"] * 1000 / figures["total_cpu_us"]
                 table.add(f"kvcli {verb}", node.name, figures)
+
+
+def du(run: Run) -> None:
+    keys = run.options.keys
+    table = costs(run, "`kvcli du`, beside `redis-cli --memkeys` on Redis.")
+    peers = run.redis() if run.has("redis-cli") else []
+
+    def measure(system: System) -> None:
+        if isinstance(system, Raftkv):
+            found = re.search(r" keys=(\d+)", system.ask("du"))
+        else:
+            report = call(tool("redis-cli"), "-p", system.port(1), "--memkeys")
+            found = re.search(r"Sampled (\d+) keys", report)
+        if not found or int(found[1]) < keys:
+            raise RunError(f"{system.name} has not measured every key")
+
+    with run.all_started([*single(run)[:1], *peers], keys) as systems:
+        for system in run.turns(systems):
+            table.add(f"{keys:,} keys", system.name, cost(system, partial(measure, system)))
 
 
 def export(run: Run) -> None:

@@ -1,7 +1,7 @@
 //! The command table, which drives parsing, help, completion and hints, and the shell's built-ins.
 
 use super::{
-    backup, database, doctor, history, keys, lease, lock, member, nodes, quota, show, tls, top,
+    backup, database, doctor, du, history, keys, lease, lock, member, nodes, quota, show, tls, top,
     ttl, txn, user, verify, watch,
 };
 use crate::cli::migrate;
@@ -97,7 +97,7 @@ pub static GROUPS: &[Group] = &[
     Group { title: "Locks and elections", commands: &[lock::LOCK, lock::ELECT, lock::HOLDER] },
     Group {
         title: "Monitoring",
-        commands: &[nodes::STATUS, top::SPEC, doctor::SPEC, verify::SPEC],
+        commands: &[nodes::STATUS, top::SPEC, du::SPEC, doctor::SPEC, verify::SPEC],
     },
     Group {
         title: "Administration",

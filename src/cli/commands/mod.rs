@@ -7,6 +7,7 @@ pub mod backup;
 pub mod catalog;
 pub(super) mod database;
 pub mod doctor;
+pub(crate) mod du;
 pub mod help;
 pub(crate) mod history;
 mod keys;

@@ -41,6 +41,7 @@ impl Invocation {
             self.command,
             Command::Verify
                 | Command::Quota(_)
+                | Command::Du(_)
                 | Command::History(_)
                 | Command::Restore(_)
                 | Command::Undo(_)

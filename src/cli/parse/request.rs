@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::cli::commands::backup::args::{RestoreArgs, UndoArgs};
 use crate::cli::commands::backup::earlier::Before;
 use crate::cli::commands::status::wait::Wait;
-use crate::cli::commands::{history, quota, show, tls};
+use crate::cli::commands::{du, history, quota, show, tls};
 use crate::cli::migrate::{export, import};
 use crate::kv::{LeaseId, Life, Transaction, Watch};
 use crate::raft::NodeId;
@@ -77,6 +77,8 @@ pub enum Command {
     Show(show::Args),
     /// Count the keys.
     Count,
+    /// Show what fills the memory.
+    Du(du::Args),
     /// Choose the database of later commands.
     Select(u8),
     /// Run a transaction.

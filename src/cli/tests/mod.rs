@@ -21,6 +21,7 @@ use cluster::{SHORT_TIMEOUT, StoreCluster, Trouble};
 
 mod cluster;
 mod defaults;
+mod du;
 mod globs;
 mod held;
 mod live;

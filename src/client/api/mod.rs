@@ -4,6 +4,8 @@
 pub(crate) mod database;
 #[cfg(feature = "cli")]
 mod import;
+#[cfg(feature = "cli")]
+pub(crate) mod key_sizes;
 pub(crate) mod keys;
 pub(crate) mod lease;
 pub(crate) mod lock;

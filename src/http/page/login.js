@@ -25,6 +25,7 @@ function leave() {
   byId("report").hidden = true;
   show(byId("report"), "");
   forgetKeys();
+  for (const view of document.querySelectorAll(".view")) view.replaceChildren();
   showKeptDrafts();
 }
 
@@ -33,11 +34,11 @@ const byHope = () => [entry, ...[...nodes.values()].filter((node) => node.isDire
   .sort((a, b) => !!a.isGone - !!b.isGone);
 
 /** Tries the nodes in turn until one answers. Only for requests that are safe to repeat. */
-async function askAny(path) {
+async function askAny(path, patience = 10 * PERIOD) {
   let last = new Response("no node has answered", { status: 503 });
   for (const node of byHope()) {
     try {
-      const answer = await send(node, path, { patience: 10 * PERIOD });
+      const answer = await send(node, path, { patience });
       // The body can time out too, so it is read here.
       last = new Response(await answer.arrayBuffer(), answer);
       if (last.status !== 503) break;

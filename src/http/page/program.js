@@ -31,6 +31,13 @@ function show(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
+/** A table whose first column is a name. A cell is text, a number or an element. */
+function namedTable(headings, rows) {
+  const row = (tag, cells) => make("tr", "", ...cells.map((cell) => make(tag, "", cell)));
+  return make("div", "named", make("table", "", make("thead", "", row("th", headings)),
+    make("tbody", "", ...rows.map((cells) => row("td", cells)))));
+}
+
 function happened(text, isBad) {
   const time = make("time", "", new Date().toLocaleTimeString("en-GB"));
   const list = byId("events");
@@ -533,6 +540,7 @@ async function round() {
   const known = learn();
   if (!known && [entry, ...nodes.values()].some((node) => node.refuses)) return needLogin();
   summary(known);
+  updateLoad();
   store(currentStatus(known));
   // A node lets a wrong login wait, maybe for longer than this page waits for a status.
   if (!known && login && (await askAny("/user")).status === 401) needLogin();

@@ -3,6 +3,7 @@
 pub(super) mod administration;
 pub(super) mod changed_keys;
 pub(super) mod command;
+pub(crate) mod key_sizes;
 pub(in crate::kv) mod logged;
 pub(super) mod maintenance;
 pub(super) mod numbers;

@@ -15,6 +15,7 @@ use super::redis::table;
 use super::redis::upload::Upload;
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Query};
+use crate::kv::api::key_sizes::SIZES_QUERY;
 use crate::kv::api::maintenance::Maintenance;
 use crate::kv::api::transaction::{StepOf, TransactionOf};
 use crate::load::sampler;
@@ -86,6 +87,9 @@ pub(super) fn query(bytes: &[u8]) -> String {
     }
     if let [etcd::request::PREFIX, body @ ..] = without_header(bytes) {
         return etcd_request(body);
+    }
+    if without_header(bytes).starts_with(SIZES_QUERY) {
+        return "a page of du".into();
     }
     native_query(without_header(bytes))
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::without_header;
 use crate::kv::api::command::{CommandOf, OpOf, Query};
+use crate::kv::api::key_sizes::SIZES_QUERY;
 use crate::kv::api::logged::Logged;
 use crate::kv::api::transaction::{StepOf, TransactionOf};
 use crate::kv::etcd::request::{Op, Request};
@@ -36,6 +37,7 @@ pub(crate) fn command(bytes: &[u8]) -> Command {
 pub(crate) fn query(bytes: &[u8]) -> Command {
     match without_header(bytes) {
         [super::request::PREFIX | super::request::BRIEF, body @ ..] => redis_request(body),
+        body if body.starts_with(SIZES_QUERY) => Command::without_key("du"),
         body => match Query::decode(body) {
             Ok(query) => read(&query),
             Err(_) => Command::without_key("native query"),

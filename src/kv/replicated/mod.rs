@@ -11,24 +11,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::describe::{self, sampled};
+use super::describe;
 use super::etcd;
 use super::keyspace::{Keyspace, Replacement};
 use super::redis::execute::reading::Read;
 use super::redis::request;
 use super::redis::state::RedisState;
 use super::redis::table::{GROW, SCRIPT, SLOW};
-use crate::kv::api::administration::{
-    Administration, FIRST_REVISION_QUERY, GRANTS_QUERY, ROLES_QUERY,
-};
-use crate::kv::api::changed_keys::CHANGED_KEYS_QUERY;
+use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{Command, CommandOf, Query, Reply};
 use crate::kv::api::logged::{Logged, user_command};
 use crate::kv::api::maintenance::{Maintenance, MaintenanceState};
 use crate::kv::data::digest::Digest;
 use crate::kv::history::feed::Feed;
 use crate::kv::history::query::Events;
-use crate::kv::policy::budget::{self, Budget};
+use crate::kv::policy::budget::Budget;
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::{Quota, QuotaState};
@@ -39,7 +36,6 @@ use super::snapshot::Snapshot;
 use crate::audit::Record;
 use crate::kv::api::transaction::Transaction;
 use crate::kv::data::stamp::Revision;
-use crate::load::sampler;
 use crate::machine::speculation::Factory;
 use crate::machine::{At, EarlyReplies, Gate, OutageCommands, Resources, StateMachine};
 use crate::users::pending::Decoder;
@@ -62,11 +58,13 @@ mod eviction;
 mod eviction_threshold;
 mod history_size;
 mod imports;
+mod key_sizes;
 mod local;
 mod maintenance_commands;
 pub(super) mod native_requests;
 pub(super) mod redis_requests;
 mod renewals;
+mod single_requests;
 
 /// How many bytes a reply counts for in [`Kv::weight`](StateMachine::weight), in addition to the
 /// value or the page in it. Without this overhead, any number of empty replies would count as no
@@ -348,31 +346,6 @@ impl Kv {
         self.redis.uploads.expire(at.time_ms);
         at
     }
-
-    /// Applies an entry that is one command, unlike a Redis request.
-    #[inline]
-    fn apply_single(&mut self, at: At, command: &Bytes, logged: Logged) -> Reply {
-        let reply = match logged {
-            Logged::Native => self.earning_history(|kv| kv.apply_native(at, command)),
-            Logged::Etcd(envelope) => self.earning_history(|kv| kv.apply_etcd(at, &envelope)),
-            Logged::Redis(_) => unreachable!("a Redis request is a batch"),
-            Logged::Maintenance(principal, command) => return self.maintain(principal, command),
-            Logged::Administration(principal, command) => {
-                self.earning_history(|kv| kv.administer(at, principal, command))
-            }
-            Logged::Reads(reads) => return self.apply_reads(at, command, &reads),
-        };
-
-        if self.version >= cluster_version::V5_REDIS {
-            self.keyspace.take_notices(&mut self.local.notices);
-        } else {
-            self.keyspace.db0.move_notices(&mut self.local.notices);
-        }
-        self.local.feed.push(self.last.index, &self.local.notices, self.limits.history_bytes);
-        self.local.notices.clear();
-        self.local.notices.shrink_to(4096);
-        reply
-    }
 }
 
 impl StateMachine for Kv {
@@ -444,9 +417,7 @@ impl StateMachine for Kv {
             return self.apply_redis(at, command, envelope);
         }
 
-        let (reply, work) = budget::measure(|| self.apply_single(at, command, logged));
-        sampler::note(work + command.len() as u64, true, || sampled::command(command));
-        reply
+        self.apply_single(at, command, logged)
     }
 
     fn is_slow(command: &[u8]) -> bool {
@@ -636,18 +607,7 @@ impl StateMachine for Kv {
             Ok((principal, [etcd::request::PREFIX, body @ ..])) => {
                 self.query_etcd(now_ms, principal, body, room)
             }
-            Ok((principal, GRANTS_QUERY)) => Some(self.list_database_grants(principal)),
-            Ok((principal, ROLES_QUERY)) => Some(self.list_roles(principal)),
-            Ok((principal, FIRST_REVISION_QUERY)) => Some(self.first_revision(principal)),
-            Ok((principal, query)) if let Some(body) = query.strip_prefix(CHANGED_KEYS_QUERY) => {
-                self.changed_keys(principal, body, room)
-            }
-            _ => {
-                let (reply, work) = budget::measure(|| self.query_native(now_ms, query, room));
-                let work = work + reply.as_ref().map_or(0, Self::weight) as u64;
-                sampler::note(work, reply.is_some(), || sampled::query(query));
-                reply
-            }
+            _ => self.query_single(now_ms, query, room),
         }
     }
 

@@ -3,12 +3,14 @@
 
 use bytes::Bytes;
 
-use super::{EXPIRED_AT_ONCE, Store};
+use super::{EXPIRED_AT_ONCE, Store, Totals};
 use crate::kv::api::command::OpOf;
 use crate::kv::api::transaction::StepOf;
+use crate::kv::data::stamp::Until;
+use crate::kv::data::value::Value;
 use crate::kv::policy::cluster_version::V8_ISOLATION;
 use crate::kv::policy::limits::Limits;
-use crate::kv::policy::quota::LEASE_OVERHEAD;
+use crate::kv::policy::quota::{DEADLINE_OVERHEAD, LEASE_OVERHEAD};
 use crate::machine::At;
 
 /// A transaction of more steps is held to the budget.
@@ -21,6 +23,14 @@ impl Store {
     pub fn usage(&self) -> u64 {
         let index = self.details().map(|details| details.deadlines.index_bytes());
         self.contents() + index.unwrap_or(0)
+    }
+
+    /// One key's part of the [`usage`](Self::usage), with its entries in the index of deadlines.
+    pub fn usage_of_key(&self, name: &[u8], value: &Value) -> u64 {
+        let expires = value.stamp().is_some_and(|stamp| stamp.until != Until::Deleted);
+        let deadlines = u64::from(expires) + u64::from(value.first_field_end().is_some());
+        Totals::of(name, value).charge(self.version)
+            + deadlines * (DEADLINE_OVERHEAD + name.len() as u64)
     }
 
     /// The usage without the index of deadlines. Giving a key a TTL is a way to free memory, so it

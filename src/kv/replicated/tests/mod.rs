@@ -20,6 +20,8 @@ mod generated_commands;
 mod history;
 mod history_room;
 mod imports;
+#[cfg(feature = "cli")]
+mod key_sizes;
 mod large_elements;
 mod maintenance;
 mod mass_expiry;
