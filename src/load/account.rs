@@ -8,15 +8,18 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::report::{self, Client, Key, Report, Row, Source};
-use super::sampler::{self, HEAVY_WORK, MAX_KEY_BYTES, Samples};
+use super::sampler::{self, HEAVY_WORK, MAX_GAP, MAX_KEY_BYTES, Samples};
 use super::tally::Tally;
 use super::{BY_CALLS, BY_TIME, Figures, Origin};
 use crate::users::{Principal, Users};
 
 /// A light command that takes longer has waited for a CPU. Its weight would multiply that time.
 const MAX_LIGHT_TIME: Duration = Duration::from_millis(2);
-/// A client's request that takes longer is always counted. Slow clients send too few to be sampled.
+/// A client's request that takes longer is counted by itself: a slow client sends too few to be
+/// sampled.
 const RARE_REQUEST: Duration = Duration::from_millis(100);
+/// In an overload all requests take that long. So each sample allows one more, up to this many.
+const MAX_RARE: i64 = 256;
 
 /// The client of a request, which only its own node knows.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -35,6 +38,7 @@ pub(crate) struct Account {
     clients: Mutex<(Tally<Caller>, i64)>,
     /// How many calls are left of that gap.
     calls_left: AtomicI64,
+    rare_left: AtomicI64,
 }
 
 impl Account {
@@ -45,6 +49,7 @@ impl Account {
             keys: Mutex::new(Tally::new(BY_CALLS)),
             clients: Mutex::new((Tally::new(BY_CALLS), 1)),
             calls_left: AtomicI64::new(1),
+            rare_left: AtomicI64::new(MAX_RARE),
         }
     }
 
@@ -57,15 +62,16 @@ impl Account {
                 time = time.min(MAX_LIGHT_TIME.as_secs_f64());
             }
             let weight = f64::from(sample.weight);
-            let calls = if sample.is_call { weight } else { 0.0 };
+            let calls = if sample.command.is_call { weight } else { 0.0 };
             let figures = Figures { calls, time: time * weight, blocking: 0.0 };
 
             let command = sample.command;
             let origin = Origin::new(principal, command.database, command.name);
-            sampler::set_mean_gap(self.commands.lock().add(now, origin, figures));
+            // The gap starts each second at 1, so a node with few commands samples most of them.
+            let samples = self.commands.lock().add(now, origin, figures);
+            sampler::set_mean_gap(MAX_GAP.min(1 + samples / 2));
             if let Some(key) = command.key {
-                let calls = calls * f64::from(command.key_count);
-                self.keys.lock().add(now, (key, origin), Figures { calls, ..figures });
+                self.keys.lock().add(now, (key, origin), figures);
             }
         }
     }
@@ -80,7 +86,7 @@ impl Account {
     #[inline]
     pub fn count(&self, calls: usize, took: Duration, caller: impl FnOnce() -> (Instant, Caller)) {
         let calls = calls as i64;
-        if took >= RARE_REQUEST {
+        if took >= RARE_REQUEST && self.rare_left.load(Relaxed) > 0 {
             self.add_client(caller(), Some(calls));
         } else if self.calls_left.fetch_sub(calls, Relaxed) <= calls {
             self.add_client(caller(), None);
@@ -93,9 +99,13 @@ impl Account {
         let now = now.saturating_duration_since(self.started);
         let (clients, gap) = &mut *self.clients.lock();
         let weight = calls.unwrap_or_else(|| *gap - self.calls_left.load(Relaxed));
-        let mean = clients.add(now, caller, Figures { calls: weight as f64, ..Figures::default() });
+        let samples =
+            clients.add(now, caller, Figures { calls: weight as f64, ..Figures::default() });
+        let rare_left = self.rare_left.load(Relaxed) + if calls.is_some() { -1 } else { 1 };
+        self.rare_left.store(rare_left.min(MAX_RARE), Relaxed);
         if calls.is_none() {
-            *gap = sampler::draw_gap(mean).into();
+            // Clients are fewer than keys, so they need fewer samples.
+            *gap = sampler::draw_gap((4 * MAX_GAP).min(4 * samples)).into();
             self.calls_left.store(*gap, Relaxed);
         }
     }

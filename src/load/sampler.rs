@@ -18,9 +18,12 @@ pub(super) const MAX_KEY_BYTES: usize = 256;
 pub struct Command {
     pub name: &'static str,
     pub database: u8,
-    /// A random one of its keys, which stands for all `key_count` of them.
+    /// A random one of its keys. It does not stand for the others, or one large `MSET` would make
+    /// a cold key the hottest.
     pub key: Option<Box<[u8]>>,
-    pub key_count: u32,
+    /// False for an attempt that will be repeated, and for the logged writes of a script. Their
+    /// time counts, but the client has made only one call.
+    pub is_call: bool,
 }
 
 impl Command {
@@ -29,20 +32,22 @@ impl Command {
         database: u8,
         keys: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Self {
-        let mut key_count = 0;
         let mut chosen = None;
-        for key in keys {
-            key_count += 1;
-            if STATE.with(State::random).is_multiple_of(key_count) {
+        for (key, count) in keys.into_iter().zip(1..) {
+            if STATE.with(State::random).is_multiple_of(count) {
                 chosen = Some(key);
             }
         }
         let cut = |key: &[u8]| key[..key.len().min(MAX_KEY_BYTES)].into();
-        Self { name, database, key: chosen.map(|key| cut(key.as_ref())), key_count }
+        Self { name, database, key: chosen.map(|key| cut(key.as_ref())), is_call: true }
     }
 
     pub fn without_key(name: &'static str) -> Self {
-        Self { name, database: 0, key: None, key_count: 0 }
+        Self { name, database: 0, key: None, is_call: true }
+    }
+
+    pub fn counted_if(self, is_call: bool) -> Self {
+        Self { is_call, ..self }
     }
 }
 
@@ -52,9 +57,6 @@ pub struct Sample {
     pub work: u64,
     /// How many commands it stands for.
     pub weight: u32,
-    /// False for an attempt that will be repeated, and for the logged writes of a script. Their
-    /// time counts, but the client has made only one call.
-    pub is_call: bool,
 }
 
 /// The samples of one request.
@@ -66,9 +68,11 @@ pub struct Samples {
 }
 
 impl Samples {
-    /// The sample that has done most of the request's work, if one has.
+    /// The heaviest command, if heavy ones have done most of the request's work.
     pub fn dominant(&self) -> Option<&Sample> {
-        self.all.iter().find(|sample| sample.work > self.work / 2)
+        let heavy = self.all.iter().filter(|sample| sample.work >= HEAVY_WORK);
+        let is_dominant = heavy.clone().map(|sample| sample.work).sum::<u64>() > self.work / 2;
+        heavy.max_by_key(|sample| sample.work).filter(|_| is_dominant)
     }
 }
 
@@ -118,18 +122,18 @@ pub(super) fn draw_gap(mean: u32) -> u32 {
 
 /// Reports a command that has run. Only a sampled one is described.
 #[inline]
-pub fn note(work: u64, is_call: bool, describe: impl Fn() -> Command) {
+pub fn note(work: u64, describe: impl Fn() -> Command) {
     let is_due = STATE.with(|state| {
         state.work.update(|total| total.wrapping_add(work));
         work >= HEAVY_WORK || state.left.replace(state.left.get() - 1) == 1
     });
     if is_due {
-        record(work, is_call, &describe);
+        record(work, &describe);
     }
 }
 
 #[cold]
-fn record(work: u64, is_call: bool, describe: &dyn Fn() -> Command) {
+fn record(work: u64, describe: &dyn Fn() -> Command) {
     STATE.with(|state| {
         let mut weight = 1;
         if state.left.get() == 0 {
@@ -140,7 +144,7 @@ fn record(work: u64, is_call: bool, describe: &dyn Fn() -> Command) {
             return;
         }
 
-        let sample = Sample { command: describe(), work, weight, is_call };
+        let sample = Sample { command: describe(), work, weight };
         let count = SAMPLES.with_borrow_mut(|samples| {
             samples.push(sample);
             samples.len()
@@ -165,11 +169,17 @@ impl Sampling {
     }
 
     /// The samples since the last call. Most requests have none.
-    #[inline]
+    #[inline(always)]
     pub fn take(&self) -> Option<Samples> {
-        let (work, has_samples) = STATE.with(|state| (state.work.take(), state.has_samples.take()));
-        has_samples.then(|| Samples { all: SAMPLES.take(), work })
+        let (work, has_samples) = STATE.with(|state| (state.work.take(), state.has_samples.get()));
+        has_samples.then(|| take_samples(work))
     }
+}
+
+#[cold]
+fn take_samples(work: u64) -> Samples {
+    STATE.with(|state| state.has_samples.set(false));
+    Samples { all: SAMPLES.take(), work }
 }
 
 impl Drop for Sampling {

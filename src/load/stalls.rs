@@ -21,8 +21,9 @@ pub struct Stall {
     pub ended: Instant,
     pub request: RequestId,
     pub principal: Principal,
-    /// Reads go on while a script runs.
+    /// Reads go on while a script runs, and writes during a large read.
     pub holds_reads: bool,
+    pub holds_writes: bool,
     /// What ran, and for whom.
     pub text: String,
     /// The expensive command in it, until that has been blamed.
@@ -40,29 +41,36 @@ pub struct Wait {
 impl Stall {
     /// For how much of a wait it has held the request.
     pub fn overlap(&self, wait: Wait) -> Duration {
-        if wait.is_read && !self.holds_reads {
+        let holds = if wait.is_read { self.holds_reads } else { self.holds_writes };
+        if !holds {
             return Duration::ZERO;
         }
         self.ended.min(wait.to).saturating_duration_since(self.began.max(wait.from))
     }
 }
 
-/// Oldest first.
 #[derive(Default)]
-pub struct Stalls(VecDeque<Stall>);
+pub struct Stalls {
+    /// Oldest first.
+    all: VecDeque<Stall>,
+    /// When the last one with a culprit has ended. Most requests need no other look at the stalls.
+    pub last_culprit: Option<Instant>,
+}
 
 impl Stalls {
     pub fn add(&mut self, stall: Stall) {
-        if self.0.len() == KEPT {
-            self.0.pop_front();
+        if self.all.len() == KEPT {
+            self.all.pop_front();
         }
-        self.0.push_back(stall);
+        if stall.culprit.is_some() {
+            self.last_culprit = Some(stall.ended);
+        }
+        self.all.push_back(stall);
     }
 
     /// The stalls that have ended after this time.
-    #[inline]
     pub fn since(&self, time: Instant) -> impl Iterator<Item = &Stall> + Clone {
-        self.0.iter().rev().take_while(move |stall| stall.ended > time)
+        self.all.iter().rev().take_while(move |stall| stall.ended > time)
     }
 
     /// Calls `blame` once for each expensive command that has held this request.
@@ -75,7 +83,7 @@ impl Stalls {
     ) {
         // A bulk job whose requests wait only for each other harms nobody else.
         let is_stall = self.since(wait.from).any(|stall| stall.request == request);
-        for stall in self.0.iter_mut().rev().take_while(|stall| stall.ended > wait.from) {
+        for stall in self.all.iter_mut().rev().take_while(|stall| stall.ended > wait.from) {
             let is_own =
                 is_stall && without_forwarder(stall.principal) == without_forwarder(principal);
             if !is_own

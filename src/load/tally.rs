@@ -5,15 +5,12 @@ use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
-use super::sampler::MAX_GAP;
 use super::{Figures, Rank};
 
 /// The current second and those before it.
 pub(super) const SECONDS: u64 = 10;
 /// The most rows of one second. A full second loses its lower half, so a dominant row stays.
 pub(super) const MAX_ROWS: usize = 1024;
-/// The mean gap grows by one with this many samples in a second.
-const SAMPLES_PER_STEP: u32 = 8;
 
 pub(super) struct Tally<R> {
     /// By the number of the second, modulo their count.
@@ -38,8 +35,7 @@ impl<R: Hash + Eq> Tally<R> {
         Self { seconds: std::array::from_fn(|_| Second::new(0)), rank }
     }
 
-    /// Adds a sample, and returns the mean gap until the next. That starts each second at 1, so a
-    /// quiet node counts every command.
+    /// Adds a sample, and returns how many the current second has.
     pub fn add(&mut self, now: Duration, row: R, figures: Figures) -> u32 {
         let second = &mut self.seconds[(now.as_secs() % SECONDS) as usize];
         if second.number < now.as_secs() {
@@ -53,7 +49,7 @@ impl<R: Hash + Eq> Tally<R> {
         }
         second.rows.entry(row).or_default().add(figures, 1.0);
         second.samples += 1;
-        MAX_GAP.min(1 + second.samples / SAMPLES_PER_STEP)
+        second.samples
     }
 
     /// Each row with its figures per second.

@@ -29,7 +29,7 @@ impl Node {
     fn run(&mut self, user: u64, commands: &[(&'static str, &str, u64)]) {
         let sampling = Sampling::begin();
         for (name, key, work) in commands {
-            sampler::note(*work, true, || Command::new(name, 0, [key]));
+            sampler::note(*work, || Command::new(name, 0, [key]));
         }
         let took = Duration::from_nanos(commands.iter().map(|(.., work)| work).sum());
         if let Some(samples) = sampling.take() {
@@ -92,7 +92,7 @@ fn one_heavy_command_in_a_batch_gets_its_own_time_and_is_never_missed() {
 fn a_light_command_is_not_charged_for_waiting_for_a_cpu() {
     let node = Node::new();
     let sampling = Sampling::begin();
-    sampler::note(1000, true, || Command::without_key("get"));
+    sampler::note(1000, || Command::without_key("get"));
     node.account.charge(node.now, Principal::Anonymous, SECOND, sampling.take().unwrap());
     assert!(node.figures("get").time < 0.001);
 }
@@ -113,16 +113,70 @@ fn a_key_with_a_hundredth_of_the_calls_ranks_first_among_100_000() {
 }
 
 #[test]
-fn a_sample_stands_for_every_key_of_its_command() {
+fn a_command_counts_for_a_random_one_of_its_keys() {
     let node = Node::new();
     for _ in 0..20_000 {
         let sampling = Sampling::begin();
-        sampler::note(HEAVY_WORK, true, || Command::new("mget", 0, ["a", "b", "c", "d"]));
+        sampler::note(HEAVY_WORK, || Command::new("mget", 0, ["a", "b", "c", "d"]));
         node.account.charge(node.now, Principal::Anonymous, MS, sampling.take().unwrap());
     }
     let keys = node.report().keys;
     assert_eq!(keys.len(), 4);
-    keys.iter().for_each(|key| assert_near(key.figures.calls, node.figures("mget").calls, 0.05));
+    let share = node.figures("mget").calls / 4.0;
+    keys.iter().for_each(|key| assert_near(key.figures.calls, share, 0.05));
+}
+
+#[test]
+fn a_request_has_a_dominant_command_if_heavy_ones_do_most_of_its_work() {
+    let light = HEAVY_WORK - 1;
+    for (works, expected) in [
+        (&[3 * HEAVY_WORK, 4 * HEAVY_WORK, 3 * HEAVY_WORK][..], Some(4 * HEAVY_WORK)),
+        (&[light, HEAVY_WORK], Some(HEAVY_WORK)),
+        (&[light, light, HEAVY_WORK], None),
+        (&[light; 1000], None),
+    ] {
+        let sampling = Sampling::begin();
+        works.iter().for_each(|work| sampler::note(*work, || Command::without_key("sort")));
+        assert_eq!(sampling.take().unwrap().dominant().map(|sample| sample.work), expected);
+    }
+}
+
+#[test]
+fn an_overload_does_not_make_every_client_request_a_sample() {
+    let node = Node::new();
+    let origin = Origin::new(Principal::Anonymous, 0, "get");
+    let caller = Caller { address: ([10, 0, 0, 1], 1).into(), protocol: "redis", origin };
+    let mut described = 0;
+    for _ in 0..100_000 {
+        node.account.count(1, SECOND, || {
+            described += 1;
+            (node.now, caller)
+        });
+    }
+    assert!(described < 5000, "{described} of 100,000 requests were described");
+    assert_near(node.report().clients[0].figures.calls, 100_000.0 / (SECONDS - 1) as f64, 0.01);
+}
+
+#[test]
+#[cfg(feature = "cli")]
+fn a_command_is_attributed_to_an_address_only_if_no_other_sends_it() {
+    for (addresses, expected) in [
+        (&["10.0.0.1:1"][..], Some("10.0.0.1:1")),
+        (&["10.0.0.1:1", "10.0.0.1:2"], Some("10.0.0.1")),
+        (&["10.0.0.1:1", "10.0.0.2:1"], None),
+    ] {
+        // Each connection is at another node.
+        let answers = (1..).zip(addresses).map(|(id, address)| {
+            let node = Node::new();
+            let origin = Origin::new(Principal::Anonymous, 0, "eval");
+            let caller = Caller { address: address.parse().unwrap(), protocol: "redis", origin };
+            node.account.count(1, SECOND, || (node.now, caller));
+            let report = crate::wire::codec::to_bytes(&node.report());
+            (id, Ok(crate::wire::client::Answer::Reply(report)))
+        });
+        let load = report::ClusterLoad::of(answers);
+        assert_eq!(load.client_of(&load.clients[0].source).as_deref(), expected);
+    }
 }
 
 #[test]
@@ -152,7 +206,7 @@ fn memory_is_bounded_and_keeps_the_dominant_row() {
 
     let sampling = Sampling::begin();
     let key = vec![b'k'; 10 * MAX_KEY_BYTES];
-    (0..1_000_000).for_each(|_| sampler::note(1, true, || Command::new("get", 0, [&key])));
+    (0..1_000_000).for_each(|_| sampler::note(1, || Command::new("get", 0, [&key])));
     let samples = sampling.take().unwrap().all;
     assert!(samples.len() < 4000, "one request has {} samples", samples.len());
     assert_eq!(samples[0].command.key.as_ref().unwrap().len(), MAX_KEY_BYTES);
@@ -160,9 +214,9 @@ fn memory_is_bounded_and_keeps_the_dominant_row() {
 
 #[test]
 fn a_thread_keeps_no_samples_unless_it_collects_them() {
-    sampler::note(HEAVY_WORK, true, || unreachable!());
+    sampler::note(HEAVY_WORK, || unreachable!());
     let abandoned = Sampling::begin();
-    sampler::note(HEAVY_WORK, true, || Command::without_key("sort"));
+    sampler::note(HEAVY_WORK, || Command::without_key("sort"));
     drop(abandoned);
     assert!(Sampling::begin().take().is_none());
 }
@@ -198,6 +252,7 @@ fn a_stall_is_blamed_once_and_only_if_it_has_held_another_request() {
         request,
         principal: Principal::NodeFor(user),
         holds_reads,
+        holds_writes: true,
         text: String::new(),
         culprit: Some(Origin::new(Principal::User(user), 0, "eval")),
     };

@@ -71,17 +71,21 @@ pub struct TimeBudget {
     pub(super) compile_limit: Duration,
     running: Duration,
     compiling: Duration,
+    /// The thread's CPU time at the start.
+    cpu_began: Duration,
 }
 
 impl TimeBudget {
     pub fn new(time_limit: Duration) -> Self {
         EXTENSION.take();
-        WAITING.set(Some(Waiting::begin(MAX_WALL_TIME.saturating_sub(time_limit))));
+        let waiting = Waiting::begin(MAX_WALL_TIME.saturating_sub(time_limit));
+        WAITING.set(Some(waiting));
         Self {
             time_limit,
             compile_limit: COMPILE_TIME,
             running: Duration::ZERO,
             compiling: Duration::ZERO,
+            cpu_began: waiting.cpu_time,
         }
     }
 
@@ -95,6 +99,15 @@ impl TimeBudget {
     /// The time of all scripts so far.
     pub fn used(&self) -> Duration {
         self.running + self.compiling
+    }
+
+    /// The time since [`used`](Self::used) was `before`, without long waits for a CPU.
+    pub fn busy_since(&self, before: Duration) -> Duration {
+        let passed = self.used() - before;
+        if passed < FULL_TIME / 4 {
+            return passed;
+        }
+        passed.min(Waiting::begin(Duration::ZERO).cpu_time.saturating_sub(self.cpu_began))
     }
 
     /// Checks that a script compiles. The error is a reply.

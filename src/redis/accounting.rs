@@ -110,7 +110,13 @@ impl PendingRequest {
         if let (Some(account), Some(first)) = (self.records.api.account(), started.commands.first())
         {
             account.count(started.commands.len() + started.queued, took, || {
-                let (client, command) = (&self.client, self.records.stats.name(*first));
+                // A pipeline counts as its script, which may be slow, or as its first command.
+                let client = &self.client;
+                let mut names =
+                    started.commands.iter().map(|label| self.records.stats.name(*label));
+                let script =
+                    names.find(|name| name.starts_with("eval") || name.starts_with("fcall"));
+                let command = script.unwrap_or(self.records.stats.name(*first));
                 let origin = Origin::new(client.principal(), client.database(), command);
                 (
                     self.since + took,

@@ -320,7 +320,7 @@ async function load() {
   await redis(8, 'EVAL "local t = os.clock() while os.clock() - t < 0.5 do end" 1 <b>report');
   await until("the script is not shown", says("#load", "eval from 127.0.0.1:"));
   await pictures("load");
-  await redis(8, "MGET" + " <i>hot".repeat(2000));
+  for (let count = 0; count < 100; count++) await redis(8, "GET <i>hot");
   await until("the hot key is not text", says("#load", "<i>hot"));
 }
 

@@ -57,7 +57,7 @@ impl Client {
 
     fn put(&mut self, key: &str) {
         match self {
-            Self::Native(clerk) => clerk.put(key.to_string(), "v").unwrap(),
+            Self::Native(clerk) => clerk.put(key, "v").unwrap(),
             Self::Redis(client) => assert_eq!(client.call(&["SET", key, "v"]), "+OK\r\n"),
             Self::Etcd(client) => {
                 let put = [field(1, key.as_bytes()), field(2, b"v")].concat();
@@ -69,7 +69,7 @@ impl Client {
 
     fn get(&mut self, key: &str) {
         match self {
-            Self::Native(clerk) => drop(clerk.get(key.to_string()).unwrap()),
+            Self::Native(clerk) => drop(clerk.get(key).unwrap()),
             Self::Redis(client) => assert!(client.call(&["GET", key]).starts_with('$')),
             Self::Etcd(client) => drop(client.call("KV/Range", &field(1, key.as_bytes())).unwrap()),
             Self::Http(..) => {

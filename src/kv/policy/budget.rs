@@ -75,8 +75,8 @@ struct Meter {
     exceeded: Cell<Option<Exceeded>>,
     /// The work of all units that have ended on this thread.
     total_work: Cell<u64>,
-    /// The work between those units.
-    other_work: Cell<u64>,
+    /// Keeps [`Meter::position`] unchanged when the meter is reset.
+    offset: Cell<i64>,
 }
 
 thread_local! {
@@ -91,7 +91,7 @@ thread_local! {
             retained: Cell::new(0),
             exceeded: Cell::new(None),
             total_work: Cell::new(0),
-            other_work: Cell::new(0),
+            offset: Cell::new(0),
         }
     };
     /// This is no field of the meter: a thread-local with a destructor is checked at every access.
@@ -103,7 +103,14 @@ fn signed(number: impl TryInto<i64>) -> i64 {
 }
 
 impl Meter {
+    /// Grows with all work, within and outside units, from any origin.
+    #[inline]
+    fn position(&self) -> i64 {
+        self.offset.get().wrapping_add(self.free_work.get()).wrapping_sub(self.work_left.get())
+    }
+
     fn reset(&self, budget: Budget) {
+        self.offset.set(self.position().wrapping_add(signed(budget.work)));
         self.budget.set(budget);
         self.work_left.set(signed(budget.work));
         self.memory_left.set(signed(budget.memory));
@@ -184,10 +191,7 @@ pub(in crate::kv) struct Running(());
 
 /// Starts a unit on this thread.
 pub(in crate::kv) fn start(budget: Budget) -> Running {
-    METER.with(|meter| {
-        meter.other_work.update(|other| other.wrapping_add(meter.work_done()));
-        meter.reset(budget);
-    });
+    METER.with(|meter| meter.reset(budget));
     Running(())
 }
 
@@ -212,16 +216,21 @@ pub(crate) fn total_work() -> u64 {
     METER.with(|meter| meter.total_work.get())
 }
 
-/// Runs a command, and returns its work within and outside units.
-#[inline]
-pub(in crate::kv) fn measure<T>(command: impl FnOnce() -> T) -> (T, u64) {
-    let so_far = |meter: &Meter| {
-        let ended = meter.total_work.get().wrapping_add(meter.other_work.get());
-        ended.wrapping_add(meter.work_done())
-    };
-    let before = METER.with(so_far);
-    let result = command();
-    (result, METER.with(so_far).wrapping_sub(before))
+/// Measures the work of a command on this thread, within and outside units.
+pub(in crate::kv) struct Mark(i64);
+
+impl Mark {
+    #[inline]
+    pub fn now() -> Self {
+        Self(METER.with(Meter::position))
+    }
+
+    /// The work since the mark. A command without counted work still takes time, so at least 1.
+    #[inline]
+    pub fn work(self) -> u64 {
+        // A command that exceeds its budget can saturate the meter.
+        METER.with(Meter::position).wrapping_sub(self.0).clamp(1, 16 * MAX_WORK as i64) as u64
+    }
 }
 
 /// Runs a command of `words` words with their free work. Other commands cannot use the rest of it.
@@ -399,6 +408,18 @@ mod tests {
         assert_eq!(unless_abandoned(at_third_check, || done.set(read())), None);
         assert_eq!(done.get(), 33_000_000);
         assert_eq!(unless_abandoned(|| false, read), Some(read()));
+    }
+
+    #[test]
+    fn a_mark_counts_the_work_before_within_and_after_a_unit() {
+        let mark = Mark::now();
+        work(1);
+        let unit = start(Budget::new(MAX_WORK, None));
+        with_free_work(2, || work(20));
+        work(300);
+        drop(unit);
+        work(4000);
+        assert_eq!(mark.work(), 4321);
     }
 
     #[test]

@@ -384,11 +384,14 @@ impl<'a> Executor<'a> {
             return Ok(());
         }
 
-        let (result, work) = budget::measure(|| self.run_step(step, seed));
-        // A query that gives up is sent again, and an evaluated command runs again from the log.
-        let is_repeated = self.evaluation.engine.is_some()
-            || self.cx.is_query && matches!(result, Err(Stop::NeedsLog | Stop::Limit(_)));
-        sampler::note(work, !is_repeated && step.call().is_some(), || sampled::redis_step(step));
+        let mark = budget::Mark::now();
+        let result = self.run_step(step, seed);
+        sampler::note(mark.work(), || {
+            // A query that gives up is sent again, and an evaluated command runs again from the log.
+            let is_repeated = self.evaluation.engine.is_some()
+                || self.cx.is_query && matches!(result, Err(Stop::NeedsLog | Stop::Limit(_)));
+            sampled::redis_step(step).counted_if(!is_repeated && step.call().is_some())
+        });
         result
     }
 

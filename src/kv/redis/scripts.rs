@@ -50,9 +50,8 @@ impl Engine {
         }
     }
 
-    /// The time of the scripts so far, in nanoseconds.
-    pub fn used_ns(&self) -> u64 {
-        self.time.as_ref().map_or(0, |time| time.used().as_nanos() as u64)
+    pub fn time(&self) -> Option<&TimeBudget> {
+        self.time.as_ref()
     }
 
     pub fn is_spent(&self) -> bool {

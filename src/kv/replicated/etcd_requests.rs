@@ -236,10 +236,11 @@ impl Kv {
 
         let _running = budget::start(budget);
         executor.check(request)?;
-        let (outcome, work) =
-            budget::measure(|| executor.read(&self.keyspace.db0, request, page_bytes));
-        let is_repeated = matches!(outcome, Err(Refusal::Exceeded(_)));
-        sampler::note(work.max(1), !is_repeated, || sampled::etcd(request));
+        let mark = budget::Mark::now();
+        let outcome = executor.read(&self.keyspace.db0, request, page_bytes);
+        // A read that gives up is repeated, and a page is only a part of its call.
+        let is_call = page_bytes == usize::MAX && !matches!(outcome, Err(Refusal::Exceeded(_)));
+        sampler::note(mark.work(), || sampled::etcd(request).counted_if(is_call));
         let outcome = outcome?;
         if let Request::Op(Op::Range(range)) = request
             && range.keys.is_one()

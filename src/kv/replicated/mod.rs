@@ -607,7 +607,8 @@ impl StateMachine for Kv {
             Ok((principal, [etcd::request::PREFIX, body @ ..])) => {
                 self.query_etcd(now_ms, principal, body, room)
             }
-            _ => self.query_single(now_ms, query, room),
+            Ok(opened) => self.query_single(now_ms, query, opened, room),
+            Err(_) => self.query_native(now_ms, query, room),
         }
     }
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::Kv;
-use crate::kv::api::administration::{FIRST_REVISION_QUERY, GRANTS_QUERY, ROLES_QUERY};
+use crate::kv::api::administration::{self, FIRST_REVISION_QUERY, GRANTS_QUERY, ROLES_QUERY};
 use crate::kv::api::changed_keys::CHANGED_KEYS_QUERY;
 use crate::kv::api::command::Reply;
 use crate::kv::api::key_sizes::SIZES_QUERY;
@@ -12,28 +12,33 @@ use crate::kv::api::logged::Logged;
 use crate::kv::describe::sampled;
 use crate::kv::policy::{budget, cluster_version};
 use crate::load::sampler;
-use crate::machine::{At, StateMachine};
+use crate::machine::At;
 use crate::users::Principal;
 
 impl Kv {
-    #[inline]
+    #[inline(always)]
     pub(super) fn apply_single(&mut self, at: At, command: &Bytes, logged: Logged) -> Reply {
-        let (reply, work) = budget::measure(|| self.execute_single(at, command, logged));
-        sampler::note(work + command.len() as u64, true, || sampled::command(command));
-        reply
-    }
-
-    #[inline]
-    fn execute_single(&mut self, at: At, command: &Bytes, logged: Logged) -> Reply {
+        let mark = budget::Mark::now();
+        let note = |mark: budget::Mark| {
+            sampler::note(mark.work() + command.len() as u64, || sampled::command(command));
+        };
         let reply = match logged {
             Logged::Native => self.earning_history(|kv| kv.apply_native(at, command)),
             Logged::Etcd(envelope) => self.earning_history(|kv| kv.apply_etcd(at, &envelope)),
             Logged::Redis(_) => unreachable!("a Redis request is a batch"),
-            Logged::Maintenance(principal, command) => return self.maintain(principal, command),
+            Logged::Maintenance(principal, command) => {
+                let reply = self.maintain(principal, command);
+                note(mark);
+                return reply;
+            }
             Logged::Administration(principal, command) => {
                 self.earning_history(|kv| kv.administer(at, principal, command))
             }
-            Logged::Reads(reads) => return self.apply_reads(at, command, &reads),
+            Logged::Reads(reads) => {
+                let reply = self.apply_reads(at, command, &reads);
+                note(mark);
+                return reply;
+            }
         };
 
         if self.version >= cluster_version::V5_REDIS {
@@ -44,26 +49,37 @@ impl Kv {
         self.local.feed.push(self.last.index, &self.local.notices, self.limits.history_bytes);
         self.local.notices.clear();
         self.local.notices.shrink_to(4096);
+        note(mark);
         reply
     }
 
-    /// `None` if the answer needs more `room`.
-    #[inline]
-    pub(super) fn query_single(&self, now_ms: u64, query: &Bytes, room: usize) -> Option<Reply> {
-        let (reply, work) = budget::measure(|| match Principal::read(query) {
-            Ok((principal, GRANTS_QUERY)) => Some(self.list_database_grants(principal)),
-            Ok((principal, ROLES_QUERY)) => Some(self.list_roles(principal)),
-            Ok((principal, FIRST_REVISION_QUERY)) => Some(self.first_revision(principal)),
-            Ok((principal, query)) if let Some(body) = query.strip_prefix(CHANGED_KEYS_QUERY) => {
+    /// `body` is the query without its principal. `None` if the answer needs more `room`.
+    #[inline(always)]
+    pub(super) fn query_single(
+        &self,
+        now_ms: u64,
+        query: &Bytes,
+        (principal, body): (Principal, &[u8]),
+        room: usize,
+    ) -> Option<Reply> {
+        let mark = budget::Mark::now();
+        let reply = match body {
+            _ if body.first() != Some(&administration::PREFIX) => {
+                self.query_native(now_ms, query, room)
+            }
+            GRANTS_QUERY => Some(self.list_database_grants(principal)),
+            ROLES_QUERY => Some(self.list_roles(principal)),
+            FIRST_REVISION_QUERY => Some(self.first_revision(principal)),
+            _ if let Some(body) = body.strip_prefix(CHANGED_KEYS_QUERY) => {
                 self.changed_keys(principal, body, room)
             }
-            Ok((principal, query)) if let Some(body) = query.strip_prefix(SIZES_QUERY) => {
+            _ if let Some(body) = body.strip_prefix(SIZES_QUERY) => {
                 self.key_sizes(principal, body, room)
             }
             _ => self.query_native(now_ms, query, room),
-        });
-        let work = work + reply.as_ref().map_or(0, Self::weight) as u64;
-        sampler::note(work, reply.is_some(), || sampled::query(query));
+        };
+        let is_call = reply.is_some();
+        sampler::note(mark.work(), || sampled::query(query).counted_if(is_call));
         reply
     }
 }

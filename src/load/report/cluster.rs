@@ -1,7 +1,6 @@
 //! Merges the reports of a cluster's nodes, for `kvcli` and the web UI.
 
 use std::hash::Hash;
-use std::net::SocketAddr;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
@@ -81,9 +80,13 @@ impl ClusterLoad {
         }
     }
 
-    /// The connection that sends most of these commands, if one was sampled.
-    pub fn client_of(&self, source: &Source) -> Option<SocketAddr> {
-        Some(self.clients.iter().find(|client| client.source == *source)?.of.address)
+    /// The address of the only connection that sends these commands, or else of the only host.
+    /// Among several, the busiest need not be the one whose commands are slow.
+    pub fn client_of(&self, source: &Source) -> Option<String> {
+        let mut hosts = self.clients.iter().filter(|client| client.source == *source);
+        let client = &hosts.next().filter(|_| hosts.next().is_none())?.of;
+        let address = client.address;
+        Some(if client.connections == 1 { address.to_string() } else { address.ip().to_string() })
     }
 
     pub fn json(&self) -> Value {

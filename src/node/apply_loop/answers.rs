@@ -32,13 +32,13 @@ impl Answers {
     pub fn add<S: StateMachine>(
         &mut self,
         waiter: Waiter<S::Reply>,
-        request: &Bytes,
+        request: Bytes,
         answer: S::Reply,
     ) {
         if let (Some(_), Waiter::Remote(to)) = (native_request(&waiter), &waiter) {
             self.native.push((self.asked.len(), outcome_of(&answer), to.address()));
         }
-        self.asked.extend(waiter.asked().map(|asked| (asked, request.clone())));
+        self.asked.extend(waiter.asked().map(|asked| (asked, request)));
         reply::<S>(waiter, answer, &mut self.replies);
     }
 

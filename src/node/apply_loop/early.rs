@@ -117,7 +117,7 @@ pub(crate) fn answer<S: StateMachine>(shared: &Shared<S>) {
             && let Some(waiter) =
                 running.waiters.remove(&index).or_else(|| shared.replica().take_waiter(entry.id))
         {
-            answers.add::<S>(waiter, &command, reply);
+            answers.add::<S>(waiter, command, reply);
         }
     }
 

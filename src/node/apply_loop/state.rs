@@ -216,6 +216,9 @@ impl<S: StateMachine> Machine<S> {
             }
 
             if let (Some(result), Payload::Command(command)) = (result, &entry.payload) {
+                let before = std::mem::replace(&mut now, elapsed());
+                meter.charge(place, command, now - before);
+
                 let records = self.state.take_audit_records();
                 if !records.is_empty() {
                     auditor::applied(shared, &entry, waiter.as_ref(), records);
@@ -224,11 +227,9 @@ impl<S: StateMachine> Machine<S> {
                     // If the thread cannot start, this thread frees the garbage.
                     let _ = std::thread::Builder::new().name("free".into()).spawn(|| drop(garbage));
                 }
-                if let Some(waiter) = waiter {
+                if let (Some(waiter), Payload::Command(command)) = (waiter, entry.payload) {
                     self.answers.add::<S>(waiter, command, result);
                 }
-                let before = std::mem::replace(&mut now, elapsed());
-                meter.charge(place, command, now - before);
             }
         }
 

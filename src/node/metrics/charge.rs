@@ -28,8 +28,10 @@ pub(crate) enum Place {
     Evaluator,
     /// A query on the state itself.
     State,
-    /// A query on a copy, for which no other request waits.
+    /// A large query on a copy. Other large ones wait for the `apply` thread.
     Copy,
+    /// A front end's read, on a thread of its own.
+    FrontEnd,
 }
 
 /// Charges the requests that its thread executes, one after the other.
@@ -44,17 +46,22 @@ impl<'a, S: StateMachine> Meter<'a, S> {
     }
 
     /// Charges the request that has just run.
-    #[inline]
+    #[inline(always)]
     pub fn charge(&self, place: Place, request: &Bytes, took: Duration) {
         let samples = self.sampling.take();
         if samples.is_some() || took >= MIN_STALL {
-            let describe = || match place {
-                Place::State | Place::Copy => S::describe_query(request),
-                _ => S::describe(request),
-            };
-            let run = Run { place, principal: principal_of(request), took };
-            run.charge(self.shared, samples.unwrap_or_default(), &describe, request);
+            self.charge_sampled(place, request, took, samples.unwrap_or_default());
         }
+    }
+
+    #[cold]
+    fn charge_sampled(&self, place: Place, request: &Bytes, took: Duration, samples: Samples) {
+        let describe = || match place {
+            Place::State | Place::Copy => S::describe_query(request),
+            _ => S::describe(request),
+        };
+        let run = Run { place, principal: principal_of(request), took };
+        run.charge(self.shared, samples, &describe, request);
     }
 }
 
@@ -65,8 +72,8 @@ pub(crate) fn local_read<S: StateMachine>(
     took: Duration,
     samples: Samples,
 ) {
-    let run = Run { place: Place::Copy, principal, took };
-    run.charge(shared, samples, &|| "a read of several commands".into(), &[]);
+    let run = Run { place: Place::FrontEnd, principal, took };
+    run.charge(shared, samples, &|| "a large read".into(), &[]);
 }
 
 struct Run {
@@ -76,7 +83,6 @@ struct Run {
 }
 
 impl Run {
-    #[cold]
     fn charge<S: StateMachine>(
         self,
         shared: &Shared<S>,
@@ -91,21 +97,27 @@ impl Run {
         if took >= MIN_STALL {
             // The first command of a batch is rarely the slow one.
             let dominant = samples.dominant();
-            let what =
-                dominant.map_or_else(describe_request, |sample| describe::sample(&sample.command));
+            let what = match (dominant, samples.all.first()) {
+                (Some(sample), _) => describe::sample(&sample.command),
+                (None, Some(sample)) if sample.work < samples.work => {
+                    format!("a batch with {}", describe::sample(&sample.command))
+                }
+                _ => describe_request(),
+            };
             let user = user_text(shared, principal);
             if is_charged {
                 shared.slow_log.ran(&what, &user, took);
             }
 
             let culprit = dominant.filter(|sample| is_charged && sample.work >= MIN_BLAMED_WORK);
-            if place != Place::Copy {
+            if place != Place::FrontEnd {
                 shared.stalls.lock().add(Stall {
                     began: now - took,
                     ended: now,
                     request: id_of::<S>(request),
                     principal,
                     holds_reads: place != Place::Evaluator,
+                    holds_writes: place != Place::Copy,
                     text: what + &user,
                     culprit: culprit.map(|sample| {
                         Origin::new(principal, sample.command.database, sample.command.name)
@@ -154,10 +166,8 @@ pub(crate) fn answered<S: StateMachine>(
         return;
     }
     let mut stalls = shared.stalls.lock();
-    for (asked, request) in asked {
-        if stalls.since(asked.at).all(|stall| stall.culprit.is_none()) {
-            continue;
-        }
+    let Some(last_culprit) = stalls.last_culprit else { return };
+    for (asked, request) in asked.iter().filter(|(asked, _)| asked.at < last_culprit) {
         let blame = |origin, took| shared.account.blame(now, origin, took);
         stalls.blame_for(id_of::<S>(request), principal_of(request), wait(asked, now), blame);
     }

@@ -1,6 +1,6 @@
 //! Logs requests and disk writes that exceed [`slow_request`](crate::node::Config::slow_request).
 //!
-//! A request that is slow to execute always gets a line. Of those that have waited, only the slowest
+//! A request that is slow to execute gets its own line. Of those that have waited, only the slowest
 //! of a batch does. `kvnode` rate-limits these lines further.
 
 use std::time::{Duration, Instant};
@@ -64,6 +64,11 @@ impl SlowLog {
         asked: &[(RequestInfo, Bytes)],
     ) {
         let Some(limit) = self.limit else { return };
+        let oldest = asked.iter().map(|(asked, _)| asked.at).min();
+        if oldest.is_none_or(|oldest| replied.saturating_duration_since(oldest) < limit) {
+            return;
+        }
+
         let took = |(asked, _): &&(RequestInfo, Bytes)| replied.saturating_duration_since(asked.at);
         let has_own_line = |(asked, bytes): &&(RequestInfo, Bytes)| {
             let stalls = shared.stalls.lock();

@@ -161,7 +161,7 @@ impl<W> ReadyReads<W> {
         budget: &ApplyBudget,
         clock: impl Fn() -> Duration,
         ran: impl Fn(&Bytes, Duration),
-        mut reply: impl FnMut(W, &Bytes, S::Reply),
+        mut reply: impl FnMut(W, Bytes, S::Reply),
     ) {
         if self.is_empty() {
             return;
@@ -184,15 +184,14 @@ impl<W> ReadyReads<W> {
                 Some(answer) => (S::weight(&answer) <= budget.large_from).then_some(answer),
                 None => machine.query_within(now_ms, &read.query, budget.large_from),
             };
+            now = end_attempt(&read.query, now);
             if let Some(answer) = answer {
                 // A long query costs time even if its answer is short.
                 produced += S::weight(&answer).max(read.query.len());
-                reply(read.waiter, &read.query, answer);
-                now = end_attempt(&read.query, now);
+                reply(read.waiter, read.query, answer);
             } else {
                 // The machine has gathered about this many bytes before it gave up.
                 produced += budget.large_from;
-                now = end_attempt(&read.query, now);
                 self.found_large.push_back(read);
             }
         }
@@ -205,7 +204,8 @@ impl<W> ReadyReads<W> {
             let prepared = read.prepared::<S>();
             let answer = prepared.unwrap_or_else(|| machine.query(now_ms, &read.query));
             produced += S::weight(&answer).max(1);
-            reply(read.waiter, &read.query, answer);
+            // Encoding a large reply is part of its time.
+            reply(read.waiter, read.query.clone(), answer);
             now = end_attempt(&read.query, now);
             self.charge = Some((user_of(&read.query), now.saturating_sub(began)));
         }

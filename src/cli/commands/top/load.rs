@@ -37,7 +37,6 @@ pub fn collect(clerk: &Clerk, report: &Report) -> Option<ClusterLoad> {
 
 /// The first `rows` of each table.
 pub fn text(load: &ClusterLoad, rows: usize) -> String {
-    let client_of = |row: &Row<()>| load.client_of(&row.source).map(|address| address.to_string());
     let tables = [
         table(&load.users, rows, ["time", "calls/s", "db", "user", "mostly"], |row| {
             [percent(row), calls(row), database(row), user(row), command(row)]
@@ -47,7 +46,7 @@ pub fn text(load: &ClusterLoad, rows: usize) -> String {
             rows,
             ["time", "calls/s", "db", "user", "command", "client"],
             |row| {
-                let client = client_of(row).unwrap_or("-".into());
+                let client = load.client_of(&row.source).unwrap_or("-".into());
                 [percent(row), calls(row), database(row), user(row), command(row), client]
             },
         ),

@@ -11,6 +11,7 @@ use crate::kv::redis::request::{EncodedCall, Job, Request, Step};
 use crate::kv::redis::scripts;
 use crate::kv::redis::table::SCRIPT;
 use crate::load::sampler;
+use crate::lua::TimeBudget;
 use crate::resp::Value;
 
 /// The result of [`Executor::evaluate`].
@@ -86,15 +87,17 @@ impl Executor<'_> {
         call: &EncodedCall<&[u8]>,
         seed: u64,
     ) -> Outcome<(Value, Vec<u8>)> {
-        let used_ns = |executor: &Self| {
-            executor.evaluation.engine.as_ref().map_or(0, scripts::Engine::used_ns)
-        };
-        let before = used_ns(self);
-        let (result, work) =
-            budget::measure(|| with_words(call, |call| scripts::run(self, call, seed)));
+        let before = self.script_time().map(TimeBudget::used).unwrap_or_default();
+        let mark = budget::Mark::now();
+        let result = with_words(call, |call| scripts::run(self, call, seed));
         // The budget counts only the script's calls, and its time limit the rest.
-        sampler::note(work.max(used_ns(self) - before), true, || sampled::redis(call));
+        let busy = self.script_time().map(|time| time.busy_since(before)).unwrap_or_default();
+        sampler::note(mark.work().max(busy.as_nanos() as u64), || sampled::redis(call));
         result
+    }
+
+    fn script_time(&self) -> Option<&TimeBudget> {
+        self.evaluation.engine.as_ref()?.time()
     }
 
     /// Leaves the rest of the request for later once its scripts have used their time or room.

@@ -72,9 +72,10 @@ impl Executor<'_> {
     fn reply_to(&mut self, call: &EncodedCall<&[u8]>, place: usize, is_sent: bool) -> Outcome {
         self.cx.room = Room::new(spool::room_for(call));
         let seed = mix(self.seed.wrapping_add(place as u64));
-        let (result, work) = budget::measure(|| with_words(call, |call| self.call(call, seed)));
+        let mark = budget::Mark::now();
+        let result = with_words(call, |call| self.call(call, seed));
         // Each command runs twice.
-        sampler::note(work, is_sent, || sampled::redis(call));
+        sampler::note(mark.work(), || sampled::redis(call).counted_if(is_sent));
         match result {
             Err(Stop::Error(text)) => Ok(Value::Error(text)),
             result => result,

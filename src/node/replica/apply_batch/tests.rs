@@ -146,8 +146,8 @@ fn a_requeued_read_still_ends_at_its_deadline_or_at_shutdown() {
 fn reads_with_short_answers_end_a_batch_by_their_time() {
     let (mut all, now) = (reads(&[1; 10]), std::cell::Cell::new(Duration::ZERO));
     let mut ready = all.take_ready(7, |_| true, APPLY);
-    let take_time = |_, _: &Bytes, _| now.set(now.get() + READ_TIME / 2);
-    ready.answer(&Echo, 0, &APPLY, || now.get(), |_, _| {}, take_time);
+    let clock = || now.replace(now.get() + READ_TIME / 2);
+    ready.answer(&Echo, 0, &APPLY, clock, |_, took| assert_eq!(took, READ_TIME / 2), |_, _, _| {});
     assert_eq!(ready.untried.len(), 8, "a write waits for all these reads");
 }
 
