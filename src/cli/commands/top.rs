@@ -28,18 +28,15 @@ pub const SPEC: Spec = Spec {
     summary: "show live node statistics, and who causes the load",
     details: "Shows each node's applied entries per second, lag, fsync latency, log size, free \
               disk space, keys and sessions, until Ctrl-C. An administrator also sees the users \
-              and commands that take the most execution time, the hottest keys and the busiest \
-              clients. -o json and -o raw print one line per second.",
+              and commands that take the most execution time, and the hottest keys. \
+              -o json and -o raw print one line per second.",
     examples: &["top", "top --once"],
-    options: &[Opt::flag("--once", "print one report, with longer tables, and exit")],
+    options: &[Opt::flag("--once", "print one longer report, with the busiest clients, and exit")],
     build: |arguments| Ok(Command::Top { is_once: arguments.flag("--once") }),
     ..Spec::BASE
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The rows of each table of the load: few enough for one screen, or for a single report.
-const LIVE_ROWS: usize = 3;
-const REPORT_ROWS: usize = 10;
 
 /// One refresh of the display.
 #[derive(Debug)]
@@ -47,7 +44,7 @@ pub struct Frame {
     summary: String,
     nodes: Vec<Sample>,
     load: Option<ClusterLoad>,
-    rows: usize,
+    is_live: bool,
 }
 
 /// One node that answers.
@@ -77,7 +74,7 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt, printer: &mut Printer) -> Resul
 
 /// A single report. It has no rate of entries, which needs two.
 pub fn once(clerk: &Clerk) -> Result<Frame, Failure> {
-    Ok(Frame { rows: REPORT_ROWS, ..Frame::take(clerk, &mut BTreeMap::new())? })
+    Ok(Frame { is_live: false, ..Frame::take(clerk, &mut BTreeMap::new())? })
 }
 
 impl Frame {
@@ -110,7 +107,7 @@ impl Frame {
                 None => report.summary(),
             },
             load: None,
-            rows: LIVE_ROWS,
+            is_live: true,
         }
     }
 }
@@ -186,7 +183,7 @@ impl Forms for Frame {
             "sessions",
         ]);
         table.add_rows(self.nodes.iter().map(Sample::row));
-        let load = self.load.as_ref().map(|load| format!("\n\n{}", load::text(load, self.rows)));
+        let load = self.load.as_ref().map(|load| format!("\n{}", load::text(load, self.is_live)));
         format!("{table}\n{}{}", self.summary, load.unwrap_or_default())
     }
 }

@@ -43,7 +43,7 @@ fn near_quota(report: &Report) -> Option<Finding> {
         None => format!("the store takes {used} of its memory quota of {quota}"),
         Some(_) => format!("the databases without a quota take {used} of the {quota} left to them"),
     };
-    let advice = "delete keys, or give every node more memory: see kvcli help quota";
+    let advice = "delete keys, or give every node more memory: see kvcli du, and kvcli help quota";
     Some(finding(severity, what, AT_THE_QUOTA, advice))
 }
 
@@ -90,7 +90,7 @@ fn full_databases(report: &Report) -> Vec<Finding> {
             severity,
             format!("database {number} takes {used} of its memory quota of {quota}"),
             AT_THE_QUOTA,
-            format!("delete keys, or raise it: kvcli --db {number} quota SIZE"),
+            format!("delete keys (see kvcli du), or raise it: kvcli --db {number} quota SIZE"),
         ))
     };
     status.databases().into_iter().filter_map(check).collect()

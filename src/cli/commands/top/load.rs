@@ -14,7 +14,7 @@ use crate::wire::client::Ask;
 /// `None` for a user who is no administrator, for an embedded state, and without a leader, since a
 /// node then cannot confirm who is an administrator.
 pub fn collect(clerk: &Clerk, report: &Report) -> Option<ClusterLoad> {
-    report.leader?;
+    let leader = report.leader?;
     report.statuses().find_map(|status| status.keys())?;
 
     let ask = |address: &str| clerk.ask_server(address, &Ask::Replay(REQUEST.into()));
@@ -29,14 +29,19 @@ pub fn collect(clerk: &Clerk, report: &Report) -> Option<ClusterLoad> {
         return None;
     }
 
-    Some(ClusterLoad::of(answers.into_iter().map(|(id, answer)| {
+    let mut load = ClusterLoad::of(answers.into_iter().map(|(id, answer)| {
         let answer = answer.ok_or_else(|| "it is unreachable".to_string());
         (id, answer.and_then(|answer| answer.map_err(|error| error.to_string())))
-    })))
+    }));
+    if let Some((_, why)) = load.missing.iter_mut().find(|(id, _)| *id == leader) {
+        *why += ". It leads, so the times of writes and most reads are missing";
+    }
+    Some(load)
 }
 
-/// The first `rows` of each table.
-pub fn text(load: &ClusterLoad, rows: usize) -> String {
+/// The live view must fit into 24 lines with the nodes, so it is shorter and omits the clients.
+pub fn text(load: &ClusterLoad, is_live: bool) -> String {
+    let rows = if is_live { 3 } else { 10 };
     let tables = [
         table(&load.users, rows, ["time", "calls/s", "db", "user", "mostly"], |row| {
             [percent(row), calls(row), database(row), user(row), command(row)]
@@ -61,17 +66,22 @@ pub fn text(load: &ClusterLoad, rows: usize) -> String {
                 [percent(row), calls(row), database(row), user(row), command(row), key]
             },
         ),
-        table(&load.clients, rows, ["", "calls/s", "db", "user", "command", "client"], |row| {
-            let (address, protocol) = (row.of.address, escape::message(&row.of.protocol));
-            let client = match row.of.connections {
-                0 | 1 => format!("{address} ({protocol})"),
-                count => format!("{address} and {} more ({protocol})", count - 1),
-            };
-            [String::new(), calls(row), database(row), user(row), command(row), client]
-        }),
+        table(
+            if is_live { &[] } else { &load.clients },
+            rows,
+            ["", "calls/s", "db", "user", "command", "client"],
+            |row| {
+                let (address, protocol) = (row.of.address, escape::message(&row.of.protocol));
+                let client = match row.of.connections {
+                    0 | 1 => format!("{address} ({protocol})"),
+                    count => format!("{address} and {} more ({protocol})", count - 1),
+                };
+                [String::new(), calls(row), database(row), user(row), command(row), client]
+            },
+        ),
     ];
 
-    let mut parts = Vec::from_iter(tables.into_iter().flatten());
+    let parts = Vec::from_iter(tables.into_iter().flatten());
     let title = if parts.is_empty() {
         "no requests in the last 10 seconds"
     } else {
@@ -80,8 +90,7 @@ pub fn text(load: &ClusterLoad, rows: usize) -> String {
     let missing = load.missing.iter();
     let missing =
         missing.map(|(id, why)| format!("\nnode {id} gives no figures: {}", escape::message(why)));
-    parts.insert(0, format!("{title}{}", String::from_iter(missing)));
-    parts.join("\n\n")
+    format!("{title}{}\n{}", String::from_iter(missing), parts.join("\n\n")).trim_end().into()
 }
 
 /// Has no borders, so that all tables fit into a small terminal. `None` without rows.
