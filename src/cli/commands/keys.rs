@@ -6,7 +6,7 @@ use super::database::DB;
 use super::ttl::life;
 use crate::cli::parse::request::{Command, Extent, Input, Range};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
-use crate::cli::parse::values::{deleted_range, negative, number, text};
+use crate::cli::parse::values::{deleted_end, deleted_range, negative, number, text};
 use crate::users::prefix_end;
 
 const FILE: Opt = Opt::taking("--file", "PATH", "read the value from a file; - is standard input");
@@ -120,7 +120,7 @@ pub const DELETE: Spec = Spec {
     summary: "delete keys",
     details: "Prints the number of keys deleted. Listed keys are deleted one by one, so a failure \
               may leave some; txn deletes them atomically. A prefix or range is deleted in atomic \
-              batches of up to 10,000 keys. An empty prefix is refused. At a terminal, --all asks \
+              batches of up to 10,000 keys. An empty prefix or bound is refused. At a terminal, --all asks \
               for confirmation; add </dev/null to skip that.",
     examples: &["delete --prefix user/7/"],
     options: &[
@@ -235,6 +235,7 @@ fn build_delete(arguments: &mut Arguments) -> Result<Command, String> {
         (None, false, false, false) => return Ok(Command::Delete { keys }),
         (None, false, true, true) => (Bytes::new(), None),
         (Some(prefix), false, false, true) => deleted_range(prefix.clone(), prefix_end(&prefix))?,
+        (None, true, false, true) if from.is_none() => (Bytes::new(), deleted_end(to)?),
         (None, true, false, true) => deleted_range(from.unwrap_or_default(), to)?,
         _ => return Err("use only one of KEY, --prefix, --from/--to and --all".into()),
     };

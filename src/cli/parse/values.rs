@@ -51,13 +51,23 @@ pub(crate) fn deleted_range(
     start: Bytes,
     end: Option<Bytes>,
 ) -> Result<(Bytes, Option<Bytes>), String> {
-    match end.as_deref() {
+    match deleted_end(end)? {
         None if start.is_empty() => {
             Err("an empty prefix or start matches every key: to delete all, use delete --all"
                 .into())
         }
+        Some(_) if start.is_empty() => {
+            Err("--from is empty: name the start, or omit --from for a range without one".into())
+        }
+        end => Ok((start, end)),
+    }
+}
+
+/// Checks the end of a deletion's range.
+pub(crate) fn deleted_end(end: Option<Bytes>) -> Result<Option<Bytes>, String> {
+    match end.as_deref() {
         Some([]) => Err("--to is empty: name the end, or omit --to for a range without one".into()),
-        _ => Ok((start, end)),
+        _ => Ok(end),
     }
 }
 

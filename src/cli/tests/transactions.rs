@@ -113,6 +113,8 @@ fn an_empty_variable_deletes_nothing() {
         ("delete --from ''", "use delete --all"),
         ("delete --from '' --to ''", "omit --to"),
         ("delete --from a --to ''", "omit --to"),
+        ("delete --to ''", "omit --to"),
+        ("delete --from '' --to b", "omit --from"),
         ("delete --all a", "use only one"),
         ("delete --all --prefix a", "use only one"),
         ("txn clear ''", "use delete --all"),
@@ -123,7 +125,7 @@ fn an_empty_variable_deletes_nothing() {
         assert!(code == exit::USAGE && errors.contains(advice), "{line}: {errors}");
     }
 
-    let table = [("delete --from '' --to b", "1"), ("delete --from c", "1"), ("delete --all", "1")];
+    let table = [("delete --to b", "1"), ("delete --from c", "1"), ("delete --all", "1")];
     answers(&cluster, Format::Raw, &table);
 }
 
