@@ -29,6 +29,9 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 /// A start that takes longer has met an outage. Redirects, a login and an election are faster.
 const LATE_START: Duration = Duration::from_secs(1);
 
+/// The current values come in the order of their keys, so no revision resumes them.
+const AGAIN: &str = "without gaps, use --present again";
+
 /// The `watch` command.
 pub const SPEC: Spec = Spec {
     name: "watch",
@@ -38,8 +41,9 @@ pub const SPEC: Spec = Spec {
               expire KEY, or a JSON object. Changes arrive once and in order, even across node \
               failures; a transaction's changes share a revision. Runs until Ctrl-C, or until no \
               leader answers for --timeout, or six times as long if nodes are only slow. To resume \
-              without gaps, set --from to the last revision plus one, or use --present to get the \
-              current values first, each with its modification revision. A compacted change is an \
+              without gaps, set --from to the last change's revision plus one. --present first \
+              prints the current values, each with its modification revision; if it ends among \
+              those, use --present again. A compacted change is an \
               error. COMMAND gets the new value on standard input, and the variables \
               RAFTKV_REVISION, RAFTKV_CHANGE (put, delete or expire), RAFTKV_KEY, RAFTKV_VERSION, \
               RAFTKV_VALUE and RAFTKV_PREVIOUS, except for values with a NUL byte or over 120 KiB. \
@@ -55,7 +59,7 @@ pub const SPEC: Spec = Spec {
         Opt::taking("--prefix", "PREFIX", "all keys with this prefix"),
         Opt::taking("--from", "REVISION", "start at this revision"),
         Opt::flag("--present", "print the current values first"),
-        Opt::taking("--limit", "N", "exit after this many changes"),
+        Opt::taking("--limit", "N", "exit after this many changes, and the rest of their revision"),
         Opt::flag("--previous", "also print the previous value"),
         DB_0,
     ],
@@ -117,7 +121,11 @@ pub fn run(
     let watcher = ReadAhead::start(watcher)
         .map_err(|error| Failure::Input(format!("cannot start a thread: {error}")))?;
     let mut emitter = Emitter { clerk, args, printer, left: args.limit };
-    let scanned = if args.present { emitter.emit_current(interrupt)? } else { Vec::new() };
+    let scanned = if args.present { emitter.emit_current(interrupt)? } else { Some(Vec::new()) };
+    let Some(scanned) = scanned else {
+        let note = format!("--limit has ended the current values early; to continue {AGAIN}");
+        return Ok(Outcome { note: Some(note), ..Outcome::default() });
+    };
 
     while emitter.left > 0 {
         let next = watcher.next_within(MAX_WAIT);
@@ -127,9 +135,11 @@ pub fn run(
 
         match next {
             Ok(changeset) => {
+                // The limit does not end a revision, or resuming after it would skip the rest.
                 for change in changeset.changes {
                     if !is_in_initial_scan(&scanned, &change) {
-                        emitter.emit(change)?;
+                        let resume = format!("with this change: --from {}", change.revision);
+                        emitter.emit(change, &resume)?;
                     }
                 }
             }
@@ -184,40 +194,41 @@ struct Emitter<'a, 'b> {
 }
 
 impl Emitter<'_, '_> {
-    fn emit(&mut self, change: Change) -> Result<(), Failure> {
-        if self.left == 0 {
-            return Ok(());
-        }
-        self.left -= 1;
+    /// `resume` says how to continue if the program fails.
+    fn emit(&mut self, change: Change, resume: &str) -> Result<(), Failure> {
+        self.left = self.left.saturating_sub(1);
         if !self.args.program.is_empty() {
-            return handle(self.clerk, &self.args.program, &change);
+            return handle(self.clerk, &self.args.program, &change, resume);
         }
         let with_previous = self.args.watch.values == Values::NewAndPrevious;
         let event = Event { change, with_previous };
         Ok(self.printer.answer(&Answer::Of(Rc::new(event)))?)
     }
 
-    /// Emits the current values as puts. Returns the revision of each page.
-    fn emit_current(&mut self, interrupt: &Interrupt) -> Result<Vec<ScannedPage>, Failure> {
+    /// Emits the current values as puts. Returns the revision of each page, or `None` if the limit
+    /// has left values out.
+    fn emit_current(&mut self, interrupt: &Interrupt) -> Result<Option<Vec<ScannedPage>>, Failure> {
         let mut pages = Vec::new();
         for page in PresentPages::of(self.clerk, &self.args.watch) {
             let page = page?;
-            page.changes.into_iter().try_for_each(|change| self.emit(change))?;
+            for change in page.changes {
+                if self.left == 0 {
+                    return Ok(None);
+                }
+                self.emit(change, AGAIN)?;
+            }
             pages.push((page.end, page.revision));
 
             if interrupt.is_set() {
                 return Err(Failure::Interrupted);
             }
-            if self.left == 0 {
-                break;
-            }
         }
-        Ok(pages)
+        Ok(Some(pages))
     }
 }
 
 /// Runs the program for one change.
-fn handle(clerk: &Clerk, words: &[Bytes], change: &Change) -> Result<(), Failure> {
+fn handle(clerk: &Clerk, words: &[Bytes], change: &Change, resume: &str) -> Result<(), Failure> {
     let mut command = subprocess::command(words, clerk);
     let revision = change.revision;
     command.env("RAFTKV_REVISION", revision.to_string());
@@ -245,7 +256,7 @@ fn handle(clerk: &Clerk, words: &[Bytes], change: &Change) -> Result<(), Failure
     Err(Failure::Unfinished {
         message: format!(
             "{program} failed ({status}) for the change of {key} at revision {revision}; to \
-             continue with this change: --from {revision}"
+             continue {resume}"
         ),
         code: subprocess::code(status),
     })

@@ -99,6 +99,52 @@ fn a_watch_prints_each_change_once_with_its_revision() {
 }
 
 #[test]
+fn resuming_a_watch_after_its_last_revision_skips_nothing_at_any_limit() {
+    let cluster = Arc::<StoreCluster>::default();
+    let mut expected = Vec::new();
+    for (number, size) in [1, 3, 2, 1, 4].into_iter().enumerate() {
+        let keys = Vec::from_iter((0..size).map(|place| format!("k/{number}/{place}")));
+        let steps = Vec::from_iter(keys.iter().map(|key| format!("put {key} v")));
+        text(&cluster, &format!("txn {}", steps.join(" and ")));
+        expected.extend(keys);
+    }
+
+    for limit in 1..=5 {
+        let (mut from, mut seen) = (1, Vec::new());
+        while seen.last() != expected.last() {
+            // A higher limit would wait for further changes.
+            let limit = limit.min(expected.len() - seen.len());
+            let line = format!("watch --prefix k/ --from {from} --limit {limit}");
+            for change in text(&cluster, &line).lines() {
+                let words = Vec::from_iter(change.split(' '));
+                from = words[0].parse::<u64>().unwrap() + 1;
+                seen.push(words[2].to_string());
+            }
+            let is_whole = expected.get(seen.len()).is_none_or(|next| next.ends_with("/0"));
+            assert!(is_whole, "a watch ends within a revision: {seen:?}");
+        }
+        assert_eq!(seen, expected);
+    }
+}
+
+#[test]
+fn a_watch_that_ends_among_the_current_values_advises_no_revision() {
+    let cluster = Arc::<StoreCluster>::default();
+    // These are two pages, whose revisions are not in the order of the keys.
+    cluster.put(&[("a4", "4"), ("a3", "3"), ("a2", "2"), ("a1", "1")]);
+    for limit in 1..=4 {
+        let (_, result) = single(&cluster, &format!("watch --prefix a --present --limit {limit}"));
+        let note = result.unwrap().note;
+        assert_eq!(note.is_some_and(|note| note.contains("--present")), limit < 4, "{limit}");
+
+        let program = format!("sh -c 'test $RAFTKV_VALUE != {limit}'");
+        let (_, result) = single(&cluster, &format!("watch --prefix a --present -- {program}"));
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("--present") && !error.contains("--from"), "{error}");
+    }
+}
+
+#[test]
 fn a_watch_from_now_on_gets_a_notice_only_if_it_starts_late() {
     let has_notice = |line, position, waited_ms| {
         let Command::Watch(args) = request(line).command else { panic!("{line}") };
@@ -167,6 +213,7 @@ fn a_watch_runs_a_program_for_each_change_and_stops_if_it_fails() {
     assert_eq!(code(&result), 7);
     let error = result.unwrap_err().to_string();
     assert!(error.contains("for the change of k at revision "), "{error}");
+    assert!(error.contains("with this change: --from "), "{error}");
     let seen = fs::read(file).unwrap();
     let expected = b"put k 1 one\nonekput k 2 two\ntwoput k 3 none\n\0delete k none\n";
     let expected = String::from_utf8_lossy(expected).replace("onek", "one");
