@@ -122,6 +122,10 @@ impl grpc::Service for Calls {
             requires_leader: head.metadata("hasleader") == Some(b"true"),
         };
 
+        if head.path == super::methods::WATCH {
+            call.send_headers_within(WATCH_HEADERS);
+        }
+
         let id = call.id();
         let connection = self.shared.clone();
         let sink = Arc::new(CallSink { call, connection });
@@ -173,6 +177,10 @@ impl grpc::Service for Calls {
         usize::from(has_credentials) * 2 * MAX_GATEWAY_BODY
     }
 }
+
+/// Some clients limit their wait for a call's headers, and give a watch up for good after that. A
+/// refusal within this time still comes without headers, as gRPC's retries need.
+const WATCH_HEADERS: std::time::Duration = std::time::Duration::from_secs(1);
 
 struct CallSink {
     call: Call,

@@ -24,6 +24,7 @@ pub(super) enum Method {
     KeepAlive,
 }
 
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// The most frequent come first.
@@ -34,7 +35,7 @@ pub(super) const METHODS: &[(&str, Method)] = &[
     ("/etcdserverpb.KV/Txn", Private(kv::txn)),
     ("/etcdserverpb.KV/DeleteRange", Private(kv::delete_range)),
     ("/etcdserverpb.KV/Compact", Private(kv::compact)),
-    ("/etcdserverpb.Watch/Watch", Method::Watch),
+    (WATCH, Method::Watch),
     ("/etcdserverpb.Lease/LeaseGrant", Private(leases::grant)),
     ("/etcdserverpb.Lease/LeaseRevoke", Private(leases::revoke)),
     ("/etcdserverpb.Lease/LeaseKeepAlive", Method::KeepAlive),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -55,6 +56,13 @@ impl Call {
     pub fn send_fields(&self, fields: &[(&str, String)], replies: &mut Replies) {
         let Inner { link, id, .. } = &*self.0;
         link.update(Notice::Eventually, Some(replies), |session| session.send_fields(*id, fields));
+    }
+
+    /// Sends the headers after this time, if nothing else has been sent. Call it while the call is
+    /// opened, because only the connection's turn sets its timer.
+    pub fn send_headers_within(&self, time: Duration) {
+        let Inner { link, id, .. } = &*self.0;
+        link.state.lock().session.send_headers_by(*id, Instant::now() + time);
     }
 
     /// Ends the call after its queued messages. Later messages and statuses are ignored.

@@ -137,6 +137,15 @@ impl Client {
         (kind, flags, payload)
     }
 
+    /// Waits for the headers of a call that has not ended.
+    pub fn await_headers(&mut self) {
+        loop {
+            if let (HEADERS, flags, payload) = self.read_frame() {
+                return assert_eq!(flags & END_STREAM, 0, "{}", payload.escape_ascii());
+            }
+        }
+    }
+
     pub fn receive(&mut self) -> Result<Vec<u8>, String> {
         let mut response = Vec::new();
         loop {

@@ -61,6 +61,8 @@ enum State {
 struct Stream {
     state: State,
     deadline: Option<Instant>,
+    /// When the headers are sent without a message.
+    headers_due: Option<Instant>,
     /// Whether it carries a plain HTTP request, and no gRPC call.
     is_http: bool,
     accepts_gzip: bool,
@@ -201,16 +203,17 @@ impl Session {
         self.next_deadline
     }
 
-    /// Ends the calls whose time is up.
+    /// Ends the calls whose time is up, and sends the headers that are due.
     pub fn expire(&mut self, now: Instant) {
         if self.next_deadline.is_none_or(|next| next > now) {
             return;
         }
 
+        let next_headers = self.send_due_headers(now);
         let deadlines =
             self.streams.iter().filter_map(|(id, stream)| Some((stream.deadline?, *id)));
         let (due, later): (Vec<_>, Vec<_>) = deadlines.partition(|(deadline, _)| *deadline <= now);
-        let next = later.into_iter().map(|(deadline, _)| deadline).min();
+        let next = later.into_iter().map(|(deadline, _)| deadline).chain(next_headers).min();
         self.next_deadline = next.map(|next| next.max(now + EXPIRY_INTERVAL));
 
         // Go's text, so that a client reports the same error whichever side notices first.
@@ -291,6 +294,7 @@ impl Stream {
         Self {
             state: State::Open,
             deadline,
+            headers_due: None,
             is_http,
             accepts_gzip: head.metadata("grpc-encoding") == Some(GZIP.as_bytes()),
             inbox: Inbox::default(),

@@ -1,5 +1,7 @@
 //! Queues responses, and writes them round-robin within the client's windows.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 
 use super::{Event, Session, State};
@@ -28,6 +30,27 @@ impl Session {
             stream.has_sent_headers = true;
             self.encoder.put_fields(&mut self.urgent, id, fields);
         }
+    }
+
+    /// Sends the call's headers at this time, unless a message or the status comes first.
+    pub fn send_headers_by(&mut self, id: u32, due: Instant) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.headers_due = Some(due);
+            self.next_deadline = Some(self.next_deadline.map_or(due, |next| next.min(due)));
+        }
+    }
+
+    /// Returns when the next are due.
+    pub(super) fn send_due_headers(&mut self, now: Instant) -> Option<Instant> {
+        for (id, stream) in &mut self.streams {
+            if stream.headers_due.take_if(|due| *due <= now).is_some()
+                && matches!(stream.state, State::Open)
+                && !std::mem::replace(&mut stream.has_sent_headers, true)
+            {
+                self.encoder.put_headers(&mut self.urgent, *id);
+            }
+        }
+        self.streams.values().filter_map(|stream| stream.headers_due).min()
     }
 
     /// As [`send`](Self::send), for a message in two pieces.

@@ -96,6 +96,33 @@ fn calls_end_at_their_deadlines() {
 }
 
 #[test]
+fn headers_are_sent_once_when_they_are_due_unless_the_call_has_been_answered() {
+    let mut peer = Peer::new();
+    let [first, second] = [1, 2].map(|seconds| peer.now + Duration::from_secs(seconds));
+    for (id, due) in [(1, first), (3, first), (5, first), (7, second)] {
+        peer.feed(&open(id));
+        peer.session.send_headers_by(id, due);
+    }
+    peer.send(3, 1);
+    peer.session.finish(5, Status::new(Code::Unavailable, "no"));
+    let early = peer.output();
+    let headers = early.iter().find(|line| line.starts_with("3 ")).unwrap()[1..].to_string();
+    assert!(early.iter().any(|line| line.starts_with("5 end 200 14")), "{early:?}");
+
+    peer.session.expire(first - Duration::from_millis(1));
+    assert_eq!(peer.output(), [""; 0]);
+    for (id, due) in [(1, first), (7, second)] {
+        assert_eq!(peer.session.next_deadline(), Some(due));
+        peer.session.expire(due);
+        assert_eq!(peer.output(), [format!("{id}{headers}")]);
+    }
+    assert_eq!(peer.session.next_deadline(), None);
+
+    peer.send(1, 1);
+    assert!(!peer.output().contains(&format!("1{headers}")));
+}
+
+#[test]
 fn a_deadline_within_a_message_resets_the_stream() {
     let mut peer = Peer::new();
     peer.feed(&open_with(1, "/a", &[("grpc-timeout", "1S")]));
