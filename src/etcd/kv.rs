@@ -10,7 +10,7 @@ use super::caller::{Caller, Started, decode, encode};
 use super::status::status_of;
 use super::{large_reads, long_range, pb, requests, status};
 use crate::frontend::local_state::{Position, read_now};
-use crate::grpc::Status;
+use crate::grpc::{Code, Status};
 use crate::kv::etcd::request::{Op, Request};
 use crate::kv::etcd::response::{KeyValue, Outcome, Response};
 use crate::kv::{Kv, Revision};
@@ -93,9 +93,16 @@ pub(super) fn txn(caller: Caller, message: Bytes) -> Started {
     answer!(caller, op, Txn)
 }
 
+const NOT_ERASED: &str = "raftkv: only an administrator's compaction erases values: log in as one, \
+    or omit physical";
+
 pub(super) fn compact(caller: Caller, message: Bytes) -> Started {
     let request: pb::CompactionRequest = decode(message)?;
     let revision = u64::try_from(request.revision).or(Err(status::COMPACTED))?;
+    // Another user's compaction erases nothing, which its success would hide.
+    if request.physical && caller.server.context.api.users().allow_all(caller.principal).is_err() {
+        return Err(status::other(Code::PermissionDenied, NOT_ERASED));
+    }
     send_compaction(caller, Request::Compact(revision), request.physical.then_some(revision));
     Ok(None)
 }

@@ -82,6 +82,46 @@ fn a_backup_after_a_physical_compaction_has_no_compacted_value() {
 }
 
 #[test]
+fn only_an_administrator_can_ask_for_a_physical_compaction() {
+    let cluster = Cluster::start_newest(1, &[]);
+    crate::common::add_users(cluster.address(1));
+    for (user, is_physical, is_allowed) in
+        [("ann", true, false), ("ann", false, true), ("admin", true, true), ("admin", false, true)]
+    {
+        let login = json!({"name": user, "password": format!("{user}'s")});
+        let mut anonymous = gateway::Client::connect(cluster.address(1), "");
+        let token = anonymous.call("auth/authenticate", login).1["token"].take();
+        let mut client = Client::connect(cluster.address(1), token.as_str().unwrap());
+
+        let revision = put(&mut client, "a/secret", b"encrypted");
+        let request = [number(1, revision), number(2, is_physical.into())].concat();
+        match client.call("KV/Compact", &request) {
+            Ok(_) => assert!(is_allowed, "a physical compaction that erases nothing succeeds"),
+            Err(why) => assert!(!is_allowed && why.contains("omit physical"), "{user}: {why}"),
+        }
+    }
+}
+
+#[test]
+fn a_new_watch_gets_its_headers_without_a_quorum() {
+    for has_login in [false, true] {
+        let mut cluster = Cluster::start_newest(2, &[]);
+        let mut token = json!("");
+        if has_login {
+            crate::common::add_users(cluster.address(1));
+            let mut anonymous = gateway::Client::connect(cluster.address(1), "");
+            let login = json!({"name": "eve", "password": "eve's"});
+            token = anonymous.call("auth/authenticate", login).1["token"].take();
+        }
+        cluster.kill([2]).unwrap();
+
+        let mut client = Client::connect(cluster.address(1), token.as_str().unwrap());
+        client.send("Watch/Watch", &field(1, &field(1, b"a/config")));
+        client.await_headers();
+    }
+}
+
+#[test]
 fn a_large_flush_ends_both_kinds_of_watch_and_the_wait_for_a_lock() {
     let cluster = Cluster::start_newest(1, &[]);
     let (clerk, mut redis) = (cluster.clerk(), cluster.redis(1));
@@ -95,7 +135,7 @@ fn a_large_flush_ends_both_kinds_of_watch_and_the_wait_for_a_lock() {
     assert_eq!(etcd.chunk().unwrap()["result"]["created"], true);
 
     thread::scope(|scope| {
-        let waiter = scope.spawn(|| clerk.lock("job", "second", ttl, Duration::MAX).map(drop));
+        let waiter = scope.spawn(|| clerk.lock("job", "second", ttl, 2 * PATIENCE).map(drop));
         redis.wait_for("DBSIZE", ":10003\r");
         assert_eq!(redis.ask("FLUSHDB"), "+OK\r\n");
         cluster.await_that("the waiter has stopped waiting", || waiter.is_finished());

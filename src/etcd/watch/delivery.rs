@@ -60,11 +60,17 @@ impl Engine {
         }
     }
 
-    /// Moves on to the latest copy, if there is one.
+    /// Moves on to a later copy, if there is one.
     fn take_copy(&mut self) -> Option<Arc<Events>> {
-        let (events, confirmed) = self.source.take()?;
-        let events = Arc::<Events>::from(events);
-        self.confirmed = confirmed;
+        // etcd notifies within each write, so its clients expect no compaction to overtake a watch
+        // that keeps up. That copy confirms no request, so no new watch can read erased values.
+        let is_needed =
+            |earlier: &Arc<Events>| !self.current.is_empty() && self.next <= earlier.revision();
+        let events = self.source.before_compaction().filter(is_needed).or_else(|| {
+            let (events, confirmed) = self.source.take()?;
+            self.confirmed = confirmed;
+            Some(events.into())
+        })?;
         match self.events.replace(events.clone()) {
             None => self.next = events.revision() + 1,
             Some(old) if old.users() != events.users() => self.authorize_all(events.users()),

@@ -5,6 +5,7 @@
 //! after a confirmation that began after the request. One confirmation serves all that wait.
 
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::kv::Events;
@@ -94,6 +95,11 @@ impl Source {
     /// The latest copy, and the highest ticket that it serves.
     pub fn take(&mut self) -> Option<(Box<Events>, Ticket)> {
         Some((self.newer.take()?, self.reached))
+    }
+
+    /// The copy from before a compaction, if the latest copy has one.
+    pub fn before_compaction(&self) -> Option<Arc<Events>> {
+        self.newer.as_ref()?.before_compaction.clone()
     }
 
     pub fn has_newer(&self) -> bool {

@@ -57,6 +57,9 @@ pub struct Events {
     /// `None` below cluster version 6.
     pub(in crate::kv) etcd: Option<View>,
     pub(in crate::kv) compactions: Option<Compactions>,
+    /// The copy from just before a recent compaction erased anything. It lets a node that applies
+    /// writes and their compaction together serve the watches that were not behind.
+    pub(crate) before_compaction: Option<Arc<Events>>,
 }
 
 #[derive(Debug, Default)]
@@ -86,6 +89,7 @@ impl Events {
             feed: feed.clone(),
             etcd: None,
             compactions: None,
+            before_compaction: None,
         }
     }
 

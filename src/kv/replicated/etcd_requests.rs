@@ -18,7 +18,7 @@ use crate::kv::policy::limits::check_seq;
 use crate::kv::redis::execute::MAX_RESPONSE;
 use crate::kv::store::{STEP_GROWTH, Store};
 use crate::load::sampler;
-use crate::machine::At;
+use crate::machine::{At, StateMachine};
 use crate::users::Principal;
 use crate::wire::codec;
 
@@ -28,6 +28,9 @@ const QUERY: Budget = Budget { work: 500_000, memory: 256 << 10 };
 
 /// A page with at least this many keys is long. Kubernetes asks for 500.
 const LONG_PAGE: u64 = 256;
+
+/// For this long after a compaction, the watches that were current can still get their events.
+const UNERASED_MS: u64 = 1000;
 
 /// The largest encoded outcome of a write, which leaves room for the rest of its reply.
 const MAX_OUTCOME: usize = MAX_RESPONSE - 64;
@@ -62,6 +65,7 @@ impl Kv {
         let limits = &self.limits;
         let users = &self.users;
         let principal = envelope.principal;
+        let mut unerased = None;
         let execute = || {
             let is_valid = |request: &Request| match request {
                 Request::Erase(_) => erases,
@@ -106,6 +110,9 @@ impl Kv {
                 && erases
             {
                 let history = &mut self.keyspace.db0.details_mut().history;
+                if matches!(request, Request::Compact(_)) && history.erased < state.compacted {
+                    unerased = Some(history.clone());
+                }
                 history.erase(state.compacted, limits.history_bytes);
                 if history.erased < state.compacted.min(*revision) {
                     *outcome = Outcome::Erasing;
@@ -131,6 +138,13 @@ impl Kv {
         });
         self.limit_replies();
         self.extend_history();
+
+        if let Some(history) = unerased {
+            let mut events = self.events();
+            events.history = Some(history);
+            events.before_compaction = None;
+            self.local.before_compaction = Some((Arc::new(events), at.time_ms + UNERASED_MS));
+        }
         reply
     }
 

@@ -1,10 +1,12 @@
 //! The part of the store that is not replicated.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Kv;
 use crate::audit::Record;
 use crate::kv::history::feed::Feed;
+use crate::kv::history::query::Events;
 use crate::kv::policy::budget::MAX_WORK;
 use crate::kv::snapshot::Snapshot;
 use crate::kv::store::defragment::Cursor;
@@ -19,6 +21,8 @@ pub(super) struct Local {
     pub last_outage_ms: u64,
     /// Recent notices, for this node's subscribers and blocked clients.
     pub feed: Feed,
+    /// [`Events::before_compaction`], and the cluster time at which it is freed.
+    pub before_compaction: Option<(Arc<Events>, u64)>,
     /// A buffer for the notices of one command.
     pub notices: Vec<u8>,
     /// The audit records of the last command, until the node takes them.
@@ -46,6 +50,7 @@ impl Default for Local {
             offset_since: 0,
             last_outage_ms: 0,
             feed: Feed::default(),
+            before_compaction: None,
             notices: Vec::new(),
             audited: Vec::new(),
             defragmented: Default::default(),

@@ -341,6 +341,7 @@ impl Kv {
 
         self.last = at;
         self.local.audited.clear();
+        self.local.before_compaction.take_if(|(_, until)| *until <= at.time_ms);
         self.keyspace.replacements.clear();
         self.sessions.purge_expired(at.time_ms, &self.limits);
         self.redis.uploads.expire(at.time_ms);
@@ -470,6 +471,9 @@ impl StateMachine for Kv {
 
         let expiry = self.pending_compaction().map(|_| self.last.time_ms);
         let expiry = expiry.or_else(|| self.keyspace.first_deadline());
+        // Only a later command frees the values that a compaction has erased.
+        let kept_until = self.local.before_compaction.as_ref().map(|(_, until)| *until);
+        let expiry = expiry.into_iter().chain(kept_until).min();
         let expiry = expiry.map(|first| first.min(self.last.time_ms.saturating_add(LOG_TIME_MS)));
         let next = match self.checkpoint_due() {
             Some(due) if expiry.is_none_or(|first| due < first) => Some((due, CHECKPOINT.clone())),
@@ -666,7 +670,7 @@ impl StateMachine for Kv {
     }
 
     fn events(&self) -> Events {
-        Events::new(
+        let mut events = Events::new(
             self.last.index,
             self.index_offset(),
             self.local.offset_since,
@@ -677,7 +681,9 @@ impl StateMachine for Kv {
         .with_etcd(
             self.etcd.zip(self.keyspace.db0.details()).map(|(etcd, details)| etcd.view(details)),
             &self.compactions,
-        )
+        );
+        events.before_compaction = self.local.before_compaction.as_ref().map(|kept| kept.0.clone());
+        events
     }
 
     fn complete_events(&self) -> Events {

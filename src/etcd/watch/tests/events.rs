@@ -141,6 +141,49 @@ fn a_watch_at_the_compaction_revision_gets_its_deletion_and_an_earlier_one_is_ca
 }
 
 #[test]
+fn an_erasing_compaction_spares_only_the_watches_that_have_kept_up() {
+    let newest =
+        || Node::with(Limits::default().history_bytes, Kv::new(Limits::default()).newest_level());
+    for writes in 1..=4 {
+        for later_writes in 0..=2 {
+            let mut node = newest();
+            let (current, behind) = (node.watch(key("k", 0)), node.watch(key("k", 0)));
+            behind.stall(true);
+            let mut revisions = vec![node.put("k", "secret")];
+            node.settle();
+
+            // The node applies all of these before the watches get a turn.
+            revisions.extend((0..writes).map(|_| node.put("k", "v")));
+            node.compact(revisions[writes]);
+            revisions.extend((0..later_writes).map(|_| node.put("k", "later")));
+            let late = node.watch(key("k", revisions[0])).only();
+            assert!(late.canceled && late.events.is_empty(), "a new watch reads erased values");
+            assert_eq!(current.revisions(), revisions, "a watch that has kept up is ended");
+
+            behind.stall(false);
+            node.pass_seconds(1);
+            assert!(behind.only().canceled, "a slow watch reads erased values");
+        }
+    }
+}
+
+#[test]
+fn the_values_from_before_a_compaction_are_freed_after_a_second() {
+    let mut node = Node::with(1 << 20, Kv::new(Limits::default()).newest_level());
+    node.put("k", "secret");
+    let revision = node.put("k", "v");
+    node.compact(revision);
+    let kept = Arc::downgrade(&node.kv.events().before_compaction.unwrap());
+
+    let (due_ms, command) = node.kv.due().unwrap();
+    assert_eq!(due_ms, 1000);
+    node.kv.apply(At { index: node.index + 1, time_ms: due_ms - 1 }, &command);
+    assert!(kept.upgrade().is_some());
+    node.kv.apply(At { index: node.index + 2, time_ms: due_ms }, &command);
+    assert!(kept.upgrade().is_none(), "erased values stay in memory");
+}
+
+#[test]
 fn the_byte_limit_cancels_only_watches_that_lose_a_change() {
     let mut node = Node::with(1 << 20, 6);
     let [quiet, hit, stalled] = ["quiet", "k", "other"].map(|it| node.watch(key(it, 0)));
