@@ -110,7 +110,7 @@ fn resuming_a_watch_after_its_last_revision_skips_nothing_at_any_limit() {
     }
 
     for limit in 1..=5 {
-        let (mut from, mut seen) = (1, Vec::new());
+        let (mut from, mut seen) = (2, Vec::new());
         while seen.last() != expected.last() {
             // A higher limit would wait for further changes.
             let limit = limit.min(expected.len() - seen.len());
