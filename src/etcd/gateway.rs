@@ -95,8 +95,8 @@ impl http::Gateway for Gateway {
             },
             (_, None) => (Status::NotFound, errors::unary(Code::NotFound, "Not Found")),
             (_, Some(_)) if request.method != Method::Post => {
-                let json = errors::unary(Code::Unimplemented, "Method Not Allowed");
-                (Status::MethodNotAllowed, json)
+                let why = "Method Not Allowed: use POST. There is no WebSocket";
+                (Status::MethodNotAllowed, errors::unary(Code::Unimplemented, why))
             }
             (_, Some(route)) => {
                 let credentials = Credentials {

@@ -19,13 +19,33 @@ pub fn host(address: &str) -> &str {
     port.map_or(address, |(host, _)| host)
 }
 
+fn is_ip_address(host: &str) -> bool {
+    host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+}
+
+/// Refuses a value of `--http-host` that no `Host` header would match.
+pub(crate) fn check_host_setting(value: &str) -> Result<(), String> {
+    let is_label = |label: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        !label.is_empty() && label.bytes().all(is_allowed)
+    };
+    let is_name = host(value).trim_end_matches('.').split('.').all(is_label);
+    if is_name || is_ip_address(value) || is_ip_address(host(value)) {
+        return Ok(());
+    }
+    Err(format!(
+        "\"{}\" is not a host name: list each name in ASCII, such as kv.example.org, without a \
+         wildcard, scheme or path",
+        value.escape_debug()
+    ))
+}
+
 /// Accepts IP addresses, this machine's names, member names and `--http-host` names. Clients other
 /// than browsers may omit the header.
 pub fn is_known(requested: &str, context: &NodeContext, overview: &Overview) -> bool {
     let requested = host(requested).trim_end_matches('.').to_ascii_lowercase();
-    let is_address = requested.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     if requested.is_empty()
-        || is_address
+        || is_ip_address(&requested)
         || requested == "localhost"
         || requested.ends_with(".localhost")
     {
@@ -36,7 +56,7 @@ pub fn is_known(requested: &str, context: &NodeContext, overview: &Overview) -> 
     let members = members.map(|(_, address)| host(address));
     let settings = context.names.iter().map(|name| host(name));
     let mut names = members.chain(settings).chain([host(&context.address)]);
-    names.any(|name| name.eq_ignore_ascii_case(&requested))
+    names.any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(&requested))
         || uname().nodename().to_bytes().eq_ignore_ascii_case(requested.as_bytes())
 }
 
@@ -67,7 +87,18 @@ pub fn check_proxied_page(
 
 #[cfg(test)]
 mod tests {
-    use super::host;
+    use super::{check_host_setting, host};
+
+    #[test]
+    fn a_setting_must_be_a_name_or_an_address() {
+        for good in ["kv", "KV-1.a_b.org", "kv.org.", "kv.org.:443", "10.0.0.1", "::1", "[::1]:80"]
+        {
+            assert_eq!(check_host_setting(good), Ok(()));
+        }
+        for bad in ["*", "*.org", ".kv.org", ".", "https://kv", "kv/ui", "kv:http", "a b", "kö"] {
+            assert!(check_host_setting(bad).is_err(), "{bad}");
+        }
+    }
 
     #[test]
     fn the_host_name_is_separated_from_the_port() {

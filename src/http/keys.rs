@@ -164,6 +164,14 @@ fn check_parameters(request: &Request) -> Result<(), String> {
         }
         seen.push(name);
     }
+
+    // `?ttl=30` after a listed path would become part of the key's name.
+    if let Some(name) = known.iter().find(|name| request.query.contains(&format!("?{name}="))) {
+        return Err(format!(
+            "{name} follows a second ?, so nothing was changed: join parameters with &, and \
+             percent-encode a ? in a key"
+        ));
+    }
     Ok(())
 }
 
@@ -204,9 +212,7 @@ fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> 
         None => {}
         Some("*") => conditions.push(version_against_0(Comparison::NotEqual)),
         Some(tags) => {
-            let revision =
-                |tag: &str| tag.trim().strip_prefix('"')?.strip_suffix('"')?.parse().ok();
-            let revisions: Option<Vec<u64>> = tags.split(',').map(revision).collect();
+            let revisions: Option<Vec<u64>> = tags.split(',').map(revision_of).collect();
             // A key's revision only rises, so of its ETags only the highest can be current.
             let revision = revisions.and_then(|revisions| revisions.into_iter().max());
             let revision = revision.ok_or("If-Match must be ETags or *")?;
@@ -285,10 +291,16 @@ fn tag(revision: u64) -> String {
     format!("\"{revision}\"")
 }
 
-/// Whether `If-None-Match` covers this revision. Its comparison is weak (RFC 9110, 13.1.2).
+/// The revision in an ETag. A proxy that compresses a value turns `"7"` into `W/"7"` or `"7-gzip"`.
+/// Those still name one exact value, so they count for `If-Match` too, unlike in RFC 9110.
+fn revision_of(etag: &str) -> Option<u64> {
+    let text = etag.trim().trim_start_matches("W/").strip_prefix('"')?.strip_suffix('"')?;
+    text.split(|char: char| !char.is_ascii_alphanumeric()).next()?.parse().ok()
+}
+
+/// Whether `If-None-Match` covers this revision.
 fn matches_revision(tags: &str, revision: u64) -> bool {
-    let mut tags = tags.split(',').map(|etag| etag.trim().trim_start_matches("W/"));
-    tags.any(|etag| etag == "*" || etag == tag(revision))
+    tags.split(',').any(|etag| etag.trim() == "*" || revision_of(etag) == Some(revision))
 }
 
 /// A value is never served as HTML, so stored scripts cannot run.

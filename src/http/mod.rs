@@ -60,6 +60,7 @@ use response::Response;
 use worker::{Job, Worker};
 
 pub(crate) use gateway::{Gateway, Responder, call_name};
+pub(crate) use hosts::check_host_setting;
 pub(crate) use output::Output;
 pub(crate) use request::{MAX_GATEWAY_BODY, Method, Request};
 pub(crate) use response::Status;

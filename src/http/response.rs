@@ -93,9 +93,11 @@ impl Response {
         Some(&self.body).filter(|body| !body.is_empty())
     }
 
-    /// Makes this the head of a stream.
+    /// Makes this the head of a stream, whose lines a proxy must not hold back. The first header
+    /// turns off nginx's buffer, and the second Caddy's compression, which ignores `no-transform`.
     pub fn endless(self) -> Self {
-        Self { is_endless: true, ..self }
+        let head = Self { is_endless: true, ..self };
+        head.with("x-accel-buffering", "no").with("content-encoding", "identity")
     }
 
     /// Adds a header. Control characters and bytes beyond ASCII are percent-encoded.

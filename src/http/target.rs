@@ -60,13 +60,10 @@ pub fn text_parameter(request: &Request, name: &str) -> Option<String> {
     parameter(request, name).map(|value| String::from_utf8_lossy(&value).into_owned())
 }
 
-/// The URL of a key. Clients resolve the path segments `.` and `..` even if they are encoded.
+/// The URL of a key. The name is in the query, because clients and proxies resolve `..` and `//` in
+/// a path even if they are encoded, which leads to another key.
 pub fn path_of(database: u8, key: &[u8]) -> String {
-    let path = match key {
-        b"." | b".." => format!("/keys?key={}", escaped(key)),
-        _ => format!("/keys/{}", escaped(key)),
-    };
-    in_database(database, path)
+    in_database(database, format!("/keys?key={}", escaped(key)))
 }
 
 /// Adds the `db` parameter to a URL, unless the database is 0.

@@ -321,6 +321,9 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
     config.listen = args.listen;
     config.admin_listen = args.admin_listen;
     config.http_hosts = input::addresses(&args.http_host);
+    for name in &config.http_hosts {
+        crate::http::check_host_setting(name).map_err(|why| format!("--http-host: {why}"))?;
+    }
     config.address = args.address;
     config.join = args.join;
     config.rejoins = !args.no_rejoin;

@@ -272,14 +272,14 @@ fn known_parameters_and_headers_for_the_whole_value_are_accepted() {
         assert_eq!(deleted.status, 204, "{query}");
     }
     put(&nodes, "k", "", "v");
-    assert!(get(at, "/keys?prefix=k&key=x").text().contains("/keys/k"));
+    assert!(get(at, "/keys?prefix=k&key=x").text().contains("/keys?key=k"));
 }
 
 #[test]
-fn keys_that_look_like_dot_segments_have_paths_that_clients_do_not_resolve() {
+fn a_listed_path_has_the_key_where_no_client_or_proxy_resolves_it() {
     let nodes = Nodes::start(1);
     let at = nodes.address(0);
-    let names = [".", "..", "../x", "a/../b"];
+    let names = [".", "..", "../x", "/a", "a", "a/../b", "a//b"];
     for name in names {
         let stored = ask(at, &format!("PUT /keys?key={name}"), &[], name);
         assert_eq!(stored.status, 204, "{name}");
@@ -287,11 +287,50 @@ fn keys_that_look_like_dot_segments_have_paths_that_clients_do_not_resolve() {
     let page: Value = serde_json::from_str(&get(at, "/keys").text()).unwrap();
     for (place, name) in names.into_iter().enumerate() {
         let path = page["keys"][place]["path"].as_str().unwrap();
-        assert!(!path.split('/').any(|it| it == "." || it == ".."), "{path}");
+        assert!(path.starts_with("/keys?key="), "{path}");
         assert_eq!(get(at, path).text(), name);
     }
     assert_eq!(ask(at, "DELETE /keys?key=..", &[], "").status, 204);
     assert_eq!(get(at, "/keys?key=..").status, 404);
+}
+
+#[test]
+fn a_parameter_after_a_second_question_mark_does_not_write_another_key() {
+    let nodes = Nodes::start(1);
+    let at = nodes.address(0);
+    let all = ["db=1", "if_ttl_ms=none", "ttl=30", "lease=1"];
+    for (method, parameters) in [("PUT", &all[..]), ("PATCH", &all), ("DELETE", &all[..2])] {
+        for parameter in parameters {
+            let refused = ask(at, &format!("{method} /keys?key=k?{parameter}"), &[], "");
+            assert!(refused.text().contains("second ?"), "{method} {parameter}");
+        }
+    }
+    assert!(get(at, "/keys").text().contains("\"keys\":[]"));
+    for query in ["key=k&ttl=30", "key=k%3Fttl=30", "key=k?", "key=/search?q=1"] {
+        assert_eq!(ask(at, &format!("PUT /keys?{query}"), &[], "v").status, 204, "{query}");
+    }
+}
+
+#[test]
+fn an_etag_that_a_proxy_has_marked_names_the_same_revision() {
+    let nodes = Nodes::start(1);
+    let at = nodes.address(0);
+    let write = || put(&nodes, "k", "", "v").header("etag").unwrap().replace('"', "");
+    for form in ["W/\"N\"", "\"N-gzip\"", "W/\"N-zstd\"", "\"N;br\""] {
+        for (method, body) in
+            [("PUT /keys/k", "w"), ("PATCH /keys/k?ttl=9", ""), ("DELETE /keys/k", "")]
+        {
+            let [old, current] = [write(), write()].map(|revision| form.replace('N', &revision));
+            for (etag, statuses) in [(old, [200, 412]), (current, [304, 204])] {
+                let read = ask(at, "GET /keys/k", &[&format!("if-none-match: {etag}")], "");
+                let change = ask(at, method, &[&format!("if-match: {etag}")], body);
+                assert_eq!([read.status, change.status], statuses, "{method} {etag}");
+            }
+        }
+    }
+    // A hash that another server has made may begin with any digits.
+    let hash = format!("if-match: \"{}f3a\"", write());
+    assert_eq!(put(&nodes, "k", &hash, "w").status, 400);
 }
 
 #[test]

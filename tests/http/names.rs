@@ -28,7 +28,7 @@ fn an_unknown_host_header_is_refused_with_advice() {
 fn ip_addresses_and_known_names_are_accepted_as_the_host_header() {
     let nodes = Nodes::start_with(1, |config| {
         config.address = Some("KV1.example.org:7001".into());
-        config.http_hosts = vec!["balancer.example.org".into()];
+        config.http_hosts = vec!["balancer.example.org".into(), "dotted.example.org.:443".into()];
     });
     let machine = rustix::system::uname();
     let machine = machine.nodename().to_str().unwrap();
@@ -42,6 +42,8 @@ fn ip_addresses_and_known_names_are_accepted_as_the_host_header() {
         "kv1.example.org:9",
         "kv1.example.org.",
         "Balancer.example.org",
+        "dotted.example.org",
+        "dotted.example.org.",
         machine,
         "",
     ];

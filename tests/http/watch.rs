@@ -16,6 +16,8 @@ fn watch(at: SocketAddr, path: &str, headers: &[&str]) -> (Client, u64) {
     client.ask(at, &format!("GET {path}"), headers, "");
     let head = client.answer(false);
     assert_eq!((head.status, head.header("content-length")), (200, None));
+    let for_proxies = ["x-accel-buffering", "content-encoding"].map(|name| head.header(name));
+    assert_eq!(for_proxies, [Some("no"), Some("identity")]);
     let first = client.json()["next"].as_u64().unwrap();
     (client, first)
 }

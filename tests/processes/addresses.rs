@@ -137,6 +137,18 @@ fn lists_in_options_may_have_spaces_after_their_commas() {
 }
 
 #[test]
+fn an_http_host_that_cannot_match_is_refused_at_the_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = kvnode();
+    let cluster = format!("--cluster=1={}", free_addresses(1).unwrap()[0]);
+    command.current_dir(dir.path()).args(["--id=1", "--data=1", &cluster]);
+    let node = Process::spawn(command.arg("--http-host=kv.invalid,*.invalid")).unwrap();
+    node.line("--http-host: \"*.invalid\" is not a host name");
+    node.end().unwrap();
+    assert!(!dir.path().join("1").exists());
+}
+
+#[test]
 fn a_node_warns_if_its_host_name_makes_it_listen_on_loopback() {
     let address = free_addresses(1).unwrap()[0];
     let name = super::procedures::host_name(address);
