@@ -2,8 +2,8 @@
 # Looks at the page of a cluster in a headless Chromium, under load: while the node that has served
 # it, which leads, is killed, and when it is back. Then, through a forwarded port, it folds and
 # edits keys, also behind a reverse proxy, first anonymously and then as several users. Then nodes
-# freeze, and the quorum is lost. Last, it edits a key with mutual TLS, at a node's main port and at
-# an admin port. Takes pictures of it.
+# freeze, the quorum is lost, and nodes are removed. Last, it edits a key with mutual TLS, at a
+# node's main port and at an admin port. Takes pictures of it.
 #
 # usage: scripts/checks/browser.sh [FOLDER]
 #
@@ -131,6 +131,10 @@ main() {
             cluster kill "$other"
             cluster kill $(((leader + 1) % 3 + 1))
             ;;
+        majority) cluster start ;;
+        "remove and stop") cluster remove "$leader" ;;
+        "remove the other") "$KVCLI" --cluster "$addresses" member remove "$other" >/dev/null ;;
+        "stop the other") cluster stop "$other" ;;
         done) ended=1 ;;
         esac
     done < <(browse browser.js "http://$(cut -d, -f"$leader" <<<"$addresses")/" \

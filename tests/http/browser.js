@@ -5,6 +5,9 @@
 // usage: node browser.js URL FOLDER URL_OF_A_FOLLOWER
 "use strict";
 const { connect, createServer } = require("node:net");
+const {
+  checkCurrent, checkRemovals, checkWithoutQuorum, expectOldNodes, openNodes,
+} = require("./browser_current.js");
 const { checkEdits } = require("./browser_edits.js");
 const {
   assert, click, dialogs, find, key, logIn, navigate, offerLogin, picture, pictures, press, read,
@@ -136,16 +139,20 @@ async function rareWrites() {
 async function outages() {
   const hasCount = `/\\d/.test(${find("#key-count")}.innerText)`;
   await until("it shows no count of keys", hasCount);
+  await openNodes();
   console.log("freeze");
   await until("it does not warn of overdue answers", `${says("#state", "no answer from nodes")} &&
     !${hasCount} && ${says("#k-rate", "writes –")}`);
+  await until("a frozen node's figures look live", says("#nodes", "old figures"));
   await pictures("frozen");
   console.log("thaw");
   await until("it does not see the nodes again",
     `${says("#state", "all 3 nodes up")} && ${hasCount}`);
+  await expectOldNodes(0);
   console.log("minority");
   await until("it does not report the lost quorum", `${says("#state", "1 of 3 up")} &&
     !${says("#state", "leads")}`);
+  await expectOldNodes(2);
   await pictures("no-quorum");
   const uptime = "nodes.get(entry.status.id).status.uptime_ms", before = await read(uptime);
   console.log("restart");
@@ -387,6 +394,8 @@ async function main() {
   await memory();
   await load();
   await rareWrites();
+  await checkCurrent();
+  await redis(0, "SET a-key v");
   await checkEdits(url);
   await throughOnePort(url, follower);
   await until("it lists no keys", `!!${find("#list details")}`);
@@ -395,6 +404,9 @@ async function main() {
   await logIn("root", "root's");
   await until("it does not show all nodes", says("#state", "all 3 nodes up"));
   await outages();
+  await checkWithoutQuorum();
+  await logIn("root", "root's");
+  await checkRemovals(follower);
 }
 
 run(main);

@@ -32,7 +32,7 @@ async function measure(steps = []) {
   if (body.keys) told.before(groupTable(body, steps), largestKeyTable(body));
   show(told, [
     `${size(body.bytes)} in ${number(body.keys)} ${body.keys === 1 ? "key" : "keys"}` +
-      `${body.partial ? " that you may read" : ""}, at ${new Date().toLocaleTimeString("en-GB")}.`,
+      `${body.partial ? " that you may read" : ""}, at ${clock()}.`,
     body.used_bytes == null ? "" : `The quota counts ${size(body.used_bytes)} for all keys, ` +
       "leases, functions and eviction records. The history, the log and clients take more.",
   ].join(" "));

@@ -1,14 +1,15 @@
 // --- one open key
 
-/* global PERIOD, areEqual, askAny, byHope, byId, contentOf, draftKeeper, drafts, login, make,
-   mayWrite, needLogin, openedRow, send, show, showKey, valueEditor */
+/* global PATIENCE, PERIOD, areEqual, askAny, byHope, byId, clock, contentOf, draftKeeper, drafts,
+   login, make, mayWrite, needLogin, openedRow, send, show, showDeleted, showKey, valueEditor */
 /* exported openKey */
 
-const ELEMENTS = 50;    // how many elements of a collection are shown
+const ELEMENTS = 50;    // how many elements of a collection are shown at first
+const MOST_ELEMENTS = 1000; // the node's limit on a preview
 const TTL_SLACK = 5000; // how far a TTL may be from the expected one and count as unchanged, in ms
 
 /** Reads a string's bytes or some elements of a collection. Throws the reason for a failure. */
-async function readKey(path) {
+async function readKey(path, limit) {
   const answer = await askAny(path), readAt = Date.now();
   if (answer.ok) {
     const bytes = new Uint8Array(await answer.arrayBuffer());
@@ -18,15 +19,23 @@ async function readKey(path) {
   const why = await reasonOf(answer);
   if (why.startsWith("key not found")) return { isGone: true };
   if (!why.startsWith("wrong type")) throw new Error(why);
-  const preview = await askAny(`${path}&preview&limit=${ELEMENTS}`);
+  const preview = await askAny(`${path}&preview&limit=${limit}`);
   if (!preview.ok) throw new Error(await reasonOf(preview));
   let key = await preview.json();
   if (key.type === "stream" && key.items.length < key.length) {
-    // Large entries can exceed the limit on a reply. Then the first ones are shown.
-    const newest = await askAny(`${path}&preview=newest&limit=${ELEMENTS}`);
+    // Large entries can exceed the limit on a reply. Then the oldest ones are shown.
+    const newest = await askAny(`${path}&preview=newest&limit=${limit}`);
     if (newest.ok) key = { ...await newest.json(), isNewest: true };
   }
+  if (key.type === "stream" && !key.isNewest) key.items.reverse();
   return { ...key, etag: `"${key.revision}"`, readAt };
+}
+
+/** Reads a key's TTL and lease. Another client can change them without changing the ETag. */
+async function readExpiry(path) {
+  const answer = await askAny(`${path}&preview&limit=0`, PATIENCE);
+  const { ttl_ms, lease } = answer.ok ? await answer.json() : {};
+  return { ttl_ms, lease, isExpiryUnknown: !answer.ok, readAt: Date.now() };
 }
 
 /** What the response to a read or a write tells about a string. */
@@ -107,13 +116,17 @@ function arrange(parent, ...children) {
 }
 
 /** Shows a key's content and its TTL below its row, with the draft if there is one. */
-function openKey(row, place, says) {
+function openKey(row, place, says, news) {
   const draft = [...drafts].find((editor) => editor.place?.path === place.path);
   const editor = draft ?? new KeyEditor(place, valueEditor(place.name));
   editor.says = says;
   row.append(editor.element);
   editor.render();
-  editor.run(() => editor.load());
+  editor.run(async () => {
+    tell(editor.told, news ? `${news} Loading…` : "Loading…", "quiet");
+    const isLoaded = await editor.load();
+    if (news && isLoaded && !editor.value.isChanged()) tell(editor.told, news, "good");
+  });
 }
 
 class KeyEditor {
@@ -122,6 +135,7 @@ class KeyEditor {
   /** Whether the key has changed under a draft. Its content is then shown beside the draft. */
   hasConflict = false;
   isAskingToDelete = false;
+  limit = ELEMENTS;
   element = make("div", "value");
 
   constructor(place, value) {
@@ -139,7 +153,12 @@ class KeyEditor {
       question: make("p", "", message("Delete this key?"),
         action("Confirm delete", () => this.remove()), action("Keep", ask(false))),
       truncated: make("p", "quiet", "Value truncated. Use kvcli for large values."),
-      actions: make("p"), content: make("div"), newer: make("div", "newer"),
+      more: action("More elements", () => {
+        this.limit = Math.min(4 * this.limit, MOST_ELEMENTS);
+        return this.load();
+      }),
+      rest: make("p", "quiet", "For all elements, use kvcli export or a Redis client."),
+      age: make("small"), actions: make("p"), content: make("div"), newer: make("div", "newer"),
     };
     this.element.addEventListener("input", ({ target }) => {
       if (target === value.kind) return;
@@ -174,9 +193,13 @@ class KeyEditor {
     value.field.readOnly = !isWritable || value.isTruncated;
     parts.save.disabled = hasConflict || value.isTruncated;
     parts.overwrite.hidden = !isWritable;
-    arrange(parts.actions, isWritable && hasField && parts.save, mayChange && parts.remove,
-      hasField && value.kind, isUnsaved && parts.discard, told);
-    arrange(this.element, hasField ? value.field : parts.content,
+    const isPart = !hasField && key.items?.length < key.length;
+    // A preview also ends at a number of bytes.
+    const hasMore = isPart && key.items.length === this.limit && this.limit < MOST_ELEMENTS;
+    arrange(parts.actions, isWritable && hasField && parts.save, hasMore && parts.more,
+      mayChange && parts.remove, hasField && value.kind, isUnsaved && parts.discard, parts.age,
+      told);
+    arrange(this.element, hasField ? value.field : parts.content, isPart && !hasMore && parts.rest,
       value.isTruncated && parts.truncated, parts.actions,
       mayChange && this.isAskingToDelete && parts.question, hasConflict && parts.newer,
       mayChange && this.ttl.render());
@@ -186,11 +209,12 @@ class KeyEditor {
   async load() {
     const { value, parts, key: old } = this;
     try {
-      this.key = await readKey(this.place.path);
+      this.key = await readKey(this.place.path, this.limit);
     } catch (error) {
       tell(this.told, error.message);
       return false;
     }
+    show(parts.age, `as of ${clock()}`);
     const { bytes, isGone } = this.key;
     if ((this.hasConflict || value.isChanged()) && !value.holds(bytes)) {
       this.hasConflict ||= !areEqual(bytes, old.bytes);
@@ -215,16 +239,16 @@ class KeyEditor {
     const body = this.value.read(), headers = unchanged(this.key);
     if (!body) return;
     const answer = await change(this.place.path, { method: "PUT", body, headers }, this.told);
-    if (isDone(answer)) return this.saved(answer, body);
+    if (isDone(answer)) return this.saved(answer, body, await readExpiry(this.place.path));
     if (answer?.status !== 412 || !await this.load()) return;
     // An earlier save may have succeeded without a response.
     if (areEqual(this.key.bytes, body)) tell(this.told, "The key has this value already.", "quiet");
     else tell(this.told, "Not saved: the key has changed since you opened it.");
   }
 
-  saved(answer, body) {
-    const { ttl_ms, lease, readAt } = this.key ?? {};
-    this.key = { ...stringOf(answer, body), ttl_ms, lease, readAt };
+  saved(answer, body, expiry) {
+    this.key = { ...stringOf(answer, body), ...expiry };
+    show(this.parts.age, `as of ${clock()}`);
     this.hasConflict = false;
     this.value.setStored(body);
     if (this.value.isChanged()) tell(this.told, "What you typed after Save is unsaved.", "quiet");
@@ -240,7 +264,8 @@ class KeyEditor {
     if (isDone(answer)) {
       this.key = { isGone: true };
       this.discard();
-      this.element.closest("details")?.remove();
+      const row = this.element.closest("details");
+      if (row) showDeleted(row);
     } else if (answer?.status === 412 && await this.load() && !this.key.isGone) {
       tell(this.told, "Not deleted: the key has changed since you opened it.");
     }
@@ -258,14 +283,14 @@ class KeyEditor {
 function ttlEditor(editor) {
   const field = make("input"), told = message(), leased = make("p", "quiet");
   Object.assign(field, { placeholder: "90s, 1h30m, 7d", required: true, autocapitalize: "none" });
-  const { path } = editor.place, reread = () => askAny(`${path}&preview&limit=0`);
+  const { path } = editor.place;
   let wanted;
   const apply = (ttl, isForced) => editor.run(async () => {
     const { key } = editor, typed = field.value;
     wanted = ttl;
     // No condition of a PATCH notices a lease that was attached after the key was opened.
-    const before = await reread();
-    const lease = before.ok ? (await before.json()).lease : null;
+    tell(told, "Waiting for the node…", "quiet");
+    const { lease } = await readExpiry(path);
     if (lease != null) return tell(told, `This key now expires with lease ${lease}.`);
     const left = timeLeft(key);
     const expected = left == null ? "none" : `${Math.max(0, left - TTL_SLACK)}-${left + TTL_SLACK}`;
@@ -277,8 +302,7 @@ function ttlEditor(editor) {
     if (!force.hidden) tell(told, "The key or its TTL has changed since you opened it.");
     if (!isDone(answer)) return;
     // The ETag stays that of the content on the page, so that Save overwrites no newer value.
-    const now = await reread();
-    Object.assign(key, { ttl_ms: now.ok ? (await now.json()).ttl_ms : null, readAt: Date.now() });
+    Object.assign(key, await readExpiry(path));
     if (field.value !== typed) return tell(told, "What you typed since is not set.", "quiet");
     field.value = "";
     tell(told, ttl === "none" ? "TTL removed." : "TTL set.", "good");

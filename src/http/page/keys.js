@@ -39,6 +39,7 @@ const visible = (text, hidden = /[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}\u200b\ufeff
 function forgetKeys() {
   readable = null;
   byId("find").reset();
+  show(byId("listed"), "");
   byId("list").replaceChildren();
 }
 
@@ -46,11 +47,12 @@ const keysIn = (status, db) => status?.gauges[db ? `db${db}_keys` : "keys"];
 
 /** Adds the number of keys to each database in the menu, if there is a current status. */
 function labelDatabases(status) {
+  // Changing the text would close the open menu in some browsers.
+  if (CSS.supports("selector(:open)") && search.db.matches(":open")) return;
   for (const option of search.db.options) {
     const keys = keysIn(status, option.index);
     const count = keys ? ` (${number(keys)} ${keys === 1 ? "key" : "keys"})` : "";
-    // Changing the text would close the open menu in some browsers.
-    if (document.activeElement !== search.db) show(option, `${option.index}${count}`);
+    show(option, `${option.index}${count}`);
   }
 }
 
@@ -107,6 +109,7 @@ function list() {
   const end = note("");
   byId("add").hidden = !writableIn(database()).length;
   byId("list").replaceChildren(end);
+  show(byId("listed"), `listed at ${clock()}`);
   if (!parts.length) return loadPage(end, listPath(prefix), level);
   const prefixes = parts.map((it) => ({ prefix: it, path: listPath(it) }));
   showPage(end, { keys: [], prefixes }, level);
@@ -114,16 +117,22 @@ function list() {
 
 /** Loads a page into the list whose last line is `end`. */
 async function loadPage(end, path, level) {
+  const hadFocus = end.contains(document.activeElement), last = end.previousElementSibling;
   end.replaceChildren("loading…");
   const answer = await askAny(path);
   const body = await (answer.ok ? answer.text() : reasonOf(answer));
   // A late answer must not show the keys of one database under the number of another.
   if (!end.isConnected) return;
   if (answer.status === 401) return needLogin();
-  if (answer.ok) return showPage(end, JSON.parse(body), level);
   const denied = `You may not read these keys of database ${database()}.`;
-  end.replaceChildren(message(answer.status === 403 ? denied : body));
+  if (answer.ok) showPage(end, JSON.parse(body), level);
+  else end.replaceChildren(message(answer.status === 403 ? denied : body));
   if (answer.status >= 500) end.append(" ", button("Retry", () => loadPage(end, path, level)));
+  // The button that had the focus is gone. The first new row, or else the next button, takes it.
+  if (hadFocus && document.activeElement === document.body) {
+    const first = last?.nextElementSibling ?? end.parentElement.firstElementChild;
+    first.querySelector("summary, button")?.focus();
+  }
 }
 
 function showPage(end, { keys, prefixes = [], next }, level) {
@@ -194,6 +203,7 @@ function describe(key) {
     // Another client may have extended the TTL, so the key need not have expired.
     left != null && (left ? `TTL ${span(left)}` : "TTL elapsed"),
     lease != null && `with lease ${lease}`,
+    key.isExpiryUnknown && "TTL unknown",
   ].filter(Boolean).join(", ");
 }
 
@@ -203,10 +213,14 @@ function showKey(says, key) {
   show(says, describe(key));
 }
 
-function keyRow(place, level, key) {
+/** `news` is a message for the row's first opening. */
+function keyRow(place, level, key, news) {
   const says = make("span", "says quiet");
   showKey(says, key);
-  return listRow(place.name, { level, says, fill: (row) => openKey(row, place, says) });
+  return listRow(place.name, { level, says, fill: (row) => {
+    openKey(row, place, says, news);
+    news = null;
+  } });
 }
 
 /** A listed name that is not UTF-8 is exact only in the item's path. */
@@ -216,13 +230,27 @@ function listedKeyRow(item, level) {
 }
 
 /** A key's row outside the listing, which may be that of another database. */
-function openedRow(place) {
-  const row = keyRow(place, { prefix: "" }, {});
+function openedRow(place, news) {
+  const row = keyRow(place, { prefix: "" }, {}, news);
   if (place.db !== database()) {
     row.firstElementChild.append(make("small", "", `in database ${place.db}`));
   }
   row.open = true;
   return row;
+}
+
+/** Keeps the focus at the place of a row that goes. */
+function replaceRow(row, successor) {
+  const { activeElement: focused, body } = document;
+  const hadFocus = focused === body || row.contains(focused);
+  row.replaceWith(successor);
+  if (hadFocus) (successor.firstElementChild ?? successor).focus({ preventScroll: true });
+}
+
+function showDeleted(row) {
+  const word = note("Key deleted.");
+  Object.assign(word, { role: "status", tabIndex: -1 });
+  replaceRow(row, word);
 }
 
 /** A form for a new key. Saving fails if another client has created the key meanwhile. */
@@ -242,10 +270,10 @@ function newKey() {
     if (answer?.status === 412) tell(told, "This key exists already.");
     if (!isDone(answer) || !keepDraft(false)) return;
     // What was typed during the request becomes a draft of the key.
-    new KeyEditor(place, value).saved(answer, body);
+    new KeyEditor(place, value).saved(answer, body, { readAt: Date.now() });
     if (!row.isConnected) return;
     const end = byId("list").lastElementChild;
-    row.replaceWith(openedRow(place));
+    replaceRow(row, openedRow(place, "Created."));
     if (!end.childElementCount) end.replaceChildren();
   };
   const cancel = () => {
@@ -260,6 +288,12 @@ function newKey() {
     element: row, label: () => `new key ${name.value}`, reopen: () => byId("list").prepend(row),
   });
   row.addEventListener("input", () => keepDraft(name.value !== suggested || value.isChanged()));
+  value.field.addEventListener("input", () => tell(told, ""));
+  name.addEventListener("paste", (event) => {
+    if (!/[\r\n]/.test(event.clipboardData.getData("text/plain"))) return;
+    event.preventDefault();
+    tell(told, "Not pasted: this field would drop the line breaks of the name.");
+  });
   byId("list").prepend(row);
   name.focus();
 }

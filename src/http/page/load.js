@@ -3,6 +3,8 @@
 const LOAD_ROWS = 5;
 /** The request in flight, and the login that was refused, which is not tried again. */
 let loadRequest = null, loginWithoutLoad;
+/** The time that the tables cover. */
+let loadPeriod = "";
 
 /** Runs beside the round, so that a slow member delays no status. */
 async function updateLoad() {
@@ -10,8 +12,8 @@ async function updateLoad() {
   const sentLogin = login;
   loadRequest = askAny("/load", PATIENCE);
   const answer = await loadRequest;
-  const body = await (answer.ok ? answer.json() : reasonOf(answer));
   loadRequest = null;
+  const body = await (answer.ok ? answer.json() : reasonOf(answer));
   if (login !== sentLogin || isStranger) return;
 
   if (answer.status === 403) loginWithoutLoad = login;
@@ -19,9 +21,11 @@ async function updateLoad() {
   // Replacing the tables would end a selection that is about to be copied.
   const report = byId("load-report"), selection = getSelection();
   if (answer.ok && !selection.isCollapsed && report.contains(selection.anchorNode)) {
-    return show(byId("load-time"), "paused while text is selected");
+    return show(byId("load-time"), `${loadPeriod}; paused while text is selected`);
   }
-  show(byId("load-time"), "estimates for the last 10 seconds");
+  // The next answer may take long, and none comes to a hidden tab.
+  loadPeriod = answer.ok ? `estimates for the 10 seconds before ${clock()}` : "";
+  show(byId("load-time"), loadPeriod);
   report.replaceChildren(...answer.ok ? loadTables(body) : [note(`No figures: ${body}`)]);
 }
 

@@ -13,6 +13,8 @@ function needLogin() {
   leave();
   document.body.classList.add("stranger");
   form.hidden = false;
+  verdict(null);
+  show(byId("lost"), "");
   byId("state").className = "warn";
   show(byId("state"), "log in to see the cluster");
   form.elements.user.focus();
@@ -22,6 +24,7 @@ function leave() {
   login = null;
   sessionStorage.removeItem("login");
   byId("user").hidden = true;
+  byId("load").hidden = true;
   byId("report").hidden = true;
   show(byId("report"), "");
   forgetKeys();
@@ -92,7 +95,7 @@ for (const link of document.querySelectorAll("footer a")) {
     event.preventDefault();
     const text = await (await askAny(path)).text();
     if (login !== sentLogin) return;
-    show(report, `${path} at ${new Date().toLocaleTimeString("en-GB")}\n\n${text}`);
+    show(report, `${path} at ${clock()}\n\n${text}`);
     report.hidden = false;
     report.focus();
   });

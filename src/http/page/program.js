@@ -10,6 +10,7 @@ const EVENTS = 100;    // how many events are kept
 
 const byId = (id) => document.getElementById(id);
 const number = (value) => value == null ? "–" : Math.round(value).toLocaleString("en");
+const clock = (ms = Date.now()) => new Date(ms).toLocaleTimeString("en-GB");
 
 /** The address of this page. Behind a load balancer, each request may reach another node. */
 const entry = { address: location.host };
@@ -39,7 +40,7 @@ function namedTable(headings, rows) {
 }
 
 function happened(text, isBad) {
-  const time = make("time", "", new Date().toLocaleTimeString("en-GB"));
+  const time = make("time", "", clock());
   const list = byId("events");
   list.prepend(make("li", isBad ? "bad" : "", time, make("span", "", text)));
   while (list.childElementCount > EVENTS) list.lastElementChild.remove();
@@ -106,7 +107,30 @@ async function askMember(node) {
   const direct = relayed.status ? {} : await fetchStatus(node, "/status");
   // From the browser, the member's address may lead to another cluster.
   node.isDirect = direct.status?.id === node.id && direct.status.cluster === entry.status.cluster;
+  node.refusesOrigin = entry.isGone && direct.isSilent && await refusesOrigin(node);
   record(node, node.isDirect || direct.refuses ? direct : relayed);
+}
+
+/** Whether a node answers, but lets this page read nothing. Only members' pages may read. */
+async function refusesOrigin(node) {
+  const options = { mode: "no-cors", cache: "no-store", signal: AbortSignal.timeout(PERIOD) };
+  const url = `${location.protocol}//${placeOf(node)}/livez`;
+  if (!await fetch(url, options).catch(() => null)) return false;
+  // The node may have started since the last request.
+  return Boolean((await fetchStatus(node, "/status")).isSilent);
+}
+
+/** Whether a node's silence is due to the page's address, and says nothing about the node. */
+const isOutOfSight = (node) => node.refusesOrigin || entry.isRemoved && entry.isGone;
+
+/**
+ * Whether the node that served the page has left the cluster. If it stopped at once, the only sign
+ * is that the members refuse its address as an origin.
+ */
+function isEntryRemoved() {
+  const own = nodes.get(entry.status?.id), all = [...nodes.values()];
+  return entry.isRemoved || own && placeOf(own) === location.host && !all.some(isUp) &&
+    all.some((node) => node.refusesOrigin);
 }
 
 function record(node, { status, refuses }) {
@@ -115,8 +139,8 @@ function record(node, { status, refuses }) {
   if (status) {
     notice(node, status);
     node.before = node.status && node.status.uptime_ms <= status.uptime_ms ? node.status : null;
-    Object.assign(node, { status, at: performance.now() });
-  } else if (isUp(node) && !refuses) {
+    Object.assign(node, { status, at: performance.now(), heardAt: Date.now() });
+  } else if (isUp(node) && !refuses && !isOutOfSight(node)) {
     happened(`Node ${node.id} is unreachable`, true);
     node.wasUnreachable = true;
   }
@@ -189,6 +213,7 @@ function learn() {
   const ids = best.status.members.map((it) => it.id).join(", ");
   if (members && members !== ids) happened(`Membership changed: ${ids}`);
   members = ids;
+  entry.isRemoved = ids !== "" && !best.status.members.some(({ id }) => id === entry.status.id);
   const leaders = answers.filter((node) => node.status.role === "leader");
   const newest = leaders.sort((a, b) => b.status.term - a.status.term)[0];
   const now = newest && { id: newest.id, term: newest.status.term };
@@ -214,7 +239,8 @@ function summary(known) {
   const state = byId("state");
   if (!known) {
     state.className = "bad";
-    show(state, "no node is reachable; retrying");
+    const advice = "this page no longer sees the cluster: open it at another node";
+    show(state, all.some(isOutOfSight) ? advice : "no node is reachable; retrying");
     document.title = `${byId("cluster").textContent}: unreachable`;
   } else if (late.length) {
     const ids = late.map((node) => node.id).sort((a, b) => a - b).join(", ");
@@ -243,7 +269,8 @@ function summary(known) {
   document.body.classList.toggle("stale", !known || late.length === up);
   const lost = "The node that served this page is unreachable.";
   const others = all.some((it) => it.isDirect) ? " The page is using the other nodes." : "";
-  show(byId("lost"), entry.isGone ? lost + others : "");
+  const removed = `Node ${entry.status?.id}, which served this page, was removed from the cluster.`;
+  show(byId("lost"), isEntryRemoved() ? removed : entry.isGone ? lost + others : "");
   if (entry.status) {
     show(byId("served"), `served by node ${entry.status.id}, raftkv ${entry.status.version}`);
   }
@@ -255,7 +282,9 @@ function verdict(health) {
   box.hidden = !health?.advice || health.state === "no_leader";
   if (box.hidden) return;
   const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
-  show(box.firstElementChild, sentence(health.summary));
+  const hasNoQuorum = ["no_quorum", "lost_majority", "partitioned"].includes(health.state);
+  const effect = hasNoQuorum ? " Without a quorum, reads fail as well as writes." : "";
+  show(box.firstElementChild, sentence(health.summary) + effect);
   show(box.lastElementChild, sentence(health.advice));
 }
 
@@ -349,7 +378,9 @@ function doing(node, known) {
   if (status.snapshot_pending) return `writing snapshot: ${size(status.snapshot_written)}`;
   if (node === known.leads) return status.change ?? `term ${status.term}`;
   // Only a leader knows whether a node is up to date.
-  if (!known.leads) return status.leader ? `follows node ${status.leader}` : "no leader";
+  if (!known.leads || isLate(known.leads)) {
+    return status.leader ? `follows node ${status.leader}` : "no leader";
+  }
   const its = known.leads.status.members.find((it) => it.id === node.id);
   if (its?.matched == null || !known.leads.status.active.includes(node.id)) {
     return "not heard by the leader";
@@ -398,9 +429,22 @@ function log(known) {
   }
 }
 
-function details({ status, more }) {
+/** Without an answer from any node, the page does not know their roles. */
+function logUnknown() {
+  for (const node of asked().filter(({ row }) => row)) {
+    node.row.className = "gone";
+    show(node.role, isOutOfSight(node) ? "unknown" : "unreachable");
+    show(node.says, node.heardAt ? `last answer at ${clock(node.heardAt)}` : "");
+    if (node.status && node.row.open) details(node);
+  }
+}
+
+function details(node) {
+  const { status, more } = node, isOld = node.isGone || isLate(node);
   const { gauges } = status, sync = status.stages.find((it) => it.name === "sync");
+  more.classList.toggle("old", isOld);
   const facts = {
+    ...isOld && { "old figures, from": clock(node.heardAt) },
     "applied index": number(status.applied), "commit index": number(status.commit),
     "durable index": number(status.durable), "log on disk": size(status.log_bytes),
     "snapshot index": status.snapshot_index ? number(status.snapshot_index) : "none",
@@ -425,7 +469,8 @@ function work(kind) {
     if (isGone || isLate(node) || !status?.requests || !before?.requests) continue;
     const [now, then] = [status.requests[kind], before.requests[kind]];
     const seconds = (status.uptime_ms - before.uptime_ms) / 1000;
-    if (seconds <= 0) continue;
+    // After a pause, the mean would not be the current rate.
+    if (seconds <= 0 || seconds > 2 * PATIENCE / 1000) continue;
     perSecond += (now.count - then.count) / seconds;
     count += now.count - then.count;
     now.buckets.forEach(([bound, below], place) => {
@@ -453,8 +498,11 @@ function ceiling(value) {
 
 function curve(name, point, labels, text, lowest) {
   const points = curves[name];
-  points.push(point);
-  if (points.length > SPAN) points.shift();
+  // No round runs while the tab is hidden or the user is logged out.
+  const missed = Math.round((Date.now() - (points.drawnAt ?? Date.now())) / PERIOD) - 1;
+  points.drawnAt = Date.now();
+  points.push(...Array(Math.min(SPAN, Math.max(0, missed))).fill([]), point);
+  points.splice(0, points.length - SPAN);
   const top = ceiling(Math.max(lowest, ...points.flat().filter((it) => it != null)));
   const colours = ["var(--first)", "var(--second)"];
   const line = (which) => {
@@ -486,10 +534,10 @@ function curve(name, point, labels, text, lowest) {
 /** The steps of a write at the leader and at a follower, from the medians that the nodes have. */
 function way(known) {
   const times = (node) => Object.fromEntries(node.status.stages.map((it) => [it.name, it]));
-  const at = known.leads && times(known.leads);
-  if (!at?.sync.count) {
+  const at = known?.leads && !isLate(known.leads) && times(known.leads);
+  if (!at?.sync?.count) {
     const what = at ? "No recent writes. Write a key to see its stages here."
-      : "Writes need a leader.";
+      : known && !known.leads ? "Writes need a leader." : "No current figures.";
     return byId("way").replaceChildren(make("p", "quiet", what));
   }
   const p = (stage) => stage.p50_ns;
@@ -500,7 +548,7 @@ function way(known) {
   const steps = [{ name: `Node ${known.leads.id}, the leader`, bars: disk(0, at), end: own }];
   const isVoter = (id) => known.best.members.some((it) => it.id === id && it.votes);
   for (const node of nodes.values()) {
-    if (node === known.leads || node.isGone || !node.status || !isVoter(node.id)) continue;
+    if (node === known.leads || !isUp(node) || isLate(node) || !isVoter(node.id)) continue;
     const its = times(node), round = p(at.round);
     const there = Math.max(0, round - p(its.queue) - p(its.write) - p(its.sync)) / 2;
     const bars = [bar(0, round, "soft"), ...disk(there, its)];
@@ -532,9 +580,15 @@ function way(known) {
   byId("way").replaceChildren(make("p", "quiet", text), ...rows);
 }
 
+/** Marks the figures as old until the next round, and takes the cluster's state off the title. */
+function suspend() {
+  document.body.classList.add("stale");
+  document.title = byId("cluster").textContent;
+}
+
 async function round() {
   // Nobody looks, or nobody may, so nobody needs to be asked.
-  if (document.hidden || isStranger) return;
+  if (document.hidden || isStranger) return suspend();
   await askAll();
   if (isStranger) return;
   const known = learn();
@@ -542,16 +596,16 @@ async function round() {
   summary(known);
   updateLoad();
   store(currentStatus(known));
-  // A node lets a wrong login wait, maybe for longer than this page waits for a status.
-  if (!known && login && (await askAny("/user")).status === 401) needLogin();
-  if (!known) return;
-  log(known);
-  const isCounted = !known.leads || known.leads.status.requests;
+  if (known) log(known);
+  else logUnknown();
+  const isCounted = !known?.leads || known.leads.status.requests;
   const [writes, reads] = ["write", "read"].map((kind) => isCounted ? work(kind) : {});
   curve("rate", [writes.perSecond, reads.perSecond], ["writes", "reads"], number, 10);
   curve("time", [writes.median, writes.most], ["median", "p99"], took, 1e5);
   way(known);
-  updateKeys(known);
+  if (known) updateKeys(known);
+  // A node lets a wrong login wait, maybe for longer than this page waits for a status.
+  else if (login && (await askAny("/user")).status === 401) needLogin();
 }
 
 async function run() {

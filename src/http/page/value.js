@@ -1,6 +1,6 @@
 // --- a value as text, as bytes or as elements
 
-/* global make, message, number, size, tell, visible */
+/* global button, make, message, number, size, tell, visible */
 /* exported areEqual, contentOf, valueEditor */
 
 const MOST = 1 << 20; // the largest value that can be edited, in bytes
@@ -80,6 +80,41 @@ function valueEditor(name) {
     }
     menu.value = kind;
   });
+  /** Replaces the field's text as an edit does. */
+  const edit = (bytes) => {
+    menu.value = kind = kindOf(bytes);
+    field.value = textOf(bytes, kind);
+    value.setStored(stored);
+    field.dispatchEvent(new Event("input", { bubbles: true }));
+  };
+  /** Inserts text whose line breaks the field would change, and shows the value in another kind. */
+  const insertExactly = (event, text) => {
+    if (field.readOnly || kind === "hex" || textOf(bytesOf(text, "text"), kind) !== null) return;
+    event.preventDefault();
+    const part = (...range) => new TextDecoder("utf-8", { ignoreBOM: true })
+      .decode(bytesOf(field.value.slice(...range), kind));
+    const head = part(0, field.selectionStart) + text, whole = head + part(field.selectionEnd);
+    edit(bytesOf(whole, "text"));
+    const caret = kind === "hex" ? field.value.length : head.replaceAll("\r\n", "\n").length;
+    field.setSelectionRange(caret, caret);
+    if (kind !== "hex") return;
+    const convert = (name, to) =>
+      button(`Convert to ${name}`, () => edit(bytesOf(whole.replace(/\r\n?/g, "\n"), to)));
+    tell(told, "The line breaks are mixed, so the value is shown as bytes. ", "quiet");
+    told.append(convert("LF", "text"), " ", convert("CRLF", CRLF));
+  };
+  field.addEventListener("paste", (event) =>
+    insertExactly(event, event.clipboardData.getData("text/plain")));
+  // Text from an input method. A typed line break takes the kind of the others.
+  field.addEventListener("beforeinput", (event) => {
+    if (event.data?.includes("\r")) insertExactly(event, event.data);
+  });
+  field.addEventListener("drop", (event) => {
+    const bytes = bytesOf(event.dataTransfer.getData("text/plain"), "text");
+    if (kind === "hex" || textOf(bytes, kind) !== null) return;
+    event.preventDefault();
+    tell(told, "Dropping this text would change its line breaks. Paste it instead.");
+  });
   value.setName(name);
   return value;
 }
@@ -105,10 +140,11 @@ function startOf(bytes) {
 }
 
 /** A string, or some elements of a Redis collection, for reading only. */
-function contentOf({ bytes, items = [startOf(bytes)], length, isNewest }) {
+function contentOf({ bytes, items = [startOf(bytes)], length, type, isNewest }) {
   const lines = items.map((words) =>
     make("li", "", ...[words].flat().map((word) => make("span", "", wordOf(word)))));
-  const part = `The ${isNewest ? "newest" : "first"} ${items.length} of ${number(length)}.`;
+  const which = isNewest ? "newest" : type === "stream" ? "oldest" : "first";
+  const part = `The ${which} ${number(items.length)} of ${number(length)}.`;
   const rest = !bytes && items.length < length ? [make("p", "quiet", part)] : [];
   return [make("ul", "elements", ...lines), ...rest];
 }
