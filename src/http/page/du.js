@@ -1,5 +1,8 @@
 // --- what fills the memory
 
+/* global NAME, PERIOD, askAny, button, byId, clock, encode, make, message, namedTable, needLogin,
+   note, number, reasonOf, show, size, visible */
+
 const DU_PATIENCE = 120 * PERIOD; // the node answers when it has visited every key
 
 /** A name of the report, which is text or `{ base64 }`, as text and in percent-encoding. */

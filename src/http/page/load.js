@@ -1,5 +1,9 @@
 // --- who causes the load
 
+/* global PATIENCE, askAny, byId, clock, duName, isStranger, login, namedTable, note, number,
+   reasonOf, show, visible */
+/* exported updateLoad */
+
 const LOAD_ROWS = 5;
 /** The request in flight, and the login that was refused, which is not tried again. */
 let loadRequest = null, loginWithoutLoad;
