@@ -405,6 +405,7 @@ async function main() {
   await until("it does not show all nodes", says("#state", "all 3 nodes up"));
   await outages();
   await checkWithoutQuorum();
+  await read("document.querySelector('#login input').select()");
   await logIn("root", "root's");
   await checkRemovals(follower);
 }
