@@ -67,7 +67,9 @@ async function assert(what, expression) {
 
 async function until(what, expression) {
   const deadline = Date.now() + PATIENCE;
-  while (!(await read(expression))) {
+  // A navigation cancels the evaluation that is in flight.
+  const unlessNavigated = (error) => { if (!error.message.includes("navigated")) throw error; };
+  while (!(await read(expression).catch(unlessNavigated))) {
     if (Date.now() > deadline) return assert(what, expression);
     await new Promise((resolve) => setTimeout(resolve, 50));
   }
