@@ -230,7 +230,7 @@ async function checkRoutes(server, node, login) {
   const proxy = new Client(server.url, login), direct = new Client(node, login), failures = [];
   for (const check of [diagnostics, listedPaths, values, conditions, watches, gateway]) {
     await check(proxy, direct, server).catch((error) =>
-      failures.push(`${server.name}, ${check.name}: ${error.message}`));
+      failures.push(`${server.name}, ${check.name}: ${error.message} ${error.cause ?? ""}`));
   }
   return failures;
 }

@@ -33,6 +33,9 @@ const KINDS = {
       ServerRoot ${folder}
       ServerName localhost
       Listen 127.0.0.1:${port}
+      # When all threads of a process are busy, Apache closes connections that are being reused.
+      ThreadLimit 200
+      ThreadsPerChild 200
       PidFile pid
       ErrorLog log
       User nobody
