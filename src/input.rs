@@ -3,7 +3,7 @@
 #[cfg(feature = "cli")]
 pub(crate) mod quote;
 
-use std::io;
+use std::io::{self, BufRead, BufReader, Read};
 use std::time::Duration;
 
 /// Windows editors put this at the start of a file.
@@ -13,6 +13,23 @@ pub(crate) const BOM: char = '\u{feff}';
 pub(crate) fn text(bytes: Vec<u8>) -> io::Result<String> {
     refuse_utf16(&bytes)?;
     String::from_utf8(bytes).map_err(|_| invalid("it is not UTF-8 text"))
+}
+
+/// The first line of a password file, without its line ending. Reads no further: if the file is
+/// standard input, the next lines are commands or a value, and would be lost. A password of over
+/// `longest` bytes is cut, but stays too long.
+pub(crate) fn password(file: impl Read, longest: usize) -> io::Result<String> {
+    let mut line = Vec::new();
+    BufReader::with_capacity(1, file.take(longest as u64 + 2)).read_until(b'\n', &mut line)?;
+    for end in *b"\n\r" {
+        line.pop_if(|last| *last == end);
+    }
+
+    let line = text(line)?;
+    if line.trim_start_matches(BOM).is_empty() {
+        return Err(invalid("its first line is empty"));
+    }
+    Ok(line)
 }
 
 pub(crate) fn refuse_utf16(head: &[u8]) -> io::Result<()> {

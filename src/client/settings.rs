@@ -5,7 +5,7 @@
 use std::env;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -226,13 +226,7 @@ pub(crate) fn password(
         return Ok(None);
     }
 
-    let read = first_line(path).and_then(input::text).and_then(|line| {
-        if line.trim_start_matches(input::BOM).is_empty() {
-            Err(io::Error::other("its first line is empty"))
-        } else {
-            Ok(Some(line))
-        }
-    });
+    let read = open(path).and_then(|file| input::password(file, MAX_PASSWORD)).map(Some);
     // A path that names no file may be the password itself.
     let shown = if path.exists() { format!(" ({})", path.display()) } else { String::new() };
     read.map_err(|error| {
@@ -240,22 +234,13 @@ pub(crate) fn password(
     })
 }
 
-/// Reads the first line of a file, without its line ending. The function must not read further:
-/// if the file is standard input, the next lines are commands or a value, and would be lost.
-fn first_line(path: &Path) -> io::Result<Vec<u8>> {
-    let file = if path == Path::new("-") {
-        File::from(io::stdin().as_fd().try_clone_to_owned()?)
+/// Opens a file, or standard input without its buffer.
+fn open(path: &Path) -> io::Result<File> {
+    if path == Path::new("-") {
+        Ok(File::from(io::stdin().as_fd().try_clone_to_owned()?))
     } else {
-        File::open(path)?
-    };
-
-    let mut line = Vec::new();
-    let longest = MAX_PASSWORD as u64 + 2;
-    BufReader::with_capacity(1, file.take(longest)).read_until(b'\n', &mut line)?;
-    for end in *b"\n\r" {
-        line.pop_if(|last| *last == end);
+        File::open(path)
     }
-    Ok(line)
 }
 
 #[cfg(test)]

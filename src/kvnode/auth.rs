@@ -1,5 +1,6 @@
 //! Authentication options: the first administrator, and the refusal to expose an unprotected port.
 
+use std::fs::File;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use crate::kv::{Command, Kv, Op, Reply};
 use crate::machine::StateMachine;
 use crate::node::{Config, Danger, Handle, Outcome};
 use crate::raft::{Raft, RoleName};
-use crate::users::{self, Change, Grant, Principal, Right, hash};
+use crate::users::{self, Change, Grant, MAX_PASSWORD, Principal, Right, hash};
 
 const ADMIN: &str = "admin";
 
@@ -69,12 +70,8 @@ impl AuthArgs {
         let password = match &self.admin_password_file {
             None => self.admin_password.clone(),
             Some(path) => {
-                let read = std::fs::read(path).and_then(input::text);
-                let text = read.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
-                let line = text.lines().next().unwrap_or_default();
-                // Keep a byte-order mark: stored hashes include it as part of the password.
-                let is_blank = line.trim_start_matches(input::BOM).is_empty();
-                Some(if is_blank { "" } else { line }.to_string())
+                let read = File::open(path).and_then(|file| input::password(file, MAX_PASSWORD));
+                Some(read.map_err(|why| format!("cannot read {}: {why}", path.display()))?)
             }
         };
         if self.reset_admin_password && password.is_none() {

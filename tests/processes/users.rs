@@ -307,3 +307,16 @@ fn a_dry_run_of_an_import_needs_the_right_to_write_and_changes_nothing() {
     assert_no(&run(&cluster, "ann", &dry_run), "needs an administrator");
     assert_eq!(run(&cluster, "root", "export").stdout, before);
 }
+
+#[test]
+fn a_node_and_kvcli_read_the_same_password_from_a_file() {
+    for contents in [&b"two words\r"[..], b"\xef\xbb\xbftwo words\r\n\xff"] {
+        let mut cluster = Cluster::not_started(1);
+        let file = cluster.dir().join("password");
+        fs::write(&file, contents).unwrap();
+        cluster.give(1, &["--admin-password-file", file.to_str().unwrap()]);
+        cluster.restart([1]).unwrap();
+        let login = ["--user", "admin", "--password-file", file.to_str().unwrap()];
+        assert_done(&cluster.cli().args(login).args(["put", "k", "v"]).output().unwrap());
+    }
+}
