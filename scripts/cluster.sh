@@ -47,6 +47,8 @@
 # scripts from changing the cluster at the same time. `cluster` holds three lines: the first port
 # and the number of founders; the ids of the nodes; the ids of those that joined later.
 # `memory` holds the percentage of the memory that each node gets; without it, each gets all.
+# `secret` is made with a new cluster. It is the nodes' --cluster-secret-file unless they have
+# certificates or another secret, so a kvnode that you start beside them needs it too.
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
@@ -331,6 +333,18 @@ divide_memory() { # NODES
     ((share < current))
 }
 
+# Without a secret, every local account could pose as a node and pass the logins.
+make_secret() {
+    (umask 077 && head -c 32 /dev/urandom | base64 >"$DATA/secret")
+    # Nodes refuse a secret that everybody can read, as on a file system without permissions.
+    [[ $(stat -c %a -- "$DATA/secret") == *0 ]] || rm -f -- "$DATA/secret"
+}
+
+uses_secret() {
+    [[ -f $DATA/secret && -z ${RAFTKV_TLS_CERT:-}${RAFTKV_CLUSTER_SECRET_FILE:-} ]] &&
+        ! grep -qsE '^[^#=]*(tls[-_]cert|cluster[-_]secret)' -- "${RAFTKV_CONFIG:-/dev/null}"
+}
+
 # Starts a node in a session of its own: what ends the terminal or its foreground job, such as
 # Ctrl-C in a shell beside it, leaves it alone.
 launch() { # ID
@@ -344,6 +358,7 @@ launch() { # ID
         # Under another limit, the data may outgrow the recorded share.
         rm -f -- "$DATA/memory"
     fi
+    if uses_secret; then way+=(--cluster-secret-file "$DATA/secret"); fi
     mkdir -p "$DATA/node-$1"
     # Older releases would refuse the flag, but ignore the variable.
     RAFTKV_REDIS_OUTAGE_ERRORS=${RAFTKV_REDIS_OUTAGE_ERRORS:-standalone} \
@@ -437,6 +452,7 @@ start_all() { # [SIZE]
     for id in "${stopped[@]}"; do need_port "$id"; done
     if ((has == 0)) && [[ ! -d $DATA/node-1 ]]; then
         printf '%s\n' $((100 / COUNT)) >"$DATA/memory"
+        make_secret
     fi
     save_settings
     start_nodes "${stopped[@]}"
@@ -652,7 +668,7 @@ command_wipe() {
         rm -f -- "$DATA/node-$id.log"
     done
     rm -rf -- "$DATA/certs"
-    rm -f -- "$DATA/cluster" "$DATA/memory" "$DATA/change.log" "$DATA/lock" "$DATA/run.lock"
+    rm -f -- "$DATA"/{cluster,memory,secret,change.log,lock,run.lock}
     rmdir -- "$DATA" 2>/dev/null || note "$DATA holds other files and stays"
     note "wiped"
 }

@@ -97,6 +97,10 @@ def record(nodes: Nodes, recorder: Recorder, to: Path, has_users: bool, has_redi
     nodes.cli("snapshot")
 
     join(5, "--learner")
+    if has_users:
+        # The nodes have no secret, so an administrator must add this one, once it listens.
+        add = ["member", "add", f"5={address[5]}", "--learner"]
+        wait_for("node 5 to be added", lambda: bool(nodes.cli(*add, check=False)))
     nodes.wait_for_role(5, "learner")
     for node in 1, 2:
         nodes.cli("transfer", str(node))

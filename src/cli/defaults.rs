@@ -5,6 +5,9 @@ use crate::client::settings::DEFAULT_SERVERS;
 use crate::client::{AttemptError, Clerk, EndpointError, Error};
 use crate::wire::client::Status;
 
+/// The cluster name of `kvnode --dev`.
+pub const DEV_CLUSTER: &str = "raftkv-dev";
+
 /// The advice for when no default address is reachable.
 pub const HINT: &str =
     "start a local server with kvnode --dev, or name your servers with --cluster";
@@ -18,7 +21,7 @@ pub fn are_used(clerk: &Clerk) -> bool {
 /// Whether `status` is from `kvnode --dev` at the first default address.
 pub fn is_dev_node(clerk: &Clerk, status: &Status) -> bool {
     let members = status.members.iter().map(|(_, address)| address.as_str());
-    status.cluster == "raftkv-dev"
+    status.cluster == DEV_CLUSTER
         && are_used(clerk)
         && members.eq(DEFAULT_SERVERS.split(',').take(1))
 }

@@ -32,6 +32,8 @@ pub(crate) const MOVING: &str = "health_moving";
 /// A random number that the node draws at each start. It tells a node with two addresses from a
 /// node and its copy, which share the directory's id.
 pub(crate) const PROCESS: &str = "health_process";
+/// Present if the node requires a login from clients, but no secret or certificate from nodes.
+pub(crate) const OPEN_TO_NODES: &str = "health_open_to_nodes";
 /// Present while the node discards its snapshots, because its state machine cannot decode them.
 pub(crate) const SNAPSHOT_UNREADABLE: &str = "health_snapshot_unreadable";
 /// Present if the node had too little memory to decode its last snapshot.

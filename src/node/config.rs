@@ -165,13 +165,17 @@ impl Config {
         }
     }
 
+    /// Whether a caller needs a certificate or the secret to count as a node.
+    pub(crate) fn authenticates_nodes(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| !tls.takes_plain(false))
+    }
+
     /// What anyone who reaches the port could do: `open_to_clients` if clients need no credentials,
     /// or else `open_to_nodes` if nodes need none.
     pub(crate) fn find_danger(&self, open_to_clients: &str, open_to_nodes: &str) -> Option<Danger> {
-        let tls = self.tls.as_ref();
-        let certificates = tls.and_then(|tls| tls.settings());
+        let certificates = self.tls.as_ref().and_then(|tls| tls.settings());
         let are_clients_known = certificates.is_some_and(|tls| tls.asks_clients);
-        let are_nodes_known = tls.is_some_and(|tls| !tls.takes_plain(false));
+        let are_nodes_known = self.authenticates_nodes();
 
         let what = if !self.requires_login && !are_clients_known {
             open_to_clients

@@ -166,7 +166,7 @@ impl<S: StateMachine> Handle<S> {
             }
             Ask::Join(request) => {
                 let (respond, answer) = answer_channel();
-                change::join(&self.shared, request.clone(), respond);
+                change::join(&self.shared, request.clone(), false, respond);
                 return received(&answer, timeout);
             }
             Ask::Replay(request) => {

@@ -94,7 +94,7 @@ impl<S: StateMachine> Shared<S> {
 
     /// Handles a node's request to join or rejoin, if this node leads.
     pub fn join(self: &Arc<Self>, request: JoinRequest, respond: AnswerCallback) {
-        change::join(self, request, respond);
+        change::join(self, request, false, respond);
     }
 
     /// The committed member list, if its index is above `known`.

@@ -1,6 +1,7 @@
 //! Users and their rights, with the programs that people have.
 
 mod audit;
+mod joining;
 mod logins;
 mod reserved;
 mod sentinel;

@@ -46,6 +46,11 @@ pub(crate) fn requires_login<S: StateMachine>(shared: &Shared<S>) -> bool {
     shared.config.requires_login || shared.known_users.are_any()
 }
 
+/// Whether clients must log in, but a caller that says it is a node need not prove that.
+pub(crate) fn is_open_to_nodes<S: StateMachine>(shared: &Shared<S>) -> bool {
+    requires_login(shared) && !shared.config.authenticates_nodes()
+}
+
 /// Whether a client may use a reserved connection. That grants no access, so stale users will do.
 pub(crate) fn is_administrator<S: StateMachine>(
     shared: &Shared<S>,

@@ -43,10 +43,12 @@ enum Kind {
     Add(MemberRole),
     Replace,
     Move,
-    /// A node's own request: replaces the member with its id, or adds it unless `only_back`.
+    /// A node's own request: replaces the member with its id, or adds it unless `only_back` or
+    /// `needs_administrator`.
     Join {
         role: MemberRole,
         only_back: bool,
+        needs_administrator: bool,
     },
 }
 
@@ -78,6 +80,16 @@ impl Refused {
         Self::Reason(format!(
             "node {id} was removed and cannot rejoin by itself. To add it again, run `kvcli member \
              add {id}={address}`, with --learner if it should not vote"
+        ))
+    }
+
+    fn unauthenticated(target: &Target, role: MemberRole) -> Self {
+        let id = target.id;
+        let address = target.address.as_deref().unwrap_or("HOST:PORT");
+        let learner = if role == MemberRole::Learner { " --learner" } else { "" };
+        Self::Reason(format!(
+            "the cluster requires a login, and no secret or certificate from its nodes, so an \
+             administrator must add this one: `kvcli member add {id}={address}{learner}`"
         ))
     }
 
@@ -134,15 +146,17 @@ pub fn change<S: StateMachine>(
     begin(shared, target, respond);
 }
 
-/// Implements [`Shared::join`].
+/// Implements [`Shared::join`]. If `needs_administrator`, the request adds no id: a member gets all
+/// data, so joining would lead past the login.
 pub fn join<S: StateMachine>(
     shared: &Arc<Shared<S>>,
     request: JoinRequest,
+    needs_administrator: bool,
     respond: AnswerCallback,
 ) {
     let target = Target {
         id: request.id,
-        kind: Kind::Join { role: request.role, only_back: request.only_back },
+        kind: Kind::Join { role: request.role, only_back: request.only_back, needs_administrator },
         address: Some(request.address),
         dir: Some(request.dir),
         force: false,
@@ -293,7 +307,7 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
     let member = current.contact(target.id);
     let known_dir = member.and_then(|member| member.dir);
 
-    if let Kind::Join { role, only_back } = target.kind {
+    if let Kind::Join { role, only_back, needs_administrator } = target.kind {
         if known_dir.is_some() && known_dir == target.dir {
             // Already a member. Only a move changes its address.
             let index = replica.raft().configuration().index;
@@ -303,6 +317,9 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
         target.kind = match member {
             Some(_) => Kind::Replace,
             None if only_back => return Precheck::Ended(Err(Refused::removed(&target))),
+            None if needs_administrator => {
+                return Precheck::Ended(Err(Refused::unauthenticated(&target, role)));
+            }
             None => Kind::Add(role),
         };
     }

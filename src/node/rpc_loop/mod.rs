@@ -110,6 +110,9 @@ impl<S: StateMachine> NodeService<S> {
         let mut status = status::status(&self.shared);
         self.clients.add_gauges(&mut status);
         status.gauges.extend(self.tcp.gauges(&self.shared.membership.peer_ids()));
+        if access::is_open_to_nodes(&self.shared) {
+            status.gauges.push((crate::health::gauges::OPEN_TO_NODES.into(), 1));
+        }
 
         let mut replies = Replies::new();
         for client in std::mem::take(&mut self.ask_for_status) {
@@ -285,7 +288,9 @@ fn serve<S: StateMachine>(
         Ask::Transfer(to) => respond(reply)(transfer(shared, to)),
         Ask::Snapshot => reply.send(snapshot(shared)),
         Ask::Change { change, force } => change::change(shared, change, force, respond(reply)),
-        Ask::Join(request) => change::join(shared, request, respond(reply)),
+        Ask::Join(request) => {
+            change::join(shared, request, access::is_open_to_nodes(shared), respond(reply))
+        }
         Ask::Replay(request) if request == load::report::REQUEST => {
             reply.send(charge::report(shared))
         }

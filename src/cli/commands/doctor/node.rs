@@ -3,7 +3,9 @@
 use super::history::is_embedded;
 use super::{Finding, Severity, finding};
 use crate::cli::commands::status::Report;
+use crate::cli::defaults::DEV_CLUSTER;
 use crate::cli::output::format::{duration, size};
+use crate::health::gauges;
 use crate::raft::RoleName;
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
@@ -42,6 +44,7 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
         findings.extend(clock_skew(status));
         findings.extend(insecure(status));
     }
+    findings.extend(open_to_nodes(report));
     findings
 }
 
@@ -193,4 +196,21 @@ fn insecure(status: &Status) -> Option<Finding> {
             advice,
         )
     })
+}
+
+/// [`insecure`] reports the nodes that listen beyond loopback. A development node holds no real data.
+fn open_to_nodes(report: &Report) -> Option<Finding> {
+    let is_affected = |status: &&Status| {
+        status.gauge(gauges::OPEN_TO_NODES).is_some()
+            && !status.access.is_open
+            && status.cluster != DEV_CLUSTER
+    };
+    let status = report.statuses().find(is_affected)?;
+    Some(finding(
+        Severity::Warning,
+        format!("node {} requires a login from clients, but no proof from other nodes", status.id),
+        "every account on its machine can pose as a node, and read and write all data",
+        "give all nodes a --cluster-secret-file or certificates, without --tls-optional: see \
+         docs/operate/tls.md",
+    ))
 }
