@@ -2,6 +2,8 @@
 
 use yasna::{ASN1Result, BERReader, Tag};
 
+use super::credentials::provider;
+
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
 /// The common name of the certificate's subject; `None` unless there is exactly one, because
@@ -23,6 +25,15 @@ pub(super) fn signed_fields(certificate: &[u8]) -> Option<Vec<Vec<u8>>> {
     let tag = yasna::parse_der(signed.first()?, |reader| reader.read_tagged_der()).ok()?.tag();
     let has_version = tag == Tag::context(0);
     Some(signed.split_off(usize::from(has_version)))
+}
+
+/// Whether the holder of this public key has signed a certificate or a revocation list.
+pub(super) fn is_signed_with(key: &[u8], der: &[u8]) -> Option<bool> {
+    let parts = elements(der)?;
+    let (signature, _) =
+        yasna::parse_der(parts.get(2)?, |reader| reader.read_bitvec_bytes()).ok()?;
+    let mut algorithms = provider().signature_verification_algorithms.all.iter();
+    Some(algorithms.any(|algorithm| algorithm.verify_signature(key, &parts[0], &signature).is_ok()))
 }
 
 fn common_names(subject: BERReader) -> ASN1Result<Vec<Vec<u8>>> {

@@ -19,6 +19,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig};
 
 use super::error::{explain, unusable};
+use super::revocation::{self, List};
 use super::secret::{self, ClusterSecret};
 use super::session::Session;
 use super::trust::{KeyChain, Trust};
@@ -34,7 +35,7 @@ const MAX_PLAIN: usize = 64;
 /// PEM files and TLS policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// The trusted CA certificates.
+    /// The trusted CA certificates, and at most one revocation list for each.
     pub authority: PathBuf,
     /// The certificate chain and private key. Required for nodes, and for clients with mutual TLS.
     pub own: Option<(PathBuf, PathBuf)>,
@@ -370,11 +371,20 @@ impl Loaded {
             added.map_err(|error| unusable(authority_path, &explain(&error)))?;
         }
         let roots = Arc::new(roots);
+        let lists = match source {
+            Source::Files(_) => revocation::read(authority_path)?,
+            Source::Secret(_) => Vec::new(),
+        };
 
-        let trust = Trust::new(&roots, &provider, own.as_ref().map(|(chain, _)| &chain[..]));
+        let chain = own.as_ref().map(|(chain, _)| &chain[..]);
+        let trust = Trust::new(&roots, &lists, &provider, chain);
         let trust = Arc::new(trust?.with_issuers(authorities, &provider));
         if let Some(path) = own_path {
             trust.check_own(path)?;
+            // No error: after a failed reload, the node would accept the others on that list.
+            if chain.into_iter().flatten().any(|own| revocation::is_revoked(own, &lists)) {
+                log::warn!("the certificate in {} is revoked: replace it", path.display());
+            }
         }
 
         let refused = |error: Error| match error {
@@ -386,7 +396,8 @@ impl Loaded {
         let refused = |error| unusable(own_path.unwrap_or(authority_path), &refused(error));
         let asks_clients = matches!(source, Source::Files(settings) if settings.asks_clients);
         let client = client(&provider, &trust, own.as_ref()).map_err(refused)?;
-        let server = own.map(|own| server(&provider, &roots, own, asks_clients, min_version));
+        let server =
+            own.map(|own| server(&provider, &roots, lists, own, asks_clients, min_version));
         let server = server.transpose().map_err(refused)?;
 
         Ok(Self {
@@ -434,11 +445,13 @@ fn client(
 pub(super) fn server(
     provider: &Arc<CryptoProvider>,
     roots: &Arc<RootCertStore>,
+    lists: Vec<List>,
     (chain, key): KeyChain,
     asks_clients: bool,
     min_version: MinVersion,
 ) -> Result<ServerConfig, Error> {
     let callers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+    let callers = callers.with_crls(lists).allow_unknown_revocation_status();
     let callers = if asks_clients { callers } else { callers.allow_unauthenticated() };
     let callers = callers.build().map_err(|error| Error::General(error.to_string()))?;
 
@@ -457,7 +470,7 @@ pub(super) fn server(
 
 /// Without byte-order marks, of which concatenated files have several. Text between the sections
 /// may be in any 8-bit encoding.
-fn pem_text(path: &Path) -> Result<String, String> {
+pub(super) fn pem_text(path: &Path) -> Result<String, String> {
     let bytes = std::fs::read(path).map_err(|error| unusable(path, &error))?;
     let text = String::from_utf8_lossy(&bytes).replace(BOM, "");
     match input::text(bytes) {

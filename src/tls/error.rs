@@ -28,6 +28,9 @@ pub(super) fn unusable(path: &Path, why: &dyn fmt::Display) -> String {
 pub(super) fn explain(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(why) => certificate(why),
+        Error::InvalidCertRevocationList(why) => {
+            format!("the revocation list of the certificate's CA is invalid ({why:?}): replace it")
+        }
         Error::NoCertificatesPresented => "it shows no certificate, and needs one".into(),
         Error::AlertReceived(alert) => refusal(*alert),
         Error::InvalidMessage(_) => NOT_TLS.into(),
@@ -46,6 +49,7 @@ pub(super) fn explain(error: &Error) -> String {
 fn certificate(why: &CertificateError) -> String {
     use CertificateError::*;
     match why {
+        Revoked => "the certificate is revoked".into(),
         Expired => EXPIRED.into(),
         ExpiredContext { time, not_after } => {
             let days = time.as_secs().saturating_sub(not_after.as_secs()) / 86_400;
@@ -129,6 +133,7 @@ fn refusal(alert: AlertDescription) -> String {
         CertificateRequired => format!("{CERTIFICATE_REQUIRED} from this side, and got none"),
         UnknownCA => format!("it does not know the authority of {OWN_CERTIFICATE}"),
         CertificateExpired => format!("it says that {OWN_CERTIFICATE} has expired"),
+        CertificateRevoked => format!("it says that {OWN_CERTIFICATE} is revoked"),
         BadCertificate | CertificateUnknown | UnsupportedCertificate | DecryptError => {
             format!("it does not accept {OWN_CERTIFICATE}: is it of the same authority?")
         }

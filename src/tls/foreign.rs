@@ -26,6 +26,7 @@ use rustls::{
 use super::common_name::{elements, signed_fields};
 use super::credentials::{Settings, certificates, name_of, private_key, provider};
 use super::error::{explain, unusable};
+use super::revocation;
 use super::session::Session;
 use super::trust::Trust;
 
@@ -48,7 +49,8 @@ pub(crate) fn call(
     roots.add_parsable_certificates(pinned.iter().cloned());
 
     let chain = own.as_ref().map(|key| &key.cert[..]);
-    let trust = Trust::new(&Arc::new(roots), &provider, chain);
+    let lists = revocation::read(&settings.authority)?;
+    let trust = Trust::new(&Arc::new(roots), &lists, &provider, chain);
     let verifier = Verifier {
         trust: trust.map_err(|why| unusable(&settings.authority, &why))?,
         pinned,
@@ -97,10 +99,10 @@ fn certified_key(
 
 fn advise(error: &Error) -> String {
     use AlertDescription::{HandshakeFailure, ProtocolVersion};
-    use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext, Revoked};
     match error {
         Error::InvalidCertificate(
-            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
+            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. } | Revoked,
         ) => explain(error),
         Error::InvalidCertificate(_) => format!(
             "{}. To trust exactly this server, give its own certificate file as the CA",

@@ -21,6 +21,7 @@ pub(crate) mod error;
 pub(crate) mod foreign;
 #[cfg(feature = "cli")]
 pub(crate) mod renewal;
+mod revocation;
 mod secret;
 mod session;
 mod stream;

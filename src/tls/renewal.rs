@@ -12,10 +12,10 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
 
-use super::Authority;
-use super::common_name::{elements, signed_fields};
-use super::credentials::{certificates, provider};
+use super::common_name::{elements, is_signed_with, signed_fields};
+use super::credentials::certificates;
 use super::foreign::time;
+use super::{Authority, revocation};
 
 // Positions among the signed fields (RFC 5280, 4.1).
 const SERIAL: usize = 0;
@@ -37,8 +37,8 @@ pub(crate) fn names_host(path: &Path, host: &str) -> Option<bool> {
     Some(verify_server_name(&certificate, &ServerName::try_from(host).ok()?).is_ok())
 }
 
-/// The renewed contents of a certificate file, which may be the authority's own.
-pub(crate) fn renew(authority: &Authority, path: &Path) -> Result<String, String> {
+/// The renewed contents of a certificate file, which may be `ca_file` itself.
+pub(crate) fn renew(authority: &Authority, path: &Path, ca_file: &Path) -> Result<String, String> {
     let all = certificates(path)?;
     let [certificate] = &all[..] else {
         return Err("it holds several certificates".into());
@@ -47,27 +47,24 @@ pub(crate) fn renew(authority: &Authority, path: &Path) -> Result<String, String
         return Err("it also holds a private key".into());
     }
     // Otherwise any certificate that was copied into the directory would become trusted.
-    if is_signed_by(authority, certificate) != Some(true) {
+    if is_signed_with(authority.key().public_key_raw(), certificate) != Some(true) {
         return Err("another CA has signed it".into());
+    }
+    // A new serial number would undo a revocation.
+    if ca_file.exists() && revocation::is_revoked(certificate, &revocation::read(ca_file)?) {
+        return Err("it is revoked: delete it and its key".into());
     }
 
     let der = signed_again(authority, certificate).ok_or("it cannot be signed again")?;
-    let lines = Vec::from_iter(der.chunks(48).map(|chunk| BASE64_STANDARD.encode(chunk)));
-    let body = lines.join("\n");
-    Ok(format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n"))
+    let lists = revocation::read(path)?;
+    let lists = String::from_iter(lists.iter().map(|list| pem("X509 CRL", list)));
+    Ok(pem("CERTIFICATE", &der) + &lists)
 }
 
-fn is_signed_by(authority: &Authority, certificate: &[u8]) -> Option<bool> {
-    let parts = elements(certificate)?;
-    let (signature, _) =
-        yasna::parse_der(parts.get(2)?, |reader| reader.read_bitvec_bytes()).ok()?;
-    let key = authority.key().public_key_raw();
-    let algorithms = provider().signature_verification_algorithms.all;
-    Some(
-        algorithms
-            .iter()
-            .any(|algorithm| algorithm.verify_signature(key, &parts[0], &signature).is_ok()),
-    )
+fn pem(label: &str, der: &[u8]) -> String {
+    let lines = Vec::from_iter(der.chunks(48).map(|chunk| BASE64_STANDARD.encode(chunk)));
+    let body = lines.join("\n");
+    format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n")
 }
 
 fn signed_again(authority: &Authority, certificate: &[u8]) -> Option<Vec<u8>> {

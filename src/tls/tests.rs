@@ -208,7 +208,8 @@ fn refusal(certificates: &Certificates, params: &CertificateParams) -> String {
     let mut roots = RootCertStore::empty();
     roots.add(certificates_in(&certificates.path("ca"))[0].clone()).unwrap();
     let config =
-        server(&provider(), &Arc::new(roots), (chain, key), false, Default::default()).unwrap();
+        server(&provider(), &Arc::new(roots), Vec::new(), (chain, key), false, Default::default())
+            .unwrap();
     let server = Session::answer(Arc::new(config)).unwrap();
     let client = read(certificates.settings());
     let mut line = Line::new(call(&client, "node:1"), server);

@@ -12,6 +12,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::error::{explain, unusable};
+use super::revocation::List;
 
 /// A certificate chain and its private key.
 pub(super) type KeyChain = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
@@ -26,13 +27,16 @@ const FAR: u64 = 20 * 365 * 24 * 3600;
 static NO_HOST: std::sync::LazyLock<ServerName<'static>> =
     std::sync::LazyLock::new(|| ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into()));
 
-/// Verifies a server certificate's chain, validity period and host name.
+/// Verifies a server certificate's chain, validity period, revocation and host name.
 ///
 /// This program's own certificate is exempt from the name check: a node dials itself at its listen
 /// address, which the certificate need not name.
 #[derive(Debug)]
 pub(super) struct Trust {
+    /// Ignores revocations, so that the checks of `own` do not refuse a list that names it.
     verifier: Arc<WebPkiServerVerifier>,
+    /// Verifies the servers that this program dials, and its peers.
+    revoking: Arc<WebPkiServerVerifier>,
     own: Vec<CertificateDer<'static>>,
     /// The CA certificates that `own` leads to. rustls ignores their dates; most clients do not.
     issuers: Vec<CertificateDer<'static>>,
@@ -43,11 +47,14 @@ pub(super) struct Trust {
 impl Trust {
     pub fn new(
         roots: &Arc<RootCertStore>,
+        lists: &[List],
         provider: &Arc<CryptoProvider>,
         own: Option<&[CertificateDer<'static>]>,
     ) -> Result<Self, String> {
         let builder = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone());
+        let revoking = builder.clone().with_crls(lists.to_vec()).allow_unknown_revocation_status();
         Ok(Self {
+            revoking: revoking.build().map_err(|error| error.to_string())?,
             verifier: builder.build().map_err(|error| error.to_string())?,
             own: own.unwrap_or_default().to_vec(),
             issuers: Vec::new(),
@@ -71,7 +78,7 @@ impl Trust {
         authorities.retain(|authority| {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates([authority.clone()]);
-            let alone = Self::new(&Arc::new(roots), provider, Some(&self.own));
+            let alone = Self::new(&Arc::new(roots), &[], provider, Some(&self.own));
             !self.own.is_empty() && alone.is_ok_and(|alone| alone.fault(now).is_none())
         });
         self.issuers = authorities;
@@ -122,6 +129,13 @@ impl Trust {
 
         let now = UnixTime::now().as_secs();
         if let Some(error) = self.fault(now) {
+            return Err(unusable(path, &explain(&error)));
+        }
+        // The list of an intermediate CA can be verified only with a chain that has that CA.
+        let (own, intermediates) = (&self.own[0], &self.own[1..]);
+        if let Err(error @ Error::InvalidCertRevocationList(_)) =
+            self.revoking.verify_server_cert(own, intermediates, &NO_HOST, &[], UnixTime::now())
+        {
             return Err(unusable(path, &explain(&error)));
         }
         if self.has_expired(now + WARNING.as_secs()) {
@@ -183,7 +197,7 @@ impl ServerCertVerifier for Trust {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.verifier.verify_server_cert(shown, intermediates, name, ocsp, now);
+        let verified = self.revoking.verify_server_cert(shown, intermediates, name, ocsp, now);
         match &verified {
             // The name is checked last, so all other checks have passed.
             Err(Error::InvalidCertificate(why))

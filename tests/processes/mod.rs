@@ -64,6 +64,7 @@ mod renewal;
 mod renumbering;
 mod resident_memory;
 mod resource_limits;
+mod revocation;
 mod rot;
 mod scans;
 mod scripts;

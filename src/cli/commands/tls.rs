@@ -189,7 +189,7 @@ fn renew(dir: &Path) -> Result<Certificates, String> {
             continue;
         }
 
-        let renewed = renewal::renew(&authority, &path);
+        let renewed = renewal::renew(&authority, &path, &dir.join("ca.pem"));
         let written =
             renewed.and_then(|pem| replace(&path, &pem).map_err(|error| error.to_string()));
         if let Err(why) = &written {
