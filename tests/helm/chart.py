@@ -188,6 +188,8 @@ class Templates(unittest.TestCase):
 
         names = [it.replace("$$", "$") for it in pod_of(job)["containers"][0]["args"][1::3]]
         self.assertCountEqual(names, values["users"]["applications"])
+        remembered = objects["ConfigMap", "raftkv-users"]["data"]["names"]
+        self.assertCountEqual(json.loads(remembered), names)
 
     def test_generated_values_reach_the_objects(self) -> None:
         for values in GENERATED:
@@ -356,13 +358,37 @@ class ApiServer(Servers):
         """Also submits the pods, because a StatefulSet's template is not validated in full."""
         pods = []
         for (_, name), it in objects.items():
-            if "template" in it["spec"]:
+            if "template" in it.get("spec", {}):
                 pod = copy.deepcopy(pod_of(it))
                 for claim in it["spec"].get("volumeClaimTemplates", []):
                     pod["volumes"].append({"name": claim["metadata"]["name"], "emptyDir": {}})
                 metadata = {"name": name}
                 pods.append({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": pod})
         self.apply([*objects.values(), *pods], "--namespace=shop", "--dry-run=server")
+
+    def deleted_users(self, names):
+        """Upgrades to these users. Returns the deleted ones that Helm has given to the Job."""
+        user = {"passwordSecret": {"name": "a", "key": "b"}}
+        values = json.dumps({"users": {"applications": dict.fromkeys(names, user)}})
+        words = ["upgrade", "raftkv", CHART, "--namespace=users", "--values=-", "--timeout=2s"]
+        # No pod runs, so the Job times out.
+        attempt("helm", *words, stdin=values, env=self.env)
+        job = self.kubectl("get", "job", "raftkv-users", "--namespace=users", "--output=json")
+        words = pod_of(json.loads(job))["containers"][0]["args"][3 * len(names) :]
+        self.assertLessEqual(set(words[::2]), {"deleted"})
+        return {name.replace("$$", "$") for name in words[1::2]}
+
+    def check_deleted_users(self):
+        self.create_namespace("users")
+        self.helm("users", {}, "install")
+        names = {"blog", "123", "".join(FRAGMENTS)}
+        self.assertEqual(self.deleted_users(names | {"shop"}), set())
+        for _ in range(2):
+            self.assertEqual(self.deleted_users({"shop"}), names)
+        self.assertEqual(self.deleted_users(set()), names | {"shop"})
+        self.assertEqual(self.deleted_users(names), {"shop"})
+        self.kubectl("delete", "configmap", "raftkv-users", "--namespace=users")
+        self.assertEqual(self.deleted_users(names), set())
 
     def test_chart_and_manifests(self):
         self.start_api_server()
@@ -379,6 +405,8 @@ class ApiServer(Servers):
         self.helm("shop", EVERYTHING, "upgrade")
         run("helm", "uninstall", "raftkv", "--namespace=shop", env=self.env)
         self.kubectl("get", "pvc", "raftkv-backups", "--namespace=shop")
+
+        self.check_deleted_users()
 
         # Helm takes over the plain manifests without a change to the pods.
         self.create_namespace("plain")
@@ -461,9 +489,9 @@ class Nodes(Pods):
         objects = render(values)
         container, ports = self.start_nodes(objects)
 
-        def run_job():
+        def run_job(*more):
             words, env = self.prepare("job", pod_of(objects["Job", "raftkv-users"]))
-            return attempt(*words, env=env)
+            return attempt(*words, *more, env=env)
 
         # The Job starts before the cluster is ready.
         done = run_job()
@@ -508,6 +536,15 @@ class Nodes(Pods):
         # A revocation that leaves access exits with 1.
         attempt("bash", "-c", "\n".join(advice), env=env | admin)
         self.assertEqual(run_job().returncode, 0)
+
+        # A user that the chart never had is no concern of the Job.
+        name = "-a \"b' $c\\"
+        run("kvcli", "user", "add", "--", name, env=env | admin | {"RAFTKV_NEW_PASSWORD": "x"})
+        self.assertEqual(run_job("deleted", "gone").returncode, 0)
+        done = run_job("deleted", "gone", "deleted", name)
+        self.assertEqual((done.returncode, done.stdout), (1, ""))
+        run("bash", "-c", done.stderr.split("remove them:\n")[1], env=env | admin)
+        self.assertEqual(run_job("deleted", name).returncode, 0)
 
         def logs_in(password, env=env):
             login = env | {"RAFTKV_USER": "shop", "RAFTKV_PASSWORD": password}

@@ -49,7 +49,8 @@ users:
     # then update the Secret.
     passwordSecret: {name: raftkv, key: admin-password}
   # After each install and upgrade, a Job adds these users and grants, and sets the passwords.
-  # It removes nothing, and fails if one of these users has more access than is listed here.
+  # It removes nothing, and fails if one of these users has more access than is listed here,
+  # or if a user that you have deleted here still exists.
   #
   #   shop:
   #     passwordSecret: {name: shop, key: password}

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Adds users and grants, and sets passwords. It is safe to run again. It fails if one of these users
-# has more access than its grants give. It revokes nothing: that access may have been given by hand.
+# has more access than its grants give, or if a user that was deleted from the values still exists.
+# It revokes nothing: that access may have been given by hand.
 # The RAFTKV_* variables name the cluster and its administrator.
 #
-# usage: users.sh [user NAME PASSWORD_FILE | grant RIGHT DATABASE PREFIX]...
+# usage: users.sh [user NAME PASSWORD_FILE | grant RIGHT DATABASE PREFIX | deleted NAME]...
 #
 # A grant belongs to the user before it. An empty PASSWORD_FILE means login by certificate, and an
 # empty DATABASE means all databases.
@@ -97,8 +98,14 @@ find_surplus() { # NAME
 
 USERS=$(await_users)
 SURPLUS=()
+REMAINING=()
 while (($#)); do
     name=$2
+    if [[ $1 == deleted ]]; then
+        if is_listed "$name"; then REMAINING+=("kvcli user remove -- $(printf %q "$name")"); fi
+        shift 2
+        continue
+    fi
     ensure_user "$name" "$3"
     shift 3
     GRANTS=()
@@ -110,9 +117,14 @@ while (($#)); do
     find_surplus "$name"
 done
 
+if ((${#REMAINING[@]})); then
+    echo "users that were deleted from the chart's values still have access. To keep them outside" \
+        "the chart, delete the ConfigMap raftkv-users. Otherwise remove them:" >&2
+    printf '    %s\n' "${REMAINING[@]}" >&2
+fi
 if ((${#SURPLUS[@]})); then
     echo "users have grants that the chart's values lack. Add them there, or revoke them:" >&2
     printf '    %s\n' "${SURPLUS[@]}" >&2
-    exit 1
 fi
+((${#REMAINING[@]} + ${#SURPLUS[@]} == 0)) || exit 1
 echo "the users are up to date"

@@ -1,10 +1,26 @@
-{{- if .Values.users.applications }}
+{{- $users := .Values.users.applications | default dict }}
+{{- $record := lookup "v1" "ConfigMap" .Release.Namespace "raftkv-users" }}
+{{- $earlier := dig "data" "names" "[]" $record | fromJsonArray }}
+{{- $names := concat $earlier (keys $users) | uniq | sortAlpha }}
+{{- if $names }}
 {{- $tls := .Values.tls.secretName }}
-{{- $users := .Values.users.applications }}
 {{- $addresses := list }}
 {{- range until (int .Values.replicas) }}
 {{- $addresses = append $addresses (printf "raftkv-%d.$(PEERS)" .) }}
 {{- end -}}
+# Every user that the Job has been given. As a hook, this outlasts a rollback and an uninstall, as
+# the users do.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: raftkv-users
+  annotations:
+    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation
+data:
+  names: {{ toJson $names | toJson }}
+---
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -61,6 +77,12 @@ spec:
             - {{ .right }}
             - "{{ if hasKey . "db" }}{{ .db }}{{ end }}"
             - {{ include "raftkv.literal" (.prefix | default "") }}
+            {{- end }}
+            {{- end }}
+            {{- range $names }}
+            {{- if not (hasKey $users .) }}
+            - deleted
+            - {{ include "raftkv.literal" . }}
             {{- end }}
             {{- end }}
           resources:
