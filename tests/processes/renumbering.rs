@@ -183,8 +183,9 @@ fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
             // others therefore restarts, with its `--join` corrected.
             let are_cut_off = (1..=site.founders).all(|id| ids.contains(&id));
             // Two moved nodes elect no leader if neither names the other. The unmoved node then
-            // restarts, which confirms the new addresses in its settings.
-            let need_confirmation = site.founders < 3 && ids.len() == 2 && !ids.contains(&1);
+            // restarts, which confirms the new addresses in its settings. A swap needs no restart.
+            let need_confirmation =
+                round != 1 && site.founders < 3 && ids.len() == 2 && !ids.contains(&1);
             if are_cut_off || need_confirmation {
                 ids.extend((1..=3).find(|id| !ids.contains(id)));
             }
@@ -195,6 +196,19 @@ fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
             }
             site.await_health();
         }
+    }
+}
+
+#[test]
+fn two_joined_nodes_that_swap_addresses_in_an_outage_need_no_confirmation() {
+    let mut site = Site::new(1);
+    site.restart(&[1, 2, 3]);
+    site.clerk(1).put("key", "value").unwrap();
+    site.kill(&[1, 2, 3]);
+    site.addresses.extend([(2, site.addresses[&3]), (3, site.addresses[&2])]);
+    site.restart(&[1, 2, 3]);
+    for id in 1..=3 {
+        assert_eq!(site.clerk(id).get("key").unwrap().unwrap(), "value");
     }
 }
 

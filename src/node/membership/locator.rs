@@ -7,8 +7,8 @@
 //!
 //! A stale copy lacks entries that its original has acknowledged, so with a lagging member it could
 //! elect a leader that lacks them. A node that has not moved therefore follows a member's own
-//! request only if the process at the new address leads already. Any other move is logged by a
-//! leader, or confirmed by an operator in this node's settings.
+//! request only if the process at the new address leads already, or in a [swap](swapped). Any other
+//! move is logged by a leader, or confirmed by an operator in this node's settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use crate::machine::StateMachine;
 use crate::node::Transport;
 use crate::node::shared::Shared;
-use crate::raft::{Contact, DirectoryId, NodeId, Raft, Term};
+use crate::raft::{Contact, DirectoryId, EntryId, NodeId, Raft, Term};
 use crate::wire::client::{Answer, Ask};
 
 /// How long a peer may take to report its status.
@@ -35,6 +35,9 @@ pub trait Locate: Transport {
 
     /// The term in which the process at `address` leads, if it does. Blocks.
     fn term_led_at(&self, address: &str) -> Option<Term>;
+
+    /// The last log entry of the process at `address`, if that process hears no leader. Blocks.
+    fn last_entry_at(&self, address: &str) -> Option<EntryId>;
 }
 
 /// Probes the members that this node does not hear, and those that it dials at a fallback address.
@@ -47,6 +50,8 @@ pub fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &impl Locate) {
         shared.with_raft(|raft| (raft.leader().filter(|_| raft.hears_leader()), raft.term()));
     let leads_at = |address: &str| tcp.term_led_at(address) == Some(term);
     let working = working_addresses(shared, tcp, &contacts);
+    let mut swapped =
+        if leader.is_none() { swapped(shared, tcp, &contacts) } else { BTreeMap::new() };
 
     for peer in contacts.iter().filter(|peer| !config.reach.contains_key(&peer.id)) {
         let fallback = membership.fallback_of(peer.id);
@@ -57,6 +62,7 @@ pub fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &impl Locate) {
                 let is_trusted = |at: &String| membership.has_moved() || leads_at(at);
                 candidates.extend(membership.take_requested_address(peer.id).filter(is_trusted));
             }
+            candidates.extend(swapped.remove(&peer.id));
             candidates.extend(config.members.get(&peer.id).cloned());
             candidates.extend(membership.address_of(peer.id));
             candidates.extend(config.join.iter().cloned());
@@ -93,6 +99,44 @@ pub fn locate_peers<S: StateMachine>(shared: &Shared<S>, tcp: &impl Locate) {
         }
         membership.set_fallback(peer, found.cloned(), tcp);
     }
+}
+
+/// The requested addresses to dial among members that have taken each other's recorded addresses.
+///
+/// No original then runs at such an address, so a copy there is like a directory that was rolled
+/// back in place. Still, a member is dialled only if its log, or this node's, is the newest in the
+/// swap. So a stale copy gets no vote from this node while another of them has what the copy lacks.
+fn swapped<S: StateMachine>(
+    shared: &Shared<S>,
+    tcp: &impl Locate,
+    contacts: &[Contact],
+) -> BTreeMap<NodeId, String> {
+    let requested = shared.membership.requested_addresses();
+    let in_swap = |peer: &&Contact| is_in_swap(peer, contacts, &requested);
+    // A request may be outdated, so every member must answer where it has asked to be.
+    let logs = contacts.iter().filter(in_swap).map(|peer| {
+        let address = &requested[&peer.id];
+        let is_there = !shared.is_stopping() && tcp.directory_at(peer.id, address)? == peer.dir?;
+        Some((peer.id, address, is_there.then(|| tcp.last_entry_at(address))??))
+    });
+    let logs = logs.collect::<Option<Vec<_>>>().unwrap_or_default();
+
+    let rank = |last: EntryId| (last.term, last.index);
+    let own = rank(shared.with_raft(Raft::last));
+    let newest = logs.iter().map(|(_, _, last)| rank(*last)).max();
+    let safe = logs.into_iter().filter(|(_, _, last)| Some(rank(*last).max(own)) >= newest);
+    safe.map(|(id, address, _)| (id, address.clone())).collect()
+}
+
+/// Whether `peer` asks for another member's recorded address, that member for a further one's, and
+/// so on until one asks for the address of `peer`.
+fn is_in_swap(peer: &Contact, contacts: &[Contact], requested: &BTreeMap<NodeId, String>) -> bool {
+    let displaced = |by: &&Contact| {
+        let address = requested.get(&by.id)?;
+        contacts.iter().find(|other| other.id != by.id && other.address == *address)
+    };
+    let chain = std::iter::successors(Some(peer), displaced);
+    chain.skip(1).take(contacts.len()).any(|member| member.id == peer.id)
 }
 
 /// Where this node dials the peers that need no search. An open connection is not enough, because

@@ -214,6 +214,10 @@ impl Membership {
         }
     }
 
+    pub fn requested_addresses(&self) -> BTreeMap<NodeId, String> {
+        self.known.lock().requested.clone()
+    }
+
     pub fn take_requested_address(&self, id: NodeId) -> Option<String> {
         self.known.lock().requested.remove(&id)
     }

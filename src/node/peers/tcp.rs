@@ -13,13 +13,13 @@ use serde::de::DeserializeOwned;
 
 use super::registry::PeerRegistry;
 use crate::dial;
-use crate::health::gauges;
+use crate::health::{self, gauges};
 use crate::latency::{FIRST_BYTES, RoundTrip};
 use crate::net::{Advertised, Peers};
 use crate::node::membership::locator::Locate;
 use crate::node::runtime::sync::{AtomicU64, thread};
 use crate::node::{ProbeCallback, Transport};
-use crate::raft::{Contact, DirectoryId, Envelope, NodeId, RoleName, Term};
+use crate::raft::{Contact, DirectoryId, EntryId, Envelope, NodeId, RoleName, Term};
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{
@@ -121,6 +121,15 @@ impl Locate for Tcp {
     fn term_led_at(&self, address: &str) -> Option<Term> {
         match self.ask(address, &Ask::Status, PROBE) {
             Ok(Answer::Status(status)) if status.role == RoleName::Leader => Some(status.term),
+            _ => None,
+        }
+    }
+
+    fn last_entry_at(&self, address: &str) -> Option<EntryId> {
+        match self.ask(address, &Ask::Status, PROBE) {
+            Ok(Answer::Status(status)) if gauges::is_leaderless(&status) => {
+                Some(health::last_entry(&status))
+            }
             _ => None,
         }
     }

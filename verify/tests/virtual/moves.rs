@@ -15,3 +15,10 @@ fn a_follower_does_not_take_a_stale_copy_for_the_leader_that_it_has_just_heard()
         moves::replace_leader(seed).unwrap_or_else(|rule| panic!("seed {seed}: {rule}"));
     }
 }
+
+#[test]
+fn a_moved_majority_serves_unconfirmed_only_after_a_swap_and_loses_no_write() {
+    for seed in 1..=if cfg!(debug_assertions) { 45 } else { 1500 } {
+        moves::move_majority(seed).unwrap_or_else(|rule| panic!("seed {seed}: {rule}"));
+    }
+}

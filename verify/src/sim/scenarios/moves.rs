@@ -1,4 +1,4 @@
-//! A member returns at a new address, on its own data directory or on a stale copy of it.
+//! Members return at other addresses, on their own data directories or on stale copies of them.
 //!
 //! The other scenarios route messages by node. Here a message reaches whatever listens at the
 //! address that its sender dials, so the production search for moved members decides who can form a
@@ -13,7 +13,7 @@ use raftkv::kv::{Command, Kv, Limits, Reply};
 use raftkv::machine::StateMachine;
 use raftkv::node::steps::{self, Intake, Locate, Parts, Task};
 use raftkv::node::{ApplyBudgets, Config, Outcome, Transport};
-use raftkv::raft::{Contact, DirectoryId, Envelope, Index, NodeId, Raft, RoleName, Term};
+use raftkv::raft::{Contact, DirectoryId, EntryId, Envelope, Index, NodeId, Raft, RoleName, Term};
 use raftkv::storage::{Identity, SimDisk, Storage};
 use raftkv::testkit::address;
 use raftkv::wire::members::{ChangeRequest, MemberList};
@@ -74,6 +74,8 @@ struct View {
     own: String,
     listeners: BTreeMap<String, (NodeId, DirectoryId)>,
     leaders: BTreeMap<String, Term>,
+    /// The last entries of the processes that hear no leader.
+    logs: BTreeMap<String, EntryId>,
     connected: Vec<NodeId>,
 }
 
@@ -103,6 +105,10 @@ impl Locate for View {
     fn term_led_at(&self, address: &str) -> Option<Term> {
         self.leaders.get(address).copied()
     }
+
+    fn last_entry_at(&self, address: &str) -> Option<EntryId> {
+        self.logs.get(address).copied()
+    }
 }
 
 struct Site {
@@ -110,8 +116,8 @@ struct Site {
     disks: BTreeMap<NodeId, SimDisk>,
     /// By the address at which they listen.
     processes: BTreeMap<String, Process>,
-    /// The member that is at the new address.
-    moved: Option<NodeId>,
+    /// The members that have moved, with their new addresses.
+    moved: BTreeMap<NodeId, String>,
     random: Random,
     ticks: u64,
 }
@@ -119,13 +125,23 @@ struct Site {
 impl Site {
     /// A new cluster that serves, and its members in a random order.
     fn found(seed: u64) -> Result<(Self, Vec<NodeId>), String> {
+        Self::found_among(seed, &[3, 4, 5])
+    }
+
+    fn found_among(seed: u64, sizes: &[NodeId]) -> Result<(Self, Vec<NodeId>), String> {
         let mut random = Random::new(seed);
-        let size = *random.pick(&[3, 4, 5]);
+        let size = *random.pick(sizes);
         let mut ids = Vec::from_iter(1..=size);
         random.shuffle(&mut ids);
         let disks = ids.iter().map(|id| (*id, SimDisk::new(random.number()))).collect();
-        let mut site =
-            Self { size, disks, processes: BTreeMap::new(), moved: None, random, ticks: 0 };
+        let mut site = Self {
+            size,
+            disks,
+            processes: BTreeMap::new(),
+            moved: BTreeMap::new(),
+            random,
+            ticks: 0,
+        };
         clock::begin_step(0, seed);
         ids.iter().for_each(|id| site.start(*id, false));
         site.write().ok_or("a new cluster serves")?;
@@ -133,11 +149,10 @@ impl Site {
         Ok((site, ids))
     }
 
-    /// Starts a node. If it `knows` of the move, its settings have the new address.
+    /// Starts a node. Only if it `knows` of the moves do its settings have the new addresses.
     fn start(&mut self, id: NodeId, knows: bool) {
-        let at =
-            |of| if knows && self.moved == Some(of) { NEW_ADDRESS.into() } else { address(of) };
-        let members = (1..=self.size).map(|of| (of, at(of)));
+        let at = |of| self.moved.get(&of).cloned().unwrap_or_else(|| address(of));
+        let members = (1..=self.size).map(|of| (of, if knows { at(of) } else { address(of) }));
         let config = Config { cluster: CLUSTER.into(), ..Config::new(id, members, "simulated") };
 
         let store = Kv::new(Limits::default());
@@ -177,7 +192,7 @@ impl Site {
     }
 
     fn reached(&self, from: &Process, id: NodeId) -> Option<&Process> {
-        self.processes.get(&from.dials(id)?)
+        self.processes.get(&from.dials(id)?).filter(|there| there.with_raft(Raft::id) == id)
     }
 
     fn deliver(&self, from: &Process) {
@@ -187,13 +202,6 @@ impl Site {
                 intake.message(envelope);
                 intake.flush();
             }
-        }
-        for answer in from.outbox.take_probes() {
-            let probed = self.processes.get(NEW_ADDRESS).ok_or("no node listens".to_string());
-            answer(
-                probed
-                    .map(|probed| probed.parts.shared.introduction(raftkv::node::Standing::Member)),
-            );
         }
     }
 
@@ -205,7 +213,11 @@ impl Site {
         let leaders = self.processes.iter();
         let leaders =
             leaders.filter_map(|(at, there)| Some((at.clone(), there.with_raft(term_led)?)));
+        let last = |raft: &Raft| (!raft.hears_leader()).then(|| raft.last());
+        let logs = self.processes.iter();
+        let logs = logs.filter_map(|(at, there)| Some((at.clone(), there.with_raft(last)?)));
         let view = View {
+            logs: logs.collect(),
             outbox: process.outbox.clone(),
             own: at.into(),
             listeners: listeners.map(|(at, member)| (at, (member.id, member.dir))).collect(),
@@ -214,10 +226,13 @@ impl Site {
         };
         steps::locate_peers(&process.parts.shared, &view);
 
-        if at == NEW_ADDRESS {
+        if self.moved.contains_key(&member(process).id) {
             let request = ChangeRequest::Move { id: member(process).id, address: at.into() };
             for asked in self.processes.values() {
                 asked.parts.shared.change(request.clone(), true, Box::new(drop));
+                for answer in asked.outbox.take_probes() {
+                    answer(Ok(process.parts.shared.introduction(raftkv::node::Standing::Member)));
+                }
             }
         }
     }
@@ -249,11 +264,14 @@ impl Site {
         None
     }
 
-    /// Whether every running node has the member at its new address in a committed configuration.
-    fn records_move(&mut self, id: NodeId) -> bool {
+    /// Whether every running node has the new addresses in a committed configuration.
+    fn records_moves(&mut self) -> bool {
+        let moved = self.moved.clone();
         let is_recorded = |raft: &Raft| {
-            let member = raft.committed_configuration().configuration.contact(id);
-            member.is_some_and(|member| member.address == NEW_ADDRESS)
+            let committed = &raft.committed_configuration().configuration;
+            moved
+                .iter()
+                .all(|(id, at)| committed.contact(*id).is_some_and(|member| member.address == *at))
         };
         (0..2 * PATIENCE).any(|_| {
             self.tick();
@@ -281,7 +299,7 @@ pub fn run(seed: u64) -> Result<(), String> {
     if is_stale {
         site.disks.insert(id, copy);
     }
-    site.moved = Some(id);
+    site.moved.insert(id, NEW_ADDRESS.into());
     site.start(id, true);
     lagging.iter().for_each(|id| site.start(*id, false));
     if let Some(index) = site.write().filter(|index| *index <= acknowledged) {
@@ -298,12 +316,53 @@ pub fn run(seed: u64) -> Result<(), String> {
         lagging.iter().for_each(|id| site.crash(*id));
         lagging.iter().for_each(|id| site.start(*id, true));
     }
-    if !site.records_move(id) {
+    if !site.records_moves() {
         return Err("a move beside a leader, or a confirmed one, is not recorded".into());
     }
     match site.write() {
         Some(index) if index > acknowledged => Ok(()),
         written => Err(format!("after the move, a write gives {written:?}")),
+    }
+}
+
+/// Runs one seed, in which two of three members move, and no node's settings name another's new
+/// address. The seed also chooses who lags, who is a stale copy, and where the two return.
+///
+/// # Errors
+/// The rule that was broken.
+pub fn move_majority(seed: u64) -> Result<(), String> {
+    let (mut site, ids) = Site::found_among(seed, &[3])?;
+    let (unmoved, one, other) = (ids[0], ids[1], ids[2]);
+    let (lagging, stale) = match seed % 5 {
+        0 => (unmoved, vec![]),
+        1 => (other, vec![]),
+        2 => (unmoved, vec![one]),
+        3 => (other, vec![one]),
+        _ => (unmoved, vec![one, other]),
+    };
+    let (addresses, is_swap) = match seed / 5 % 3 {
+        // Like a rollback in place, two stale copies that swap cannot be noticed.
+        0 if stale.len() < 2 => ([address(other), address(one)], true),
+        1 => ([address(other), NEW_ADDRESS.into()], false),
+        _ => ([NEW_ADDRESS.into(), "elsewhere:2".into()], false),
+    };
+
+    let copies = Vec::from_iter(stale.iter().map(|id| (*id, site.disks[id].crash())));
+    site.crash(lagging);
+    let acknowledged = (0..10).filter_map(|_| site.write()).last().ok_or("a majority serves")?;
+    ids.iter().for_each(|id| site.crash(*id));
+    site.disks.extend(copies);
+    site.moved.extend([one, other].into_iter().zip(addresses));
+    ids.iter().for_each(|id| site.start(*id, false));
+
+    match site.write() {
+        Some(index) if index <= acknowledged => {
+            Err(format!("a moved majority has lost writes: entry {index} was acknowledged twice"))
+        }
+        Some(_) if !is_swap => Err("an unconfirmed new address is dialled".into()),
+        None if is_swap => Err("no leader is elected after a swap".into()),
+        Some(_) if !site.records_moves() => Err("a swap is not recorded".into()),
+        _ => Ok(()),
     }
 }
 
@@ -318,7 +377,7 @@ pub fn replace_leader(seed: u64) -> Result<(), String> {
     site.write().ok_or("the cluster serves")?;
     site.crash(id);
     site.disks.insert(id, copy);
-    site.moved = Some(id);
+    site.moved.insert(id, NEW_ADDRESS.into());
     site.start(id, true);
     site.survey(NEW_ADDRESS);
 
