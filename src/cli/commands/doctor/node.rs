@@ -198,7 +198,7 @@ fn insecure(status: &Status) -> Option<Finding> {
     })
 }
 
-/// [`insecure`] reports the nodes that listen beyond loopback. A development node holds no real data.
+/// [`insecure`] reports the nodes beyond loopback. A development node holds no real data.
 fn open_to_nodes(report: &Report) -> Option<Finding> {
     let is_affected = |status: &&Status| {
         status.gauge(gauges::OPEN_TO_NODES).is_some()
