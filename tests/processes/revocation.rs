@@ -115,7 +115,7 @@ fn a_node_with_a_revoked_certificate_joins_only_with_a_new_one() {
     cluster.lay_out_joiner(2, &[1]).unwrap();
     cluster.give(2, &Vec::from_iter(options(&dir, "joiner").iter().map(String::as_str)));
     cluster.restart([2]).unwrap();
-    assert!(cluster.node(2).line("has not joined yet").contains("is revoked"));
+    cluster.node(2).line("this side's certificate is revoked");
 
     issue(&dir, "joiner", &host, 8);
     let clerk = super::tls::clerk(&cluster, &dir);
