@@ -239,7 +239,7 @@ fn the_scripts_ask_for_a_login_once_there_is_a_user_and_work_with_it() {
     expect_exit(&mut with_login("cluster.sh --data data/run start", &right), 0);
     let mut doctor = with_login("run.sh --ports 7651 doctor", &right);
     let findings = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
-    assert!(!findings.is_empty() && !findings.contains("pose as a node"), "{findings}");
+    assert!(!findings.is_empty() && !findings.contains("no proof"), "{findings}");
     expect_exit(&mut with_login("cluster.sh --data data/run add", &right), 0);
     assert_refused("cluster.sh --data data/run kill leader");
     expect_exit(&mut with_login("cluster.sh --data data/run kill leader", &right), 0);

@@ -10,7 +10,7 @@ use super::{add, as_user, assert_done, run, start};
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
 use crate::common::{http, wait_for};
 
-const FINDING: &str = "can pose as a node";
+const FINDING: &str = "no proof from other nodes";
 
 fn members(cluster: &Cluster) -> String {
     text(&run(cluster, "root", "member list").stdout).to_string()
