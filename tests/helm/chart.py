@@ -369,10 +369,12 @@ class ApiServer(Servers):
     def deleted_users(self, names):
         """Upgrades to these users. Returns the deleted ones that Helm has given to the Job."""
         user = {"passwordSecret": {"name": "a", "key": "b"}}
-        values = json.dumps({"users": {"applications": dict.fromkeys(names, user)}})
+        users = {"applications": dict.fromkeys(names, user)}
+        values = json.dumps({"users": users}, ensure_ascii=False)
         words = ["upgrade", "raftkv", CHART, "--namespace=users", "--values=-", "--timeout=2s"]
         # No pod runs, so the Job times out.
-        attempt("helm", *words, stdin=values, env=self.env)
+        done = attempt("helm", *words, stdin=values, env=self.env)
+        self.assertIn("post-upgrade hooks failed", done.stderr)
         job = self.kubectl("get", "job", "raftkv-users", "--namespace=users", "--output=json")
         words = pod_of(json.loads(job))["containers"][0]["args"][3 * len(names) :]
         self.assertLessEqual(set(words[::2]), {"deleted"})

@@ -8,7 +8,7 @@ use raftkv::testkit::{Process, free_addresses};
 
 use super::{add, as_user, assert_done, run, start};
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
-use crate::common::{http, wait_for};
+use crate::common::{http, resp, wait_for};
 
 const FINDING: &str = "no proof from other nodes";
 
@@ -53,7 +53,8 @@ fn with_users_and_no_secret_only_an_administrator_adds_a_node_but_a_replacement_
         let command = advice(&cluster, id);
         assert!(!members(&cluster).contains(&format!("id={id} ")));
         // Nor does the waiting node lend its clients the rights of a node.
-        assert!(!cluster.redis(id).ask("GET card").contains("number"));
+        let mut redis = resp::Client::connect(cluster.address(id));
+        assert!(!redis.ask("GET card").contains("number"));
         assert!(!http::get(cluster.address(id), "/keys/card").text().contains("number"));
 
         assert_eq!(run(&cluster, "ann", &command).status.code(), Some(1));
