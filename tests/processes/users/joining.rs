@@ -57,7 +57,9 @@ fn with_users_and_no_secret_only_an_administrator_adds_a_node_but_a_replacement_
         assert!(!redis.ask("GET card").contains("number"));
         assert!(!http::get(cluster.address(id), "/keys/card").text().contains("number"));
 
-        assert_eq!(run(&cluster, "ann", &command).status.code(), Some(1));
+        // A client reports a denial only if all its nodes deny, and a waiting one cannot tell.
+        let mut by_ann = as_user(cluster.cli_by(&[1, 2, 3]), "ann");
+        assert_eq!(by_ann.args(command.split(' ')).output().unwrap().status.code(), Some(1));
         assert_done(&run(&cluster, "root", &command));
         await_role(&cluster, id, role);
     }
