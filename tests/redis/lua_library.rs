@@ -281,3 +281,29 @@ fn escapes_in_string_literals_are_those_of_lua_5_1() {
         assert_eq!(eval(&mut client, &format!("return {literal}")), bulk(text), "{literal}");
     }
 }
+
+#[test]
+fn a_zero_byte_never_cuts_a_script_short() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    for (script, text) in [
+        ("local a = 'a' -- \0\nreturn a", "a"),
+        ("--\0[[\nreturn 'a' --[=[ ]\0=] ]=] .. 'b'", "ab"),
+        ("return 'a\x001' .. \"\\\x002\\\\\0\"", "a\x001\x002\\\0"),
+        ("return 'a'\0\n", "a"),
+    ] {
+        assert_eq!(client.eval(script, "0"), bulk(text), "{script:?}");
+    }
+    let refusal = client.eval("local a\nreturn [[a\0b]]", "0");
+    assert!(refusal.contains("user_script:2: a zero byte"), "{refusal}");
+
+    let script =
+        "local a = 'x\\'' -- one\nlocal b = [=[y]=] --[[ two ]] a = a .. \"z\"\nreturn {a, b, 7}";
+    let mut answered = 0;
+    for place in 0..=script.len() {
+        let reply = client.eval(&[&script[..place], &script[place..]].join("\0"), "0");
+        assert!(reply.starts_with('-') || reply.ends_with(":7\r\n"), "at {place}: {reply}");
+        answered += usize::from(!reply.starts_with('-'));
+    }
+    assert!(answered > 15, "{answered}");
+}

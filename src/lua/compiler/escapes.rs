@@ -1,24 +1,49 @@
-//! Gives the escapes in string literals their meaning in Lua 5.1.
+//! Gives escapes and zero bytes their meaning in Lua 5.1.
 //!
 //! Lua 5.1 reads `"\x41"` as `x41`, and Luau as `A`. A script would name other keys than on Redis.
+//! Luau also takes a zero byte for the end of the text, and would run only a part of the script.
 
 use super::chains::next_token;
 
-/// Removes the backslash of each escape that only Luau knows.
-pub fn as_in_lua_5_1(mut text: &[u8]) -> Vec<u8> {
+/// Rewrites the quoted strings and the comments. The error is about a zero byte elsewhere.
+pub fn as_in_lua_5_1(mut text: &[u8]) -> Result<Vec<u8>, String> {
     let mut out = Vec::with_capacity(text.len());
     while !text.is_empty() {
-        let (mut token, rest) = text.split_at(next_token(text).0);
+        let (token, rest) = text.split_at(next_token(text).0);
         text = rest;
-
-        let is_quoted = matches!(token, [b'"' | b'\'', ..]);
-        while is_quoted && let Some(at) = token.iter().position(|byte| *byte == b'\\') {
-            let (escape, rest) = token[at..].split_at(2.min(token.len() - at));
-            out.extend(&token[..at]);
-            out.extend(if let [_, b'u' | b'x' | b'z'] = escape { &escape[1..] } else { escape });
-            token = rest;
+        match token {
+            [b'"' | b'\'', ..] => add_quoted(&mut out, token),
+            [b'-', b'-', ..] => {
+                out.extend(token.iter().map(|byte| if *byte == 0 { b' ' } else { *byte }));
+            }
+            _ => out.extend(token),
         }
-        out.extend(token);
     }
-    out
+
+    // A client in C may send the end of its string, which cuts nothing off.
+    let is_code = |byte: &u8| *byte != 0 && !byte.is_ascii_whitespace();
+    match out.iter().position(|byte| *byte == 0) {
+        Some(at) if out[at..].iter().any(is_code) => {
+            let line = 1 + out[..at].iter().filter(|byte| **byte == b'\n').count();
+            Err(format!(
+                "user_script:{line}: a zero byte is allowed only in a quoted string or a comment"
+            ))
+        }
+        _ => Ok(out),
+    }
+}
+
+/// Removes the backslash of each escape that only Luau knows, and escapes each zero byte.
+fn add_quoted(out: &mut Vec<u8>, mut string: &[u8]) {
+    loop {
+        let (replacement, len): (&[u8], _) = match string {
+            [] => return,
+            [0, ..] => (br"\000", 1),
+            [b'\\', 0 | b'u' | b'x' | b'z', ..] => (b"", 1),
+            [b'\\', _, ..] => (&string[..2], 2),
+            _ => (&string[..1], 1),
+        };
+        out.extend(replacement);
+        string = &string[len..];
+    }
 }

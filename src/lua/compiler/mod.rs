@@ -36,7 +36,7 @@ pub fn compile(text: &[u8], time_limit: Duration) -> Compiled {
 /// The optimizer is off, because its constant folding needs memory out of all proportion to the
 /// text. A text could turn it on again with `--!optimize` or `@native`.
 fn translate(text: &[u8]) -> Compiled {
-    let text = &escapes::as_in_lua_5_1(text);
+    let text = &escapes::as_in_lua_5_1(text)?;
     translate_as_is(text).or_else(|why| {
         let is_too_long = why.contains("Out of registers") || why.contains("recursion depth");
         let lengths = chains::LENGTHS.into_iter().filter(|_| is_too_long);
