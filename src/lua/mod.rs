@@ -82,7 +82,7 @@ impl<'a> From<Script<'a>> for Program<'a> {
 }
 
 /// A function as its library has registered it.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub struct Registered {
     pub name: String,
     pub description: Option<Vec<u8>>,

@@ -272,3 +272,36 @@ fn an_older_cluster_version_has_no_libraries() {
         assert_eq!(store.log(&["FCALL", "count", "0"]), TOO_NEW);
     }
 }
+
+#[test]
+fn any_user_may_load_the_same_code_again_and_nothing_is_logged() {
+    let nodes = Nodes::steady(1);
+    common::add_users(nodes.address(0));
+    let [mut admin, mut ann, mut eve] = ["admin", "ann", "eve"].map(|user| {
+        let mut client = nodes.client(0);
+        assert_eq!(client.ask(&format!("AUTH {user} {user}'s")), "+OK\r\n");
+        client
+    });
+    let (replace, name) = ("FUNCTION LOAD REPLACE", "$4\r\nshop\r\n");
+    assert!(load(&mut ann, replace, LIBRARY).starts_with("-NOPERM"));
+    assert_eq!(load(&mut admin, replace, LIBRARY), name);
+
+    assert_eq!(eve.ask("FCALL count 0"), ":1\r\n");
+    let revision = || nodes.nodes[0].with_machine(Kv::revision);
+    let before = revision();
+    assert_eq!(load(&mut ann, replace, LIBRARY), name);
+    assert_eq!(eve.ask("FCALL count 0"), ":2\r\n", "a user has reset the variables of another");
+    for _ in 0..20 {
+        assert_eq!([&mut ann, &mut admin].map(|client| load(client, replace, LIBRARY)), [name; 2]);
+    }
+    // The leader logs a few entries of its own.
+    assert!(revision() < before + 10, "the loads were logged");
+
+    let changed = LIBRARY.replace("calls + 1", "calls + 2");
+    for (line, code) in [(replace, &*changed), (replace, "return 1"), ("FUNCTION LOAD", LIBRARY)] {
+        assert!(load(&mut ann, line, code).starts_with("-NOPERM"), "other code was accepted");
+    }
+    assert_eq!(load(&mut admin, replace, &changed), name);
+    assert_eq!(ann.ask("FCALL count 0"), ":2\r\n");
+    assert!(load(&mut ann, replace, LIBRARY).starts_with("-NOPERM"));
+}

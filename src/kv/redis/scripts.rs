@@ -225,10 +225,19 @@ impl Recorder<'_, '_> {
 
     /// `FUNCTION LOAD`. The policy is that of `FUNCTION RESTORE`.
     fn load_library(&mut self, code: &[u8], policy: &[u8], time: &mut TimeBudget) -> Outcome {
-        self.executor.cx.allow_admin()?;
+        let cx = &self.executor.cx;
         let script = Script { name: &sha1_hex(code), body: code };
-        let name = script.library_name()?;
-        if policy != b"replace" && self.executor.cx.keyspace.libraries.contains(name) {
+        let name = script.library_name();
+        let old = name.as_ref().ok().and_then(|name| cx.keyspace.libraries.get(name));
+        let same = old.filter(|old| policy == b"replace" && old.code == code).cloned();
+        // Workers load their library at each start. Any user may, if the code is there already.
+        // Registering the code again would reset the variables of other users.
+        if let Err(denied) = cx.allow_admin() {
+            return same.map(|same| Value::text(&same.name)).ok_or(denied);
+        }
+
+        let name = name?;
+        if policy != b"replace" && old.is_some() {
             return Err(format!("ERR Library '{}' already exists", name.escape_ascii()).into());
         }
 
@@ -237,9 +246,12 @@ impl Recorder<'_, '_> {
             return Err("ERR No functions registered".into());
         }
 
-        let mut new = Libraries::default();
-        new.add(Arc::new(Library::new(name, code, functions)))?;
-        self.write(&[b"putlibraries", &new.dump(), policy])?;
+        // An earlier release may have found other functions in the same code.
+        if same.is_none_or(|same| same.functions != functions) {
+            let mut new = Libraries::default();
+            new.add(Arc::new(Library::new(name, code, functions)))?;
+            self.write(&[b"putlibraries", &new.dump(), policy])?;
+        }
         Ok(Value::copied(name))
     }
 

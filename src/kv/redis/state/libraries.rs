@@ -126,8 +126,8 @@ impl Libraries {
         self.by_name.iter().map(|(_, library)| library)
     }
 
-    pub fn contains(&self, name: &[u8]) -> bool {
-        self.by_name.get(name).is_some()
+    pub fn get(&self, name: &[u8]) -> Option<&Arc<Library>> {
+        self.by_name.get(name)
     }
 
     /// Looks up a function, ignoring case.
@@ -139,7 +139,7 @@ impl Libraries {
 
     /// After an error, a part of the library may have been added, so call this on a clone.
     pub fn add(&mut self, library: Arc<Library>) -> Result<(), String> {
-        if self.contains(library.name.as_bytes()) {
+        if self.get(library.name.as_bytes()).is_some() {
             return Err(format!("ERR Library {} already exists", library.name));
         }
 
