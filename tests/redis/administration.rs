@@ -262,3 +262,19 @@ fn wait_counts_every_active_replica_and_does_not_wait_for_a_dead_one() {
     client.wait_for("INFO replication", "connected_slaves:1\r");
     assert_eq!(client.ask("WAIT 2 0"), ":1\r\n");
 }
+
+#[test]
+fn wait_in_a_transaction_counts_the_majority_at_once() {
+    for (size, copies) in [(1, 0), (3, 1)] {
+        let nodes = Nodes::steady(size);
+        for place in 0..size {
+            let mut client = nodes.client(place);
+            for line in ["MULTI", "INCR a", "WAIT 9 0", "WAITAOF 1 9 0", "WAIT 1 -1", "INCR a"] {
+                assert!(client.ask(line).starts_with('+'), "{line}");
+            }
+            let [first, last] = [1, 2].map(|step| 2 * place + step);
+            let waits = format!(":{copies}\r\n*2\r\n:1\r\n:{copies}\r\n-ERR timeout is negative");
+            assert_eq!(client.ask("EXEC"), format!("*5\r\n:{first}\r\n{waits}\r\n:{last}\r\n"));
+        }
+    }
+}

@@ -67,3 +67,20 @@ fn a_select_that_is_refused_before_the_login_counts_too() {
     assert_eq!(client.ask("AUTH admin admin's"), "+OK\r\n");
     assert_refused(&client.ask("FLUSHDB"));
 }
+
+#[test]
+fn only_a_client_of_database_0_takes_the_node_for_redis_cluster() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    for database in (0..16).rev() {
+        client.ask(&format!("SELECT {database}"));
+        // This is how JuiceFS decides.
+        let info = client.ask("CLUSTER INFO");
+        let sign = if info.starts_with('-') { "cluster mode" } else { "cluster_state:" };
+        assert_eq!(info.contains(sign), database == 0, "{database}: {info}");
+        // Valkey's Cluster clients can select a database.
+        for line in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
+            assert!(client.ask(line).contains("127.0.0.1"), "{database}: {line}");
+        }
+    }
+}

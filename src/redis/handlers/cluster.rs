@@ -69,6 +69,11 @@ pub fn cluster(client: &mut ClientState, args: &[Bytes]) -> Plan {
         (b"SLOTS", []) => with_health(client, slots),
         (b"SHARDS", []) => with_health(client, shards),
         (b"NODES", []) => with_health(client, |status, down| Value::Text(nodes(status, down))),
+        // A plain client such as JuiceFS takes an answer, or an error with the words "cluster mode",
+        // for Redis Cluster. That has only database 0, so the client would look for its keys there.
+        (b"INFO", []) if client.info.database() != 0 => {
+            Value::error("ERR This instance has cluster support disabled outside database 0").into()
+        }
         (b"INFO", []) => Plan::status(|status| Value::Text(info(status))),
         (b"MYID", []) => Plan::status(|status| Value::text(node_name(status.id))),
         (b"KEYSLOT", [key]) => Value::Int(slot(key).into()).into(),
@@ -281,51 +286,62 @@ fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Va
     Value::Array(nodes.collect())
 }
 
-/// `WAIT replicas timeout`
-pub fn wait(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    match [&args[1], &args[2]].map(|arg| integer_arg(arg)) {
-        [Err(error), _] | [_, Err(error)] => error.into(),
-        [_, Ok(..0)] => Value::error("ERR timeout is negative").into(),
-        [Ok(wanted), Ok(timeout_ms)] => wait_for_copies(client, wanted, timeout_ms, Value::count),
-    }
-}
-
-/// `WAITAOF local replicas timeout`. A copy counts only once it is on disk, so this is `WAIT`.
-pub fn wait_for_disks(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    let checks = [
-        (1, "ERR value is out of range, value must between 0 and 1"),
-        (i64::MAX, "ERR value is out of range, must be positive"),
-        (i64::MAX, "ERR timeout is negative"),
-    ];
-    let mut numbers = Vec::new();
-    for (arg, (most, error)) in args[1..].iter().zip(checks) {
-        match integer_arg(arg) {
-            Err(error) => return error.into(),
-            Ok(number) if !(0..=most).contains(&number) => return Value::error(error).into(),
-            Ok(number) => numbers.push(number),
-        }
-    }
-
-    let to_reply = |copies| Value::Array(vec![Value::Int(1), Value::count(copies)]);
-    wait_for_copies(client, numbers[1], numbers[2], to_reply)
-}
-
-fn wait_for_copies(
-    client: &ClientState,
-    wanted: i64,
+/// The arguments of `WAIT` or `WAITAOF`.
+struct Wanted {
+    copies: i64,
     timeout_ms: i64,
     to_reply: fn(usize) -> Value,
-) -> Plan {
+}
+
+impl Wanted {
+    fn parse(args: &[Bytes]) -> Result<Self, Value> {
+        let within = |arg: &Bytes, most: i64, error: &'static str| match integer_arg(arg)? {
+            number if (0..=most).contains(&number) => Ok(number),
+            _ => Err(Value::error(error)),
+        };
+        let timeout_ms = |arg| within(arg, i64::MAX, "ERR timeout is negative");
+
+        if args[0].eq_ignore_ascii_case(b"WAIT") {
+            let copies = integer_arg(&args[1])?;
+            return Ok(Self { copies, timeout_ms: timeout_ms(&args[2])?, to_reply: Value::count });
+        }
+        within(&args[1], 1, "ERR value is out of range, value must between 0 and 1")?;
+        Ok(Self {
+            copies: within(&args[2], i64::MAX, "ERR value is out of range, must be positive")?,
+            timeout_ms: timeout_ms(&args[3])?,
+            to_reply: |copies| Value::Array(vec![Value::Int(1), Value::count(copies)]),
+        })
+    }
+}
+
+/// The other copies that every committed entry has.
+pub fn committed_copies(status: &Status) -> usize {
+    status.members.len().saturating_sub(status.learners.len()) / 2
+}
+
+/// The reply to `WAIT` or `WAITAOF` in a transaction, where neither waits. The client gets the
+/// reply only after the commit, so the [`committed_copies`] have the transaction's writes too.
+pub fn wait_in_transaction(args: &[Bytes], copies: usize) -> Value {
+    Wanted::parse(args).map_or_else(|error| error, |wanted| (wanted.to_reply)(copies))
+}
+
+/// `WAIT replicas timeout` and `WAITAOF local replicas timeout`. They are alike, because a copy
+/// counts only once it is on disk.
+pub fn wait(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let Wanted { copies, timeout_ms, to_reply } = match Wanted::parse(args) {
+        Ok(wanted) => wanted,
+        Err(error) => return error.into(),
+    };
+
     let server = client.server.clone();
     let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms.cast_unsigned()));
     Plan::handoff(move |responder| {
         let status = server.context.api.status();
-        let voters = status.members.len().saturating_sub(status.learners.len());
         server.waits.add(Wait {
             responder,
             index: status.commit,
-            wanted: usize::try_from(wanted).unwrap_or(0),
-            at_least: voters / 2,
+            wanted: usize::try_from(copies).unwrap_or(0),
+            at_least: committed_copies(&status),
             deadline: timeout.and_then(|timeout| Instant::now().checked_add(timeout)),
             to_reply,
         });

@@ -75,9 +75,8 @@ const GENERIC: &[Row<Handler>] = &[
     row("flushdb [ASYNC|SYNC]", WRITE, keyspace::flush, "Deletes the keys of the database"),
     row("scan cursor [MATCH pattern] [COUNT count] [TYPE type]", READ, keyspace::scan,
         "Returns some keys, and a cursor for the next ones"),
-    row("wait replicas timeout", NO_MULTI, cluster::wait,
-        "Returns how many other nodes have every write"),
-    row("waitaof local replicas timeout", NO_MULTI, cluster::wait_for_disks,
+    row("wait replicas timeout", 0, cluster::wait, "Returns how many other nodes have every write"),
+    row("waitaof local replicas timeout", 0, cluster::wait,
         "Returns how many nodes have every write on disk"),
 ];
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::cluster::{committed_copies, wait_in_transaction};
 use super::table::is_store_call;
 use crate::client::RequestKind;
 use crate::frontend::forwarder::Outgoing;
@@ -111,6 +112,7 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
     let mut bytes = 0;
     // The calls that were kept apart, whether they precede the tail or were inserted into it.
     let mut kept = 0;
+    let mut copies = None;
     for queued in queue.commands {
         let command = queued.command;
         let words = &queued.args.words();
@@ -126,7 +128,14 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
             continue;
         }
 
-        let value = match command.plan(client, &queued.args.to_vec()) {
+        let args = &queued.args.to_vec();
+        let plan = if matches!(command.spec.name, "wait" | "waitaof") {
+            let count = || committed_copies(&client.server.context.api.status());
+            wait_in_transaction(args, *copies.get_or_insert_with(count)).into()
+        } else {
+            command.plan(client, args)
+        };
+        let value = match plan {
             Plan::Call(call) => {
                 keep(call.into());
                 continue;
