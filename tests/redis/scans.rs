@@ -5,8 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use raftkv::kv::{Kv, Limits};
+use raftkv::testkit::budget::with_max_work;
+
 use crate::common::Nodes;
-use crate::common::resp::{Client, strings};
+use crate::common::resp::{Client, encoded, strings, words};
 
 /// The next cursor, and the keys.
 fn page(client: &mut Client, cursor: &str) -> (String, Vec<String>) {
@@ -105,4 +108,30 @@ fn keys_sees_a_key_that_is_being_renamed_exactly_once() {
         is_done.store(true, Ordering::Relaxed);
         assert_eq!(counts, [1; 10]);
     });
+}
+
+#[test]
+fn keys_searches_more_names_than_the_budget_of_a_request_allows() {
+    let nodes = Nodes::steady_of_store(3, || with_max_work(Kv::new(Limits::default()), 5_000_000));
+    let mut client = nodes.client(nodes.leader());
+    // The names also exceed the limit on a reply.
+    for number in 0..300 {
+        let name = format!("{number}{}", "x".repeat(60_000));
+        assert_eq!(client.call(&["SET", &name, "v"]), "+OK\r\n");
+    }
+
+    for place in 0..3 {
+        let mut client = nodes.client(place);
+        let pipeline = ["SET a:session v", "KEYS *:session", "DEL a:session", "KEYS *:session"];
+        client.write(&pipeline.map(|line| encoded(&words(line))).concat());
+        let replies = pipeline.map(|_| client.answer());
+        assert_eq!(replies, ["+OK\r\n", "*1\r\n$9\r\na:session\r\n", ":1\r\n", "*0\r\n"]);
+    }
+    assert_eq!(strings(&client.ask("KEYS *")).len(), 300);
+
+    // A transaction could repeat the search a million times.
+    for line in ["MULTI", "KEYS *:session", "KEYS *:session"] {
+        client.ask(line);
+    }
+    assert!(client.ask("EXEC").contains("exceeds the budget"));
 }

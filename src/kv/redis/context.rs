@@ -144,6 +144,8 @@ pub(super) struct Context<'a> {
     pub overdue: Overdue,
     /// Whether the request is neither logged nor streamed.
     pub is_query: bool,
+    /// The memory of the whole budget, if the read gets only a part of that memory.
+    pub undivided_memory: Option<usize>,
     /// `None` unless the leader evaluates the request: a logged `SCAN` must be charged for finding
     /// its cursor's key on every replica.
     pub script_cursor: Option<Cell<Option<ScanCursor>>>,
@@ -191,6 +193,7 @@ impl<'a> Context<'a> {
             quota,
             overdue: Overdue::Impossible,
             is_query: false,
+            undivided_memory: None,
             script_cursor: None,
             database: 0,
             caller: Caller::Client,
@@ -601,6 +604,7 @@ impl<'a> Context<'a> {
         let at = self.at;
         let is_v6_or_newer = !self.is_v5_or_older();
         let packs = self.packs();
+        let mut is_only_read = false;
         let change = |collection: &mut Collection| {
             let is_new = !collection.exists();
             let result = change(collection);
@@ -610,10 +614,16 @@ impl<'a> Context<'a> {
             if is_v6_or_newer {
                 collection.index_if_long();
             }
+            is_only_read = !is_new && !collection.is_changed;
             result
         };
 
-        self.writing(key)?.update(at, key, kind, event, change).ok_or(WRONG_TYPE)?
+        let result = self.writing(key)?.update(at, key, kind, event, change);
+        // The key keeps its stamp, so eviction would take the key for idle.
+        if is_only_read {
+            self.keyspace.eviction_of(self.database).note_read(self.database, key);
+        }
+        result.ok_or(WRONG_TYPE)?
     }
 
     /// Stores the result of a command such as `SUNIONSTORE`, and replies with its length.

@@ -8,6 +8,8 @@
 //! - The node acts on its result: `WATCH`, `SCAN`, `FLUSHDB`, a traced script, a command
 //!   that may block, and a transaction whose `SELECT` an abort would undo.
 //! - It is `ONCE`, whose number applies to a whole request.
+//! - It is `KEYS`, which has no limit on its work if it is alone. Beside a write it would be logged,
+//!   and every replica would search its keys.
 
 use crate::kv::redis::table::{BLOCK, WRITE};
 use crate::redis::client::state::ClientState;
@@ -26,7 +28,7 @@ const OWN_SETTINGS: [&str; 8] = [
 /// reply, a call or a transaction.
 pub fn is_independent(client: &ClientState, command: Command, args: &[&[u8]]) -> bool {
     if command.is_of_store() {
-        return !may_block(command, args);
+        return !may_block(command, args) && command.spec.name != "keys";
     }
     match command.spec.name {
         "discard" | "echo" | "function" | "multi" | "ping" | "readonly" | "readwrite"

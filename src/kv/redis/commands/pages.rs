@@ -14,8 +14,8 @@ const STRING_MEMORY: usize = 64;
 /// The longest text of a stream id or a score.
 const NUMBER: usize = 41;
 
-/// The room that is left in a page. It ignores the room of the reply, because a read is first tried
-/// with little room, and must then fail rather than return less.
+/// The room that is left in a page. A read is first tried with little room for its reply, or with a
+/// part of the budget. The page ignores both, so that such a read fails rather than returns less.
 pub(super) struct Page {
     size: usize,
     memory: usize,
@@ -28,7 +28,7 @@ impl Page {
         let (size, memory) = if cx.is_v5_or_older() {
             (usize::MAX, usize::MAX)
         } else {
-            (MAX_PAGE, budget::memory() / 3)
+            (MAX_PAGE, cx.undivided_memory.unwrap_or_else(budget::memory) / 3)
         };
         Self { size, memory, is_empty: true, begins_stream: false }
     }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::{Executor, FULL_REPLY};
-use crate::kv::policy::budget::Exceeded;
+use crate::kv::policy::budget::{Budget, Exceeded};
 use crate::kv::redis::context::Overdue;
-use crate::kv::redis::request::Request;
+use crate::kv::redis::request::{Request, Step};
 use crate::kv::redis::response::End;
 use crate::kv::redis::room::{Charge, MAX_REPLY, Room};
 
@@ -114,8 +114,10 @@ impl Executor<'_> {
                     overdue = Overdue::IsMissing;
                 }
                 if let Some(budget) = &mut self.costs.budget {
+                    self.cx.undivided_memory = budget.memory.try_into().ok();
                     budget.memory /= parts;
                 }
+                self.lift_work_limit_of_keys(request);
             }
         }
         self.on_overdue(overdue);
@@ -138,6 +140,18 @@ impl Executor<'_> {
             }
         };
         (!self.query.has_met_limit || !can_get_more).then(|| self.out.into())
+    }
+
+    /// Lets a lone `KEYS` search a store of any size. It visits each name once, so the store bounds
+    /// its work. Call this only on a copy that has a thread of its own, which no write waits for.
+    pub(super) fn lift_work_limit_of_keys(&mut self, request: &Request<&[u8]>) {
+        if let [job] = &request.jobs[..]
+            && let [Step::Call(call)] = &job.steps[..]
+            && call.spec.is_some_and(|spec| spec.name == "keys")
+            && let Some(budget) = &mut self.costs.budget
+        {
+            budget.work = Budget::UNLIMITED.work;
+        }
     }
 
     /// Ends a brief query before the unit whose replies begin at `start`.

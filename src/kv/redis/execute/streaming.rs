@@ -46,6 +46,7 @@ impl Executor<'_> {
         if let Some(budget) = &mut self.costs.budget {
             budget.work = budget.work.saturating_mul(WORK_FACTOR);
         }
+        self.lift_work_limit_of_keys(request);
 
         request.jobs.first().map_or(Streamed::Interrupted, |job| self.stream_job(job, stream))
     }

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use super::*;
 use crate::kv::data::digest::mix;
+use crate::kv::keyspace::read_sample;
 use crate::kv::policy::budget;
 use crate::kv::redis::table::{self, SCRIPT, Spec, WRITE};
 use crate::testkit::RedisRequest;
@@ -34,14 +35,14 @@ const SETUP: &str = "SET string 1;SETBIT bitmap 70000 1;SETBIT bitmap 9 1;PFADD 
     XREADGROUP GROUP 1 1 COUNT 2 STREAMS stream >;SET expiring 1 PX 500";
 
 #[derive(Clone)]
-struct Client {
-    replica: Replica,
+pub(super) struct Client {
+    pub replica: Replica,
     session: u64,
     seq: u64,
 }
 
 impl Client {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let mut replica = Replica::new(Limits::default());
         replica.apply(&Command::Raise { cluster_version: cluster_version::V10_OUTAGES });
         let mut client = Self { session: replica.open(), replica, seq: 0 };
@@ -52,7 +53,7 @@ impl Client {
         client
     }
 
-    fn log(&mut self, request: &RedisRequest) -> Vec<u8> {
+    pub fn log(&mut self, request: &RedisRequest) -> Vec<u8> {
         self.seq += 1;
         self.replica.at.index += 1;
         let reply =
@@ -124,7 +125,7 @@ impl Generator {
 }
 
 /// Calls that follow the command's syntax. They depend on nothing but its row in the table.
-fn calls(spec: &Spec) -> Vec<Vec<String>> {
+pub(super) fn calls(spec: &Spec) -> Vec<Vec<String>> {
     let mut generator = Generator {
         state: crc32c::crc32c(spec.name.as_bytes()).into(),
         own_key: KEYS.contains(&spec.group).then_some(spec.group),
@@ -138,7 +139,7 @@ fn calls(spec: &Spec) -> Vec<Vec<String>> {
     (0..CALLS).map(call).filter(|words| spec.accepts(words.len())).collect()
 }
 
-fn specs() -> impl Iterator<Item = &'static Spec> {
+pub(super) fn specs() -> impl Iterator<Item = &'static Spec> {
     table::public_specs().filter(|spec| !spec.is(SCRIPT))
 }
 
@@ -200,4 +201,41 @@ fn a_query_answers_a_write_only_if_logging_it_would_change_nothing() {
     for name in ["blpop", "flushdb", "publish", "xack", "xreadgroup"] {
         assert!(!answered.contains(name), "{name} is not logged");
     }
+}
+
+#[test]
+fn a_write_counts_as_a_use_of_its_key_even_if_it_changes_nothing() {
+    let start = Client::new();
+    let modified = |client: &Client, key: &str| {
+        let keys = &client.replica.kv.keyspace.db0;
+        Some(keys.details()?.stamp(keys.value(key.as_bytes())?).modified)
+    };
+    let policy = RedisRequest::new(0, &["setmemory", "maxmemory-policy", "allkeys-lru"]).unwrap();
+
+    let (mut unchanged, mut missed) = (0, std::collections::BTreeSet::new());
+    for spec in specs().filter(|spec| spec.is(WRITE)) {
+        for words in calls(spec) {
+            // A command with several keys may have no reason to look at some.
+            let [key] = Vec::from_iter(spec.keys(&words))[..] else {
+                continue;
+            };
+            let request = RedisRequest::new(0, &words).unwrap();
+            // Copies of a store share their sample, so each copy sets the policy itself.
+            let mut client = start.clone();
+            assert_eq!(client.log(&policy), b"+OK\r\n");
+            if client.log(&request)[0] == b'-' || modified(&client, key) != modified(&start, key) {
+                continue;
+            }
+
+            let sample = client.replica.kv.keyspace.eviction.sample.as_ref().unwrap().due(0);
+            let reads = sample.iter().flat_map(|(_, sample)| read_sample::decode(sample).unwrap());
+            let is_sampled = { reads }.any(|read| read.key == key.as_bytes());
+            if is_sampled != modified(&start, key).is_some() {
+                missed.insert(words.join(" "));
+            }
+            unchanged += usize::from(is_sampled);
+        }
+    }
+    assert!(missed.is_empty(), "eviction misjudges the use of a key: {missed:?}");
+    assert!(unchanged > 200, "{unchanged}");
 }

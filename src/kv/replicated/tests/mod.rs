@@ -43,6 +43,7 @@ mod transactions;
 mod twins;
 mod uploads;
 mod users;
+mod whole_reads;
 
 use super::*;
 use crate::kv::{Command, Op, Scan};
