@@ -72,6 +72,7 @@ fn a_select_that_is_refused_before_the_login_counts_too() {
 fn only_a_client_of_database_0_takes_the_node_for_redis_cluster() {
     let nodes = Nodes::start(1);
     let mut client = nodes.client(0);
+    let host = nodes.address(0).ip().to_string();
     for database in (0..16).rev() {
         client.ask(&format!("SELECT {database}"));
         // This is how JuiceFS decides.
@@ -80,7 +81,7 @@ fn only_a_client_of_database_0_takes_the_node_for_redis_cluster() {
         assert_eq!(info.contains(sign), database == 0, "{database}: {info}");
         // Valkey's Cluster clients can select a database.
         for line in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
-            assert!(client.ask(line).contains("127.0.0.1"), "{database}: {line}");
+            assert!(client.ask(line).contains(&host), "{database}: {line}");
         }
     }
 }
