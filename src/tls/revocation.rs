@@ -59,7 +59,8 @@ fn check(lists: &[List], authorities: &[CertificateDer<'static>]) -> Result<(), 
         let keys = BTreeSet::from_iter(named.filter_map(|fields| fields.get(PUBLIC_KEY)));
         if keys.len() > 1 {
             return Err("two CAs in it have the name of a revocation list's issuer, as all from \
-                        kvcli tls init do: remove the list until one CA is left");
+                        kvcli tls init do: remove the list until one CA is left, which admits its \
+                        certificates meanwhile");
         }
         if keys.iter().any(|key| has_signed(key, list) != Some(true)) {
             return Err("a revocation list in it is not signed by the CA that it names, or with \

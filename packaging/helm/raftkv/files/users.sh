@@ -118,8 +118,8 @@ while (($#)); do
 done
 
 if ((${#REMAINING[@]})); then
-    echo "users that were deleted from the chart's values still have access. To keep them outside" \
-        "the chart, delete the ConfigMap raftkv-users. Otherwise remove them:" >&2
+    echo "users that were deleted from the chart's values still have access. To keep one outside" \
+        "the chart, take its name out of the ConfigMap raftkv-users. Otherwise remove them:" >&2
     printf '    %s\n' "${REMAINING[@]}" >&2
 fi
 if ((${#SURPLUS[@]})); then
