@@ -15,7 +15,7 @@ use crate::kv::redis::response;
 use crate::kv::redis::table::WRITE;
 use crate::raft::tests::dice::Dice;
 use crate::resp::Value;
-use crate::testkit::{RedisRequest, scaled};
+use crate::testkit::RedisRequest;
 
 /// What is added to each collection, and to the keys.
 const ELEMENTS: u64 = 200;
@@ -175,7 +175,7 @@ fn a_read_is_whole_or_fails_on_every_path_and_with_any_budget() {
     let reads = || specs().filter(|spec| !spec.is(WRITE));
     let generated = reads().flat_map(|spec| {
         let valid = |words: &Vec<String>| answer(kv, Path::Leader, AMPLE, words).is_some();
-        calls(spec).into_iter().filter(valid).take(scaled(1, 4))
+        calls(spec).into_iter().filter(valid).take(4)
     });
     let first_pages = PAGED.map(|line| split(&line.replace('#', "0")));
     let all = BTreeSet::from_iter(generated.chain(WIDE.split(',').map(split)).chain(first_pages));
