@@ -82,7 +82,7 @@ impl<'a> From<Script<'a>> for Program<'a> {
 }
 
 /// A function as its library has registered it.
-#[derive(Clone, PartialEq)]
+#[derive(Clone)]
 pub struct Registered {
     pub name: String,
     pub description: Option<Vec<u8>>,

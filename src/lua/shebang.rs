@@ -7,7 +7,7 @@ use crate::resp::{Value, shown};
 const MAX_NAME: usize = 1024;
 
 /// What a script or a function declares about itself: one bit for each of [`Flags::NAMES`].
-#[derive(Clone, Copy, Default, PartialEq)]
+#[derive(Clone, Copy, Default)]
 pub struct Flags(pub u8);
 
 impl Flags {

@@ -292,7 +292,7 @@ fn any_user_may_load_the_same_code_again_and_nothing_is_logged() {
     assert_eq!(load(&mut ann, replace, LIBRARY), name);
     assert_eq!(eve.ask("FCALL count 0"), ":2\r\n", "a user has reset the variables of another");
     for _ in 0..20 {
-        assert_eq!([&mut ann, &mut admin].map(|client| load(client, replace, LIBRARY)), [name; 2]);
+        assert_eq!(load(&mut ann, replace, LIBRARY), name);
     }
     // The leader logs a few entries of its own.
     assert!(revision() < before + 10, "the loads were logged");

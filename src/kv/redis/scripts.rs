@@ -229,7 +229,7 @@ impl Recorder<'_, '_> {
         let script = Script { name: &sha1_hex(code), body: code };
         let name = script.library_name();
         let old = name.as_ref().ok().and_then(|name| cx.keyspace.libraries.get(name));
-        let same = old.filter(|old| policy == b"replace" && old.code == code).cloned();
+        let same = old.filter(|old| policy == b"replace" && old.code == code);
         // Workers load their library at each start. Any user may, if the code is there already.
         // Registering the code again would reset the variables of other users.
         if let Err(denied) = cx.allow_admin() {
@@ -246,12 +246,9 @@ impl Recorder<'_, '_> {
             return Err("ERR No functions registered".into());
         }
 
-        // An earlier release may have found other functions in the same code.
-        if same.is_none_or(|same| same.functions != functions) {
-            let mut new = Libraries::default();
-            new.add(Arc::new(Library::new(name, code, functions)))?;
-            self.write(&[b"putlibraries", &new.dump(), policy])?;
-        }
+        let mut new = Libraries::default();
+        new.add(Arc::new(Library::new(name, code, functions)))?;
+        self.write(&[b"putlibraries", &new.dump(), policy])?;
         Ok(Value::copied(name))
     }
 
