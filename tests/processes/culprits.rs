@@ -285,7 +285,8 @@ fn the_doctor_and_the_log_blame_a_slow_script_but_not_a_busy_cluster() {
     );
 
     let mut culprit = redis(cluster.address(2), "jobs");
-    let script = Box::new(move || assert_eq!(culprit.eval(BUSY, "1 report 0.6"), "+OK\r\n"));
+    // A victim that waits for longer is refused and retried, and each attempt is timed by itself.
+    let script = Box::new(move || assert_eq!(culprit.eval(BUSY, "1 report 0.3"), "+OK\r\n"));
     under(vec![script, writer(3, "etcd")], || {
         let findings = wait_for(|| {
             let findings = doctor();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::charge::{id_of, principal_of, user_text, wait};
 use super::stages::Written;
-use crate::load::stalls::{RequestId, Stalls, Wait};
+use crate::load::stalls::{MIN_STALL, RequestId, Stalls, Wait};
 use crate::machine::StateMachine;
 use crate::net::{Kind, RequestInfo};
 use crate::node::outcome::Waiter;
@@ -132,17 +132,23 @@ impl SlowLog {
         end: &End,
         now: Instant,
     ) {
-        let (Some(asked), End::Unknown(UnknownCause::Timeout), Some(_)) =
-            (waiter.asked(), end, self.limit)
-        else {
+        let Some(asked) = waiter.asked().filter(|_| self.limit.is_some()) else { return };
+        let took = now.saturating_duration_since(asked.at);
+        // A write that is held until its deadline is refused as busy, and its retry looks quick.
+        if (asked.kind, *end) == (Kind::Write, End::Busy)
+            && took >= MIN_STALL
+            && shared.replica().round_time() >= took / 2
+        {
+            return log::warn!("slow request: a write has waited {took:.1?} for a running script");
+        }
+        if *end != End::Unknown(UnknownCause::Timeout) {
             return;
-        };
+        }
+
         let (what, lacks) = match asked.kind {
             Kind::Write => ("write", "written"),
             Kind::Read => ("read", "confirmed"),
         };
-
-        let took = now.saturating_duration_since(asked.at);
         let stalled = Stalled::of(&shared.stalls.lock(), wait(&asked, now), None);
         let cause = match stalled.longest {
             Some(longest) if stalled.by_others >= took / 2 => {

@@ -177,6 +177,13 @@ impl<W> Replica<W> {
             && !(is_long && (evaluations.commutes)(command, self.cluster_version()))
     }
 
+    /// For how long the current round has run.
+    pub(crate) fn round_time(&self) -> Duration {
+        let evaluations = &self.evaluations;
+        let ms = self.elapsed_ms().saturating_sub(evaluations.round_began_ms);
+        Duration::from_millis(if evaluations.is_reserved() { ms } else { 0 })
+    }
+
     /// Notes that a command which did not [wait](Self::awaits_round) was logged after `previous`.
     pub(super) fn note_commuted(&mut self, previous: EntryId, logged: EntryId) {
         let evaluations = &mut self.evaluations;
