@@ -197,7 +197,8 @@ fn top_ranks_a_slow_script_first_with_its_database_and_client() {
 #[test]
 fn top_ranks_a_huge_range_read_first() {
     plant("range", &PROTOCOLS, Client::read_range, |load, user, _| {
-        takes_most_time(load, user, &["native scan", "keys", "etcd range"])
+        // An HTTP list also previews each of its keys.
+        takes_most_time(load, user, &["native scan", "preview", "keys", "etcd range"])
     });
 }
 

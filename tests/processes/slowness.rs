@@ -69,14 +69,13 @@ fn a_write_that_is_refused_after_waiting_for_a_script_is_logged() {
     let cluster = Cluster::steady(1, &[]);
     cluster.await_newest_version();
     let (mut redis, mut client) = (cluster.redis(1), Raw::open(cluster.address(1)));
-    redis.send(r#"EVAL "local t = os.clock() while os.clock() - t < 0.8 do end" 0"#);
     // The write may overtake the script, or come too late for it.
     cluster.await_that("no write has waited for a script", || {
+        redis.send("EVAL local\tt=os.clock()while(os.clock()-t<0.8)do\tend 0");
+        let _ = after(Duration::from_millis(50)).recv();
         client.send_within(Ask::Submit(Command::OpenSession.to_bytes()), 200);
         let is_refused = client.receive::<Response>().answer == Answer::Busy;
         assert_eq!(redis.answer(), "$-1\r\n");
-        redis.send(r#"EVAL "local t = os.clock() while os.clock() - t < 0.8 do end" 0"#);
-        let _ = after(Duration::from_millis(50)).recv();
         is_refused
     });
     cluster.node(1).line("for a running script");
