@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use crossbeam::channel::after;
-use raftkv::kv::{Command, Query};
+use raftkv::kv::{Command, Op, Query};
 use raftkv::testkit::End;
 use raftkv::wire::client::{Answer, Ask, Response, UnknownCause};
 
@@ -69,11 +69,13 @@ fn a_write_that_is_refused_after_waiting_for_a_script_is_logged() {
     let cluster = Cluster::steady(1, &[]);
     cluster.await_newest_version();
     let (mut redis, mut client) = (cluster.redis(1), Raw::open(cluster.address(1)));
+    let op = Op::Put { key: "k".into(), value: "v".into() };
+    let put = Command::Execute { session: 1, seq: 1, lowest_unanswered: 1, op };
     // The write may overtake the script, or come too late for it.
     cluster.await_that("no write has waited for a script", || {
         redis.send("EVAL local\tt=os.clock()while(os.clock()-t<0.8)do\tend 0");
         let _ = after(Duration::from_millis(50)).recv();
-        client.send_within(Ask::Submit(Command::OpenSession.to_bytes()), 200);
+        client.send_within(Ask::Submit(put.to_bytes()), 200);
         let is_refused = client.receive::<Response>().answer == Answer::Busy;
         assert_eq!(redis.answer(), "$-1\r\n");
         is_refused
