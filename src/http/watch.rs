@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -21,6 +19,7 @@ use crate::net::{Deduplicator, Replies, ReplyTo};
 use crate::users::Principal;
 use crate::wire::client::{Answer, Ask, Request};
 use crate::wire::codec;
+use crate::wire::json::text;
 
 /// Each poll ends with a progress line. Only a failed write shows that a client has disconnected.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -312,11 +311,4 @@ fn event(change: &Change) -> Value {
         Changed::Expired => "expire",
     });
     event
-}
-
-fn text(bytes: &[u8]) -> Value {
-    match str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({"base64": BASE64_STANDARD.encode(bytes)}),
-    }
 }

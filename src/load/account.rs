@@ -124,13 +124,16 @@ impl Account {
             .map(|(origin, figures, _)| Row { source: source(origin), of: (), figures })
             .collect();
 
-        let same_key = |(key, origin): &&(Box<[u8]>, Origin)| (key.clone(), origin.database);
-        let keys = report::top(self.keys.lock().rates(now), same_key, BY_CALLS)
-            .map(|((key, origin), figures, _)| {
-                let of = Key { name: key.to_vec(), is_cut: key.len() == MAX_KEY_BYTES };
-                Row { source: source(origin), of, figures }
-            })
-            .collect();
+        let keys = report::top(
+            self.keys.lock().rates(now),
+            |&(key, origin)| (key, origin.database),
+            BY_CALLS,
+        )
+        .map(|((key, origin), figures, _)| {
+            let of = Key { name: key.to_vec(), is_cut: key.len() == MAX_KEY_BYTES };
+            Row { source: source(origin), of, figures }
+        })
+        .collect();
 
         // An application has many connections, each with another port.
         let same_client = |caller: &&Caller| (caller.address.ip(), caller.protocol, caller.origin);

@@ -1,9 +1,18 @@
-//! A node's status as JSON, shared by `kvcli -o json` and the HTTP API.
+//! Keys and a node's status as JSON, shared by `kvcli -o json` and the HTTP API.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value, json};
 
 use super::client::{Stage, Status};
 use super::replica::release::Release;
+
+/// Returns bytes as a JSON string, or as base64 if they are not UTF-8.
+pub fn text(bytes: &[u8]) -> Value {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => json!(text),
+        Err(_) => json!({"base64": BASE64_STANDARD.encode(bytes)}),
+    }
+}
 
 /// All status fields except the id.
 pub fn fields(status: &Status) -> Map<String, Value> {

@@ -9,7 +9,7 @@ use super::database::DB_0;
 use crate::cli::error::{Failure, UsageError, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
-use crate::cli::output::format::{new_table, text};
+use crate::cli::output::format::new_table;
 use crate::cli::parse::request::{Command, LeaseCommand};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::{duration, lease_id};
@@ -17,6 +17,7 @@ use crate::cli::parse::{duration, lexer};
 use crate::client::{Clerk, Error};
 use crate::kv::{Lease, LeaseId};
 use crate::plural::counted;
+use crate::wire::json::text;
 
 /// The `lease` command.
 pub const SPEC: Spec = Spec {

@@ -16,7 +16,7 @@ use super::database::DB_0;
 use crate::cli::error::{Failure, Outcome, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
-use crate::cli::output::format::{shown, text};
+use crate::cli::output::format::shown;
 use crate::cli::parse::request::{Command, LockArgs};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::duration;
@@ -24,6 +24,7 @@ use crate::cli::parse::{duration, lexer};
 use crate::cli::subprocess::{self, Program};
 use crate::client::{Clerk, Lock};
 use crate::kv::Revision;
+use crate::wire::json::text;
 
 /// The default TTL of a lock.
 const TTL: Duration = Duration::from_secs(10);

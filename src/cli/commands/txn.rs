@@ -4,13 +4,13 @@ use serde_json::{Value, json};
 
 use super::database::DB;
 use crate::cli::error::exit;
-use crate::cli::output::format::text;
 use crate::cli::output::{Forms, metadata};
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Operand, Spec};
 use crate::cli::parse::{duration, lexer, transaction};
 use crate::kv::{Outcome, Step, StepOf, Transacted, Transaction};
 use crate::plural::counted;
+use crate::wire::json::text;
 
 /// The `txn` command.
 pub const SPEC: Spec = Spec {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::database::DB_0;
 use crate::cli::error::{Failure, Outcome, write_line};
 use crate::cli::interrupt::Interrupt;
-use crate::cli::output::format::{shortened, text};
+use crate::cli::output::format::shortened;
 use crate::cli::output::{Answer, Forms, Printer};
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::{Command, WatchArgs};
@@ -21,6 +21,7 @@ use crate::cli::parse::values::number;
 use crate::cli::subprocess;
 use crate::client::{Clerk, Ended, Error, PresentPages};
 use crate::kv::{Change, Changed, Revision, Values, Watch};
+use crate::wire::json::text;
 use read_ahead::ReadAhead;
 
 /// Bounds each wait, because a Ctrl-C between two polls cancels neither.

@@ -15,11 +15,11 @@ use super::redis::unexpected;
 use super::retry::{self, Transient};
 use super::sink::Sink;
 use crate::cli::error::Failure;
-use crate::cli::output::format::text;
 use crate::cli::resp::{Client, Reply};
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::redis::state::libraries::{Libraries, Library};
 use crate::resp;
+use crate::wire::json::text;
 
 /// A library that is too complex also times out, and each attempt delays all scripts for a second.
 const MAX_RETRIES: u32 = 10;

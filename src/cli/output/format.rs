@@ -2,11 +2,10 @@
 
 use std::fmt;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use comfy_table::{Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cli::error::exit;
 use crate::cli::parse::lexer;
@@ -51,14 +50,6 @@ pub(crate) fn shortened(value: &[u8]) -> String {
             let end = cut.map_or(shown.len(), |(end, _)| end);
             format!("{}... ({} bytes)", &shown[..end], value.len())
         }
-    }
-}
-
-/// Returns bytes as a JSON string, or as base64 if they are not UTF-8.
-pub(crate) fn text(bytes: &[u8]) -> Value {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({"base64": BASE64_STANDARD.encode(bytes)}),
     }
 }
 

@@ -5,10 +5,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::Forms;
-use super::format::{shown, text};
+use super::format::shown;
 use crate::cli::parse::{duration, lexer};
 use crate::client::PutOutcome;
 use crate::kv::{Expiry, Versioned};
+use crate::wire::json::text;
 
 /// The answer to `get --meta`; `None` if the key is missing.
 #[derive(Debug)]

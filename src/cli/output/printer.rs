@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::Forms;
 use super::escape::Output;
-use super::format::{new_table, shortened, shown, text};
+use super::format::{new_table, shortened, shown};
 use crate::cli::commands::member::Done;
 use crate::cli::commands::member::list::Listing;
 use crate::cli::commands::snapshot::{self, SnapshotResult};
@@ -18,6 +18,7 @@ use crate::cli::parse::lexer;
 use crate::cli::parse::request::Format;
 use crate::kv::Item;
 use crate::plural::counted;
+use crate::wire::json::text;
 
 /// The answer to one command. There is none for a scan, whose items are written as they arrive.
 #[derive(Clone, Debug)]

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -12,7 +11,7 @@ use crate::client::clerk::Clerk;
 use crate::client::error::Error;
 use crate::kv::Reply;
 use crate::kv::key_sizes::{KeySize, SIZES_QUERY, Size, SizesPage, SizesQuery, rank};
-use crate::wire::codec;
+use crate::wire::{self, codec};
 
 /// The keys of a database that are equal up to the first separator after the report's prefix.
 #[derive(Debug)]
@@ -135,10 +134,7 @@ impl SizeReport {
     }
 
     pub fn json(&self) -> Value {
-        let text = |name: &[u8]| match String::from_utf8(self.whole(name)) {
-            Ok(text) => json!(text),
-            Err(error) => json!({"base64": BASE64_STANDARD.encode(error.as_bytes())}),
-        };
+        let text = |name: &[u8]| wire::json::text(&self.whole(name));
         let databases = self.databases.iter().map(
             |(database, size)| json!({"db": database, "keys": size.keys, "bytes": size.bytes}),
         );

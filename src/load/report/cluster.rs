@@ -2,7 +2,6 @@
 
 use std::hash::Hash;
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use super::{Client, Key, Report, Row, Source, top};
@@ -11,6 +10,7 @@ use crate::load::{BY_CALLS, BY_TIME, Figures, Rank};
 use crate::raft::NodeId;
 use crate::wire::client::Answer;
 use crate::wire::codec;
+use crate::wire::json::text;
 
 /// The rows of each table in JSON.
 const JSON_ROWS: usize = 20;
@@ -68,7 +68,8 @@ impl ClusterLoad {
             |row: &Row<Client>| (row.of.address.ip(), row.of.protocol.clone(), row.source.clone());
         let mut clients = merged(&all.clients, same_client, BY_CALLS);
         for client in &mut clients {
-            let parts = all.clients.iter().filter(|row| same_client(row) == same_client(client));
+            let parts = all.clients.iter().filter(|row| row.source == client.source);
+            let parts = parts.filter(|row| same_client(row) == same_client(client));
             client.of.connections = parts.map(|row| row.of.connections).sum();
         }
         Self {
@@ -102,10 +103,7 @@ impl ClusterLoad {
             fields
         };
         let key = |row: &Row<Key>| {
-            let name = match std::str::from_utf8(&row.of.name) {
-                Ok(text) => json!(text),
-                Err(_) => json!({"base64": BASE64_STANDARD.encode(&row.of.name)}),
-            };
+            let name = text(&row.of.name);
             let time_percent = rounded(100.0 * row.figures.time);
             json!({"key": name, "is_cut": row.of.is_cut, "time_percent": time_percent})
         };

@@ -19,7 +19,7 @@ use crate::cli::confirm;
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
-use crate::cli::output::format::{new_table, text};
+use crate::cli::output::format::new_table;
 use crate::cli::parse::lexer;
 use crate::client::Clerk;
 use crate::history::{History, ReplayError};
@@ -28,6 +28,7 @@ use crate::machine::StateMachine;
 use crate::raft::{Entry, Index, Payload, SnapshotMeta};
 use crate::storage::{Identity, UnixMs};
 use crate::users::prefix_end;
+use crate::wire::json::text;
 
 /// Finds the deletion to which each step belongs.
 #[derive(Default)]

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::cli::output::Forms;
-use crate::cli::output::format::{new_table, text};
+use crate::cli::output::format::new_table;
 use crate::cli::parse::lexer;
 use crate::users::name::is_plain_name;
 use crate::users::{DatabaseGrant, Grant, Right, User, UserId};
+use crate::wire::json::text;
 
 /// The answer to `user list`.
 #[derive(Debug)]

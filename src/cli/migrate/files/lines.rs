@@ -23,13 +23,13 @@ use crate::cli::loader::Key;
 use crate::cli::loader::deadline::{Deadline, add_field_deadline};
 use crate::cli::migrate::libraries;
 use crate::cli::migrate::sink::Sink;
-use crate::cli::output::format::text;
 use crate::kv::MAX_STRING;
 use crate::kv::collection::rows::RowType;
 use crate::kv::collection::{Collection, Kind};
 use crate::kv::redis::request::DATABASES;
 use crate::kv::{Content, Expiry, LeaseId, Record};
 use crate::wire::frame::MAX_PAYLOAD;
+use crate::wire::json::text;
 
 /// The longest string in base64, and room for the other fields.
 const MAX_LINE: usize = MAX_STRING / 3 * 4 + MAX_PAYLOAD;
