@@ -15,9 +15,10 @@ pub(crate) fn text(bytes: Vec<u8>) -> io::Result<String> {
     String::from_utf8(bytes).map_err(|_| invalid("it is not UTF-8 text"))
 }
 
-/// The first line of a password file, without its line ending. Reads no further: if the file is
-/// standard input, the next lines are commands or a value, and would be lost. A password of over
-/// `longest` bytes is cut, but stays too long.
+/// Returns the first line of a password file, without the line ending. The function reads byte by
+/// byte, because on standard input a buffer would swallow the commands or the value that follow. A
+/// line longer than `longest` is truncated to a little more than that length, so the caller's
+/// length check still refuses the password.
 pub(crate) fn password(file: impl Read, longest: usize) -> io::Result<String> {
     let mut line = Vec::new();
     BufReader::with_capacity(1, file.take(longest as u64 + 2)).read_until(b'\n', &mut line)?;

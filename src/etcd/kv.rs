@@ -99,7 +99,8 @@ const NOT_ERASED: &str = "raftkv: only an administrator's compaction erases valu
 pub(super) fn compact(caller: Caller, message: Bytes) -> Started {
     let request: pb::CompactionRequest = decode(message)?;
     let revision = u64::try_from(request.revision).or(Err(status::COMPACTED))?;
-    // Another user's compaction erases nothing, which its success would hide.
+    // Only an administrator's compaction erases values. A success would tell any other user that a
+    // secret is gone while the secret is still readable.
     if request.physical && caller.server.context.api.users().allow_all(caller.principal).is_err() {
         return Err(status::other(Code::PermissionDenied, NOT_ERASED));
     }

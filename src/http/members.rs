@@ -91,7 +91,8 @@ enum Fetch {
 }
 
 impl Members {
-    /// Responds once the members have answered or timed out. A status is that of the only one.
+    /// Responds once the members have answered or timed out. For a status, `members` has exactly
+    /// one entry.
     pub fn ask(
         &mut self,
         worker: &Arc<Worker>,

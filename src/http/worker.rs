@@ -433,7 +433,8 @@ impl Batch<'_> {
         self.members.ask(self.worker, self.now, Wanted::Status(request), members, exchange);
     }
 
-    /// The members trust this node, so it checks the client, by users that it has just confirmed.
+    /// The members give their load to any node, so this node must check the client's rights. The
+    /// check needs confirmed users, or a stale node would serve a removed administrator.
     fn ask_for_load(&mut self, principal: Principal, exchange: Exchange) {
         if let Some(Err(LoginError::NotNow(why) | LoginError::Wrong(why))) = &exchange.is_current {
             let why = why.clone();

@@ -13,12 +13,15 @@ use super::tally::Tally;
 use super::{BY_CALLS, BY_TIME, Figures, Origin};
 use crate::users::{Principal, Users};
 
-/// A light command that takes longer has waited for a CPU. Its weight would multiply that time.
+/// The most time that a light command is charged. A longer time is probably a wait for a CPU, and
+/// the sample's weight would multiply that error.
 const MAX_LIGHT_TIME: Duration = Duration::from_millis(2);
-/// A client's request that takes longer is counted by itself: a slow client sends too few to be
-/// sampled.
+/// A request that takes this long is counted without sampling. A client with slow requests sends so
+/// few that a sample would miss the client.
 const RARE_REQUEST: Duration = Duration::from_millis(100);
-/// In an overload all requests take that long. So each sample allows one more, up to this many.
+/// The most credits for counting slow requests one by one. Each slow request spends a credit, and
+/// each ordinary sample earns one. Without this limit an overloaded node, whose requests are all
+/// slow, would lock the account for every request.
 const MAX_RARE: i64 = 256;
 
 /// The client of a request, which only its own node knows.
@@ -34,10 +37,11 @@ pub(crate) struct Account {
     started: Instant,
     commands: Mutex<Tally<Origin>>,
     keys: Mutex<Tally<(Box<[u8]>, Origin)>>,
-    /// With the current gap between two samples.
+    /// The calls of each client, and the current number of calls between two samples.
     clients: Mutex<(Tally<Caller>, i64)>,
-    /// How many calls are left of that gap.
+    /// How many calls are left until the next sample.
     calls_left: AtomicI64,
+    /// The unspent credits; see [`MAX_RARE`].
     rare_left: AtomicI64,
 }
 
@@ -53,7 +57,8 @@ impl Account {
         }
     }
 
-    /// Divides the time of a request among its samples. Call on the thread that has taken them.
+    /// Divides the time of a request among its samples. Call on the thread that ran the request,
+    /// because this method also sets that thread's sampling rate.
     pub fn charge(&self, now: Instant, principal: Principal, took: Duration, samples: Samples) {
         let now = now.saturating_duration_since(self.started);
         for sample in samples.all {
@@ -82,7 +87,8 @@ impl Account {
         self.commands.lock().add(now.saturating_duration_since(self.started), origin, figures);
     }
 
-    /// Counts a request with this many calls. Only a sampled one is described, with the time.
+    /// Counts a client's request with this many calls. `caller` returns the current time and the
+    /// client, and runs only if the request is sampled.
     #[inline]
     pub fn count(&self, calls: usize, took: Duration, caller: impl FnOnce() -> (Instant, Caller)) {
         let calls = calls as i64;
@@ -93,7 +99,8 @@ impl Account {
         }
     }
 
-    /// Without its own number of calls, a request stands for the gap that it ends.
+    /// Records a slow request with its own `calls`. With `None`, records an ordinary sample, which
+    /// stands for all calls since the previous sample.
     #[cold]
     fn add_client(&self, (now, caller): (Instant, Caller), calls: Option<i64>) {
         let now = now.saturating_duration_since(self.started);

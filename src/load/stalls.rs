@@ -1,4 +1,5 @@
-//! The recent requests that ran for long while others had to wait. They explain why those were slow.
+//! Remembers the recent requests that ran for long. The slow log and `doctor` use these stalls to
+//! name the request that another one waited for.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -10,7 +11,8 @@ use crate::users::Principal;
 pub const MIN_STALL: Duration = Duration::from_millis(20);
 /// A command with less work is never blamed: its request was a large batch, or waited for a CPU.
 pub const MIN_BLAMED_WORK: u64 = 10_000_000;
-/// Consecutive stalls then cover more than the timeout of a request.
+/// How many stalls are kept. Even the shortest stalls then span more than the timeout of a request,
+/// so a waiting request still finds its cause.
 const KEPT: usize = 256;
 
 /// Identifies a request across its evaluation, its log entry and its retries.
@@ -26,7 +28,8 @@ pub struct Stall {
     pub holds_writes: bool,
     /// What ran, and for whom.
     pub text: String,
-    /// The expensive command in it, until that has been blamed.
+    /// The request's expensive command. Blaming takes the command out, so that a stall counts once
+    /// however many requests have waited.
     pub culprit: Option<Origin>,
 }
 
@@ -39,7 +42,7 @@ pub struct Wait {
 }
 
 impl Stall {
-    /// For how much of a wait it has held the request.
+    /// Returns the part of a wait during which this stall held the waiting request.
     pub fn overlap(&self, wait: Wait) -> Duration {
         let holds = if wait.is_read { self.holds_reads } else { self.holds_writes };
         if !holds {
@@ -53,7 +56,7 @@ impl Stall {
 pub struct Stalls {
     /// Oldest first.
     all: VecDeque<Stall>,
-    /// When the last one with a culprit has ended. Most requests need no other look at the stalls.
+    /// When the latest stall with a culprit ended. A request that arrived later skips the search.
     pub last_culprit: Option<Instant>,
 }
 

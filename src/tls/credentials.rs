@@ -381,7 +381,8 @@ impl Loaded {
         let trust = Arc::new(trust?.with_issuers(authorities, &provider));
         if let Some(path) = own_path {
             trust.check_own(path)?;
-            // No error: after a failed reload, the node would accept the others on that list.
+            // This is only a warning. A failed reload would keep the old CA file, and the node
+            // would go on accepting the other certificates that the new list revokes.
             if chain.into_iter().flatten().any(|own| revocation::is_revoked(own, &lists)) {
                 log::warn!("the certificate in {} is revoked: replace it", path.display());
             }

@@ -55,7 +55,7 @@ fn list(name: &str, key: &str, serials: &[u64]) -> String {
     params.signed_by(&issuer(name, key)).unwrap().pem().unwrap()
 }
 
-/// Replaces the file at once, because a node may read it at any time.
+/// Replaces `ca.pem` by a rename. Nodes reload that file on a timer, and must not see half of it.
 fn trust(dir: &Path, parts: &[&str]) {
     fs::write(dir.join("ca.new"), parts.concat()).unwrap();
     fs::rename(dir.join("ca.new"), dir.join("ca.pem")).unwrap();

@@ -1,4 +1,5 @@
-//! `kvcli top`: prints node statistics and the cluster's load every second until Ctrl-C.
+//! `kvcli top`: prints each node's statistics, and the users, commands and keys that take the most
+//! of the cluster's execution time. The report repeats every second, unless `--once` is given.
 
 pub(super) mod load;
 
@@ -72,7 +73,7 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt, printer: &mut Printer) -> Resul
     }
 }
 
-/// A single report. It has no rate of entries, which needs two.
+/// Takes a single report. The report lacks the entries per second, which need two samples.
 pub fn once(clerk: &Clerk) -> Result<Frame, Failure> {
     Ok(Frame { is_live: false, ..Frame::take(clerk, &mut BTreeMap::new())? })
 }

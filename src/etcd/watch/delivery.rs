@@ -63,7 +63,8 @@ impl Engine {
     /// Moves on to a later copy, if there is one.
     fn take_copy(&mut self) -> Option<Arc<Events>> {
         // etcd notifies within each write, so its clients expect no compaction to overtake a watch
-        // that keeps up. That copy confirms no request, so no new watch can read erased values.
+        // that keeps up. Such watches are therefore served from the copy before the compaction.
+        // `confirmed` stays unchanged meanwhile, or a new watch could read erased values.
         let is_needed =
             |earlier: &Arc<Events>| !self.current.is_empty() && self.next <= earlier.revision();
         let events = self.source.before_compaction().filter(is_needed).or_else(|| {

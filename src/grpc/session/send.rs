@@ -40,7 +40,7 @@ impl Session {
         }
     }
 
-    /// Returns when the next are due.
+    /// Sends the headers that are due. Returns when the next headers are due.
     pub(super) fn send_due_headers(&mut self, now: Instant) -> Option<Instant> {
         for (id, stream) in &mut self.streams {
             if stream.headers_due.take_if(|due| *due <= now).is_some()

@@ -128,7 +128,8 @@ fn add_keys<'a>(op: &'a Op, keys: &mut Vec<&'a Bytes>) {
         Op::Range(range) => keys.push(&range.keys.key),
         Op::Put(put) => keys.push(&put.key),
         Op::Delete { keys: range, .. } => keys.push(&range.key),
-        // Kubernetes reads the same key in the other branch.
+        // The failure branch is left out. Kubernetes names the same key there, which would count
+        // twice.
         Op::Txn(txn) => txn.success.iter().for_each(|op| add_keys(op, keys)),
     }
 }

@@ -103,7 +103,8 @@ fn signed(number: impl TryInto<i64>) -> i64 {
 }
 
 impl Meter {
-    /// Grows with all work, within and outside units, from any origin.
+    /// A running total of all work on this thread, within and outside units. Only the difference
+    /// between two readings has a meaning.
     #[inline]
     fn position(&self) -> i64 {
         self.offset.get().wrapping_add(self.free_work.get()).wrapping_sub(self.work_left.get())
@@ -225,10 +226,12 @@ impl Mark {
         Self(METER.with(Meter::position))
     }
 
-    /// The work since the mark. A command without counted work still takes time, so at least 1.
+    /// Returns the work since the mark. The result is at least 1, because a request's time is
+    /// divided among its commands by work, and a command with none would be charged no time.
     #[inline]
     pub fn work(self) -> u64 {
-        // A command that exceeds its budget can saturate the meter.
+        // A command that exceeds its budget can saturate the meter, which makes the difference
+        // meaningless. The upper bound keeps the sum for a request from overflowing.
         METER.with(Meter::position).wrapping_sub(self.0).clamp(1, 16 * MAX_WORK as i64) as u64
     }
 }

@@ -18,7 +18,8 @@ use crate::wire::codec;
 /// What visiting a key weighs besides its name.
 const KEY_WEIGHT: usize = 64;
 
-/// A page ends at this weight, about 3,000 keys, because writes wait while it is read.
+/// A page ends at this weight, about 3,000 keys, because the `apply` thread does nothing else while
+/// it reads the page.
 const PAGE_WEIGHT: usize = 256 << 10;
 
 /// The keys of a query that a user may read.

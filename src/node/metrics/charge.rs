@@ -30,7 +30,7 @@ pub(crate) enum Place {
     State,
     /// A large query on a copy. Other large ones wait for the `apply` thread.
     Copy,
-    /// A front end's read, on a thread of its own.
+    /// A front end's read of its node's state. No other request waits long for such a read.
     FrontEnd,
 }
 
@@ -186,7 +186,8 @@ pub(super) fn wait(asked: &RequestInfo, to: Instant) -> Wait {
     Wait { from: asked.at, to, is_read: asked.kind == Kind::Read }
 }
 
-/// A request without a session is known by its buffer, which no other has while it waits.
+/// Identifies a request by its session and number, or else by the address of its buffer. Two
+/// requests that are in memory together cannot share that address.
 pub(super) fn id_of<S: StateMachine>(request: &[u8]) -> RequestId {
     S::request_id(request).unwrap_or(request.as_ptr() as RequestId)
 }

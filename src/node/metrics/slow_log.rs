@@ -48,7 +48,7 @@ impl SlowLog {
         );
     }
 
-    /// A request has been executed. `user` is empty, or continues the sentence.
+    /// Logs a request whose execution alone was slow. `user` is the result of [`user_text`].
     pub fn ran(&self, what: &str, user: &str, took: Duration) {
         if self.limit.is_some_and(|limit| took >= limit) {
             log::warn!("slow request: {what} took {took:.1?}{user}, all of it to execute");

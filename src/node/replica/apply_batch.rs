@@ -153,7 +153,8 @@ impl<W> ReadyReads<W> {
     /// Answers reads within the budget, at cluster time `now_ms`.
     ///
     /// A read that proves large is set aside for the `apply` thread. Small and large reads each get
-    /// the full budget, so neither kind starves the other. `ran` gets the time of each attempt.
+    /// the full budget, so neither kind starves the other. `ran` receives each query with its
+    /// execution time, so that the user is charged even for a read that was set aside.
     pub(crate) fn answer<S: StateMachine>(
         &mut self,
         machine: &S,

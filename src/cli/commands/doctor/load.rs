@@ -3,7 +3,8 @@
 use super::{Finding, Severity, finding};
 use crate::load::report::{ClusterLoad, Row};
 
-/// From this share of the time, about every twentieth write of the others waits.
+/// `doctor` reports a command that blocks others for this share of the time. At this share, the
+/// command determines the other clients' 95th percentile.
 const MIN_BLOCKING: f64 = 0.05;
 
 pub(super) fn findings(load: &ClusterLoad) -> Vec<Finding> {
