@@ -42,7 +42,9 @@ pub(super) fn member_list(caller: Caller, message: Bytes) -> Started {
     let pb::MemberListRequest { .. } = decode(message)?;
     let (node, header) = public_overview(&caller);
     let context = &caller.server.context;
-    let scheme = context.tls.as_ref().map_or("http", |_| "https");
+    // A cluster secret encrypts only the nodes' traffic. A client that dialled TLS would be refused.
+    let certificates = context.tls.as_ref().and_then(|tls| tls.settings());
+    let scheme = certificates.map_or("http", |_| "https");
     let urls = |address: &str| {
         Vec::from_iter((!address.is_empty()).then(|| format!("{scheme}://{address}")))
     };

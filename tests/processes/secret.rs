@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use raftkv::raft::NodeId;
 use raftkv::testkit::{Cable, free_addresses};
+use serde_json::json;
 
 use super::settings::refusal;
-use crate::common::installed;
 use crate::common::processes::{Cluster, kvnode, text};
+use crate::common::{gateway, installed};
 
 const SECRET: &str = "kM0xJbO4Zr5dQm1cY7s0Wv3u8nTf2hLq";
 
@@ -148,6 +149,16 @@ fn a_new_node_joins_with_the_secret_only() {
 }
 
 /// As docs/operate/tls.md has it: each node is restarted twice, and the cluster never stops.
+#[test]
+fn etcd_clients_can_use_the_listed_urls_of_a_cluster_with_a_secret() {
+    let cluster = started(1);
+    cluster.settle();
+    let mut client = gateway::Client::connect(cluster.address(1), "");
+    let (_, list) = client.call("cluster/member/list", json!({}));
+    let urls = &list["members"][0]["clientURLs"];
+    assert_eq!(*urls, json!([format!("http://{}", cluster.address(1))]), "{list}");
+}
+
 #[test]
 fn a_running_cluster_gets_a_secret() {
     let mut cluster = with_files(3);
