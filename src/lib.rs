@@ -28,7 +28,8 @@
 //!
 //! | default feature | adds |
 //! | --- | --- |
-//! | `lua` | Redis scripts in a node that you embed. Needs a C++ compiler |
+//! | `server` | [`node`], [`embed`], [`storage`], [`redis`], [`testkit`], the store [`kv::Kv`], and issuing certificates |
+//! | `lua` | Redis scripts in a node that you embed. Needs a C++ compiler. Enables `server` |
 //! | `cli` | the programs `kvnode` and `kvcli`, with their HTTP and etcd front ends. Enables `lua` |
 //!
 //! The features `unstable` and `shuttle` are only for this project's tests.
@@ -50,6 +51,8 @@
 #![cfg_attr(not(test), warn(clippy::exit, clippy::print_stderr, clippy::print_stdout))]
 // Much of the library serves only the programs.
 #![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports))]
+// The client's pages also link to the server's types.
+#![cfg_attr(not(feature = "server"), allow(rustdoc::broken_intra_doc_links))]
 
 /// Re-exports items that are public only with the feature `unstable`, and otherwise internal.
 macro_rules! unstable {
@@ -71,33 +74,42 @@ pub mod raft;
 
 // The store.
 pub mod kv;
+#[cfg(feature = "server")]
 mod lua;
+#[cfg(feature = "server")]
 mod memory;
+#[cfg(feature = "server")]
 mod resp;
 pub mod users;
 
 // Messages, files and sockets.
 #[cfg(feature = "unstable")]
 pub mod net;
-#[cfg(not(feature = "unstable"))]
+#[cfg(all(feature = "server", not(feature = "unstable")))]
 mod net;
+#[cfg(feature = "server")]
 pub mod storage;
 pub mod tls;
 pub mod wire;
 
 // The threads of a node, and what a node reports.
 pub mod audit;
+#[cfg(feature = "server")]
 mod health;
+#[cfg(feature = "server")]
 mod history;
+#[cfg(feature = "server")]
 pub mod node;
 
 // Clients, of the store and of a user's own state.
 pub mod client;
+#[cfg(feature = "server")]
 pub mod embed;
 
 // The front ends for other protocols.
 #[cfg(feature = "cli")]
 mod etcd;
+#[cfg(feature = "server")]
 mod frontend;
 #[cfg(feature = "cli")]
 pub(crate) mod grpc;
@@ -105,6 +117,7 @@ pub(crate) mod grpc;
 pub mod http;
 #[cfg(all(feature = "cli", not(feature = "unstable")))]
 mod http;
+#[cfg(feature = "server")]
 pub mod redis;
 
 // The two programs.
@@ -119,15 +132,20 @@ pub mod kvnode;
 
 // Utilities that several layers use.
 mod dial;
+#[cfg(feature = "server")]
 mod fair_queue;
 mod input;
 mod latency;
+#[cfg(feature = "server")]
 mod load;
 mod plural;
+#[cfg(feature = "server")]
 mod time_slice;
+#[cfg(feature = "server")]
 mod watch_index;
 
 // Clusters for tests.
+#[cfg(feature = "server")]
 pub mod testkit;
 
 /// The programs in Rust of docs/clients/recipes.md, as tests.

@@ -2,18 +2,20 @@
 # Fails if this tree breaks a program that follows the last release's user docs, unless
 # tests/compat/breaks.txt lists the break. See docs/internals/compatibility.md.
 #
-# usage: scripts/checks/check_api.sh [docs] [exports] [behaviour]
+# usage: scripts/checks/check_api.sh [docs] [exports] [client] [behaviour]
 #        scripts/checks/check_api.sh --paths | --record
 #
 #   docs        the Rust of those docs, in tests/compat/rust.txt, compiles without unstable
 #   exports     only the programs' entry points are hidden from rustdoc, every supported type has
 #               Debug, and no page links to a file; prints the number of public paths
+#   client      the README's program and examples/follow_config.rs compile without any feature,
+#               from few crates and few of our lines; prints both numbers
 #   behaviour   the command lines of those docs work against this kvnode, with the release's kvcli
 #               and with this one; builds the release, unoptimised
 #   --paths     prints the public paths
 #   --record    rewrites tests/compat/rust.txt from the last release
 #
-# The default is docs and exports. Only behaviour and --record need the git history.
+# The default is docs, exports and client. Only behaviour and --record need the git history.
 #
 #   RAFTKV_BIN_DIR    a directory with this version's kvnode and kvcli; without it they are built
 #   RAFTKV_OLDER_DIR  the same for the last release
@@ -24,6 +26,9 @@ export CARGO_TARGET_DIR=$TARGET
 RELEASE=$(last_release)
 DEPENDENT=$TARGET/api/dependent
 RUSTDOC_JSON=$TARGET/doc/raftkv.json
+# What a client may have to compile.
+MAX_CLIENT_CRATES=65
+MAX_CLIENT_LINES=35000
 
 run() { python3 "$ROOT/scripts/release/$1.py" "${@:2}"; } # SCRIPT ARGUMENT...
 
@@ -54,8 +59,31 @@ document() { # SOURCE_DIR
         --document-hidden-items --cap-lints allow
 }
 
+check_client() {
+    local client=$TARGET/api/client crates lines
+    local options=(--quiet --manifest-path "$client/Cargo.toml")
+    rm -rf "$client"
+    mkdir -p "$client/src/bin"
+    cp Cargo.lock "$client"
+    cp examples/follow_config.rs "$client/src/bin"
+    sed -n '/^```rust$/,/^```$/{//!p}' README.md >"$client/src/main.rs"
+    printf '[package]\nname = "client"\nedition = "2024"\n[workspace]\n[dependencies]\n%s\n' \
+        "raftkv = { path = \"$ROOT\", default-features = false }" >"$client/Cargo.toml"
+    # In a target directory of its own, the only list of raftkv's sources is that of this build.
+    CARGO_TARGET_DIR=$client/target CARGO_PROFILE_DEV_DEBUG=false RUSTFLAGS='-D warnings' \
+        cargo check "${options[@]}"
+
+    crates=$(cargo tree "${options[@]}" --prefix none --no-dedupe | sort -u | grep -vc '^client ')
+    lines=$(find "$client/target" -name 'raftkv-*.d' -exec sed -n 's/\.rs:$/.rs/p' {} + |
+        xargs -d '\n' cat | wc -l)
+    say "a client compiles $crates crates, and $lines lines of raftkv"
+    ((crates <= MAX_CLIENT_CRATES && lines > 0 && lines <= MAX_CLIENT_LINES)) ||
+        die "the limits are $MAX_CLIENT_CRATES and $MAX_CLIENT_LINES: put what only a node needs" \
+            "behind the feature server"
+}
+
 cd "$ROOT"
-(($#)) || set -- docs exports
+(($#)) || set -- docs exports client
 for part in "$@"; do
     case $part in
     docs)
@@ -66,6 +94,7 @@ for part in "$@"; do
         document "$ROOT"
         run library check "$RUSTDOC_JSON"
         ;;
+    client) check_client ;;
     behaviour)
         [[ -n ${RAFTKV_BIN_DIR:-} ]] || cargo build --quiet --locked --bins
         extract_release "$RELEASE"

@@ -9,8 +9,9 @@ pub(crate) mod no_status;
 use std::io::ErrorKind;
 
 use super::error::Error;
-use crate::kv::redis::state::uploads::{LOST, NO_ROOM};
-use crate::kv::{NOT_UPGRADED, OVER_QUOTA, RESPONSE_LOST, WRONG_TYPE};
+use crate::kv::refusals::{
+    NOT_UPGRADED, OVER_QUOTA, RESPONSE_LOST, UPLOAD_LOST, UPLOADS_FULL, WRONG_TYPE,
+};
 use crate::users::LOG_IN;
 use crate::wire::client::DISK_FULL;
 use crate::wire::handshake::FULL;
@@ -63,8 +64,8 @@ const REFUSALS: &[(&str, Cause)] = &[
     (WRONG_TYPE, Cause::WrongType),
     (LEADER_DIED, Cause::LeaderDied),
     (RESPONSE_LOST, Cause::ResponseLost),
-    (NO_ROOM, Cause::UploadsFull),
-    (LOST, Cause::UploadLost),
+    (UPLOADS_FULL, Cause::UploadsFull),
+    (UPLOAD_LOST, Cause::UploadLost),
     // Released nodes send these three, so they stay even if this release changes its words.
     ("this is not a command of the store", Cause::UnknownRequest),
     ("this is not a query of the store", Cause::UnknownRequest),

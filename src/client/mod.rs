@@ -144,8 +144,11 @@ pub use clerk::{Canceller, CasOutcome, Clerk, Pages};
 pub use error::{AttemptError, EndpointError, Error, Kind};
 pub use options::{Options, Stats};
 pub(crate) use retry::call::LONGEST_CALL;
-pub(crate) use retry::fence::Fence;
-pub(crate) use retry::reroute::{OVERDUE, Rerouter};
+#[cfg(feature = "server")]
+pub(crate) use retry::{
+    fence::Fence,
+    reroute::{OVERDUE, Rerouter},
+};
 pub(crate) use transport::LARGE_REQUEST;
 pub use transport::tcp::Tcp;
 pub use transport::{Answered, CallError, Stop, Transport};
@@ -157,6 +160,7 @@ pub use crate::wire::handshake::Login;
 pub type Client = Clerk;
 
 // For the front ends, the benchmark and the simulator.
+#[cfg(feature = "server")]
 unstable! {
     use {
         retry::call::Call,

@@ -9,10 +9,11 @@
 //! | let keys expire | [`Life`] | [`Expiry`], [`Lease`] |
 //! | follow changes | [`Watch`] | [`Changes`], [`Change`] |
 //!
-//! To embed the store, pass a [`Kv`] to [`Node::start`](crate::node::Node::start). [`Limits`]
-//! validates a [`Command`] before it enters the log. [`Kv`] then checks its permissions,
-//! deduplicates retries and executes it. A command is a plain operation ([`Op`]), a [`Transaction`]
-//! or a Redis request. A [`Query`] needs no log entry. Both get a [`Reply`].
+//! The store itself needs the feature `server`. To embed it, pass a [`Kv`] to
+//! [`Node::start`](crate::node::Node::start). [`Limits`] validates a [`Command`] before it enters
+//! the log. [`Kv`] then checks its permissions, deduplicates retries and executes it. A command is
+//! a plain operation ([`Op`]), a [`Transaction`] or a Redis request. A [`Query`] needs no log
+//! entry. Both get a [`Reply`].
 //!
 //! Two properties hold for the whole state machine:
 //! - It is deterministic: the same commands at the same indexes give the same state on every
@@ -40,6 +41,7 @@
 //! | 7 | the grants and quotas of single databases |
 //! | 8 | their channels, and stricter reservations |
 //! | 9 | corrected results of some Redis commands |
+//! | 10 | TTLs that run on through outages, flushes in one step, and erasing the history |
 
 // | module | job |
 // | --- | --- |
@@ -56,65 +58,77 @@
 // | `snapshot`, `describe` | the state as bytes; requests as text for operators |
 
 mod api;
+#[cfg(feature = "server")]
 pub(crate) mod collection;
+#[cfg(feature = "server")]
 pub(crate) mod data;
+#[cfg(feature = "server")]
 pub(crate) mod describe;
+#[cfg(feature = "server")]
 #[allow(missing_docs, reason = "the fields are those of etcd's API; only tests see them")]
 pub(crate) mod etcd;
+#[cfg(feature = "server")]
 pub(crate) mod history;
+#[cfg(feature = "server")]
 pub(crate) mod keyspace;
+#[cfg(feature = "server")]
 pub(crate) mod policy;
+#[cfg(feature = "server")]
 pub(crate) mod redis;
+#[cfg(feature = "server")]
 mod replicated;
+#[cfg(feature = "server")]
 pub(crate) mod sessions;
+#[cfg(feature = "server")]
 mod snapshot;
+#[cfg(feature = "server")]
 mod store;
 
-#[cfg(feature = "cli")]
-pub(crate) use crate::lua::fit_scripts_into;
-#[cfg(feature = "lua")]
-pub use crate::lua::isolate_script_compiler;
-#[cfg(feature = "cli")]
-pub(crate) use api::administration::{
-    Administration, DatabaseOp, FIRST_REVISION_QUERY, GRANTS_QUERY, ROLES_QUERY,
-};
-#[cfg(feature = "cli")]
-pub(crate) use api::changed_keys::{CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery};
-pub use api::command::{Command, CommandOf, Lease, Op, OpOf, Query, Reply, SessionId};
-#[cfg(feature = "cli")]
-pub(crate) use api::key_sizes;
-pub use api::maintenance::Maintenance;
-pub(crate) use api::numbers::SessionSeq;
+pub use api::command::{Command, CommandOf, Lease, MAX_MESSAGE, Op, OpOf, Query, Reply, SessionId};
+pub use api::maintenance::{Maintenance, Quota};
+pub use api::numbers::{LeaseId, Revision};
 pub use api::scan::{Item, Page, Scan};
-pub(crate) use data::digest::Digest;
-pub use history::query::Events;
-#[cfg(feature = "cli")]
-pub(crate) use policy::limits::MAX_STRING;
-pub use policy::limits::{Limits, LimitsError, MAX_MESSAGE};
-pub use policy::quota::Quota;
-#[cfg(feature = "cli")]
-pub(crate) use policy::quota::{
-    DEADLINE_OVERHEAD, KEY_OVERHEAD, SHORT_KEY_OVERHEAD, SHORT_VALUE, name_overhead,
-    string_overhead,
-};
-pub(crate) use policy::quota::{MIN_QUOTA, OVER_QUOTA};
-pub use replicated::Kv;
-pub(crate) use replicated::native_requests::{LoggedUsers, concerns_users};
-pub(crate) use replicated::redis_requests::{NOT_UPGRADED, RESPONSE_LOST};
-
 pub use api::transaction::{
     Comparison, Condition, ConditionOf, Expiry, Failure, Life, MAX_DELETED, MAX_LEASE_KEYS,
     MAX_STEPS, OnFailure, Outcome, Step, StepOf, Test, TestOf, Transacted, Transaction,
     TransactionOf, Versioned,
 };
 pub use api::watch::{Change, Changed, Changes, Position, Values, Watch};
-pub use data::stamp::{LeaseId, Revision};
-pub use snapshot::Snapshot;
-#[cfg(feature = "cli")]
-pub(crate) use snapshot::{
-    extension::without_newer_extension,
-    records::{Content, Record, Records},
+pub(crate) use api::{numbers::SessionSeq, refusals};
+
+#[cfg(feature = "server")]
+pub(crate) use {
+    data::digest::Digest,
+    policy::quota::MIN_QUOTA,
+    refusals::OVER_QUOTA,
+    replicated::native_requests::{LoggedUsers, concerns_users},
 };
-pub(crate) use store::WRONG_TYPE;
+#[cfg(feature = "server")]
+pub use {
+    history::query::Events,
+    policy::limits::{Limits, LimitsError},
+    replicated::Kv,
+    snapshot::Snapshot,
+};
+
+#[cfg(feature = "lua")]
+pub use crate::lua::isolate_script_compiler;
+
 #[cfg(feature = "cli")]
-pub(crate) use {policy::cluster_version::V10_OUTAGES, store::DeletedKeys, store::Deletion};
+pub(crate) use {
+    crate::lua::fit_scripts_into,
+    api::administration::{
+        Administration, DatabaseOp, FIRST_REVISION_QUERY, GRANTS_QUERY, ROLES_QUERY,
+    },
+    api::changed_keys::{CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery},
+    api::key_sizes,
+    policy::cluster_version::V10_OUTAGES,
+    policy::limits::MAX_STRING,
+    policy::quota::{
+        DEADLINE_OVERHEAD, KEY_OVERHEAD, SHORT_KEY_OVERHEAD, SHORT_VALUE, name_overhead,
+        string_overhead,
+    },
+    snapshot::extension::without_newer_extension,
+    snapshot::records::{Content, Record, Records},
+    store::{DeletedKeys, Deletion},
+};

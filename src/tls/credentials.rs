@@ -20,8 +20,8 @@ use rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig}
 
 use super::error::{explain, unusable};
 use super::revocation::{self, List};
-use super::secret::{self, ClusterSecret};
 use super::session::Session;
+use super::source::Source;
 use super::trust::{KeyChain, Trust};
 use super::{alpn, common_name};
 use crate::input::{self, BOM};
@@ -75,20 +75,13 @@ pub enum MinVersion {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Credentials {
-    source: Source,
+    source: Box<dyn Source>,
     min_version: MinVersion,
     /// Whether a client certificate names its user by its common name, and not by a DNS name.
     uses_common_names: AtomicBool,
     loaded: RwLock<Arc<Loaded>>,
     /// Servers that recently did not answer in TLS, and when.
     plain: Mutex<BTreeMap<String, Instant>>,
-}
-
-/// Where certificates come from.
-#[derive(Debug)]
-enum Source {
-    Files(Settings),
-    Secret(ClusterSecret),
 }
 
 /// What has been read from the files.
@@ -120,19 +113,14 @@ impl Credentials {
         settings: Settings,
         min_version: MinVersion,
     ) -> Result<Arc<Self>, String> {
-        Self::of(Source::Files(settings), min_version)
+        Self::of(Box::new(settings), min_version)
     }
 
-    /// Derives node credentials from the cluster secret, in about 0.4 s. Only peers must use TLS.
-    ///
-    /// # Errors
-    /// A message that names the file, without revealing its contents.
-    pub fn of_secret(secret: ClusterSecret) -> Result<Arc<Self>, String> {
-        Self::of(Source::Secret(secret), MinVersion::Tls13)
-    }
-
-    fn of(source: Source, min_version: MinVersion) -> Result<Arc<Self>, String> {
-        let loaded = Loaded::read(&source, min_version)?;
+    pub(super) fn of(
+        source: Box<dyn Source>,
+        min_version: MinVersion,
+    ) -> Result<Arc<Self>, String> {
+        let loaded = Loaded::read(&*source, min_version)?;
         Ok(Arc::new(Self {
             source,
             min_version,
@@ -153,7 +141,7 @@ impl Credentials {
     /// # Errors
     /// As [`read`](Self::read). Then nothing has changed.
     pub fn reload(&self) -> Result<(), String> {
-        let loaded = Loaded::read(&self.source, self.min_version)?;
+        let loaded = Loaded::read(&*self.source, self.min_version)?;
         *self.loaded.write() = Arc::new(loaded);
         Ok(())
     }
@@ -162,16 +150,16 @@ impl Credentials {
     /// host of `address` if one is given.
     #[cfg(feature = "cli")]
     pub(crate) fn check_node(&self, address: Option<&str>) -> Result<(), String> {
-        self.loaded.read().check_node(&self.source, address)
+        self.loaded.read().check_node(&*self.source, address)
     }
 
     /// Reloads the files of the node at `address`. Keeps a working certificate if peers would
     /// reject the new certificate, because the node would otherwise be locked out on reconnecting.
     #[cfg(feature = "cli")]
     pub(crate) fn reload_node(&self, address: Option<&str>) -> Result<(), String> {
-        let loaded = Loaded::read(&self.source, self.min_version)?;
+        let loaded = Loaded::read(&*self.source, self.min_version)?;
         if self.check_node(address).is_ok() {
-            loaded.check_node(&self.source, address)?;
+            loaded.check_node(&*self.source, address)?;
         }
         *self.loaded.write() = Arc::new(loaded);
         Ok(())
@@ -179,29 +167,18 @@ impl Credentials {
 
     /// Whether this node's certificate names the host of `address`.
     pub(crate) fn names(&self, address: &str) -> bool {
-        let name = self.name_of(address);
+        let name = self.source.server_name(address);
         name.is_ok_and(|name| self.loaded.read().trust.names(&name))
     }
 
     /// Where the files are; `None` if the certificates are derived from a secret.
     pub fn settings(&self) -> Option<&Settings> {
-        match &self.source {
-            Source::Files(settings) => Some(settings),
-            Source::Secret(_) => None,
-        }
+        self.source.settings()
     }
 
     /// Whether a client, or else a node, may connect to this node without TLS.
     pub(crate) fn takes_plain(&self, is_client: bool) -> bool {
-        self.is_optional() || (is_client && self.settings().is_none())
-    }
-
-    /// Whether plaintext fallback is allowed.
-    fn is_optional(&self) -> bool {
-        match &self.source {
-            Source::Files(settings) => settings.is_optional,
-            Source::Secret(secret) => secret.is_optional,
-        }
+        self.source.is_optional() || (is_client && self.settings().is_none())
     }
 
     /// Seconds until the certificate expires; `None` if there is none or it never does.
@@ -212,17 +189,17 @@ impl Credentials {
 
     /// Starts a client session for `host:port`; `None` means plaintext. Fails on an invalid host.
     pub(crate) fn call(self: &Arc<Self>, address: &str) -> Result<Option<Session>, String> {
-        if self.is_optional() && self.is_plain(address) {
+        if self.source.is_optional() && self.is_plain(address) {
             return Ok(None);
         }
         let config = self.loaded.read().client.clone();
-        let mut session = Session::call(config, self.name_of(address)?)?;
-        if self.is_optional() {
+        let mut session = Session::call(config, self.source.server_name(address)?)?;
+        if self.source.is_optional() {
             let credentials = self.clone();
             let address = address.to_string();
             session.unanswered = Some(Box::new(move || credentials.note_plaintext(&address)));
         }
-        Ok(Some(session.explaining(self.explains())))
+        Ok(Some(session.explaining(self.source.explainer())))
     }
 
     /// Starts a server session for the client that has sent `hello`, which the session has yet to
@@ -236,7 +213,7 @@ impl Credentials {
         };
         let mut session = Session::answer(config.ok_or("this node has no certificate")?.clone())?;
         session.uses_common_name = self.uses_common_names.load(Ordering::Relaxed);
-        Ok(session.explaining(self.explains()))
+        Ok(session.explaining(self.source.explainer()))
     }
 
     /// Checks that a connecting peer's certificate is valid for a server at `address`. Otherwise
@@ -249,26 +226,11 @@ impl Credentials {
             return Err("it shows no certificate, and a node needs one".into());
         };
 
-        let name = self.name_of(address)?;
+        let name = self.source.server_name(address)?;
         let now = UnixTime::now();
         let trust = self.loaded.read().trust.clone();
         let verified = trust.verify_server_cert(own, intermediates, &name, &[], now);
-        verified.map(drop).map_err(|error| self.explains()(&error))
-    }
-
-    /// What the certificate of the server at this address has to name.
-    fn name_of(&self, address: &str) -> Result<ServerName<'static>, String> {
-        match &self.source {
-            Source::Files(_) => name_of(address),
-            Source::Secret(_) => name_of(secret::NAME),
-        }
-    }
-
-    fn explains(&self) -> fn(&Error) -> String {
-        match &self.source {
-            Source::Files(_) => explain,
-            Source::Secret(_) => secret::explained,
-        }
+        verified.map(drop).map_err(|error| self.source.explainer()(&error))
     }
 
     /// Checks that the client certificate names this user. The handshake has verified its chain.
@@ -324,43 +286,17 @@ impl fmt::Debug for Credentials {
     }
 }
 
-impl Source {
-    /// The trusted CA certificates, and this program's chain and key.
-    fn certificates(&self) -> Result<(Vec<CertificateDer<'static>>, Option<KeyChain>), String> {
-        let settings = match self {
-            Self::Secret(secret) => return secret.read().map(|(all, own)| (all, Some(own))),
-            Self::Files(settings) => settings,
-        };
-        let own = settings.own.as_ref().map(|(certificate, key)| {
-            let key = private_key(key)?;
-            Ok::<_, String>((certificates(certificate)?, key))
-        });
-        Ok((certificates(&settings.authority)?, own.transpose()?))
-    }
-
-    /// The files with the authorities, and with the program's own certificate.
-    fn paths(&self) -> (&Path, Option<&Path>) {
-        match self {
-            Self::Secret(secret) => (&secret.path, Some(&secret.path)),
-            Self::Files(settings) => {
-                let own = settings.own.as_ref().map(|(certificate, _)| &**certificate);
-                (&settings.authority, own)
-            }
-        }
-    }
-}
-
 impl Loaded {
     #[cfg(feature = "cli")]
-    fn check_node(&self, source: &Source, address: Option<&str>) -> Result<(), String> {
-        let (Source::Files(_), (_, Some(path))) = (source, source.paths()) else {
+    fn check_node(&self, source: &dyn Source, address: Option<&str>) -> Result<(), String> {
+        let Some(Settings { own: Some((path, _)), .. }) = source.settings() else {
             return Ok(());
         };
         let checked = self.trust.check_node(address.map(name_of).transpose()?);
         checked.map_err(|error| unusable(path, &explain(&error)))
     }
 
-    fn read(source: &Source, min_version: MinVersion) -> Result<Self, String> {
+    fn read(source: &dyn Source, min_version: MinVersion) -> Result<Self, String> {
         let provider = provider();
         let (authorities, own) = source.certificates()?;
         let (authority_path, own_path) = source.paths();
@@ -371,9 +307,9 @@ impl Loaded {
             added.map_err(|error| unusable(authority_path, &explain(&error)))?;
         }
         let roots = Arc::new(roots);
-        let lists = match source {
-            Source::Files(_) => revocation::read(authority_path)?,
-            Source::Secret(_) => Vec::new(),
+        let lists = match source.settings() {
+            Some(settings) => revocation::read(&settings.authority)?,
+            None => Vec::new(),
         };
 
         let chain = own.as_ref().map(|(chain, _)| &chain[..]);
@@ -395,7 +331,7 @@ impl Loaded {
             error => explain(&error),
         };
         let refused = |error| unusable(own_path.unwrap_or(authority_path), &refused(error));
-        let asks_clients = matches!(source, Source::Files(settings) if settings.asks_clients);
+        let asks_clients = source.settings().is_some_and(|settings| settings.asks_clients);
         let client = client(&provider, &trust, own.as_ref()).map_err(refused)?;
         let server =
             own.map(|own| server(&provider, &roots, lists, own, asks_clients, min_version));

@@ -3,6 +3,7 @@
 //! - [`Credentials`] hold a certificate and the trusted CAs, and can be reloaded at run time.
 //! - [`Settings`] name their PEM files.
 //! - An [`Authority`] issues certificates. Nodes can also derive them from a [`ClusterSecret`].
+//!   Both need the feature `server`.
 //!
 //! A node uses one certificate as server and as client. A connecting peer must present a server
 //! certificate for the address that it claims, so a client certificate cannot impersonate a node.
@@ -13,6 +14,7 @@
 // A `Stream` is a blocking socket with an optional session.
 
 mod alpn;
+#[cfg(feature = "server")]
 mod authority;
 mod common_name;
 mod credentials;
@@ -22,16 +24,21 @@ pub(crate) mod foreign;
 #[cfg(feature = "cli")]
 pub(crate) mod renewal;
 mod revocation;
+#[cfg(feature = "server")]
 mod secret;
 mod session;
+mod source;
 mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
 mod trust;
+#[cfg(feature = "server")]
 pub(crate) mod unverified;
 
+#[cfg(feature = "server")]
 pub use authority::{Authority, Pair};
 pub use credentials::{Credentials, MinVersion, Settings};
+#[cfg(feature = "server")]
 pub use secret::ClusterSecret;
 pub(crate) use session::Session;
 pub(crate) use stream::Stream;

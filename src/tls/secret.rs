@@ -11,19 +11,22 @@ use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{AlertDescription, Error};
 
 use super::authority::{Authority, Pair};
+use super::credentials::{Credentials, MinVersion, Settings, name_of};
 use super::error::{explain, is_of_another_authority, unusable};
+use super::source::Source;
 use super::trust::KeyChain;
 use crate::input::{self, BOM};
 
 /// The name in all certificates that are derived from a secret.
-pub(super) const NAME: &str = "raftkv-node";
+const NAME: &str = "raftkv-node";
 
 /// Domain separation: another purpose or derivation needs another string.
 const PURPOSE: &str = "raftkv: authority of the cluster ";
@@ -52,6 +55,42 @@ pub struct ClusterSecret {
     pub cluster: String,
     /// Whether to allow plaintext peers without the secret, during a rolling migration.
     pub is_optional: bool,
+}
+
+impl Credentials {
+    /// Derives node credentials from the cluster secret, in about 0.4 s. Only peers must use TLS.
+    ///
+    /// # Errors
+    /// A message that names the file, without revealing its contents.
+    pub fn of_secret(secret: ClusterSecret) -> Result<Arc<Self>, String> {
+        Self::of(Box::new(secret), MinVersion::Tls13)
+    }
+}
+
+impl Source for ClusterSecret {
+    fn certificates(&self) -> Result<(Vec<CertificateDer<'static>>, Option<KeyChain>), String> {
+        self.read().map(|(trusted, own)| (trusted, Some(own)))
+    }
+
+    fn paths(&self) -> (&Path, Option<&Path>) {
+        (&self.path, Some(&self.path))
+    }
+
+    fn settings(&self) -> Option<&Settings> {
+        None
+    }
+
+    fn is_optional(&self) -> bool {
+        self.is_optional
+    }
+
+    fn server_name(&self, _address: &str) -> Result<ServerName<'static>, String> {
+        name_of(NAME)
+    }
+
+    fn explainer(&self) -> fn(&Error) -> String {
+        explained
+    }
 }
 
 impl ClusterSecret {
@@ -139,7 +178,7 @@ fn text_of(path: &Path) -> Result<String, String> {
 }
 
 /// Says what is wrong between two nodes, at least one of which has a secret.
-pub(super) fn explained(error: &Error) -> String {
+fn explained(error: &Error) -> String {
     use AlertDescription::{BadCertificate, DecryptError, UnknownCA};
     let is_untrusted = match error {
         Error::InvalidCertificate(why) => is_of_another_authority(why),

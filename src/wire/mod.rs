@@ -18,8 +18,10 @@ pub(crate) mod handshake;
 #[cfg(feature = "cli")]
 pub(crate) mod json;
 pub mod members;
+#[cfg(feature = "server")]
 pub(crate) mod replay;
 pub mod replica;
 pub(crate) mod routing;
+#[cfg(feature = "server")]
 pub(crate) mod split_response;
 pub(crate) mod usage;

@@ -6,9 +6,12 @@
 //! to a new leader. `poison` keeps a request that may have killed one leader from the next.
 
 pub(crate) mod call;
+#[cfg(feature = "server")]
 pub(crate) mod dispatcher;
+#[cfg(feature = "server")]
 pub(crate) mod fence;
 pub(crate) mod poison;
+#[cfg(feature = "server")]
 pub(crate) mod reroute;
 pub(crate) mod routes;
 pub(crate) mod session;

@@ -17,17 +17,15 @@
 //! A client that [trusts](KnownGood::is_trusting) its requests withdraws one only after two servers
 //! have died with it. It confirms each death, since connections to live servers also break.
 
+#[cfg(feature = "server")]
+mod redis;
+
 use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use crate::client::cause::ConnectionFailure;
-use crate::client::transport::{CallError, LARGE_REQUEST};
-use crate::kv::redis::request::{self, Body, EncodedCall, Envelope, Traits};
-use crate::kv::redis::response;
-use crate::kv::redis::table::{INTERNAL, SCRIPT, SLOW};
-use crate::kv::{Query, Reply, Step, etcd};
-use crate::resp::Value;
+use crate::client::transport::CallError;
+use crate::kv::{Query, Reply, Step};
 use crate::users::Principal;
 use crate::wire::client::{Answer, Ask, UnknownCause};
 
@@ -35,8 +33,9 @@ use crate::wire::client::{Answer, Ask, UnknownCause};
 /// which the kernel frees a killed process's memory, before it closes the connections.
 const LONG: Duration = Duration::from_millis(400);
 
-/// How many scripts and commands are remembered.
-const MAX_KNOWN_GOOD: usize = 4096;
+/// For each job of a Redis request, one item for each command, with a fingerprint if it is a script
+/// or an expensive read. Empty for a native read.
+type Fingerprints = Vec<Vec<Option<u64>>>;
 
 /// The requests that are unlikely to kill a server.
 #[derive(Debug, Default)]
@@ -59,8 +58,7 @@ pub(super) enum Verdict {
 /// The state of a checked request.
 #[derive(Debug)]
 pub(super) struct PoisonCheck {
-    /// One item for each Redis command, with a fingerprint if it is a script or an expensive read.
-    fingerprints: Vec<Vec<Option<u64>>>,
+    fingerprints: Fingerprints,
     /// The servers that have a copy and have not answered it, each with the time of its first.
     holders: Vec<(usize, Duration)>,
     /// The first server that died while it had the request.
@@ -71,24 +69,7 @@ pub(super) struct PoisonCheck {
 impl PoisonCheck {
     /// Starts the check of a request. `None` for a request that needs no check.
     pub fn of(ask: &Ask) -> Option<Self> {
-        let fingerprints = match ask {
-            Ask::Submit(command) => {
-                let envelope =
-                    Envelope::open(command).filter(|envelope| envelope.traits.are(SCRIPT))?;
-                fingerprints(envelope.body, false)?
-            }
-            Ask::Query(query) => match Principal::read(query).ok()?.1 {
-                [request::PREFIX, body @ ..] if Traits(*body.first()?).are(SLOW) => {
-                    let found = fingerprints(body, true)?;
-                    let is_any = found.iter().flatten().any(Option::is_some);
-                    (is_any || body.len() > LARGE_REQUEST).then_some(found)?
-                }
-                // The native decoder would reject these reads, and format an error for each.
-                [request::PREFIX | request::BRIEF | etcd::request::PREFIX, ..] => return None,
-                native => reads_many_ranges(native).then(Vec::new)?,
-            },
-            _ => return None,
-        };
+        let fingerprints = reads_many_ranges(ask).then(Vec::new).or_else(|| redis::checked(ask))?;
         Some(Self { fingerprints, holders: Vec::new(), first_death: None, is_confirming: false })
     }
 
@@ -163,62 +144,39 @@ impl PoisonCheck {
     /// Remembers the scripts and commands that succeeded. An error such as `NOSCRIPT` proves
     /// nothing.
     pub fn replied(&self, reply: &Reply, known_good: &mut KnownGood) {
-        let mut fingerprints = self.fingerprints.iter().flatten().flatten();
-        if fingerprints.all(|fingerprint| known_good.succeeded.contains(fingerprint)) {
-            return;
-        }
-
-        let results = response::decode(reply).unwrap_or_default();
-        for (job, result) in self.fingerprints.iter().zip(results) {
-            for (fingerprint, reply) in job.iter().zip(result.replies) {
-                if let Some(fingerprint) = fingerprint
-                    && !matches!(reply, Value::Error(_))
-                {
-                    if known_good.succeeded.len() >= MAX_KNOWN_GOOD {
-                        known_good.succeeded.pop_first();
-                    }
-                    known_good.succeeded.insert(*fingerprint);
-                }
-            }
-        }
+        redis::remember_successes(&self.fingerprints, reply, known_good);
     }
 }
 
-fn fingerprints(body: &[u8], is_read: bool) -> Option<Vec<Vec<Option<u64>>>> {
-    let of_job =
-        |job: &request::Job<_>| job.calls().map(|call| fingerprint(call, is_read)).collect();
-    Some(Body::open(body)?.decode()?.jobs.iter().map(of_job).collect())
-}
-
-/// A script is identified by its text or its SHA-1, a read by its command.
-fn fingerprint(call: &EncodedCall<&[u8]>, is_read: bool) -> Option<u64> {
-    let flags = call.flags;
-    let words = if flags & SCRIPT == SCRIPT {
-        let is_load = call.first_argument()?.eq_ignore_ascii_case(b"load");
-        2 + usize::from(is_load)
-    } else if is_read && flags & (SLOW | INTERNAL) == SLOW {
-        // The internal reads return one page.
-        1
+/// Whether this is an expensive native read. A single range is limited to a page.
+fn reads_many_ranges(ask: &Ask) -> bool {
+    let Ask::Query(query) = ask else { return false };
+    // Decoding every read would copy its key, or format an error for one of another protocol.
+    if let Ok((_, query)) = Principal::read(query)
+        && Query::is_transaction(query)
+        && let Ok(Query::Transact(transaction)) = Query::decode(query)
+    {
+        let steps = transaction.then.iter().chain(&transaction.otherwise);
+        steps.filter(|step| matches!(step, Step::Range { .. })).count() > 1
     } else {
-        return None;
-    };
-
-    let mut hasher = DefaultHasher::new();
-    call.words().get(..words)?.hash(&mut hasher);
-    Some(hasher.finish())
-}
-
-/// One range is limited to a page.
-fn reads_many_ranges(query: &[u8]) -> bool {
-    let Ok(Query::Transact(transaction)) = Query::decode(query) else {
-        return false;
-    };
-    let steps = transaction.then.iter().chain(&transaction.otherwise);
-    steps.filter(|step| matches!(step, Step::Range { .. })).count() > 1
+        false
+    }
 }
 
 fn is_disconnect(why: &str) -> bool {
     ConnectionFailure::of(why) == Some(ConnectionFailure::Disconnected)
+}
+
+/// Only front ends and `kvcli` send Redis requests, and reading one needs the store's commands.
+#[cfg(not(feature = "server"))]
+mod redis {
+    use super::{Ask, Fingerprints, KnownGood, Reply};
+
+    pub fn checked(_: &Ask) -> Option<Fingerprints> {
+        None
+    }
+
+    pub fn remember_successes(_: &Fingerprints, _: &Reply, _: &mut KnownGood) {}
 }
 
 #[cfg(all(test, feature = "lua"))]

@@ -3,6 +3,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod frames;
+#[cfg(feature = "server")]
 pub(crate) mod multiplexer;
 pub(crate) mod tcp;
 

@@ -8,12 +8,16 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::kv::api::numbers::{LeaseId, Revision};
 use crate::kv::api::scan::{Page, Scan};
 use crate::kv::api::transaction::{Failure, Transacted, Transaction, TransactionOf};
 use crate::kv::api::watch::Changes;
-use crate::kv::data::stamp::{LeaseId, Revision};
 use crate::users::{self, User};
 use crate::wire::codec::{self, DecodeError};
+
+/// The largest command or reply, in bytes. The largest payload of a frame has room for it and for
+/// the other fields of a request or a response.
+pub const MAX_MESSAGE: usize = 17 << 20;
 
 /// The id of a session: the index of the log entry that opened it. No two entries have the same
 /// index, so an id is never used again.
@@ -276,6 +280,12 @@ impl<'a> CommandOf<&'a [u8]> {
 }
 
 impl Query {
+    /// Whether these bytes can be a [`Transact`](Self::Transact), without decoding them.
+    pub(crate) fn is_transaction(bytes: &[u8]) -> bool {
+        const TRANSACT: u8 = 2;
+        bytes.first() == Some(&TRANSACT)
+    }
+
     /// Whether the query needs cluster version 2.
     pub(in crate::kv) fn needs_version_2(&self) -> bool {
         !matches!(self, Self::Get { .. } | Self::Scan(_))

@@ -16,8 +16,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::kv::data::stamp::Revision;
-use crate::kv::policy::quota::{Quota, QuotaState};
+use crate::kv::api::numbers::Revision;
 use crate::users::Principal;
 use crate::wire::codec;
 
@@ -36,6 +35,19 @@ const FIRST_LONG: Revision = 1_000_000_000_000_000;
 
 /// How far revisions jump at least if the clock is behind them.
 const FALLBACK_JUMP: u64 = 1 << 40;
+
+/// How much memory the store's contents may take.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Quota {
+    /// Derived from the memory limit of the smallest member.
+    #[default]
+    Automatic,
+    /// This many bytes.
+    Bytes(u64),
+    /// No limit: a node that runs out of memory is killed.
+    Unlimited,
+}
 
 /// A command that concerns the store as a whole. It needs no session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,36 +153,5 @@ impl Maintenance {
     pub(in crate::kv) fn decode(command: &[u8]) -> Option<(Principal, Self)> {
         let (principal, command) = Principal::read(command).ok()?;
         Some((principal, codec::decode(command.strip_prefix(&[PREFIX])?).ok()?))
-    }
-}
-
-/// The state that cluster versions 3 and 4 add.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::kv) struct MaintenanceState {
-    /// Revision minus log index; 0 until the first fork or import.
-    pub offset: u64,
-    /// The part of the offset that [imports](crate::kv::etcd::import) have added since the last
-    /// fork.
-    pub imported: u64,
-    /// The cluster time of the last checkpoint, or of the raise to cluster version 3.
-    pub checkpoint_ms: u64,
-    /// `None` below cluster version 4.
-    pub quota: Option<QuotaState>,
-    /// The usage above which caches evict, if a shortage of memory has set one. Never 0.
-    pub eviction_threshold: Option<u64>,
-}
-
-impl MaintenanceState {
-    /// The offset right after the last fork; 0 if there was none.
-    pub fn offset_of_forks(self) -> u64 {
-        self.offset - self.imported
-    }
-
-    /// For a state at this revision, a log index from which no import has changed the offset.
-    pub fn settled_index(self, revision: Revision) -> u64 {
-        match self.imported {
-            0 => 0,
-            _ => revision - self.offset,
-        }
     }
 }

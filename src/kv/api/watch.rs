@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::kv::data::stamp::Revision;
+use crate::kv::api::numbers::Revision;
 use crate::users::prefix_end;
 use crate::wire::codec::{self, DecodeError};
 

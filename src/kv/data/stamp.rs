@@ -2,16 +2,9 @@
 
 use serde::Serialize;
 
+use crate::kv::api::numbers::{LeaseId, Revision};
 use crate::kv::data::digest::Digest;
 use crate::wire::codec;
-
-/// A point in the store's history: the log index of a change, plus an offset after a restore or a
-/// recovery. Revisions are store-wide and never reused.
-pub type Revision = u64;
-
-/// The id of a lease: the revision that created it, so ids are never reused. Only an etcd client
-/// can choose another id, which is then at least 2⁵³.
-pub type LeaseId = u64;
 
 /// Revisions stay below this number, and the ids that clients have chosen do not.
 pub(in crate::kv) const FIRST_CHOSEN_LEASE: LeaseId = 1 << 53;

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::execute::details;
 use super::lease_ids;
-use crate::kv::data::stamp::{LeaseId, Revision, Stamp, Until};
+use crate::kv::api::numbers::{LeaseId, Revision};
+use crate::kv::data::stamp::{Stamp, Until};
 use crate::kv::data::value::Value;
 use crate::kv::history::Now;
 use crate::kv::policy::limits::Limits;

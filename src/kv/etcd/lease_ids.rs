@@ -4,7 +4,8 @@
 //! id that could be a revision is therefore stored in a reserved block of the negative numbers. The
 //! mapping back needs no table, so it also works for old changes whose lease has ended.
 
-use crate::kv::data::stamp::{FIRST_CHOSEN_LEASE, LeaseId, Until};
+use crate::kv::api::numbers::LeaseId;
+use crate::kv::data::stamp::{FIRST_CHOSEN_LEASE, Until};
 use crate::kv::store::expiry::Deadlines;
 
 /// The reserved block has the [`FIRST_CHOSEN_LEASE`] lowest negative numbers.

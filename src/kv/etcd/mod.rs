@@ -17,8 +17,9 @@ pub(crate) mod response;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::kv::api::numbers::Revision;
 use crate::kv::data::digest::Digest;
-use crate::kv::data::stamp::{Revision, Stamp};
+use crate::kv::data::stamp::Stamp;
 use crate::kv::data::value::ValueRef;
 use crate::kv::history::Event;
 use crate::kv::store::Details;

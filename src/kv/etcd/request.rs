@@ -10,8 +10,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::kv::SessionSeq;
+use crate::kv::api::numbers::Revision;
 use crate::kv::api::transaction::Comparison;
-use crate::kv::data::stamp::Revision;
 use crate::resp::binary::{Reader, put_number};
 use crate::users::{self, Principal};
 use crate::wire::codec;

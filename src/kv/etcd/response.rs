@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::kv::api::command::Reply;
-use crate::kv::data::stamp::Revision;
+use crate::kv::api::numbers::Revision;
 use crate::wire::codec;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

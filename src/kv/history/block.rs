@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 
 use super::past::SpanIndex;
 use super::{Event, Meta, Now};
-use crate::kv::data::stamp::Revision;
+use crate::kv::api::numbers::Revision;
 use crate::kv::data::value::{Value, ValueRef};
 
 /// The highest [weight](Event::weight) of a block. A change that is heavier has a block of its own.

@@ -7,9 +7,9 @@ use std::mem;
 use imbl::Vector;
 
 use super::{Event, Now};
+use crate::kv::api::numbers::Revision;
 use crate::kv::data::key::Key;
 use crate::kv::data::rope::CHUNK;
-use crate::kv::data::stamp::Revision;
 use crate::kv::data::tree::Tree;
 use crate::kv::data::value::Value;
 use crate::kv::policy::budget;

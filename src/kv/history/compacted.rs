@@ -11,8 +11,8 @@ use bytes::Bytes;
 use imbl::Vector;
 
 use super::{Event, Now};
+use crate::kv::api::numbers::Revision;
 use crate::kv::api::watch::{Change, Changed, Position, Values, Watch};
-use crate::kv::data::stamp::Revision;
 use crate::kv::data::value::{Value, ValueRef};
 use crate::resp::binary::{Reader, put_number};
 

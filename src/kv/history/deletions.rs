@@ -7,8 +7,8 @@
 //! revision, so an answer can be too late but never too early. The keys that merge are those below
 //! the most crowded prefixes, so the deletions of one application do not blur those of another.
 
+use crate::kv::api::numbers::Revision;
 use crate::kv::data::key::{Key, MapKey};
-use crate::kv::data::stamp::Revision;
 use crate::kv::data::tree::{Builder, Tree};
 
 /// Beyond this many spans, they are merged into half as many.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::block::Block;
 use super::{Edit, History};
-use crate::kv::data::stamp::Revision;
+use crate::kv::api::numbers::Revision;
 
 /// The weight of the changes that one step drops, unless a single revision has more.
 const STEP: usize = 1 << 20;

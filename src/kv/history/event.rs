@@ -1,7 +1,7 @@
 //! One change in the history, and its weight.
 
+use crate::kv::api::numbers::Revision;
 use crate::kv::data::rope::{CHUNK, MAX_TAIL};
-use crate::kv::data::stamp::Revision;
 use crate::kv::data::value::{Value, ValueRef};
 
 /// The approximate memory overhead of a change, in bytes. Changing it needs a new cluster version.

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use imbl::Vector;
 
+use crate::kv::api::numbers::Revision;
 use crate::kv::collection::Kind;
-use crate::kv::data::stamp::Revision;
 use crate::resp::binary::{Reader, put_number, put_string};
 use crate::users::channels::Origin;
 

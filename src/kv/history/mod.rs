@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use imbl::Vector;
 
+use crate::kv::api::numbers::Revision;
 use crate::kv::api::watch::Watch;
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::{Key, MapKey};
 use crate::kv::data::rope::CHUNK;
-use crate::kv::data::stamp::Revision;
 use crate::kv::data::value::{Value, ValueRef};
 use crate::machine::At;
 use block::{Block, Head};

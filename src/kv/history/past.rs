@@ -15,7 +15,7 @@ use std::collections::binary_heap::PeekMut;
 use std::ops::Range;
 
 use super::{Event, History, Now};
-use crate::kv::data::stamp::Revision;
+use crate::kv::api::numbers::Revision;
 use crate::kv::data::value::ValueRef;
 use crate::kv::policy::budget::{self, Exceeded};
 

@@ -12,8 +12,9 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use crate::kv::api::command::Reply;
+use crate::kv::api::numbers::Revision;
 use crate::kv::api::watch::{Change, Changed, Changes, Position, Values, Watch};
-use crate::kv::data::stamp::{Revision, Stamp};
+use crate::kv::data::stamp::Stamp;
 use crate::kv::data::value::ValueRef;
 use crate::kv::etcd::{Compactions, View};
 use crate::kv::history::feed::Feed;

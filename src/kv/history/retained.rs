@@ -14,9 +14,9 @@ use imbl::Vector;
 
 use super::block::Block;
 use super::{Event, Now};
+use crate::kv::api::numbers::Revision;
 use crate::kv::api::watch::Watch;
 use crate::kv::data::key::Key;
-use crate::kv::data::stamp::Revision;
 
 /// How long the node keeps a dropped block, so that a watcher can still read the block. The node
 /// also stops keeping blocks this long after the last read, so that an unwatched store pays no

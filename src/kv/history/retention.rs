@@ -7,8 +7,8 @@
 
 use super::History;
 use super::deletions::Deletions;
+use crate::kv::api::numbers::Revision;
 use crate::kv::data::digest::Digest;
-use crate::kv::data::stamp::Revision;
 
 /// How long changes stay in borrowed memory. Kubernetes compacts every five minutes, up to the
 /// revision of five minutes before.

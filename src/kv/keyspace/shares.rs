@@ -9,7 +9,8 @@
 
 use super::Keyspace;
 use super::eviction::{Eviction, Policy, Scope};
-use crate::kv::policy::quota::{self, OVER_QUOTA, Quota, ceiling};
+use crate::kv::api::maintenance::Quota;
+use crate::kv::policy::quota::{self, OVER_QUOTA, ceiling};
 use crate::kv::store::Store;
 
 /// The databases that one limit covers.

@@ -9,10 +9,11 @@
 use bytes::Bytes;
 
 use crate::kv::api::command::{OpOf, Query};
+use crate::kv::api::numbers::LeaseId;
 use crate::kv::api::scan::Scan;
 use crate::kv::api::transaction::{Life, StepOf, TransactionOf};
 use crate::kv::api::watch::Watch;
-use crate::kv::data::stamp::{LeaseId, Until};
+use crate::kv::data::stamp::Until;
 use crate::kv::policy::budget;
 use crate::kv::store::Store;
 use crate::kv::store::expiry::Lease;

@@ -2,16 +2,12 @@
 
 use std::ops::Deref;
 
-use crate::kv::api::command::{CommandOf, OpOf};
+use crate::kv::api::command::{CommandOf, MAX_MESSAGE, OpOf};
 use crate::kv::api::transaction::{
     ConditionOf, Life, MAX_STEPS, OUTCOME_OVERHEAD, StepOf, TestOf, Transacted, TransactionOf,
 };
 use crate::kv::policy::cluster_version;
 use crate::users::{Change, Principal};
-
-/// The largest command or reply, in bytes. The largest payload of a frame has room for it and for
-/// the other fields of a request or a response.
-pub const MAX_MESSAGE: usize = 17 << 20;
 
 /// The longest string in Redis.
 pub(crate) const MAX_STRING: usize = 512 << 20;

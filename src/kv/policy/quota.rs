@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::kv::api::maintenance::Quota;
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 pub(crate) use crate::machine::OVER_QUOTA;
@@ -51,19 +52,6 @@ pub(crate) fn string_overhead(len: usize) -> u64 {
 
 /// The smallest quota that people can set. A smaller number has probably lost its unit.
 pub(crate) const MIN_QUOTA: u64 = 1 << 16;
-
-/// How much memory the store's contents may take.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Quota {
-    /// Derived from the memory limit of the smallest member.
-    #[default]
-    Automatic,
-    /// This many bytes.
-    Bytes(u64),
-    /// No limit: a node that runs out of memory is killed.
-    Unlimited,
-}
 
 /// The state that cluster version 4 adds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,11 +11,11 @@ use crate::audit::{Event, Outcome, Record};
 use crate::kv::Revision;
 use crate::kv::api::administration::DatabaseOp;
 use crate::kv::api::command::{OpOf, Reply, SessionId};
+use crate::kv::api::maintenance::Quota;
 use crate::kv::api::transaction::{self, StepOf, TransactionOf};
 use crate::kv::etcd::request::Keys;
 use crate::kv::etcd::response::Refusal;
 use crate::kv::keyspace::eviction::Policy;
-use crate::kv::policy::quota::Quota;
 use crate::users::roles::RoleChange;
 use crate::users::{Change, Grant, Principal, Right, Users};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Kv, audit, renewals};
 use crate::kv::api::command::Reply;
-use crate::kv::data::stamp::Revision;
+use crate::kv::api::numbers::Revision;
 use crate::kv::describe::sampled;
 use crate::kv::etcd::Executor;
 use crate::kv::etcd::request::{Envelope, Keys, MAX_REQUEST, Op, Request};

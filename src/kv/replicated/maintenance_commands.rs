@@ -2,14 +2,15 @@
 
 use super::Kv;
 use crate::kv::api::command::Reply;
-use crate::kv::api::maintenance::{Maintenance, MaintenanceState};
+use crate::kv::api::maintenance::{Maintenance, Quota};
 use crate::kv::api::transaction::Transacted;
 use crate::kv::etcd;
 use crate::kv::history::feed::Feed;
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
-use crate::kv::policy::quota::{Quota, QuotaState};
+use crate::kv::policy::quota::QuotaState;
 use crate::kv::replicated::audit;
+use crate::kv::replicated::maintenance_state::MaintenanceState;
 use crate::kv::sessions::Sessions;
 use crate::machine::StateMachine;
 use crate::users::Principal;

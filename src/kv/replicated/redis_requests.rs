@@ -12,21 +12,14 @@ use crate::kv::redis::execute::streaming::{Stream, Streamed};
 use crate::kv::redis::execute::{Executor, MAX_RESPONSE, Setting};
 use crate::kv::redis::request::{Body, Envelope, Request};
 use crate::kv::redis::state::RedisState;
-use crate::kv::redis::state::uploads::LOST;
 use crate::kv::redis::table::{SINCE_V7, WRITE};
 use crate::kv::redis::upload::{Name, Upload, execution_traits};
+use crate::kv::refusals::{NOT_UPGRADED, RESPONSE_LOST, UPLOAD_LOST};
 use crate::machine::At;
 use crate::resp::Value;
 use crate::users::Principal;
 
 const MALFORMED: &str = "this is not a Redis request of the store";
-/// The refusal of a query below cluster version 5.
-pub(crate) const NOT_UPGRADED: &str = "this command needs cluster version 5: upgrade all nodes";
-
-/// The reply to a request that *was* executed, but whose response is lost. Up to cluster version 5
-/// that is possible, and the reply is a refusal.
-pub(crate) const RESPONSE_LOST: &str = "the replies to this request do not fit into a message";
-
 const TOO_MANY_WORDS: &str = "the number of commands and arguments exceeds the budget of a \
     request; split the request, or give the smallest node more memory";
 
@@ -148,7 +141,7 @@ impl Kv {
                 return Reply::Denied(why);
             }
             let Some(source) = &source else {
-                return Reply::Refused(LOST.into());
+                return Reply::Refused(UPLOAD_LOST.into());
             };
             let (mut request, source) = match source.request(envelope, memory, self.version) {
                 Ok(request) => (request, &source.bytes),

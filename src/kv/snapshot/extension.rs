@@ -20,7 +20,7 @@ use super::{
     Reader, Snapshot, WITH_CORRECTIONS, WITH_ISOLATION, WITH_OUTAGES, Writer, invalid,
     unknown_version,
 };
-use crate::kv::data::stamp::Revision;
+use crate::kv::api::numbers::Revision;
 use crate::kv::history::earned::{Earned, MAX_CLOSED, Period};
 use crate::kv::keyspace::division::Division;
 use crate::kv::keyspace::outages::Outages;

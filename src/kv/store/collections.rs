@@ -14,10 +14,8 @@ use crate::kv::data::value::Value;
 use crate::kv::history::Now;
 use crate::kv::history::feed::Effect;
 use crate::kv::policy::budget;
+use crate::kv::refusals::WRONG_TYPE;
 use crate::machine::At;
-
-/// How the refusal of a native request for a collection begins.
-pub(crate) const WRONG_TYPE: &str = "wrong type";
 
 impl Store {
     pub fn value(&self, key: &[u8]) -> Option<&Value> {

@@ -9,10 +9,11 @@
 
 use std::sync::Arc;
 
+use crate::kv::api::numbers::{LeaseId, Revision};
 use crate::kv::api::transaction::Failure;
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::{Key, MapKey};
-use crate::kv::data::stamp::{LeaseId, Revision, Until};
+use crate::kv::data::stamp::Until;
 use crate::kv::data::tree::{Builder, Journaled, Tree};
 use crate::kv::policy::quota::DEADLINE_OVERHEAD;
 use crate::kv::store::deadline::Deadline;

@@ -7,10 +7,11 @@ use bytes::Bytes;
 
 use super::history::{History, Now, Unshared, unshared_by_append, unshared_by_overwrite};
 use crate::kv::api::command::{OpOf, Reply};
+use crate::kv::api::numbers::{LeaseId, Revision};
 use crate::kv::api::transaction::{Failure, max_lease_keys};
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::MapKey;
-use crate::kv::data::stamp::{LeaseId, Revision, Stamp, Until};
+use crate::kv::data::stamp::{Stamp, Until};
 use crate::kv::data::tree::{Journaled, Tree};
 use crate::kv::data::value::Value;
 use crate::kv::history::feed::{Cause, Effect, Notice};
@@ -35,7 +36,6 @@ pub(super) mod savepoint;
 mod steps;
 mod totals;
 
-pub(crate) use collections::WRONG_TYPE;
 #[cfg(feature = "cli")]
 pub(crate) use deletions::DeletedKeys;
 pub(crate) use deletions::Deletion;

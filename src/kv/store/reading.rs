@@ -8,8 +8,8 @@ use crate::kv::api::command::Lease;
 use crate::kv::api::scan::{Item, Page, Scan};
 use crate::kv::policy::limits::Limits;
 
+use crate::kv::api::numbers::LeaseId;
 use crate::kv::api::transaction::Failure;
-use crate::kv::data::stamp::LeaseId;
 use crate::kv::data::value::Value;
 
 /// How many leases one answer lists at most.

@@ -10,11 +10,12 @@ use super::allowance::Allowance;
 use super::reading::at_most;
 use super::{Details, ReadTime, Store};
 use crate::kv::api::command::Reply;
+use crate::kv::api::numbers::{LeaseId, Revision};
 use crate::kv::api::transaction::{
     Comparison, ConditionOf, Expiry, Failure, Life, OUTCOME_OVERHEAD, OnFailure, Outcome, StepOf,
     TestOf, Transacted, TransactionOf, Versioned,
 };
-use crate::kv::data::stamp::{LeaseId, Revision, Stamp, Until};
+use crate::kv::data::stamp::{Stamp, Until};
 use crate::kv::data::tree::PREFETCHED;
 use crate::kv::data::value::Value;
 use crate::kv::history::Now;

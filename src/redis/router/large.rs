@@ -19,9 +19,9 @@ use crate::kv::redis::execute::streaming::{Stream, Streamed};
 use crate::kv::redis::request::{EncodedCall, Job, Mode, Step};
 use crate::kv::redis::response::{End, JobResult};
 use crate::kv::redis::spool::{can_stream, needs_streaming};
-use crate::kv::redis::state::uploads::NO_ROOM;
 use crate::kv::redis::table::WRITE;
 use crate::kv::redis::upload::Name;
+use crate::kv::refusals::UPLOADS_FULL;
 use crate::kv::{Reply, Revision};
 use crate::net::{ConnectionHandle, Replies};
 use crate::redis::client::responder::Responder;
@@ -119,7 +119,7 @@ impl Router {
             let max_bytes = self.max_request();
             let bytes = max_bytes.min(bytes + task.load().words * size_of::<Bytes>());
             let Some(claim) = self.large_requests.claim_for(user, bytes) else {
-                task.fail(try_again(NO_ROOM), &mut Replies::new());
+                task.fail(try_again(UPLOADS_FULL), &mut Replies::new());
                 continue;
             };
 
@@ -219,7 +219,7 @@ impl Router {
                     None => return,
                     Some(Err(error)) if error.refusal() == Some(Cause::UploadsFull) => {
                         if Instant::now() > deadline {
-                            break Some(try_again(NO_ROOM));
+                            break Some(try_again(UPLOADS_FULL));
                         }
                         thread::sleep(POLL);
                     }
@@ -352,13 +352,13 @@ fn upload_error(error: &Error) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::redis::state::uploads::LOST;
+    use crate::kv::refusals::UPLOAD_LOST;
 
     #[test]
     fn temporary_refusals_count_as_outage_errors() {
-        let (server, reason) = ("leader".into(), LOST.into());
+        let (server, reason) = ("leader".into(), UPLOAD_LOST.into());
         let lost = not_executed(&Error::No { server, reason });
-        for reply in [try_again(NO_ROOM), stopping(), lost] {
+        for reply in [try_again(UPLOADS_FULL), stopping(), lost] {
             assert_eq!(reply.failure(), Some(Failure::Refused), "{reply:?}");
         }
     }

@@ -135,7 +135,7 @@ fn every_attempt_outcome_leads_to_the_specified_next_step() {
         ("the session is full: likewise", &[reply(Reply::TooManyInFlight), done()], "a-a|Done"),
         (
             "a Redis read before a new cluster's raise: likewise",
-            &[reply(Reply::Refused(crate::kv::NOT_UPGRADED.into())), done()],
+            &[reply(Reply::Refused(crate::kv::refusals::NOT_UPGRADED.into())), done()],
             "a-a|Done",
         ),
         ("invalid: no", &[invalid()], "a|no"),

@@ -5,9 +5,11 @@ use bytes::Bytes;
 use super::*;
 use crate::client::retry::call::Idempotency;
 use crate::client::{Attempt, Dispatcher, Error, Kind, RequestKind, Routes, Step};
-use crate::kv::redis::request::{Job, Request};
+use crate::kv::redis::request::{self, Job, Request};
+use crate::kv::redis::response;
 use crate::kv::{Command, Kv, Limits};
 use crate::machine::{At, StateMachine};
+use crate::resp::Value;
 use crate::wire::codec;
 
 const SCRIPT: &[&str] = &["EVAL", "return redis.call('INCR', 'n')", "0"];

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::kv::data::stamp::{LeaseId, Revision};
+use crate::kv::api::numbers::{LeaseId, Revision};
 pub(in crate::kv) use outcome::OUTCOME_OVERHEAD;
 pub use outcome::{Expiry, Failure, Outcome, Transacted, Versioned};
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::kv::data::stamp::{LeaseId, Revision};
+use crate::kv::api::numbers::{LeaseId, Revision};
 
 /// The answer to a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,17 +10,12 @@ use bytes::Bytes;
 
 use crate::kv::data::digest::Digest;
 use crate::kv::redis::upload::{Name, PART};
+use crate::kv::refusals::{UPLOAD_LOST, UPLOADS_FULL};
 use crate::resp::binary::{Reader, put_number};
 use crate::users::UserId;
 
 /// An upload without a new part for this long is dropped, because its sender has failed.
 const IDLE_MS: u64 = 60_000;
-
-/// The refusal of a first part while other uploads take the room. The sender may retry.
-pub(crate) const NO_ROOM: &str = "other large requests are in progress";
-/// The refusal of an entry whose earlier parts are missing.
-pub(crate) const LOST: &str =
-    "the large request was not executed, because its upload was refused or has expired; retry it";
 
 #[derive(Clone)]
 struct Stored {
@@ -78,7 +73,7 @@ impl Uploads {
                 ));
             }
             if name.len.max(PART) as u64 > self.free(owner, room) {
-                return Err(NO_ROOM.into());
+                return Err(UPLOADS_FULL.into());
             }
 
             let stored = Stored { name, time_ms, parts: Vec::new() };
@@ -87,7 +82,7 @@ impl Uploads {
 
         let stored = Arc::make_mut(&mut self.0).get_mut(&key);
         let stored = stored.filter(|stored| stored.name == name && number <= stored.parts.len());
-        let stored = stored.ok_or(LOST)?;
+        let stored = stored.ok_or(UPLOAD_LOST)?;
         if number == stored.parts.len() {
             stored.parts.push(Bytes::copy_from_slice(bytes));
             stored.time_ms = time_ms;
@@ -169,8 +164,8 @@ mod tests {
         };
         assert!(begin(7, 1, 64).is_err());
         assert_eq!(begin(7, 1, 32), Ok(()));
-        assert_eq!(begin(8, 2, 1), Err(NO_ROOM.into()));
+        assert_eq!(begin(8, 2, 1), Err(UPLOADS_FULL.into()));
         assert_eq!(begin(0, 3, 32), Ok(()));
-        assert_eq!(begin(0, 4, 1), Err(NO_ROOM.into()));
+        assert_eq!(begin(0, 4, 1), Err(UPLOADS_FULL.into()));
     }
 }

@@ -3,9 +3,10 @@
 use super::client::*;
 use crate::kv::Reply;
 use crate::kv::redis::request::{Job, Traits};
-use crate::kv::redis::state::uploads::{LOST, NO_ROOM, Uploads};
+use crate::kv::redis::state::uploads::Uploads;
 use crate::kv::redis::table::GROW;
 use crate::kv::redis::upload::{Name, PART, Upload};
+use crate::kv::refusals::{UPLOAD_LOST, UPLOADS_FULL};
 use crate::users::{Principal, Right};
 
 /// The entries of a request that appends to the key `k`: three parts and the execution.
@@ -19,7 +20,7 @@ fn entries(byte: u8) -> Vec<Vec<u8>> {
 const APPENDED: &str = ":2097152";
 
 fn lost() -> Reply {
-    Reply::Refused(LOST.into())
+    Reply::Refused(UPLOAD_LOST.into())
 }
 
 fn name(id: u64, len: usize) -> Name {
@@ -132,6 +133,6 @@ fn uploads_may_fill_their_room_and_each_counts_as_at_least_one_part() {
             assert_eq!(begin(all, name(id, 1)), Ok(()));
         }
         assert_eq!(all.reserved(), (parts * PART) as u64);
-        assert_eq!(begin(all, name(9, 1)), Err(NO_ROOM.into()));
+        assert_eq!(begin(all, name(9, 1)), Err(UPLOADS_FULL.into()));
     }
 }
