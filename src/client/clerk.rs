@@ -60,6 +60,7 @@ pub struct Clerk {
 
 /// The outcome of a compare-and-swap that was executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "the value may not have been swapped; check for `CasOutcome::Mismatch`"]
 pub enum CasOutcome {
     /// The current value was the expected one, and has been replaced by the new value.
     Swapped,

@@ -31,6 +31,7 @@ use crate::wire::handshake::{PeerWelcome, Standing};
 use crate::wire::members::{MemberList, MembersReport};
 
 /// A running node. Dropping it stops the node.
+#[must_use = "dropping a `Handle` stops the node; keep it in a variable, or call `wait`"]
 pub struct Handle<S: StateMachine> {
     pub(super) shared: Arc<Shared<S>>,
     pub(super) threads: Threads<S>,
