@@ -5,6 +5,7 @@ mod cluster;
 mod common;
 mod disks;
 mod http;
+mod locks;
 mod memory;
 mod node;
 mod processes;

@@ -12,6 +12,8 @@ use raftkv::testkit::signal;
 
 use crate::common::processes::{Cluster, text};
 
+const LOST: &str = "the lock l was deleted or could not be renewed, so sh was terminated";
+
 /// Starts `kvcli` with these words, and waits for the first line that it prints, or that its
 /// program does.
 fn started(cluster: &Cluster, words: &[&str]) -> (Child, BufReader<std::process::ChildStdout>) {
@@ -66,10 +68,21 @@ fn without_the_cluster_the_programs_processes_end_before_the_lock_expires() {
     }
     assert_eq!(output.status.code(), Some(4), "{output:?}");
     let error = text(&output.stderr);
-    assert!(error.contains("the lock l could not be renewed, so sh was terminated"), "{error}");
+    assert!(error.contains(LOST), "{error}");
     let last = fs::metadata(Path::new(trace)).unwrap().modified().unwrap();
     let went_on = last.duration_since(frozen).unwrap();
     assert!(went_on < ttl, "the program went on for {went_on:?}");
+}
+
+#[test]
+fn a_program_is_terminated_when_the_key_of_its_lock_is_deleted() {
+    let cluster = Cluster::start(1);
+    let words = ["lock", "l", "--ttl", "4s", "--", "sh", "-c", "echo begins; exec sleep 60"];
+    let (child, _output) = started(&cluster, &words);
+    assert_eq!(cluster.clerk().delete_prefix("lock/l/").unwrap(), 1);
+    let output = child.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(4), "the program ran without its lock: {output:?}");
+    assert!(text(&output.stderr).contains(LOST), "{output:?}");
 }
 
 #[test]

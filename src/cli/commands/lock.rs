@@ -2,7 +2,8 @@
 //!
 //! The program must never overlap with the next holder. If kvcli cannot renew the lease, it
 //! terminates the program before the lease expires. If kvcli itself is killed or stopped, a guard
-//! process does so (`subprocess/guard.rs`).
+//! process does so (`subprocess/guard.rs`). A deleted key or a revoked lease frees the lock at
+//! once, and kvcli kills the program when it notices, within a third of the TTL.
 
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
@@ -56,7 +57,8 @@ pub const LOCK: Spec = Spec {
               a write. If renewal fails, kvcli terminates COMMAND and its descendants before the \
               lock expires (SIGTERM with a quarter of --ttl left, then SIGKILL) and exits with 4. \
               They are also killed if kvcli is killed, or stays stopped until the lock is about to \
-              expire. SIGINT, SIGTERM and SIGHUP are forwarded to COMMAND.",
+              expire. Deleting the key kills them within a third of --ttl. SIGINT, SIGTERM and \
+              SIGHUP are forwarded to COMMAND.",
     examples: &["lock backup --wait 5s -- /usr/local/bin/backup"],
     options: OPTIONS,
     operands: &[Operand::Value, Operand::Program],
@@ -153,7 +155,9 @@ pub fn hold(clerk: &Clerk, args: &LockArgs, interrupt: &Interrupt) -> Result<Out
         let name = lexer::excerpt(&args.name);
         let program = lexer::word(&args.program[0]);
         return Err(Failure::Unfinished {
-            message: format!("the lock {name} could not be renewed, so {program} was terminated"),
+            message: format!(
+                "the lock {name} was deleted or could not be renewed, so {program} was terminated"
+            ),
             code: exit::UNKNOWN,
         });
     }

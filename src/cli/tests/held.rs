@@ -339,7 +339,7 @@ fn a_program_is_terminated_when_its_lock_is_lost() {
     let result = holder.join().unwrap();
     assert_eq!(code(&result), exit::UNKNOWN);
     let error = result.unwrap_err().to_string();
-    assert_eq!(error, "the lock l could not be renewed, so sh was terminated");
+    assert_eq!(error, "the lock l was deleted or could not be renewed, so sh was terminated");
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::kv::{self, LeaseId, Op, Outcome, Query, Reply, Step, Transacted, Tran
 const RENEWALS: u32 = 3;
 
 /// The shortest time between two renewals, however short the lease is.
-const SHORTEST: Duration = Duration::from_millis(10);
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The longest sleep between checks of the clock. Sleeps do not count time spent suspended.
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ const CLOCK_CHECK: Duration = Duration::from_secs(1);
 /// Allows the local clock to be 1% slower than the servers'. Quartz clocks differ by under 0.1%.
 const DRIFT: u32 = 100;
 
-/// How long dropping a lease waits for the cluster to end it.
+/// How long dropping a lease waits for the cluster to revoke it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A lease that a background thread renews; see [`Clerk::lease`]. Its keys are deleted when it is
@@ -39,6 +39,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// when it resumes: check `is_held` or, better, send a fencing token
 /// ([`Lock::token`](crate::client::Lock::token)) with each write to another system. Only the token
 /// helps in a virtual machine whose clock stops while it is paused.
+///
+/// Renewals continue during an outage. If the lease survives it, `is_held` turns true again.
+#[must_use = "dropping a `Lease` revokes it and deletes its keys; keep it in a variable"]
 pub struct Lease {
     shared: Arc<ClerkInner>,
     state: Arc<Shared>,
@@ -53,20 +56,35 @@ impl fmt::Debug for Lease {
 
 struct Shared {
     held: Mutex<Held>,
-    /// Notified when the lease is lost or given up.
+    /// Notified when another thread ends the renewals.
     changed: Condvar,
+    /// The time between the starts of two renewals.
+    interval: Duration,
 }
 
 struct Held {
     /// The earliest time at which the lease can expire; see [`now`].
     until: Duration,
-    /// Whether the lease was released, or the cluster reported it gone.
-    is_over: bool,
+    phase: Phase,
+    /// Whether the lease belongs to an acquired lock.
+    is_lock: bool,
+}
+
+/// A lease passes through these in order, and may skip `Lost`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    /// Renewals continue, even after [`Held::until`].
+    Renewing,
+    /// The lease's lock is lost. The lease is not revoked before it is dropped, because the holder
+    /// may need the rest of the TTL to stop its work.
+    Lost,
+    /// The lease was given up, or the cluster refused to renew it.
+    Over,
 }
 
 impl Clerk {
     /// Creates a lease for `ttl`, and keeps it alive until it is dropped. To renew a lease in
-    /// another way, make it with [`grant`](Self::grant).
+    /// another way, create it with [`grant`](Self::grant).
     ///
     /// ```
     /// use std::time::Duration;
@@ -91,8 +109,8 @@ impl Clerk {
         Ok(Lease::keep(&self.shared, id, asked, ttl))
     }
 
-    /// Renews a lease that exists already, such as one that another process has made, until the
-    /// returned [`Lease`] is dropped. Dropping it ends the lease in the cluster, too;
+    /// Renews a lease that exists already, such as one granted to another process, until the
+    /// returned [`Lease`] is dropped. Dropping it revokes the lease;
     /// [`Lease::leave`] only stops the renewals.
     ///
     /// ```
@@ -130,7 +148,7 @@ impl Clerk {
     /// let lease = clerk.grant(Duration::from_secs(60))?;
     /// clerk.put_with("services/web/1", "10.0.0.5:80", lease)?;
     ///
-    /// // Another process that knows the id can go on with the lease.
+    /// // Another process that knows the id can renew the lease.
     /// assert_eq!(clerk.renew(lease)?, Duration::from_secs(60));
     /// assert_eq!(clerk.lease_keys(lease)?, ["services/web/1"]);
     /// assert_eq!(clerk.revoke(lease)?, 1);
@@ -139,7 +157,7 @@ impl Clerk {
     /// ```
     ///
     /// # Errors
-    /// Any [`Error`]. If the outcome is unknown, there may be a lease that ends after `ttl`.
+    /// Any [`Error`]. If the outcome is unknown, there may be a lease that expires after `ttl`.
     pub fn grant(&self, ttl: Duration) -> Result<LeaseId, Error> {
         let ttl_ms = milliseconds(ttl);
         match only(self.txn().step(Step::Grant { ttl_ms }).commit()?)? {
@@ -159,7 +177,7 @@ impl Clerk {
         }
     }
 
-    /// Ends a lease and deletes its keys atomically. Returns the number of keys.
+    /// Revokes a lease and deletes its keys atomically. Returns the number of keys.
     ///
     /// # Errors
     /// Any [`Error`]. [`Error::No`] if the lease does not exist.
@@ -237,9 +255,11 @@ impl Lease {
         asked: Duration,
         ttl: Duration,
     ) -> Self {
+        let until = asked.saturating_add(certain(ttl));
         let state = Arc::new(Shared {
-            held: Mutex::new(Held { until: asked.saturating_add(certain(ttl)), is_over: false }),
+            held: Mutex::new(Held { until, phase: Phase::Renewing, is_lock: false }),
             changed: Condvar::new(),
+            interval: (ttl / RENEWALS).max(MIN_INTERVAL),
         });
 
         let renewer = Renewer { shared: shared.clone(), state: state.clone(), id, ttl };
@@ -253,6 +273,31 @@ impl Lease {
         Lease { shared, state, id }
     }
 
+    /// Makes this the lease of an acquired lock. A reported loss is then final, and `is_key_gone`
+    /// is called as often as the lease is renewed.
+    pub(super) fn hold_lock(&self, is_key_gone: impl Fn() -> bool + Send + 'static) {
+        self.state.held.lock().is_lock = true;
+
+        let state = self.state.clone();
+        let mut asked = now();
+        let check = move || {
+            while state.wait_for_interval(asked) {
+                asked = now();
+                if is_key_gone() {
+                    state.advance(Phase::Lost);
+                }
+            }
+        };
+
+        // A read can wait behind slow writes, which renewals overtake. On the renewal thread, it
+        // would either delay the next renewal or time out before its answer.
+        let id = self.id;
+        if let Err(error) = thread::Builder::new().name(format!("lock {id}")).spawn(check) {
+            log::error!("the lock with lease {id} is lost: cannot start a thread: {error}");
+            self.state.advance(Phase::Lost);
+        }
+    }
+
     /// The id with which keys are attached to the lease.
     pub fn id(&self) -> LeaseId {
         self.id
@@ -260,26 +305,28 @@ impl Lease {
 
     /// Whether the lease cannot have expired. A revocation shows only at the next renewal.
     pub fn is_held(&self) -> bool {
-        self.state.held.lock().is_held()
+        !self.left().is_zero()
     }
 
     /// How long the lease is guaranteed without another renewal, by the local clock; zero if lost.
     ///
     /// It falls below two thirds of the TTL only if a renewal is late. Use it to stop work in time.
     pub fn left(&self) -> Duration {
-        let held = self.state.held.lock();
-        if held.is_over { Duration::ZERO } else { held.until.saturating_sub(now()) }
+        self.state.held.lock().report_left()
     }
 
     /// Waits until the lease is lost, at most for `timeout`. Returns whether it is lost.
     pub fn wait_until_lost(&self, timeout: Duration) -> bool {
         let deadline = now().saturating_add(timeout);
         let mut held = self.state.held.lock();
-        while held.is_held() && now() < deadline {
-            let left = held.until.min(deadline).saturating_sub(now());
-            self.state.changed.wait_for(&mut held, left.min(CLOCK_CHECK));
+        loop {
+            let left = held.report_left();
+            let wait = left.min(deadline.saturating_sub(now()));
+            if wait.is_zero() {
+                return left.is_zero();
+            }
+            self.state.changed.wait_for(&mut held, wait.min(CLOCK_CHECK));
         }
-        !held.is_held()
     }
 
     /// Revokes the lease and deletes its keys. Dropping it does the same, but waits at most a
@@ -293,19 +340,21 @@ impl Lease {
 
     /// Stops renewing the lease without revoking it. It expires unless another client renews it.
     pub fn leave(self) {
-        self.state.held.lock().is_over = true;
-        self.state.changed.notify_all();
+        self.state.advance(Phase::Over);
     }
 
     fn give_up(&self, within: Duration) -> Result<(), Error> {
-        let was_over = std::mem::replace(&mut self.state.held.lock().is_over, true);
-        self.state.changed.notify_all();
-        if was_over {
+        let before = self.state.advance(Phase::Over);
+        if before == Phase::Over {
             return Ok(());
         }
 
         let revoke = one(Step::Revoke { lease: self.id });
-        self.shared.execute_within(&revoke, within).map(drop)
+        match self.shared.execute_within(&revoke, within) {
+            // The lease of a lost lock is not renewed, so it may have expired.
+            Err(Error::No { .. }) if before == Phase::Lost => Ok(()),
+            result => result.map(drop),
+        }
     }
 }
 
@@ -317,9 +366,44 @@ impl Drop for Lease {
     }
 }
 
+impl Shared {
+    /// Enters `phase` unless the lease is already past it. Returns the phase before.
+    fn advance(&self, phase: Phase) -> Phase {
+        let mut held = self.held.lock();
+        let before = held.phase;
+        held.phase = before.max(phase);
+        self.changed.notify_all();
+        before
+    }
+
+    /// Waits until one interval after `start`. Returns false as soon as the renewals end.
+    fn wait_for_interval(&self, start: Duration) -> bool {
+        let mut held = self.held.lock();
+        while held.phase == Phase::Renewing {
+            let left = start.saturating_add(self.interval).saturating_sub(now());
+            if left.is_zero() {
+                return true;
+            }
+            self.changed.wait_for(&mut held, left.min(CLOCK_CHECK));
+        }
+        false
+    }
+}
+
 impl Held {
-    fn is_held(&self) -> bool {
-        !self.is_over && now() < self.until
+    /// The time left, for the holder. Reporting zero for a lock ends its renewals.
+    fn report_left(&mut self) -> Duration {
+        if self.phase != Phase::Renewing {
+            return Duration::ZERO;
+        }
+
+        let left = self.until.saturating_sub(now());
+        // The holder now stops its work. If a later renewal revived the lock, it would block all
+        // contenders while no one uses it.
+        if left.is_zero() && self.is_lock {
+            self.phase = Phase::Lost;
+        }
+        left
     }
 }
 
@@ -348,28 +432,15 @@ struct Renewer {
 }
 
 impl Renewer {
-    /// Renews the lease until it is released or gone.
+    /// Renews the lease for as long as it is [`Phase::Renewing`].
     fn run(&self, mut asked: Duration) {
-        let pause = (self.ttl / RENEWALS).max(SHORTEST);
-        let mut held = self.state.held.lock();
-        while !held.is_over {
-            let left = asked.saturating_add(pause).saturating_sub(now());
-            if !left.is_zero() {
-                self.state.changed.wait_for(&mut held, left.min(CLOCK_CHECK));
-                continue;
-            }
-
-            drop(held);
+        while self.state.wait_for_interval(asked) {
             asked = now();
-            let renewed = self.renew();
-
-            held = self.state.held.lock();
-            match renewed {
-                Ok(()) => held.until = held.until.max(asked.saturating_add(certain(self.ttl))),
+            match self.renew() {
+                Ok(()) => self.state.held.lock().until = asked.saturating_add(certain(self.ttl)),
                 Err(error) if error.kind() == Kind::No => {
                     log::warn!("lease {} is lost: {error}", self.id);
-                    held.is_over = true;
-                    self.state.changed.notify_all();
+                    self.state.advance(Phase::Over);
                 }
                 // The next renewal may still be in time.
                 Err(error) => log::warn!("lease {} could not be renewed: {error}", self.id),

@@ -2,7 +2,8 @@
 //!
 //! Each contender puts a unique key under the lock's prefix, with a lease granted in the same
 //! transaction. The key with the lowest create revision holds the lock. Each waiter watches only
-//! its predecessor, so a release wakes one waiter.
+//! its predecessor, so a release wakes one waiter. The holder polls its own key, because
+//! the lease outlives a deleted key.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -15,9 +16,11 @@ use super::txn::milliseconds;
 use super::watch::Ended;
 use crate::client::clerk::{Clerk, own};
 use crate::client::error::Error;
+use crate::client::inner::ClerkInner;
 use crate::client::transport::Stop;
 use crate::kv::{
-    Changed, Comparison, Condition, Life, Outcome, Revision, Scan, Step, Test, Versioned, Watch,
+    Changed, Comparison, Condition, Life, Outcome, Query, Reply, Revision, Scan, Step, Test,
+    Transaction, Versioned, Watch,
 };
 
 /// How often a waiter checks its own lease.
@@ -30,6 +33,16 @@ const PAUSE: Duration = Duration::from_millis(50);
 const UNIQUE: usize = 32;
 
 /// A lock that is held until it is dropped; see [`Clerk::lock`].
+///
+/// # Losing the lock
+/// The lock is lost if its [`Lease`] is, or if its key is deleted. The holder checks the key every
+/// third of the TTL, so the next holder may start that much earlier than this one notices. Use
+/// [`token`](Self::token) or [`condition`](Self::condition) to guard writes.
+///
+/// A loss is final once [`is_held`](Self::is_held), [`left`](Self::left) or
+/// [`wait_until_lost`](Self::wait_until_lost) has reported it. The lock then passes on when this
+/// value is dropped, or when the lease expires. Call [`Clerk::lock`] to queue again.
+#[must_use = "dropping a `Lock` releases it; keep it in a variable while you work"]
 pub struct Lock {
     lease: Lease,
     token: Revision,
@@ -70,7 +83,7 @@ impl Clerk {
     /// [`lock_holder`](Self::lock_holder) returns `who`, so a lock also serves for leader election.
     ///
     /// # Errors
-    /// Any [`Error`]. If it may have been executed, the lock may be taken until `ttl` is over.
+    /// Any [`Error`]. If the outcome is unknown, the lock may stay taken for `ttl`.
     pub fn lock(
         &self,
         name: impl AsRef<[u8]>,
@@ -86,7 +99,12 @@ impl Clerk {
             // On an early return, dropping the lock removes its key from the queue.
             let lock = self.enqueue(&prefix, &who, ttl)?;
             match self.wait_for_turn(&prefix, &lock, deadline, &cancelled)? {
-                Turn::Acquired => return Ok(Some(lock)),
+                Turn::Acquired => {
+                    // Not earlier: a waiter keeps its place through an outage.
+                    let (shared, condition) = (self.shared.clone(), lock.condition());
+                    lock.lease.hold_lock(move || is_key_gone(&shared, &condition));
+                    return Ok(Some(lock));
+                }
                 Turn::TimedOut => return Ok(None),
                 Turn::Lost => log::warn!("lost the place in a queue for a lock; queueing again"),
             }
@@ -118,7 +136,7 @@ impl Clerk {
         loop {
             let (queue, seen_at) = self.queue(Scan::prefix(prefix.clone()).keys_only())?;
             // Without its key in the queue, this waiter and its successor would both get the lock.
-            if !queue.iter().any(|(key, _)| *key == lock.key) {
+            if !queue.iter().any(|(key, found)| *key == lock.key && found.created == lock.token) {
                 return Ok(Turn::Lost);
             }
 
@@ -254,12 +272,13 @@ impl Lock {
         &self.key
     }
 
-    /// Whether the lock is certainly still held; see [`Lease`].
+    /// Whether the lock is still held: its lease cannot have expired, and its key was not found
+    /// deleted. Once false, it [stays false](Self#losing-the-lock).
     pub fn is_held(&self) -> bool {
         self.lease.is_held()
     }
 
-    /// How long the lock is certainly held if no renewal succeeds any more; see [`Lease::left`].
+    /// How long the lock lasts without another renewal; zero if lost. See [`Lease::left`].
     pub fn left(&self) -> Duration {
         self.lease.left()
     }
@@ -284,6 +303,24 @@ enum Turn {
     TimedOut,
     /// The waiter's lease ended, or its key was deleted.
     Lost,
+}
+
+/// Whether the cluster answers that a lock's key was deleted, or deleted and created again. An
+/// error, such as a timeout or a denied read, says nothing about the key.
+fn is_key_gone(shared: &ClerkInner, condition: &Condition) -> bool {
+    let check = Transaction { conditions: vec![condition.clone()], ..Transaction::default() };
+    let held = shared.query(Query::Transact(check).to_bytes()).and_then(|reply| match reply {
+        Reply::Transacted(checked) => Ok(checked.held),
+        other => Err(Error::bad_answer(&other, "the check of a lock")),
+    });
+
+    match held {
+        Ok(held) => !held,
+        Err(error) => {
+            log::warn!("the key of a lock could not be checked: {error}");
+            false
+        }
+    }
 }
 
 /// The prefix of a lock's keys.
