@@ -1,13 +1,13 @@
 //! Hashes a state so that all replicas of a correct program agree. Their snapshots need not.
 //!
-//! - Maps and sequences are hashed without their order. To serde, a `HashSet` or a `BinaryHeap` is
-//!   a sequence like a `Vec`. Only in [`State::ordered`] does the order of sequences count.
+//! - The order of a `Vec`, a `VecDeque` and any sequence in [`State::ordered`] counts. That of maps
+//!   and other sequences does not, because they may be a `HashSet` or a `BinaryHeap`.
 //! - An empty field counts as absent, so most upgrades that add a field keep the digest. For the
 //!   others, the [`Layout`] shows that two digests cannot be compared.
 //! - Remembered replies count by their numbers only, because an upgrade may add a field to them.
 
-use std::any::type_name_of_val;
-use std::collections::BTreeSet;
+use std::any::{type_name, type_name_of_val};
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
 
 use serde::{Serialize, Serializer, ser};
@@ -22,6 +22,9 @@ use crate::wire::embedded::{Layout, Summary};
 const MAX_DEPTH: usize = 256;
 /// How many values are hashed between two calls of `pace`.
 const PACE_EVERY: u64 = 256;
+/// Raise this when an unchanged state gets another digest. It is part of the [`Layout`], so nodes
+/// of two releases do not report a false difference. Release 0.10.0 has revision 0.
+const REVISION: u64 = 1;
 
 /// MessagePack's encoding of `None` and `()`.
 pub const NIL: u8 = 0xc0;
@@ -49,7 +52,7 @@ pub fn count_nil_somes(value: &impl Serialize) -> usize {
     let mut pace = || Ok(());
     let mut walk = Walk { nil_somes: Some(0), ..Walk::new(&mut pace) };
     // The encoder reports a value that cannot be serialized.
-    let _ = walk.value(0, value);
+    let _ = contain("value", || walk.value(0, value));
     walk.nil_somes.unwrap_or(0)
 }
 
@@ -57,6 +60,19 @@ fn is_nil<T: Serialize + ?Sized>(value: &T) -> bool {
     // Any longer encoding fails at its second byte.
     let mut first = [0];
     rmp_serde::encode::write_named(&mut &mut first[..], value).is_ok() && first == [NIL]
+}
+
+/// Whether `I` is a `Vec` or a `VecDeque` of the program. Only its name can tell, because `TypeId`
+/// needs a `'static` type.
+fn is_list<I: IntoIterator>() -> bool {
+    fn path<T>() -> &'static str {
+        let name = type_name::<T>().trim_start_matches('&');
+        name.split_once('<').map_or(name, |(path, _)| path)
+    }
+    // Within some tagged and flattened enums, serde copies every sequence into a `Vec` of its own.
+    let is_buffer =
+        || matches!(path::<I::Item>().split_once("::"), Some(("serde" | "serde_core", _)));
+    [path::<Vec<()>>(), path::<VecDeque<()>>()].contains(&path::<I>()) && !is_buffer()
 }
 
 fn sessions<S: State>(machine: &Machine<S>) -> u64 {
@@ -128,8 +144,9 @@ struct Walk<'a> {
     depth: usize,
     /// The hashed name of the innermost field or variant. Names of types may change in an upgrade.
     position: u64,
+    /// Whether the order of every sequence counts.
     keeps_order: bool,
-    /// The position and the hashed field names of each struct and tuple so far.
+    /// The [`Layout`] so far: positions, each with a hash of the fields that were found there.
     structs: BTreeSet<(u32, u64)>,
     /// Set only for [`count_nil_somes`].
     nil_somes: Option<usize>,
@@ -153,7 +170,7 @@ impl<'a> Walk<'a> {
 
         let parts = S::ordered(state);
         // An upgrade may select other parts.
-        self.note_fields(1, name(type_name_of_val(&parts)));
+        self.note_fields(1, name(type_name_of_val(&parts)).wrapping_add(REVISION));
         self.keeps_order = true;
         Ok(mix(unordered.hash, self.value(2, &parts)?.hash))
     }
@@ -178,6 +195,14 @@ impl<'a> Walk<'a> {
         self.structs.insert((position as u32, fields));
     }
 
+    fn begin_sequence(&mut self, is_list: bool) -> Compound<'_, 'a> {
+        // An upgrade may replace a `Vec` by another collection, which changes the digest. The
+        // elements may be structs, so the collection needs a position of its own.
+        self.note_fields(mix(self.position, Kind::Sequence as u64), 1 + u64::from(is_list));
+        let is_ordered = is_list || self.keeps_order;
+        Compound { is_ordered, ..self.begin(Kind::Sequence, None) }
+    }
+
     fn begin(&mut self, kind: Kind, variant: Option<&str>) -> Compound<'_, 'a> {
         Compound {
             position: variant.map_or(self.position, name),
@@ -185,6 +210,7 @@ impl<'a> Walk<'a> {
             kind,
             is_variant: variant.is_some(),
             has_fields: matches!(kind, Kind::Tuple | Kind::Struct),
+            is_ordered: kind == Kind::Tuple,
             key: 0,
             keys: 0,
             sum: 0,
@@ -292,7 +318,13 @@ impl<'w, 'a> Serializer for &'w mut Walk<'a> {
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Outcome<Compound<'w, 'a>> {
-        Ok(self.begin(Kind::Sequence, None))
+        Ok(self.begin_sequence(false))
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Outcome {
+        let mut sequence = self.begin_sequence(is_list::<I>());
+        elements.into_iter().try_for_each(|element| sequence.element(&element))?;
+        Ok(sequence.finish())
     }
 
     fn serialize_tuple(self, _: usize) -> Outcome<Compound<'w, 'a>> {
@@ -342,6 +374,8 @@ struct Compound<'w, 'a> {
     is_variant: bool,
     /// Whether the keys belong to the type, and not to the data.
     has_fields: bool,
+    /// Whether the order of the elements counts.
+    is_ordered: bool,
     /// The current part's hashed name or key, or its number if the order counts.
     key: u64,
     /// The sum of all keys.
@@ -366,7 +400,7 @@ impl Compound<'_, '_> {
     }
 
     fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Outcome<()> {
-        if self.has_fields || self.walk.keeps_order {
+        if self.is_ordered {
             self.set_key(self.key + 1);
         }
         self.part(self.position, value)

@@ -28,7 +28,8 @@ pub struct Summary {
     pub layout: Layout,
 }
 
-/// A hash of the field names for each position at which a state has structs. Empty for the store.
+/// What a digest depends on besides the data: a hash of the field names for each position at which
+/// a state has structs, and how its sequences are hashed. Empty for the store.
 ///
 /// A position is the hashed name of a field or variant, so the program bounds their number.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -1,10 +1,10 @@
 //! States of generated shapes: equal ones agree, also across an upgrade, and unequal ones do not.
 
-use std::collections::{BTreeSet, BinaryHeap, HashMap, HashSet};
+use std::collections::{BTreeSet, BinaryHeap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use super::*;
-use crate::wire::embedded::Summary;
+use crate::wire::embedded::{Layout, Summary};
 
 /// `R` is a record, to which a later release adds a field.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -149,7 +149,7 @@ fn generated_states_differ_exactly_if_their_data_does() {
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Queue(Vec<u64>);
+struct Queue(Box<[u64]>);
 
 impl State for Queue {
     const NAME: &str = "queue";
@@ -168,18 +168,69 @@ impl State for Queue {
 }
 
 #[test]
-fn the_order_of_a_sequence_counts_only_if_the_state_says_so() {
-    let plain = |items: [u64; 2]| holding(Holder(items.to_vec()));
-    let queue = |items: [u64; 2]| holding(Queue(items.to_vec()));
-    assert!(!differ(&plain([1, 2]), &plain([2, 1])));
-    assert!(differ(&queue([1, 2]), &queue([2, 1])));
-    assert!(!differ(&plain([1, 2]), &queue([1, 2])));
-    assert!(differ(&holding(Holder((1, 2))), &holding(Holder((2, 1)))));
+fn the_order_counts_in_a_vec_a_deque_a_tuple_and_the_parts_that_the_state_names() {
+    fn order_counts<S: State<Command = ()>>(state: impl Fn([u64; 2]) -> S) -> bool {
+        differ(&holding(state([1, 2])), &holding(state([2, 1])))
+    }
+    assert!(order_counts(|items| Holder(VecDeque::from(items))), "two queues count as equal");
+    assert!(order_counts(|items| Holder(HashMap::from([(1, items.to_vec())]))));
+    assert!(order_counts(|[first, second]| Holder((first, second))));
+    assert!(order_counts(|items| Queue(items.into())));
+    assert!(!order_counts(|items| Holder(Box::<[u64]>::from(items))));
+}
+
+#[test]
+fn a_set_that_serde_buffers_has_no_order() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Outer {
+        #[serde(flatten)]
+        inner: Inner,
+    }
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    enum Inner {
+        #[default]
+        Closed,
+        Open {
+            members: HashSet<u64>,
+        },
+    }
+
+    let replica = || holding(Holder(Outer { inner: Inner::Open { members: (0..50).collect() } }));
+    assert_eq!(replica().digest(), replica().digest(), "false alarm");
+}
+
+#[test]
+fn an_upgrade_that_replaces_a_vec_or_names_other_parts_is_no_difference() {
+    let slice = holding(Holder(Box::<[u64]>::from([1, 2])));
+    assert!(!differ(&holding(Holder(vec![1, 2])), &slice));
+    assert!(!differ(&holding(Queue([1, 2].into())), &slice));
+}
+
+#[test]
+fn no_state_differs_from_its_summary_by_release_0_10_0() {
+    #[track_caller]
+    fn check<S: State<Command = ()>>(state: S, digest: u64, layout: &[(u32, u32)]) -> bool {
+        let mut machine = Machine { state: Arc::new(state), ..Machine::default() };
+        machine.next(&machine.due().unwrap().1);
+        let ours = summary(&machine);
+        let theirs = Layout(layout.iter().copied().collect());
+        let is_comparable = ours.layout.is_comparable(&theirs);
+        assert!(ours.digest == digest || !is_comparable, "a rolling upgrade raises a false alarm");
+        ours.digest == digest
+    }
+
+    let (record, layout) = (Old { count: 1 }, [(0, 291_620_084), (1, 1_531_430_068)]);
+    let (queue, set) = (VecDeque::from([1, 2]), BTreeSet::from([1, 2]));
+    check(Holder(vec![1, 2]), 0xd540_ca41_97d5_2401, &layout[1..]);
+    check(Holder((record.clone(), queue)), 0xfbdf_1a31_7ea0_e142, &layout);
+    // A state without a `Vec` or a `VecDeque` keeps its digest.
+    assert!(check(Holder((record, set)), 0xfbdf_1a31_7ea0_e142, &layout));
+    assert!(check(Queue([1, 2].into()), 0xe2df_e3c8_d59a_2444, &[(1, 1_033_302_057)]));
 }
 
 #[test]
 fn hashing_can_be_cancelled_and_survives_a_panic() {
-    let long = holding(Queue(vec![1; 1000]));
+    let long = holding(Queue([1; 1000].into()));
     let cancelled = digest::summarize(&long, &mut || Err(ErrorKind::Other.into()));
     assert_eq!(cancelled.unwrap_err().kind(), ErrorKind::Other);
     let failed = digest::summarize(&Machine::<Holder<Countdown>>::default(), &mut || Ok(()));
