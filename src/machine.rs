@@ -19,6 +19,10 @@ pub use events::{Events, Names};
 /// state. The error is a message for the client.
 pub type Gate = Arc<dyn Fn(&[u8]) -> Result<(), String> + Send + Sync>;
 
+/// Decodes a new snapshot, and fails with [`io::ErrorKind::InvalidData`] if its state differs from
+/// the one that was written. See [`StateMachine::snapshot_comparison`].
+pub type SnapshotComparison = Box<dyn Fn(&mut (dyn io::Read + Send)) -> io::Result<()> + Send>;
+
 /// Gets committed commands in log order, and may return the replies that they will have. See
 /// [`StateMachine::early_replies`].
 pub type EarlyReplies<R> = Box<dyn FnMut(At, &Bytes) -> Option<R> + Send>;
@@ -48,8 +52,8 @@ pub type EarlyReplies<R> = Box<dyn FnMut(At, &Bytes) -> Option<R> + Send>;
 /// | --- | --- |
 /// | timers, such as expiry | [`due`](Self::due) |
 /// | rolling upgrades | [`newest_level`](Self::newest_level), [`level`](Self::level), [`level_of`](Self::level_of), [`raise`](Self::raise) |
-/// | refusing stored data that would be misread | [`restore_stored`](Self::restore_stored), [`check_command`](Self::check_command) |
-/// | checking new snapshots | [`snapshot_trial`](Self::snapshot_trial) |
+/// | refusing stored data that would be misread | [`restore_stored`](Self::restore_stored), [`check_command`](Self::check_command), [`check_snapshot`](Self::check_snapshot) |
+/// | checking new snapshots | [`snapshot_trial`](Self::snapshot_trial), [`snapshot_comparison`](Self::snapshot_comparison) |
 /// | comparing replicas | [`take_checkpoint`](Self::take_checkpoint) |
 /// | commands that the leader computes | [`needs_evaluation`](Self::needs_evaluation), [`evaluate`](Self::evaluate), [`copy`](Self::copy) |
 /// | applying without a thread switch | [`QUICK`](Self::QUICK), [`is_slow`](Self::is_slow), [`query_within`](Self::query_within), [`weight`](Self::weight) |
@@ -207,12 +211,32 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
+    /// Checks a snapshot from the leader as [`restore_stored`](Self::restore_stored) would, before
+    /// the node keeps or acknowledges it. `open` returns the state's bytes.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::InvalidData`] stops the node. Any other error restarts the transfer.
+    fn check_snapshot<R: io::Read + io::Seek + Send>(
+        open: impl FnOnce() -> io::Result<R>,
+    ) -> io::Result<()> {
+        let _ = open;
+        Ok(())
+    }
+
     // Optional: checking new snapshots.
 
     /// A function that decodes a snapshot as [`restore`](Self::restore) does, and drops the result.
     /// If it fails on a new snapshot, the node discards that and keeps its log. The node skips the
     /// trial if a second state may not fit in memory.
     fn snapshot_trial() -> Option<fn(&mut (dyn io::Read + Send)) -> io::Result<()>> {
+        None
+    }
+
+    /// A stricter [trial](Self::snapshot_trial), for a state that decoding might change.
+    /// If it fails, a running node keeps its log. An offline backup or recovery only warns, because
+    /// it may be the last way to save the data.
+    fn snapshot_comparison(snapshot: &Self::Snapshot) -> Option<SnapshotComparison> {
+        let _ = snapshot;
         None
     }
 

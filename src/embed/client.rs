@@ -5,8 +5,7 @@ use std::marker::PhantomData;
 
 use serde::de::DeserializeOwned;
 
-use super::State;
-use super::encoding::{self, MAX_BYTES};
+use super::{State, encoding};
 use crate::client::{Clerk, Error, Options};
 use crate::kv::Reply;
 
@@ -51,7 +50,7 @@ impl<S: State> Client<S> {
     /// Any [`Error`]. Check [`Error::kind`] before you call again: if the outcome is unknown, the
     /// cluster may have executed the command, and a new call would execute it a second time.
     pub fn apply(&self, command: &S::Command) -> Result<S::Reply, Error> {
-        let value = encoding::encode_request("command", command).map_err(unsent)?;
+        let value = encoding::encode_checked("command", command).map_err(unsent)?;
         let version = S::version_of(command);
         let encode = |ticket| encoding::versioned(version, encoding::command::<S>(ticket, &value));
         decoded(self.clerk.execute_encoded(&encode)?)
@@ -62,7 +61,7 @@ impl<S: State> Client<S> {
     /// # Errors
     /// Any [`Error`].
     pub fn query(&self, query: &S::Query) -> Result<S::Answer, Error> {
-        let value = encoding::encode_request("query", query).map_err(unsent)?;
+        let value = encoding::encode_checked("query", query).map_err(unsent)?;
         decoded(self.clerk.query_encoded(encoding::query::<S>(&value))?)
     }
 
@@ -86,10 +85,7 @@ fn unsent(reason: String) -> Error {
 
 fn decoded<T: DeserializeOwned>(reply: Reply) -> Result<T, Error> {
     match reply {
-        Reply::Value(Some(bytes)) => encoding::decode("reply", &bytes).map_err(Error::BadAnswer),
-        Reply::Value(None) => Err(Error::BadAnswer(format!(
-            "the command was executed, but its reply cannot be encoded, or exceeds {MAX_BYTES} bytes"
-        ))),
+        Reply::Value(bytes) => encoding::decode_reply(bytes.as_deref()).map_err(Error::BadAnswer),
         other => Err(Error::bad_answer(&other, "a request of an embedded state")),
     }
 }

@@ -21,7 +21,8 @@ use bytes::{Buf, BufMut, Bytes};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
-use super::lost_fields::Codec;
+use super::lost_fields::{Codec, Origin};
+use super::lost_somes::{ADVICE, NilSomes};
 use super::panics::contain;
 use super::{State, digest};
 use crate::client::Ticket;
@@ -31,12 +32,15 @@ use crate::wire::embedded::{CHECKPOINT_SESSION, REFUSAL};
 const TYPED: u8 = 242;
 const FORK: u8 = 241;
 const VERSIONED: u8 = 239;
+/// Fills a reply that would arrive changed. No MessagePack value begins with this byte, so older
+/// clients fail too.
+const WITHHELD: u8 = 0xc1;
 
 /// A command's session, number and lowest unanswered number.
 const TICKET_BYTES: usize = 24;
 
 /// The longest encoded command, query or reply.
-pub const MAX_BYTES: usize = 8 << 20;
+const MAX_BYTES: usize = 8 << 20;
 /// Decoding recurses, so deeper input could overflow a node's stack.
 const MAX_DEPTH: usize = 128;
 
@@ -58,22 +62,47 @@ pub fn encode(what: &str, value: &impl Serialize) -> Result<Bytes, String> {
 }
 
 /// As [`encode`], but refuses a value in which a `Some` would arrive as `None`.
-pub fn encode_request<T>(what: &str, value: &T) -> Result<Bytes, String>
+pub fn encode_checked<T>(what: &str, value: &T) -> Result<Bytes, String>
 where
     T: Serialize + DeserializeOwned,
 {
     let bytes = encode(what, value)?;
-    let count = |value: &T| contain(what, || digest::count_nil_somes(value));
-    let sent = if bytes.contains(&digest::NIL) { count(value)? } else { 0 };
-
-    // A field's own `deserialize_with` may read nil as `Some(None)`.
-    if sent > 0 && count(&decode(what, &bytes)?)? < sent {
-        return Err(format!(
-            "the {what} has a Some that would arrive as None, such as Some(None) or Some(()): use \
-             an enum or a bool for it"
-        ));
-    }
+    check_somes(what, value, &bytes)?;
     Ok(bytes)
+}
+
+fn check_somes<T>(what: &str, value: &T, bytes: &[u8]) -> Result<(), String>
+where
+    T: Serialize + DeserializeOwned,
+{
+    if bytes.contains(&digest::NIL)
+        && let Some(somes) = NilSomes::of(value)
+    {
+        somes.check(what, &decode::<T>(what, bytes)?)?;
+    }
+    Ok(())
+}
+
+/// The reply to an executed command; `None` if it cannot be encoded.
+///
+/// A reply that would arrive changed is overwritten, but keeps its length. The size of a session's
+/// replies decides whether its next command is executed, so it must be the same in every release.
+pub fn encode_reply<T: Serialize + DeserializeOwned>(reply: &T) -> Option<Bytes> {
+    let bytes = encode("reply", reply).ok()?;
+    match check_somes("reply", reply, &bytes) {
+        Ok(()) => Some(bytes),
+        Err(_) => Some(vec![WITHHELD; bytes.len()].into()),
+    }
+}
+
+/// Decodes the result of [`encode_reply`], or the answer to a query.
+pub fn decode_reply<T: DeserializeOwned>(bytes: Option<&[u8]>) -> Result<T, String> {
+    const EXECUTED: &str = "the command was executed, but its reply";
+    match bytes {
+        None => Err(format!("{EXECUTED} cannot be encoded, or exceeds {MAX_BYTES} bytes")),
+        Some([WITHHELD, ..]) => Err(format!("{EXECUTED} would not arrive unchanged: {ADVICE}")),
+        Some(bytes) => decode("reply", bytes),
+    }
 }
 
 /// Refuses a valid command that has a value in a field which this program lacks, unless a newer
@@ -83,19 +112,28 @@ pub fn check_fields<S: State>(command: &[u8], cluster_version: u32) -> Result<()
     let Some(value) = typed.and_then(|rest| rest.get(TICKET_BYTES..)) else {
         return Ok(());
     };
-    let again = decode::<S::Command>("command", value).and_then(|read| encode("command", &read));
-    if again.is_ok_and(|again| again == value) {
-        return Ok(());
-    }
+    let is_older = S::VERSION > cluster_version;
+    decode_all::<S::Command>("command", value, Origin::Stored, is_older).map(drop)
+}
 
-    let codec = Codec::<S::Command> {
+/// As [`decode`], but fails if that skips a value. See [`Codec::decode_all`].
+fn decode_all<T>(what: &str, bytes: &[u8], origin: Origin, is_older: bool) -> Result<T, String>
+where
+    T: Serialize + DeserializeOwned,
+{
+    let value = decode::<T>(what, bytes)?;
+    if encode(what, &value).is_ok_and(|again| again == bytes) {
+        return Ok(value);
+    }
+    drop(value);
+
+    let codec = Codec::<T> {
+        origin,
         decode: |input| rmp_serde::from_read(input).map_err(invalid),
-        encode: |command, mut out| {
-            rmp_serde::encode::write_named(&mut out, command).map_err(invalid)
-        },
+        encode: |value, mut out| rmp_serde::encode::write_named(&mut out, value).map_err(invalid),
     };
-    let decode = || codec.decode_all(&mut Cursor::new(value), |_| S::VERSION > cluster_version);
-    contain("command", decode)?.map(drop).map_err(|error| error.to_string())
+    let decode = || codec.decode_all(&mut Cursor::new(bytes), |_| is_older);
+    contain(what, decode)?.map_err(|error| error.to_string())
 }
 
 fn invalid(error: impl ToString) -> io::Error {
@@ -179,9 +217,11 @@ pub fn fork(unix_ms: u64) -> Bytes {
     [&[FORK][..], &unix_ms.to_le_bytes()].concat().into()
 }
 
+/// Queries state no version. So any field that this program lacks is refused: it may be a newer
+/// client's filter.
 pub fn decode_query<S: State>(bytes: &[u8]) -> Result<S::Query, String> {
     let value = bytes.strip_prefix(&header::<S>()[..]);
-    decode("query", value.ok_or_else(foreign::<S>)?)
+    decode_all("query", value.ok_or_else(foreign::<S>)?, Origin::Query, true)
 }
 
 impl<S: State> Logged<S> {

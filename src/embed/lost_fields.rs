@@ -1,4 +1,4 @@
-//! Finds a stored value that decoding skips, as after a field with `#[serde(default)]` is renamed.
+//! Finds a value that decoding skips, as after a field with `#[serde(default)]` is renamed.
 //!
 //! A wrapper around the deserializer would miss tagged enums and flattened structs, because serde
 //! decodes those from a buffer of its own. So the check uses only the bytes:
@@ -11,6 +11,9 @@
 //! During an upgrade, an old program rightly skips the fields that a newer one has added. So a
 //! skipped value counts only in data that is older than the program, or that lacks one of its
 //! fields.
+//!
+//! A skipped zero or other empty value is usually no loss, because a renamed field has it as its
+//! default. It counts if the same struct gains a field whose default is not empty.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read, Seek, Write};
@@ -28,16 +31,65 @@ const UNFIT_VALUE: [u8; 3] = [0xd4, 0x7f, 0];
 
 /// How a program reads and writes a `T`.
 pub struct Codec<T> {
+    pub origin: Origin,
     /// Fails with [`ErrorKind::InvalidData`], unless the input has failed.
     pub decode: fn(&mut dyn Read) -> io::Result<T>,
     pub encode: fn(&T, &mut dyn Write) -> io::Result<()>,
+}
+
+/// Where the data comes from, which decides what counts as a value.
+#[derive(Clone, Copy)]
+pub enum Origin {
+    /// A snapshot or a command.
+    Stored,
+    /// Only nil is no value in a query, because a filter may ask for zero or `false`.
+    Query,
+}
+
+impl Origin {
+    fn has_value(self, field: &Field<'_>) -> bool {
+        match self {
+            Self::Stored => !field.is_empty,
+            Self::Query => !field.is_nil,
+        }
+    }
+
+    fn refusal(self, name: &[u8]) -> String {
+        let name = String::from_utf8_lossy(name);
+        match self {
+            Self::Stored => format!(
+                "it has a value in the field {name:?}, which this program would lose. Give a \
+                 renamed field #[serde(rename = {name:?})], and put a removed one back: see \
+                 \"Renaming or removing a field\" in docs/clients/rust.md"
+            ),
+            Self::Query => format!(
+                "the query has a value in the field {name:?}, which this node's program lacks: \
+                 upgrade the nodes, or leave that field None"
+            ),
+        }
+    }
 }
 
 /// How many more fields the stored data has than its new encoding.
 #[derive(Default)]
 struct Surplus {
     all: i64,
-    not_empty: i64,
+    with_value: i64,
+}
+
+impl Surplus {
+    fn add(&mut self, has_value: bool, step: i64) {
+        self.all += step;
+        self.with_value += if has_value { step } else { 0 };
+    }
+
+    fn is_lost_value(&self) -> bool {
+        self.all > 0 && self.with_value > 0
+    }
+
+    fn is_gained_value(&self) -> bool {
+        self.all < 0 && self.with_value < 0
+    }
 }
 
 /// Names are counted by a short hash, because the keys of the program's maps are among them.
@@ -49,6 +101,16 @@ fn bucket(name: &[u8]) -> u16 {
 struct Suspect {
     name: Vec<u8>,
     map: MapHeader,
+}
+
+/// The fields with one [path](Field::path).
+#[derive(Default)]
+struct Place {
+    surplus: Surplus,
+    parent: u64,
+    /// The first stored field with a value, and the first without one.
+    with_value: Option<Suspect>,
+    empty: Option<Suspect>,
 }
 
 impl<T> Codec<T> {
@@ -63,9 +125,7 @@ impl<T> Codec<T> {
 
         let mut names = HashMap::<u16, Surplus>::new();
         let mut count = |field: Field<'_>, step: i64| {
-            let surplus = names.entry(bucket(field.name)).or_default();
-            surplus.all += step;
-            surplus.not_empty += if field.is_empty { 0 } else { step };
+            names.entry(bucket(field.name)).or_default().add(self.origin.has_value(&field), step);
         };
         scan(input, |field| count(field, 1))?;
         // The node reports a value that cannot be encoded when it takes a snapshot.
@@ -74,16 +134,20 @@ impl<T> Codec<T> {
         };
 
         let lacks_field = names.values().any(|surplus| surplus.all < 0);
-        names.retain(|_, surplus| surplus.not_empty > 0);
+        let gains_value = names.values().any(Surplus::is_gained_value);
+        names.retain(|_, surplus| {
+            surplus.with_value > 0 || gains_value && (surplus.all > 0 || surplus.is_gained_value())
+        });
         if names.is_empty() || !(lacks_field || is_older(&value)) {
             return Ok(value);
         }
 
-        let suspects = self.suspects(input, &value, &names)?;
+        let suspects = most_likely(self.suspects(input, &value, &names)?, &names);
         drop(value);
         for suspect in suspects {
             if self.skips(input, &suspect, len)? {
-                return Err(io::Error::new(ErrorKind::InvalidData, refusal(&suspect.name)));
+                let refusal = self.origin.refusal(&suspect.name);
+                return Err(io::Error::new(ErrorKind::InvalidData, refusal));
             }
         }
 
@@ -105,35 +169,34 @@ impl<T> Codec<T> {
         value: &T,
         names: &HashMap<u16, Surplus>,
     ) -> io::Result<Vec<Suspect>> {
-        let mut paths = HashMap::<u64, (i64, Option<Suspect>)>::new();
-        scan(input, |field| {
-            if names.contains_key(&bucket(field.name)) {
-                let (surplus, first) = paths.entry(field.path).or_default();
-                *surplus += 1;
-                if !field.is_empty {
-                    first
-                        .get_or_insert_with(|| Suspect { name: field.name.into(), map: field.map });
-                }
+        let mut places = HashMap::<u64, Place>::new();
+        let mut count = |field: Field<'_>, step: i64| {
+            if !names.contains_key(&bucket(field.name)) {
+                return;
             }
-        })?;
-        self.scan_encoding(value, |field| {
-            paths.entry(field.path).and_modify(|(surplus, _)| *surplus -= 1);
-        });
+            let has_value = self.origin.has_value(&field);
+            let place = places.entry(field.path).or_default();
+            place.parent = field.parent;
+            place.surplus.add(has_value, step);
+            if step > 0 {
+                let first = if has_value { &mut place.with_value } else { &mut place.empty };
+                first.get_or_insert_with(|| Suspect { name: field.name.into(), map: field.map });
+            }
+        };
+        scan(input, |field| count(field, 1))?;
+        self.scan_encoding(value, |field| count(field, -1));
 
-        let lost = paths.into_values().filter(|(surplus, _)| *surplus > 0);
-        let mut suspects: Vec<_> = lost.filter_map(|(_, suspect)| suspect).collect();
-        // Names that have become rarer come first, then outer fields. Each name gets a probe before
-        // any gets another.
-        suspects.sort_by(|left, right| (left.map, &left.name).cmp(&(right.map, &right.name)));
-        let mut turns = HashMap::<u16, usize>::new();
-        let mut ranked = Vec::new();
-        for suspect in suspects {
-            let turn = turns.entry(bucket(&suspect.name)).or_default();
-            *turn += 1;
-            ranked.push(((names[&bucket(&suspect.name)].all <= 0, *turn), suspect));
+        // How many values each struct gains from defaults. An alias loses one name and gains one.
+        let mut defaults = HashMap::<u64, i64>::new();
+        for Place { surplus, parent, .. } in places.values() {
+            *defaults.entry(*parent).or_default() +=
+                i64::from(surplus.is_gained_value()) - i64::from(surplus.is_lost_value());
         }
-        ranked.sort_by_key(|(rank, _)| *rank);
-        Ok(ranked.into_iter().take(MAX_PROBES).map(|(_, suspect)| suspect).collect())
+
+        let lost = places.into_values().filter(|place| place.surplus.all > 0);
+        let suspect =
+            |place: Place| place.with_value.or(place.empty.filter(|_| defaults[&place.parent] > 0));
+        Ok(lost.filter_map(suspect).collect())
     }
 
     /// Whether a further entry with the suspect's name leaves the new encoding at `len` bytes.
@@ -165,13 +228,19 @@ fn scan(input: &mut (impl Read + Seek), visit: impl FnMut(Field<'_>)) -> io::Res
     io::copy(input, &mut Scanner::new(visit)).map(drop)
 }
 
-fn refusal(name: &[u8]) -> String {
-    let name = String::from_utf8_lossy(name);
-    format!(
-        "it has a value in the field {name:?}, which this program would lose. Give a renamed field \
-         #[serde(rename = {name:?})], and put a removed one back: see \"Renaming or removing a \
-         field\" in docs/clients/rust.md"
-    )
+/// Chooses the suspects to probe. Names that have become rarer come first, then outer fields. Each
+/// name gets a probe before any gets another.
+fn most_likely(mut suspects: Vec<Suspect>, names: &HashMap<u16, Surplus>) -> Vec<Suspect> {
+    suspects.sort_by(|left, right| (left.map, &left.name).cmp(&(right.map, &right.name)));
+    let mut turns = HashMap::<u16, usize>::new();
+    let mut ranked = Vec::new();
+    for suspect in suspects {
+        let turn = turns.entry(bucket(&suspect.name)).or_default();
+        *turn += 1;
+        ranked.push(((names[&bucket(&suspect.name)].all <= 0, *turn), suspect));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().take(MAX_PROBES).map(|(_, suspect)| suspect).collect()
 }
 
 /// Reads `input` with `header` in place of the header of `map`.

@@ -12,7 +12,7 @@ use super::panics::contain;
 use super::{State, digest, snapshot};
 use crate::kv::sessions::Sessions;
 use crate::kv::{Command, Kv, Limits, Query, Reply, SessionSeq, Transacted, Transaction};
-use crate::machine::{At, Gate, StateMachine};
+use crate::machine::{At, Gate, SnapshotComparison, StateMachine};
 use crate::raft::Index;
 use crate::users::Principal;
 use crate::wire::{codec, embedded};
@@ -30,7 +30,7 @@ pub struct Machine<S> {
     pub(super) last: At,
     /// The index of the last fork; 0 without one.
     pub(super) forked: Index,
-    /// Is added to log indexes to make session ids. A restored cluster repeats the indexes of the
+    /// A session's id is its log index plus this. A restored cluster repeats the indexes of the
     /// lost history, whose clients must not reach the sessions of other clients.
     pub(super) offset: u64,
     /// The cluster version.
@@ -114,7 +114,7 @@ impl<S: State> Machine<S> {
         })
     }
 
-    /// The last command, as the sessions count it.
+    /// The last command's time, and its index plus the offset of session ids.
     pub(super) fn session_time(&self) -> At {
         At { index: self.last.index + self.offset, ..self.last }
     }
@@ -155,8 +155,18 @@ impl<S: State> StateMachine for Machine<S> {
         encoding::check_fields::<S>(command, cluster_version)
     }
 
+    fn check_snapshot<R: io::Read + io::Seek + Send>(
+        open: impl FnOnce() -> io::Result<R>,
+    ) -> io::Result<()> {
+        snapshot::check_received::<S>(&mut open()?)
+    }
+
     fn snapshot_trial() -> Option<fn(&mut (dyn io::Read + Send)) -> io::Result<()>> {
         Some(snapshot::trial::<S>)
+    }
+
+    fn snapshot_comparison(machine: &Self) -> Option<SnapshotComparison> {
+        snapshot::comparison(machine)
     }
 
     fn identity(&self) -> String {
@@ -188,7 +198,7 @@ impl<S: State> StateMachine for Machine<S> {
                 sessions.execute_once(now, anyone, numbers, &limits, || {
                     let reply = Arc::make_mut(&mut self.state).apply(at, command);
                     // A refusal would tell the client that the command had no effect.
-                    Reply::Value(encoding::encode("reply", &reply).ok())
+                    Reply::Value(encoding::encode_reply(&reply))
                 })
             }
             Ok(Logged::Checkpoint) => {
@@ -224,7 +234,7 @@ impl<S: State> StateMachine for Machine<S> {
 
         let answer = encoding::decode_query::<S>(query)
             .and_then(|query| contain("query", || self.state.query(query)));
-        let encoded = answer.and_then(|answer| encoding::encode("answer", &answer));
+        let encoded = answer.and_then(|answer| encoding::encode_checked("answer", &answer));
         encoded.map_or_else(Reply::Refused, |bytes| Reply::Value(Some(bytes)))
     }
 

@@ -39,6 +39,7 @@ mod client;
 mod digest;
 mod encoding;
 mod lost_fields;
+mod lost_somes;
 mod machine;
 mod panics;
 mod scanner;
@@ -57,13 +58,14 @@ pub use machine::Machine;
 ///
 /// All types are stored or sent as MessagePack, with the names of their fields and variants. So a
 /// later version of your program may add a variant, or a named field with `#[serde(default)]`.
-/// Raise [`VERSION`](Self::VERSION) with it. A node does not start if a renamed or removed field
-/// would lose a stored value. A command, a query and a reply may each take 8 MiB, and nest 128
-/// levels deep.
+/// Raise [`VERSION`](Self::VERSION) with it. A node refuses its own data and the leader's
+/// snapshot if a renamed or removed field would lose a value. A command, a query and a reply may
+/// each take 8 MiB, and nest 128 levels deep.
 ///
 /// Each value must be equal after it is encoded and decoded, or a restarted node would differ from
-/// the others. `#[serde(skip)]` breaks that, and so do `Some(None)` and `Some(())`, which become
-/// `None`. The client refuses a command or a query with those two.
+/// the others. `#[serde(skip)]` breaks that, and so do untagged variants that look alike.
+/// `Some(None)` and `Some(())` would become `None`, so they fail the call or the snapshot that has
+/// them. A command whose reply fails is still executed.
 ///
 /// The first command during a snapshot or a comparison of the replicas clones the state. A large
 /// state should therefore use persistent collections, such as those of `imbl`.
@@ -119,9 +121,9 @@ pub trait State: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 
         let _ = version;
     }
 
-    /// The parts of the state whose order must be the same on all replicas, such as `&self.queue`.
+    /// Further sequences whose order must be the same on all replicas, such as an `imbl::Vector`.
     ///
-    /// Elsewhere, the comparison of replicas ignores the order of sequences, because serde does not
-    /// tell a `Vec` from a `HashSet`. The result must contain no `HashSet` or `BinaryHeap`.
+    /// Elsewhere, the comparison of replicas checks only the order of a `Vec` or a `VecDeque`. The
+    /// result must contain no `HashSet` or `BinaryHeap`.
     fn ordered(&self) -> impl Serialize {}
 }

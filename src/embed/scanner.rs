@@ -12,6 +12,9 @@ pub struct Field<'a> {
     pub name: &'a [u8],
     /// A hash of the names that lead to this field, and of the tags of the enums among them.
     pub path: u64,
+    /// The same hash for the map that has this field.
+    pub parent: u64,
+    pub is_nil: bool,
     /// Whether the value is nil, `false`, zero, or has no bytes or elements.
     pub is_empty: bool,
     pub map: MapHeader,
@@ -47,6 +50,7 @@ struct Container {
 }
 
 enum Token<'a> {
+    Nil,
     Number { is_zero: bool },
     Text(&'a [u8]),
     Opaque { len: u64 },
@@ -71,7 +75,8 @@ impl<'a> Token<'a> {
         let width = |first: u8| 1_usize << (marker - first);
 
         match marker {
-            0x00 | 0xc0 | 0xc2 => Some(Self::Number { is_zero: true }),
+            0xc0 => Some(Self::Nil),
+            0x00 | 0xc2 => Some(Self::Number { is_zero: true }),
             0x01..=0x7f | 0xc1 | 0xc3 | 0xe0..=0xff => Some(Self::Number { is_zero: false }),
             0x80..=0x8f => Some(Self::Map { len: (marker & 0x0f).into() }),
             0x90..=0x9f => Some(Self::Array { len: (marker & 0x0f).into() }),
@@ -94,6 +99,7 @@ impl<'a> Token<'a> {
 
     fn is_empty(&self) -> bool {
         match *self {
+            Self::Nil => true,
             Self::Number { is_zero } => is_zero,
             Self::Text(text) => text.is_empty(),
             Self::Opaque { len } | Self::Array { len } | Self::Map { len } => len == 0,
@@ -130,7 +136,7 @@ impl<F: FnMut(Field<'_>)> Scanner<F> {
                 let map = Some(MapHeader { start, end: self.offset, len });
                 self.open.push(Container { map, left: 2 * len, path, name: None });
             }
-            Token::Number { .. } | Token::Text(_) => {}
+            Token::Nil | Token::Number { .. } | Token::Text(_) => {}
         }
 
         self.pending.clear();
@@ -155,7 +161,8 @@ impl Container {
         };
 
         let path = xxh3_64_with_seed(name, self.path);
-        visit(Field { name, path, is_empty: token.is_empty(), map });
+        let is_nil = matches!(token, Token::Nil);
+        visit(Field { name, path, parent: self.path, is_nil, is_empty: token.is_empty(), map });
 
         // serde writes the tag of an enum as its first field.
         let is_first = self.left == 2 * (map.len - 1);

@@ -13,13 +13,14 @@ use rmp_serde::{decode, encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::lost_fields::Codec;
+use super::lost_fields::{Codec, Origin};
+use super::lost_somes::NilSomes;
 use super::panics::contain;
 use super::{Machine, State, encoding};
 use crate::kv::sessions::Sessions;
 use crate::kv::sessions::session::SessionState;
 use crate::kv::{Limits, Reply, SessionId};
-use crate::machine::At;
+use crate::machine::{At, SnapshotComparison};
 
 /// The first byte of a map with up to 15 entries, such as the header.
 const SHORT_MAP: RangeInclusive<u8> = 0x80..=0x8f;
@@ -112,13 +113,32 @@ pub fn read_all<S: State>(
     input: &mut (impl Read + Seek),
     cluster_version: u32,
 ) -> io::Result<Machine<S>> {
-    let codec = Codec { decode: read::<S>, encode: write::<S> };
+    let codec = Codec { origin: Origin::Stored, decode: read::<S>, encode: write::<S> };
     codec.decode_all(input, |machine| S::VERSION > cluster_version.max(machine.version))
+}
+
+/// Checks that [`read_all`] accepts the leader's snapshot. That snapshot is ahead of this node's
+/// log, so it has the highest cluster version itself.
+pub fn check_received<S: State>(input: &mut (impl Read + Seek + Send)) -> io::Result<()> {
+    on_trial_thread(|| read_all::<S>(input, 1).map(drop))
 }
 
 /// Checks that [`read`] accepts `input`.
 pub fn trial<S: State>(input: &mut (dyn Read + Send)) -> io::Result<()> {
-    let decode = || contain("snapshot", || read::<S>(input).map(drop)).map_err(invalid)?;
+    on_trial_thread(|| read::<S>(input).map(drop))
+}
+
+/// Returns a check that the snapshot of `machine` keeps every `Some`, if one is at risk.
+pub fn comparison<S: State>(machine: &Machine<S>) -> Option<SnapshotComparison> {
+    let somes = NilSomes::of(machine.state())?;
+    Some(Box::new(move |input| {
+        on_trial_thread(|| somes.check("state", read::<S>(input)?.state()).map_err(invalid))
+    }))
+}
+
+/// Runs `check` on a large stack, and reports a panic as invalid data.
+fn on_trial_thread(check: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+    let decode = || contain("snapshot", check).map_err(invalid)?;
     thread::scope(|scope| {
         let builder = thread::Builder::new().name("trial".into()).stack_size(TRIAL_STACK_BYTES);
         builder.spawn_scoped(scope, decode)?.join().expect("the panic was contained")
@@ -137,7 +157,7 @@ fn add_session<S: State>(machine: &mut Machine<S>, stored: Session) -> Result<()
     machine.sessions.restore(stored.id, session, last, &limits)
 }
 
-/// The node tells a disk's errors from invalid data, so this and [`take`] pass those on.
+/// This and [`take`] pass I/O errors on unchanged, so that the node can tell them from invalid data.
 fn put(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
     encode::write_named(out, value).map_err(|error| match error {
         encode::Error::InvalidValueWrite(error) => error.into(),

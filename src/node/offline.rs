@@ -263,8 +263,13 @@ impl<S: StateMachine> Checked<S> {
         };
         let mut bytes = Vec::new();
         S::write_snapshot(&state, &mut bytes).map_err(Error::Unreadable)?;
+        let comparison = S::snapshot_comparison(&state);
         drop(state);
         decode(&mut &bytes[..]).map_err(Error::Unreadable)?;
+        // The cluster may be lost, and a changed state is better than none.
+        if let Some(Err(error)) = comparison.map(|compare| compare(&mut &bytes[..])) {
+            log::warn!("the saved state differs from that of the log, because {error}");
+        }
         Ok(Self::Encoded(bytes))
     }
 

@@ -58,7 +58,11 @@ impl<T: Stored> Program<T> {
         assert!(machine.restore(&mut &snapshot[..]).is_ok(), "a follower stops at {value}");
         assert_eq!(machine.gate()(&command), Ok(()), "a follower stops at {value}");
 
-        let restored = machine.restore_stored(&mut Cursor::new(snapshot), cluster_version);
+        let restored = machine.restore_stored(&mut Cursor::new(&snapshot), cluster_version);
+        if cluster_version == 1 {
+            let received = Machine::<Last<T, 2>>::check_snapshot(|| Ok(Cursor::new(&snapshot)));
+            assert_eq!(received.is_ok(), restored.is_ok(), "{value}");
+        }
         let refusal = Machine::<Last<T, 2>>::check_command(&command, cluster_version).err();
         assert_eq!(restored.err().map(|error| error.to_string()), refusal, "{value}");
         refusal
@@ -168,6 +172,29 @@ fn an_empty_field_may_be_renamed_or_removed_and_any_may_be_added() {
 }
 
 #[test]
+fn an_empty_field_is_refused_if_its_struct_gains_another_default() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Limited {
+        #[serde(default = "ten", alias = "former")]
+        limit: u64,
+    }
+    fn ten() -> u64 {
+        10
+    }
+
+    for empty in [json!(null), json!(false), json!(0), json!(""), json!([])] {
+        Program::<Limited>::loses("max", json!({"max": empty}));
+    }
+    Program::<Flattened<Limited>>::loses("max", json!({"id": 1, "max": 0}));
+    Program::<Vec<Tagged<Limited>>>::loses("max", json!([{"kind": "Changed", "max": 0}]));
+
+    Program::<Limited>::keeps(json!({}));
+    Program::<Limited>::keeps(json!({"limit": 1, "max": 0}));
+    Program::<Limited>::keeps(json!({"former": 1, "max": 0}));
+    Program::<Nested<Limited>>::keeps(json!({"kept": {"max": 0}, "accounts": {"ann": {}}}));
+}
+
+#[test]
 fn at_its_own_version_a_program_accepts_added_fields_but_no_renamed_ones() {
     let of_newer_program = json!({"total": 7, "fee": 1});
     assert_eq!(Program::<Old>::refusal(&of_newer_program, 2), None, "a rollback is refused");
@@ -217,7 +244,7 @@ fn the_scanner_finds_the_fields_of_generated_values_in_pieces_of_any_size() {
 #[test]
 fn a_request_is_refused_exactly_if_a_some_would_arrive_as_none() {
     fn is_refused<T: Serialize + DeserializeOwned>(value: T) -> bool {
-        let refusal = encoding::encode_request("command", &value).err();
+        let refusal = encoding::encode_checked("command", &value).err();
         refusal.inspect(|why| assert!(why.contains("use an enum"), "{why}")).is_some()
     }
     #[derive(Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 mod digests;
 mod fields;
 mod starts;
+mod values;
 mod versions;
 
 use std::collections::BTreeMap;

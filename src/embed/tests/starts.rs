@@ -8,7 +8,7 @@ use super::versions::Member;
 use super::*;
 use crate::health::gauges::SNAPSHOT_UNREADABLE;
 use crate::kv::Kv;
-use crate::node::{Config, Handle, Node, StartError, offline};
+use crate::node::{Config, Handle, Node, NodeError, StartError, offline};
 use crate::testkit::free_addresses;
 
 fn sole_node(data: &Path) -> Config {
@@ -83,6 +83,101 @@ fn a_program_starts_on_fields_of_its_successor_although_only_the_log_has_its_ver
     offline::back_up(&config.data, file, Machine::<Last<Old, 2>>::default(), &options).unwrap();
     let (_node, client) = start::<Last<Old, 2>>(&config).unwrap();
     assert_eq!(client.query(&()), Ok(Old { total: 9 }));
+}
+
+/// Starts a sole node of `Leader`, and a node of `Joiner` that needs its snapshot. Returns the
+/// joiner's state once it votes, or else why it has stopped.
+fn join<Leader, Joiner>(value: Leader::Command) -> Result<Joiner, String>
+where
+    Leader: State,
+    Joiner: State,
+{
+    let data = tempfile::tempdir().unwrap();
+    let config = sole_node(data.path());
+    let (node, client) = start::<Leader>(&config).unwrap();
+    (0..100).for_each(|_| _ = client.apply(&value).unwrap());
+    drop(client);
+    node.stop(true);
+    drop(node);
+    // After a restart, the log begins at the snapshot.
+    let (leader, _client) = start::<Leader>(&config).unwrap();
+
+    let mut joining = Config::new(2, [], data.path().join("joiner"));
+    joining.listen = Some(free_addresses(1).unwrap()[0].to_string());
+    joining.join = config.members.into_values().collect();
+    let joiner = Node::start(joining, Machine::<Joiner>::default()).unwrap();
+    let votes = || leader.with_raft(|raft| raft.configuration().configuration.voters().count() > 1);
+    let has_state = || joiner.with_machine(|machine| machine.last.index > 0);
+    let began = Instant::now();
+    while !joiner.is_stopping() {
+        if votes() && has_state() {
+            assert!(joiner.status().snapshot_index > 0, "the joiner got entries");
+            return Ok(joiner.with_machine(|machine| machine.state().clone()));
+        }
+        assert!(began.elapsed() < Duration::from_secs(60), "the joiner neither votes nor stops");
+        joiner.wait_until(Duration::from_millis(5), |_| false);
+    }
+
+    let error = joiner.wait().unwrap_err();
+    assert!(matches!(error, NodeError::Restore { .. }), "{error}");
+    assert_eq!(joiner.status().snapshot_index, 0, "a refused snapshot is acknowledged");
+    assert!(!votes(), "a node that has stopped is a voter");
+    Err(error.to_string())
+}
+
+#[test]
+fn a_joiner_that_would_empty_a_field_stops_before_it_votes() {
+    let joined = join::<Last<Old, 1>, Last<Renamed, 2>>(Old { total: 7 });
+    let error = joined.err().expect("the joiner empties the field");
+    assert!(error.contains("#[serde(rename = \"total\")]"), "{error}");
+}
+
+#[test]
+fn a_joiner_accepts_the_added_fields_of_a_newer_program() {
+    let joined = join::<Last<Extended, 1>, Last<Old, 1>>(Extended { balance: 7, fee: 1 });
+    assert_eq!(joined.unwrap().0, Old { total: 7 });
+}
+
+/// The command `None` makes it `Some(None)`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Previous(Option<Option<u8>>);
+
+impl State for Previous {
+    const NAME: &str = "previous";
+    type Command = Option<u8>;
+    type Reply = ();
+    type Query = ();
+    type Answer = bool;
+
+    fn apply(&mut self, _: At, value: Option<u8>) {
+        self.0 = Some(value);
+    }
+
+    fn query(&self, (): ()) -> bool {
+        self.0.is_some()
+    }
+}
+
+#[test]
+fn a_snapshot_that_loses_a_some_does_not_replace_the_log_but_can_be_saved_offline() {
+    let data = tempfile::tempdir().unwrap();
+    let config = sole_node(data.path());
+    let (node, client) = start::<Previous>(&config).unwrap();
+    client.apply(&None).unwrap();
+    drop(client);
+    node.stop(true);
+    assert_eq!(node.status().snapshot_index, 0, "a snapshot changes the state");
+    assert_eq!(node.status().gauge(SNAPSHOT_UNREADABLE), Some(1));
+    drop(node);
+
+    let (node, client) = start::<Previous>(&config).unwrap();
+    assert_eq!(client.query(&()), Ok(true));
+    drop(client);
+    drop(node);
+
+    let (machine, options) = (Machine::<Previous>::default, offline::Options::default());
+    offline::back_up(&config.data, data.path().join("backup"), machine(), &options).unwrap();
+    offline::recover(&config.data, machine(), &options).unwrap();
 }
 
 /// serde buffers a tagged enum, and then expects the address as text.

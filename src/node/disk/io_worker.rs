@@ -1,6 +1,8 @@
 //! Slow file I/O that neither heartbeats nor log writes may wait for.
 
 use std::collections::VecDeque;
+use std::fmt::Display;
+use std::io::ErrorKind;
 
 use super::reserve;
 use crate::machine::StateMachine;
@@ -9,6 +11,7 @@ use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
 use crate::node::snapshot::backup::BackupRead;
 use crate::node::snapshot::reader::{ChunkReader, keep_sent_files};
+use crate::node::snapshot::trial;
 use crate::raft::{
     ChunkRequest, EntryId, LogRead, LoggedConfiguration, SnapshotChunk, StoredSnapshot,
 };
@@ -56,7 +59,8 @@ impl IoWorker {
     /// Runs the current job and chooses the next. Returns false if there is none.
     ///
     /// # Errors
-    /// [`NodeError::Storage`] if log segments cannot be removed or replayed; the node must stop.
+    /// [`NodeError::Storage`] if log segments cannot be removed or replayed, and
+    /// [`NodeError::Restore`] if the machine refuses the leader's snapshot; the node must stop.
     /// Other failures are tolerated, because nothing acknowledged depends on those jobs.
     pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>) -> Result<bool, NodeError> {
         let follow_up = match self.current.take() {
@@ -167,7 +171,7 @@ impl IoWorker {
                 other => other,
             },
             Job::Seal(last, incoming) => match incoming.seal() {
-                Ok(sealed) => return Ok(Some(Job::Place(last, sealed))),
+                Ok(sealed) => return admit(shared, last, sealed),
                 Err(error) => (last, Err(error)),
             },
             Job::Place(last, sealed) => {
@@ -254,6 +258,31 @@ impl IoWorker {
     }
 }
 
+/// Returns the job that places a received snapshot, if the machine accepts it.
+///
+/// The check precedes the acknowledgement. Otherwise the leader could make a joiner a voter just
+/// before it stops, and a small cluster would lose its quorum.
+fn admit<S: StateMachine>(
+    shared: &Shared<S>,
+    last: EntryId,
+    sealed: Sealed,
+) -> Result<Option<Job>, NodeError> {
+    match trial::check_received(shared, &sealed) {
+        Ok(()) => return Ok(Some(Job::Place(last, sealed))),
+        Err(error) if error.kind() == ErrorKind::InvalidData => {
+            return Err(NodeError::Restore { index: last.index, reason: error.to_string() });
+        }
+        Err(_) if shared.is_stopping() => {}
+        Err(error) => restart_transfer(shared, last, error),
+    }
+    Ok(None)
+}
+
+fn restart_transfer<S: StateMachine>(shared: &Shared<S>, last: EntryId, error: impl Display) {
+    log::error!("cannot store the leader's snapshot: {error}");
+    shared.update_and_send(|replica| replica.part_stored(last, 0));
+}
+
 fn read_entries<S: StateMachine>(shared: &Shared<S>, read: &LogRead) -> Result<(), NodeError> {
     let result = shared.files.old_entries.lock().read(read);
     if let Err(why) = &result {
@@ -325,10 +354,7 @@ fn report_stored<S: StateMachine>(
                 log::info!("snapshot up to {index} received: {bytes} bytes");
             }
         }
-        Err(error) => {
-            log::error!("cannot store the leader's snapshot: {error}");
-            shared.update_and_send(|replica| replica.part_stored(last, 0));
-        }
+        Err(error) => restart_transfer(shared, last, error),
     }
 }
 

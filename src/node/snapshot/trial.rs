@@ -1,14 +1,14 @@
-//! Decodes a new snapshot before it replaces the log.
+//! Decodes a new or received snapshot before it replaces the log.
 //!
-//! A program can write a state that it cannot read. All nodes would then lose their logs to
-//! snapshots from which none of them starts.
+//! A program can write a state that it cannot read, or that it reads differently. All nodes would
+//! then lose their logs to snapshots from which none of them restores that state.
 
 use std::error::Error;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::health::gauges::{SNAPSHOT_UNCHECKED, SNAPSHOT_UNREADABLE};
-use crate::machine::StateMachine;
+use crate::machine::{SnapshotComparison, StateMachine};
 use crate::memory::pressure::HIGH;
 use crate::memory::process::{memory_limit, resident_bytes};
 use crate::node::shared::Shared;
@@ -17,7 +17,7 @@ use crate::storage::Sealed;
 /// The most memory that a decoded state is assumed to take for each byte of its encoding.
 const MAX_EXPANSION: u64 = 64;
 
-/// What came of the last snapshot's trial.
+/// The result of the last snapshot's trial.
 #[derive(Default)]
 pub(crate) struct LastTrial {
     has_failed: AtomicBool,
@@ -47,7 +47,7 @@ impl LastTrial {
         match decode() {
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 self.has_failed.store(true, Ordering::Relaxed);
-                Err(io::Error::other(format!("no node could start from it, because {error}")))
+                Err(io::Error::other(format!("no node could restore the state, because {error}")))
             }
             Err(error) => Err(error),
             Ok(()) => {
@@ -62,6 +62,7 @@ impl LastTrial {
 pub(super) fn check<S: StateMachine>(
     shared: &Shared<S>,
     sealed: &Sealed,
+    comparison: Option<SnapshotComparison>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let Some(decode) = S::snapshot_trial() else {
         return Ok(());
@@ -70,7 +71,22 @@ pub(super) fn check<S: StateMachine>(
     let memory = resident_bytes().zip(memory_limit());
     let has_room = memory.is_none_or(|(used, limit)| fits(file.state_bytes(), used, limit));
     let mut file = UntilStop { file, shared };
-    Ok(shared.counters.last_trial.run(has_room, || decode(&mut file))?)
+    // A comparison decodes the snapshot too.
+    let trial = || match comparison {
+        Some(compare) => compare(&mut file),
+        None => decode(&mut file),
+    };
+    Ok(shared.counters.last_trial.run(has_room, trial)?)
+}
+
+/// Fails with [`ErrorKind::InvalidData`] if the machine refuses the leader's snapshot.
+///
+/// This needs no check for room: the install holds the old and the new state at once too.
+pub(crate) fn check_received<S: StateMachine>(
+    shared: &Shared<S>,
+    sealed: &Sealed,
+) -> io::Result<()> {
+    S::check_snapshot(|| Ok(UntilStop { file: sealed.open().map_err(io::Error::other)?, shared }))
 }
 
 /// Whether a second state fits beside the `used` memory, which holds the first. All nodes take a
@@ -92,6 +108,12 @@ impl<R: Read, S: StateMachine> Read for UntilStop<'_, R, S> {
             return Err(io::Error::other("the read was cancelled"));
         }
         self.file.read(buffer)
+    }
+}
+
+impl<R: Seek, S: StateMachine> Seek for UntilStop<'_, R, S> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.file.seek(to)
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 use super::reader::keep_sent_files;
 use super::throttle::{Pace, Throttled};
 use super::trial;
-use crate::machine::StateMachine;
+use crate::machine::{SnapshotComparison, StateMachine};
 use crate::memory::pressure::Pressure;
 use crate::node::NodeError;
 use crate::node::apply_loop::state::StateCopy;
@@ -31,7 +31,7 @@ enum Stage<S: StateMachine> {
     /// The state is copied, nothing is written.
     StateCopy(StateCopy<S>),
     /// The whole state is in the file, which is neither complete nor durable.
-    Written(EntryId, SnapshotWriter),
+    Written(EntryId, SnapshotWriter, Option<SnapshotComparison>),
     /// The file is complete and durable, under a name that the next start removes.
     Sealed(EntryId, Sealed),
 }
@@ -110,7 +110,7 @@ impl<S: StateMachine> Stage<S> {
     fn last(&self) -> EntryId {
         match self {
             Self::StateCopy(copied) => copied.meta.last,
-            Self::Written(last, _) | Self::Sealed(last, _) => *last,
+            Self::Written(last, ..) | Self::Sealed(last, _) => *last,
         }
     }
 
@@ -142,11 +142,11 @@ impl<S: StateMachine> Stage<S> {
                 let file = shared.files.snapshots.create(copied.meta)?;
                 let mut file = Throttled::new(file, shared.clock(), || shared.activity(), pace);
                 S::write_snapshot(&copied.state, &mut file)?;
-                Self::Written(last, file.into_inner())
+                Self::Written(last, file.into_inner(), S::snapshot_comparison(&copied.state))
             }
-            Self::Written(last, file) => {
+            Self::Written(last, file, comparison) => {
                 let sealed = file.seal()?;
-                trial::check(shared, &sealed)?;
+                trial::check(shared, &sealed, comparison)?;
                 Self::Sealed(last, sealed)
             }
             Self::Sealed(_, sealed) => {

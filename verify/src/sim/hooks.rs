@@ -6,7 +6,7 @@ use std::io;
 use bytes::Bytes;
 use raftkv::audit::Record;
 use raftkv::kv::{self, Kv, Reply};
-use raftkv::machine::{At, EarlyReplies, Gate, Resources, StateMachine};
+use raftkv::machine::{At, EarlyReplies, Gate, Resources, SnapshotComparison, StateMachine};
 use raftkv::raft::Index;
 use raftkv::users::Users;
 
@@ -125,6 +125,16 @@ impl<H: Hooks> StateMachine for Hooked<H> {
 
     fn check_command(command: &[u8], cluster_version: u32) -> Result<(), String> {
         Kv::check_command(command, cluster_version)
+    }
+
+    fn check_snapshot<R: io::Read + io::Seek + Send>(
+        _: impl FnOnce() -> io::Result<R>,
+    ) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn snapshot_comparison(snapshot: &Snapshot) -> Option<SnapshotComparison> {
+        Kv::snapshot_comparison(&snapshot.store)
     }
 
     fn snapshot_trial() -> Option<fn(&mut (dyn io::Read + Send)) -> io::Result<()>> {
