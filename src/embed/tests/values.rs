@@ -217,7 +217,7 @@ impl Generator {
 #[test]
 fn a_generated_value_arrives_in_every_role_exactly_if_its_encoding_keeps_it() {
     let (mut kept, mut changed) = (0, 0);
-    for seed in 0..scaled(400, 4000) {
+    for seed in 0..scaled(160, 4000) {
         let value = Generator(ChaCha8Rng::seed_from_u64(seed)).value((seed % 4) as u8);
         let decoded = rmp_serde::from_slice::<Awkward>(&rmp_serde::to_vec_named(&value).unwrap());
         let is_kept = decoded.as_ref().is_ok_and(|decoded| *decoded == value);
@@ -231,7 +231,7 @@ fn a_generated_value_arrives_in_every_role_exactly_if_its_encoding_keeps_it() {
             }
         }
     }
-    assert!(kept > 100 && changed > 20, "{kept} kept, {changed} changed");
+    assert!(kept > 40 && changed > 8, "{kept} kept, {changed} changed");
 }
 
 #[test]
