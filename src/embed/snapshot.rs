@@ -157,7 +157,7 @@ fn add_session<S: State>(machine: &mut Machine<S>, stored: Session) -> Result<()
     machine.sessions.restore(stored.id, session, last, &limits)
 }
 
-/// This and [`take`] pass I/O errors on unchanged, so that the node can tell them from invalid data.
+/// This and [`take`] pass I/O errors on unchanged, so that the node tells them from invalid data.
 fn put(out: &mut impl Write, value: &impl Serialize) -> io::Result<()> {
     encode::write_named(out, value).map_err(|error| match error {
         encode::Error::InvalidValueWrite(error) => error.into(),
