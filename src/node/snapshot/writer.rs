@@ -31,7 +31,7 @@ enum Stage<S: StateMachine> {
     /// The state is copied, nothing is written.
     StateCopy(StateCopy<S>),
     /// The whole state is in the file, which is neither complete nor durable.
-    Written(EntryId, SnapshotWriter, Option<SnapshotComparison>),
+    Written(EntryId, Box<SnapshotWriter>, Option<SnapshotComparison>),
     /// The file is complete and durable, under a name that the next start removes.
     Sealed(EntryId, Sealed),
 }
@@ -142,7 +142,8 @@ impl<S: StateMachine> Stage<S> {
                 let file = shared.files.snapshots.create(copied.meta)?;
                 let mut file = Throttled::new(file, shared.clock(), || shared.activity(), pace);
                 S::write_snapshot(&copied.state, &mut file)?;
-                Self::Written(last, file.into_inner(), S::snapshot_comparison(&copied.state))
+                let comparison = S::snapshot_comparison(&copied.state);
+                Self::Written(last, Box::new(file.into_inner()), comparison)
             }
             Self::Written(last, file, comparison) => {
                 let sealed = file.seal()?;

@@ -26,6 +26,7 @@ mod large_elements;
 mod maintenance;
 mod mass_expiry;
 mod model;
+#[cfg(feature = "cli")]
 mod outages;
 mod overdue;
 mod packing;
