@@ -156,6 +156,10 @@ pub enum Error {
          version?"
     )]
     BadAnswer(String),
+    /// An embedded state has executed the command, but its reply is too large, or cannot be encoded
+    /// unchanged. The [`kind`](Self::kind) is [`Kind::Unknown`], so that nobody repeats the command.
+    #[error("the command was executed, but its reply {0}")]
+    ReplyLost(String),
     /// The list of servers cannot be used. The text says why.
     #[error("{0}")]
     Servers(String),
@@ -207,6 +211,7 @@ impl Error {
             | Error::SessionExpired { .. }
             | Error::Incomplete { .. }
             | Error::BadAnswer(_)
+            | Error::ReplyLost(_)
             | Error::Cancelled { maybe_executed: true } => Kind::Unknown,
             Error::MadeAnew { maybe_executed, .. } => {
                 if *maybe_executed {

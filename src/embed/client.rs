@@ -85,7 +85,7 @@ fn unsent(reason: String) -> Error {
 
 fn decoded<T: DeserializeOwned>(reply: Reply) -> Result<T, Error> {
     match reply {
-        Reply::Value(bytes) => encoding::decode_reply(bytes.as_deref()).map_err(Error::BadAnswer),
+        Reply::Value(bytes) => encoding::decode_reply(bytes.as_deref()),
         other => Err(Error::bad_answer(&other, "a request of an embedded state")),
     }
 }

@@ -7,7 +7,7 @@
 //! - Remembered replies count by their numbers only, because an upgrade may add a field to them.
 
 use std::any::{type_name, type_name_of_val};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
 
 use serde::{Serialize, Serializer, ser};
@@ -20,6 +20,9 @@ use crate::wire::embedded::{Layout, Summary};
 
 /// Deeper values are left out, so that hashing cannot overflow the stack.
 const MAX_DEPTH: usize = 256;
+/// Collections that nest deeper than this in one field share an entry of the [`Layout`], which a
+/// recursive type would otherwise grow with its data.
+const MAX_NESTING: u8 = 4;
 /// How many values are hashed between two calls of `pace`.
 const PACE_EVERY: u64 = 256;
 /// Raise this when an unchanged state gets another digest. It is part of the [`Layout`], so nodes
@@ -47,13 +50,14 @@ pub fn summarize<S: State>(machine: &Machine<S>, pace: Pace) -> io::Result<Summa
     Ok(Summary { digest, layout })
 }
 
-/// How many `Some`s in `value` are encoded as nil, like `None`.
-pub fn count_nil_somes(value: &impl Serialize) -> usize {
+/// How many `Some`s in `value` are encoded as nil, like `None`, by the name of their innermost field
+/// or variant. The name is empty outside of any.
+pub fn count_nil_somes(value: &impl Serialize) -> BTreeMap<&'static str, usize> {
     let mut pace = || Ok(());
-    let mut walk = Walk { nil_somes: Some(0), ..Walk::new(&mut pace) };
+    let mut walk = Walk { nil_somes: Some(BTreeMap::new()), ..Walk::new(&mut pace) };
     // The encoder reports a value that cannot be serialized.
-    let _ = contain("value", || walk.value(0, value));
-    walk.nil_somes.unwrap_or(0)
+    let _ = contain("value", || walk.value(Place::root(0), value));
+    walk.nil_somes.unwrap_or_default()
 }
 
 fn is_nil<T: Serialize + ?Sized>(value: &T) -> bool {
@@ -137,19 +141,43 @@ impl Hashed {
     }
 }
 
+/// Where a value is within its type. Names of types do not count, because an upgrade may change them.
+#[derive(Clone, Copy)]
+struct Place {
+    /// The innermost field or variant.
+    name: &'static str,
+    /// The hash of that name.
+    position: u64,
+    /// How many collections and tuples lie between that field and the value.
+    nesting: u8,
+}
+
+impl Place {
+    fn root(position: u64) -> Self {
+        Self { name: "", position, nesting: 0 }
+    }
+
+    fn named(field: &'static str) -> Self {
+        Self { name: field, position: name(field), nesting: 0 }
+    }
+
+    fn of_element(self) -> Self {
+        Self { nesting: MAX_NESTING.min(self.nesting + 1), ..self }
+    }
+}
+
 /// A serializer whose output is a hash.
 struct Walk<'a> {
     pace: Pace<'a>,
     values: u64,
     depth: usize,
-    /// The hashed name of the innermost field or variant. Names of types may change in an upgrade.
-    position: u64,
+    place: Place,
     /// Whether the order of every sequence counts.
     keeps_order: bool,
     /// The [`Layout`] so far: positions, each with a hash of the fields that were found there.
     structs: BTreeSet<(u32, u64)>,
     /// Set only for [`count_nil_somes`].
-    nil_somes: Option<usize>,
+    nil_somes: Option<BTreeMap<&'static str, usize>>,
 }
 
 impl<'a> Walk<'a> {
@@ -158,7 +186,7 @@ impl<'a> Walk<'a> {
             pace,
             values: 0,
             depth: 0,
-            position: 0,
+            place: Place::root(0),
             keeps_order: false,
             structs: BTreeSet::new(),
             nil_somes: None,
@@ -166,16 +194,16 @@ impl<'a> Walk<'a> {
     }
 
     fn state<S: State>(&mut self, state: &S) -> Outcome<u64> {
-        let unordered = self.value(0, state)?;
+        let unordered = self.value(Place::root(0), state)?;
 
         let parts = S::ordered(state);
         // An upgrade may select other parts.
         self.note_fields(1, name(type_name_of_val(&parts)).wrapping_add(REVISION));
         self.keeps_order = true;
-        Ok(mix(unordered.hash, self.value(2, &parts)?.hash))
+        Ok(mix(unordered.hash, self.value(Place::root(2), &parts)?.hash))
     }
 
-    fn value<T: Serialize + ?Sized>(&mut self, position: u64, value: &T) -> Outcome {
+    fn value<T: Serialize + ?Sized>(&mut self, place: Place, value: &T) -> Outcome {
         self.values += 1;
         if self.values.is_multiple_of(PACE_EVERY) {
             (self.pace)().map_err(Error)?;
@@ -184,7 +212,7 @@ impl<'a> Walk<'a> {
             return Ok(Hashed::of(Kind::Nil, &[], true));
         }
 
-        self.position = position;
+        self.place = place;
         self.depth += 1;
         let hashed = value.serialize(&mut *self);
         self.depth -= 1;
@@ -197,15 +225,16 @@ impl<'a> Walk<'a> {
 
     fn begin_sequence(&mut self, is_list: bool) -> Compound<'_, 'a> {
         // An upgrade may replace a `Vec` by another collection, which changes the digest. The
-        // elements may be structs, so the collection needs a position of its own.
-        self.note_fields(mix(self.position, Kind::Sequence as u64), 1 + u64::from(is_list));
+        // elements may be structs or collections, so each level needs a position of its own.
+        let level = mix(Kind::Sequence as u64, self.place.nesting.into());
+        self.note_fields(mix(self.place.position, level), 1 + u64::from(is_list));
         let is_ordered = is_list || self.keeps_order;
         Compound { is_ordered, ..self.begin(Kind::Sequence, None) }
     }
 
-    fn begin(&mut self, kind: Kind, variant: Option<&str>) -> Compound<'_, 'a> {
+    fn begin(&mut self, kind: Kind, variant: Option<&'static str>) -> Compound<'_, 'a> {
         Compound {
-            position: variant.map_or(self.position, name),
+            place: variant.map_or(self.place, Place::named),
             walk: self,
             kind,
             is_variant: variant.is_some(),
@@ -284,10 +313,12 @@ impl<'w, 'a> Serializer for &'w mut Walk<'a> {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Outcome {
-        if let Some(count) = &mut self.nil_somes {
-            *count += usize::from(is_nil(value));
+        if let Some(counts) = &mut self.nil_somes
+            && is_nil(value)
+        {
+            *counts.entry(self.place.name).or_default() += 1;
         }
-        Ok(self.value(self.position, value)?.tagged(Kind::Some as u64))
+        Ok(self.value(self.place, value)?.tagged(Kind::Some as u64))
     }
 
     fn serialize_unit(self) -> Outcome {
@@ -310,11 +341,11 @@ impl<'w, 'a> Serializer for &'w mut Walk<'a> {
         self,
         _: &str,
         _: u32,
-        variant: &str,
+        variant: &'static str,
         value: &T,
     ) -> Outcome {
-        let variant = name(variant);
-        Ok(self.value(variant, value)?.tagged(variant))
+        let variant = Place::named(variant);
+        Ok(self.value(variant, value)?.tagged(variant.position))
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Outcome<Compound<'w, 'a>> {
@@ -339,7 +370,7 @@ impl<'w, 'a> Serializer for &'w mut Walk<'a> {
         self,
         _: &str,
         _: u32,
-        variant: &str,
+        variant: &'static str,
         _: usize,
     ) -> Outcome<Compound<'w, 'a>> {
         Ok(self.begin(Kind::Tuple, Some(variant)))
@@ -359,7 +390,7 @@ impl<'w, 'a> Serializer for &'w mut Walk<'a> {
         self,
         _: &str,
         _: u32,
-        variant: &str,
+        variant: &'static str,
         _: usize,
     ) -> Outcome<Compound<'w, 'a>> {
         Ok(self.begin(Kind::Struct, Some(variant)))
@@ -370,7 +401,7 @@ impl<'w, 'a> Serializer for &'w mut Walk<'a> {
 struct Compound<'w, 'a> {
     walk: &'w mut Walk<'a>,
     kind: Kind,
-    position: u64,
+    place: Place,
     is_variant: bool,
     /// Whether the keys belong to the type, and not to the data.
     has_fields: bool,
@@ -390,8 +421,8 @@ impl Compound<'_, '_> {
         self.keys = self.keys.wrapping_add(key);
     }
 
-    fn part<T: Serialize + ?Sized>(&mut self, position: u64, value: &T) -> Outcome<()> {
-        let part = self.walk.value(position, value)?;
+    fn part<T: Serialize + ?Sized>(&mut self, place: Place, value: &T) -> Outcome<()> {
+        let part = self.walk.value(place, value)?;
         if !(self.has_fields && part.is_empty) {
             self.sum = self.sum.wrapping_add(mix(self.key, part.hash));
             self.is_empty = false;
@@ -403,15 +434,15 @@ impl Compound<'_, '_> {
         if self.is_ordered {
             self.set_key(self.key + 1);
         }
-        self.part(self.position, value)
+        self.part(self.place.of_element(), value)
     }
 
     fn finish(self) -> Hashed {
         if self.has_fields {
-            self.walk.note_fields(self.position, self.keys);
+            self.walk.note_fields(self.place.position, self.keys);
         }
         let hashed = Hashed::of(self.kind, &self.sum.to_le_bytes(), self.is_empty);
-        if self.is_variant { hashed.tagged(self.position) } else { hashed }
+        if self.is_variant { hashed.tagged(self.place.position) } else { hashed }
     }
 }
 
@@ -441,12 +472,13 @@ macro_rules! with_fields {
             type Ok = Hashed;
             type Error = Error;
 
-            fn serialize_field<T>(&mut self, field: &str, value: &T) -> Outcome<()>
+            fn serialize_field<T>(&mut self, field: &'static str, value: &T) -> Outcome<()>
             where
                 T: Serialize + ?Sized,
             {
-                self.set_key(name(field));
-                self.part(self.key, value)
+                let place = Place::named(field);
+                self.set_key(place.position);
+                self.part(place, value)
             }
 
             fn skip_field(&mut self, field: &str) -> Outcome<()> {
@@ -468,13 +500,13 @@ impl ser::SerializeMap for Compound<'_, '_> {
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Outcome<()> {
-        let key = self.walk.value(self.position, key)?;
+        let key = self.walk.value(self.place.of_element(), key)?;
         self.set_key(key.hash);
         Ok(())
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Outcome<()> {
-        self.part(self.position, value)
+        self.part(self.place.of_element(), value)
     }
 
     fn end(self) -> Outcome {

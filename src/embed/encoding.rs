@@ -25,7 +25,7 @@ use super::lost_fields::{Codec, Origin};
 use super::lost_somes::{ADVICE, NilSomes};
 use super::panics::contain;
 use super::{State, digest};
-use crate::client::Ticket;
+use crate::client::{Error, Ticket};
 use crate::kv::{CommandOf, SessionId};
 use crate::wire::embedded::{CHECKPOINT_SESSION, REFUSAL};
 
@@ -96,13 +96,13 @@ pub fn encode_reply<T: Serialize + DeserializeOwned>(reply: &T) -> Option<Bytes>
 }
 
 /// Decodes the result of [`encode_reply`], or the answer to a query.
-pub fn decode_reply<T: DeserializeOwned>(bytes: Option<&[u8]>) -> Result<T, String> {
-    const EXECUTED: &str = "the command was executed, but its reply";
-    match bytes {
-        None => Err(format!("{EXECUTED} cannot be encoded, or exceeds {MAX_BYTES} bytes")),
-        Some([WITHHELD, ..]) => Err(format!("{EXECUTED} would not arrive unchanged: {ADVICE}")),
-        Some(bytes) => decode("reply", bytes),
-    }
+pub fn decode_reply<T: DeserializeOwned>(bytes: Option<&[u8]>) -> Result<T, Error> {
+    let lost = match bytes {
+        None => format!("cannot be encoded, or exceeds {MAX_BYTES} bytes"),
+        Some([WITHHELD, ..]) => format!("would not arrive unchanged: {ADVICE}"),
+        Some(bytes) => return decode("reply", bytes).map_err(Error::BadAnswer),
+    };
+    Err(Error::ReplyLost(lost))
 }
 
 /// Refuses a valid command that has a value in a field which this program lacks, unless a newer

@@ -59,7 +59,8 @@ impl Origin {
         match self {
             Self::Stored => format!(
                 "it has a value in the field {name:?}, which this program would lose. Give a \
-                 renamed field #[serde(rename = {name:?})], and put a removed one back: see \
+                 renamed field #[serde(rename = {name:?})], and put a removed one back. If a newer \
+                 program has added the field, deploy that one. See \
                  \"Renaming or removing a field\" in docs/clients/rust.md"
             ),
             Self::Query => format!(

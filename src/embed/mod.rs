@@ -64,8 +64,8 @@ pub use machine::Machine;
 ///
 /// Each value must be equal after it is encoded and decoded, or a restarted node would differ from
 /// the others. `#[serde(skip)]` breaks that, and so do untagged variants that look alike.
-/// `Some(None)` and `Some(())` would become `None`, so they fail the call or the snapshot that has
-/// them. A command whose reply fails is still executed.
+/// `Some(None)`, `Some(())` and `Some(serde_json::Value::Null)` would become `None`, so they fail
+/// the call or the snapshot that has them. A command whose reply fails is still executed.
 ///
 /// The first command during a snapshot or a comparison of the replicas clones the state. A large
 /// state should therefore use persistent collections, such as those of `imbl`.

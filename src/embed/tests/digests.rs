@@ -207,6 +207,23 @@ fn an_upgrade_that_replaces_a_vec_or_names_other_parts_is_no_difference() {
 }
 
 #[test]
+fn nested_collections_stay_comparable_when_one_replica_has_no_inner_ones() {
+    fn assert_differ<T: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static>(
+        filled: T,
+    ) {
+        let name = std::any::type_name::<T>();
+        assert!(differ(&holding(Holder(T::default())), &holding(Holder(filled))), "{name}");
+    }
+    assert_differ(vec![HashSet::from([1])]);
+    assert_differ(BTreeSet::from([vec![1]]));
+    assert_differ(vec![Some((1, BTreeSet::from([vec![1]])))]);
+    assert_differ(vec![HashMap::from([(1, HashSet::from([1]))])]);
+
+    let inner_set = holding(Holder(vec![BTreeSet::from([1, 2])]));
+    assert!(!differ(&holding(Holder(vec![vec![1, 2]])), &inner_set), "an upgrade of the type");
+}
+
+#[test]
 fn no_state_differs_from_its_summary_by_release_0_10_0() {
     #[track_caller]
     fn check<S: State<Command = ()>>(state: S, digest: u64, layout: &[(u32, u32)]) -> bool {

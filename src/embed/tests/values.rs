@@ -47,7 +47,9 @@ fn query<T: Stored>(value: &impl Stored) -> Result<Bytes, String> {
 
 fn result<T: Stored>(reply: Reply) -> Result<T, String> {
     match reply {
-        Reply::Value(bytes) => encoding::decode_reply(bytes.as_deref()),
+        Reply::Value(bytes) => {
+            encoding::decode_reply(bytes.as_deref()).map_err(|error| error.to_string())
+        }
         Reply::Refused(why) => Err(why),
         other => panic!("{other:?}"),
     }
@@ -245,7 +247,7 @@ fn a_withheld_reply_is_an_error_for_every_client_and_keeps_its_size() {
     assert_eq!(bytes.len(), len, "the size of the reply has changed");
     assert_eq!(machine.state().0, Default::default());
 
-    let error = encoding::decode_reply::<Value>(Some(&bytes)).unwrap_err();
+    let error = encoding::decode_reply::<Value>(Some(&bytes)).unwrap_err().to_string();
     assert!(error.contains("was executed") && error.contains("use an enum"), "{error}");
     // Release 0.10.0 decodes every reply.
     assert!(encoding::decode::<Value>("reply", &bytes).is_err());
@@ -278,4 +280,16 @@ fn a_query_is_refused_if_the_program_skips_a_value_other_than_nil() {
     assert_eq!(refusal::<Old>(json!({"total": 1, "owner": null})), None);
     assert_eq!(refusal::<Old>(json!({})), None);
     assert_eq!(refusal::<List>(json!({"kind": "Page", "max": 0})), None);
+}
+
+#[test]
+fn the_refusal_of_a_lost_some_names_its_field() {
+    #[derive(Serialize, Deserialize)]
+    struct Documents {
+        first: Option<serde_json::Value>,
+        last: Vec<Option<serde_json::Value>>,
+    }
+    let documents = Documents { first: Some(1.into()), last: vec![Some(serde_json::Value::Null)] };
+    let refusal = encoding::encode_checked("command", &documents).unwrap_err();
+    assert!(refusal.contains("as None, in \"last\": use an enum"), "{refusal}");
 }
