@@ -1,10 +1,12 @@
 //! Measures the lower bounds on latency: `fdatasync` and a loopback round trip.
 //!
 //! ```console
-//! $ cargo run --release --example floor -- sync DIR BYTES    # writes, each with fdatasync
-//! $ cargo run --release --example floor -- logs DIR SECONDS  # three at a time, without pause
-//! $ cargo run --release --example floor -- echo PORT         # echo server
-//! $ cargo run --release --example floor -- trip HOST:PORT    # its client
+//! $ cargo build --profile verify --example floor
+//! $ cd target/verify/examples
+//! $ ./floor sync DIR BYTES    # writes, each with fdatasync
+//! $ ./floor logs DIR SECONDS  # three at a time, without pause
+//! $ ./floor echo PORT         # echo server
+//! $ ./floor trip HOST:PORT    # its client
 //! ```
 //!
 //! `echo` exits with its first client. With `taskset -c` before each, the round trip is

@@ -2,9 +2,11 @@
 //! gets.
 //!
 //! ```console
-//! $ cargo run --release --example leases_and_watches -- SERVERS renew CLIENTS CONNECTIONS SECONDS
-//! $ cargo run --release --example leases_and_watches -- SERVERS watch CLIENTS CONNECTIONS SECONDS
-//! $ cargo run --release --example leases_and_watches -- SERVERS fill KEYS
+//! $ cargo build --profile verify --example leases_and_watches
+//! $ cd target/verify/examples
+//! $ ./leases_and_watches SERVERS renew CLIENTS CONNECTIONS SECONDS
+//! $ ./leases_and_watches SERVERS watch CLIENTS CONNECTIONS SECONDS
+//! $ ./leases_and_watches SERVERS fill KEYS
 //! ```
 //!
 //! `renew` has each client renew a lease of its own, again and again. `watch` has all clients watch

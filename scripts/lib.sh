@@ -68,6 +68,15 @@ build_programs() { # NODE PROFILE
         die "the build failed; the compiler's messages are above"
 }
 
+# Prints the directory with kvsoak and the nodes that it runs: RAFTKV_BIN_DIR, or an optimised build.
+soak_programs() {
+    if [[ -z ${RAFTKV_BIN_DIR:-} ]]; then
+        (cd "$ROOT" && cargo build --profile verify --workspace --bins >&2) ||
+            die "the build failed; the compiler's messages are above"
+    fi
+    printf '%s' "${RAFTKV_BIN_DIR:-${CARGO_TARGET_DIR:-$ROOT/target}/verify}"
+}
+
 # Sets KVNODE and KVCLI: from RAFTKV_BIN_DIR, else built with the Cargo profile RAFTKV_PROFILE.
 # RAFTKV_NODE names the node's program, if it is not kvnode.
 find_binaries() {

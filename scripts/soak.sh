@@ -25,14 +25,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 # Sets RUNNER.
 find_runner() {
-    if [[ -n ${RAFTKV_BIN_DIR:-} ]]; then
-        RUNNER=$RAFTKV_BIN_DIR/kvsoak
-    else
-        (cd "$ROOT" && cargo build --release --bins &&
-            cargo build --release --package raftkv-verify --bins) >&2 ||
-            die "the build failed; the compiler's messages are above"
-        RUNNER=${CARGO_TARGET_DIR:-$ROOT/target}/release/kvsoak
-    fi
+    RUNNER=$(soak_programs)/kvsoak
     [[ -x $RUNNER ]] || die "there is no program $RUNNER; is RAFTKV_BIN_DIR right?"
 }
 

@@ -35,11 +35,13 @@ def commit() -> str:
         return "unknown"
 
 
-def cargo(tree: Path, target: Path, *args: str, command: str = "build") -> Path:
+def cargo(
+    tree: Path, target: Path, *args: str, command: str = "build", profile: str = "release"
+) -> Path:
     paths = ["--manifest-path", tree / "Cargo.toml", "--target-dir", target]
-    with spawn(["cargo", command, "--release", "--locked", *paths, *args], None) as child:
+    with spawn(["cargo", command, "--profile", profile, "--locked", *paths, *args], None) as child:
         finish(child)
-    return target / "release"
+    return target / profile
 
 
 def programs(tree: Path, target: Path) -> Path:
@@ -70,7 +72,7 @@ def tool(name: str) -> str | None:
     if name == "etcd-load":
         return str(cargo(ROOT / "bench" / name, TARGET) / name)
     if any((ROOT / folder / f"{name}.rs").exists() for folder in ("bench", "examples")):
-        return str(cargo(ROOT, TARGET, "--example", name) / "examples" / name)
+        return str(cargo(ROOT, TARGET, "--example", name, profile="verify") / "examples" / name)
     return shutil.which(name)
 
 

@@ -31,13 +31,7 @@ main() {
     need_number SECONDS "$seconds" 5 3600
     need_number SEED "$seed" 0 999999999
     build_release "$1"
-    programs=${RAFTKV_BIN_DIR:-}
-    if [[ -z $programs ]]; then
-        (cd "$ROOT" && cargo build --release --bins &&
-            cargo build --release --package raftkv-verify --bins) >&2 ||
-            die "the build failed; the compiler's messages are above"
-        programs=${CARGO_TARGET_DIR:-$ROOT/target}/release
-    fi
+    programs=$(soak_programs)
     folder=${RAFTKV_SOAK_DIR:-$(mktemp -d "${TMPDIR:-/tmp}/raftkv-upgrade.XXXXXX")}
     say "upgrade from $1: $seconds s with seed $seed in $folder"
     # It ends what it started, also when it is interrupted. The real disk: the older version has no
