@@ -57,35 +57,53 @@ pub(super) fn listing<'a>(
     }
 }
 
-/// The flags of `ZADD` in the order of its syntax, and the words after them.
-fn zadd_flags<'a>(words: Words<'a>) -> Outcome<([bool; 6], Words<'a>)> {
-    let mut flags = [false, false, false, false, false, is(words[0], "zincrby")];
-    let mut rest = &words[2..];
-    while let Some(word) = rest.first()
-        && let Some(place) =
-            ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|name| is(word, name))
-    {
-        flags[place] = true;
-        rest = &rest[1..];
-    }
+/// The options of `ZADD`.
+struct ZaddOptions {
+    /// Only add members.
+    nx: bool,
+    /// Only update members.
+    xx: bool,
+    /// Only raise, or only lower, the score of an existing member. New members are still added.
+    gt: bool,
+    lt: bool,
+    /// Count changed members besides new ones.
+    ch: bool,
+    /// Add to the score, and reply with the sum. `ZINCRBY` is `ZADD` with this option.
+    incr: bool,
+}
 
-    let [nx, xx, gt, lt, _, incr] = flags;
-    Err(if rest.is_empty() || rest.len() % 2 == 1 {
-        SYNTAX
-    } else if nx && xx {
-        "ERR XX and NX options at the same time are not compatible"
-    } else if nx && (gt || lt) || gt && lt {
-        "ERR GT, LT, and/or NX options at the same time are not compatible"
-    } else if incr && rest.len() > 2 {
-        "ERR INCR option supports a single increment-element pair"
-    } else {
-        return Ok((flags, rest));
+impl ZaddOptions {
+    /// Also returns the words after the options: pairs of a score and a member.
+    fn parse<'a>(words: Words<'a>) -> Outcome<(Self, Words<'a>)> {
+        let mut flags = [false, false, false, false, false, is(words[0], "zincrby")];
+        let mut rest = &words[2..];
+        while let Some(word) = rest.first()
+            && let Some(place) =
+                ["nx", "xx", "gt", "lt", "ch", "incr"].iter().position(|name| is(word, name))
+        {
+            flags[place] = true;
+            rest = &rest[1..];
+        }
+
+        let [nx, xx, gt, lt, ch, incr] = flags;
+        if rest.is_empty() || rest.len() % 2 == 1 {
+            return Err(SYNTAX.into());
+        }
+        if nx && xx {
+            return Err("ERR XX and NX options at the same time are not compatible".into());
+        }
+        if (nx && (gt || lt)) || (gt && lt) {
+            return Err("ERR GT, LT, and/or NX options at the same time are not compatible".into());
+        }
+        if incr && rest.len() > 2 {
+            return Err("ERR INCR option supports a single increment-element pair".into());
+        }
+        Ok((Self { nx, xx, gt, lt, ch, incr }, rest))
     }
-    .into())
 }
 
 fn zadd(cx: &mut Context, words: Words) -> Outcome {
-    let ([nx, xx, gt, lt, ch, incr], rest) = zadd_flags(words)?;
+    let (ZaddOptions { nx, xx, gt, lt, ch, incr }, rest) = ZaddOptions::parse(words)?;
     let pairs = rest.chunks(2).map(|pair| Ok((float_arg(pair[0])?, pair[1])));
     budget::allocate(36 * rest.len());
     let pairs = pairs.collect::<Outcome<Vec<_>>>()?;
@@ -95,19 +113,27 @@ fn zadd(cx: &mut Context, words: Words) -> Outcome {
         let mut last = Value::Null;
         for (given, member) in pairs {
             let old = set.score(member);
-            if if old.is_some() { nx } else { xx } {
+            if (nx && old.is_some()) || (xx && old.is_none()) {
                 continue;
             }
 
-            let new = old.filter(|_| incr).map_or(given, |old| old + given);
+            let new = match old {
+                Some(old) if incr => old + given,
+                _ => given,
+            };
             if new.is_nan() {
                 return Err("ERR resulting score is not a number (NaN)".into());
             }
-            if old.is_none_or(|old| !(gt && new <= old || lt && new >= old)) {
-                count += i64::from(old.is_none_or(|old| ch && old != new));
-                set.set_score(member, old, new);
-                last = Value::Double(new);
+            let fails_gt = gt && old.is_some_and(|old| new <= old);
+            let fails_lt = lt && old.is_some_and(|old| new >= old);
+            if fails_gt || fails_lt {
+                continue;
             }
+
+            let is_counted = old.is_none() || (ch && old != Some(new));
+            count += i64::from(is_counted);
+            set.set_score(member, old, new);
+            last = Value::Double(new);
         }
         Ok(if incr { last } else { Value::Int(count) })
     })
