@@ -26,6 +26,9 @@ use crate::machine::At;
 /// A smaller store stays in the CPU's cache, so a prefetch would only repeat each search.
 const MIN_PREFETCHED_KEYS: usize = 1024;
 
+/// A placeholder that no client sees. The owner of the budget replaces it with a refusal.
+const OVER_BUDGET: Reply = Reply::Done;
+
 /// Whether a step after the first write can fail the whole transaction.
 fn may_roll_back(steps: &[StepOf<&[u8]>], goes_on: bool) -> bool {
     let may_undo_all = if goes_on { StepOf::can_exceed } else { StepOf::can_fail };
@@ -36,6 +39,9 @@ fn may_roll_back(steps: &[StepOf<&[u8]>], goes_on: bool) -> bool {
 
 impl Store {
     /// Executes a transaction. If it fails as a whole, nothing has changed.
+    ///
+    /// The exception is a transaction that exceeds the running [budget]: it stops half done, with
+    /// the reply [`OVER_BUDGET`]. The caller that started the budget must check it and roll back.
     pub(super) fn transact(
         &mut self,
         at: At,
@@ -77,9 +83,8 @@ impl Store {
             outcomes.push(outcome);
 
             budget::end_command(self.contents().saturating_sub(contents));
-            // The caller rolls back.
             if budget::check().is_err() {
-                return Reply::Done;
+                return OVER_BUDGET;
             }
         }
 
