@@ -3,23 +3,25 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use super::local::Local;
 use super::{Kv, audit, renewals};
 use crate::kv::api::command::Reply;
 use crate::kv::api::numbers::Revision;
 use crate::kv::describe::sampled;
-use crate::kv::etcd::Executor;
 use crate::kv::etcd::request::{Envelope, Keys, MAX_REQUEST, Op, Request};
 use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
+use crate::kv::etcd::{Compactions, Executor, State};
+use crate::kv::history::History;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::guard::Guard;
 use crate::kv::policy::budget::{self, Budget};
 use crate::kv::policy::cluster_version;
-use crate::kv::policy::limits::check_seq;
+use crate::kv::policy::limits::{Limits, check_seq};
 use crate::kv::redis::execute::MAX_RESPONSE;
 use crate::kv::store::{STEP_GROWTH, Store};
 use crate::load::sampler;
 use crate::machine::{At, StateMachine};
-use crate::users::Principal;
+use crate::users::{Principal, Users};
 use crate::wire::codec;
 
 /// The budget of a query on the leader. A larger read is left to the node that has the client, so
@@ -34,6 +36,10 @@ const UNERASED_MS: u64 = 1000;
 
 /// The largest encoded outcome of a write, which leaves room for the rest of its reply.
 const MAX_OUTCOME: usize = MAX_RESPONSE - 64;
+
+/// The refusal of a request that cannot be decoded, or is not allowed in its place. Decoding also
+/// fails for too many operations, and released cluster versions have one reply for all these cases.
+const MALFORMED: Refusal = Refusal::TooManyOps;
 
 /// The gate's check. It runs on the event loop, so the body is only checked when it is applied.
 pub(super) fn admit(envelope: &Envelope) -> Result<(), String> {
@@ -54,88 +60,32 @@ impl Kv {
     pub(super) fn apply_etcd(&mut self, at: At, envelope: &Envelope) -> Reply {
         let quota = self.quota_bytes();
         let budget = self.budget();
-        let is_v7_or_newer = self.version >= cluster_version::V7_DATABASES;
-        let allows_large = self.version >= cluster_version::V8_ISOLATION;
-        let erases = self.version >= cluster_version::V10_OUTAGES;
-        let is_renewal = is_v7_or_newer && envelope.renews();
+        let is_renewal = self.version >= cluster_version::V7_DATABASES && envelope.renews();
         let Some(state) = &mut self.etcd else {
             return Reply::NotYet;
         };
 
-        let limits = &self.limits;
-        let users = &self.users;
         let principal = envelope.principal;
-        let mut unerased = None;
-        let execute = || {
-            let is_valid = |request: &Request| match request {
-                Request::Erase(_) => erases,
-                _ => request.writes() && (allows_large || !request.is_large()),
-            };
-            let Some(request) = Request::decode(envelope.body).filter(is_valid) else {
-                return response::encode(&Err(Refusal::TooManyOps));
-            };
-
-            let executor = Executor {
-                limits,
-                users,
-                principal,
-                state: state.seen_by(principal, &self.compactions),
-                at,
-                reply_room: &Cell::new(MAX_OUTCOME),
-            };
-            let write = Write {
-                keyspace: &mut self.keyspace,
-                quota,
-                request_bytes: envelope.body.len(),
-                may_expire: !is_renewal,
-            };
-            let mut result = write.execute(executor, budget, &request);
-
-            if let (Request::Compact(revision), Ok(_)) = (&request, &result) {
-                self.local.audited.push(audit::compaction(principal, users, *revision));
-                match principal.user() {
-                    Some(user) if is_v7_or_newer && users.allow_all(principal).is_err() => {
-                        let compactions = Arc::make_mut(&mut self.compactions);
-                        // Removed users must not make the table grow.
-                        if compactions.insert(user, *revision).is_none() {
-                            compactions.retain(|id, _| users.get(*id).is_some());
-                        }
-                    }
-                    _ => state.compacted = *revision,
-                }
-            }
-
-            if let (Request::Compact(revision) | Request::Erase(revision), Ok(outcome)) =
-                (&request, &mut result)
-                && erases
-            {
-                let history = &mut self.keyspace.db0.details_mut().history;
-                if matches!(request, Request::Compact(_)) && history.erased < state.compacted {
-                    unerased = Some(history.clone());
-                }
-                history.erase(state.compacted, limits.history_bytes);
-                if history.erased < state.compacted.min(*revision) {
-                    *outcome = Outcome::Erasing;
-                }
-            }
-
-            if matches!(&request, Request::Op(op) if deletes_all(op, result.as_ref().ok())) {
-                let record = audit::etcd_flush(principal, users, result.as_ref().err());
-                self.local.audited.push(record);
-            } else if let (Request::Op(op), Ok(outcome)) = (&request, &result)
-                && let Some((keys, count)) = deleted_range(op, outcome)
-            {
-                self.local.audited.push(audit::etcd_delete(principal, users, keys, count));
-            }
-
-            let revision = at.index;
-            response::encode(&result.map(|outcome| Response { revision, outcome }))
+        let mut applier = Applier {
+            at,
+            principal,
+            is_renewal,
+            version: self.version,
+            quota,
+            budget,
+            limits: &self.limits,
+            users: &self.users,
+            keyspace: &mut self.keyspace,
+            state,
+            compactions: &mut self.compactions,
+            local: &mut self.local,
+            unerased: None,
         };
-
-        let numbers = envelope.numbers;
+        let execute = || applier.apply(envelope.body);
         let reply = renewals::in_session(is_renewal, execute, |execute| {
-            self.sessions.execute_once(at, principal, numbers, limits, execute)
+            self.sessions.execute_once(at, principal, envelope.numbers, &self.limits, execute)
         });
+        let unerased = applier.unerased;
         self.limit_replies();
         self.extend_history();
 
@@ -177,7 +127,7 @@ impl Kv {
         }
 
         let Some(request) = Request::decode(body).filter(|request| !request.writes()) else {
-            return Some(response::encode(&Err(Refusal::TooManyOps)));
+            return Some(response::encode(&Err(MALFORMED)));
         };
         if (room as u64) < QUERY.memory && continues_long_list(&request) {
             return None;
@@ -262,6 +212,122 @@ impl Kv {
             self.note_read(&range.keys.key);
         }
         Ok(Response { revision, outcome })
+    }
+}
+
+/// Applies one logged request. It borrows all that the request needs of a [`Kv`] but the sessions,
+/// which decide whether the request runs.
+struct Applier<'a> {
+    at: At,
+    principal: Principal,
+    is_renewal: bool,
+    /// The cluster version.
+    version: u32,
+    quota: Option<u64>,
+    budget: Budget,
+    limits: &'a Limits,
+    users: &'a Users,
+    keyspace: &'a mut Keyspace,
+    state: &'a mut State,
+    compactions: &'a mut Compactions,
+    local: &'a mut Local,
+    /// The history before this request's compaction, which watches keep for [`UNERASED_MS`].
+    unerased: Option<History>,
+}
+
+impl Applier<'_> {
+    fn apply(&mut self, body: &[u8]) -> Reply {
+        let Some(request) = Request::decode(body).filter(|request| self.is_valid(request)) else {
+            return response::encode(&Err(MALFORMED));
+        };
+
+        let executor = Executor {
+            limits: self.limits,
+            users: self.users,
+            principal: self.principal,
+            state: self.state.seen_by(self.principal, self.compactions),
+            at: self.at,
+            reply_room: &Cell::new(MAX_OUTCOME),
+        };
+        let write = Write {
+            keyspace: self.keyspace,
+            quota: self.quota,
+            request_bytes: body.len(),
+            may_expire: !self.is_renewal,
+        };
+        let mut result = write.execute(executor, self.budget, &request);
+
+        match (&request, &mut result) {
+            (Request::Compact(revision), Ok(outcome)) => self.compact(*revision, outcome),
+            (Request::Erase(revision), Ok(outcome)) => self.erase(*revision, outcome),
+            (Request::Op(op), result) => self.audit_deletion(op, result),
+            _ => {}
+        }
+
+        let revision = self.at.index;
+        response::encode(&result.map(|outcome| Response { revision, outcome }))
+    }
+
+    /// Whether the log may hold this request at the current cluster version.
+    fn is_valid(&self, request: &Request) -> bool {
+        let allows_large = self.version >= cluster_version::V8_ISOLATION;
+        match request {
+            Request::Erase(_) => self.compaction_erases(),
+            _ => request.writes() && (allows_large || !request.is_large()),
+        }
+    }
+
+    /// Whether a compaction removes old values from the history, and does not only hide them.
+    fn compaction_erases(&self) -> bool {
+        self.version >= cluster_version::V10_OUTAGES
+    }
+
+    fn compact(&mut self, revision: Revision, outcome: &mut Outcome) {
+        let (principal, users) = (self.principal, self.users);
+        self.local.audited.push(audit::compaction(principal, users, revision));
+
+        // Only an administrator may take the history away from other users.
+        let is_per_user = self.version >= cluster_version::V7_DATABASES;
+        match principal.user() {
+            Some(user) if is_per_user && users.allow_all(principal).is_err() => {
+                let compactions = Arc::make_mut(self.compactions);
+                // Removed users must not make the table grow.
+                if compactions.insert(user, revision).is_none() {
+                    compactions.retain(|id, _| users.get(*id).is_some());
+                }
+            }
+            _ => self.state.compacted = revision,
+        }
+
+        if self.compaction_erases() {
+            let history = &self.keyspace.db0.details_mut().history;
+            if history.erased < self.state.compacted {
+                self.unerased = Some(history.clone());
+            }
+            self.erase(revision, outcome);
+        }
+    }
+
+    /// Takes one step of erasing the compacted history. The outcome becomes [`Outcome::Erasing`] if
+    /// compacted values up to `revision` are left.
+    fn erase(&mut self, revision: Revision, outcome: &mut Outcome) {
+        let history = &mut self.keyspace.db0.details_mut().history;
+        history.erase(self.state.compacted, self.limits.history_bytes);
+        if history.erased < self.state.compacted.min(revision) {
+            *outcome = Outcome::Erasing;
+        }
+    }
+
+    /// Audits the deletion of a range, and even a refused attempt to delete all keys.
+    fn audit_deletion(&mut self, op: &Op, result: &Result<Outcome, Refusal>) {
+        let (principal, users) = (self.principal, self.users);
+        if deletes_all(op, result.as_ref().ok()) {
+            self.local.audited.push(audit::etcd_flush(principal, users, result.as_ref().err()));
+        } else if let Ok(outcome) = result
+            && let Some((keys, count)) = deleted_range(op, outcome)
+        {
+            self.local.audited.push(audit::etcd_delete(principal, users, keys, count));
+        }
     }
 }
 
