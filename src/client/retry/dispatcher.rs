@@ -135,6 +135,41 @@ struct Pending<T> {
     context: Option<T>,
 }
 
+impl<T> Pending<T> {
+    /// Puts the session's current `lowest_unanswered` into a numbered write. A full session makes
+    /// room only when a command raises that bound, so the same command would be refused again.
+    fn raise_lowest_unanswered(&mut self, sessions: &SessionPool) {
+        if let Work::Write(principal, write, Some((issued, ask))) = &mut self.work
+            && let Some(fresh) = sessions.refreshed(issued)
+        {
+            *issued = fresh;
+            *ask = write.submission(*principal, fresh.ticket);
+        }
+    }
+
+    /// Turns scripts into an ordinary Redis request. An earlier copy may be in the log, so the next
+    /// one must not claim to be the sole copy.
+    fn unmark_sole_copy(&mut self) {
+        if let Work::Write(principal, write, Some((issued, ask))) = &mut self.work
+            && let Write::Scripts(body) = &*write
+        {
+            *write = Write::Redis(body.clone());
+            *ask = write.submission(*principal, issued.ticket);
+        }
+    }
+
+    /// Stops retrying overdue pops: their client may have left unnoticed, and the elements would be
+    /// lost. An empty request with the same number gets the reply of an earlier copy, if one ran.
+    fn replace_pops_by_inquiry(&mut self) {
+        if let Work::Write(principal, write @ Write::Pops(_), Some((issued, ask))) = &mut self.work
+        {
+            *write = Write::Inquiry;
+            *ask = write.submission(*principal, issued.ticket);
+            self.call.last_for(LONGEST_POP);
+        }
+    }
+}
+
 enum Waits {
     Answer,
     Pause,
@@ -166,6 +201,10 @@ enum Write {
 }
 
 impl Write {
+    fn submission(&self, principal: Principal, ticket: Ticket) -> Ask {
+        Ask::Submit(principal.with_header(&self.command(ticket)))
+    }
+
     fn command(&self, ticket: Ticket) -> Bytes {
         let Ticket { session, seq, lowest_unanswered } = ticket;
         let numbers = SessionSeq { session, seq, lowest_unanswered };
@@ -593,33 +632,15 @@ impl<T> Dispatcher<T> {
         };
         let client = request.client;
 
-        // A full session makes room only when a command raises its bound.
-        if let Work::Write(principal, write, Some((issued, ask))) = &mut request.work
-            && request.call.found_session_full()
-            && let Some(fresh) = self.clients[client].sessions.refreshed(issued)
-        {
-            *issued = fresh;
-            *ask = Ask::Submit(principal.with_header(&write.command(fresh.ticket)));
+        // A retry keeps its number, but what the earlier attempts met may change its command.
+        if request.call.found_session_full() {
+            request.raise_lowest_unanswered(&self.clients[client].sessions);
         }
-
-        // An earlier copy may be in the log, so the next one must not claim to be the sole copy.
-        if request.call.in_doubt()
-            && let Work::Write(principal, write, Some((issued, ask))) = &mut request.work
-            && let Write::Scripts(body) = &*write
-        {
-            *write = Write::Redis(body.clone());
-            *ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
-        }
-
-        // A client may give up unnoticed, so nothing is popped after the deadline.
-        if request.call.in_doubt()
-            && now >= request.call.deadline()
-            && let Work::Write(principal, write @ Write::Pops(_), Some((issued, ask))) =
-                &mut request.work
-        {
-            *write = Write::Inquiry;
-            *ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
-            request.call.last_for(LONGEST_POP);
+        if request.call.in_doubt() {
+            request.unmark_sole_copy();
+            if now >= request.call.deadline() {
+                request.replace_pops_by_inquiry();
+            }
         }
 
         let ask = match &mut request.work {
@@ -633,7 +654,7 @@ impl<T> Dispatcher<T> {
                 };
 
                 // The leader recognizes a retry of an unapplied command by its bytes.
-                let ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
+                let ask = write.submission(*principal, issued.ticket);
                 *numbered = Some((issued, ask.clone()));
                 ask
             }
