@@ -1,12 +1,17 @@
-//! Turns a credential into an identity that the node has confirmed.
+//! Authenticates the clients of the front ends.
 //!
-//! A node's users may be outdated, so unconfirmed users grant only diagnostics. See "A stale
+//! This takes two steps, because a node's copy of the users may be stale:
+//!
+//! 1. [`Frontend::log_in`] verifies a credential against that copy. If the copy may be stale, the
+//!    identity is *provisional* and grants only diagnostics.
+//! 2. [`Frontend::confirm`] waits until the node knows that its copy is current, and then checks
+//!    the identity again.
+//!
+//! Requests on keys and users are authorized at their place in the log. Whatever a node answers by
+//! itself needs a confirmation: logins, tokens, each piece of a backup, membership changes,
+//! transfers, watches, subscriptions, and the Redis commands that show or affect other clients.
+//! Anonymous clients need one too, because the node may have missed the first user. See "A stale
 //! node grants nothing" in `SECURITY.md`.
-//!
-//! Requests on keys and users are checked at their place in the log. What a node answers by itself
-//! needs a confirmation: logins, tokens, each piece of a backup, membership changes, transfers,
-//! watches, subscriptions, and the Redis commands that show or affect other clients. Anonymous
-//! clients need one too, because the node may have missed the first user.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +23,10 @@ use crate::net::{ConfirmTimeout, ConnectionHandle, LoginCallback, LoginError};
 use crate::users::ConnectionIdentity;
 use crate::wire::handshake::Login;
 
-/// A client's identity, or why the node has refused or cannot tell it.
+/// A client's identity, or why the node has rejected the client or cannot authenticate it now.
 pub(crate) type Verdict = Result<ConnectionIdentity, LoginError>;
 
-/// Who waits for a verdict.
+/// The client that waits for a verdict.
 #[derive(Clone)]
 pub(crate) enum Client {
     /// A connection that reads nothing meanwhile, and therefore must not time out.
@@ -31,7 +36,7 @@ pub(crate) enum Client {
     Call(crate::net::LoginClient),
 }
 
-/// What a confirmation finds to be current.
+/// The part of the node's state that must be current for a confirmation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     /// The client's own user. This does not wait for a slow command.
@@ -66,15 +71,17 @@ impl Frontend {
         });
     }
 
-    /// Waits until the `scope` is current, and passes on an identity that is not provisional.
+    /// Waits until the `scope` is current, and calls `then` with an identity that is not
+    /// provisional, or with an error.
     ///
-    /// `login` is the credential of a provisional `who`. If the confirmation rejects `who`, the
-    /// node verifies `login` again: the same password may have been set again, with another salt.
+    /// `login` is the credential of a provisional `identity`. If the confirmation rejects the
+    /// identity, the node verifies `login` again: the same password may have been set again, with
+    /// another salt.
     pub fn confirm(
         self: &Arc<Self>,
         scope: Scope,
         client: Client,
-        who: ConnectionIdentity,
+        identity: ConnectionIdentity,
         login: Option<Login>,
         then: impl FnOnce(Verdict) + Send + 'static,
     ) {
@@ -82,46 +89,51 @@ impl Frontend {
         let began = self.forwarder.now();
         let had_leader = self.forwarder.has_leader();
 
-        let confirmed = move |verdict| match (verdict, login) {
-            // The forwarder drops abandoned requests, but cannot see an outage that passed here.
-            _ if !had_leader
-                && client.has_hung_up()
-                && frontend.forwarder.now() >= began + OUTAGE =>
-            {
-                then(Err(LoginError::NotNow("the node has had no leader".into())));
+        let on_verdict = move |verdict| {
+            // A client that left during an outage must not have its request run afterwards. The
+            // forwarder drops such requests, but never sees an outage that they waited out here.
+            let is_abandoned =
+                !had_leader && client.has_hung_up() && frontend.forwarder.now() >= began + OUTAGE;
+            if is_abandoned {
+                return then(Err(LoginError::NotNow("the node has had no leader".into())));
             }
-            (Err(LoginError::Wrong(_)), Some(login)) => {
-                frontend.log_in(client, login, |verdict| then(unless_provisional(verdict)));
+
+            match (verdict, login) {
+                (Err(LoginError::Wrong(_)), Some(login)) => {
+                    frontend.log_in(client, login, |verdict| then(reject_provisional(verdict)));
+                }
+                (verdict, _) => then(reject_provisional(verdict)),
             }
-            (verdict, _) => then(unless_provisional(verdict)),
         };
 
-        self.await_current_users(scope, who, began + LONGEST_CALL, Box::new(confirmed));
+        self.await_current_users(scope, identity, began + LONGEST_CALL, Box::new(on_verdict));
     }
 
-    /// Repeats a confirmation that has timed out while the leader is busy, because forwarded
-    /// requests wait for such a leader too.
+    /// Asks the node for a confirmation. Repeats one that times out while the leader is only busy,
+    /// until the `deadline`, because forwarded requests wait for such a leader too.
     fn await_current_users(
         self: &Arc<Self>,
         scope: Scope,
-        who: ConnectionIdentity,
+        identity: ConnectionIdentity,
         deadline: Duration,
         then: LoginCallback,
     ) {
         let frontend = self.clone();
         let began = self.forwarder.now();
-        let answered = move |verdict: Verdict| {
-            let timed_out = began + REQUEST_TIMEOUT / 2..deadline;
-            if !matches!(verdict, Err(LoginError::NotNow(_)))
-                || !timed_out.contains(&frontend.forwarder.now())
-            {
+        let on_verdict = move |verdict: Verdict| {
+            // The error does not say whether it is a timeout, so a late one counts as such.
+            let retry_window = began + REQUEST_TIMEOUT / 2..deadline;
+            let may_retry = matches!(verdict, Err(LoginError::NotNow(_)))
+                && retry_window.contains(&frontend.forwarder.now());
+            if !may_retry {
                 return then(verdict);
             }
 
             // The node may call back under a lock that these checks need.
             frontend.clone().on_event_loop(move |_| {
-                if frontend.forwarder.has_leader() && !frontend.is_stalled() {
-                    frontend.await_current_users(scope, who, deadline, then);
+                let is_leader_busy = frontend.forwarder.has_leader() && !frontend.is_stalled();
+                if is_leader_busy {
+                    frontend.await_current_users(scope, identity, deadline, then);
                 } else {
                     then(verdict);
                 }
@@ -132,9 +144,9 @@ impl Frontend {
         let forwarder = self.forwarder.clone();
         self.on_event_loop(move |node| match forwarder.node() {
             Some(local) if scope == Scope::Login => {
-                local.api.confirm_login(who, timeout, Box::new(answered));
+                local.api.confirm_login(identity, timeout, Box::new(on_verdict));
             }
-            _ => node.confirm(who, timeout, Box::new(answered)),
+            _ => node.confirm(identity, timeout, Box::new(on_verdict)),
         });
     }
 
@@ -147,10 +159,10 @@ impl Frontend {
         then: impl FnOnce() + Send + 'static,
     ) {
         let frontend = self.clone();
-        let ended = move |_: Verdict| frontend.on_event_loop(move |_| then());
+        let on_verdict = move |_: Verdict| frontend.on_event_loop(move |_| then());
         let timeout = ConfirmTimeout::AcrossElections(limit);
         self.on_event_loop(move |node| {
-            node.confirm(ConnectionIdentity::Anonymous, timeout, Box::new(ended));
+            node.confirm(ConnectionIdentity::Anonymous, timeout, Box::new(on_verdict));
         });
     }
 
@@ -164,17 +176,17 @@ impl Frontend {
     ) {
         let frontend = self.clone();
         self.log_in(client.clone(), login.clone(), move |verdict| match verdict {
-            Ok(who) if who.is_provisional() => {
-                frontend.confirm(Scope::Login, client, who, Some(login), then)
+            Ok(identity) if identity.is_provisional() => {
+                frontend.confirm(Scope::Login, client, identity, Some(login), then)
             }
             verdict => then(verdict),
         });
     }
 }
 
-fn unless_provisional(verdict: Verdict) -> Verdict {
+fn reject_provisional(verdict: Verdict) -> Verdict {
     match verdict {
-        Ok(who) if who.is_provisional() => {
+        Ok(identity) if identity.is_provisional() => {
             Err(LoginError::NotNow("the login cannot be confirmed now".into()))
         }
         verdict => verdict,
