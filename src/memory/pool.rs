@@ -36,11 +36,6 @@ pub(crate) struct Memory {
 #[derive(Clone, Debug)]
 pub struct Pool(Arc<Mutex<Usage>>);
 
-// `Replica` holds these types, and was released with both auto traits. A lock would remove them.
-impl std::panic::UnwindSafe for Pool {}
-impl std::panic::RefUnwindSafe for Pool {}
-impl std::panic::RefUnwindSafe for Memory {}
-
 #[derive(Debug, Default)]
 struct Usage {
     purpose: Option<Purpose>,

@@ -9,7 +9,6 @@
 
 mod state;
 
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -66,15 +65,13 @@ fn copy<S: StateMachine>(machine: &S, factory: Option<Factory>) -> Option<Box<dy
 }
 
 /// A round whose results are not logged yet.
-pub struct Evaluated(AssertUnwindSafe<Results>);
-
-struct Results {
+pub struct Evaluated {
     round: Round,
     verdicts: Vec<Verdict>,
     /// How long each verdict took.
     times: Vec<Duration>,
-    /// `None` if it is lost. The lock only keeps [`Evaluated`] `Sync`, as it was released.
-    state: Mutex<Option<State>>,
+    /// `None` if it is lost.
+    state: Option<State>,
 }
 
 /// Begins a round on the kept state, or else on a new copy. Drops a state that should not stay,
@@ -170,12 +167,8 @@ pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
         *shared.evaluator.backups_until.lock() = now + BACKUP_TIME;
     }
 
-    Some(Evaluated(AssertUnwindSafe(Results {
-        round,
-        verdicts,
-        times,
-        state: Mutex::new((progress != Progress::Lost).then_some(state)),
-    })))
+    let state = (progress != Progress::Lost).then_some(state);
+    Some(Evaluated { round, verdicts, times, state })
 }
 
 /// Replaces an unusable result by the command itself. One that the gate refuses would stop every
@@ -191,11 +184,10 @@ fn checked<S: StateMachine>(shared: &Shared<S>, result: Evaluation, command: &By
 
 /// Implements [`Shared::finish_evaluation`].
 pub fn finish<S: StateMachine>(shared: &Shared<S>, evaluated: Evaluated) {
-    let Evaluated(AssertUnwindSafe(results)) = evaluated;
-    let state = results.state.lock().take();
+    let Evaluated { round, verdicts, times, state } = evaluated;
     let is_as_evaluated = shared.update_and_send(|replica| {
-        replica.charge_round(&results.round, &results.times);
-        replica.finish_round(&results.round, results.verdicts)
+        replica.charge_round(&round, &times);
+        replica.finish_round(&round, verdicts)
     });
     if is_as_evaluated {
         *shared.evaluator.state.lock() = state;

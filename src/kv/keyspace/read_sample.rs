@@ -32,9 +32,6 @@ const EVICTING_INTERVAL_MS: u64 = 5;
 #[derive(Default)]
 pub(in crate::kv) struct ReadSample(Mutex<Reads>);
 
-// Released types hold a sample and must stay unwind safe. A half-updated sample is harmless.
-impl std::panic::RefUnwindSafe for ReadSample {}
-
 #[derive(Default)]
 struct Reads {
     /// The reads of each key that are in no command yet, and the bytes of these names.

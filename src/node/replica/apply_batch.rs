@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::collections::VecDeque;
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -235,22 +234,21 @@ pub struct Read<W> {
 
 impl<W> Read<W> {
     fn prepared<S: StateMachine>(&self) -> Option<S::Reply> {
-        let reply = self.prepared.as_ref()?.reply.0.downcast_ref::<S::Reply>();
+        let reply = self.prepared.as_ref()?.reply.downcast_ref::<S::Reply>();
         Some(reply.expect("the machine has made this reply").clone())
     }
 }
 
-/// The reply to a command whose evaluation has changed nothing. It never changes, so [`Read`] stays
-/// unwind safe.
+/// The reply to a command whose evaluation has changed nothing.
 #[derive(Debug)]
 pub(crate) struct Prepared {
-    reply: AssertUnwindSafe<Box<dyn Any + Send + Sync>>,
+    reply: Box<dyn Any + Send + Sync>,
     _claim: Option<Claim>,
 }
 
 impl Prepared {
     pub fn new(reply: Box<dyn Any + Send + Sync>, claim: Option<Claim>) -> Self {
-        Self { reply: AssertUnwindSafe(reply), _claim: claim }
+        Self { reply, _claim: claim }
     }
 }
 
