@@ -4,6 +4,7 @@
 mod cluster;
 mod common;
 mod disks;
+mod guarantees;
 mod http;
 mod locks;
 mod memory;
@@ -12,6 +13,5 @@ mod processes;
 mod protocols;
 mod redis;
 mod snapshots;
-mod traps;
 mod upgrade;
 mod watches;

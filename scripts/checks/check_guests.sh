@@ -32,12 +32,12 @@ systemd | docker) ;;
 esac
 [[ $EUID == 0 && $(uname -m) == x86_64 ]] || die "this needs root on an x86-64 machine"
 
-IMAGE=$TARGET/guests/$(sha256sum <tests/guests/image.sh | cut -c -12)
+IMAGE=$TARGET/guests/$(sha256sum <tests/virtual_machines/image.sh | cut -c -12)
 WORK=$TARGET/guests/$PART
 rm -rf -- "$WORK"
 mkdir -p "$WORK/bin"
 if [[ ! -f $IMAGE/disk ]]; then
-    isolated tests/guests/image.sh "$IMAGE" &>"$WORK/image.log" ||
+    isolated tests/virtual_machines/image.sh "$IMAGE" &>"$WORK/image.log" ||
         die "cannot build the guests' disk: $(tail "$WORK/image.log")"
 fi
 
@@ -56,4 +56,4 @@ else
 fi
 cd "$WORK"
 PATH=$WORK/bin:$PATH PYTHONPATH=$PYTHONPATH:$ROOT/tests \
-    isolated --net python3 -m guests "$IMAGE" "$PART"
+    isolated --net python3 -m virtual_machines "$IMAGE" "$PART"

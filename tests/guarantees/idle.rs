@@ -23,7 +23,7 @@ const MAX_WAKEUPS_PER_SECOND: f64 = 550.0;
 /// In a process of its own, whose CPU time is the nodes' alone.
 #[test]
 fn three_idle_nodes_use_little_cpu() {
-    in_own_process("traps::idle::three_idle_nodes_use_little_cpu", measure);
+    in_own_process("guarantees::idle::three_idle_nodes_use_little_cpu", measure);
 }
 
 fn measure() {

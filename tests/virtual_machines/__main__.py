@@ -1,4 +1,4 @@
-"""usage: python3 -m guests IMAGE PART, in the directory of the release files."""
+"""usage: python3 -m virtual_machines IMAGE PART, in the directory of the release files."""
 
 import os
 import sys

@@ -2,7 +2,7 @@
 # Builds a Debian 12 guest with systemd, sshd and Docker, from the mirror that this machine's apt
 # uses. scripts/checks/check_guests.sh runs this in mount and PID namespaces of its own.
 #
-# usage: tests/guests/image.sh DIRECTORY
+# usage: tests/virtual_machines/image.sh DIRECTORY
 #
 #   DIRECTORY/disk         the root file system; written last, so it marks a complete build
 #   DIRECTORY/kernel       has NVMe and ext4 built in, so it needs no initramfs
