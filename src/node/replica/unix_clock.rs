@@ -269,13 +269,16 @@ impl<W> Replica<W> {
         self.propose_unix_offset();
     }
 
-    /// Call before a client's command enters the log.
+    /// Keeps the next outage from shortening TTLs, if the logged offset may be too low. Call before
+    /// a client's command enters the log.
     pub(super) fn ignore_outage(&mut self) {
         if self.raft.role() != RoleName::Leader {
             return;
         }
         let leadership = self.leadership_mut();
-        leadership.outage = leadership.outage.and(Some(Outage::Uncounted));
+        if let Some(outage) = &mut leadership.outage {
+            *outage = Outage::Uncounted;
+        }
         let is_low = leadership.outage.is_some() || leadership.is_in_doubt;
 
         // This term may end without a better offset, and the next would then count the rest.
@@ -315,7 +318,9 @@ impl<W> Replica<W> {
     fn bounds(&self) -> Option<Bounds> {
         let offset_of = |unix_us: u64| (unix_us / 1000) as i64 - self.raft.time_ms() as i64;
         let members = &self.raft.configuration().configuration;
-        // A voter without a report may have any time.
+        // Inverting the bits reverses the order, so the highest value that a quorum has reached
+        // becomes the lowest time that a quorum has not passed. A voter without a report may have
+        // any time, and counts as infinitely late.
         let inverted = |member: &Member| self.unix_clock.time_of(member.id).map_or(0, |time| !time);
         Some(Bounds {
             reached: offset_of(self.quorum_unix_us()?),
@@ -399,6 +404,7 @@ impl<W> Replica<W> {
             return;
         }
 
+        // An offset in doubt is logged only if it advances the clock; see the module comment.
         if let Some((offset_ms, may_go_back)) = wanted.filter(|_| !is_in_doubt || highest > logged)
             && self.log_offset(offset_ms, may_go_back).is_none()
         {
