@@ -127,10 +127,11 @@ impl<'a, H: History + ?Sized, S: StateMachine> Replay<'a, H, S> {
             // If no entry continues the older snapshot, report the damage of the newer one: the
             // missing entries would not have been needed otherwise.
             let is_stuck = self.meta.last.index == self.base && !self.skipped.is_empty();
-            Err(match is_stuck {
-                true => ReplayError::Source(self.skipped.remove(0)),
-                false => ReplayError::Missing(self.meta.last.index + 1),
-            })
+            if is_stuck {
+                Err(ReplayError::Source(self.skipped.remove(0)))
+            } else {
+                Err(ReplayError::Missing(self.meta.last.index + 1))
+            }
         })
     }
 }

@@ -130,9 +130,10 @@ pub(super) fn run(args: &RestoreArgs) -> Done {
         return Ok(Exit::Stopped);
     }
 
-    let restored = match args.replace {
-        true => replace(data, source, args.force),
-        false => overwriting::fill(data, source),
+    let restored = if args.replace {
+        replace(data, source, args.force)
+    } else {
+        overwriting::fill(data, source)
     };
     match restored.map_err(failed)? {
         Replaced::Already => say(&format!("{node} is already restored from this backup\n")),

@@ -76,11 +76,12 @@ impl StoredState {
     pub(crate) fn open(disk: Arc<dyn Disk>, log_memory: usize) -> Result<Self, StorageError> {
         let dir = DataDir::new(disk);
         let mut found = Self::read_once(&dir, log_memory);
-        let mut earlier = Vec::new();
+        let mut last_damage = Vec::new();
         for _ in 1..ATTEMPTS {
             match &found {
-                Ok(state) if state.damage.is_empty() || state.damage == earlier => break,
-                Ok(state) => earlier.clone_from(&state.damage),
+                Ok(state) if state.damage.is_empty() || state.damage == last_damage => break,
+                Ok(state) => last_damage.clone_from(&state.damage),
+                // A running node may have replaced the snapshot since it was listed.
                 Err(StorageError::NoSnapshot { .. }) => {}
                 Err(_) => break,
             }
@@ -115,6 +116,8 @@ impl StoredState {
         let abridger = Abridger::after(log_memory);
         let (log, error) = match replay::read(dir, &state.owner, abridger, base.index) {
             Ok((mut log, _)) => {
+                // Fitting the log to the snapshot changes the outline, but older stop points need
+                // all of it.
                 let whole = log.outline.clone();
                 let error = snapshots.fit(dir, &mut log).err();
                 log.outline = whole;
@@ -180,8 +183,8 @@ impl StoredState {
         // A data directory needs at least one entry, so there is no state before entry 1.
         let stop_of = |base: &EntryId| base.index.max(1) + 1;
         let mut earlier = self.bases.iter().rev().filter(|base| stop_of(base) <= index);
-        if let Some((base, snapshot)) = earlier.find_map(|base| Some((base, self.verified(base)?)))
-        {
+        let newest_intact = earlier.find_map(|base| Some((base, self.verified(base)?)));
+        if let Some((base, snapshot)) = newest_intact {
             let mut entries = Vec::new();
             let mut abridger = Abridger::after(self.log_memory);
             self.for_each(base.index, |entry| {
@@ -258,6 +261,7 @@ impl StoredState {
             })
         };
 
+        // The entries in memory spare reading the segments, unless some of them were left out.
         let is_whole = self.base().index + self.entries.len() as Index == self.last().index;
         if is_whole && take(&self.entries, &mut next).is_break() {
             return Ok(());

@@ -129,13 +129,7 @@ pub(super) fn has_other_address(archive: &Path) -> bool {
 /// Divides the series of one lineage, which are ordered by node, into histories.
 fn histories(series: &[(Name, Lineage)]) -> Vec<Lineage> {
     let mut by_node = series.chunk_by(|(one, _), (other, _)| one.node == other.node);
-    let has_copy = by_node.any(|same_node| {
-        same_node.len() > 1 && {
-            let all = Vec::from_iter(same_node.iter().map(|(_, files)| files.open()));
-            (0..all.len()).any(|at| all[..at].iter().any(|other| !is_move(&all[at], other)))
-        }
-    });
-    if !has_copy {
+    if !by_node.any(has_copy) {
         return vec![Lineage::union(series.iter().map(|(_, files)| files))];
     }
 
@@ -156,6 +150,15 @@ fn histories(series: &[(Name, Lineage)]) -> Vec<Lineage> {
     groups.into_iter().map(|(_, group)| Lineage::union(group)).collect()
 }
 
+/// Whether a move cannot explain two of these series, which have the same node id.
+fn has_copy(same_node: &[(Name, Lineage)]) -> bool {
+    if same_node.len() < 2 {
+        return false;
+    }
+    let all = Vec::from_iter(same_node.iter().map(|(_, files)| files.open()));
+    (0..all.len()).any(|at| all[..at].iter().any(|other| !is_move(&all[at], other)))
+}
+
 /// Whether one node can have written both series, first at one address and then at the other.
 fn is_move(one: &Archive, other: &Archive) -> bool {
     let (shorter, longer) = if one.last() <= other.last() { (one, other) } else { (other, one) };
@@ -166,6 +169,7 @@ fn is_move(one: &Archive, other: &Archive) -> bool {
             longer.bases().iter().filter(|other| other.info.created_ms < base.info.created_ms);
         earlier.any(|other| other.index() > shorter.last())
     };
+    // Without an entry in common, the longer series must begin where the shorter has ended.
     let begins_after = || longer.bases().first().is_none_or(|base| base.index() >= shorter.last());
     !shorter.bases().iter().any(is_behind) && agree(longer, shorter).unwrap_or_else(begins_after)
 }

@@ -201,7 +201,8 @@ impl Schedule {
     }
 
     pub fn start(mut self, node: Arc<Handle<Kv>>, config: &Config) -> io::Result<BackupThread> {
-        let is_wildcard = |it: SocketAddr| it.ip().is_unspecified() || it.port() == 0;
+        let is_wildcard =
+            |address: SocketAddr| address.ip().is_unspecified() || address.port() == 0;
         let listed = config.members.get(&config.id).or(config.listen.as_ref());
         let address = config.address.as_ref().or(listed);
         self.address = address.filter(|address| !address.parse().is_ok_and(is_wildcard)).cloned();

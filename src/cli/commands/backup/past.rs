@@ -118,7 +118,7 @@ impl<'a> Past<'a> {
         Ok(catalog)
     }
 
-    /// Adds the log archives. Returns whether that was left to do.
+    /// Adds the log archives. Returns whether any had not been asked yet.
     fn add_archives(&self) -> Result<bool, Failure> {
         let archives = self.archives.take();
         for (node, address) in &archives {
@@ -174,11 +174,12 @@ impl<'a> Past<'a> {
             if self.add_archives()? {
                 continue;
             }
-            if failures.is_empty() || is_lacking && Instant::now() >= deadline {
+            let is_overdue = Instant::now() >= deadline;
+            if failures.is_empty() || (is_lacking && is_overdue) {
                 self.problems.borrow_mut().extend(failures);
                 return Ok(None);
             }
-            if Instant::now() >= deadline {
+            if is_overdue {
                 return Err(unavailable(format!(
                     "the log cannot be read: {}",
                     failures.join("; ")
