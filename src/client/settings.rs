@@ -203,7 +203,8 @@ fn path_variable(name: &str) -> Result<Option<PathBuf>, String> {
 /// Parses the timeout of a call. A bare number counts in seconds.
 pub(crate) fn timeout(text: &str) -> Result<Duration, String> {
     let limits = Duration::from_millis(1)..=Duration::from_secs(24 * 3600);
-    let timeout = input::duration(text, Duration::from_secs(1)).filter(|it| limits.contains(it));
+    let timeout =
+        input::duration(text, Duration::from_secs(1)).filter(|timeout| limits.contains(timeout));
     timeout.ok_or_else(|| "expected a duration from 1ms to 24h, such as 500ms, 10s or 2m".into())
 }
 

@@ -178,7 +178,7 @@ impl grpc::Service for Calls {
     }
 }
 
-/// Some clients limit their wait for a call's headers, and give a watch up for good after that. A
+/// Some clients limit their wait for a call's headers, and then abandon a watch permanently. A
 /// refusal within this time still comes without headers, as gRPC's retries need.
 const WATCH_HEADERS: std::time::Duration = std::time::Duration::from_secs(1);
 

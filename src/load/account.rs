@@ -105,6 +105,7 @@ impl Account {
     fn add_client(&self, (now, caller): (Instant, Caller), calls: Option<i64>) {
         let now = now.saturating_duration_since(self.started);
         let (clients, gap) = &mut *self.clients.lock();
+        // A request with many calls overshoots the gap, and leaves `calls_left` negative.
         let weight = calls.unwrap_or_else(|| *gap - self.calls_left.load(Relaxed));
         let samples =
             clients.add(now, caller, Figures { calls: weight as f64, ..Figures::default() });

@@ -32,6 +32,7 @@ impl Command {
         database: u8,
         keys: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Self {
+        // Reservoir sampling: the nth key replaces the choice with a probability of 1/n.
         let mut chosen = None;
         for (key, count) in keys.into_iter().zip(1..) {
             if STATE.with(State::random).is_multiple_of(count) {

@@ -104,6 +104,7 @@ impl Write {
             return Some(vec![words]);
         }
 
+        // Only `RENAMENX` can make several commands depend on whether the key exists.
         if keeps_existing {
             let staging = staging_key(name);
             let mut commands = self.append_to(&staging, now_ms);
@@ -128,12 +129,15 @@ impl Write {
                     continue;
                 }
             };
-            let row = match piece.deadline().map(|deadline| deadline.left_ms(now_ms)) {
+            let row = match piece.deadline() {
                 None => row,
-                Some(None) => continue,
-                Some(Some(ms)) => &[row[0].clone(), row[1].clone(), ms.to_string().into()],
+                Some(deadline) => {
+                    let Some(ttl_ms) = deadline.left_ms(now_ms) else { continue };
+                    &[row[0].clone(), row[1].clone(), ttl_ms.to_string().into()]
+                }
             };
 
+            // Consecutive rows of one type share a command.
             if last_type.replace(row_type) != Some(row_type) {
                 commands.push(vec!["loadrows".into(), key.clone(), row_type.name().into()]);
             }

@@ -107,7 +107,8 @@ fn page_of<'a>(
     for (store, key, value) in keys {
         let database = store.database();
         let is_full = weight >= PAGE_WEIGHT || page.total.keys == u64::from(query.page_keys);
-        if is_full || page.total.keys > 0 && database != page.database {
+        let begins_next_database = page.total.keys > 0 && database != page.database;
+        if is_full || begins_next_database {
             page.next = Some(SizesCursor { database, key: Bytes::copy_from_slice(&key) });
             break;
         }
@@ -137,7 +138,12 @@ fn page_of<'a>(
         rank(&mut page.largest_keys, query.limit, |key| key.bytes, bytes, describe);
     }
 
-    let limit = usize::from(query.limit);
+    omit_small_groups(&mut page, query.limit.into());
+    Some(page)
+}
+
+/// Keeps the `limit` largest groups, and the first and the last, which may continue on other pages.
+fn omit_small_groups(page: &mut SizesPage, limit: usize) {
     if let [_, inner @ .., _] = &mut page.groups[..]
         && let Some(omitted) = inner.len().checked_sub(limit)
     {
@@ -145,7 +151,6 @@ fn page_of<'a>(
         page.groups.drain(1 + limit..1 + limit + omitted);
         page.omitted_groups = omitted as u64;
     }
-    Some(page)
 }
 
 fn add_to_group(page: &mut SizesPage, name: &[u8], size: Size) {

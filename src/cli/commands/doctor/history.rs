@@ -57,7 +57,7 @@ fn reported_loss(report: &Report) -> Option<Finding> {
 }
 
 fn earlier_backups(report: &Report) -> Option<Finding> {
-    let status = report.statuses().find(|it| it.gauge(gauge::EARLIER_BACKUPS).is_some())?;
+    let status = report.statuses().find(|status| status.gauge(gauge::EARLIER_BACKUPS).is_some())?;
     let has_cluster = |status: &Status| status.gauge(gauge::LINEAGE) > Some(0);
     // A node that still has the data is newer than any backup, so a restore would lose writes.
     // Other findings say how to continue from that node.

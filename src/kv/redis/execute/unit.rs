@@ -68,10 +68,8 @@ impl Executor<'_> {
         let may_be_undone = is_checked || may_exceed_budget || is_tentative;
         // Most steps save nothing, and would otherwise copy a large `None`.
         let saved = may_be_undone.then(|| Box::new(self.save()));
-        (
-            saved,
-            self.begin_unit(may_exceed_budget || !estimate.is_write, estimate.only_database(step)),
-        )
+        let is_budgeted = may_exceed_budget || !estimate.is_write;
+        (saved, self.begin_unit(is_budgeted, estimate.only_database(step)))
     }
 
     pub(super) fn begin_transaction(&mut self, job: &Job<&[u8]>) -> Running {

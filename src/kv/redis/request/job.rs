@@ -166,7 +166,7 @@ impl<B: AsRef<[u8]>> Job<B> {
         8 + watched + steps.sum::<usize>()
     }
 
-    /// The caller appends `more` steps.
+    /// Encodes the job with a step count that includes `more` steps, which the caller appends.
     fn encode(&self, more: usize, out: &mut Vec<u8>) {
         match &self.mode {
             Mode::Pipeline => out.push(0),
