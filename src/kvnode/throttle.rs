@@ -158,7 +158,7 @@ mod tests {
         let suppressed = throttle.take_suppressed(Some(start + WINDOW));
         assert_eq!(suppressed, [(warning(BURST.to_string()), more)]);
         assert_eq!(throttle.take_suppressed(None), nothing);
-        assert!(throttle.admits(site(1), start + WINDOW, || warning("anew".into())));
+        assert!(throttle.admits(site(1), start + WINDOW, || warning("again".into())));
     }
 
     #[test]

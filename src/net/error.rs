@@ -94,7 +94,7 @@ pub(crate) enum Close {
     #[error(
         "node {id} of cluster {cluster:?} answers there: check the addresses of the cluster's nodes"
     )]
-    Stranger { id: NodeId, cluster: String },
+    WrongNode { id: NodeId, cluster: String },
     #[error(
         "node {0} has a different data directory than in the configuration: it lost its data or \
          was replaced"

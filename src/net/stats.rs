@@ -136,7 +136,7 @@ mod tests {
             }
         }
         assert_eq!(sizes.count(), 9);
-        assert_eq!(sizes.sum(), u64::MAX, "the sum stops where it would begin anew");
+        assert_eq!(sizes.sum(), u64::MAX, "the sum stops where it would wrap around");
     }
 
     #[test]

@@ -239,7 +239,7 @@ impl Connection {
             if !self.client.needs_auth() {
                 input.expect_len(expected);
             } else if input.bytes().len() > MAX_LOGIN {
-                return self.refuse(&ProtocolError::Stranger);
+                return self.refuse(&ProtocolError::UnauthenticatedLength);
             }
         }
         ReadOutcome::Incomplete

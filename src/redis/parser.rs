@@ -50,7 +50,7 @@ pub enum ProtocolError {
     Line,
     /// An unauthenticated client has exceeded its smaller size limit.
     #[error("unauthenticated bulk length")]
-    Stranger,
+    UnauthenticatedLength,
     /// A quote in an inline command is unclosed, or not followed by a space.
     #[error("unbalanced quotes in request")]
     Quotes,

@@ -90,7 +90,7 @@ impl Cluster {
         self.await_members(id, |now| now.voters().any(|it| it.id == id));
     }
 
-    /// Lets a node that was laid out anew run the bank, if the others do.
+    /// Lets a node that was laid out again run the bank, if the others do.
     pub fn choose_program(&mut self, id: NodeId) {
         if self.is_bank {
             let program = std::env::current_exe().unwrap();

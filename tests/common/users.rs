@@ -28,8 +28,8 @@ fn add(name: &str, right: Right, prefix: &'static str) -> Op {
 /// The password of each is the name and `'s`. Returns a Clerk of the administrator.
 pub fn add_users(node: SocketAddr) -> Clerk {
     let server = node.to_string();
-    let stranger = clerk_at(vec![server.clone()], PATIENCE);
-    let added = stranger.execute(USERS[0].clone());
+    let anonymous = clerk_at(vec![server.clone()], PATIENCE);
+    let added = anonymous.execute(USERS[0].clone());
     assert_eq!(added, Ok(Reply::Done));
     let login = Some(Login { user: "admin".into(), password: "admin's".into() });
     let options = Options {

@@ -77,7 +77,7 @@ fn peer(cluster: &str, peer: PeerHello) -> Vec<u8> {
 
 /// What nodes of another cluster, or with other settings, would say. `dir` is node 2's directory
 /// id.
-fn strangers(dir: DirectoryId) -> Vec<Case> {
+fn mismatched_peers(dir: DirectoryId) -> Vec<Case> {
     let good = node_2(dir);
     let twin = PeerHello { from: 1, ..good.clone() };
     let astray = PeerHello { to: 3, ..good.clone() };
@@ -116,7 +116,7 @@ fn bad_bytes_close_only_their_connection_and_log_one_line() {
     let cluster = Cluster::start(3);
     let load = Load::start(&cluster, 2);
     let dir = inspect(Arc::new(ReadOnlyDisk::new(cluster.data(2)))).unwrap().dir;
-    let cases = [openings(), strangers(dir), requests()].concat();
+    let cases = [openings(), mismatched_peers(dir), requests()].concat();
     let mut callers = Vec::new();
     for (bytes, what) in cases {
         let mut raw = Raw::connect(cluster.address(1));
@@ -145,8 +145,8 @@ fn a_non_member_or_a_node_with_another_directory_is_told_so_and_does_not_count()
     let members = cluster.members(1).configuration;
     for (from, is_known) in [(2, true), (9, false)] {
         let mut raw = Raw::connect(cluster.address(1));
-        let stranger = PeerHello { from, ..node_2(77) };
-        raw.write(&peer("raftkv", stranger));
+        let non_member = PeerHello { from, ..node_2(77) };
+        raw.write(&peer("raftkv", non_member));
         let Welcome::Peer(welcome) = raw.receive() else {
             panic!("node {from} is refused");
         };

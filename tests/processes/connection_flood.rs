@@ -20,7 +20,7 @@ use crate::common::processes::Cluster;
 use crate::common::{PATIENCE, is_optimised, require_sockets};
 
 /// How many connections the flood keeps open.
-const STRANGERS: usize = 10_000;
+const FLOOD_CONNECTIONS: usize = 10_000;
 
 /// For how long clients are measured.
 const SPAN: Duration = Duration::from_secs(4);
@@ -53,7 +53,7 @@ fn pester(address: SocketAddr, manner: Manner, open: &AtomicUsize, stop: &Atomic
         Some(socket)
     };
     let mut sockets: Vec<Option<TcpStream>> = Vec::new();
-    sockets.resize_with(STRANGERS, || None);
+    sockets.resize_with(FLOOD_CONNECTIONS, || None);
     let mut next_byte = Instant::now();
     while !stop.load(Ordering::Relaxed) {
         let drips = matches!(manner, Manner::Drip) && next_byte <= Instant::now();
@@ -136,11 +136,13 @@ fn print(what: &str, measured: &Measured) {
 #[test]
 fn ten_thousand_unauthenticated_connections_do_not_block_clients() {
     let (cluster, dir) = tls::start(1, &[]);
-    require_sockets(STRANGERS);
+    require_sockets(FLOOD_CONNECTIONS);
     let clerk = || tls::clerk(&cluster, &dir);
     let served = clerk();
     served.put("k", "v").unwrap();
-    println!("| strangers | a connected client puts | a new client gets | memory, MiB |");
+    println!(
+        "| flooding connections | a connected client puts | a new client gets | memory, MiB |"
+    );
     let alone = measure(&cluster, &served, clerk);
     print("none", &alone);
     for manner in [Manner::Nothing, Manner::Greeting, Manner::Drip] {
@@ -149,7 +151,9 @@ fn ten_thousand_unauthenticated_connections_do_not_block_clients() {
             scopeguard::defer!(stop.store(true, Ordering::Relaxed));
             scope.spawn(|| pester(cluster.address(1), manner, &open, &stop));
             let deadline = Instant::now() + PATIENCE;
-            while open.load(Ordering::Relaxed) < STRANGERS * 9 / 10 && Instant::now() < deadline {
+            while open.load(Ordering::Relaxed) < FLOOD_CONNECTIONS * 9 / 10
+                && Instant::now() < deadline
+            {
                 thread::yield_now();
             }
             let beside = measure(&cluster, &served, clerk);
@@ -174,7 +178,7 @@ fn connections_do_not_exhaust_the_file_descriptors_that_the_log_needs() {
     let clerk = cluster.clerk();
     clerk.put("k", "v").unwrap();
     let connect = |_| TcpStream::connect(cluster.address(1)).unwrap();
-    let strangers: Vec<TcpStream> = (0..2 * FILES).map(connect).collect();
+    let flood: Vec<TcpStream> = (0..2 * FILES).map(connect).collect();
     for number in 0..12 {
         clerk.put("large", vec![number; VALUE]).unwrap();
     }
@@ -182,5 +186,5 @@ fn connections_do_not_exhaust_the_file_descriptors_that_the_log_needs() {
     let lacks = lines.iter().find(|line| line.contains("Too many open files"));
     assert_eq!(lacks, None);
     assert!(cluster.node(1).line("serves at most").contains("ulimit -n"));
-    drop(strangers);
+    drop(flood);
 }

@@ -8,7 +8,7 @@ use crate::common;
 use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
 
-const STRANGER: &str = "-NOAUTH Authentication required.\r\n";
+const NOAUTH: &str = "-NOAUTH Authentication required.\r\n";
 
 /// Adds the users. Returns a Clerk of the administrator, who can change them further.
 fn add_users(nodes: &Nodes) -> Clerk {
@@ -29,7 +29,7 @@ fn user_rights_are_enforced_at_every_node() {
     let mut early = nodes.client(0);
     assert_eq!(early.ask("SET b 0"), "+OK\r\n");
     let admin = add_users(&nodes);
-    assert_eq!(early.ask("GET b"), STRANGER, "users came while it was connected");
+    assert_eq!(early.ask("GET b"), NOAUTH, "users came while it was connected");
     for place in 0..3 {
         let mut ann = logged_in(&nodes, place, "ann");
         assert_eq!(ann.ask("ACL WHOAMI"), "$3\r\nann\r\n");
@@ -53,7 +53,7 @@ fn user_rights_are_enforced_at_every_node() {
         }
         assert!(ann.ask("RAFT TRANSFER").starts_with("-NOPERM"));
         assert_eq!(ann.ask("RESET"), "+RESET\r\n");
-        assert_eq!(ann.ask("GET a/1"), STRANGER);
+        assert_eq!(ann.ask("GET a/1"), NOAUTH);
         assert_eq!(logged_in(&nodes, place, "admin").ask("GET b"), "$1\r\n0\r\n");
     }
     let mut anns: Vec<Client> = (0..3).map(|place| logged_in(&nodes, place, "ann")).collect();
@@ -90,7 +90,7 @@ fn an_unauthenticated_client_gets_nothing() {
         assert_eq!(client.ask(login), wrong, "{login}");
     }
     for command in ["PING", "GET b", "INFO", "MULTI", "SUBSCRIBE x", "CLIENT LIST"] {
-        assert_eq!(client.ask(command), STRANGER, "{command}");
+        assert_eq!(client.ask(command), NOAUTH, "{command}");
     }
     assert!(client.ask("HELLO 3").starts_with("-NOAUTH HELLO must be called"));
     let twice = client.ask("HELLO 3 AUTH ann ann's AUTH ann ann's");
@@ -141,7 +141,7 @@ fn a_client_that_does_not_log_in_holds_neither_a_slot_nor_memory() {
     let answer = large.answer();
     assert_eq!(answer, "-ERR Protocol error: unauthenticated bulk length\r\n");
     let mut idle = nodes.client(0);
-    assert_eq!(idle.ask("PING"), STRANGER);
+    assert_eq!(idle.ask("PING"), NOAUTH);
     let mut stalled = nodes.client(0);
     stalled.write(b"*1\r\n$4\r\nPI");
     // This connection has a client slot, and so cannot be evicted.
@@ -155,7 +155,7 @@ fn a_client_that_does_not_log_in_holds_neither_a_slot_nor_memory() {
     for client in [stalled, reset, guesser] {
         assert_eq!(client.rest(), "");
     }
-    assert_eq!(idle.ask("PING"), STRANGER);
+    assert_eq!(idle.ask("PING"), NOAUTH);
     let mut ann = logged_in(&nodes, 0, "ann");
     assert_eq!(ann.ask("PING"), "+PONG\r\n");
 }

@@ -49,7 +49,7 @@ fn problem(patch: &str, read: impl Fn(&str) -> Option<String>) -> Option<(usize,
             let old = before.join("\n");
             let fits = |text: &String| text.contains(&old);
             if !text.as_ref().is_some_and(fits) {
-                let rule = "the code that it changes is not there any more: make it anew";
+                let rule = "the code that it changes is not there any more: regenerate it";
                 return Some((begin, rule.into()));
             }
             hunks += 1;

@@ -81,7 +81,7 @@ impl OutboundPeer {
         let id = welcome.id;
         if id != self.peer || welcome.cluster != cluster {
             let cluster = welcome.cluster;
-            return Err(Close::Stranger { id, cluster });
+            return Err(Close::WrongNode { id, cluster });
         }
         match self.dir {
             Some(dir) if dir != welcome.dir => Err(Close::OtherDirectory(id)),

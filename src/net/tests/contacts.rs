@@ -30,7 +30,7 @@ pub(super) fn listener() -> (TcpListener, SocketAddr) {
 }
 
 /// A hello of a node that is no contact, and that is reached at this address.
-fn stranger(from: NodeId, address: SocketAddr) -> Hello {
+fn hello_at(from: NodeId, address: SocketAddr) -> Hello {
     let mut hello = peer_hello(from);
     if let Caller::Peer(peer) = &mut hello.caller {
         peer.address = address.to_string();
@@ -40,7 +40,7 @@ fn stranger(from: NodeId, address: SocketAddr) -> Hello {
 
 /// A hello of node 2, reached at this address, whose newest committed members have this index.
 fn later(configuration: u64, address: SocketAddr) -> Hello {
-    let mut hello = stranger(2, address);
+    let mut hello = hello_at(2, address);
     if let Caller::Peer(peer) = &mut hello.caller {
         peer.configuration = configuration;
     }
@@ -152,7 +152,7 @@ fn nodes_with_swapped_addresses_get_nothing_until_the_addresses_are_right() {
 fn a_non_member_is_answered_at_its_advertised_address_until_it_disconnects() {
     let (home, address) = listener();
     let node = node_with(&[], Limits::default());
-    let caller = Remote::open(node.address, &stranger(7, address));
+    let caller = Remote::open(node.address, &hello_at(7, address));
     let (mut back, hello) = called(&home);
     assert_eq!((hello.from, hello.to, hello.to_dir), (1, 7, Some(7)));
     node.peers.send(&[answer(7, 8), answer(7, 7)]);
@@ -169,7 +169,7 @@ fn a_non_member_with_a_locally_configured_address_is_answered_there() {
     let dead = dead_address();
     let config = Config { reach: BTreeMap::from([(7, address.to_string())]), ..config(1) };
     let node = Node::start(config, false);
-    let _caller = Remote::open(node.address, &stranger(7, dead));
+    let _caller = Remote::open(node.address, &hello_at(7, dead));
     let (mut back, hello) = called(&home);
     assert_eq!((hello.to, hello.to_dir), (7, Some(7)));
     node.peers.send(&[answer(7, 7)]);
@@ -224,7 +224,7 @@ fn a_non_member_with_the_id_of_a_contact_gets_its_own_answers() {
     let node = node_with(&[], Limits::default());
     node.peers.set(1, vec![contact(2, Some(20), old_address)]);
     let (mut at_old, _) = called(&old);
-    let mut hello = stranger(2, new_address);
+    let mut hello = hello_at(2, new_address);
     if let Caller::Peer(peer) = &mut hello.caller {
         peer.dir = 21;
     }
@@ -246,27 +246,27 @@ fn a_dropped_contact_that_is_still_connected_is_answered_as_a_non_member() {
     let (home, address) = listener();
     let node = node_with(&[], Limits::default());
     node.peers.set(1, vec![contact(2, Some(2), address)]);
-    let _caller = Remote::open(node.address, &stranger(2, address));
+    let _caller = Remote::open(node.address, &hello_at(2, address));
     let (mut as_contact, _) = called(&home);
     node.peers.set(2, Vec::new());
     as_contact.expect_closed();
-    let (mut as_stranger, _) = called(&home);
+    let (mut as_non_contact, _) = called(&home);
     node.peers.send(&[answer(2, 2)]);
-    assert_eq!(as_stranger.read::<Envelope>().unwrap(), answer(2, 2));
+    assert_eq!(as_non_contact.read::<Envelope>().unwrap(), answer(2, 2));
 }
 
 #[test]
 fn a_non_member_beyond_the_limit_is_refused_until_another_one_leaves() {
     let (_home, address) = listener();
     let node = node_with(&[], Limits::default());
-    let open = |id| Remote::open(node.address, &stranger(id, address));
+    let open = |id| Remote::open(node.address, &hello_at(id, address));
     let mut callers: Vec<Remote> =
         (0..MAX_UNKNOWN_PEERS).map(|n| open(100 + n as NodeId)).collect();
     // One that is answered already may call again.
     callers.push(open(100));
     let ask = |id| {
         let mut caller = Remote::connect(node.address);
-        caller.write(&opening(&stranger(id, address)));
+        caller.write(&opening(&hello_at(id, address)));
         caller.read::<Welcome>().unwrap()
     };
     match ask(99) {
@@ -318,7 +318,7 @@ fn a_peer_that_has_become_a_non_member_must_reconnect() {
         let standing = Standing::Stranger { configuration, known };
         *node.standing.lock().unwrap() = standing;
     };
-    let mut member = Remote::open(node.address, &stranger(2, address));
+    let mut member = Remote::open(node.address, &hello_at(2, address));
     change();
     still_heard(&mut member, 1);
     // The configuration that lacks it may be taken back.
@@ -326,14 +326,14 @@ fn a_peer_that_has_become_a_non_member_must_reconnect() {
     still_heard(&mut member, 2);
     change();
     member.expect_closed();
-    let mut uncertain = Remote::open(node.address, &stranger(2, address));
+    let mut uncertain = Remote::open(node.address, &hello_at(2, address));
     change();
     still_heard(&mut uncertain, 3);
     // It is committed.
     stands(7);
     change();
     uncertain.expect_closed();
-    let mut knows = Remote::open(node.address, &stranger(2, address));
+    let mut knows = Remote::open(node.address, &hello_at(2, address));
     change();
     still_heard(&mut knows, 4);
     // Its id is added with a data directory that it has lost.
@@ -341,7 +341,7 @@ fn a_peer_that_has_become_a_non_member_must_reconnect() {
         Standing::Stranger { configuration: 7, known: Some((Some(9), address.to_string())) };
     change();
     knows.expect_closed();
-    let mut rejoining = Remote::open(node.address, &stranger(2, address));
+    let mut rejoining = Remote::open(node.address, &hello_at(2, address));
     change();
     still_heard(&mut rejoining, 5);
 }

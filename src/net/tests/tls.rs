@@ -193,17 +193,17 @@ fn peers_need_the_secret_and_clients_need_neither_it_nor_tls() {
         showing(1, secrets.node("another secret of more than 24 characters")),
         speaking(1, certificates.node("127.0.0.1")),
     ];
-    for stranger in unknown_peers {
-        expect_silence(&calling(second.address, stranger), &second);
+    for peer in unknown_peers {
+        expect_silence(&calling(second.address, peer), &second);
     }
     second.client().round_trip(1);
     let first = calling(second.address, showing(1, secrets.node(SECRET)));
     deliver(&first, &second, 2);
     // Nor does a node that has the secret say anything to one that has not.
-    for stranger in [config(2), speaking(2, certificates.node("127.0.0.1"))] {
-        let stranger = Node::start(stranger, false);
-        let first = calling(stranger.address, showing(1, secrets.node(SECRET)));
-        expect_silence(&first, &stranger);
+    for without_secret in [config(2), speaking(2, certificates.node("127.0.0.1"))] {
+        let without_secret = Node::start(without_secret, false);
+        let first = calling(without_secret.address, showing(1, secrets.node(SECRET)));
+        expect_silence(&first, &without_secret);
     }
 }
 

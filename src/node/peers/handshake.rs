@@ -94,7 +94,7 @@ impl HandshakeHandler {
             newest: raft.configuration(),
             committed: raft.committed_configuration(),
             seated: self.config.seated,
-            is_admitted: self.registry.is_admitted() && !self.config.begins_anew,
+            is_admitted: self.registry.is_admitted() && !self.config.is_join_pending,
         };
         learn(welcome, &own)
     }
@@ -127,7 +127,7 @@ impl HandshakeHandler {
 
     fn note_exclusion(&self, exclusion: &Exclusion) {
         if !exclusion.was_member {
-            self.registry.stranger_at(exclusion.configuration);
+            self.registry.note_excluded_at(exclusion.configuration);
             self.announced.found_no_more();
         }
         (self.on_excluded)(exclusion);

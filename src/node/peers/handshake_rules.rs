@@ -277,7 +277,7 @@ pub struct HandshakeConfig {
     /// The index of a committed configuration with its directory, as known at startup; else 0.
     pub seated: Index,
     /// Whether it must ask to join: its directory replaces a damaged one, or a join is unfinished.
-    pub begins_anew: bool,
+    pub is_join_pending: bool,
 }
 
 /// The state of the node that receives a welcome.

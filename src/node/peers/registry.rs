@@ -35,7 +35,7 @@ struct State {
     /// Whether the disk lets this node help to found its cluster.
     founding: bool,
     /// This node, which is not admitted, was told that the cluster exists without its directory.
-    is_stranger: bool,
+    is_excluded: bool,
     /// A configuration of the log is committed here.
     is_settled: bool,
 }
@@ -89,7 +89,7 @@ impl PeerRegistry {
             // A sole founder that loses its directory misleads no other node.
             admitted: peers.admitted() || founding && needed == 0,
             founding,
-            is_stranger: false,
+            is_excluded: false,
             is_settled: false,
         };
         Arc::new(Self { state: Mutex::new(state), nudge, needed, others })
@@ -130,7 +130,7 @@ impl PeerRegistry {
         let mut state = self.state.lock();
         let is_witness = may_witness(WitnessFacts {
             logged_here: greeted.logged_here,
-            is_founding: state.founding && !state.is_stranger,
+            is_founding: state.founding && !state.is_excluded,
             same_founders: greeted.same_founders && self.others.contains(&peer),
         });
         if !is_witness {
@@ -159,10 +159,10 @@ impl PeerRegistry {
 
     /// Records that a peer's configuration at this index lacks this directory. Above 0 the cluster
     /// exists, so a node that is not admitted stops founding permanently.
-    pub fn stranger_at(&self, configuration: Index) {
+    pub fn note_excluded_at(&self, configuration: Index) {
         let mut state = self.state.lock();
         if configuration > 0 && state.founding && !state.admitted {
-            state.is_stranger = true;
+            state.is_excluded = true;
             (self.nudge)();
         }
     }
@@ -185,7 +185,7 @@ impl PeerRegistry {
             return None;
         }
 
-        if state.is_stranger && !state.admitted {
+        if state.is_excluded && !state.admitted {
             return Some(Entry::FoundsNoMore);
         }
         if let Some((peer, dir)) = state.wanted.first_key_value() {
@@ -211,7 +211,7 @@ impl PeerRegistry {
             }
             Entry::Admission => {
                 state.admitted = true;
-                state.is_stranger = false;
+                state.is_excluded = false;
             }
             Entry::FoundsNoMore => state.founding = false,
         }

@@ -154,7 +154,7 @@ pub(crate) fn open(
     }
 
     let book = storage.address_book()?;
-    let rejoin = book.begins_anew().then(|| book.members().cloned().unwrap_or_default());
+    let rejoin = book.is_join_pending().then(|| book.members().cloned().unwrap_or_default());
     Ok(Opened {
         rejoin,
         seated: book.seated(),

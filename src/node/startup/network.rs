@@ -74,7 +74,7 @@ pub(super) fn handshake_config(
         founding: founding_digest(founders.filter(|_| registry.is_founding())),
         address: address.unwrap_or_default(),
         seated: opened.seated,
-        begins_anew: opened.rejoin.is_some(),
+        is_join_pending: opened.rejoin.is_some(),
     }
 }
 

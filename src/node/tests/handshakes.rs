@@ -127,7 +127,7 @@ fn is_witness(welcome: &Welcome) -> bool {
     *standing(welcome) == Standing::Witness
 }
 
-fn is_stranger(welcome: &Welcome) -> bool {
+fn is_non_member(welcome: &Welcome) -> bool {
     matches!(standing(welcome), Standing::Stranger { .. })
 }
 
@@ -152,7 +152,7 @@ fn a_peer_is_welcomed_once_it_is_recorded_and_no_other_client_waits_for_that() {
     for peer in [&mut second, &mut third] {
         assert!(is_witness(&peer.receive()));
     }
-    assert!(is_stranger(&again.receive()), "the directory 7 came first");
+    assert!(is_non_member(&again.receive()), "the directory 7 came first");
 }
 
 /// The node remembers what it has written: nothing has to be written for a peer that it knows.
@@ -165,7 +165,7 @@ fn a_known_peer_is_welcomed_while_the_disk_hangs() {
     let next = node(&disk);
     let hang = disk.hang("peers");
     assert!(is_witness(&Raw::open(&next, peer(2, 7)).receive()));
-    assert!(is_stranger(&Raw::open(&next, peer(2, 8)).receive()));
+    assert!(is_non_member(&Raw::open(&next, peer(2, 8)).receive()));
     drop(hang);
 }
 

@@ -55,7 +55,7 @@ impl Other {
     }
 }
 
-fn stranger(configuration: Index, known: Option<DirectoryId>) -> Standing {
+fn non_member(configuration: Index, known: Option<DirectoryId>) -> Standing {
     Standing::Stranger {
         configuration,
         known: known.map(|dir| (Some(dir), "127.0.0.1:9".to_string())),
@@ -113,7 +113,7 @@ fn only_witnesses_can_admit_a_node() {
     let (second, third) = (Other::new(2), Other::new(3));
     let node = node_among(&WatchedDisk::new(), [second.port(), third.port()]);
     let is_admitted = || node.shared.with_raft(|raft| raft.is_admitted());
-    for standing in [Standing::Member, stranger(0, Some(9))] {
+    for standing in [Standing::Member, non_member(0, Some(9))] {
         let one = second.welcomes(standing.clone());
         let other = third.welcomes(standing);
         let own = node.shared.with_raft(|raft| raft.member().dir);
@@ -121,7 +121,7 @@ fn only_witnesses_can_admit_a_node() {
     }
     // The node has dialled them again, so it has read what they said before.
     let _one = second.welcomes(Standing::Witness);
-    let other = third.welcomes(stranger(0, None));
+    let other = third.welcomes(non_member(0, None));
     drop(other);
     let (_other, _) = third.welcomes(Standing::Member);
     assert!(!is_admitted(), "it needs both");
@@ -141,7 +141,7 @@ fn a_node_that_learns_that_the_cluster_exists_never_bootstraps_it_again() {
     let node = node_among(&disk, [second.port(), third.port()]);
     let welcome = Raw::open(&node, peer(3, 30)).receive();
     assert_eq!(*standing(&welcome), Standing::Witness);
-    let (_second, hello) = second.welcomes(stranger(5, None));
+    let (_second, hello) = second.welcomes(non_member(5, None));
     assert_ne!(hello.founding, 0);
     let deadline = Instant::now() + PATIENCE;
     while *standing(&Raw::open(&node, peer(3, 30)).receive()) == Standing::Witness {

@@ -29,7 +29,7 @@ use crate::wire::handshake::{Caller, PeerWelcome, Standing, Welcome};
 enum Occupant {
     Nobody,
     /// A node with the member's id and another data directory.
-    Stranger,
+    OtherDirectory,
     /// The member's data directory, in a process with this number.
     Process(u64),
     /// The member's data directory, in a release that reports no process number.
@@ -50,7 +50,7 @@ enum Action {
 }
 
 use Action::{Moves, Searches, Waits};
-use Occupant::{Nobody, OlderRelease, Process, Stranger};
+use Occupant::{Nobody, OlderRelease, OtherDirectory, Process};
 
 #[derive(Default)]
 struct HostState {
@@ -189,7 +189,7 @@ impl Moved {
         let mut status =
             Status { id, members: Vec::new(), gauges: Vec::new(), ..self.shared.status() };
         match occupant {
-            Stranger => welcome.dir ^= 1 << 64,
+            OtherDirectory => welcome.dir ^= 1 << 64,
             Process(number) => status.gauges.push((gauges::PROCESS.into(), number)),
             Nobody | OlderRelease => {}
         }
@@ -289,7 +289,7 @@ fn transport(config: &Config, opened: &Opened, address: &str) -> Tcp {
 fn a_node_moves_only_if_its_directory_has_left_its_recorded_address() {
     for (occupant, expected) in [
         (Nobody, Moves),
-        (Stranger, Moves),
+        (OtherDirectory, Moves),
         (Process(OWN), Searches),
         (Process(1), Waits),
         (OlderRelease, Waits),
@@ -304,7 +304,7 @@ fn a_node_moves_only_if_its_directory_has_left_its_recorded_address() {
 fn a_node_moves_only_if_the_peers_that_its_settings_move_have_left_their_recorded_addresses() {
     for (recorded, new, expected) in [
         (Nobody, Process(2), Moves),
-        (Stranger, OlderRelease, Moves),
+        (OtherDirectory, OlderRelease, Moves),
         (Process(2), Process(2), Searches),
         (Process(2), Nobody, Waits),
         (Process(2), Process(20), Waits),
@@ -323,7 +323,7 @@ fn a_node_moves_only_if_the_peers_that_its_settings_move_have_left_their_recorde
 fn a_node_does_not_move_while_its_original_runs_at_an_address_that_only_a_peer_knows() {
     for (occupant, expected) in [
         (Nobody, Moves),
-        (Stranger, Moves),
+        (OtherDirectory, Moves),
         (Process(OWN), Moves),
         (Process(1), Searches),
         (OlderRelease, Searches),

@@ -245,11 +245,11 @@ proptest! {
     fn responses_from_non_members_are_ignored(
         message in message(),
         term in number(),
-        stranger in number(),
+        sender in number(),
     ) {
         let mut raft = core(Configuration::of_voters([ME, 2, 3]));
         let before = format!("{raft:?}");
-        let from = if [2, 3].contains(&stranger) { ME } else { stranger };
+        let from = if [2, 3].contains(&sender) { ME } else { sender };
         if message.is_response() || from == ME {
             raft.step(envelope(from, ME, term, message.clone()));
         }

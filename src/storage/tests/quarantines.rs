@@ -3,7 +3,7 @@
 use crate::storage::QuarantineCause::{self, Conflict, Diverged, RolledBack, SecondCluster};
 use crate::storage::{DamagedDir, Outcome, StoredState, Survivor, inspect, quarantine_of};
 
-use super::repairs::{assert_begins_anew, lived, number};
+use super::repairs::{assert_rebuilt, lived, number};
 use super::*;
 
 fn quarantined(cause: QuarantineCause) -> SimDisk {
@@ -39,7 +39,7 @@ fn self_repair_keeps_no_quarantined_snapshot_and_leaves_a_second_cluster_alone()
     for disk in [RolledBack, Diverged].map(quarantined) {
         let former = number(&disk).unwrap();
         find(&disk).unwrap().unwrap().set_aside().unwrap();
-        assert_begins_anew(&disk, former, None);
+        assert_rebuilt(&disk, former, None);
     }
     for disk in [SecondCluster, Conflict].map(quarantined) {
         assert!(matches!(find(&disk), Err(StorageError::WrongDirectory { .. })));

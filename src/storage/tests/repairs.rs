@@ -82,7 +82,7 @@ pub(super) fn number(disk: &SimDisk) -> Option<u128> {
 /// Checks that the node is rebuilt: as another member, which knows that its cluster exists, with
 /// this snapshot and nothing else.
 #[track_caller]
-pub(super) fn assert_begins_anew(disk: &SimDisk, former: u128, kept: Option<EntryId>) {
+pub(super) fn assert_rebuilt(disk: &SimDisk, former: u128, kept: Option<EntryId>) {
     let dir = disk.clone();
     let (storage, recovered) = open(&dir);
     assert_ne!(storage.own_dir(), former, "it goes on as the same member");
@@ -126,10 +126,10 @@ fn a_damaged_directory_is_set_aside_and_rebuilt_from_the_newest_valid_snapshot()
         assert_eq!(done.snapshot.map(|info| info.meta.last), kept, "{problem}");
         assert_eq!(Some(done.dir), number(&disk));
         assert!(is_kept(&disk, "damaged-1", &before), "{name}");
-        assert_begins_anew(&disk, former, kept);
+        assert_rebuilt(&disk, former, kept);
         let (storage, _) = open(&disk);
         let book = storage.address_book().expect("a good disk");
-        assert_eq!((book.members(), book.begins_anew()), (Some(&members()), true));
+        assert_eq!((book.members(), book.is_join_pending()), (Some(&members()), true));
         assert!(heal(&disk).expect("a good disk").is_none(), "it is sound now");
     }
 }
@@ -164,7 +164,7 @@ fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_directory() {
         let message = damaged.problem().to_string();
         assert!(message.contains(problem), "{message}");
         damaged.set_aside().expect("a good disk");
-        assert_begins_anew(&disk, former, Some(id(2, 5)));
+        assert_rebuilt(&disk, former, Some(id(2, 5)));
     }
 }
 
@@ -187,11 +187,11 @@ fn a_snapshot_from_before_the_members_were_in_the_log_is_not_kept() {
     disk.flip_bit("peers", 20, 1);
     let done = heal(&disk).expect("a good disk").expect("it is damaged");
     assert_eq!(done.snapshot, None);
-    assert_begins_anew(&disk, former, None);
+    assert_rebuilt(&disk, former, None);
     let (storage, _) = open(&disk);
     let book = storage.address_book().expect("a good disk");
     let known = book.members().map(|known| &known.configuration);
-    assert_eq!((known, book.begins_anew()), (Some(&founders), true));
+    assert_eq!((known, book.is_join_pending()), (Some(&founders), true));
 }
 
 /// Its log never had a configuration, and it has no snapshot: nothing else says whom to ask.
@@ -210,7 +210,7 @@ fn a_rebuilt_founder_remembers_the_other_founders() {
     let (storage, _) = open(&disk);
     let book = storage.address_book().expect("a good disk");
     let known = book.members().map(|known| &known.configuration);
-    assert_eq!((known, book.begins_anew()), (Some(&founders), true));
+    assert_eq!((known, book.is_join_pending()), (Some(&founders), true));
 }
 
 #[test]
@@ -242,13 +242,13 @@ fn a_crash_at_any_step_leaves_the_damaged_directory_or_a_complete_new_one() {
             drop(heal(&next));
             for disk in [disk.clone(), next.crash()] {
                 let done = heal(&disk).expect("the directory is a mixture");
-                assert_begins_anew(&disk, former, Some(id(2, 5)));
+                assert_rebuilt(&disk, former, Some(id(2, 5)));
                 assert!(done.is_none_or(|done| done.aside.ends_with("damaged-1")));
                 assert!(!disk.list().unwrap().contains(&"damaged-2".into()));
                 // After a kill the last name may not be durable yet: the next start gives it again.
                 let disk = disk.crash();
                 assert!(heal(&disk).expect("it is sound").is_none());
-                assert_begins_anew(&disk, former, Some(id(2, 5)));
+                assert_rebuilt(&disk, former, Some(id(2, 5)));
                 assert!(is_kept(&disk, "damaged-1", &before), "what was set aside has changed");
             }
         },
@@ -260,18 +260,18 @@ fn a_foreign_newer_or_unreadable_directory_is_left_alone() {
     let cases: [Case<'_>; 5] = [
         ("belongs to node 9", &|dir| {
             let other = SimDisk::new(4);
-            let mut stranger = identity();
-            stranger.node = 9;
-            drop(Storage::open(Arc::new(other.clone()), &stranger, small()));
+            let mut other_node = identity();
+            other_node.node = 9;
+            drop(Storage::open(Arc::new(other.clone()), &other_node, small()));
             for (name, bytes) in contents(&other) {
                 dir.set_contents(&name, &bytes);
             }
         }),
         ("its files are of node 9", &|dir| {
             let other = SimDisk::new(4);
-            let mut stranger = identity();
-            stranger.node = 9;
-            drop(Storage::open(Arc::new(other.clone()), &stranger, small()));
+            let mut other_node = identity();
+            other_node.node = 9;
+            drop(Storage::open(Arc::new(other.clone()), &other_node, small()));
             dir.set_contents("vote", &other.contents("vote").expect("it is there"));
             dir.flip_bit("identity", 20, 1);
         }),
@@ -360,7 +360,7 @@ proptest! {
         prop_assert_eq!(done.is_some(), is_damaged);
         if let Some(done) = done {
             let kept = done.snapshot.map(|info| info.meta.last);
-            assert_begins_anew(&disk, former, kept);
+            assert_rebuilt(&disk, former, kept);
         }
     }
 }

@@ -108,9 +108,9 @@ fn term_and_vote_survive_a_crash_during_any_compaction_or_log_reset() {
                 storage.cut(snapshots.log_needed_behind())?;
             }
             receive(&snapshots, id(3, 50), &file)?;
-            let anew =
+            let reset =
                 Write { id: 7, hard_state: None, entries: Vec::new(), restart: Some(id(3, 50)) };
-            storage.write(&anew)?;
+            storage.write(&reset)?;
             storage.cut(snapshots.log_needed_behind()).map(drop)
         },
         |disk| {
@@ -138,7 +138,7 @@ fn a_crash_between_snapshot_install_and_log_reset_is_recovered() {
         let vote = write(term, 1, 0, 0);
         let next = Write { restart: Some(last), ..write(term, last.index + 1, count, 900) };
         let voted = memory.after(&vote);
-        let placed = voted.anew(last);
+        let placed = voted.reset_after(last);
         let allowed = [memory.clone(), voted, placed.clone(), placed.after(&next)];
         stop_everywhere(
             &disk,
@@ -254,7 +254,7 @@ impl World {
                 let vote = write(term, 1, 0, 0);
                 let next = Write { restart: Some(last), ..write(term, last.index + 1, count, 300) };
                 let voted = memory.after(&vote);
-                let placed = voted.anew(last);
+                let placed = voted.reset_after(last);
                 let after = placed.after(&next);
                 self.allowed.extend([voted, placed, after]);
                 self.committed = last.index;

@@ -217,7 +217,7 @@ fn a_received_snapshot_is_the_only_one_to_start_from_until_the_node_takes_the_ne
     assert_eq!(memory.matches(&storage, &recovered), Ok(()));
 
     let (mut storage, _) = open(&disk);
-    memory = memory.anew(last);
+    memory = memory.reset_after(last);
     for index in [31, 32] {
         let next = write(1, index, 1, 800);
         storage.write(&next).expect("this disk does not fail");
@@ -290,12 +290,12 @@ fn a_snapshot_under_another_name_or_of_another_cluster_is_not_used() {
     renamed.set_contents("snapshot-00000000000000000009-1", &newest);
     let mut other = identity();
     other.cluster = "prod".into();
-    let stranger = SimDisk::new(1);
+    let foreign_disk = SimDisk::new(1);
     let (storage, _) =
-        Storage::open(Arc::new(stranger.clone()), &other, small()).expect("a new directory");
+        Storage::open(Arc::new(foreign_disk.clone()), &other, small()).expect("a new directory");
     take(&storage.snapshots(), id(1, 9), 200).expect("this disk does not fail");
     let foreign = disk.fork();
-    let file = stranger.contents("snapshot-00000000000000000009-1");
+    let file = foreign_disk.contents("snapshot-00000000000000000009-1");
     foreign.set_contents("snapshot-00000000000000000009-1", &file.expect("it is there"));
     for (disk, problem) in
         [(renamed, "entry 7@1 under another name"), (foreign, "cluster \"prod\", not of \"test\"")]

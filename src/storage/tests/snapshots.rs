@@ -155,7 +155,7 @@ fn a_log_is_reset_after_a_snapshot_from_the_leader() {
         receive(&storage.snapshots(), last, &file_of(last, LEN)).expect("it is valid");
         let next = restart(last, write(6, 51, count, 300));
         storage.write(&next).expect("this disk does not fail");
-        let mut memory = memory.anew(last).after(&next);
+        let mut memory = memory.reset_after(last).after(&next);
         assert_holds(&disk, &memory);
         let (mut storage, _) = open(&disk);
         memory = written(&mut storage, &memory, &write(6, 51 + count.min(1), 2, 1500));
@@ -300,13 +300,13 @@ fn a_snapshot_of_another_cluster_or_machine_is_refused_with_its_first_block() {
         let mut other = identity();
         *(if change { &mut other.cluster } else { &mut other.machine }) = "prod".into();
         let disk = SimDisk::new(2);
-        let (stranger, _) =
+        let (foreign, _) =
             Storage::open(Arc::new(disk), &other, small()).expect("it is a new directory");
-        take(&stranger.snapshots(), last, LEN).expect("this disk does not fail");
-        let chunk = stranger.snapshots().read_chunk(last, 0, 5_000);
+        take(&foreign.snapshots(), last, LEN).expect("this disk does not fail");
+        let chunk = foreign.snapshots().read_chunk(last, 0, 5_000);
         let mut incoming = snapshots.receive(meta(last), 90_000).expect("it is newer");
         let error = incoming.write(0, &chunk.expect("it is there"));
-        let message = error.expect_err("it is a stranger's").to_string();
+        let message = error.expect_err("it is a foreign snapshot").to_string();
         assert!(message.contains(expected), "{message}");
     }
 }

@@ -103,7 +103,7 @@ impl Memory {
     }
 
     /// What the node remembers after its log was reset after `last`: the log of the leader.
-    pub(super) fn anew(&self, last: EntryId) -> Self {
+    pub(super) fn reset_after(&self, last: EntryId) -> Self {
         Self {
             hard_state: self.hard_state,
             entries: (1..=last.index).map(|i| entry(last.term, i, 0)).collect(),

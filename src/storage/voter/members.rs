@@ -30,13 +30,13 @@ const MAGIC: &[u8; 8] = b"rkvmemb\n";
 struct MembersFile {
     owner: DirOwner,
     members: LoggedConfiguration,
-    begins_anew: bool,
+    is_join_pending: bool,
 }
 
 impl Body for MembersFile {
     fn decode(_format: u32, bytes: &[u8]) -> Result<Self, DecodeError> {
         let contents: Self = codec::decode(bytes)?;
-        if contents.begins_anew && contents.members == LoggedConfiguration::default() {
+        if contents.is_join_pending && contents.members == LoggedConfiguration::default() {
             return Ok(contents);
         }
         let validated = contents.members.configuration.validate();
@@ -74,20 +74,20 @@ impl AddressBook {
 
     /// Whether a join is pending: no committed configuration has included this directory since its
     /// self-repair or join request.
-    pub fn begins_anew(&self) -> bool {
-        self.written.as_ref().is_some_and(|contents| contents.begins_anew)
+    pub fn is_join_pending(&self) -> bool {
+        self.written.as_ref().is_some_and(|contents| contents.is_join_pending)
     }
 
     /// The index of the committed configuration in the book, if that has this directory; 0 if not.
     pub fn seated(&self) -> Index {
-        let members = self.members().filter(|_| !self.begins_anew());
+        let members = self.members().filter(|_| !self.is_join_pending());
         let members = members.filter(|members| self.has_this_dir(members));
         members.map_or(0, |members| members.index)
     }
 
     /// The index of the configuration in the book, if that lacks this node and no join is pending.
     pub(crate) fn removed_at(&self) -> Option<Index> {
-        let members = self.members().filter(|_| !self.begins_anew())?;
+        let members = self.members().filter(|_| !self.is_join_pending())?;
         let own = members.configuration.contact(self.owner.node);
         own.is_none().then_some(members.index)
     }
@@ -98,7 +98,7 @@ impl AddressBook {
     /// # Errors
     /// [`StorageError::Io`]; then the book is as it was, or holds the new configuration.
     pub fn write(&mut self, members: &LoggedConfiguration) -> Result<(), StorageError> {
-        let begins_anew = self.begins_anew() && !self.has_this_dir(members);
+        let is_join_pending = self.is_join_pending() && !self.has_this_dir(members);
         if members.index == 0 {
             return Ok(());
         }
@@ -109,12 +109,12 @@ impl AddressBook {
             members.index > known.index || members.configuration.lineage() != lineage
         };
         if self.members().is_none_or(is_newer) {
-            return self.replace(members.clone(), begins_anew);
+            return self.replace(members.clone(), is_join_pending);
         }
 
         // A configuration that is not newer still ends a pending join if it has this directory.
-        match (begins_anew == self.begins_anew(), self.members().cloned()) {
-            (false, Some(known)) => self.replace(known, begins_anew),
+        match (is_join_pending == self.is_join_pending(), self.members().cloned()) {
+            (false, Some(known)) => self.replace(known, is_join_pending),
             _ => Ok(()),
         }
     }
@@ -125,7 +125,7 @@ impl AddressBook {
     /// As [`write`](Self::write).
     pub fn ask(&mut self) -> Result<(), StorageError> {
         let members = self.members().cloned().unwrap_or_default();
-        if self.begins_anew() || self.has_this_dir(&members) {
+        if self.is_join_pending() || self.has_this_dir(&members) {
             Ok(())
         } else {
             self.replace(members, true)
@@ -150,9 +150,9 @@ impl AddressBook {
     fn replace(
         &mut self,
         members: LoggedConfiguration,
-        begins_anew: bool,
+        is_join_pending: bool,
     ) -> Result<(), StorageError> {
-        let contents = MembersFile { owner: self.owner.clone(), members, begins_anew };
+        let contents = MembersFile { owner: self.owner.clone(), members, is_join_pending };
         let block = block::seal(MAGIC, &contents);
         self.dir.create(NAME, |file: &NamedFile| file.write(&block, 0))?;
         self.written = Some(contents);
@@ -249,11 +249,11 @@ mod tests {
         book(&disk).write(&logged(3)).unwrap();
         assert_eq!(book(&disk).members(), Some(&logged(4)));
         // Another cluster, made of what was left of this one.
-        let mut anew = logged(2);
-        let members = anew.configuration.members().to_vec();
-        anew.configuration = Configuration::of(9, members, Vec::new());
-        book(&disk).write(&anew).unwrap();
-        assert_eq!(book(&disk).members(), Some(&anew));
+        let mut recovered = logged(2);
+        let members = recovered.configuration.members().to_vec();
+        recovered.configuration = Configuration::of(9, members, Vec::new());
+        book(&disk).write(&recovered).unwrap();
+        assert_eq!(book(&disk).members(), Some(&recovered));
     }
 
     #[test]
@@ -262,15 +262,15 @@ mod tests {
         book(&disk).begin(logged(3)).unwrap();
         // Here node 1 has another directory.
         book(&disk).write(&logged(4)).unwrap();
-        assert!(book(&disk.crash()).begins_anew());
+        assert!(book(&disk.crash()).is_join_pending());
         let mut let_in = logged(4);
         let member = Member { dir: Some(77), ..let_in.configuration.members()[0].clone() };
         let_in.configuration = Configuration::of(1, vec![member], Vec::new());
         book(&disk).write(&let_in).unwrap();
-        assert!(!book(&disk.crash()).begins_anew());
+        assert!(!book(&disk.crash()).is_join_pending());
         // It is removed, and stays away.
         book(&disk).write(&logged(9)).unwrap();
-        assert!(!book(&disk.crash()).begins_anew());
+        assert!(!book(&disk.crash()).is_join_pending());
     }
 
     #[test]
@@ -278,18 +278,18 @@ mod tests {
         let disk = SimDisk::new(1);
         book(&disk).ask().unwrap();
         let lost = disk.crash_with(Outcome::Lost);
-        assert!(book(&lost).begins_anew());
+        assert!(book(&lost).is_join_pending());
         assert_eq!(book(&lost).members(), None);
         // It reads of members in its log, and is none of them.
         book(&disk).write(&logged(4)).unwrap();
-        assert!(book(&disk).begins_anew());
+        assert!(book(&disk).is_join_pending());
         let mut let_in = logged(5);
         let member = Member { dir: Some(77), ..let_in.configuration.members()[0].clone() };
         let_in.configuration = Configuration::of(1, vec![member], Vec::new());
         book(&disk).write(&let_in).unwrap();
         // The thread that asks may come a little later than the one that records this.
         book(&disk).ask().unwrap();
-        assert!(!book(&disk.crash()).begins_anew());
+        assert!(!book(&disk.crash()).is_join_pending());
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
         let opened = AddressBook::open(&dir, &owner);
         assert!(opened.is_err(), "the node would forget that it has to ask");
         disk.fail_reads(Unreadable::Nothing);
-        assert!(book(&disk).begins_anew());
+        assert!(book(&disk).is_join_pending());
     }
 
     #[test]

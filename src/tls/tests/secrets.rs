@@ -47,18 +47,19 @@ fn nodes_authenticate_each_other_by_the_same_secret_and_cluster_name() {
     let of_another_cluster =
         ClusterSecret { cluster: "green".into(), ..secrets.write("secret", SECRET) };
     let certificates = Certificates::new();
-    let strangers = [
+    let untrusted = [
         secrets.node(&format!("{SECRET}!")),
         Credentials::of_secret(of_another_cluster).unwrap(),
         read(certificates.node("10.0.0.7")),
     ];
-    for stranger in &strangers {
-        let mut line = Line::new(call(&node, "10.0.0.7:1"), stranger.answer(&[], false).unwrap());
+    for credentials in &untrusted {
+        let mut line =
+            Line::new(call(&node, "10.0.0.7:1"), credentials.answer(&[], false).unwrap());
         let (_, why) = line.settle().unwrap_err();
         assert!(why.contains("not have the same secret"), "{why}");
         let why = line.bring(1, usize::MAX).expect_err("the other side hears of it");
         assert!(why.contains("secret") || why.contains("authority"), "{why}");
-        assert!(know_each_other(stranger, &node).is_err());
+        assert!(know_each_other(credentials, &node).is_err());
     }
 }
 

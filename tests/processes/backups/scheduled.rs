@@ -147,7 +147,7 @@ fn a_node_without_a_quorum_neither_writes_nor_deletes_backups() {
 }
 
 /// Starts the node as if both its volumes were missing, and then mounts that of the backups.
-fn found_anew_without_backups(cluster: &mut Cluster, directory: &Path) {
+fn bootstrap_again_without_backups(cluster: &mut Cluster, directory: &Path) {
     let away = directory.with_extension("away");
     fs::rename(directory, &away).unwrap();
     cluster.lose_data(1).unwrap();
@@ -171,7 +171,7 @@ fn a_cluster_that_came_back_empty_keeps_the_backups_of_its_lost_data() {
 
     // Retention also keeps every backup whose index is beyond the end of the log. The new log must
     // outgrow the lost log, or that rule would keep the old backups and mask the rule under test.
-    found_anew_without_backups(&mut cluster, &directory);
+    bootstrap_again_without_backups(&mut cluster, &directory);
     let clerk = cluster.clerk();
     while clerk.revision().unwrap() < 2 * lost {
         clerk.put("other", "").unwrap();
@@ -254,7 +254,7 @@ fn doctor_reports_a_cluster_that_started_empty_beside_its_old_backups() {
     assert!(!is_reported(&cluster));
     cluster.kill([1]).unwrap();
     let old = backups(&directory, 1);
-    found_anew_without_backups(&mut cluster, &directory);
+    bootstrap_again_without_backups(&mut cluster, &directory);
     cluster.await_that("doctor's report", || is_reported(&cluster));
     old.iter().for_each(|file| fs::remove_file(file).unwrap());
     cluster.await_that("the report ends", || !is_reported(&cluster));

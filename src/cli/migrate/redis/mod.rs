@@ -353,7 +353,7 @@ fn check_unchanged(
 /// What a server reports about its writes so far.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Writes {
-    /// Redis's count of changes, which starts anew with each save.
+    /// Redis's count of changes, which each save resets.
     Counted { saved_at: u64, since: u64 },
     /// The revision of raftkv's last write.
     Last(u64),

@@ -175,12 +175,12 @@ fn a_caller_is_a_member_only_with_the_directory_in_the_configuration() {
         let caller = PeerHello { from: id, dir, ..peer() };
         told(caller, &view, WitnessStatus::NoWitness)
     };
-    let stranger = |known| Standing::Stranger { configuration: 5, known };
+    let non_member = |known| Standing::Stranger { configuration: 5, known };
     assert_eq!(stands(2, 20), Standing::Member);
-    assert_eq!(stands(2, 21), stranger(Some((Some(20), "host2:1".into()))));
+    assert_eq!(stands(2, 21), non_member(Some((Some(20), "host2:1".into()))));
     let empty = Some((None, "host3:1".into()));
-    assert_eq!(stands(3, 30), stranger(empty), "its seat is empty");
-    assert_eq!(stands(4, 40), stranger(None));
+    assert_eq!(stands(3, 30), non_member(empty), "its seat is empty");
+    assert_eq!(stands(4, 40), non_member(None));
 }
 
 #[test]
@@ -192,24 +192,24 @@ fn a_caller_excluded_only_by_an_uncommitted_configuration_is_told_index_0() {
     assert_eq!(told(with(20), &pending, no_witness), Standing::Member);
     assert_eq!(told(with(21), &pending, no_witness), Standing::Member);
     let after = view(&new, &new);
-    let stranger =
+    let non_member =
         Standing::Stranger { configuration: 9, known: Some((Some(21), "host2:1".into())) };
-    assert_eq!(told(with(20), &after, no_witness), stranger);
+    assert_eq!(told(with(20), &after, no_witness), non_member);
     let founds = founding();
     let settling = view(&old, &founds);
-    let stranger =
+    let non_member =
         Standing::Stranger { configuration: 0, known: Some((Some(20), "host2:1".into())) };
-    assert_eq!(told(with(22), &settling, no_witness), stranger);
+    assert_eq!(told(with(22), &settling, no_witness), non_member);
 }
 
 #[test]
 fn during_bootstrap_the_peer_registry_decides_a_callers_standing() {
     let founds = founding();
     let view = view(&founds, &founds);
-    let stranger =
+    let non_member =
         Standing::Stranger { configuration: 0, known: Some((Some(20), "host2:1".into())) };
     assert_eq!(told(peer(), &view, WitnessStatus::Known), Standing::Witness);
-    assert_eq!(told(peer(), &view, WitnessStatus::OtherDirectory), stranger);
+    assert_eq!(told(peer(), &view, WitnessStatus::OtherDirectory), non_member);
     assert_eq!(told(peer(), &view, WitnessStatus::NoWitness), Standing::Member);
     let HelloVerdict::Peer { welcome, .. } = judged(peer(), &view) else {
         panic!("it is not let in");
@@ -271,40 +271,40 @@ fn learned_with(
 fn a_node_trusts_only_a_committed_configuration_newer_than_its_own() {
     use WelcomeVerdict::*;
     let (founds, log) = (founding(), logged(5, &[(1, 10), (2, 20)]));
-    let stranger = |configuration, known: Option<DirectoryId>| Standing::Stranger {
+    let non_member = |configuration, known: Option<DirectoryId>| Standing::Stranger {
         configuration,
         known: known.map(|dir| (Some(dir), "host2:1".into())),
     };
     assert_eq!(learned(Standing::Witness, &founds, false), Witness);
     assert_eq!(learned(Standing::Member, &founds, false), Nothing);
     // It founds, and the other one knows another directory of it, or has the log already.
-    assert_eq!(learned(stranger(0, None), &founds, false), Nothing);
-    assert_eq!(learned(stranger(0, Some(21)), &founds, false), OtherDirectory);
-    assert_eq!(learned(stranger(0, Some(21)), &founds, true), Nothing);
-    assert_eq!(learned(stranger(5, None), &founds, false), Outside);
-    assert_eq!(learned(stranger(5, Some(21)), &founds, false), Outside);
+    assert_eq!(learned(non_member(0, None), &founds, false), Nothing);
+    assert_eq!(learned(non_member(0, Some(21)), &founds, false), OtherDirectory);
+    assert_eq!(learned(non_member(0, Some(21)), &founds, true), Nothing);
+    assert_eq!(learned(non_member(5, None), &founds, false), Outside);
+    assert_eq!(learned(non_member(5, Some(21)), &founds, false), Outside);
     // It is admitted: its seat may be empty, or somebody else's.
-    assert_eq!(learned(stranger(5, None), &founds, true), Nothing);
-    assert_eq!(learned(stranger(5, Some(21)), &founds, true), Removed);
+    assert_eq!(learned(non_member(5, None), &founds, true), Nothing);
+    assert_eq!(learned(non_member(5, Some(21)), &founds, true), Removed);
     // It has the log. The other one has less of it, or more.
-    assert_eq!(learned(stranger(0, None), &log, false), Nothing);
-    assert_eq!(learned(stranger(4, None), &log, false), Nothing);
-    assert_eq!(learned(stranger(6, None), &log, true), Removed);
-    assert_eq!(learned(stranger(6, Some(21)), &log, false), Removed);
+    assert_eq!(learned(non_member(0, None), &log, false), Nothing);
+    assert_eq!(learned(non_member(4, None), &log, false), Nothing);
+    assert_eq!(learned(non_member(6, None), &log, true), Removed);
+    assert_eq!(learned(non_member(6, Some(21)), &log, false), Removed);
     // It has started again, and does not know yet that its log is committed.
     let restarted = |standing| learned_with(standing, (&log, &founds), (5, false));
-    assert_eq!(restarted(stranger(0, Some(21))), Nothing);
-    assert_eq!(restarted(stranger(5, Some(21))), Nothing);
-    assert_eq!(restarted(stranger(6, Some(21))), Removed);
+    assert_eq!(restarted(non_member(0, Some(21))), Nothing);
+    assert_eq!(restarted(non_member(5, Some(21))), Nothing);
+    assert_eq!(restarted(non_member(6, Some(21))), Removed);
     // No node ever knew that the entries in its log are committed: they may have been lost, and
     // others may have been committed since, or none.
     let unsure = |standing| learned_with(standing, (&log, &founds), (0, false));
-    assert_eq!(unsure(stranger(5, Some(21))), Nothing);
-    assert_eq!(unsure(stranger(6, Some(21))), Outside);
-    assert_eq!(unsure(stranger(6, None)), Outside);
+    assert_eq!(unsure(non_member(5, Some(21))), Nothing);
+    assert_eq!(unsure(non_member(6, Some(21))), Outside);
+    assert_eq!(unsure(non_member(6, None)), Outside);
     // A joining node replays configurations that lack it.
     let before = logged(5, &[(1, 10)]);
-    assert_eq!(learned(stranger(6, None), &before, false), Outside);
+    assert_eq!(learned(non_member(6, None), &before, false), Outside);
 }
 
 #[test]
@@ -330,12 +330,12 @@ fn a_founder_with_a_new_directory_that_has_read_the_log_learns_it_is_not_a_membe
     for dir in [0, 21] {
         let log = logged(5, &[(1, 10), (2, dir), (3, 30)]);
         let known = (dir > 0).then_some(dir);
-        let stranger = |configuration| Standing::Stranger {
+        let non_member = |configuration| Standing::Stranger {
             configuration,
             known: Some((known, "host2:1".into())),
         };
         for configuration in [4, 5] {
-            let told = stranger(configuration);
+            let told = non_member(configuration);
             assert_eq!(learned(told.clone(), &log, false), WelcomeVerdict::Outside);
             let seated = learned_with(told, (&log, &log), (3, false));
             assert_eq!(seated, WelcomeVerdict::Nothing, "it was a member before");

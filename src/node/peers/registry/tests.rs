@@ -68,7 +68,7 @@ fn a_founder_excluded_from_an_existing_cluster_is_never_admitted_nor_a_witness()
     let registry = first.registry.clone();
     assert_eq!(registry.meet(2, 20, FOUNDING), WitnessStatus::NotYet);
     registry.welcomed_by(2);
-    registry.stranger_at(7);
+    registry.note_excluded_at(7);
     registry.welcomed_by(3);
     assert_eq!(registry.meet(2, 20, FOUNDING), WitnessStatus::NoWitness);
     assert_eq!(writes(&mut first), [Written::FoundsNoMore]);
@@ -86,11 +86,11 @@ fn a_founder_excluded_from_an_existing_cluster_is_never_admitted_nor_a_witness()
 fn a_founder_keeps_founding_if_admitted_or_unknown_only_to_another_founder() {
     let mut node = node(&SimDisk::new(1), 1..=3);
     let registry = node.registry.clone();
-    registry.stranger_at(0);
+    registry.note_excluded_at(0);
     assert_eq!(writes(&mut node), []);
     [2, 3].iter().for_each(|peer| registry.welcomed_by(*peer));
     assert_eq!(writes(&mut node), [Written::Admission]);
-    registry.stranger_at(7);
+    registry.note_excluded_at(7);
     assert_eq!(writes(&mut node), []);
     assert!(registry.is_admitted() && registry.is_founding());
 }

@@ -103,7 +103,7 @@ impl World {
 }
 
 impl Clients {
-    /// Opens a new stream. Its watches resume, or start anew in the past, present or future.
+    /// Opens a new stream. Its watches resume, or restart in the past, present or future.
     fn open(&mut self, w: usize, random: &mut Random, committed: Revision, may_restart: bool) {
         let (mut stream, mut watches) = (WatchStream::default(), Vec::new());
         for place in 0..WATCHES {

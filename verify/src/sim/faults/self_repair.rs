@@ -246,7 +246,7 @@ impl World {
         let forgotten = HardState { term: snapshot.map_or(0, |last| last.term), vote: None };
         let keeps_nothing = found.hard_state == forgotten && found.entries.is_empty();
         // An injected read error proves nothing here.
-        let asks = storage.address_book().map_or(true, |book| book.begins_anew());
+        let asks = storage.address_book().map_or(true, |book| book.is_join_pending());
         if !keeps_nothing || !asks {
             let detail = format!(
                 "node {} restarted after self-repair with {:?}, snapshot {} and {} entries",

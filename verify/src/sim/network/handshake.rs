@@ -115,7 +115,7 @@ impl Handshakes {
             founding,
             address: address(n),
             seated: book.seated(),
-            begins_anew: book.begins_anew(),
+            is_join_pending: book.is_join_pending(),
         };
         let origin = origin.map_or(0, |origin| origin.checksum);
         let announced = outbox.announce(Founding::pack(origin, founding));
@@ -134,7 +134,7 @@ impl Handshakes {
             connections: BTreeMap::new(),
             callers: BTreeMap::new(),
             writes: false,
-            is_rejoining: book.begins_anew(),
+            is_rejoining: book.is_join_pending(),
             was_seated: book.seated() > 0,
             is_unknown: false,
             is_unsure: false,
