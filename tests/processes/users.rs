@@ -4,6 +4,7 @@ mod audit;
 mod joining;
 mod logins;
 mod reserved;
+mod rotation;
 mod sentinel;
 mod stale;
 
