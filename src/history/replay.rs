@@ -142,3 +142,125 @@ fn before_the_log(history: &(impl History + ?Sized)) -> SnapshotMeta {
     let configuration = LoggedConfiguration::founding(alone);
     SnapshotMeta { last: EntryId::ZERO, time_ms: 0, configuration }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{Snapshot, Visit};
+    use crate::kv::{Kv, Limits};
+    use crate::storage::Identity;
+
+    /// Has the entries 1 to 8 of term 2, and snapshots after the entries 3 and 6.
+    struct Past {
+        identity: Identity,
+        log: Vec<EntryId>,
+        bases: Vec<Index>,
+        damaged: Vec<Index>,
+    }
+
+    impl History for Past {
+        type Error = StorageError;
+
+        fn identity(&self) -> &Identity {
+            &self.identity
+        }
+
+        fn bases(&self) -> Vec<Index> {
+            self.bases.clone()
+        }
+
+        fn snapshot(&self, base: Index) -> Result<Option<Snapshot>, StorageError> {
+            if self.damaged.contains(&base) {
+                let problem = base.to_string();
+                return Err(StorageError::Unusable { path: "past".into(), problem, advice: "" });
+            }
+            let mut state = Vec::new();
+            Kv::write_snapshot(&Kv::new(Limits::default()).snapshot(), &mut state).unwrap();
+            let last = EntryId { term: 2, index: base };
+            let meta = SnapshotMeta { last, ..before_the_log(self) };
+            Ok((base > 0).then(|| Snapshot { meta, state: Box::new(io::Cursor::new(state)) }))
+        }
+
+        fn entries(&self, after: Index, visit: Visit<'_>) -> Result<(), StorageError> {
+            let mut ids = self.log.iter().filter(|id| id.index >= after);
+            _ = ids
+                .try_for_each(|id| visit(&Entry { id: *id, time_ms: 0, payload: Payload::Empty }));
+            Ok(())
+        }
+    }
+
+    #[derive(Debug, PartialEq)]
+    enum Outcome {
+        Base(Index),
+        Missing(Index),
+        Damaged(Index),
+    }
+
+    fn replay(last: Index, change: impl FnOnce(&mut Past)) -> Outcome {
+        let mut past = Past {
+            identity: Identity { cluster: "c".into(), node: 1, machine: "m".into() },
+            log: Vec::from_iter((1..=8).map(|index| EntryId { term: 2, index })),
+            bases: vec![0, 3, 6],
+            damaged: Vec::new(),
+        };
+        change(&mut past);
+        match Replay::up_to(&past, Kv::new(Limits::default()), last, u32::MAX) {
+            Ok(replay) => {
+                assert_eq!(replay.meta.last.index, last);
+                Outcome::Base(replay.base)
+            }
+            Err(ReplayError::Missing(index)) => Outcome::Missing(index),
+            Err(ReplayError::Source(StorageError::Unusable { problem, .. })) => {
+                Outcome::Damaged(problem.parse().unwrap())
+            }
+            Err(_) => panic!("the store refuses its own snapshot or an empty entry"),
+        }
+    }
+
+    #[test]
+    fn a_replay_begins_at_the_newest_intact_snapshot_that_has_no_later_entry() {
+        for (last, base) in (0..).zip([0, 0, 0, 3, 3, 3, 6, 6, 6]) {
+            assert_eq!(replay(last, |_| ()), Outcome::Base(base), "up to {last}");
+        }
+        assert_eq!(replay(9, |_| ()), Outcome::Missing(9));
+        assert_eq!(replay(2, |past| past.bases = vec![3, 6]), Outcome::Missing(1));
+        for (damaged, base) in [(vec![3], 6), (vec![6], 3), (vec![3, 6], 0)] {
+            assert_eq!(replay(7, |past| past.damaged = damaged), Outcome::Base(base));
+        }
+        assert_eq!(replay(7, |past| past.damaged = vec![0, 3, 6]), Outcome::Damaged(6));
+    }
+
+    #[test]
+    fn a_replay_fails_only_for_a_gap_between_its_snapshot_and_its_end() {
+        for gap in 1..=8 {
+            let expected =
+                if matches!(gap, 4 | 5) { Outcome::Missing(gap) } else { Outcome::Base(3) };
+            assert_eq!(replay(5, |past| past.log.retain(|id| id.index != gap)), expected);
+        }
+    }
+
+    #[test]
+    fn a_replay_takes_no_entries_of_another_history() {
+        for (index, term, expected) in [
+            (3, 1, Outcome::Missing(4)),
+            (3, 3, Outcome::Missing(4)),
+            (4, 1, Outcome::Missing(4)),
+            (5, 1, Outcome::Missing(5)),
+            (5, 3, Outcome::Base(3)),
+        ] {
+            let outcome = replay(5, |past| past.log[index - 1].term = term);
+            assert_eq!(outcome, expected, "entry {index} of term {term}");
+        }
+    }
+
+    #[test]
+    fn a_damaged_snapshot_is_blamed_only_if_no_entry_continues_the_older_one() {
+        for (gap, expected) in [(4, Outcome::Damaged(6)), (5, Outcome::Missing(5))] {
+            let outcome = replay(7, |past| {
+                past.damaged = vec![6];
+                past.log.retain(|id| id.index != gap);
+            });
+            assert_eq!(outcome, expected);
+        }
+    }
+}

@@ -324,4 +324,14 @@ mod tests {
             assert!(silent().after(&second).objection().is_some());
         }
     }
+
+    #[test]
+    fn any_earlier_answer_makes_silence_an_objection_and_a_later_answer_ends_that() {
+        let older = || State::Older(EntryId::ZERO);
+        for state in [older(), State::Foreign, State::Empty, State::Closed("refused".into())] {
+            let second = survey(State::Silent("timeout".into())).after(&survey(state));
+            assert!(second.objection().is_some_and(|why| why.contains("does not tell")));
+            assert_eq!(survey(older()).after(&second).objection(), None);
+        }
+    }
 }

@@ -306,3 +306,6 @@ fn describe(error: BackupError) -> String {
         other => other.to_string(),
     }
 }
+
+#[cfg(test)]
+mod tests;

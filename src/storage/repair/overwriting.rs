@@ -207,4 +207,33 @@ mod tests {
         let refused = check(u64::MAX).expect_err("the nodes would be stopped in vain");
         assert!(refused.to_string().contains("bytes free"), "{refused}");
     }
+
+    fn source(node: u64, address: &str, index: u64, state: &'static [u8]) -> Source {
+        let members = Configuration::founding([(1, address.to_string()), (2, "b:1".to_string())]);
+        let configuration = LoggedConfiguration::founding(members);
+        Source {
+            identity: Identity { cluster: "c".into(), node, machine: "m".into() },
+            meta: SnapshotMeta { last: EntryId { term: 1, index }, time_ms: 0, configuration },
+            bytes: 0,
+            write_state: Box::new(move |out| out.write_all(state)),
+        }
+    }
+
+    #[test]
+    fn a_restore_is_a_repetition_only_with_the_same_id_members_entry_and_state() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, same) = (directory.path(), || source(1, "a:1", 5, b"state"));
+        assert!(matches!(fill(path, same()), Ok(Replaced::Done(_, None))));
+        for (what, other) in [
+            ("id", source(2, "a:1", 5, b"state")),
+            ("members", source(1, "a:2", 5, b"state")),
+            ("earlier entry", source(1, "a:1", 4, b"state")),
+            ("later entry", source(1, "a:1", 6, b"state")),
+            ("state", source(1, "a:1", 5, b"other")),
+        ] {
+            assert!(fill(path, other).is_err(), "{what}");
+        }
+        assert!(matches!(fill(path, same()), Ok(Replaced::Already)));
+        assert!(matches!(replace(path, same(), false), Ok(Replaced::Already)));
+    }
 }

@@ -50,3 +50,15 @@ impl<R: Seek> Seek for Guarded<R> {
         self.0.seek(to)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guarded_reader_fails_only_beyond_its_limit() {
+        let read = |limit| Guarded(&b"a"[..], MemoryGuard { limit }).read(&mut [0; 2]);
+        assert_eq!(read(u64::MAX).unwrap(), 1);
+        assert_eq!(read(0).unwrap_err().kind(), io::ErrorKind::OutOfMemory);
+    }
+}

@@ -55,3 +55,34 @@ impl SavedKeys {
         )))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undos_of_another_cluster_deletion_or_database_share_no_file() {
+        let undos = [(1, 1, None), (2, 1, None), (1, 2, None), (1, 1, Some(0)), (1, 1, Some(1))];
+        let paths = undos.map(|(lineage, id, database)| SavedKeys::of(lineage, id, database).0);
+        assert_eq!(std::collections::BTreeSet::from(paths).len(), undos.len());
+    }
+
+    #[test]
+    fn only_a_regular_file_is_found_and_the_current_directory_comes_first() {
+        let directory = tempfile::tempdir().unwrap();
+        let [first, second] = ["current", "temporary"].map(|name| directory.path().join(name));
+        let saved = SavedKeys([first.clone(), second.clone()]);
+        assert_eq!(saved.find(), None);
+        fs::create_dir(&first).unwrap();
+        assert_eq!(saved.find(), None);
+        fs::remove_dir(&first).unwrap();
+
+        fs::write(&second, "keys").unwrap();
+        assert_eq!(saved.find(), Some(&*second));
+        std::os::unix::fs::symlink(&second, &first).unwrap();
+        assert_eq!(saved.find(), Some(&*second), "a link may be another user's");
+        fs::remove_file(&first).unwrap();
+        fs::write(&first, "keys").unwrap();
+        assert_eq!(saved.find(), Some(&*first));
+    }
+}
