@@ -110,4 +110,29 @@ mod tests {
         }
         assert_eq!(address("https://[::1]:1"), "[::1]:1");
     }
+
+    #[test]
+    fn a_password_is_the_first_line_without_one_line_ending_and_is_never_empty() {
+        for (file, expected) in [("a", "a"), (" \n", " "), ("a\r\r\n", "a\r"), ("a\rb\n", "a\rb")] {
+            assert_eq!(password(file.as_bytes(), 8).unwrap(), expected);
+        }
+        for file in ["", "\n", "\r", "\r\n", "\u{feff}", "\u{feff}\r\n", "\nsecond"] {
+            assert!(password(file.as_bytes(), 8).is_err(), "{file:?}");
+        }
+    }
+
+    #[test]
+    fn a_password_is_read_whole_up_to_the_limit_and_never_cut_to_fit_it() {
+        for (line, ending) in
+            ["123", "1234"].into_iter().flat_map(|line| [(line, "\n"), (line, "\r\n")])
+        {
+            let file = format!("{line}{ending}next");
+            let mut rest = file.as_bytes();
+            assert_eq!(password(&mut rest, 4).unwrap(), line);
+            assert_eq!(rest, b"next", "{file:?}");
+        }
+        for file in ["12345", "12345\n", "12345\r\n", "1234\r5", "123456789"] {
+            assert!(password(file.as_bytes(), 4).unwrap().len() > 4, "{file:?}");
+        }
+    }
 }
