@@ -72,3 +72,45 @@ pub fn parse_time(reply: &Value) -> Option<u64> {
     let [Value::Bulk(seconds), Value::Bulk(micros)] = &parts[..] else { return None };
     u64::try_from(integer(seconds)?.checked_mul(1000)? + integer(micros)? / 1000).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(words: &str) -> Vec<Bytes> {
+        words.split(' ').map(|word| word.to_string().into()).collect()
+    }
+
+    #[test]
+    fn a_key_or_a_field_ends_at_its_deadline_or_after_its_ttl_whichever_comes_first() {
+        let key = Deadline::of_key(Life::For(100), Some(1000));
+        for deadline in [key, Deadline::of_field(RowType::Hash, &row("f v 100 1000"))] {
+            let left = |now_ms| deadline.unwrap().left_ms(now_ms);
+            assert_eq!([0, 899, 900, 901].map(left), [100, 100, 100, 99].map(Some));
+            assert_eq!([999, 1000, 1001].map(left), [Some(1), None, None]);
+        }
+        let undated = Deadline::of_field(RowType::Hash, &row("f v 100")).unwrap();
+        assert_eq!(undated.left_ms(4_000_000_000_000), Some(100));
+    }
+
+    #[test]
+    fn only_a_ttl_gets_a_deadline_and_only_from_a_known_time() {
+        assert!(Deadline::of_key(Life::For(100), None).is_none());
+        assert!(Deadline::of_key(Life::UntilDeleted, Some(1000)).is_none());
+        assert!(Deadline::of_field(RowType::Hash, &row("f 100")).is_none());
+
+        // The last word of a stream entry may look like a TTL.
+        let stream = RowType::named(b"stream").unwrap();
+        assert!(Deadline::of_field(stream, &row("1-1 f 100")).is_none());
+        for (row_type, words, since_ms, expected) in [
+            (RowType::Hash, "f v 100", Some(900), "f v 100 1000"),
+            (RowType::Hash, "f v 100", None, "f v 100"),
+            (RowType::Hash, "f 100", Some(900), "f 100"),
+            (stream, "1-1 f 100", Some(900), "1-1 f 100"),
+        ] {
+            let mut words = row(words);
+            add_field_deadline(row_type, &mut words, since_ms);
+            assert_eq!(words, row(expected));
+        }
+    }
+}

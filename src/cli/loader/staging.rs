@@ -59,3 +59,16 @@ pub(super) fn leftovers(clerk: &Clerk, key: &Key) -> Result<Vec<(Bytes, u64)>, E
     }
     Ok(found)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_staging_key_ends_with_its_suffix_and_exactly_eight_digits() {
+        assert!(is_staging_key(&staging_key(b"")) && is_staging_key(&staging_key(b"k")));
+        for key in ["", "k", "~load-", "k~load-0000000", "k~load-000000000", "k-load-00000000"] {
+            assert!(!is_staging_key(key.as_bytes()), "{key}");
+        }
+    }
+}

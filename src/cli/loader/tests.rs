@@ -321,14 +321,21 @@ fn a_large_key_whose_deadline_passes_at_any_request_of_its_load_is_no_failure() 
 
 #[test]
 fn a_load_deletes_only_the_staging_keys_of_its_own_key() {
-    let kept = ["k~load-0000000a", "k~load-0000000b", "k~load-whatever", "kk~load-0000000d"];
+    let kept = [
+        "k~load-0000000a",
+        "k~load-0000000b",
+        "k~load-whatever",
+        "kk~load-0000000d",
+        "k~load-000000e",
+        "k~load-00000000f",
+    ];
     let clerk = store("SET k~load-0000000c v EX 3600");
-    for (name, ttl) in kept.iter().zip(["", " EX 3601", " EX 60", " EX 60"]) {
+    for (name, ttl) in kept.iter().zip(["", " EX 3601", " EX 60", " EX 60", " EX 60", " EX 60"]) {
         run(&clerk, &format!("SET {name} v{ttl}"));
     }
     load(&clerk, false, |loader| {
         begin_list(loader, "k", BATCH_BYTES / 2, Life::UntilDeleted);
         loader.finish().unwrap();
     });
-    assert_eq!(run(&clerk, &format!("EXISTS k {}; DBSIZE", kept.join(" "))), ":5 :5");
+    assert_eq!(run(&clerk, &format!("EXISTS k {}; DBSIZE", kept.join(" "))), ":7 :7");
 }

@@ -207,4 +207,26 @@ mod tests {
             assert_eq!(found.map(String::as_str), expected);
         }
     }
+
+    #[test]
+    fn members_are_in_a_swap_only_if_their_requests_form_a_circle() {
+        let address = |id: NodeId| format!("host{id}:1");
+        let contacts = [1, 2, 3].map(|id| Contact { id, dir: Some(7), address: address(id) });
+        // A pair is a member, and the one for whose recorded address it asks. There is no member 4.
+        for (requests, expected) in [
+            (vec![], vec![]),
+            (vec![(1, 1)], vec![]),
+            (vec![(1, 2)], vec![]),
+            (vec![(1, 2), (2, 2)], vec![]),
+            (vec![(1, 2), (2, 4)], vec![]),
+            (vec![(1, 2), (2, 3)], vec![]),
+            (vec![(1, 2), (2, 1)], vec![1, 2]),
+            (vec![(1, 2), (2, 3), (3, 2)], vec![2, 3]),
+            (vec![(1, 2), (2, 3), (3, 1)], vec![1, 2, 3]),
+        ] {
+            let requested = requests.iter().map(|(id, of)| (*id, address(*of))).collect();
+            let found = contacts.iter().filter(|peer| is_in_swap(peer, &contacts, &requested));
+            assert_eq!(Vec::from_iter(found.map(|peer| peer.id)), expected, "{requests:?}");
+        }
+    }
 }

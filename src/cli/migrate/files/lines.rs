@@ -401,4 +401,46 @@ mod tests {
             assert!(why.starts_with("the line of a library"), "{why}");
         }
     }
+
+    #[test]
+    fn remaining_ttls_drop_a_deadline_only_beside_a_ttl() {
+        const END_MS: u64 = 2_000_000_000_000;
+        for (fields, ends) in [
+            (r#""ttl_ms":5"#, [None, None]),
+            (r#""expires_at_ms":2000000000000"#, [Some(END_MS), Some(END_MS)]),
+            (r#""ttl_ms":5,"expires_at_ms":2000000000000"#, [Some(END_MS), None]),
+        ] {
+            let line = format!(r#"{{"key":"k","value":"v",{fields}}}"#);
+            let end = |keeps_ttls| parse(line.as_bytes(), keeps_ttls).unwrap().end_ms;
+            assert_eq!([false, true].map(end), ends, "{fields}");
+        }
+    }
+
+    #[test]
+    fn a_deadline_is_refused_in_a_later_part_or_alone_before_march_1973() {
+        for (fields, is_valid) in [
+            (r#""expires_at_ms":0"#, false),
+            (r#""expires_at_ms":99999999999"#, false),
+            (r#""expires_at_ms":100000000000"#, true),
+            (r#""ttl_ms":1,"expires_at_ms":99999999999"#, true),
+            (r#""ttl_ms":0,"expires_at_ms":100000000000"#, false),
+            (r#""part":1,"expires_at_ms":100000000000"#, true),
+            (r#""part":2,"expires_at_ms":100000000000"#, false),
+        ] {
+            let line = format!(r#"{{"key":"k","type":"list","value":["a"],{fields}}}"#);
+            assert_eq!(parse(line.as_bytes(), false).is_ok(), is_valid, "{fields}");
+        }
+    }
+
+    #[test]
+    fn a_line_counts_as_cut_only_if_it_lacks_both_its_newline_and_the_end_of_its_json() {
+        for (line, expected) in [
+            ("{\"key\":\"k\"", true),
+            ("{\"key\":\"k\"\n", false),
+            ("{\"key\":\"k\"}", false),
+            ("{\"key\":]", false),
+        ] {
+            assert_eq!(is_cut(line.as_bytes()), expected, "{line:?}");
+        }
+    }
 }

@@ -225,3 +225,18 @@ fn read(server: &mut Server, keys: &[Bytes]) -> Result<Vec<Item>, Stop> {
     })?;
     Ok(items)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_may_be_missing_in_either_read_from_a_second_before_its_deadline() {
+        let mut with_field = Digest::default();
+        with_field.add_row(RowType::Hash, &["f", "v", "3000"], 7000);
+        for (one, other) in [(&with_field, &Digest::default()), (&Digest::default(), &with_field)] {
+            let is_equal = |now_ms| one.differs_only_by_expiry(other, now_ms);
+            assert_eq!([8999, 9000, 10_001].map(is_equal), [false, true, true]);
+        }
+    }
+}

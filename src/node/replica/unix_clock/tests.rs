@@ -300,3 +300,29 @@ fn an_outage_before_an_upgrade_is_not_counted() {
     leader.run(100);
     assert_eq!((leader.kv.level(), leader.counted_ms()), (leader.kv.newest_level(), 0));
 }
+
+#[test]
+fn a_pause_delays_reads_only_if_it_exceeds_the_second_that_no_outage_counts() {
+    for (pause_ms, is_outage) in [(999, false), (1000, false), (1001, true)] {
+        let mut leader = Leader::new([Some(0); 3]);
+        let applied = leader.replica.raft().applied_index();
+        leader.replica.note_pause(Duration::from_millis(pause_ms));
+        assert_eq!(leader.replica.reads_await_unix_offset(applied), is_outage, "{pause_ms} ms");
+        leader.commit();
+        assert!(!leader.replica.reads_await_unix_offset(leader.replica.raft().applied_index()));
+    }
+}
+
+#[test]
+fn the_next_outage_counts_unless_two_clocks_differ_by_about_a_second() {
+    for (error_ms, counts) in [(0, true), (800, true), (1000, false)] {
+        for error_ms in [error_ms, -error_ms] {
+            let mut leader = Leader::new([Some(0), Some(error_ms), None]);
+            leader.lock();
+            leader.end_later_outage(OUTAGE_MS);
+            let expected = if counts { OUTAGE_MS - MARGIN_MS..=OUTAGE_MS } else { 0..=0 };
+            let age_ms = leader.age("lock");
+            assert!(expected.contains(&age_ms), "{age_ms} ms with an error of {error_ms} ms");
+        }
+    }
+}
