@@ -91,11 +91,25 @@ mod tests {
 
     #[test]
     fn a_setting_must_be_a_name_or_an_address() {
-        for good in ["kv", "KV-1.a_b.org", "kv.org.", "kv.org.:443", "10.0.0.1", "::1", "[::1]:80"]
+        for good in
+            ["kv", "KV-1.a_b.org", "kv.org.", "kv.org.:443", "10.0.0.1", "::1", "[::1]", "[::1]:80"]
         {
             assert_eq!(check_host_setting(good), Ok(()));
         }
-        for bad in ["*", "*.org", ".kv.org", ".", "https://kv", "kv/ui", "kv:http", "a b", "kö"] {
+        for bad in [
+            "*",
+            "*.org",
+            ".kv.org",
+            ".",
+            "https://kv",
+            "kv/ui",
+            "kv:http",
+            "a b",
+            "kö",
+            "",
+            ":80",
+            "kv..org",
+        ] {
             assert!(check_host_setting(bad).is_err(), "{bad}");
         }
     }

@@ -38,3 +38,36 @@ fn of_command(load: &ClusterLoad, row: &Row<()>) -> Finding {
         },
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::load::Figures;
+    use crate::load::report::Source;
+
+    fn found(command: &str, blocking: f64) -> Vec<Finding> {
+        let source = Source { user: None, database: 0, command: command.into() };
+        let figures = Figures { blocking, time: 1.0, ..Figures::default() };
+        let commands = vec![Row { source, of: (), figures }];
+        findings(&ClusterLoad { commands, ..ClusterLoad::of([]) })
+    }
+
+    #[test]
+    fn a_command_is_reported_once_it_keeps_others_waiting_for_5_percent_of_the_time() {
+        assert_eq!([0.0, 0.049, 0.05, 0.051].map(|share| found("keys", share).len()), [0, 0, 1, 1]);
+    }
+
+    #[test]
+    fn the_time_limit_of_scripts_is_advised_only_for_a_script() {
+        for (command, is_script) in [
+            ("eval", true),
+            ("evalsha", true),
+            ("fcall_ro", true),
+            ("keys", false),
+            ("scan", false),
+        ] {
+            let advice = &found(command, 1.0)[0].advice;
+            assert_eq!(advice.contains("--script-time-limit"), is_script, "{command}");
+        }
+    }
+}

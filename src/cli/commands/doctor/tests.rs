@@ -389,6 +389,37 @@ fn a_recovered_cluster_has_not_started_empty_for_a_node_that_joins_it() {
     }
 }
 
+#[test]
+fn only_an_origin_or_a_fork_of_its_own_lineage_shows_that_a_cluster_has_not_started_empty() {
+    for sign in [gauge::ORIGIN, gauge::FORK_OFFSET] {
+        for (lineage, value, is_empty) in [(7, 0, true), (7, 1, false), (9, 1, true)] {
+            let mut answers = sound();
+            for (status, lineage) in answers.iter_mut().flatten().zip([lineage, 7, 7]) {
+                status.gauges.push((gauge::LINEAGE.into(), lineage));
+            }
+            answers[0].as_mut().unwrap().gauges.push((sign.into(), value));
+            answers[1].as_mut().unwrap().gauges.push((gauge::EARLIER_BACKUPS.into(), 1));
+            let table = found(answers).raw().join("\n");
+            let is_reported = table.contains("has backups of an earlier one");
+            assert_eq!(is_reported, is_empty, "{sign} {value} of lineage {lineage}: {table}");
+        }
+    }
+}
+
+#[test]
+fn a_node_that_is_open_to_nodes_is_reported_once_and_not_beside_an_open_port() {
+    for (affected, is_open, count) in [(0, false, 0), (1, false, 1), (3, false, 1), (1, true, 0)] {
+        let mut answers = sound();
+        for status in answers.iter_mut().flatten().rev().take(affected) {
+            status.gauges.push((gauges::OPEN_TO_NODES.into(), 1));
+            status.access.is_open = is_open;
+        }
+        let findings = found(answers);
+        let reported = findings.0.iter().filter(|finding| finding.what.contains("no proof"));
+        assert_eq!(reported.count(), count, "{}", findings.table());
+    }
+}
+
 /// The cluster after these nodes have come back on empty directories.
 fn wiped(ids: &[u64]) -> Answers {
     let mut answers = sound();
