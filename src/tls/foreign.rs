@@ -54,6 +54,7 @@ pub(crate) fn call(
     let verifier = Verifier {
         trust: trust.map_err(|why| unusable(&settings.authority, &why))?,
         pinned,
+        lists,
         algorithms: provider.signature_verification_algorithms,
     };
 
@@ -162,6 +163,8 @@ struct Verifier {
     /// Verifies every certificate that is not pinned.
     trust: Trust,
     pinned: Vec<CertificateDer<'static>>,
+    /// They apply to a pinned certificate too, which may be in the CA file as part of a chain.
+    lists: Vec<revocation::List>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -201,6 +204,9 @@ impl ServerCertVerifier for Verifier {
             None => self.trust.verify_server_cert(shown, intermediates, name, ocsp, now),
             Some(pin) if now < pin.not_before => Err(CertificateError::NotValidYet.into()),
             Some(pin) if now > pin.not_after => Err(CertificateError::Expired.into()),
+            Some(_) if revocation::is_revoked(shown, &self.lists) => {
+                Err(CertificateError::Revoked.into())
+            }
             Some(_) => Ok(ServerCertVerified::assertion()),
         }
     }

@@ -172,3 +172,13 @@ fn a_source_is_not_called_with_a_list_that_cannot_be_applied() {
     source.check(&[&source.ca, &namesake.ca, &empty], Some("two CAs"));
     source.check(&[&source.ca, &namesake.list(&[])], Some("not signed by the CA"));
 }
+
+#[test]
+fn a_pin_does_not_admit_a_revoked_source() {
+    let source = Source::of_ca("own");
+    for ca in [&source.ca[..], ""] {
+        for (serial, refusal) in [(SERIAL + 1, None), (SERIAL, Some("is revoked"))] {
+            source.check(&[&source.own.certificate, ca, &source.list(&[serial])], refusal);
+        }
+    }
+}
