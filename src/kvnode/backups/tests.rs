@@ -132,7 +132,8 @@ fn a_backup_counts_as_earlier_up_to_the_founding_with_or_without_an_address() {
 #[test]
 fn two_series_of_one_node_are_one_history_only_if_the_longer_can_continue_the_shorter() {
     // The shorter one ends with entry 5. The backups are in the order in which they are written.
-    let (shorter, longer) = (|| (HERE, meta(5, HERE)), |index| (THERE, meta(index, HERE)));
+    // Their members differ, or two series with a common entry would be joined in any case.
+    let (shorter, longer) = (|| (HERE, meta(5, HERE)), |index| (THERE, meta(index, THERE)));
     let other_time = (THERE, SnapshotMeta { time_ms: 5001, ..meta(5, HERE) });
     let last = EntryId { term: TERM + 1, index: 5 };
     let other_term = (THERE, SnapshotMeta { last, ..meta(5, HERE) });
