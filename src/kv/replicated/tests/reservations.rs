@@ -117,6 +117,8 @@ impl Client {
 
     /// Logs a job as the leader does, which runs its scripts first.
     fn evaluated(&mut self, job: Job) -> String {
+        // On a busy machine, the scripts after the first would be left for another request.
+        crate::time_slice::make_unlimited();
         let mut command = self.numbers().command(&body(job));
         if Kv::needs_evaluation(&command) {
             let index = self.replica.at.index + 1;
