@@ -460,4 +460,50 @@ mod tests {
         assert_eq!(ordinal_id("eu-1-kv-12.peers-3.example"), Ok(13));
         assert!(ordinal_id("db1").unwrap_err().contains("db1"));
     }
+
+    #[test]
+    fn bootstrap_settings_are_refused_in_every_directory_that_no_node_has_used() {
+        let above = tempfile::tempdir().unwrap();
+        for dir in ["empty", "volume/lost+found", "used"] {
+            std::fs::create_dir_all(above.path().join(dir)).unwrap();
+        }
+        std::fs::write(above.path().join("used/identity"), "").unwrap();
+
+        for (name, is_new) in
+            [("missing", true), ("empty", true), ("volume", true), ("used", false)]
+        {
+            let data = format!("--data={}", above.path().join(name).display());
+            let args = |options: &[&str]| {
+                Args::try_parse_from([&["kvnode", "--id=1", &data], options].concat()).unwrap()
+            };
+            let founder = "--cluster=1=127.0.0.1:1";
+            assert_eq!(args(&[founder]).is_first_start(), is_new, "{name}");
+
+            let refuses_learner = |options: &[&str]| {
+                configured(args(options)).is_err_and(|why| why.contains("use --learner with"))
+            };
+            assert_eq!(refuses_learner(&[founder, "--learner"]), is_new, "{name}");
+            assert!(!refuses_learner(&[founder]), "{name}");
+            assert!(!refuses_learner(&["--join=127.0.0.1:1", "--learner"]), "{name}");
+
+            for host in ["$SEED", "{seed}", "ann@seed"] {
+                for (option, is_refused) in [
+                    ("--join=", is_new),
+                    ("--cluster=1=", is_new),
+                    ("--reach=2=", is_new),
+                    ("--listen=", true),
+                    ("--address=", true),
+                ] {
+                    let option = format!("{option}{host}:1");
+                    let others = (!option.starts_with("--cluster")).then_some("--join=127.0.0.1:1");
+                    let options = Vec::from_iter(others.into_iter().chain([&*option]));
+                    assert_eq!(
+                        check_hosts(&args(&options)).is_err(),
+                        is_refused,
+                        "{name}: {option}"
+                    );
+                }
+            }
+        }
+    }
 }

@@ -360,4 +360,56 @@ mod tests {
         let error = config.raft(1).unwrap_err();
         assert!(error.to_string().contains("does not dial itself"), "{error}");
     }
+
+    #[test]
+    fn a_node_is_safe_only_if_both_its_clients_and_its_peers_need_credentials() {
+        use crate::tls::Settings;
+        use crate::tls::tests::secrets::{SECRET, Secrets};
+        use crate::tls::tests::{Certificates, read};
+
+        let (certificates, secrets) = (Certificates::new(), Secrets::new());
+        let with = |asks_clients, is_optional| {
+            Some(read(Settings { asks_clients, is_optional, ..certificates.node("localhost") }))
+        };
+        // Who needs no credentials, without and with a required login.
+        for (case, tls, expected) in [
+            ("nothing", None, [Some("clients"), Some("nodes")]),
+            ("a secret", Some(secrets.node(SECRET)), [Some("clients"), None]),
+            ("certificates", with(false, false), [Some("clients"), None]),
+            ("optional certificates", with(false, true), [Some("clients"), Some("nodes")]),
+            ("client certificates", with(true, false), [None, None]),
+            ("optional client certificates", with(true, true), [Some("nodes"); 2]),
+        ] {
+            let mut config = Config { tls, ..Config::new(1, [], "data") };
+            for (requires_login, open) in [false, true].into_iter().zip(expected) {
+                config.requires_login = requires_login;
+                let danger = config.find_danger("clients", "nodes");
+                assert_eq!(danger.as_ref().map(|danger| &*danger.what), open, "{case}");
+                // Users end a danger exactly if a required login would.
+                assert!(
+                    danger.is_none_or(|danger| danger.ends_with_users == expected[1].is_none()),
+                    "{case}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn an_open_node_is_refused_if_either_of_its_ports_is_beyond_loopback() {
+        let addresses =
+            [("127.0.0.1:1", false), ("[::1]:1", false), ("0.0.0.0:1", true), ("[::]:1", true)];
+        for (listen, is_public) in addresses {
+            for (admin_listen, is_admin_public) in addresses {
+                let mut config = Config::new(1, [], "data");
+                config.listen = Some(listen.into());
+                config.admin_listen = Some(admin_listen.into());
+                assert_eq!(config.check_danger(), Ok(()));
+                config.danger = config.find_danger("clients", "nodes");
+                let is_refused = config.check_danger().is_err();
+                assert_eq!(is_refused, is_public || is_admin_public, "{listen}, {admin_listen}");
+                config.allows_danger = true;
+                assert_eq!(config.check_danger(), Ok(()));
+            }
+        }
+    }
 }

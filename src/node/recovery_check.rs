@@ -334,4 +334,144 @@ mod tests {
             assert_eq!(survey(older()).after(&second).objection(), None);
         }
     }
+
+    const LINEAGE: u64 = 6 << 20;
+
+    fn voters(count: NodeId) -> Configuration {
+        Configuration::of(LINEAGE, Configuration::of_voters(1..=count).members().into(), Vec::new())
+    }
+
+    /// Node 1, whose log ends at entry 10 of term 3 and is committed up to entry 5.
+    fn subject(members: &Configuration) -> Subject<'_> {
+        let last = EntryId { term: 3, index: 10 };
+        Subject { cluster: "c", id: 1, members, last, committed: 5, stop: None, can_vote: true }
+    }
+
+    /// A member without a leader, whose log ends at this entry.
+    fn status(id: NodeId, term: u64, last_index: Index) -> Status {
+        Status {
+            id,
+            cluster: "c".into(),
+            role: RoleName::Follower,
+            term,
+            leader: None,
+            members: Vec::new(),
+            learners: Vec::new(),
+            active: Vec::new(),
+            commit: 0,
+            applied: 0,
+            last_index,
+            first_index: 1,
+            log_bytes: 0,
+            snapshot_index: 0,
+            snapshot_bytes: 0,
+            snapshot_age_ms: 0,
+            sending: Vec::new(),
+            cluster_version: 1,
+            max_version: 1,
+            uptime_ms: 0,
+            gauges: vec![(gauge::LINEAGE.into(), gauge::shorten(LINEAGE))],
+            snapshot_pending: false,
+            snapshot_written: 0,
+            stages: Vec::new(),
+            disk: Default::default(),
+            access: Default::default(),
+        }
+    }
+
+    fn foreign(status: Status) -> Status {
+        Status { gauges: vec![(gauge::LINEAGE.into(), gauge::shorten(2 * LINEAGE))], ..status }
+    }
+
+    /// The members from node 2 on give these answers, and the rest are silent.
+    fn surveyed(subject: &Subject, statuses: &[Status]) -> Survey {
+        let answers = subject.members.contacts().skip(1).enumerate().map(|(place, member)| {
+            (member, statuses.get(place).cloned().ok_or(State::Silent("timeout".into())))
+        });
+        Survey::from_answers(subject, answers.collect())
+    }
+
+    #[test]
+    fn a_log_is_newer_only_if_it_may_have_entries_that_the_recovery_would_lose() {
+        let members = voters(3);
+        for (stop, term, index, is_newer) in [
+            (None, 3, 9, false),
+            (None, 3, 10, false),
+            (None, 3, 11, true),
+            (None, 2, 11, false),
+            (None, 4, 9, true),
+            // Up to this point, only committed entries are kept.
+            (Some(5), 4, 11, false),
+            (Some(6), 4, 11, false),
+            (Some(7), 4, 11, true),
+            (Some(7), 4, 6, true),
+            (Some(7), 3, 11, false),
+        ] {
+            let last = EntryId { term, index };
+            let expected = if is_newer { State::Newer(last) } else { State::Older(last) };
+            let subject = Subject { stop, ..subject(&members) };
+            assert_eq!(judge(&subject, &status(2, term, index)), expected, "{stop:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_serves_if_it_leads_or_follows_another_node_than_the_stopped_one() {
+        let members = voters(3);
+        let following = |leader| Status { leader: Some(leader), ..status(2, 3, 10) };
+        let leading = Status { role: RoleName::Leader, ..status(2, 3, 10) };
+        for (status, expected) in [
+            (leading.clone(), State::Serving { is_foreign: false }),
+            (following(3), State::Serving { is_foreign: false }),
+            (following(1), State::Older(EntryId { term: 3, index: 10 })),
+            (foreign(leading), State::Serving { is_foreign: true }),
+            (foreign(following(1)), State::Serving { is_foreign: true }),
+            (foreign(status(2, 9, 99)), State::Foreign),
+            (foreign(status(2, 0, 0)), State::Empty),
+            (status(2, 1, 1), State::Older(EntryId { term: 1, index: 1 })),
+        ] {
+            assert_eq!(judge(&subject(&members), &status), expected, "{status:?}");
+        }
+    }
+
+    #[test]
+    fn a_recovery_is_refused_from_the_first_voter_that_completes_a_majority() {
+        for (size, can_vote, answering, is_refused) in [
+            (1, true, 0, false),
+            (3, true, 0, false),
+            (3, true, 1, true),
+            (3, false, 1, false),
+            (3, false, 2, true),
+            (4, true, 1, false),
+            (4, true, 2, true),
+            (5, true, 1, false),
+            (5, true, 2, true),
+        ] {
+            let members = voters(size);
+            let statuses = Vec::from_iter((2..2 + answering).map(|id| status(id, 3, 10)));
+            let survey = surveyed(&Subject { can_vote, ..subject(&members) }, &statuses);
+            assert_eq!(survey.objection().is_some(), is_refused, "{size} voters: {survey:?}");
+        }
+    }
+
+    #[test]
+    fn neither_founders_nor_other_nodes_at_the_addresses_of_members_are_a_majority() {
+        let members = voters(3);
+        for other in [foreign(status(2, 3, 10)), status(7, 3, 10)] {
+            assert_eq!(surveyed(&subject(&members), &[other]).objection(), None);
+        }
+        let founders = Configuration::founding((1..=3).map(|id| (id, String::new())));
+        assert_eq!(surveyed(&subject(&founders), &[status(2, 3, 10)]).objection(), None);
+    }
+
+    #[test]
+    fn the_advice_names_the_newest_log_by_term_and_then_by_index() {
+        let members = voters(7);
+        for (second, third, newest) in
+            [((4, 11), (3, 99), 2), ((4, 12), (4, 11), 2), ((4, 11), (4, 12), 3)]
+        {
+            let statuses = [status(2, second.0, second.1), status(3, third.0, third.1)];
+            let advice = surveyed(&subject(&members), &statuses).objection().unwrap();
+            assert!(advice.ends_with(&format!("recover node {newest}")), "{advice}");
+        }
+    }
 }

@@ -64,3 +64,63 @@ fn entries(directory: &Path, suffix: &'static str) -> impl Iterator<Item = PathB
     let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.filter(move |path| path.as_os_str().as_encoded_bytes().ends_with(suffix.as_bytes()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{Configuration, EntryId, LoggedConfiguration, SnapshotMeta};
+    use crate::storage::{Identity, write_backup};
+
+    const FIRST: &str = "127.0.0.1:1";
+    const SECOND: &str = "127.0.0.1:2";
+
+    /// Writes a backup that node 2 has taken in the cluster `blue`.
+    fn write(file: &Path) {
+        let identity = Identity { cluster: "blue".into(), node: 2, machine: "m".into() };
+        let members = Configuration::founding([(1, FIRST.into()), (2, SECOND.into())]);
+        let meta = SnapshotMeta {
+            last: EntryId { term: 1, index: 1 },
+            time_ms: 0,
+            configuration: LoggedConfiguration::founding(members),
+        };
+        write_backup(file, &identity, meta, |out| out.write_all(b"state")).unwrap();
+    }
+
+    fn node(cluster: &str, id: u64, address: &str) -> Config {
+        Config { cluster: cluster.into(), ..Config::new(id, [(id, address.into())], "data") }
+    }
+
+    #[test]
+    fn a_backup_counts_only_with_the_cluster_name_the_id_and_the_address_of_the_node() {
+        let directory = tempfile::tempdir().unwrap();
+        write(&directory.path().join("one.backup"));
+        let advertising = Config { address: Some(FIRST.into()), ..node("blue", 1, "127.0.0.1:9") };
+        for (case, config, is_own) in [
+            ("its author", node("blue", 2, SECOND), true),
+            ("another member", node("blue", 1, FIRST), true),
+            ("the advertised address", advertising, true),
+            ("another name", node("green", 1, FIRST), false),
+            ("another id", node("blue", 3, FIRST), false),
+            ("another member's address", node("blue", 1, SECOND), false),
+        ] {
+            assert_eq!(own_backup(directory.path(), &config).is_some(), is_own, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_backup_is_found_in_a_log_archive_and_beside_unreadable_ones() {
+        let above = tempfile::tempdir().unwrap();
+        let directory = above.path().join("backups");
+        let found = || own_backup(&directory, &node("blue", 1, FIRST));
+        assert_eq!(found(), None, "missing");
+        fs::create_dir(&directory).unwrap();
+        assert_eq!(found(), None, "empty");
+
+        fs::write(directory.join("damaged.backup"), "no backup").unwrap();
+        fs::create_dir(directory.join("log.archive")).unwrap();
+        assert_eq!(found(), None, "unreadable");
+        let base = directory.join("log.archive/base.backup");
+        write(&base);
+        assert_eq!(found(), Some(base));
+    }
+}

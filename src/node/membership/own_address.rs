@@ -321,4 +321,34 @@ mod tests {
         assert!(is_pending_at_start("b:1", "moved:1"), "changed");
         assert!(is_pending_at_start("b:1", "moved:1"), "not recorded yet");
     }
+
+    #[test]
+    fn the_age_of_a_setting_decides_whether_it_is_a_move_and_whether_it_is_pending() {
+        let [own, peer, former] = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"];
+        let config =
+            |address: &str| Config::new(1, [(1, address.into()), (2, peer.into())], "in memory");
+        for (saved, listen, recorded, expected) in [
+            (Some(own), None, Some(former), (false, false)),
+            (Some(own), None, Some(peer), (false, false)),
+            (Some(former), None, Some(former), (true, true)),
+            (Some(former), None, Some(own), (false, true)),
+            (Some(former), None, None, (false, false)),
+            (None, Some(former), Some(former), (false, false)),
+            // It listens at the recorded address, so that is not evidently wrong.
+            (None, Some(peer), Some(peer), (false, false)),
+            (None, Some(own), Some(former), (true, false)),
+            (None, None, Some(former), (true, false)),
+            (None, None, Some(peer), (true, true)),
+            (None, None, Some(own), (false, false)),
+        ] {
+            let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
+            if let Some(saved) = saved {
+                AddressSetting::read(&config(saved), None, disk.clone()).unwrap().save();
+            }
+            let config = Config { listen: listen.map(String::from), ..config(own) };
+            let setting = AddressSetting::read(&config, recorded, disk).unwrap();
+            let case = format!("saved {saved:?}, listens at {listen:?}, recorded {recorded:?}");
+            assert_eq!((setting.has_moved, setting.is_pending), expected, "{case}");
+        }
+    }
 }

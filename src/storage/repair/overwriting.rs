@@ -236,4 +236,19 @@ mod tests {
         assert!(matches!(fill(path, same()), Ok(Replaced::Already)));
         assert!(matches!(replace(path, same(), false), Ok(Replaced::Already)));
     }
+
+    #[test]
+    fn only_a_file_of_a_node_makes_a_directory_used() {
+        let above = tempfile::tempdir().unwrap();
+        let path = above.path().join("data");
+        assert!(!has_node_files(&path).unwrap(), "missing");
+        std::fs::create_dir(&path).unwrap();
+        assert!(!has_node_files(&path).unwrap(), "empty");
+        for name in ["lost+found", BEFORE_RECOVER, BEFORE_RESTORE] {
+            std::fs::create_dir(path.join(name)).unwrap();
+            assert!(!has_node_files(&path).unwrap(), "{name}");
+        }
+        std::fs::write(path.join("identity"), "").unwrap();
+        assert!(has_node_files(&path).unwrap());
+    }
 }

@@ -80,3 +80,36 @@ fn a_log_that_is_reset_to_a_lower_snapshot_is_no_damage() {
     start(&disk).unwrap();
     start(&disk.crash()).unwrap();
 }
+
+#[test]
+fn the_commit_index_of_a_clean_stop_holds_only_for_a_log_with_the_same_end() {
+    for (last, committed) in [(id(1, 4), 3), (id(1, 3), 0), (id(1, 5), 0), (id(2, 4), 0)] {
+        let (disk, storage, _) = written(4);
+        let stop = CleanStop { durable: 3, last, commit: 3, is_read_floor: false };
+        stop.write(&storage.snapshots()).unwrap();
+        let saved = StoredState::read(Arc::new(disk.crash()), usize::MAX).unwrap();
+        assert_eq!(saved.committed(), committed, "{last:?}");
+    }
+}
+
+#[test]
+fn a_snapshot_makes_up_for_a_short_log_only_from_the_durable_index_on() {
+    for (snapshot, starts) in [(4, false), (5, true), (6, true)] {
+        let (disk, storage, _) = written(3);
+        storage.snapshots().create(meta(id(1, snapshot))).unwrap().finish().unwrap();
+        stop(&storage, 5);
+        assert_eq!(start(&disk.crash()).is_ok(), starts, "a snapshot up to {snapshot}");
+    }
+}
+
+#[test]
+fn a_record_of_a_clean_stop_that_is_empty_or_cut_off_proves_nothing() {
+    let (disk, storage, _) = written(3);
+    stop(&storage, 4);
+    let record = disk.contents(NAME).unwrap();
+    for len in [0, record.len() - 1, record.len()] {
+        let disk = disk.crash();
+        disk.set_contents(NAME, &record[..len]);
+        assert_eq!(start(&disk).is_ok(), len < record.len(), "{len} bytes");
+    }
+}

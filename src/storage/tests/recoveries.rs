@@ -307,3 +307,35 @@ fn a_node_does_not_start_empty_after_an_interrupted_recovery_of_an_older_release
     assert!(path.is_dir() && !half.exists());
     assert!(!finish_recovery(&path).expect("nothing is to be done"));
 }
+
+#[test]
+fn a_recovery_counts_as_done_only_afterwards_and_for_the_same_address_and_point() {
+    let disk = lived();
+    let mut survivor = find(&disk).unwrap();
+    assert!(!survivor.is_recovered(ADDRESS, None));
+    survivor.stop_before(8).unwrap();
+    let state = state(survivor.last(), STATE);
+    survivor.recover(ADDRESS, |out| out.write_all(&state)).unwrap();
+
+    let recovered = find(&disk).unwrap();
+    for (stop, is_done) in [(None, true), (Some(7), false), (Some(8), true), (Some(9), false)] {
+        assert_eq!(recovered.is_recovered(ADDRESS, stop), is_done, "{stop:?}");
+        assert!(!recovered.is_recovered("other:7001", stop), "{stop:?}");
+    }
+}
+
+#[test]
+fn a_survivor_is_damaged_only_if_its_log_is_shorter_than_at_its_clean_stop() {
+    for (durable, is_short) in [(7, false), (8, false), (9, true)] {
+        let disk = lived();
+        let last = id(4, durable);
+        let stop = crate::storage::CleanStop { durable, last, commit: 5, is_read_floor: false };
+        stop.write(&open(&disk).0.snapshots()).unwrap();
+        match find(&disk) {
+            Ok(survivor) => assert!(!is_short && survivor.can_vote(), "{durable}"),
+            Err(error) => {
+                assert!(is_short && matches!(error, StorageError::Damaged { .. }), "{error}")
+            }
+        }
+    }
+}
