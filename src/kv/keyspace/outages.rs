@@ -56,3 +56,22 @@ impl Outages {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_may_have_the_longest_outage_but_no_number_beyond_it() {
+        let mut outages = Outages::default();
+        outages.note_offset(i64::MIN);
+        outages.count(i64::MAX);
+        outages.ignores_next = true;
+        let numbers @ [total_ms, highest, _] = outages.numbers();
+        assert_eq!(total_ms, MAX_TOTAL_MS);
+
+        assert_eq!(Outages::from_numbers(numbers).map(|read| read.numbers()), Some(numbers));
+        assert!(Outages::from_numbers([total_ms + 1, highest, 1]).is_none());
+        assert!(Outages::from_numbers([total_ms, highest, 2]).is_none());
+    }
+}

@@ -169,3 +169,24 @@ fn only_a_compaction_for_all_users_at_cluster_version_10_erases() {
     finish_erasing(&mut client);
     assert!(!contains(&client.replica.encoded(), "secret"));
 }
+
+#[test]
+fn a_value_is_erased_from_the_revision_that_replaces_it_and_later_changes_stay_whole() {
+    let mut client = Client::newest();
+    let values = ["value-0", "value-1", "value-2", "value-3"];
+    let revisions = values.map(|value| {
+        client.run(put("a", value)).unwrap();
+        client.revision()
+    });
+    for (current, revision) in revisions.into_iter().enumerate().take(3) {
+        client.send(Request::Compact(revision)).unwrap();
+        finish_erasing(&mut client);
+        let snapshot = client.replica.encoded();
+        for (place, value) in values.into_iter().enumerate() {
+            assert_eq!(contains(&snapshot, value), place >= current, "{value} at {current}");
+        }
+        let later = Watch { values: Values::NewAndPrevious, ..Watch::key("a", revision + 1) };
+        let changes = client.watch(later);
+        assert!(matches!(changes, Some(Reply::Changes(_))), "{current}: {changes:?}");
+    }
+}

@@ -81,6 +81,29 @@ fn a_small_flush_tells_watchers_of_each_key() {
 }
 
 #[test]
+fn a_flush_ends_watches_from_the_first_key_beyond_10_000_keys_or_a_mebibyte_of_names() {
+    for (count, width) in [(10_000, 4), (2048, 512)] {
+        let mut full = Client::newest();
+        let pairs = Vec::from_iter((0..count).map(|number| format!("{number:0width$} v")));
+        for pairs in pairs.chunks(500) {
+            assert_eq!(full.redis(&format!("MSET {}", pairs.join(" "))), "+OK");
+        }
+
+        let mut overfull = full.clone();
+        overfull.redis("SET z v");
+        for (mut client, ends_watches) in [(full, false), (overfull, true)] {
+            let watch = Watch::key(format!("{:0width$}", count - 1), client.revision() + 1);
+            client.redis("FLUSHDB");
+            match client.watch(watch) {
+                Some(Reply::Forgotten(_)) if ends_watches => {}
+                Some(Reply::Changes(_)) if !ends_watches => {}
+                other => panic!("{count} keys, with one more: {ends_watches}, {other:?}"),
+            }
+        }
+    }
+}
+
+#[test]
 fn a_large_flush_fails_the_transactions_that_watch_its_keys() {
     for database in [0, 3] {
         let mut client = Client::newest();

@@ -202,3 +202,52 @@ fn idle_time_is_refused_from_cluster_version_10() {
     assert_eq!(client.redis("OBJECT IDLETIME token"), "-ERR idle time is not tracked");
     assert_eq!(client.redis("OBJECT IDLETIME missing"), "$-1");
 }
+
+#[test]
+fn an_outage_counts_from_the_first_millisecond_beyond_a_second_and_beyond_an_earlier_error() {
+    for error_ms in [0, 5000] {
+        for (outage_ms, left) in [(-1, 100_000), (999, 100_000), (1000, 100_000), (1001, 99_999)] {
+            let mut client = with_token(V10_OUTAGES);
+            client.correct_clock(error_ms);
+            client.correct_clock(0);
+            client.end_outage(error_ms + outage_ms);
+            assert_eq!(client.redis("PTTL token"), format!(":{left}"), "{error_ms}, {outage_ms}");
+        }
+    }
+}
+
+#[test]
+fn an_outage_expires_a_key_only_if_it_counts_for_more_than_the_ttl() {
+    for (counted_ms, is_kept) in [(99_999, true), (100_000, true), (100_001, false)] {
+        let mut client = with_token(V10_OUTAGES);
+        client.end_outage(1000 + counted_ms);
+        assert_eq!(client.replica.read("token").is_some(), is_kept, "{counted_ms}");
+        client.replica.apply(&Command::Expire);
+        assert_eq!(client.replica.gauge("keys"), u64::from(is_kept), "{counted_ms}");
+    }
+}
+
+#[test]
+fn an_outage_is_ignored_neither_after_a_later_offset_nor_by_a_request_from_before_the_raise() {
+    let mut corrected = with_token(V10_OUTAGES);
+    corrected.log_as_node(Maintenance::IgnoreOutage);
+    corrected.correct_clock(0);
+
+    let mut raised = with_token(V9_CORRECTIONS);
+    assert_eq!(raised.log_as_node(Maintenance::IgnoreOutage), Reply::NotYet);
+    raised.replica.apply(&Command::Raise { cluster_version: V10_OUTAGES });
+
+    for mut client in [corrected, raised] {
+        client.end_outage(11_000);
+        assert_eq!(client.redis("PTTL token"), ":90000");
+    }
+}
+
+#[test]
+fn a_repeated_raise_does_not_end_the_ignoring_of_an_outage() {
+    let mut client = with_token(V10_OUTAGES);
+    client.log_as_node(Maintenance::IgnoreOutage);
+    client.replica.apply(&Command::Raise { cluster_version: V10_OUTAGES });
+    client.end_outage(11_000);
+    assert_eq!(client.redis("PTTL token"), ":100000");
+}

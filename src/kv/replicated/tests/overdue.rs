@@ -138,3 +138,57 @@ fn an_etcd_put_keeps_nothing_of_an_overdue_key() {
     }
     assert_eq!(client.read(everything(0)).len(), KEYS.len(), "ranges must agree with watches");
 }
+
+#[test]
+fn a_key_beside_an_overdue_one_is_missing_only_after_its_last_millisecond() {
+    for (passed_ms, is_live) in [(9, true), (10, true), (11, false)] {
+        let mut client = Client::newest();
+        client.redis("SET early 1 PX 5; SET k old PX 10");
+        client.replica.at.time_ms += passed_ms;
+        client.maintain(Maintenance::Checkpoint);
+        assert_eq!(client.replica.read("k").is_some(), is_live, "{passed_ms}");
+
+        client.replica.take_steps(vec![Step::Append { key: "k".into(), value: "new".into() }]);
+        let expected = if is_live { "oldnew" } else { "new" };
+        assert_eq!(client.replica.read("k"), Some(expected.into()), "{passed_ms}");
+    }
+}
+
+#[test]
+fn an_overdue_key_is_hidden_only_from_cluster_version_10() {
+    for (version, is_hidden) in
+        [(cluster_version::V9_CORRECTIONS, false), (cluster_version::V10_OUTAGES, true)]
+    {
+        let mut client = Client::at_version(version);
+        client.redis("SET k v PX 10");
+        client.replica.at.time_ms += 11;
+        client.maintain(Maintenance::Checkpoint);
+        assert_eq!(client.replica.read("k").is_none(), is_hidden, "{version}");
+    }
+}
+
+/// Tests skip 100 keys in place of 100,000.
+#[test]
+fn a_page_is_empty_only_if_it_would_have_to_skip_more_keys_than_the_limit() {
+    for (overdue, len) in [(99, 1), (100, 1), (101, 0)] {
+        let mut client = Client::newest();
+        for number in 0..overdue {
+            client.redis(&format!("SET {number} v PX 10"));
+        }
+        client.redis("SET last v");
+        client.replica.at.time_ms += 11;
+        client.maintain(Maintenance::Checkpoint);
+
+        let scanned = client.replica.kv.query(0, &Query::Scan(Scan::all()).to_bytes());
+        assert!(matches!(scanned, Reply::Page(page) if page.items.len() == len), "{overdue}");
+        let range = Step::Range { start: Bytes::new(), end: None, limit: 0, keys_only: true };
+        let Reply::Transacted(done) = client.replica.take_steps(vec![range]) else {
+            panic!("a range must succeed");
+        };
+        let outcomes = &done.outcomes[..];
+        assert!(
+            matches!(outcomes, [Outcome::Records { records, .. }] if records.len() == len),
+            "{overdue}"
+        );
+    }
+}
