@@ -485,4 +485,27 @@ mod tests {
         assert_eq!(head.request.token.as_deref(), Some("sesame"));
         assert!(!format!("{head:?}").contains("sesame"));
     }
+
+    #[test]
+    fn a_put_is_refused_if_any_of_its_encodings_changes_the_value() {
+        for (method, encodings, is_refused) in [
+            ("PUT", &[][..], false),
+            ("PUT", &[""], false),
+            ("PUT", &["Identity"], false),
+            ("PUT", &["gzip"], true),
+            ("PUT", &["identity, gzip"], true),
+            ("PUT", &["identity", "gzip"], true),
+            ("PUT", &["gzip", "identity"], true),
+            ("GET", &["gzip"], false),
+            ("DELETE", &["gzip"], false),
+        ] {
+            let headers = encodings.iter().map(|name| format!("Content-Encoding: {name}\r\n"));
+            let headers = String::from_iter(headers);
+            let text = format!(
+                "{method} /keys/k HTTP/1.1\r\nHost: kv\r\nContent-Length: 0\r\n{headers}\r\n"
+            );
+            let status = parse(text.as_bytes()).err().map(|response| response.status);
+            assert_eq!(status, is_refused.then_some(Status::UnsupportedMediaType), "{text}");
+        }
+    }
 }

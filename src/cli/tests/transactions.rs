@@ -148,6 +148,16 @@ fn a_step_that_covers_only_a_part_of_its_range_exits_with_4() {
 }
 
 #[test]
+fn a_step_that_clears_a_range_of_exactly_10_000_keys_exits_with_0() {
+    let cluster = Arc::<StoreCluster>::default();
+    (0..10_000).for_each(|key| cluster.put(&[(&format!("k{key}"), "")]));
+    cluster.put(&[("later", "")]);
+    let outcome = single(&cluster, "txn clear k").1.unwrap();
+    assert_eq!((outcome.code, outcome.note), (exit::DONE, None));
+    assert_eq!(cluster.all().len(), 1);
+}
+
+#[test]
 fn a_transaction_is_one_line_in_a_pipe_with_an_answer_to_each_step() {
     let cluster = Arc::<StoreCluster>::default();
     let swap = "txn if version k = 1 and missing x then put k v and incr n 2 else get k";

@@ -275,6 +275,7 @@ fn a_node_without_authentication_is_reported() {
     let findings = with(|status| status.access.is_open = true);
     let message = "node 1 allows unauthenticated access (--insecure)";
     check(&findings, &[(Severity::Warning, message)]);
+    assert!(findings.0[0].advice.contains("add an administrator"), "{}", findings.table());
 }
 
 #[test]
@@ -433,6 +434,64 @@ fn wiped(ids: &[u64]) -> Answers {
         }
     }
     answers
+}
+
+#[test]
+fn backups_beside_an_empty_node_call_for_a_restore_only_if_no_node_has_the_data() {
+    for (empty, is_lost) in [(&[3][..], false), (&[2, 3], false), (&[1, 2, 3], true)] {
+        for lineage in [None, Some(0)] {
+            let mut answers = wiped(empty);
+            let gauges = &mut answers[2].as_mut().unwrap().gauges;
+            gauges.push((gauge::EARLIER_BACKUPS.into(), 1));
+            gauges.extend(lineage.map(|lineage| (gauge::LINEAGE.into(), lineage)));
+            let text = found(answers).raw().join("\n");
+            assert_eq!(text.contains("--backup-dir"), is_lost, "{empty:?}: {text}");
+            assert_eq!(text.contains("node 3 has an empty data directory"), is_lost, "{text}");
+        }
+    }
+}
+
+#[test]
+fn an_empty_node_outside_the_cluster_is_added_at_the_address_that_it_advertises() {
+    for (advertised, expected) in [("node-4:7000", "node-4:7000"), ("", "127.0.0.1:7004")] {
+        let mut answers = wiped(&[]);
+        let members = vec![(4, advertised.into())];
+        let empty = wiped(&[3]).remove(2).unwrap();
+        answers.push(Ok(Status { id: 4, members, ..empty }));
+        let text = found(answers).raw().join("\n");
+        assert!(text.contains("node 4 at 127.0.0.1:7004 has no data"), "{text}");
+        assert!(text.contains(&format!("kvcli member add 4={expected}")), "{text}");
+    }
+}
+
+fn leaderless() -> Answers {
+    let follower = |id| Status { leader: None, ..status(id, RoleName::Follower, 5) };
+    (1..=3).map(|id| Ok(follower(id))).collect()
+}
+
+#[test]
+fn a_server_is_not_called_new_if_it_is_a_member_or_silent_or_no_node_leads() {
+    let denied = "denied: wrong user or password";
+    for (mut answers, place, error) in
+        [(sound(), 2, denied), (sound(), 3, "connection refused"), (leaderless(), 3, denied)]
+    {
+        answers.truncate(place);
+        answers.push(Err(error.into()));
+        let text = found(answers).raw().join("\n");
+        assert!(text.contains(error) && !text.contains("if it is a new node"), "{text}");
+    }
+}
+
+#[test]
+fn an_unconfirmed_address_is_reported_only_for_a_member_and_without_a_leader() {
+    for (mut answers, moved, is_reported) in
+        [(leaderless(), 3, true), (leaderless(), 4, false), (sound(), 3, false)]
+    {
+        answers[0].as_mut().unwrap().gauges.push((gauges::requested(moved), 1));
+        let text = found(answers).raw().join("\n");
+        let what = format!("node {moved} has a new address, which node 1 does not use");
+        assert_eq!(text.contains(&what), is_reported, "{text}");
+    }
 }
 
 #[test]

@@ -264,3 +264,33 @@ fn ask_twice(name: &str) -> Result<String, Failure> {
         Err(Failure::Input("the passwords do not match: try again".into()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_grant_includes_another_only_if_both_its_right_and_its_prefix_cover_it() {
+        let grant = |right, prefix: &'static str| Grant { right, prefix: prefix.into() };
+        let (read, write) =
+            (|prefix| grant(Right::Read, prefix), |prefix| grant(Right::Write, prefix));
+        let admin = || grant(Right::Admin, "");
+        for (wide, narrow, expected) in [
+            (read("a"), read("a/"), true),
+            (read("a/"), read("a/"), true),
+            (read("a/b"), read("a/"), false),
+            (read("b/"), read("a/"), false),
+            (read(""), read("a/"), true),
+            (write("a/"), read("a/"), true),
+            (read(""), write("a/"), false),
+            (admin(), write(""), true),
+            (admin(), Grant::backup(), true),
+            (write(""), admin(), false),
+            (write(""), Grant::backup(), false),
+            (Grant::backup(), read("backup"), false),
+            (Grant::backup(), admin(), false),
+        ] {
+            assert_eq!(includes(&wide, &narrow), expected, "{wide:?}, {narrow:?}");
+        }
+    }
+}

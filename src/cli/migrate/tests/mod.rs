@@ -114,6 +114,7 @@ fn arguments_that_are_in_doubt_or_without_effect_are_refused() {
         ("import redis://127.0.0.1 --leased-ttl 1h", false),
         ("import etcd://127.0.0.1 --leased-ttl 1h", true),
         ("import etcd://127.0.0.1 --empty-values", false),
+        ("import redis://127.0.0.1 --empty-values", false),
         ("import - --empty-values", true),
         ("import - --remaining-ttls", true),
         ("import redis://127.0.0.1 --remaining-ttls", false),
@@ -126,7 +127,17 @@ fn arguments_that_are_in_doubt_or_without_effect_are_refused() {
         ("restore file --prefix ''", false),
         ("restore file --prefix '' --db 1 --yes", false),
         ("restore file --prefix '' --missing", true),
+        ("restore file --prefix a", true),
         ("restore file --db 1", true),
+        ("backup file --before-index 7", true),
+        ("backup file --before-time 2026-03-01T14:05:00Z", true),
+        ("backup file --before-index 7 --before-time 2026-03-01T14:05:00Z", false),
+        ("undo", true),
+        ("undo --yes", false),
+        ("undo --dry-run", false),
+        ("undo --leased", false),
+        ("undo ''", false),
+        ("undo 7 --leased --dry-run --yes", true),
     ] {
         assert_eq!(Invocation::parse_line(line.as_bytes()).is_ok(), is_valid, "misjudged: {line}");
     }
