@@ -5,7 +5,8 @@ usage: fixtures.py SOURCE_DIR BINARY_DIR OUTPUT_DIR
 Writes two clusters, `open` (no users) and `users`. Each has keys, TTLs, leases, history and member
 changes both in its snapshots and in the log behind them. From 0.3.0, a third cluster, `redis`,
 has the Redis data types, and from 0.4.0 a fourth, `etcd`, has what etcd clients wrote. From 0.5.0,
-`archive` has a backup directory with its log archive. tests/upgrade/recorded asserts the contents.
+`archive` has a backup directory with its log archive. From 0.10.0, `outages` has outages, large
+flushes and erased history. tests/upgrade/recorded asserts the contents.
 
 A .lz4 file is the original length (four bytes, little-endian) and one LZ4 block.
 """
@@ -229,6 +230,36 @@ def record_archive(nodes: Nodes, to: Path) -> None:
         pack(file.read_bytes(), to / file.relative_to(nodes.directory))
 
 
+def record_outages(nodes: Nodes, to: Path) -> None:
+    """Writes one node with its whole log, and a backup after each of two like rounds."""
+    address = start_alone(nodes)
+
+    def write(prefix: str, number: int) -> None:
+        redis = Redis(address)
+        # More keys than a flush deletes one by one.
+        pairs = [word for key in range(10_001) for word in (str(key), "x")]
+        for database in 1, 0:
+            redis.pipeline([["SELECT", str(database)], ["MSET", *pairs], ["FLUSHDB"]])
+
+        etcd = etcd_data.Etcd(address)
+        for value in "old password", "new password":
+            key = etcd_data.encoded(f"{prefix}secret")
+            etcd.change("kv/put", key=key, value=etcd_data.encoded(value))
+        etcd.change("kv/compaction", revision=etcd.revisions[-1], physical=True)
+
+        redis.run("SET @hour x EX 3600; SET @overdue x EX 3", prefix)
+        nodes.kill(1)
+        time.sleep(5)
+        start_alone(nodes)
+        if nodes.cli("get", f"{prefix}overdue", check=False):
+            raise SystemExit("a TTL has not run on through the outage")
+        back_up(nodes, to / f"backup-{number}")
+
+    write("snapshot/", 1)
+    with logged_after_snapshot(nodes, to):
+        write("log/", 2)
+
+
 def main() -> None:
     source, binaries, output = map(Path, sys.argv[1:])
     recorder = Recorder(source)
@@ -246,6 +277,9 @@ def main() -> None:
     if (source / "src/storage/archive").exists():
         with tempfile.TemporaryDirectory() as work, closing(Nodes(binaries, Path(work))) as nodes:
             record_archive(nodes, output / "archive")
+    if (source / "src/kv/keyspace/outages.rs").exists():
+        with tempfile.TemporaryDirectory() as work, closing(Nodes(binaries, Path(work))) as nodes:
+            record_outages(nodes, output / "outages")
     pack(recorder.lines().encode(), output / "frames")
 
 

@@ -32,17 +32,16 @@ in_release() ( # COMMAND...
     CARGO_TARGET_DIR=$SOURCE/target CARGO_PROFILE_DEV_DEBUG=false "$@"
 )
 
-# Sets OLDER to a directory with a release's kvnode and kvcli: RAFTKV_OLDER_DIR, or a cached build.
-# The build is unoptimised unless a Cargo profile is given.
-build_release() { # VERSION|REVISION [PROFILE]
-    local profile=${2:-dev}
+# Sets OLDER to a directory with a release's kvnode and kvcli: RAFTKV_OLDER_DIR, or a cached,
+# unoptimised build.
+build_release() { # VERSION|REVISION
     OLDER=${RAFTKV_OLDER_DIR:-}
     [[ -z $OLDER ]] || return 0
     extract_release "$1"
-    OLDER=$SOURCE/target/${profile/#dev/debug}
+    OLDER=$SOURCE/target/debug
     say "building $1"
     # The release's package.sh runs an example, for which cargo would compile the library again.
-    in_release cargo build --profile "$profile" --bins --examples >&2 ||
+    in_release cargo build --bins --examples >&2 ||
         die "the build of $1 failed; the compiler's messages are above"
 }
 

@@ -21,7 +21,7 @@ main() {
     local output=${2:-$ROOT/tests/upgrade/$1}
     [[ ! -e $output ]] || die "$output exists and is not overwritten"
     extract_release "$1"
-    build_release "$1" release
+    build_release "$1"
     python_with_packages "$ROOT/scripts/release/fixtures.py" "$SOURCE" "$OLDER" "$output"
     du -sh "$output"
 }

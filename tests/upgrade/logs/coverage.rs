@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
-use raftkv::kv::{CommandOf, Kv, Maintenance, OpOf, Reply};
+use raftkv::kv::{CommandOf, Kv, MAX_DELETED, Maintenance, OpOf, Reply};
 use raftkv::machine::StateMachine;
 use raftkv::testkit::budget::MAX_WORK;
 use raftkv::testkit::{RedisRequest, etcd};
@@ -11,8 +11,8 @@ use raftkv::users::Principal;
 use raftkv::wire::codec;
 
 use super::{
-    Effects, Input, Log, Step, VERSION_5, VERSION_6, VERSION_7, VERSION_8, VERSION_9, contains,
-    exceeds_budget,
+    Effects, Input, Log, Step, VERSION_5, VERSION_6, VERSION_7, VERSION_8, VERSION_9, VERSION_10,
+    contains, exceeds_budget,
 };
 
 #[rustfmt::skip]
@@ -59,6 +59,8 @@ const SINCE_7: &[&str] = &[
 ];
 
 const SINCE_8: &[&str] = &["EvictionThreshold", "native command of version 8"];
+
+const SINCE_10: &[&str] = &["EndOutage", "IgnoreOutage", "etcd Erasing", "large flush"];
 
 const MODES: [&str; 7] =
     ["pipeline", "blocking", "transaction", "aborted", "woken", "upload part", "upload"];
@@ -236,6 +238,11 @@ impl Situations {
         if let Some(mode) = logged.first() {
             self.add(format!("Redis {}", MODES[usize::from(*mode)]));
         }
+        let freed = it.before().used_bytes.saturating_sub(it.after().used_bytes);
+        self.add_if(
+            contains(logged, "FLUSH") && freed > MAX_DELETED as u64 * self.bytes_per_key,
+            "large flush",
+        );
         match logged {
             [0, 1, 255, ..] => self.add_if(it.has_changed_keys(), "script effects"),
             [0, 1..128, database, ..] => {
@@ -332,4 +339,14 @@ fn logs_of_cluster_version_8_contain_every_command_and_situation() {
 fn logs_of_cluster_version_9_contain_every_command_and_situation() {
     let limit = format!("work {MAX_WORK}");
     assert_contains(&VERSION_9, 9, &[SINCE_5, SINCE_6, SINCE_7, SINCE_8, &[&limit]].concat());
+}
+
+#[test]
+fn logs_of_cluster_version_10_contain_every_command_and_situation() {
+    let limit = format!("work {MAX_WORK}");
+    assert_contains(
+        &VERSION_10,
+        10,
+        &[SINCE_5, SINCE_6, SINCE_7, SINCE_8, SINCE_10, &[&limit]].concat(),
+    );
 }

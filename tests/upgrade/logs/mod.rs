@@ -32,6 +32,7 @@ static VERSION_6: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.4.0", 6));
 static VERSION_7: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.5.0", 7));
 static VERSION_8: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.6.0", 8));
 static VERSION_9: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.7.0", 9));
+static VERSION_10: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.10.0", 10));
 
 /// The steps that one store has taken since it was empty.
 #[derive(Clone, Serialize, Deserialize)]
@@ -343,6 +344,11 @@ fn logs_of_cluster_version_9_replay_as_recorded() {
 }
 
 #[test]
+fn logs_of_cluster_version_10_replay_as_recorded() {
+    assert_replays(&VERSION_10, Replica::Continuous);
+}
+
+#[test]
 fn logs_of_cluster_version_7_replay_as_recorded_from_their_snapshots() {
     assert_replays(&VERSION_7, Replica::Restarting);
 }
@@ -355,6 +361,11 @@ fn logs_of_cluster_version_8_replay_as_recorded_from_their_snapshots() {
 #[test]
 fn logs_of_cluster_version_9_replay_as_recorded_from_their_snapshots() {
     assert_replays(&VERSION_9, Replica::Restarting);
+}
+
+#[test]
+fn logs_of_cluster_version_10_replay_as_recorded_from_their_snapshots() {
+    assert_replays(&VERSION_10, Replica::Restarting);
 }
 
 /// `kvcli` 0.5.0 reads what follows the extension.

@@ -34,7 +34,7 @@ fn assert_upgrades(release: &str) {
     unpack_directory(&fixture(release).join("etcd/node-1"), &directory.path().join("1"));
     // The second start is from a snapshot that this version wrote.
     for _ in 0..2 {
-        let cluster = Cluster::of_one_node(directory.path());
+        let cluster = Cluster::of_one_node(release, directory.path());
         let mut client = gateway::Client::connect(cluster.first_address(), "");
         for (path, request, expected) in contents(release, 2) {
             let reply = client.call(&path, request.clone()).1;
@@ -82,6 +82,11 @@ fn a_data_directory_of_0_7_0_keeps_etcd_keys_leases_history_and_compaction() {
 }
 
 #[test]
+fn a_data_directory_of_0_10_0_keeps_etcd_keys_leases_history_and_compaction() {
+    assert_upgrades("0.10.0");
+}
+
+#[test]
 fn backups_of_0_4_0_keep_etcd_keys_and_their_leases() {
     assert_restores("0.4.0");
 }
@@ -99,4 +104,9 @@ fn backups_of_0_6_0_keep_etcd_keys_and_their_leases() {
 #[test]
 fn backups_of_0_7_0_keep_etcd_keys_and_their_leases() {
     assert_restores("0.7.0");
+}
+
+#[test]
+fn backups_of_0_10_0_keep_etcd_keys_and_their_leases() {
+    assert_restores("0.10.0");
 }

@@ -9,6 +9,7 @@ mod archive;
 mod cluster;
 mod etcd;
 mod frames;
+mod outages;
 mod redis;
 mod replay;
 
@@ -109,7 +110,7 @@ fn assert_upgrades_with(
     cluster::unpack_nodes(&fixture(name), directory.path());
     let history = history(name);
     for running in [first, &MEMBERS] {
-        let cluster = Cluster::of_fixture(directory.path(), running);
+        let cluster = Cluster::of_fixture(name, directory.path(), running);
         let clerk = cluster.clerk(admin);
         assert_keys(&clerk, &["snapshot/", "log/"]);
         assert_metadata(&clerk, "snapshot/", &history);
@@ -187,6 +188,11 @@ fn data_directories_of_0_7_0_keep_keys_leases_history_and_members() {
 }
 
 #[test]
+fn data_directories_of_0_10_0_keep_keys_leases_history_and_members() {
+    assert_upgrades("0.10.0/open", None, assert_no_users);
+}
+
+#[test]
 fn data_directories_of_0_5_0_keep_users_and_their_rights() {
     assert_upgrades("0.5.0/users", Some("root"), assert_rights);
 }
@@ -199,6 +205,11 @@ fn data_directories_of_0_6_0_keep_users_and_their_rights() {
 #[test]
 fn data_directories_of_0_7_0_keep_users_and_their_rights() {
     assert_upgrades("0.7.0/users", Some("root"), assert_rights);
+}
+
+#[test]
+fn data_directories_of_0_10_0_keep_users_and_their_rights() {
+    assert_upgrades("0.10.0/users", Some("root"), assert_rights);
 }
 
 #[test]
@@ -229,6 +240,11 @@ fn backups_of_0_6_0_become_clusters() {
 #[test]
 fn backups_of_0_7_0_become_clusters() {
     assert_restores([("0.7.0/open", 10, None), ("0.7.0/users", 10, Some("root"))]);
+}
+
+#[test]
+fn backups_of_0_10_0_become_clusters() {
+    assert_restores([("0.10.0/open", 11, None), ("0.10.0/users", 11, Some("root"))]);
 }
 
 #[test]

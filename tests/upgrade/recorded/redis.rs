@@ -53,7 +53,7 @@ fn assert_upgrades(release: &str) {
     unpack_directory(&fixture(&format!("{release}/redis/node-1")), &directory.path().join("1"));
     // The second start is from a snapshot that this version wrote.
     for _ in 0..2 {
-        let cluster = Cluster::of_one_node(directory.path());
+        let cluster = Cluster::of_one_node(release, directory.path());
         assert_contents(&cluster, release, 3);
         cluster.take_snapshots();
     }
@@ -105,6 +105,11 @@ fn a_data_directory_of_0_7_0_keeps_all_redis_data() {
 }
 
 #[test]
+fn a_data_directory_of_0_10_0_keeps_all_redis_data() {
+    assert_upgrades("0.10.0");
+}
+
+#[test]
 fn backups_of_0_5_0_keep_all_redis_data() {
     assert_restores("0.5.0");
 }
@@ -117,4 +122,9 @@ fn backups_of_0_6_0_keep_all_redis_data() {
 #[test]
 fn backups_of_0_7_0_keep_all_redis_data() {
     assert_restores("0.7.0");
+}
+
+#[test]
+fn backups_of_0_10_0_keep_all_redis_data() {
+    assert_restores("0.10.0");
 }

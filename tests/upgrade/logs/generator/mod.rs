@@ -4,6 +4,7 @@ mod administration;
 mod budget;
 mod etcd;
 mod native;
+mod outages;
 mod redis;
 mod scenarios;
 

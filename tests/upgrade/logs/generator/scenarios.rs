@@ -73,6 +73,13 @@ pub fn logs(version: u32) -> Vec<Log> {
             log("rdb-versions", &short_history, Generator::rdb_versions),
         ]);
     }
+    if version >= 10 {
+        logs.extend([
+            log("outages", &short_history, Generator::outages),
+            log("flushes", &short_history, Generator::flushes),
+            log("erasing", &Limits::default(), Generator::erasing),
+        ]);
+    }
     logs
 }
 
