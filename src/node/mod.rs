@@ -21,7 +21,7 @@
 // | --- | --- | --- |
 // | ticker | `ticker` | turns time into election and heartbeat ticks |
 // | RPC loop | `rpc_loop` | takes in peer messages and client requests |
-// | `start()` nudge | `nudge` | `Handle::start` wakes `disk::log_writer`, which replicates and syncs the entry |
+// | `start()` nudge | `nudge` | the RPC loop, or `Handle::start`, wakes `disk::log_writer`, which syncs the new entry |
 // | apply loop | `apply_loop` | applies committed entries and answers clients |
 //
 // Their threads are `ticker`, `rpc`, `replicator` and `apply`. The other subsystems:
