@@ -267,7 +267,9 @@ enum Replica {
 }
 
 /// Whether a watch on an empty range goes on where the release has ended it. Which dropped changes
-/// a replica retains is not replicated, so one that has restarted may know more.
+/// a replica retains is not replicated, so one that has restarted may know more. So may one that
+/// has compacted at cluster version 10: unlike 0.10.0, it keeps a copy of the history for a moment,
+/// which moves the boundaries of the blocks that it drops.
 fn continues_empty_watch(recorded: &Step, actual: &Step) -> bool {
     let Input::Watch(watch) = &recorded.input else {
         return false;
@@ -285,7 +287,8 @@ fn replay(log: &Log, replica: Replica) -> Result<(), String> {
         let last_index = store.last().index;
         let result = catch_unwind(AssertUnwindSafe(|| {
             let actual = step.input.run(&mut store);
-            if replica == Replica::Continuous || !continues_empty_watch(step, &actual) {
+            let may_know_more = replica == Replica::Restarting || store.level() >= 10;
+            if !(may_know_more && continues_empty_watch(step, &actual)) {
                 compare(step, &actual)?;
             }
             if replica == Replica::Restarting && matches!(step.input, Input::Snapshot) {
