@@ -226,3 +226,102 @@ impl Search {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Searches entries, each of which has its index, its cluster time and its Unix time.
+    fn search(earliest: Index, log: &[(Index, u64, u64)], time: u64) -> Search {
+        let mut search = Search::new(UnixMs(time), earliest);
+        for &(index, cluster_ms, unix_ms) in log {
+            search.add(Point { index, time: UnixMs(unix_ms), cluster_ms });
+        }
+        search
+    }
+
+    fn place(search: &Search) -> String {
+        match search.place() {
+            Place::Entry(index) => index.to_string(),
+            Place::BeforeStart => "early".into(),
+            Place::AfterEnd(_) => "late".into(),
+            Place::Unknown(Obstacle::Gap) => "gap".into(),
+            Place::Unknown(Obstacle::Undated(index)) => format!("{index} is undated"),
+            Place::Ambiguous(indexes) => format!("{indexes:?}"),
+        }
+    }
+
+    #[test]
+    fn only_the_times_that_a_setback_repeats_are_ambiguous() {
+        let log = [(1, 1000, 1000), (2, 8000, 8000), (3, 8000, 5000), (4, 12_000, 9000)];
+        for (time, expected) in [
+            (1000, "early"),
+            (1001, "2"),
+            (5000, "2"),
+            (5001, "[2, 4]"),
+            (8000, "[2, 4]"),
+            (8001, "4"),
+            (9000, "4"),
+            (9001, "late"),
+        ] {
+            let search = search(2, &log, time);
+            assert_eq!(place(&search), expected, "{time}");
+            assert_eq!(search.setback().is_some(), expected == "[2, 4]", "{time}");
+        }
+    }
+
+    #[test]
+    fn a_clock_that_falls_by_less_than_half_a_second_is_not_set_back() {
+        for (fall, expected) in [(499, "2"), (501, "[2, 4]")] {
+            let log = [(1, 0, 0), (2, 2000, 2000), (3, 2000, 2000 - fall), (4, 4000, 4000 - fall)];
+            assert_eq!(place(&search(2, &log, 2000)), expected, "{fall}");
+        }
+    }
+
+    #[test]
+    fn a_jump_counts_as_an_outage_unless_a_setback_cancels_it() {
+        let log = [(1, 1000, 1000), (2, 2000, 9000), (3, 3000, 3000), (4, 4000, 4000)];
+        for (time, in_outage, with_setback) in [
+            (2000, "2", "2"),
+            (2001, "2", "[2]"),
+            (3000, "2", "[2]"),
+            (3001, "2", "4"),
+            (4000, "2", "4"),
+            (4001, "2", "[2]"),
+            (9000, "2", "[2]"),
+            (9001, "late", "late"),
+        ] {
+            assert_eq!(place(&search(2, &log[..2], time)), in_outage, "{time}");
+            assert_eq!(place(&search(2, &log, time)), with_setback, "{time}");
+        }
+    }
+
+    #[test]
+    fn a_time_has_no_place_in_a_gap_or_before_the_earliest_state() {
+        let log = [1, 2, 3, 5, 6].map(|index| (index, 10 * index, 10 * index));
+        for (earliest, time, expected) in [
+            (2, 20, "2"),
+            (3, 20, "early"),
+            (3, 21, "3"),
+            (3, 30, "3"),
+            (3, 31, "gap"),
+            (3, 50, "gap"),
+            (3, 51, "6"),
+        ] {
+            assert_eq!(place(&search(earliest, &log, time)), expected, "{earliest}, {time}");
+        }
+    }
+
+    #[test]
+    fn an_undated_entry_hides_a_time_only_if_it_is_a_command() {
+        for (is_command, at_end, between) in
+            [(false, "late", "3"), (true, "2 is undated", "2 is undated")]
+        {
+            let mut search = search(2, &[(1, 10, 10)], 20);
+            search.add_undated(2, is_command);
+            assert_eq!(place(&search), at_end);
+            search.add(Point { index: 3, time: UnixMs(30), cluster_ms: 30 });
+            assert_eq!(place(&search), between);
+        }
+    }
+}

@@ -183,8 +183,10 @@ pub(crate) fn replace(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{Configuration, EntryId, LoggedConfiguration, SnapshotMeta};
-    use crate::storage::Identity;
+    use crate::raft::{
+        Configuration, Entry, EntryId, HardState, LoggedConfiguration, Payload, SnapshotMeta, Write,
+    };
+    use crate::storage::{Identity, Storage};
 
     #[test]
     fn a_dry_run_refuses_a_backup_that_does_not_fit_on_the_disk() {
@@ -250,5 +252,38 @@ mod tests {
         }
         std::fs::write(path.join("identity"), "").unwrap();
         assert!(has_node_files(&path).unwrap());
+    }
+
+    #[test]
+    fn a_restore_is_repeated_unforced_only_while_the_directory_can_have_no_later_write() {
+        for (since, is_unused) in [("start", true), ("write", false), ("damage", false)] {
+            let directory = tempfile::tempdir().unwrap();
+            let (path, same) = (directory.path(), || source(1, "a:1", 5, b"state"));
+            assert!(fill(path, same()).is_ok());
+
+            let disk = Arc::new(RealDisk::open(path).unwrap());
+            let (mut storage, _) =
+                Storage::open(disk, &same().identity, Options::default()).unwrap();
+            let entry =
+                Entry { id: EntryId { term: 2, index: 6 }, time_ms: 0, payload: Payload::Empty };
+            let entries = Vec::from_iter((since == "write").then_some(entry));
+            let hard_state = Some(HardState { term: 2, vote: None });
+            storage.write(&Write { id: 1, hard_state, entries, restart: None }).unwrap();
+            drop(storage);
+            if since == "damage" {
+                let mut names = ReadOnlyDisk::new(path).list().unwrap();
+                names.retain(|name| name.starts_with("log-"));
+                std::fs::write(path.join(&names[0]), [7; 8192]).unwrap();
+            }
+
+            assert_eq!(check_replace(path, same(), false).is_ok(), is_unused, "{since}");
+            for repeated in [fill(path, same()), replace(path, same(), false)] {
+                let is_already = repeated.ok().map(|done| matches!(done, Replaced::Already));
+                assert_eq!(is_already, is_unused.then_some(true), "{since}");
+            }
+            check_replace(path, source(1, "a:1", 5, b"other"), false).unwrap();
+            let forced = replace(path, same(), true);
+            assert!(matches!(forced, Ok(Replaced::Done(_, Some(_)))), "{since}");
+        }
     }
 }

@@ -116,3 +116,30 @@ pub(super) fn remove_stale(dir: &Path) -> Result<(), StorageError> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sibling_counts_only_if_it_is_complete_and_the_data_directory_is_missing() {
+        for extension in ["healing", "healed", "recovering", "recovered"] {
+            for is_missing in [true, false] {
+                let above = tempfile::tempdir().unwrap();
+                let dir = above.path().join("node.1");
+                fs::create_dir_all(dir.with_added_extension(extension).join("new")).unwrap();
+                if !is_missing {
+                    fs::create_dir(&dir).unwrap();
+                }
+                let case = format!("{extension}, missing: {is_missing}");
+                let is_healed = is_missing && extension == "healed";
+                let is_recovered = is_missing && extension == "recovered";
+
+                assert_eq!(finish_interrupted(&dir).is_err(), is_recovered, "{case}");
+                assert_eq!(dir.join("new").exists(), is_healed, "{case}");
+                assert_eq!(finish_recovery(&dir).unwrap(), is_recovered, "{case}");
+                assert_eq!(dir.join("new").exists(), is_healed || is_recovered, "{case}");
+            }
+        }
+    }
+}

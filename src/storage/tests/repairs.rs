@@ -364,3 +364,26 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_rebuilt_node_takes_its_members_from_the_address_book_then_a_snapshot_then_the_founders() {
+    let founders = Configuration::founding([(1, "a:1".into()), (2, "b:1".into())]);
+    for (lost, founders, expected) in [
+        (&[][..], founders.clone(), Some(members())),
+        (&["members"], founders.clone(), Some(meta(id(2, 5)).configuration)),
+        (
+            &["members", "snapshot-"],
+            founders.clone(),
+            Some(LoggedConfiguration::founding(founders)),
+        ),
+        (&["members", "snapshot-"], Configuration::founding([]), None),
+    ] {
+        let disk = lived();
+        let is_lost = |name: &String| lost.iter().any(|prefix| name.starts_with(prefix));
+        contents(&disk).into_keys().filter(is_lost).for_each(|name| disk.take_away(&name));
+        disk.flip_bit("peers", 20, 1);
+        find(&disk).unwrap().unwrap().with_founders(founders).set_aside().unwrap();
+        let (storage, _) = open(&disk);
+        assert_eq!(storage.address_book().unwrap().members(), expected.as_ref(), "{lost:?}");
+    }
+}

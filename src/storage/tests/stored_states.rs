@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use crate::raft::{Configuration, LoggedConfiguration, Member, MemberRole};
 use crate::storage::{StoredState, Unreadable};
 
 use super::story::*;
@@ -92,4 +93,41 @@ fn a_read_that_fails_once_does_not_shorten_a_backup() {
         !disk.take_failed_reads().is_empty() && found.is_ok()
     });
     assert!(retried.count() >= 12);
+}
+
+#[test]
+fn the_whole_log_counts_as_committed_only_for_the_sole_voter_of_a_committed_configuration() {
+    // The configuration is entry 3 of 5.
+    for (case, expected) in [
+        ("sole voter", 5),
+        ("with a learner", 5),
+        ("with a voter", 3),
+        ("with an empty seat", 3),
+        ("joint", 3),
+        ("another directory", 3),
+        ("not in the address book", 0),
+    ] {
+        let disk = SimDisk::new(62);
+        let (mut storage, _) = open(&disk);
+        let voter =
+            |id, dir| Member { id, dir, address: format!("n{id}:1"), role: MemberRole::Voter };
+        let (own, other) = (voter(1, Some(storage.own_dir())), voter(2, Some(22)));
+        let (members, outgoing) = match case {
+            "with a learner" => (vec![own, Member { role: MemberRole::Learner, ..other }], vec![]),
+            "with a voter" => (vec![own, other], vec![]),
+            "with an empty seat" => (vec![own, voter(2, None)], vec![]),
+            "joint" => (vec![own.clone()], vec![own, other]),
+            "another directory" => (vec![voter(1, Some(11))], vec![]),
+            _ => (vec![own], vec![]),
+        };
+        let configuration = Configuration::of(7, members, outgoing);
+        let mut log = write(1, 1, 5, 100);
+        log.entries[2].payload = Payload::Configuration(Box::new(configuration.clone()));
+        storage.write(&log).unwrap();
+        if case != "not in the address book" {
+            let logged = LoggedConfiguration { index: 3, configuration };
+            storage.address_book().unwrap().write(&logged).unwrap();
+        }
+        assert_eq!(stored(&disk).committed(), expected, "{case}");
+    }
 }

@@ -386,3 +386,99 @@ fn decode<T: serde::de::DeserializeOwned>(answer: Answer) -> Result<T, String> {
         _ => Err(UNEXPECTED.into()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::client::{Answered, CallError, Options, Stop, Transport};
+    use crate::kv::Limits;
+    use crate::machine::StateMachine;
+    use crate::raft::{EntryId, Payload};
+
+    const LAST: Index = 20;
+
+    /// A node whose log has the entries from this index to [`LAST`].
+    struct LogFrom(Index);
+
+    impl Transport for LogFrom {
+        fn call(
+            &self,
+            _: &str,
+            ask: &Ask,
+            _: Index,
+            _: Duration,
+            _: &Stop,
+        ) -> Result<Answered, CallError> {
+            let Ask::Replay(request) = ask else { panic!("only the log is read") };
+            let What::Entries { from } = codec::decode::<Request>(request).unwrap().what else {
+                panic!("a snapshot is downloaded in vain");
+            };
+            let entry = |index| Entry {
+                id: EntryId { term: 1, index },
+                time_ms: 0,
+                payload: Payload::Empty,
+            };
+            let entries = Vec::from_iter((from..=LAST).filter(|_| from >= self.0).map(entry));
+            Ok(Answer::Reply(codec::to_bytes(&entries)).into())
+        }
+    }
+
+    /// The node also has snapshots up to the entries 5, 10 and 20, written at 100 times their index.
+    fn with_log_from(first: Index, check: impl FnOnce(&Past)) {
+        let address = "127.0.0.1:1";
+        let clerk = Clerk::over(Arc::new(LogFrom(first)), [address], Options::default()).unwrap();
+        let snapshots = [5, 10, LAST].map(|base| (base, 100 * base)).into();
+        let source = Source { node: 1, address: address.into(), is_archived: false, snapshots };
+        let machine = Kv::new(Limits::default()).identity();
+        check(&Past {
+            clerk: &clerk,
+            interrupt: &Interrupt::that_ends(),
+            sources: vec![source].into(),
+            archives: RefCell::default(),
+            problems: RefCell::default(),
+            received: RefCell::default(),
+            guard: MemoryGuard::new(),
+            identity: Identity { cluster: "c".into(), node: 0, machine },
+            last: LAST,
+        });
+    }
+
+    #[test]
+    fn a_search_by_time_starts_from_a_snapshot_that_was_written_strictly_earlier() {
+        with_log_from(1, |past| {
+            let base = |time| past.base_written_before(UnixMs(time)).unwrap();
+            assert_eq!([499, 500, 501, 1000, 1001].map(base), [0, 0, 5, 5, 10]);
+        });
+    }
+
+    #[test]
+    fn a_base_is_usable_only_if_the_log_has_its_next_entry_or_ends_there() {
+        for (first, from, expected) in [
+            (1, 0, Some(0)),
+            (2, 0, Some(5)),
+            (6, 0, Some(5)),
+            (7, 0, Some(10)),
+            (12, 0, Some(LAST)),
+            (1, 5, Some(5)),
+            (1, 6, Some(10)),
+            (1, LAST + 1, None),
+        ] {
+            with_log_from(first, |past| {
+                assert_eq!(past.base_from(from).unwrap(), expected, "log from {first}, {from}");
+            });
+        }
+    }
+
+    #[test]
+    fn a_point_in_a_gap_of_the_log_is_refused_before_a_snapshot_is_downloaded() {
+        for last in [4, 6, 9] {
+            with_log_from(7, |past| {
+                let message = past.replay_towards(last).err().unwrap().to_string();
+                assert!(message.contains("is before entry 11."), "{last}: {message}");
+            });
+        }
+    }
+}

@@ -320,3 +320,26 @@ pub(crate) fn run(
     }
     Ok(restored)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_is_called_all_or_a_prefix_only_if_it_is_exactly_that() {
+        for (start, end, expected) in [
+            ("", None, "all"),
+            ("\0", None, "all"),
+            ("\0", Some("b"), "from"),
+            ("\0\0", None, "from"),
+            ("a/", None, "from"),
+            ("a/", Some("a/z"), "from"),
+            ("a/", Some("a0"), "prefix"),
+            ("a/", Some("a0\0"), "from"),
+        ] {
+            let (start, end) = (Bytes::from(start), end.map(Bytes::from));
+            let row = Row { id: 2, database: 0, start, end, user: String::new() };
+            assert_eq!(row.range().split(' ').next(), Some(expected), "{row:?}");
+        }
+    }
+}

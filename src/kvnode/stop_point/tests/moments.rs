@@ -164,3 +164,20 @@ fn an_old_drill_does_not_replace_the_expired_files_of_its_source() {
         assert_eq!(found(directory.path(), time), own.filter(|_| !is_drill_earlier));
     }
 }
+
+#[test]
+fn an_index_has_a_place_from_just_after_the_first_backup_to_just_after_the_archive() {
+    let directory = tempfile::tempdir().unwrap();
+    History::new(1, "a:1", START_MS).write(directory.path());
+    let Ok(archived) = Lineages::open(directory.path()).unwrap().choose(&StopPoint::default())
+    else {
+        panic!("the only lineage is not chosen");
+    };
+    let place =
+        |index| StopPoint { before_index: Some(index), before_time: None }.place_in(&archived);
+    assert!(matches!(place(BASE), Some(Place::BeforeStart)));
+    for index in [BASE + 1, LAST, LAST + 1] {
+        assert!(matches!(place(index), Some(Place::Entry(found)) if found == index), "{index}");
+    }
+    assert!(matches!(place(LAST + 2), Some(Place::Unknown(Obstacle::Gap))));
+}
