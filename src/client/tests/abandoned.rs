@@ -13,7 +13,7 @@ use crate::client::retry::routes::Routes;
 use crate::client::{Answered, CallError, Clerk, Error, Options, Stop, Transport};
 use crate::kv::Reply;
 use crate::raft::{Index, RoleName};
-use crate::wire::client::{Answer, Ask, NotLeader};
+use crate::wire::client::{Answer, Ask, NotLeader, Status};
 use crate::wire::codec;
 use crate::wire::members::MemberList;
 use crate::wire::routing::Routing;
@@ -204,10 +204,90 @@ fn a_reply_that_overtakes_its_servers_list_binds_to_that_list() {
     let mut heard = |server, answer, list: Option<MemberList>| {
         routes.heard(Some(server), &Answered { answer, members: list.map(Box::new) }).is_ok()
     };
-    let done = || Answer::Reply(codec::to_bytes(&Reply::Done));
     assert!(heard(0, Answer::Busy, Some(list(9, OLD, [1, 2]))));
     assert!(heard(1, done(), None));
     assert!(heard(1, Answer::Busy, Some(list(3, NEW, [2]))));
     assert!(heard(1, done(), None));
     assert!(!heard(0, done(), None));
+}
+
+fn done() -> Answer {
+    Answer::Reply(codec::to_bytes(&Reply::Done))
+}
+
+fn not_leader(leader: Option<u64>) -> Answer {
+    let leader = leader.map(|id| (id, address(id)));
+    Answer::NotLeader(NotLeader { id: 1, role: RoleName::Follower, term: 3, leader })
+}
+
+/// Whether the client may use an answer that comes with a list of this lineage, or with none.
+fn accepts(routes: &mut Routes, server: usize, answer: Answer, lineage: Option<u64>) -> bool {
+    let members = lineage.map(|lineage| Box::new(list(3, lineage, [1, 2, 3])));
+    routes.heard(Some(server), &Answered { answer, members }).is_ok()
+}
+
+#[test]
+fn only_an_answer_that_shows_a_serving_cluster_binds_the_client() {
+    let status_as = |role| Answer::Status(Box::new(Status { role, ..status(1, Vec::new()) }));
+    for (answer, binds) in [
+        (done(), true),
+        (Answer::Reply(codec::to_bytes(&Reply::NotYet)), false),
+        (Answer::Transferring, true),
+        (Answer::Changed { index: 3, is_new: false }, true),
+        (status_as(RoleName::Leader), true),
+        (status_as(RoleName::Follower), false),
+        (not_leader(Some(2)), false),
+        (Answer::Busy, false),
+        (Answer::Denied("log in".into()), false),
+        (Answer::Invalid("too long".into()), false),
+    ] {
+        let case = format!("{answer:?}");
+        let mut routes = Routes::new([1, 2].map(address), 0).unwrap();
+        assert!(accepts(&mut routes, 0, answer, Some(OLD)), "{case}");
+        assert_eq!(accepts(&mut routes, 1, done(), Some(NEW)), !binds, "{case}");
+    }
+}
+
+#[test]
+fn a_learned_server_binds_unless_every_list_of_a_named_server_has_another_lineage() {
+    for (named, expected) in [
+        ([None, None], true),
+        ([Some(NEW), None], true),
+        ([Some(OLD), None], false),
+        ([None, Some(OLD)], false),
+        ([Some(OLD), Some(OLD)], false),
+        ([Some(OLD), Some(NEW)], true),
+    ] {
+        let mut routes = Routes::new([1, 2].map(address), 0).unwrap();
+        for (server, lineage) in named.into_iter().enumerate() {
+            assert!(accepts(&mut routes, server, Answer::Busy, lineage));
+        }
+        let learned = routes.learn(&address(3)).unwrap();
+        assert!(accepts(&mut routes, learned, Answer::Busy, Some(NEW)), "{named:?}");
+        assert_eq!(accepts(&mut routes, learned, done(), None), expected, "{named:?}");
+    }
+}
+
+#[test]
+fn a_foreign_server_may_refuse_but_serves_only_after_it_has_sent_a_list_of_the_bound_lineage() {
+    let mut routes = Routes::new([1, 2].map(address), 0).unwrap();
+    assert!(accepts(&mut routes, 0, done(), Some(NEW)));
+    for (step, (answer, lineage, expected, known)) in [
+        (done(), None, true, 3),
+        (not_leader(None), Some(OLD), true, 0),
+        (not_leader(Some(3)), Some(OLD), false, 0),
+        (done(), Some(OLD), false, 0),
+        (Answer::Busy, None, true, 0),
+        (not_leader(Some(1)), None, true, 0),
+        (done(), None, false, 0),
+        (Answer::Busy, Some(NEW), true, 3),
+        (done(), None, true, 3),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        assert_eq!(accepts(&mut routes, 1, answer, lineage), expected, "step {step}");
+        assert_eq!(routes.known(), known, "step {step}");
+        assert!(accepts(&mut routes, 0, done(), None), "step {step}");
+    }
 }

@@ -10,6 +10,7 @@ use super::handshakes::Raw;
 use super::*;
 use crate::health::gauges;
 use crate::net::{self, Net};
+use crate::node::membership::locator::{Locate, locate_peers};
 use crate::node::membership::own_address::AddressSetting;
 use crate::node::membership::relocation::Relocation;
 use crate::node::peers::registry::PeerRegistry;
@@ -432,4 +433,85 @@ fn a_node_with_only_a_new_listen_address_looks_for_its_peers_and_does_not_move()
     });
     node.seat(1, &node.hosts[0].recorded, Process(1));
     assert_eq!(node.action(), Searches);
+}
+
+/// Nodes 2 and 3 at each other's recorded address, with the term and the index at which their logs
+/// end. `None` is a process that does not tell.
+struct Swap([Option<(u64, u64)>; 2]);
+
+fn recorded_address(id: NodeId) -> String {
+    format!("127.0.0.1:{id}")
+}
+
+impl Swap {
+    fn new_address(id: NodeId) -> String {
+        recorded_address(5 - id)
+    }
+}
+
+impl crate::node::Transport for Swap {
+    fn send(&self, _: Vec<Envelope>) {}
+}
+
+impl Locate for Swap {
+    fn address(&self) -> &str {
+        "127.0.0.1:1"
+    }
+
+    fn is_connected(&self, _: NodeId) -> bool {
+        false
+    }
+
+    fn directory_at(&self, id: NodeId, address: &str) -> Option<DirectoryId> {
+        (address == Self::new_address(id)).then_some(id.into())
+    }
+
+    fn term_led_at(&self, _: &str) -> Option<u64> {
+        None
+    }
+
+    fn last_entry_at(&self, address: &str) -> Option<EntryId> {
+        let (term, index) = self.0[usize::from(address == Self::new_address(3))]?;
+        Some(EntryId { term, index })
+    }
+}
+
+#[test]
+fn a_swapped_member_is_dialled_only_if_its_log_or_that_of_this_node_is_the_newest() {
+    // This node's log ends with entry 3 of term 2.
+    for (logs, expected) in [
+        ([Some((2, 5)), Some((2, 5))], [true, true]),
+        ([Some((2, 5)), Some((2, 4))], [true, false]),
+        ([Some((2, 4)), Some((2, 5))], [false, true]),
+        ([Some((3, 4)), Some((2, 9))], [true, false]),
+        ([Some((2, 4)), Some((2, 2))], [true, false]),
+        ([Some((2, 3)), Some((2, 2))], [true, true]),
+        ([Some((1, 9)), Some((1, 8))], [true, true]),
+        ([Some((3, 2)), Some((2, 2))], [true, false]),
+        ([Some((2, 5)), None], [false, false]),
+    ] {
+        let config = Config::new(1, (1..=3).map(|id| (id, recorded_address(id))), "in memory");
+        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
+        let machine = Machine(Box::new(|| {}), |_| Ok(()));
+        let mut opened = open(&config, &disk, &machine).unwrap();
+        let members = [1, 2, 3].map(|id: NodeId| Member {
+            id,
+            dir: Some(if id == 1 { opened.storage.own_dir() } else { id.into() }),
+            address: recorded_address(id),
+            role: MemberRole::Voter,
+        });
+        let empty =
+            |index| Entry { id: EntryId { term: 2, index }, time_ms: 0, payload: Payload::Empty };
+        opened.recovered.hard_state = HardState { term: 2, vote: None };
+        opened.recovered.entries = vec![configuration_entry(1, &members), empty(2), empty(3)];
+        let shared = without_threads(config, machine, opened);
+        shared.update(|replica| replica.restore_commit(1));
+
+        for id in [2, 3] {
+            shared.membership.note_requested_address(id, &Swap::new_address(id));
+        }
+        locate_peers(&shared, &Swap(logs));
+        let is_dialled = |id| shared.membership.fallback_of(id) == Some(Swap::new_address(id));
+        assert_eq!([2, 3].map(is_dialled), expected, "{logs:?}");
+    }
 }
