@@ -502,4 +502,36 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_load_that_fits_in_the_end_is_warned_of_only_if_its_peak_exceeds_the_quota() {
+        // The peaks of the databases need not coincide, so that of the whole load limits their sum.
+        for (peaks, whole, is_warned) in
+            [([60, 40], 101, false), ([60, 41], 100, false), ([60, 41], 101, true)]
+        {
+            let mut effect = Effect { peak: whole, ..Effect::default() };
+            [effect.changes[0].peak, effect.changes[2].peak] = peaks;
+            let warning = capacity("noeviction", 0).check(&effect).unwrap();
+            assert_eq!(warning.is_some(), is_warned, "{peaks:?}, {whole}");
+        }
+    }
+
+    #[test]
+    fn a_staging_key_counts_as_freed_only_if_its_key_will_be_staged_again() {
+        for (exists, len, is_freed) in
+            [(false, 1 << 30, true), (false, 1, false), (true, 1 << 30, false)]
+        {
+            let clerk = store("SET k~load-0000000c v EX 3600");
+            run(&clerk, if exists { "SET k v" } else { "" });
+            let mut forecast = Forecast::new(&clerk);
+            forecast.keeps_existing = true;
+            let new = Footprint::of_string(&key("k"), len, Life::UntilDeleted);
+            forecast.add(key("k"), new).unwrap();
+            assert_eq!(
+                forecast.finish().unwrap().changes[0].freed > 0,
+                is_freed,
+                "{exists}, {len}"
+            );
+        }
+    }
 }

@@ -187,3 +187,51 @@ impl Expiry {
         vec![self.command.into(), key.clone(), self.ms]
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::loader::tests::key;
+
+    /// A hash that ends at 30, whose fields have these names and deadlines.
+    fn hash(fields: &[(&'static str, Option<u64>)]) -> Write {
+        let mut write = Write::new(key("k"), Life::For(1000), Some(30));
+        for &(name, end_ms) in fields {
+            let mut row = vec![Bytes::from(name), "v".into()];
+            if let Some(end_ms) = end_ms {
+                row.extend([Bytes::from("1000"), end_ms.to_string().into()]);
+            }
+            write.push(Piece::Row(RowType::Hash, row));
+        }
+        write
+    }
+
+    #[test]
+    fn a_hash_is_written_until_its_own_deadline_or_that_of_its_last_field() {
+        let expiring = hash(&[("f", Some(10)), ("g", Some(20))]);
+        let lasting = hash(&[("f", Some(10)), ("g", None)]);
+        for (write, now_ms, expected) in [
+            (&expiring, 9, Some([true, true])),
+            (&expiring, 10, Some([false, true])),
+            (&expiring, 19, Some([false, true])),
+            (&expiring, 20, None),
+            (&lasting, 29, Some([false, true])),
+            (&lasting, 30, None),
+        ] {
+            for keeps_existing in [false, true] {
+                let words = write.whole(keeps_existing, now_ms).map(|commands| commands.concat());
+                let fields = words.map(|words| ["f", "g"].map(|name| words.contains(&name.into())));
+                assert_eq!(fields, expected, "at {now_ms}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_write_needs_the_time_if_its_key_or_any_field_has_a_deadline() {
+        assert!(hash(&[("f", None)]).needs_time());
+        for (end_ms, expected) in [(None, false), (Some(10), true)] {
+            let write = Write { deadline: None, ..hash(&[("f", None), ("g", end_ms)]) };
+            assert_eq!(write.needs_time(), expected);
+        }
+    }
+}

@@ -20,6 +20,9 @@ key bytes=151 length=50 db=0 type=string plain
 key bytes=53 length=2 db=0 type=string a/2
 ";
     assert_eq!(String::from_utf8(single(&cluster, "du --limit 2").0).unwrap(), expected);
+    for line in ["du --limit 1", "du --limit 100"] {
+        assert_eq!(code(&single(&cluster, line).1), 0, "{line}");
+    }
     for line in ["du --limit 0", "du --limit 101", "du a b"] {
         assert_eq!(pipe(&cluster, line.as_bytes(), Format::Raw, false).2, exit::USAGE, "{line}");
     }

@@ -128,6 +128,18 @@ fn resuming_a_watch_after_its_last_revision_skips_nothing_at_any_limit() {
 }
 
 #[test]
+fn a_watch_ends_with_the_revision_in_which_it_reaches_its_limit() {
+    let cluster = Arc::<StoreCluster>::default();
+    for line in ["put k1 v", "txn put k2 v and put k3 v and put k4 v", "put k5 v", "put k6 v"] {
+        text(&cluster, line);
+    }
+    for (limit, expected) in [(1, 1), (2, 4), (3, 4), (4, 4), (5, 5)] {
+        let changes = text(&cluster, &format!("watch --prefix k --from 2 --limit {limit}"));
+        assert_eq!(changes.lines().count(), expected, "{limit}");
+    }
+}
+
+#[test]
 fn a_watch_that_ends_among_the_current_values_advises_no_revision() {
     let cluster = Arc::<StoreCluster>::default();
     // These are two pages, whose revisions are not in the order of the keys.

@@ -134,3 +134,39 @@ impl Visitor for Decoder {
 
     fn refuse(&mut self, _: String) {}
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::loader::tests::{run, store};
+
+    fn selected(clerk: &Clerk) -> Option<usize> {
+        read(clerk, b"k").unwrap().map(|page| page.records.len())
+    }
+
+    #[test]
+    fn up_to_1000_keys_of_all_databases_together_need_no_snapshot() {
+        let clerk = store("MSET a v z v");
+        assert_eq!(selected(&clerk), Some(0));
+        let pairs = String::from_iter((0..1000).map(|number| format!(" k{number} v")));
+        run(&clerk, &format!("MSET{pairs}"));
+        assert_eq!(selected(&clerk), Some(1000));
+        run(&clerk, "SET k v");
+        assert_eq!(selected(&clerk), None);
+        run(&clerk, "MOVE k 15");
+        assert_eq!(selected(&clerk), None);
+        run(&clerk, "DEL k0");
+        assert_eq!(selected(&clerk), Some(1000));
+    }
+
+    #[test]
+    fn values_of_over_8_mib_together_need_a_snapshot() {
+        let clerk = store("");
+        // A key takes a little more than its value.
+        let half = 4 << 20;
+        run(&clerk, &format!("SETRANGE k1 {half} v; SETRANGE k2 {} v", half - (128 << 10)));
+        assert_eq!(selected(&clerk), Some(2));
+        run(&clerk, &format!("SETRANGE k2 {half} v"));
+        assert_eq!(selected(&clerk), None);
+    }
+}

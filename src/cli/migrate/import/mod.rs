@@ -553,3 +553,18 @@ fn read_file(name: &str, mut file: impl Read, args: &Args, sink: &mut Sink) -> R
         lines::read(name, input, args.keeps_ttls, sink)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_file_is_named_unless_its_name_may_hold_a_password() {
+        for (name, is_named) in
+            [("keys.jsonl", true), (":secret@host", false), ("host,password=secret", false)]
+        {
+            let message = unopened(name, &io::ErrorKind::NotFound.into()).to_string();
+            assert_eq!(message.contains(name), is_named, "{message}");
+        }
+    }
+}

@@ -118,6 +118,8 @@ fn arguments_that_are_in_doubt_or_without_effect_are_refused() {
         ("import - --empty-values", true),
         ("import - --remaining-ttls", true),
         ("import redis://127.0.0.1 --remaining-ttls", false),
+        ("import etcd://127.0.0.1 --remaining-ttls", false),
+        ("import file --leased-ttl 1h", true),
         ("import redis://127.0.0.1?password=secret", false),
         ("import redis://localhost,password=secret", false),
         ("import redis://:a=b?c@127.0.0.1", true),

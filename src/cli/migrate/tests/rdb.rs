@@ -2,7 +2,7 @@
 
 use super::load;
 use crate::cli::interrupt::Interrupt;
-use crate::cli::loader::tests::{run, store};
+use crate::cli::loader::tests::{Store, run, store};
 use crate::cli::migrate::files::rdb::{Clock, Selection, read, verify};
 use crate::cli::migrate::unix_ms;
 
@@ -98,5 +98,37 @@ fn a_newer_file_is_refused_only_for_an_unknown_type_or_record() {
                 assert!(!is_read && error.to_string().contains("not supported"), "{error}")
             }
         }
+    }
+}
+
+#[test]
+fn a_key_or_a_field_is_left_out_from_the_millisecond_of_its_deadline_on() {
+    const SAVED_MS: i64 = 1_800_000_000_000;
+    const TARGET_MS: i64 = SAVED_MS + 3_600_000;
+    for (clock, now_ms) in [(Clock::Target, TARGET_MS), (Clock::Saved, SAVED_MS)] {
+        for (left_ms, ttls, expired) in [(-1, ":-2 :-2", 1), (0, ":-2 :-2", 1), (1, ":1 :1", 0)] {
+            let mut file = expiring_at(now_ms + left_ms);
+            file.splice(9..9, *b"\xfa\x05ctime\x0a1800000000");
+            let clerk = Store::with_clock(TARGET_MS.cast_unsigned()).clerk();
+            let selection = Selection { database: None, clock };
+            let report = load(&clerk, |sink| read("", &file[..], selection, sink).unwrap());
+            assert_eq!(run(&clerk, "PTTL k; HPTTL h FIELDS 1 f"), ttls, "{now_ms}, {left_ms}");
+            assert_eq!(report.expired.get(), expired, "{now_ms}, {left_ms}");
+            assert_eq!(run(&clerk, "HGET h g"), "v");
+        }
+    }
+}
+
+#[test]
+fn a_hash_counts_as_expired_only_once_all_its_fields_have() {
+    const END_MS: u64 = 1_800_000_000_000;
+    // The field `f` ends then, and `g` a millisecond later.
+    let file = file(&[b"\x18\x01h", &END_MS.to_le_bytes(), b"\x02\x01\x01f\x01v\x02\x01g\x01v"]);
+    for (now_ms, fields, expired) in
+        [(END_MS - 1, ":2", 0), (END_MS, ":1", 0), (END_MS + 1, ":0", 1)]
+    {
+        let clerk = Store::with_clock(now_ms).clerk();
+        let report = load(&clerk, |sink| read("", &file[..], Selection::default(), sink).unwrap());
+        assert_eq!((&*run(&clerk, "HLEN h"), report.expired.get()), (fields, expired));
     }
 }

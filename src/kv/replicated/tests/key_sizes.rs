@@ -287,3 +287,18 @@ fn many_groups_take_many_small_pages_that_wait_among_the_large_reads() {
     assert_eq!(sizes.total, Size { keys: 10_000, bytes: client.usage() });
     assert_eq!((sizes.groups.len(), sizes.rest().0), (20, 9980));
 }
+
+#[test]
+fn a_page_covers_at_least_one_key_and_the_last_full_page_is_followed_by_no_empty_one() {
+    let mut client = Client::newest();
+    client.redis("MSET a/1 v a/2 v b/1 v b/2 v");
+    let mut sizes = SizeReport::new(None, Bytes::new(), 9);
+    sizes.query.page_keys = 0;
+    assert!(matches!(ask(&client, &sizes, usize::MAX), Some(Reply::Refused(_))));
+
+    for (page_keys, pages) in [(1, 4), (2, 2), (3, 2), (4, 1), (5, 1)] {
+        let mut sizes = SizeReport::new(None, Bytes::new(), 9);
+        sizes.query.page_keys = page_keys;
+        assert_eq!(complete(&client, &mut sizes).len(), pages, "{page_keys}");
+    }
+}
