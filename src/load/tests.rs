@@ -4,7 +4,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::report::Report;
-use super::sampler::{self, Command, HEAVY_WORK, MAX_KEY_BYTES, Sampling};
+use super::sampler::{self, Command, HEAVY_WORK, MAX_KEY_BYTES, Sample, Samples, Sampling};
 use super::stalls::{MIN_STALL, Stall, Stalls, Wait};
 use super::tally::{MAX_ROWS, SECONDS, Tally};
 use super::*;
@@ -132,6 +132,7 @@ fn a_request_has_a_dominant_command_if_heavy_ones_do_most_of_its_work() {
     for (works, expected) in [
         (&[3 * HEAVY_WORK, 4 * HEAVY_WORK, 3 * HEAVY_WORK][..], Some(4 * HEAVY_WORK)),
         (&[light, HEAVY_WORK], Some(HEAVY_WORK)),
+        (&[light, 1, HEAVY_WORK], None),
         (&[light, light, HEAVY_WORK], None),
         (&[light; 1000], None),
     ] {
@@ -284,4 +285,77 @@ fn a_stall_is_blamed_once_and_only_if_it_has_held_another_request() {
     let mut blamed = Vec::new();
     stalls.blame_for(2, Principal::User(2), write, |origin, _| blamed.push(origin.user));
     assert_eq!(blamed, [Principal::User(1)], "two slow users hold each other");
+}
+
+#[test]
+fn a_command_is_charged_its_whole_time_if_it_is_heavy_or_takes_up_to_two_milliseconds() {
+    for (work, took, charged) in [
+        (HEAVY_WORK - 1, MS, MS),
+        (HEAVY_WORK - 1, 2 * MS, 2 * MS),
+        (HEAVY_WORK - 1, 3 * MS, 2 * MS),
+        (HEAVY_WORK, 3 * MS, 3 * MS),
+    ] {
+        for is_call in [true, false] {
+            let node = Node::new();
+            let command = Command::without_key("get").counted_if(is_call);
+            let samples = Samples { all: vec![Sample { command, work, weight: 1 }], work };
+            node.account.charge(node.now, Principal::Anonymous, took, samples);
+            let figures = node.figures("get");
+            assert_near(figures.time, charged.as_secs_f64() / (SECONDS - 1) as f64, 0.001);
+            assert_eq!(figures.calls > 0.0, is_call);
+        }
+    }
+}
+
+#[test]
+fn a_key_that_may_have_been_cut_is_marked() {
+    for (len, expected) in [(255, (255, false)), (256, (256, true)), (257, (256, true))] {
+        let mut node = Node::new();
+        node.run(1, &[("get", &"k".repeat(len), HEAVY_WORK)]);
+        let key = node.report().keys.remove(0).of;
+        assert_eq!((key.name.len(), key.is_cut), expected);
+    }
+}
+
+#[test]
+fn a_client_request_is_counted_without_sampling_from_100_milliseconds_on() {
+    let origin = Origin::new(Principal::Anonymous, 0, "get");
+    let caller = Caller { address: ([10, 0, 0, 1], 1).into(), protocol: "redis", origin };
+    for (took, is_each_counted) in [(99 * MS, false), (100 * MS, true)] {
+        let node = Node::new();
+        let mut described = 0;
+        for _ in 0..200 {
+            node.account.count(1, took, || {
+                described += 1;
+                (node.now, caller)
+            });
+        }
+        assert_eq!(described == 200, is_each_counted, "{took:?}");
+    }
+}
+
+#[test]
+fn the_last_256_stalls_are_kept_and_each_holds_only_its_kinds_of_requests() {
+    let start = Instant::now();
+    let stall = |number: u32| Stall {
+        began: start,
+        ended: start + number * MS,
+        request: number.into(),
+        principal: Principal::Anonymous,
+        holds_reads: true,
+        holds_writes: false,
+        text: String::new(),
+        culprit: None,
+    };
+    let mut stalls = Stalls::default();
+    for number in 1..=257 {
+        stalls.add(stall(number));
+        assert_eq!(stalls.since(start).count(), number.min(256) as usize);
+    }
+    assert_eq!([256, 257].map(|ms| stalls.since(start + ms * MS).count()), [1, 0]);
+    assert_eq!(stalls.last_culprit, None);
+
+    let overlap =
+        |is_read| stall(5).overlap(Wait { from: start + MS, to: start + SECOND, is_read });
+    assert_eq!([true, false].map(overlap), [4 * MS, Duration::ZERO]);
 }

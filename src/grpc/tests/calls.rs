@@ -123,6 +123,27 @@ fn headers_are_sent_once_when_they_are_due_unless_the_call_has_been_answered() {
 }
 
 #[test]
+fn due_headers_and_the_deadline_of_their_call_do_not_delay_each_other() {
+    for due in [1, 3] {
+        let mut peer = Peer::new();
+        let start = peer.now;
+        let at = |seconds| start + Duration::from_secs(seconds);
+        peer.feed(&open_with(1, "/a", &[("grpc-timeout", "2S")]));
+        peer.session.send_headers_by(1, at(due));
+        peer.output();
+        assert_eq!(peer.session.next_deadline(), Some(at(due.min(2))));
+
+        peer.session.expire(at(1));
+        assert_eq!(peer.output().len(), usize::from(due == 1));
+        assert_eq!(peer.session.next_deadline(), Some(at(2)));
+        peer.session.expire(at(2));
+        assert!(peer.output()[0].starts_with("1 end "));
+        peer.session.expire(at(3));
+        assert_eq!(peer.output(), [""; 0], "headers follow the end of the call");
+    }
+}
+
+#[test]
 fn a_deadline_within_a_message_resets_the_stream() {
     let mut peer = Peer::new();
     peer.feed(&open_with(1, "/a", &[("grpc-timeout", "1S")]));

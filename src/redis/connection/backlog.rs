@@ -128,3 +128,54 @@ impl Backlog {
         self.parser.shrink();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::memory::Pool;
+
+    /// Parses the input once. Returns the number of commands, and whether the first needs room.
+    fn fill(commands: &[String], is_used_up: bool) -> (usize, bool) {
+        let budget = Arc::new(WordBudget::new(Pool::fixed(1)));
+        let _permit = is_used_up.then(|| budget.take(1000));
+        let (mut input, mut backlog) = (ReadBuffer::default(), Backlog::default());
+        input.append(commands.concat().as_bytes());
+        let filled = backlog.fill(&mut input, usize::MAX, &budget).unwrap();
+        assert_eq!(filled.consumed, commands[..backlog.len()].concat().len());
+        (backlog.len(), filled.needs_room)
+    }
+
+    #[test]
+    fn only_a_few_words_are_parsed_while_the_budget_is_used_up() {
+        for (counts, is_used_up, expected) in [
+            (&[FEW_WORDS][..], true, (1, false)),
+            (&[FEW_WORDS + 1], true, (0, true)),
+            (&[FEW_WORDS + 1], false, (1, false)),
+            (&[FEW_WORDS - 1, 1], true, (2, false)),
+            (&[FEW_WORDS - 1, 2], true, (1, false)),
+        ] {
+            let commands = Vec::from_iter(counts.iter().map(|count| "a ".repeat(*count) + "\n"));
+            assert_eq!(fill(&commands, is_used_up), expected, "{counts:?}, {is_used_up}");
+        }
+    }
+
+    #[test]
+    fn a_large_command_is_parsed_alone_and_others_until_the_backlog_is_full() {
+        // The headers and line ends of such a command have 14 bytes.
+        let command = |len: usize| format!("*1\r\n${}\r\n{}\r\n", len - 14, "v".repeat(len - 14));
+        let (small, most) = (20_000, LARGE_REQUEST);
+        assert_eq!((command(most).len(), 4 * most), (most, MAX_BYTES));
+        for (lengths, expected) in [
+            (&[small, most, small][..], 3),
+            (&[small, most + 1, small], 1),
+            (&[most + 1, small], 1),
+            (&[most, most, most, most - 1, small, small], 5),
+            (&[most, most, most, most, small], 4),
+        ] {
+            let commands = Vec::from_iter(lengths.iter().copied().map(command));
+            assert_eq!(fill(&commands, false), (expected, false), "{lengths:?}");
+        }
+    }
+}

@@ -420,4 +420,36 @@ mod tests {
         assert_eq!(slot(b"{foo}.bar"), slot(b"foo"));
         assert_ne!(slot(b"{}foo"), slot(b"{}bar"), "nothing in the braces: all of it counts");
     }
+
+    #[test]
+    fn wait_and_waitaof_accept_each_argument_up_to_its_limits() {
+        for (line, is_valid) in [
+            ("WAIT -1 0", true),
+            ("wait 0 0", true),
+            ("WAIT 0 -1", false),
+            ("WAIT x 0", false),
+            ("WAITAOF -1 0 0", false),
+            ("WAITAOF 0 0 0", true),
+            ("WAITAOF 1 0 0", true),
+            ("WAITAOF 2 0 0", false),
+            ("WAITAOF 0 -1 0", false),
+            ("WAITAOF 0 0 -1", false),
+        ] {
+            let args = Vec::from_iter(line.split(' ').map(Bytes::from));
+            assert_eq!(Wanted::parse(&args).is_ok(), is_valid, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_committed_entry_has_copies_on_the_rest_of_a_majority_of_the_voters() {
+        for (voters, expected) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)] {
+            for learners in [0, 2] {
+                // Only the members matter, so every other field is zero.
+                let mut status: Status = crate::wire::codec::decode_prefix(&[0; 256]).unwrap();
+                status.members = (1..=voters + learners).map(|id| (id, String::new())).collect();
+                status.learners = (1..=learners).collect();
+                assert_eq!(committed_copies(&status), expected, "{voters} and {learners}");
+            }
+        }
+    }
 }

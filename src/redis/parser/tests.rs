@@ -75,6 +75,31 @@ fn protocol_errors_match_the_redis_messages() {
 }
 
 #[test]
+fn a_length_is_read_with_any_number_of_digits_but_without_leading_zeros() {
+    for len in [0, 9, 10, 99, 100, 999, 1000] {
+        let word = "v".repeat(len);
+        let bytes = format!("*1\r\n${len}\r\n{word}\r\n");
+        for piece in [1, usize::MAX] {
+            let expected = vec![vec![word.clone().into_bytes()]];
+            assert_eq!(parsed(bytes.as_bytes(), piece), (expected, None), "{len}");
+        }
+    }
+    for len in ["", "00", "01", "010", "0100", "/", ":", "1:", "10:"] {
+        assert_eq!(error(format!("*1\r\n${len}\r\n").as_bytes()), "invalid bulk length", "{len}");
+    }
+}
+
+#[test]
+fn a_count_an_argument_and_a_line_may_reach_their_limits() {
+    for header in ["*3145728\r\n", "*1\r\n$33554432\r\n"] {
+        assert_eq!(parsed(header.as_bytes(), usize::MAX), (Vec::new(), None), "{header}");
+    }
+    let line = |len: usize| [&vec![b'a'; len - 1][..], b"\n"].concat();
+    assert_eq!(words(&line(MAX_LINE)).len(), 1);
+    assert_eq!(error(&line(MAX_LINE + 1)), "too big inline request");
+}
+
+#[test]
 fn an_announced_length_takes_no_memory_before_the_data_arrives() {
     let mut parser = Parser::default();
     assert!(matches!(parser.next(b"*1048576\r\n$30000000\r\nabc"), Ok(None)));

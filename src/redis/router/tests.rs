@@ -424,6 +424,27 @@ fn many_reads_are_logged_only_between_writes() {
 }
 
 #[test]
+fn up_to_64_reads_before_or_after_a_write_are_logged_with_it_but_no_keys_command() {
+    crate::time_slice::make_unlimited();
+    let reads = |count| "EXISTS n outer;".repeat(count);
+    for (case, before, after, is_logged) in [
+        ("64 before", reads(64), reads(0), true),
+        ("65 before", reads(65), reads(0), false),
+        ("64 after", reads(0), reads(64), true),
+        ("65 after", reads(0), reads(65), false),
+        ("KEYS before", "KEYS outer;".into(), reads(0), false),
+        ("KEYS after", reads(0), "KEYS outer;".into(), false),
+    ] {
+        let mut node = RedisNode::new(Limits::default()).unwrap();
+        let client = node.connect().unwrap();
+        ask(&mut node, client, "SET n 1");
+        ask(&mut node, client, &format!("{before}INCR n;{after}"));
+        let has_read = |entry: &[u8]| entry.windows(5).any(|part| part == b"outer");
+        assert_eq!(node.log().iter().any(|(_, entry)| has_read(entry)), is_logged, "{case}");
+    }
+}
+
+#[test]
 fn a_command_after_an_aborted_select_runs_in_the_earlier_database() {
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();

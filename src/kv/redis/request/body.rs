@@ -121,4 +121,16 @@ mod tests {
             assert!(taken as u64 <= memory + memory / 10, "{taken} bytes of {memory}");
         }
     }
+
+    #[test]
+    fn a_job_without_steps_counts_against_the_limit_on_parts() {
+        let empty_jobs = |count| vec![0; 3 + MIN_JOB_BYTES * count];
+        for (excess, is_valid) in [(0, true), (1, false)] {
+            let body = empty_jobs(MAX_PARTS + excess);
+            assert_eq!(Body::open(&body).unwrap().decode().is_some(), is_valid);
+            let body = empty_jobs(10 + excess);
+            let uploaded = Body::open_uploaded(&body, 11 * MEMORY_PER_PART - 1).unwrap();
+            assert_eq!(uploaded.decode().is_some(), is_valid);
+        }
+    }
 }

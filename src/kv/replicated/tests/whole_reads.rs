@@ -10,7 +10,7 @@ use super::*;
 use crate::kv::redis::execute::reading::Read;
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
 use crate::kv::redis::execute::{Executor, Setting};
-use crate::kv::redis::request::{Body, Job};
+use crate::kv::redis::request::{Body, Call, Job, Mode};
 use crate::kv::redis::response;
 use crate::kv::redis::table::WRITE;
 use crate::raft::tests::dice::Dice;
@@ -106,7 +106,12 @@ fn answer(kv: &Kv, path: Path, budget: Budget, words: &[String]) -> Option<Vec<u
     };
     let words = script.iter().copied().chain(words.iter().map(String::as_str));
     let words = words.map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-    let source = &Bytes::from(client::body(Job::single(0, words)));
+    answer_job(kv, path, budget, Job::single(0, words))
+}
+
+/// As [`answer`], for the last reply of a job.
+fn answer_job(kv: &Kv, path: Path, budget: Budget, job: Job) -> Option<Vec<u8>> {
+    let source = &Bytes::from(client::body(job));
     let mut request = Body::open(source).unwrap().decode_in(source).unwrap();
 
     let setting = Setting {
@@ -270,4 +275,22 @@ fn only_a_read_on_its_own_thread_searches_keys_beyond_the_budget() {
     let expected = [Path::Local(8), Path::Local(1), Path::Stream];
     assert_eq!(answered("KEYS *7"), expected, "the paths without a limit on work");
     assert_eq!(answered("SCAN 0 COUNT 999"), []);
+}
+
+#[test]
+fn keys_has_a_limit_on_its_work_beside_any_other_command() {
+    let kv = &generated_store();
+    for (lines, is_answered) in [
+        (&["KEYS *7"][..], true),
+        (&["KEYS *7", "KEYS *7"], false),
+        (&["GET k1", "KEYS *7"], false),
+    ] {
+        let call = |line: &&str| Call {
+            database: 0,
+            words: split(line).into_iter().map(Bytes::from).collect(),
+        };
+        let job = Job::of(Mode::Pipeline, lines.iter().map(call));
+        let reply = answer_job(kv, Path::Local(1), Budget { work: 1000, ..AMPLE }, job);
+        assert_eq!(reply.is_some_and(|reply| reply.starts_with(b"*")), is_answered, "{lines:?}");
+    }
 }
