@@ -204,11 +204,16 @@ fn a_recovery_is_refused_and_a_restore_warns_if_the_log_archive_has_later_writes
     cluster.await_that("node 3 has a backup and an archive", || {
         scheduled::reported(&cluster, 3, "archive_window_ms") > Some(0)
     });
+    let point = (cluster.status(3).applied + 1).to_string();
     cluster.stop(3).unwrap();
     replicate(&cluster, "late");
     // A clean stop completes the archive.
     [1, 2].into_iter().for_each(|id| drop(cluster.stop(id).unwrap()));
     refused(&cluster, 3, &[], &["the log archive", "that this log lacks", "--force"]);
+    // A stop point leaves out later writes on purpose, so only the confirmation is missing.
+    let data = cluster.data(3);
+    let stopped = || offline("recover", &data, &["--before-index", &point]);
+    unchanged(&data, 1, &["left out", "not confirmed"], stopped);
 
     let backup = scheduled::backups(&directory, 3).remove(0);
     let elsewhere = cluster.dir().join("elsewhere");

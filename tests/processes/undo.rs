@@ -5,8 +5,11 @@ use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use raftkv::kv::Life;
+
 use super::tls;
 use crate::common::processes::{Cluster, kvcli, text};
+use crate::common::wait_for;
 
 pub fn succeeded(output: Output) -> String {
     assert!(output.status.success(), "{output:?}");
@@ -265,7 +268,7 @@ fn a_key_whose_lease_ends_between_the_steps_of_a_deletion_is_counted_and_saved()
     let cluster = Cluster::start_newest(1, &[]);
     let clerk = cluster.clerk();
     let lease = clerk.grant(std::time::Duration::from_secs(3600)).unwrap();
-    clerk.put_with("app/ lock", "mine", raftkv::kv::Life::Lease(lease)).unwrap();
+    clerk.put_with("app/ lock", "mine", Life::Lease(lease)).unwrap();
     fill(&cluster, "app/", raftkv::kv::MAX_DELETED);
     // This step leaves a key, and no other follows.
     assert!(clerk.delete_some("app/".into(), Some("app0".into())).unwrap().1);
@@ -275,4 +278,79 @@ fn a_key_whose_lease_ends_between_the_steps_of_a_deletion_is_counted_and_saved()
     let (undo, count) = (|| said(&cluster, &["undo", &id, "--yes"]), raftkv::kv::MAX_DELETED - 1);
     assert_eq!(undo(), format!("restored={count} leased=1 existing=0\n"));
     assert_eq!(undo(), format!("restored=0 leased=1 existing={count}\n"));
+}
+
+#[test]
+fn an_undo_keeps_its_file_only_for_a_leased_or_a_differing_key() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let clerk = cluster.clerk();
+    let leased = Life::Lease(clerk.grant(std::time::Duration::from_secs(3600)).unwrap());
+    for (key, life, later, options, is_kept) in [
+        ("missing", Life::UntilDeleted, None, &[][..], false),
+        ("equal", Life::UntilDeleted, Some("old"), &[], false),
+        ("differing", Life::UntilDeleted, Some("new"), &[], true),
+        ("leased", leased, None, &[], true),
+        ("attached", leased, None, &["--leased"], false),
+        ("taken", leased, Some("new"), &["--leased"], true),
+    ] {
+        clerk.put_with(key, "old", life).unwrap();
+        clerk.delete_prefix(key).unwrap();
+        if let Some(value) = later {
+            clerk.put(key, value).unwrap();
+        }
+
+        let (id, directory) = (last_id(&cluster), tempfile::tempdir().unwrap());
+        let mut undo = cluster.cli();
+        undo.current_dir(directory.path()).args(["undo", &id, "--yes"]).args(options);
+        succeeded(undo.output().unwrap());
+        let files = std::fs::read_dir(directory.path()).unwrap().count();
+        assert_eq!(files, usize::from(is_kept), "{key}");
+    }
+}
+
+#[test]
+fn an_undo_finds_a_deletion_only_by_its_own_id_and_database() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let clerk = cluster.clerk();
+    clerk.put("key", "value").unwrap();
+    clerk.delete_prefix("k").unwrap();
+    let own: u64 = last_id(&cluster).parse().unwrap();
+    // An id beyond the log would be refused without a replay.
+    clerk.put("later", "value").unwrap();
+    for (id, database, code) in [(own, "0", 0), (own, "1", 1), (own - 1, "0", 1), (own + 1, "0", 1)]
+    {
+        let output = cluster.run(&["undo", &id.to_string(), "--db", database, "--dry-run"]);
+        assert_eq!(output.status.code(), Some(code), "{id} in {database}: {output:?}");
+        assert_eq!(text(&output.stderr).contains("no deletion has the id"), code == 1);
+    }
+}
+
+#[test]
+fn a_backup_can_end_before_entry_2_and_after_the_last_entry_but_not_beyond_them() {
+    let cluster = Cluster::start_newest(1, &[]);
+    let clerk = cluster.clerk();
+    clerk.put("key", "value").unwrap();
+    // Returns the number of keys in the backup, or `None` if the index is refused.
+    let keys_before = |index: u64| {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, index) = (directory.path().join("backup"), index.to_string());
+        let output = cluster.run(&["backup", file.to_str().unwrap(), "--before-index", &index]);
+        if text(&output.stderr).contains("--before-index can be 2 to") {
+            assert!(output.status.code() == Some(2) && !file.exists(), "{output:?}");
+            return None;
+        }
+        succeeded(output);
+        let count = kvcli().arg("--backup").arg(&file).arg("count").output().unwrap();
+        Some(succeeded(count).trim().parse::<u64>().unwrap())
+    };
+    assert_eq!([0, 1, 2].map(keys_before), [None, None, Some(0)]);
+
+    // The leader logs a few entries of its own, which move the upper limit.
+    let found = wait_for(|| {
+        let before = cluster.status(1);
+        let found = [1, 2].map(|step| keys_before(before.applied + step));
+        let is_steady = cluster.status(1).last_index == before.applied;
+        is_steady.then_some(found).ok_or("the log keeps growing")
+    });
+    assert_eq!(found, [Some(1), None]);
 }
