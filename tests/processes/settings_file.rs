@@ -195,6 +195,7 @@ fn a_path_that_a_shell_should_have_expanded_is_refused_unless_it_exists() {
 fn a_bootstrap_setting_that_cannot_work_is_refused_only_at_the_first_start() {
     let mut cluster = Cluster::start(1);
     cluster.kill([1]).unwrap();
+    fs::create_dir(cluster.dir().join("empty")).unwrap();
     let listen = "listen = '127.0.0.1:7001'";
     for (settings, variables, advice) in [
         (format!("{FOUNDER}\nlearner = true"), &[][..], "use --learner with --join"),
@@ -204,10 +205,23 @@ fn a_bootstrap_setting_that_cannot_work_is_refused_only_at_the_first_start() {
         let check = |data: &Path| {
             check_in(cluster.dir(), &format!("data = {data:?}\n{settings}"), variables)
         };
-        let (code, said) = check(Path::new("new"));
-        assert!(code == Some(2) && said.contains(advice), "{settings}: {said}");
+        for new in ["missing", "empty"] {
+            let (code, said) = check(Path::new(new));
+            assert!(code == Some(2) && said.contains(advice), "{settings} in {new}: {said}");
+        }
         let (code, said) = check(&cluster.data(1));
         assert_eq!(code, Some(0), "{settings}: {said}");
+    }
+}
+
+#[test]
+fn an_empty_password_variable_is_accepted_if_another_setting_requires_a_login() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("password"), "secret").unwrap();
+    for setting in ["require-login = true", "admin-password-file = 'password'"] {
+        let settings = format!("{FOUNDER}\ndata = 'new'\n{setting}");
+        let (code, said) = check_in(dir.path(), &settings, &[("RAFTKV_ADMIN_PASSWORD", "")]);
+        assert_eq!(code, Some(0), "{setting}: {said}");
     }
 }
 

@@ -21,3 +21,5 @@ pub(crate) mod parse;
 pub(crate) mod rejoin_check;
 pub(crate) mod relocation;
 pub(crate) mod state;
+#[cfg(test)]
+mod tests;

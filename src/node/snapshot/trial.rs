@@ -145,4 +145,31 @@ mod tests {
         assert!(last.run(true, || Err(ErrorKind::TimedOut.into())).is_err());
         assert_eq!(last.gauge(), None, "a disk's error is not the program's");
     }
+
+    #[test]
+    fn a_second_state_fits_up_to_the_byte_at_which_the_memory_pressure_is_high() {
+        let (limit, high) = (1000 * MIB, 10 * HIGH * MIB);
+        for (encoded_bytes, most_used) in [
+            (0, high),
+            (MIB, high - MAX_EXPANSION * MIB),
+            (100 * MIB, high / 2),
+            (u64::MAX, high / 2),
+        ] {
+            let fit = [most_used - 1, most_used, most_used + 1]
+                .map(|used| fits(encoded_bytes, used, limit));
+            assert_eq!(fit, [true, true, false], "{encoded_bytes} bytes");
+        }
+    }
+
+    #[test]
+    fn only_a_trial_that_succeeds_ends_the_report_of_an_unreadable_snapshot() {
+        let last = LastTrial::default();
+        assert_eq!(last.gauge(), None);
+        assert!(last.run(true, || Err(ErrorKind::InvalidData.into())).is_err());
+        assert!(last.run(true, || Err(ErrorKind::TimedOut.into())).is_err());
+        assert_eq!(last.gauge(), Some((SNAPSHOT_UNREADABLE, 1)));
+
+        assert!(last.run(true, || Ok(())).is_ok());
+        assert!(last.run(false, || Ok(())).is_ok(), "an old failure keeps the log forever");
+    }
 }

@@ -362,3 +362,62 @@ fn no_version_is_raised_while_a_member_that_answers_lacks_the_minimum() {
     assert_eq!(leader.raises(), []);
     assert_eq!(leader.0.check_new_member(2), Err(TooOld::Older { needed: 3 }));
 }
+
+#[test]
+fn a_peer_or_a_new_member_needs_the_minimum_version_and_no_higher_one() {
+    let leader = Leader::below_minimum(4);
+    for (newest, is_accepted) in [(2, false), (3, true), (4, true), (5, true)] {
+        assert_eq!(leader.0.check_peer(newest).is_ok(), is_accepted, "{newest}");
+        assert_eq!(leader.0.check_new_member(newest).is_ok(), is_accepted, "{newest}");
+    }
+    assert_eq!(Leader::new(4).0.check_peer(1), Ok(()), "this machine has no minimum");
+}
+
+#[test]
+fn the_minimum_version_waits_for_an_unknown_member_for_exactly_one_heartbeat() {
+    let heartbeat_ticks = Config::new(1, members(), 1).heartbeat_ticks;
+    let mut leader = Leader::below_minimum(4);
+    for ticks in 1..=heartbeat_ticks + 1 {
+        leader.hears(&[(2, 4), (4, 4)]);
+        leader.0.tick();
+        assert_eq!(leader.raises().len(), usize::from(ticks >= heartbeat_ticks), "tick {ticks}");
+    }
+}
+
+#[test]
+fn a_report_of_support_counts_for_exactly_one_election_timeout() {
+    let election_ticks = Config::new(1, members(), 1).election_ticks;
+    for silent_ticks in election_ticks - 1..=election_ticks + 1 {
+        let mut leader = Leader::new(2);
+        leader.commit();
+        leader.hears(&[(3, 2)]);
+        for ticks in 1..=silent_ticks {
+            // The learner is upgraded just before the last tick.
+            leader.hears(&[(2, 2), (4, if ticks == silent_ticks { 2 } else { 1 })]);
+            leader.0.tick();
+        }
+        let is_raised = !leader.raises().is_empty();
+        assert_eq!(is_raised, silent_ticks < election_ticks, "after {silent_ticks} ticks");
+    }
+}
+
+#[test]
+fn a_raise_is_expected_until_it_is_applied_unless_a_member_prevents_it() {
+    let mut leader = Leader::new(2);
+    assert!(leader.0.may_have_unapplied_raise(), "an earlier leader may have logged one");
+    assert!(!Leader::new(1).0.may_have_unapplied_raise(), "there is no higher version");
+    leader.commit();
+    assert!(!leader.0.may_have_unapplied_raise());
+    assert!(leader.0.expects_raise(), "no member has reported yet");
+
+    leader.hears(&[(2, 2), (3, 2), (4, 1)]);
+    assert!(!leader.0.expects_raise());
+    leader.hears(&[(4, 2)]);
+    assert!(leader.0.expects_raise() && !leader.0.has_raised_in_term());
+
+    leader.0.tick();
+    leader.hears(&[(4, 1)]);
+    assert!(leader.0.expects_raise(), "a downgrade does not undo the entry");
+    leader.commit();
+    assert!(!leader.0.expects_raise() && leader.0.has_raised_in_term());
+}

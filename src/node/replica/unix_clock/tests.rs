@@ -315,7 +315,7 @@ fn a_pause_delays_reads_only_if_it_exceeds_the_second_that_no_outage_counts() {
 
 #[test]
 fn the_next_outage_counts_unless_two_clocks_differ_by_about_a_second() {
-    for (error_ms, counts) in [(0, true), (800, true), (1000, false)] {
+    for (error_ms, counts) in [(0, true), (899, true), (901, false), (1000, false)] {
         for error_ms in [error_ms, -error_ms] {
             let mut leader = Leader::new([Some(0), Some(error_ms), None]);
             leader.lock();
@@ -325,4 +325,14 @@ fn the_next_outage_counts_unless_two_clocks_differ_by_about_a_second() {
             assert!(expected.contains(&age_ms), "{age_ms} ms with an error of {error_ms} ms");
         }
     }
+}
+
+#[test]
+fn a_pause_is_no_outage_below_the_cluster_version_that_counts_outages() {
+    let mut leader = Leader { third_version: 9, ..Leader::elected(9, [Some(0); 3]) };
+    leader.run(1000);
+    let last = leader.replica.raft().last();
+    leader.replica.note_pause(Duration::from_secs(10));
+    assert!(!leader.replica.reads_await_unix_offset(last.index));
+    assert_eq!(leader.replica.raft().last(), last);
 }

@@ -192,6 +192,20 @@ fn a_read_is_confirmed_by_a_round_that_began_after_it_arrived() {
 }
 
 #[test]
+fn the_reply_to_a_periodic_heartbeat_confirms_no_read_that_arrived_after_it() {
+    let mut raft = established(&[], 1);
+    (0..5).for_each(|_| raft.tick());
+    let periodic = Message::Heartbeat { commit: 1, matched_by_all: 1, round: 1, time_ms: 0 };
+    assert!(said(&mut raft).contains(&(2, 2, periodic)));
+    assert_eq!(raft.read(7), Ok(()));
+    said(&mut raft);
+    for (round, ready) in [(1, &[][..]), (3, &[]), (2, &[(7, 1)])] {
+        give(&mut raft, 2, 2, Message::HeartbeatReply { round, max_version: 1 });
+        assert_eq!(raft.output(Capacity::MESSAGES).reads.ready, ready, "round {round}");
+    }
+}
+
+#[test]
 fn a_reply_to_an_unknown_read_round_confirms_nothing() {
     let mut raft = established(&[], 1);
     assert_eq!(raft.read(7), Ok(()));
