@@ -359,4 +359,21 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_size_is_refused_only_below_64_kib() {
+        use crate::cli::parse::invocation::Invocation;
+
+        for (size, is_accepted) in [
+            ("0", false),
+            ("64KB", false),
+            ("65535", false),
+            ("65536", true),
+            ("64KiB", true),
+            ("65537", true),
+        ] {
+            let parsed = Invocation::parse_line(format!("quota {size}").as_bytes());
+            assert_eq!(parsed.is_ok(), is_accepted, "{size}");
+        }
+    }
 }

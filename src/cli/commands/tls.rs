@@ -426,4 +426,32 @@ mod tests {
         }
         assert!(!dir.path().join("up.pem").exists());
     }
+
+    #[test]
+    fn a_certificate_is_near_its_expiry_with_less_than_30_days_left() {
+        const DAY_S: u64 = 24 * 3600;
+        for (left_s, expected) in [
+            (0, Some("has expired")),
+            (1, Some("expires in 0 days")),
+            (DAY_S, Some("expires in 1 day")),
+            (30 * DAY_S - 1, Some("expires in 29 days")),
+            (30 * DAY_S, None),
+        ] {
+            assert_eq!(near_expiry(left_s).as_deref(), expected, "{left_s} s");
+        }
+    }
+
+    #[test]
+    fn init_fails_only_if_a_kept_certificate_lacks_a_name_and_still_issues_the_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let init = |nodes: &[&str]| {
+            let nodes = Vec::from_iter(nodes.iter().map(|names| split(names, '+')));
+            make(dir.path(), &nodes, &[]).unwrap().code()
+        };
+        assert_eq!(init(&["db1+10.0.0.1"]), exit::DONE);
+        assert_eq!(init(&["db1+10.0.0.1"]), exit::DONE);
+        assert_eq!(init(&["db1"]), exit::DONE, "a certificate may have further names");
+        assert_eq!(init(&["db1+10.0.0.2+10.0.0.1", "db2"]), exit::NO);
+        assert!(dir.path().join("db2.pem").exists());
+    }
 }

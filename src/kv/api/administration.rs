@@ -126,3 +126,28 @@ impl Administration {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_quota_of_a_database_is_refused_below_64_kib_or_beyond_the_last_database() {
+        for (database, bytes, is_accepted) in [
+            (0, 0, false),
+            (0, 65_535, false),
+            (0, 65_536, true),
+            (15, 65_537, true),
+            (16, 65_537, false),
+        ] {
+            let op = DatabaseOp::SetQuota { quota: Some(Quota::Bytes(bytes)), policy: None };
+            let command =
+                Administration::Execute { session: 1, seq: 1, lowest_unanswered: 1, database, op };
+            assert_eq!(
+                command.check().is_ok(),
+                is_accepted,
+                "{bytes} bytes in database {database}"
+            );
+        }
+    }
+}

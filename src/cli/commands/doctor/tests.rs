@@ -452,6 +452,16 @@ fn backups_beside_an_empty_node_call_for_a_restore_only_if_no_node_has_the_data(
 }
 
 #[test]
+fn backups_of_an_earlier_cluster_are_not_reported_beside_the_only_copy_of_the_present_one() {
+    for (empty, is_reported) in [(&[][..], true), (&[3], true), (&[2, 3], false)] {
+        let mut answers = wiped(empty);
+        answers[0].as_mut().unwrap().gauges.push((gauge::EARLIER_BACKUPS.into(), 1));
+        let text = found(answers).raw().join("\n");
+        assert_eq!(text.contains("node 1 has backups of an earlier one"), is_reported, "{text}");
+    }
+}
+
+#[test]
 fn an_empty_node_outside_the_cluster_is_added_at_the_address_that_it_advertises() {
     for (advertised, expected) in [("node-4:7000", "node-4:7000"), ("", "127.0.0.1:7004")] {
         let mut answers = wiped(&[]);

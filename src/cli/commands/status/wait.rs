@@ -226,4 +226,64 @@ mod tests {
             assert!(Wait::for_release(bad).unwrap_err().contains("--release"), "{bad}");
         }
     }
+
+    #[test]
+    fn a_member_is_not_ready_while_it_is_unheard_or_empty_or_does_not_hear_the_leader() {
+        let wait = Wait::default();
+        let hearing = |heard: &[NodeId]| obstacle(&wait, |all| all[1].active = heard.into());
+        assert_eq!(hearing(&[1, 2, 3]), "");
+
+        // With a third voter, the cluster stays available without it.
+        let of_voters = |change: fn(&mut Vec<Status>)| {
+            obstacle(&wait, |all| {
+                for status in all.iter_mut() {
+                    status.learners.clear();
+                    status.gauges.push((gauge::LINEAGE.into(), 7));
+                }
+                change(all);
+            })
+        };
+        assert_eq!(
+            of_voters(|all| all[1].active = vec![1, 2]),
+            "node 3 is not heard by the leader"
+        );
+        let wiped = of_voters(|all| {
+            (all[2].last_index, all[2].applied) = (0, 0);
+            all[2].gauges.clear();
+        });
+        assert_eq!(wiped, "node 3 has lost its data, and has not rejoined");
+        assert_eq!(of_voters(|all| all[2].leader = Some(1)), "node 3 has no leader");
+        let deaf = obstacle(&wait, |all| all[2].gauges.push(("health_directory".into(), 3)));
+        assert_eq!(deaf, "node 3 has no leader");
+    }
+
+    #[test]
+    fn indexes_are_compared_without_the_offset_that_each_node_reports() {
+        for (offsets, applied, is_ready) in [
+            ([0, 0], 51, true),
+            ([0, 1000], 49, false),
+            ([0, 1000], 50, true),
+            ([1000, 1000], 49, false),
+            ([1000, 1000], 50, true),
+        ] {
+            let why = obstacle(&Wait::default(), |all| {
+                all[0].applied = applied;
+                for (status, offset) in all.iter_mut().zip(offsets) {
+                    status.gauges.push((gauge::INDEX_OFFSET.into(), offset));
+                    status.applied += offset;
+                    status.last_index += offset;
+                }
+            });
+            assert_eq!(why.is_empty(), is_ready, "{offsets:?} and {applied}: {why}");
+        }
+    }
+
+    #[test]
+    fn a_later_release_is_not_the_awaited_one() {
+        for (release, is_ready) in [(9_999, false), (10_000, true), (10_001, false)] {
+            let run = |all: &mut Vec<Status>| all[0].gauges.push((gauge::RELEASE.into(), release));
+            let why = obstacle(&Wait::for_release("1=0.10.0").unwrap(), run);
+            assert_eq!(why.is_empty(), is_ready, "{release}: {why}");
+        }
+    }
 }

@@ -267,7 +267,64 @@ fn ask_twice(name: &str) -> Result<String, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use parking_lot::Mutex;
+
     use super::*;
+    use crate::client::{Answered, CallError, Options, Stop, Transport};
+    use crate::kv::{Kv, Limits};
+    use crate::machine::{At, StateMachine};
+    use crate::raft::Index;
+    use crate::users::Principal;
+    use crate::wire::client::{self as wire, Ask};
+    use crate::wire::codec;
+
+    /// A store and its last index. Every request has all rights.
+    struct Trusting(Mutex<(Kv, Index)>);
+
+    impl Transport for Trusting {
+        fn call(
+            &self,
+            _: &str,
+            ask: &Ask,
+            _: Index,
+            _: Duration,
+            _: &Stop,
+        ) -> Result<Answered, CallError> {
+            let (kv, index) = &mut *self.0.lock();
+            let reply = match ask {
+                Ask::Submit(command) => {
+                    *index += 1;
+                    let at = At { index: *index, time_ms: 0 };
+                    kv.apply(at, &Principal::Node.with_header(command))
+                }
+                Ask::Query(query) => kv.query(0, &Principal::Node.with_header(query)),
+                other => panic!("{other:?}"),
+            };
+            Ok(wire::Answer::Reply(codec::to_bytes(&reply)).into())
+        }
+    }
+
+    /// A client of a store in which `ann` has these grants.
+    fn clerk_with(held: &[Held]) -> Clerk {
+        let mut kv = Kv::new(Limits::default());
+        kv.apply(At { index: 1, time_ms: 0 }, &Kv::raise(kv.newest_level()).unwrap());
+        let transport: Arc<dyn Transport> = Arc::new(Trusting(Mutex::new((kv, 1))));
+        let clerk = Clerk::over(transport, ["one:1"], Options::default()).unwrap();
+
+        let admin = Grant { right: Right::Admin, prefix: "".into() };
+        for (name, grants) in [("root", vec![admin]), ("ann", Vec::new())] {
+            let add = Change::Add { name: name.into(), password: String::new(), grants };
+            clerk.change_user(add).unwrap();
+        }
+        for (database, grant) in held {
+            let change = Change::Grant { name: "ann".into(), grant: grant.clone() };
+            assert!(execute(&clerk, &UserCommand::Change(change), *database, false).is_ok());
+        }
+        clerk
+    }
 
     #[test]
     fn a_grant_includes_another_only_if_both_its_right_and_its_prefix_cover_it() {
@@ -291,6 +348,40 @@ mod tests {
             (Grant::backup(), admin(), false),
         ] {
             assert_eq!(includes(&wide, &narrow), expected, "{wide:?}, {narrow:?}");
+        }
+    }
+
+    #[test]
+    fn a_revocation_succeeds_only_if_no_grant_is_left_that_gives_the_access_in_its_databases() {
+        let write = |prefix: &'static str| Grant { right: Right::Write, prefix: prefix.into() };
+        let [all, zero, one, two] = [None, Some(0), Some(1), Some(2)];
+        let same = |database: Option<u8>| (database, write("a/"));
+        let wider = |database: Option<u8>| (database, write(""));
+        // The third value is whether the command's own `--db` has chosen the database.
+        for (held, database, is_named, is_done, left) in [
+            (vec![same(all)], all, false, true, vec![]),
+            (vec![same(all)], one, false, true, vec![]),
+            (vec![same(all)], one, true, false, vec![same(all)]),
+            (vec![same(all)], zero, true, false, vec![same(all)]),
+            (vec![same(one)], one, false, true, vec![]),
+            (vec![same(one)], one, true, true, vec![]),
+            (vec![same(one)], two, false, false, vec![same(one)]),
+            (vec![same(zero)], all, false, false, vec![same(zero)]),
+            (vec![same(one), same(two)], one, true, true, vec![same(two)]),
+            (vec![same(all), same(one)], one, false, false, vec![same(all)]),
+            (vec![same(all), same(one)], all, false, false, vec![same(one)]),
+            (vec![same(one), wider(one)], one, true, false, vec![wider(one)]),
+            (vec![same(one), wider(all)], one, true, false, vec![wider(all)]),
+            (vec![same(one), wider(two)], one, true, true, vec![wider(two)]),
+        ] {
+            let clerk = clerk_with(&held);
+            let revoke = Change::Revoke { name: "ann".into(), grant: write("a/") };
+            let result = run(&clerk, &UserCommand::Change(revoke), database, is_named, false);
+
+            let case = format!("{held:?} in {database:?}, named: {is_named}");
+            let code = result.err().map(|failure| failure.code());
+            assert_eq!(code, (!is_done).then_some(exit::NO), "{case}");
+            assert_eq!(held_by(&clerk, "ann").ok(), Some(left), "{case}");
         }
     }
 }
