@@ -413,3 +413,49 @@ impl fmt::Display for Advice<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::RoleName;
+
+    #[test]
+    fn the_advice_without_a_leader_depends_on_how_many_nodes_answer_and_on_their_terms() {
+        let node = |id, term| {
+            AttemptError::NotLeader(NotLeader { id, role: RoleName::Follower, term, leader: None })
+        };
+        let down = || AttemptError::NotSent("connection refused".into());
+        for (words, expected) in [
+            (vec![], "Other calls"),
+            (vec![down(), down()], "None of 2 servers"),
+            (vec![node(1, 0), down(), down()], "1 of 3 servers answer, which is not a majority"),
+            (vec![node(1, 0), down()], "1 of 2 servers answer, which is not a majority"),
+            (vec![node(1, 0), node(1, 0), down()], "1 of 2 servers answer, which is not"),
+            (vec![node(1, 0), node(2, 0), down()], "2 of 3 servers answer, and none has had"),
+            (vec![node(1, 0), node(2, 0)], "2 of 2 servers answer, and none has had"),
+            (vec![node(1, 0), node(2, 1), down()], "2 of 3 servers answer: start the others"),
+            (vec![node(1, 0), node(2, 1)], "2 of 2 servers answer: run kvcli doctor"),
+            (vec![node(1, 0), AttemptError::Busy], "2 of 2 servers answer: run kvcli doctor"),
+        ] {
+            let asked = words.into_iter().map(|word| EndpointError { server: "a:1".into(), word });
+            let advice = Advice(&Vec::from_iter(asked)).to_string();
+            assert!(advice.starts_with(expected), "{expected}: {advice}");
+        }
+    }
+
+    #[test]
+    fn an_error_after_a_change_never_says_that_the_call_was_not_executed() {
+        for error in [
+            Error::Unavailable { asked: Vec::new(), waited: Duration::ZERO },
+            Error::Cancelled { maybe_executed: false },
+            Error::No { server: "a:1".into(), reason: "too large".into() },
+        ] {
+            assert_ne!(error.kind(), Kind::Unknown, "{error}");
+            let error = error.after("1 key was deleted");
+            let text = error.to_string();
+            assert_eq!(error.kind(), Kind::Unknown, "{text}");
+            assert!(text.starts_with("1 key was deleted: "), "{text}");
+            assert!(!text.contains("not executed"), "{text}");
+        }
+    }
+}

@@ -137,4 +137,14 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_token_with_the_mark_of_another_layout_is_refused() {
+        let user = user("hash");
+        let token = Signer::generate().unwrap().sign(&user, 100);
+        for mark in ["", "1.", "2.", "3."] {
+            let marked = format!("{mark}{}", &token[MARK.len()..]);
+            assert_eq!(is_valid(&marked, &user, 99), mark == "2.", "{mark}");
+        }
+    }
 }

@@ -94,4 +94,22 @@ mod tests {
         let state = cursors.0.lock();
         assert_eq!((state.bytes, state.keys.len(), state.order.len()), (MAX_KEY_BYTES, 64, 64));
     }
+
+    #[test]
+    fn the_pages_of_a_scan_double_once_it_has_visited_more_than_twice_the_keys_of_its_start() {
+        for (visited, count) in [(19, 5), (20, 5), (21, 10), (22, 10)] {
+            let progress = Progress::of_new_scan(10).after_page(visited - 5).after_page(5);
+            assert_eq!(progress.next_count(5), count, "after {visited} keys");
+            assert_eq!(progress.next_count(11), 11, "a page is smaller than the client has asked");
+        }
+    }
+
+    #[test]
+    fn a_count_above_the_largest_page_counts_as_that_page() {
+        let most = MAX_SCAN_COUNT as u64;
+        for (count, next) in [(most - 1, 2 * most - 2), (most, 2 * most), (u64::MAX, 2 * most)] {
+            assert_eq!(Progress::of_new_scan(0).after_page(count).next_count(1), next);
+            assert_eq!(Progress::of_new_scan(most).after_page(count).next_count(1), 1);
+        }
+    }
 }

@@ -141,3 +141,39 @@ fn refusal(alert: AlertDescription) -> String {
         alert => format!("it ended the TLS session: {alert:?}"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustls::pki_types::{UnixTime, alg_id};
+
+    use super::*;
+
+    #[test]
+    fn an_expired_certificate_has_its_age_in_whole_days() {
+        let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        for (age_s, days) in [(86_399, "0 days"), (86_400, "1 day"), (172_800, "2 days")] {
+            let why = CertificateError::ExpiredContext { time: at(5 + age_s), not_after: at(5) };
+            assert_eq!(certificate(&why), format!("{EXPIRED}, {days} ago"));
+        }
+    }
+
+    #[test]
+    fn a_signature_that_does_not_fit_the_key_of_the_ca_is_foreign_only_if_that_key_is_supported() {
+        for (key, is_foreign) in [
+            (alg_id::ECDSA_P256, true),
+            (alg_id::ECDSA_P384, true),
+            (alg_id::ED25519, true),
+            (alg_id::RSA_ENCRYPTION, true),
+            (alg_id::ECDSA_P521, false),
+        ] {
+            let why = CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
+                signature_algorithm_id: Vec::new(),
+                public_key_algorithm_id: key.as_ref().to_vec(),
+            };
+            let text = certificate(&why);
+            assert_eq!(text.contains(UNTRUSTED), is_foreign, "{key:?}: {text}");
+        }
+    }
+}

@@ -47,3 +47,26 @@ fn add_quoted(out: &mut Vec<u8>, mut string: &[u8]) {
         string = &string[len..];
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_zero_byte_outside_strings_and_comments_is_refused_with_its_line_only_if_code_follows() {
+        for (text, line) in [
+            ("\0", None),
+            ("return 1\0", None),
+            ("return 1\0 \t\r\n\0", None),
+            ("return 1\0;", Some(1)),
+            ("\0return 1", Some(1)),
+            ("return\0\n1", Some(1)),
+            ("return\n\x001", Some(2)),
+            ("return '\0'\n\n\0 .. 'a'", Some(3)),
+        ] {
+            let refusal = as_in_lua_5_1(text.as_bytes()).err();
+            let place = refusal.as_ref().and_then(|why| why.split(':').nth(1)?.parse::<u32>().ok());
+            assert_eq!(place, line, "{text:?}: {refusal:?}");
+        }
+    }
+}

@@ -63,4 +63,13 @@ mod tests {
         assert_eq!(bound("[::]:7000", Errno::ADDRINUSE), None);
         assert_eq!(bound("[::1]:7000", Errno::AFNOSUPPORT), None);
     }
+
+    #[test]
+    fn only_an_ipv4_address_that_was_mapped_into_ipv6_is_unmapped() {
+        let shown = |address: &str| unmapped(address.parse().unwrap()).to_string();
+        assert_eq!(shown("[::ffff:127.0.0.1]:7000"), "127.0.0.1:7000");
+        for address in ["127.0.0.1:7000", "[::1]:7000", "[::7f00:1]:7000", "[fe80::1%2]:7000"] {
+            assert_eq!(shown(address), address);
+        }
+    }
 }

@@ -113,6 +113,22 @@ fn a_refused_client_reads_the_reason_and_is_disconnected() {
 }
 
 #[test]
+fn only_a_caller_of_an_older_protocol_is_told_to_upgrade() {
+    let node = Node::echoing();
+    for (version, advises) in
+        [(VERSION - 1, Some(true)), (VERSION, None), (VERSION + 1, Some(false))]
+    {
+        let mut client = Remote::connect(node.address);
+        client.write(&opening(&Hello { version, ..hello(Caller::Client) }));
+        let advice = match client.read().unwrap() {
+            Welcome::Refused(text) => Some(text.contains("upgrade the caller")),
+            _ => None,
+        };
+        assert_eq!(advice, advises, "version {version}");
+    }
+}
+
+#[test]
 fn an_unfinished_handshake_is_disconnected_but_a_silent_client_is_awaited() {
     let limits = Limits { handshake: Duration::from_millis(30), ..Limits::default() };
     let node = Node::with_limits(limits, true);

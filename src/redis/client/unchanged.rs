@@ -116,4 +116,29 @@ mod tests {
         assert!(queries(run(true, 10_000).chain(run(false, 10_000))) > 8900);
         assert!(queries((0..10_000).map(|n| n % 10 == 9)) > 8000);
     }
+
+    #[test]
+    fn only_an_empty_reply_or_one_without_a_positive_count_suggests_no_change() {
+        use crate::resp::Value;
+
+        for (reply, expected) in [
+            (Value::Int(-1), true),
+            (Value::Int(0), true),
+            (Value::Int(1), false),
+            (Value::Null, true),
+            (Value::OK, false),
+            (Value::text(""), false),
+            (Value::Array(Vec::new()), true),
+            (Value::Array(vec![Value::text("job")]), false),
+        ] {
+            let job = Job::single(0, ["LPOP", "queue"].map(Into::into).into());
+            let unchanged = Unchanged::default();
+            assert!(!unchanged.predicts(&job));
+            unchanged.was_logged(&job, &Values::of(std::slice::from_ref(&reply)));
+            assert_eq!(unchanged.predicts(&job), expected, "{reply:?}");
+
+            let other = Job::single(0, ["RPOP", "queue"].map(Into::into).into());
+            assert!(!unchanged.predicts(&other), "another command has no evidence");
+        }
+    }
 }

@@ -696,3 +696,49 @@ impl Subscriptions {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_channel_or_pattern_that_begins_with_the_prefix_of_events_asks_for_them() {
+        for (text, expected) in [
+            ("", false),
+            ("*", false),
+            ("__ke*", false),
+            ("*__key*", false),
+            ("__KEY*", false),
+            ("__key", true),
+            ("__key*__:*", true),
+            ("__keyevent@0__:set", true),
+        ] {
+            let asks = |topic| Name(topic, text.into()).is_for_events();
+            let topics = [Topic::Channel, Topic::Pattern, Topic::Shard];
+            assert_eq!(topics.map(asks), [expected, expected, false], "{text}");
+        }
+    }
+
+    #[test]
+    fn a_client_subscribes_to_exactly_one_mib_of_names_and_an_unsubscription_makes_room() {
+        let mut node = crate::testkit::RedisNode::new(crate::kv::Limits::default()).unwrap();
+        let client = node.connect().unwrap();
+        let mut accepts = |command: &str, name: &str| {
+            let [command, name] =
+                [command, name].map(|word| format!("${}\r\n{word}\r\n", word.len()));
+            node.send(client, format!("*2\r\n{command}{name}").as_bytes());
+            node.run();
+            node.receive(client).unwrap().starts_with(b"*3\r\n")
+        };
+        // These leave room for 32 bytes.
+        for number in 0..32 {
+            assert!(accepts("SUBSCRIBE", &format!("{number:032767}")), "name {number}");
+        }
+        assert!(!accepts("SUBSCRIBE", &"a".repeat(33)));
+        assert!(accepts("SUBSCRIBE", &"a".repeat(31)));
+        assert!(accepts("SUBSCRIBE", "b"));
+        assert!(!accepts("SUBSCRIBE", "c"));
+        assert!(accepts("UNSUBSCRIBE", "b"));
+        assert!(accepts("SUBSCRIBE", "c"));
+    }
+}

@@ -246,3 +246,28 @@ fn bitop(cx: &mut Context, words: Words) -> Outcome {
     }
     Ok(Value::count(result.len()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{count_ones, count_outside, find_bit};
+
+    #[test]
+    fn a_lone_bit_is_found_and_counted_only_inside_the_range_wherever_it_lies_in_a_piece() {
+        const OFFSET: usize = 3;
+        // Counts go by words of 8 bytes, and searches by steps of 64.
+        for place in [0, 7, 8, 63, 64, 511, 512, 1023, 1024, 1039] {
+            let mut piece = [0; 130];
+            piece[place / 8] = 0x80 >> (place % 8);
+            let inverted = piece.map(|byte: u8| !byte);
+            let (first, at, end) = (8 * OFFSET, 8 * OFFSET + place, 8 * (OFFSET + piece.len()));
+
+            for bits in [first..at, first..at + 1, at..end, at + 1..end] {
+                let expected = bits.contains(&at).then_some(at);
+                assert_eq!(find_bit(&bits, true, OFFSET, &piece), expected, "{at} in {bits:?}");
+                assert_eq!(find_bit(&bits, false, OFFSET, &inverted), expected, "{at} in {bits:?}");
+                let count = count_ones(&piece) - count_outside(&bits, OFFSET, &piece);
+                assert_eq!(count, usize::from(expected.is_some()), "{at} in {bits:?}");
+            }
+        }
+    }
+}
