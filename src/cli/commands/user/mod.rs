@@ -60,7 +60,7 @@ pub(crate) fn run(
 
     held.retain(|(place, other)| {
         let is_revoked = *place == scope && other == grant;
-        let is_elsewhere = place.is_some() && scope.is_some() && *place != scope;
+        let is_elsewhere = place.is_some() && database.is_some() && *place != database;
         !is_revoked && !is_elsewhere && includes(other, grant)
     });
     if held.is_empty() {
@@ -369,7 +369,7 @@ mod tests {
             (vec![same(zero)], all, false, false, vec![same(zero)]),
             (vec![same(one), same(two)], one, true, true, vec![same(two)]),
             (vec![same(all), same(one)], one, false, false, vec![same(all)]),
-            (vec![same(all), same(two)], one, false, false, vec![same(two)]),
+            (vec![same(all), same(two)], one, false, true, vec![same(two)]),
             (vec![same(all), same(one)], all, false, false, vec![same(one)]),
             (vec![same(one), wider(one)], one, true, false, vec![wider(one)]),
             (vec![same(one), wider(all)], one, true, false, vec![wider(all)]),
