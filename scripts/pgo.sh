@@ -34,13 +34,11 @@ check_tools() {
 }
 
 # --target keeps the flag away from build scripts. The encoded form allows spaces in its path.
-# With the release profile's own LTO, cargo would leave no machine code for a link without LTO.
 cargo_with() { # FLAG COMMAND ARGUMENT...
     local flags
     read -ra flags <<<"${RUSTFLAGS:-}"
     flags+=(-Cembed-bitcode=yes "$1")
     CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && printf '%s' "${flags[*]}") \
-        CARGO_PROFILE_RELEASE_LTO=false CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 \
         cargo "$2" --release --locked --target "$HOST" --target-dir "$WORK" "${@:3}"
 }
 
