@@ -66,7 +66,7 @@ check_client() {
     mkdir -p "$client/src/bin"
     cp Cargo.lock "$client"
     cp examples/follow_config.rs "$client/src/bin"
-    sed -n '/^```rust$/,/^```$/{//!p}' README.md >"$client/src/main.rs"
+    sed -n "/^\`\`\`rust\$/,/^\`\`\`\$/{//!p}" README.md >"$client/src/main.rs"
     printf '[package]\nname = "client"\nedition = "2024"\n[workspace]\n[dependencies]\n%s\n' \
         "raftkv = { path = \"$ROOT\", default-features = false }" >"$client/Cargo.toml"
     # In a target directory of its own, the only list of raftkv's sources is that of this build.
@@ -74,7 +74,7 @@ check_client() {
         cargo check "${options[@]}"
 
     crates=$(cargo tree "${options[@]}" --prefix none --no-dedupe | sort -u | grep -vc '^client ')
-    lines=$(find "$client/target" -name 'raftkv-*.d' -exec sed -n 's/\.rs:$/.rs/p' {} + |
+    lines=$(find "$client/target" -name 'raftkv-*.d' -exec cat {} + | sed -n 's/\.rs:$/.rs/p' |
         xargs -d '\n' cat | wc -l)
     say "a client compiles $crates crates, and $lines lines of raftkv"
     ((crates <= MAX_CLIENT_CRATES && lines > 0 && lines <= MAX_CLIENT_LINES)) ||
