@@ -247,7 +247,8 @@ fn constant(file: &str, name: &str) -> usize {
 
 #[test]
 fn the_limits_page_has_the_figures_of_the_protocols() {
-    let text = fs::read_to_string(page("limits")).unwrap();
+    let text = fs::read_to_string(page("limits")).unwrap()
+        + include_str!("../../docs/internals/bounds.md");
     let text = Vec::from_iter(text.split_whitespace()).join(" ");
     // The file, the constant, and the page's words around its value: `#` a count, `@` a size.
     let table = "\
@@ -277,7 +278,7 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
         kv/policy/limits MAX_STRING memory, and at most @
         kv/etcd/request MAX_REQUEST | request | @
         kv/etcd/request MAX_PARTS in a transaction | # in all
-        kv/policy/limits MAX_MESSAGE request that writes | @
+        kv/api/command MAX_MESSAGE request that writes | @
         etcd/load MAX_READS 32 MiB | # and
         etcd/caller MAX_UNREAD_FOR_WRITES @ of unread replies, the large reply
         etcd/watch/page MAX_REVISION_BYTES one revision has over @
