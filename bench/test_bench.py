@@ -57,7 +57,7 @@ class Parsing(unittest.TestCase):
                 self.assertRaises(SystemExit, parse, line.split())
 
     def test_our_load_generators_are_built(self) -> None:
-        with patch.multiple(builds, PREBUILT=None, cargo=lambda *_: Path("built")):
+        with patch.multiple(builds, PREBUILT=None, cargo=lambda *_, **_options: Path("built")):
             for name in ("floor", "leases_and_watches"):
                 self.assertEqual(builds.tool.__wrapped__(name), f"built/examples/{name}")
 

@@ -79,7 +79,7 @@ impl Worker {
     fn start(clerk: Clerk) -> Self {
         let order = move || clerk.add("shop/orders", 1).expect("the application had an outage");
         order();
-        let (running, stopped) = mpsc::channel::<()>();
+        let (running, stopped) = mpsc::sync_channel::<()>(1);
         let thread = thread::spawn(move || {
             let mut orders = 1;
             loop {
