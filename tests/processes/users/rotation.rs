@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::process::Output;
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ fn grants(cluster: &Cluster, user: &str) -> String {
 
 /// A process of the application. It counts orders from its start to its end, and no write may fail.
 struct Worker {
-    running: Sender<()>,
+    running: SyncSender<()>,
     thread: JoinHandle<i64>,
 }
 
