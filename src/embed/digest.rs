@@ -148,7 +148,8 @@ struct Place {
     name: &'static str,
     /// The hash of that name.
     position: u64,
-    /// How many collections and tuples lie between that field and the value.
+    /// How many collections and tuples enclose the value within its field. Without it, a `Vec` of
+    /// sets would have another [`Layout`] while it is empty, and replicas would not be comparable.
     nesting: u8,
 }
 

@@ -99,12 +99,13 @@ pub(super) fn run(command: Result<Command, String>) -> Exit {
     })
 }
 
-/// Whether the path is a backup file or a stream, as opposed to a directory.
+/// Whether the path names a single backup, as a file or a stream. Only a directory has a log to
+/// replay.
 pub(super) fn is_one_backup(path: &Path) -> Result<bool, Failure> {
     Ok(Pipe::source(path).map_err(failed)?.is_some() || path.is_file())
 }
 
-/// The failure of an option that needs a log, but was given a backup file.
+/// The usage error for a command that must read a log, when the operator has named a backup file.
 pub(super) fn has_no_log(file: &Path) -> Failure {
     let advice = "Name the directory of the scheduled backups, which has the log archive";
     Failure::usage(format!("{} is a file, and holds no log. {advice}", file.display()))

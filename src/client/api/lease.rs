@@ -376,7 +376,8 @@ impl Shared {
         before
     }
 
-    /// Waits until one interval after `start`. Returns false as soon as the renewals end.
+    /// Paces the threads that renew the lease and check a lock's key: waits until one interval
+    /// after `start`. Returns false as soon as the lease is lost or given up, so that they exit.
     fn wait_for_interval(&self, start: Duration) -> bool {
         let mut held = self.held.lock();
         while held.phase == Phase::Renewing {

@@ -231,7 +231,8 @@ struct Applier<'a> {
     state: &'a mut State,
     compactions: &'a mut Compactions,
     local: &'a mut Local,
-    /// The history before this request's compaction, which watches keep for [`UNERASED_MS`].
+    /// A copy of the history from before this request's compaction. The node keeps the copy for
+    /// [`UNERASED_MS`], or the compaction would end watches that have yet to read the last writes.
     unerased: Option<History>,
 }
 

@@ -9,7 +9,8 @@ use super::redis::{Job, Mode};
 use super::{EPOCH_MS, Generator, Input};
 
 impl Generator {
-    /// Outages around the second that is ignored, between clocks that are corrected or set back.
+    /// The store ignores the first second of an outage, so this logs outages just below, at and
+    /// above that length. Some follow a change of the wall clock, which must expire no key.
     pub fn outages(&mut self) {
         let mut offset_ms = EPOCH_MS as i64;
         self.maintain(Maintenance::Clock { offset_ms, may_go_back: false });
