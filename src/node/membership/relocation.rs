@@ -12,7 +12,7 @@ use crate::machine::StateMachine;
 use crate::node::Transport;
 use crate::node::peers::tcp::Tcp;
 use crate::node::shared::Shared;
-use crate::raft::{Contact, NodeId};
+use crate::raft::{Contact, NodeId, Raft};
 use crate::wire::client::{Answer, Ask};
 
 /// How long a peer may take to report its status.
@@ -31,7 +31,9 @@ pub(crate) struct Relocation {
 }
 
 impl Relocation {
-    pub fn new(setting: AddressSetting, former: Vec<Contact>) -> Self {
+    pub fn new(setting: AddressSetting, raft: &Raft) -> Self {
+        // Without a log, as during a self-repair, the contacts come from the settings.
+        let former = if raft.configuration().index > 0 { raft.contacts() } else { Vec::new() };
         Self { setting, former, copies: CopyCheck::default(), reported: BTreeSet::new() }
     }
 

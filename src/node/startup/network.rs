@@ -22,7 +22,6 @@ use crate::node::rpc_loop::NodeService;
 use crate::node::runtime::sync::{self, Nudged};
 use crate::node::shared::Shared;
 use crate::node::{Config, Handle, StartError};
-use crate::raft::Raft;
 use crate::storage::Peers;
 use crate::wire::handshake::Founding;
 
@@ -213,8 +212,7 @@ pub(super) fn start_survey<S: StateMachine>(
     setting: Option<AddressSetting>,
     stopped: Nudged,
 ) -> Result<(), StartError> {
-    let relocation =
-        setting.map(|setting| Relocation::new(setting, handle.with_raft(Raft::contacts)));
+    let relocation = setting.map(|setting| handle.with_raft(|raft| Relocation::new(setting, raft)));
     let survey =
         move |shared: &Arc<Shared<S>>| survey::run(shared, &transport, relocation, &stopped);
     handle.threads.start("health", survey)

@@ -57,6 +57,7 @@ use Occupant::{Nobody, OlderRelease, OtherDirectory, Process};
 struct HostState {
     /// The answers to a probe and to a status request. Without them, connections are closed.
     answers: Option<(PeerWelcome, Status)>,
+    is_dialled: bool,
     is_asked_to_move: bool,
 }
 
@@ -100,6 +101,7 @@ impl Drop for Host {
 
 impl HostState {
     fn serve(&mut self, mut raw: Raw) {
+        self.is_dialled = true;
         let Some((welcome, status)) = self.answers.clone() else {
             return;
         };
@@ -140,6 +142,10 @@ impl Moved {
     }
 
     fn with_settings(change: impl FnOnce(&mut Config, &[Hosts; 4])) -> Self {
+        Self::start(true, change)
+    }
+
+    fn start(has_log: bool, change: impl FnOnce(&mut Config, &[Hosts; 4])) -> Self {
         let hosts = [(); 4].map(|()| Hosts { recorded: Host::new(), new: Host::new() });
         let listed = [&hosts[0].new, &hosts[1].new, &hosts[2].recorded].map(Host::address);
         let mut config = Config::new(1, (1..).zip(listed), "in memory");
@@ -155,7 +161,7 @@ impl Moved {
             role: MemberRole::Voter,
         }));
         opened.recovered.hard_state = HardState { term: 1, vote: None };
-        opened.recovered.entries = vec![configuration_entry(1, &members)];
+        opened.recovered.entries.extend(has_log.then(|| configuration_entry(1, &members)));
 
         let recorded = &members[0].address;
         let saved: Arc<dyn Disk> = Arc::new(SimDisk::new(2));
@@ -165,8 +171,8 @@ impl Moved {
         let tcp = transport(&config, &opened, setting.address());
         let shared = without_threads(config, machine, opened);
         shared.membership.set_allowlist(setting.allowlist(&shared.config));
-        shared.update(|replica| replica.restore_commit(1));
-        let relocation = Relocation::new(setting, shared.with_raft(Raft::contacts));
+        shared.update(|replica| replica.restore_commit(has_log.into()));
+        let relocation = shared.with_raft(|raft| Relocation::new(setting, raft));
 
         let node = Self { shared, tcp, relocation, members, hosts };
         node.seat(1, &node.hosts[0].new, Process(OWN));
@@ -416,12 +422,20 @@ fn a_founder_that_has_never_appeared_does_not_delay_a_move() {
 }
 
 #[test]
-fn copies_that_name_no_unmoved_member_move_although_their_originals_run() {
-    let mut node = Moved::with_settings(|config, hosts| {
-        config.members.insert(3, hosts[2].new.address());
-    });
-    node.seat(1, &node.hosts[0].recorded, Process(1));
-    assert_eq!(node.action(), Moves);
+fn copies_that_name_no_unmoved_member_move_without_dialling_their_originals() {
+    // A copy that is rebuilt receives the originals' addresses before those that replace them.
+    for has_log in [true, false] {
+        let mut node = Moved::start(has_log, |config, hosts| {
+            config.members.insert(3, hosts[2].new.address());
+        });
+        node.log_members();
+        node.seat(1, &node.hosts[0].recorded, Process(1));
+
+        let action = node.action();
+        let is_dialled = node.hosts.iter().any(|hosts| hosts.recorded.state.lock().is_dialled);
+        assert!(!is_dialled, "an original is dialled; with a log: {has_log}");
+        assert_eq!(action, Moves);
+    }
 }
 
 #[test]
