@@ -88,6 +88,29 @@ async function lineBreaks() {
   await expectSaved("x\r\ny");
 }
 
+/** Saving the shown start of a longer value would cut the value. */
+async function largestValue() {
+  for (const [length, isCut] of [[2 ** 20, false], [2 ** 20 + 1, true]]) {
+    await open(`EVAL "return redis.call('SET', KEYS[1], string.rep('v', ${length}))" 1 k`);
+    await assert(`a value of ${length} bytes has the wrong field`,
+      `${find(FIELD)}.readOnly === ${isCut} && ${says("#list", "truncated")} === ${isCut} &&
+      ${find(FIELD)}.value.length === ${isCut ? 4096 : length}`);
+    await assert(`a value of ${length} bytes has the wrong Save button`,
+      `${find("#list .value button")}.disabled === ${isCut}`);
+  }
+}
+
+async function hexadecimal() {
+  for (const text of ["616", "6g", "0x61"]) {
+    await open('SET k "\\xff"');
+    await type(FIELD, text);
+    await press("Save");
+    await until(`${text} is taken for bytes`, says("#list", "Invalid hexadecimal."));
+  }
+  await type(FIELD, "4A4b\n 4c");
+  await expectSaved("JKL");
+}
+
 async function collections() {
   for (const count of [45, 50, 55]) {
     await open(repeat(count, "'XADD', KEYS[1], n, 'f', 'v'"));
@@ -100,12 +123,17 @@ async function collections() {
   await press("More elements");
   await shows(60);
   await assert("it offers more than all", `!${says("#list", "elements")}`);
-  await open(repeat(1001, "'HSET', KEYS[1], n, 'v'"));
-  for (const count of [200, 800, 1000]) {
-    await press("More elements");
-    await shows(count);
+  await open(repeat(50, "'HSET', KEYS[1], n, 'v'"));
+  await assert("it offers more than one full page", `!${says("#list", "elements")}`);
+  for (const length of [1000, 1001]) {
+    await open(repeat(length, "'HSET', KEYS[1], n, 'v'"));
+    for (const count of [200, 800, 1000]) {
+      await press("More elements");
+      await shows(count);
+    }
+    await assert(`it gives the wrong advice for ${length} elements`,
+      `${says("#list", "kvcli export")} === ${length > 1000}`);
   }
-  await assert("it names no way to the rest", says("#list", "kvcli export"));
 }
 
 async function focusAfterMore() {
@@ -145,6 +173,8 @@ exports.checkCurrent = async () => {
   await countInMenu();
   await expiryAfterSave();
   await lineBreaks();
+  await largestValue();
+  await hexadecimal();
   await collections();
   await focusAfterMore();
   await wordsOfSuccess();

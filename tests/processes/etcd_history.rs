@@ -40,6 +40,9 @@ fn put(client: &mut Client, key: &str, value: &[u8]) -> u64 {
 #[test]
 fn a_range_above_the_budget_is_served_whole() {
     const KEYS: usize = 80;
+    const ASCEND: u64 = 1;
+    const DESCEND: u64 = 2;
+    const BY_VALUE: u64 = 4;
     let cluster = Cluster::start_newest(1, &["--memory-limit", "256MiB"]);
     let mut client = Client::connect(cluster.address(1), "");
     let value = vec![7; 500_000];
@@ -50,7 +53,10 @@ fn a_range_above_the_budget_is_served_whole() {
     let all = [field(1, b"k"), field(2, b"l")].concat();
     for (options, keys, more, count) in [
         (Vec::new(), KEYS + 1, 0, KEYS + 1),
+        // A page has three keys, so the first of these limits ends one.
+        (number(3, KEYS as u64 - 2), KEYS - 2, 1, KEYS + 1),
         (number(3, KEYS as u64 - 1), KEYS - 1, 1, KEYS + 1),
+        ([number(3, KEYS as u64 + 2), number(5, ASCEND)].concat(), KEYS + 1, 0, KEYS + 1),
         ([number(3, KEYS as u64), number(4, revision)].concat(), KEYS, 0, KEYS),
     ] {
         let response = client.call("KV/Range", &[&all[..], &options].concat()).unwrap();
@@ -60,6 +66,12 @@ fn a_range_above_the_budget_is_served_whole() {
         assert!(found.eq(expected));
         let value_of = |tag| response.iter().find(|it| it.0 == tag).map_or(0, |it| it.2 as usize);
         assert_eq!((value_of(3), value_of(4)), (more, count));
+    }
+
+    // Pages follow the order of the keys.
+    for order in [number(5, DESCEND), [number(5, ASCEND), number(6, BY_VALUE)].concat()] {
+        let response = client.call("KV/Range", &[&all[..], &order].concat());
+        assert!(response.is_err(), "a range is sent in another order than {order:?}");
     }
 }
 

@@ -336,10 +336,11 @@ fn forwarded_writes() -> Vec<(&'static str, Begin)> {
     ]
 }
 
-/// Runs a request to its end in virtual time. `server` gives the result of each attempt.
+/// Runs a request to its end in virtual time. `server` gives the result of each attempt, and gets
+/// its time.
 fn forward(
     begin: &Begin,
-    mut server: impl FnMut(Ask) -> Result<Answer, CallError>,
+    mut server: impl FnMut(Duration, Ask) -> Result<Answer, CallError>,
 ) -> Result<Reply, Kind> {
     let routes = Routes::new(["a:1", "b:1"], 7).unwrap();
     let mut dispatcher =
@@ -350,7 +351,8 @@ fn forward(
         match dispatcher.step() {
             Some(Step::Done((), result)) => return result.map_err(|error| error.kind()),
             Some(Step::Ask(attempt)) => {
-                dispatcher.heard(now, (attempt.request_id, attempt.server), server(attempt.ask));
+                let result = server(now, attempt.ask);
+                dispatcher.heard(now, (attempt.request_id, attempt.server), result);
             }
             None => {
                 now = dispatcher.due().expect("the request waits for nothing");
@@ -369,7 +371,7 @@ fn forward_in_session(
 ) -> (Result<Reply, Kind>, Vec<Ask>) {
     let mut session = 0;
     let mut copies = Vec::new();
-    let result = forward(begin, |ask| {
+    let result = forward(begin, |_, ask| {
         if ask == Ask::Submit(Command::OpenSession.to_bytes()) {
             session += 1;
             return Ok(answer(&Reply::Opened(session)));
@@ -413,6 +415,30 @@ fn a_forwarded_write_whose_answer_is_lost_is_retried_in_its_session_or_unknown()
 }
 
 #[test]
+fn a_pop_in_doubt_is_repeated_until_its_deadline_and_its_reply_is_sought_for_two_minutes() {
+    let pop: Begin = Box::new(|to| to.begin_pops(USER, START, "the pop".into(), ()));
+    for (first, outage_ms, expected) in [
+        (lost(), 500, Ok(Reply::Done)),
+        (lost(), 1_500, Ok(Reply::Done)),
+        (lost(), 119_000, Ok(Reply::Done)),
+        (lost(), 121_000, Err(Kind::Unknown)),
+        (not_sent(), 1_500, Err(Kind::Unavailable)),
+    ] {
+        let mut first = Some(first);
+        let result = forward(&pop, |now, ask| {
+            let Ask::Submit(command) = ask else { panic!("{ask:?} is no write") };
+            if command == Command::OpenSession.to_bytes() {
+                return Ok(answer(&Reply::Opened(1)));
+            }
+            assert_eq!(command.ends_with(b"the pop"), now.as_secs() < 1, "a copy at {now:?}");
+            let is_over = now.as_millis() >= outage_ms;
+            first.take().unwrap_or(if is_over { Ok(answer(&Reply::Done)) } else { not_sent() })
+        });
+        assert_eq!(result, expected, "an outage of {outage_ms} ms");
+    }
+}
+
+#[test]
 fn a_lost_answer_to_a_read_or_to_opening_a_session_puts_no_forwarded_request_in_doubt() {
     let reads: [Begin; 3] = [
         native(RequestKind::Read(Query::Size)),
@@ -425,5 +451,5 @@ fn a_lost_answer_to_a_read_or_to_opening_a_session_puts_no_forwarded_request_in_
     }
 
     let write = native(RequestKind::Write(Op::Delete { key: "k".into() }));
-    assert_eq!(forward(&write, |_| lost()), Err(Kind::Unavailable));
+    assert_eq!(forward(&write, |_, _| lost()), Err(Kind::Unavailable));
 }

@@ -71,6 +71,24 @@ fn a_damaged_log_is_salvaged_without_loading_it() {
 }
 
 #[test]
+fn an_entry_that_is_lost_after_the_first_reading_is_an_error_unless_it_is_in_memory() {
+    for damaged in (1..=5).chain(8..=20) {
+        let disk = used();
+        let (whole, abridged) = (stored(&disk), StoredState::read(Arc::new(disk.clone()), 0));
+        let at = damaged - 1;
+        disk.flip_bit(&segments(&disk)[at / 5], 4096 + at % 5 * 512 + 60, 0);
+        assert_eq!(entries_of(&whole), write(1, 8, 13, 100).entries);
+
+        let result = abridged.unwrap().for_each(7, |_| ControlFlow::Continue(()));
+        let expected = format!("has changed while entry {damaged} was read");
+        match result {
+            Ok(()) => assert!(damaged <= 5, "entry {damaged} is skipped"),
+            Err(error) => assert!(error.to_string().contains(&expected), "{error}"),
+        }
+    }
+}
+
+#[test]
 fn the_log_substitutes_for_a_damaged_snapshot() {
     let disk = used();
     disk.flip_bit("snapshot-00000000000000000007-1", 20, 0);
@@ -93,6 +111,18 @@ fn a_read_that_fails_once_does_not_shorten_a_backup() {
         !disk.take_failed_reads().is_empty() && found.is_ok()
     });
     assert!(retried.count() >= 12);
+}
+
+#[test]
+fn a_segment_that_cannot_be_read_shortens_a_backup_unless_only_the_permission_is_missing() {
+    let disk = used();
+    let last_segment = segments(&disk)[3].clone();
+    disk.fail_reads(Unreadable::File(last_segment.clone()));
+    let state = stored(&disk);
+    assert_eq!((state.last().index, state.damage().len()), (15, 1));
+
+    disk.fail_reads(Unreadable::Forbidden(last_segment));
+    assert!(StoredState::read(Arc::new(disk), usize::MAX).is_err(), "intact writes are left out");
 }
 
 #[test]

@@ -46,6 +46,8 @@ pub enum Unreadable {
     Nothing,
     /// Every read of this file.
     File(String),
+    /// Every read of this file, for lack of permission.
+    Forbidden(String),
     /// Every read and directory listing.
     Everything,
     /// One read, after this many successful ones.
@@ -250,7 +252,9 @@ impl DiskState {
     fn read(&mut self, file: Option<usize>) -> io::Result<()> {
         let fails = match &mut self.unreadable {
             Unreadable::Nothing => false,
-            Unreadable::File(name) => file.is_some() && self.names.now.get(name) == file.as_ref(),
+            Unreadable::File(name) | Unreadable::Forbidden(name) => {
+                file.is_some() && self.names.now.get(name) == file.as_ref()
+            }
             Unreadable::Everything => true,
             Unreadable::Once(after) => match after.checked_sub(1) {
                 Some(left) => {
@@ -270,6 +274,9 @@ impl DiskState {
         let name = self.names.now.iter().find(|(_, id)| Some(**id) == file);
         let name = name.map(|(name, _)| name.clone()).unwrap_or_default();
         self.failed_reads.insert(name);
+        if matches!(self.unreadable, Unreadable::Forbidden(_)) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         Err(io::Error::other("the simulated disk cannot read this"))
     }
 
