@@ -506,4 +506,4 @@ pub fn only_reply(result: Result<JobResult, Value>) -> Value {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

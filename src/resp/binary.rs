@@ -382,4 +382,40 @@ mod tests {
         assert!(decoded(&nested(MAX_DEPTH + 1)).is_some());
         assert!(decoded(&nested(MAX_DEPTH + 2)).is_none());
     }
+
+    #[test]
+    fn a_size_is_measured_only_as_deep_as_a_value_is_decoded() {
+        for (depth, values) in [(MAX_DEPTH + 1, Some(MAX_DEPTH + 2)), (MAX_DEPTH + 2, None)] {
+            let bytes = [b"*\x01".repeat(depth), b"_".into()].concat();
+            assert_eq!(Reader(&bytes).size().map(|size| size.values), values);
+        }
+    }
+
+    #[test]
+    fn a_number_takes_a_byte_for_each_seven_bits_and_at_most_ten() {
+        let steps =
+            (1..10).flat_map(|len| [((1 << (7 * len)) - 1, len), (1 << (7 * len), len + 1)]);
+        for (number, len) in steps.chain([(0, 1), (u64::MAX, 10)]) {
+            let mut bytes = Vec::new();
+            put_number(&mut bytes, number);
+            assert_eq!(bytes.len(), len, "{number}");
+            assert_eq!(Reader(&bytes[..len - 1]).number(), None, "{number}");
+
+            bytes.push(0x80);
+            let mut input = Reader(&bytes);
+            assert_eq!((input.number(), input.0), (Some(number), &[0x80][..]));
+        }
+        assert_eq!(Reader(&[&[0x80; 10][..], &[0]].concat()).number(), None);
+    }
+
+    #[test]
+    fn skipping_and_decoding_know_the_same_tags_and_no_others() {
+        for tag in 0..=u8::MAX {
+            let bytes = Bytes::from(vec![tag, 0, 0]);
+            let (mut skipping, mut decoding) = (Reader(&bytes), Reader(&bytes));
+            let skipped = skipping.skip().map(|()| skipping.0);
+            assert_eq!(skipped, decoding.value(&bytes).map(|_| decoding.0), "{tag}");
+            assert_eq!(skipped.is_some(), b"$+-(=r:,k#_n*~>%pg".contains(&tag), "{tag}");
+        }
+    }
 }

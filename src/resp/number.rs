@@ -209,6 +209,28 @@ mod tests {
         }
     }
 
+    /// The texts are those of Redis 8.8.
+    #[test]
+    fn the_shortest_text_changes_its_form_where_redis_does() {
+        let largest_whole = (1_u64 << 62) as f64;
+        for (number, expected) in [
+            (largest_whole.next_down(), "4611686018427387392"),
+            (largest_whole, "4611686018427387904"),
+            (largest_whole.next_up(), "4611686018427389000"),
+            (1.234_567_890_123e19, "12345678901230000000"),
+            (1e25, "1e+25"),
+            (1e-6, "0.000001"),
+            (1e-7, "1e-7"),
+            (0.001_234_567, "0.001234567"),
+            (0.000_123_456_7, "1.234567e-4"),
+            (1_234.123_456_7, "1234.1234567"),
+            (12_345.123_456, "12345.123456"),
+            (12_345.123_456_7, "1.23451234567e+4"),
+        ] {
+            assert_eq!(str::from_utf8(format_shortest(number).as_ref()).unwrap(), expected);
+        }
+    }
+
     #[test]
     fn floats_outside_the_range_are_refused() {
         for text in ["", " 1", "1 ", "nan", "1e999", "1e-999", "x"] {

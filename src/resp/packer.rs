@@ -206,4 +206,23 @@ pub(super) mod tests {
             prop_assert_eq!(forms(&nested), forms(&ordinary));
         }
     }
+
+    #[test]
+    fn a_packed_collection_is_right_on_both_sides_of_each_longer_count() {
+        let item = || Value::Null;
+        for len in [0, 1, 127, 128, 129, 16_383, 16_384] {
+            let array = Value::Array(vec![item(); len]);
+            let nested = (Array((0..len).map(|_| item())), Value::OK).into_value();
+            assert!(nested.unpacked() == Value::Array(vec![array.clone(), Value::OK]), "{len}");
+
+            let map = Value::Map(vec![(item(), item()); len]);
+            for (shape, values, ordinary) in
+                [(Shape::Array, len, array), (Shape::Map, 2 * len, map)]
+            {
+                let mut packer = Packer::default();
+                (0..values).for_each(|_| _ = packer.push(item()));
+                assert!(packer.finish(shape).unpacked() == ordinary, "{shape:?} of {len}");
+            }
+        }
+    }
 }

@@ -343,4 +343,36 @@ mod tests {
         let error = Value::error("ERR unknown command 'a\r\n+OK'");
         assert_eq!(written(&error, Version::Two), "-ERR unknown command 'a  +OK'\r\n");
     }
+
+    #[test]
+    fn an_integer_is_written_whole_on_both_sides_of_each_further_digit() {
+        for number in [i64::MIN, -1, 0, 9, 10, 99, 100, 999, 1000, i64::MAX] {
+            assert_eq!(written(&Value::Int(number), Version::Two), format!(":{number}\r\n"));
+        }
+    }
+
+    #[test]
+    fn each_shape_has_its_own_head_and_nesting_whether_or_not_it_is_packed() {
+        let items = || vec![Value::Int(1), Value::Int(2)];
+        let pairs = || vec![(Value::Int(1), Value::Int(2)), (Value::Int(3), Value::Int(4))];
+        let (flat, nested, map) = ("*4 :1 :2 :3 :4 ", "*2 *2 :1 :2 *2 :3 :4 ", "%2 :1 :2 :3 :4 ");
+        for (value, two, three) in [
+            (Value::Array(items()), "*2 :1 :2 ", "*2 :1 :2 "),
+            (Value::Set(items()), "*2 :1 :2 ", "~2 :1 :2 "),
+            (Value::Push(items()), "*2 :1 :2 ", ">2 :1 :2 "),
+            (Value::Map(pairs()), flat, map),
+            (Value::Pairs(pairs()), flat, nested),
+            (Value::Groups(pairs()), nested, map),
+        ] {
+            let mut packed = Vec::new();
+            crate::resp::binary::put_value(&mut packed, &value);
+            for form in [&value, &Value::Packed(packed.into())] {
+                let found = [Version::Two, Version::Three].map(|version| written(form, version));
+                assert_eq!(found.map(|text| text.replace("\r\n", " ")), [two, three], "{form:?}");
+            }
+
+            let (shape, _) = value.head().unwrap();
+            assert_eq!(Value::empty(shape).head(), Some((shape, 0)));
+        }
+    }
 }

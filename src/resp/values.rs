@@ -193,4 +193,45 @@ mod tests {
         assert_eq!(array.iter().count(), 1);
         assert_alike(&array, &[Value::Array(vec![deepest])]);
     }
+
+    #[test]
+    fn an_error_is_found_in_any_part_but_not_within_an_array() {
+        let error = || Value::error("ERR no");
+        for place in 0..3 {
+            let mut all = vec![Value::Array(vec![error()]); 3];
+            all[place] = error();
+            let mut values = Values::default();
+            all.chunks(1).for_each(|part| values.append(received(part)));
+            assert_eq!(Vec::from_iter(values.errors()), [(place, "ERR no".into())]);
+        }
+    }
+
+    #[test]
+    fn a_position_beyond_the_last_value_counts_as_the_end() {
+        let all = [Value::Int(1), Value::Int(2)];
+        for (place, kept) in [(0, 0), (1, 1), (2, 2), (3, 2)] {
+            let mut first = received(&all);
+            first.truncate(place);
+            assert_eq!((first.len(), &first.decode()[..]), (kept, &all[..kept]));
+
+            let array = received(&all).into_array(&[(place, Value::OK), (place + 1, Value::Null)]);
+            let mut expected = all.to_vec();
+            expected.insert((place + 1).min(2), Value::Null);
+            expected.insert(kept, Value::OK);
+            assert_eq!(array.decode(), [Value::Array(expected)]);
+        }
+    }
+
+    #[test]
+    fn only_an_array_has_items() {
+        let values = received(&[
+            Value::Array(Vec::new()),
+            Value::Array(vec![Value::OK]),
+            Value::Set(vec![Value::OK]),
+            Value::NullArray,
+            Value::error("ERR no"),
+        ]);
+        let items = values.iter().map(|value| values.items_of(value).map(|items| items.len()));
+        assert_eq!(Vec::from_iter(items), [Some(0), Some(1), None, None, None]);
+    }
 }

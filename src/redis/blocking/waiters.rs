@@ -607,3 +607,6 @@ impl<R> Waiters<R> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

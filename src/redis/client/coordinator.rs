@@ -231,3 +231,82 @@ fn encode(message: &impl serde::Serialize) -> Bytes {
 fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     codec::decode(bytes.strip_prefix(MAGIC)?).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::TestConnection;
+    use crate::redis::acceptor::Acceptor;
+    use crate::redis::router::tests::unflushed_acceptor;
+    use crate::testkit::FakeNode;
+
+    /// A front end whose operations stay queued, as if the thread were slow.
+    fn queuing_acceptor() -> Acceptor {
+        let acceptor = unflushed_acceptor(&FakeNode::new());
+        let waker = Multiplexer::new(1, "").unwrap().waker().unwrap();
+        acceptor.server.coordinator.waker.set(waker).unwrap();
+        acceptor
+    }
+
+    /// A new client that has sent these commands, which are separated by semicolons.
+    fn client_after(acceptor: &Acceptor, commands: &str) -> TestConnection {
+        let (server, node) = (&acceptor.server, &mut FakeNode::new());
+        let mut client = TestConnection::new(acceptor, node).unwrap();
+        client.send((commands.replace(';', "\r\n") + "\r\n").as_bytes());
+        while client.hear(node) | server.router.flush() | server.frontend.flush(node) {}
+        client
+    }
+
+    #[test]
+    fn a_silent_node_fails_an_operation_unless_it_lists_or_has_found_its_one_address() {
+        let acceptor = queuing_acceptor();
+        for (command, count, complete, incomplete) in [
+            ("CLIENT KILL 127.0.0.1:2", 0, "-ERR No such client", None),
+            ("CLIENT KILL 127.0.0.1:2", 1, "+OK", Some("+OK")),
+            ("CLIENT KILL TYPE pubsub", 0, ":0", None),
+            ("CLIENT KILL TYPE pubsub", 1, ":1", None),
+            ("CLIENT UNBLOCK 7", 0, ":0", None),
+            ("CLIENT PAUSE 1", 0, "+OK", None),
+            ("CLIENT UNPAUSE", 0, "+OK", None),
+            ("CLIENT LIST", 0, "$0", Some("$0")),
+        ] {
+            for (missing, expected) in [
+                (vec![], complete),
+                (vec![2], incomplete.unwrap_or("-ERR node 2 did not answer")),
+                (vec![2, 3], incomplete.unwrap_or("-ERR node 2 and node 3 did not answer")),
+            ] {
+                let mut client = client_after(&acceptor, command);
+                let queued = acceptor.server.coordinator.jobs.lock().operations.pop_front();
+                let (_, then) = queued.unwrap();
+                then(Outcome { count, missing, ..Outcome::default() });
+
+                let reply = String::from_utf8(client.receive().unwrap()).unwrap();
+                assert!(reply.starts_with(expected), "{command}: {reply} instead of {expected}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_transaction_is_refused_an_operation_while_too_many_are_queued() {
+        const LIMIT: usize = 64 * MAX_IN_FLIGHT;
+        for command in ["CLIENT KILL TYPE pubsub", "CLIENT PAUSE 600000 WRITE"] {
+            for (form, queued, is_refused) in [
+                ("MULTI;#;EXEC", LIMIT, false),
+                ("MULTI;#;EXEC", LIMIT + 1, true),
+                ("#", LIMIT + 1, false),
+            ] {
+                let acceptor = queuing_acceptor();
+                let server = &acceptor.server;
+                (0..queued).for_each(|_| server.coordinator.run(server, Operation::Unpause, drop));
+
+                let line = form.replace('#', command);
+                let mut client = client_after(&acceptor, &line);
+                let reply = String::from_utf8(client.receive().unwrap()).unwrap();
+                assert_eq!(reply.contains("-TRYAGAIN"), is_refused, "{line}, {queued}: {reply}");
+                let added = server.coordinator.jobs.lock().operations.len() - queued;
+                assert_eq!(added, usize::from(!is_refused), "{line}, {queued}");
+                assert!(!is_refused || server.pause.scope().is_none(), "a refused pause has begun");
+            }
+        }
+    }
+}

@@ -128,3 +128,27 @@ impl Pause {
         Some(left.min(SWEEP))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_two_pauses_the_later_end_and_the_wider_scope_count_in_either_order() {
+        let (over, endless) = (Duration::ZERO, Duration::MAX);
+        let cases = [
+            ((over, Scope::All), (over, Scope::All), None),
+            ((endless, Scope::Writes), (over, Scope::Writes), Some(Scope::Writes)),
+            ((endless, Scope::Writes), (over, Scope::All), Some(Scope::All)),
+            ((endless, Scope::All), (over, Scope::Writes), Some(Scope::All)),
+        ];
+        for (place, (first, second, expected)) in cases.into_iter().enumerate() {
+            for order in [[first, second], [second, first]] {
+                let pause = Pause::default();
+                order.into_iter().for_each(|(duration, scope)| pause.begin(duration, scope));
+                assert_eq!(pause.check(), expected.map(|_| SWEEP), "case {place}");
+                assert!(pause.scope() == expected, "case {place}");
+            }
+        }
+    }
+}

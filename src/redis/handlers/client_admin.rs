@@ -240,3 +240,66 @@ pub fn monitor(client: &mut ClientState, _: &[Bytes]) -> Plan {
         server.coordinator.wake();
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::kv::Limits;
+    use crate::redis::router::tests::ask;
+    use crate::testkit::RedisNode;
+
+    /// The replies are those of Redis 8.8.
+    #[test]
+    fn kill_and_pause_accept_each_argument_up_to_its_limits() {
+        let mut node = RedisNode::new(Limits::default()).unwrap();
+        let admin = node.connect().unwrap();
+        for (arguments, expected) in [
+            ("KILL ID -1", "-ERR client-id should be greater than 0"),
+            ("KILL ID 0", "-ERR client-id should be greater than 0"),
+            ("KILL ID 1", ":0"),
+            ("KILL ID 1 ID", "-ERR syntax error"),
+            ("KILL MAXAGE -1", "-ERR maxage should be greater than 0"),
+            ("KILL MAXAGE 0", "-ERR maxage should be greater than 0"),
+            ("KILL MAXAGE 1", ":0"),
+            ("KILL MAXAGE x", "-ERR maxage is not an integer or out of range"),
+            ("KILL 127.0.0.1:2", "-ERR No such client"),
+            ("KILL ADDR 127.0.0.1:2", ":0"),
+            ("PAUSE -1", "-ERR timeout is negative"),
+            ("PAUSE 0", "+OK"),
+            ("PAUSE 9223372036854775808", "-ERR timeout is not an integer or out of range"),
+            ("PAUSE 0 write", "+OK"),
+            ("PAUSE 0 all", "+OK"),
+            ("PAUSE 0 read", "-ERR CLIENT PAUSE mode must be WRITE or ALL"),
+        ] {
+            let reply = ask(&mut node, admin, &format!("CLIENT {arguments}"));
+            assert_eq!(reply, expected, "{arguments}");
+        }
+        let too_many = ask(&mut node, admin, "CLIENT PAUSE 0 ALL ALL");
+        assert!(too_many.contains("wrong number of arguments"), "{too_many}");
+    }
+
+    #[test]
+    fn kill_counts_its_own_client_only_without_skipme_and_if_every_filter_matches() {
+        for (filters, count, kills_other) in [
+            ("TYPE normal", 1, true),
+            ("SKIPME YES", 1, true),
+            ("SKIPME NO", 2, true),
+            ("SKIPME no ID OWN", 1, false),
+            ("SKIPME yes ID OWN", 0, false),
+            ("SKIPME no TYPE normal ID OTHER", 1, true),
+            ("SKIPME no TYPE pubsub ID OWN", 0, false),
+        ] {
+            for (form, start) in [("#", ""), ("MULTI;#;EXEC", "+OK +QUEUED *1 ")] {
+                let mut node = RedisNode::new(Limits::default()).unwrap();
+                let [admin, other] = [(); 2].map(|()| node.connect().unwrap());
+                let mut line = form.replace('#', &format!("CLIENT KILL {filters}"));
+                for (name, client) in [("OWN", admin), ("OTHER", other)] {
+                    line = line.replace(name, &ask(&mut node, client, "CLIENT ID")[1..]);
+                }
+
+                assert_eq!(ask(&mut node, admin, &line), format!("{start}:{count}"), "{line}");
+                node.receive(other).unwrap();
+                assert_eq!(node.is_connected(other), !kills_other, "{line}");
+            }
+        }
+    }
+}

@@ -289,3 +289,6 @@ fn outcome_of_job(result: &JobResult<Values>) -> Outcome {
     };
     result.replies.errors().find_map(refusal).unwrap_or(Outcome::Ok)
 }
+
+#[cfg(test)]
+mod tests;

@@ -352,7 +352,11 @@ fn upload_error(error: &Error) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frontend::local_state::tests::node_at;
     use crate::kv::refusals::UPLOAD_LOST;
+    use crate::redis::router::tests::{start, unflushed_acceptor};
+    use crate::testkit::FakeNode;
+    use crate::users::Principal;
 
     #[test]
     fn temporary_refusals_count_as_outage_errors() {
@@ -360,6 +364,88 @@ mod tests {
         let lost = not_executed(&Error::No { server, reason });
         for reply in [try_again(UPLOADS_FULL), stopping(), lost] {
             assert_eq!(reply.failure(), Some(Failure::Refused), "{reply:?}");
+        }
+    }
+
+    #[test]
+    fn a_window_is_large_above_any_one_limit_or_with_a_tail() {
+        let mut task = Task::new(Principal::Anonymous, Job::empty(), |_, _| {});
+        let full = Load { flags: 0, steps: MAX_STEPS, words: MAX_WORDS, bytes: MAX_JOB };
+        assert!(!task.is_large(full));
+        assert!(task.is_large(Load { steps: MAX_STEPS + 1, ..Load::default() }));
+        assert!(task.is_large(Load { words: MAX_WORDS + 1, ..Load::default() }));
+        assert!(task.is_large(Load { bytes: MAX_JOB + 1, ..Load::default() }));
+
+        task.tail.push(&EncodedCall::new(0, &["GET", "a"]));
+        assert!(task.is_large(Load::default()));
+    }
+
+    #[test]
+    fn a_job_may_exceed_one_message_only_with_a_node_and_no_argument_of_that_size() {
+        let zeros = Bytes::from(vec![0; MAX_JOB + 1]);
+        let push = |len| Job::single(0, vec!["RPUSH".into(), "k".into(), zeros.slice(..len)]);
+        let fitting = MAX_JOB - push(0).size();
+        for (has_node, len, is_accepted) in [
+            (false, fitting, true),
+            (false, fitting + 1, false),
+            (true, fitting + 1, true),
+            (true, MAX_JOB, true),
+            (true, MAX_JOB + 1, false),
+        ] {
+            let acceptor = unflushed_acceptor(&FakeNode::new());
+            let router = &acceptor.server.router;
+            if has_node {
+                router.forwarder.attach(node_at(1));
+            }
+            router.run_large(Task::new(Principal::Anonymous, push(len), |_, _| {}));
+            assert_eq!(router.large.lock().len(), usize::from(is_accepted), "{has_node}, {len}");
+        }
+    }
+
+    /// A result with a reply for each letter: `L` is too large, `E` another error, `v` a value.
+    fn result_of(letters: &str, end: End) -> JobResult<Values> {
+        let replies = letters.chars().map(|letter| match letter {
+            'L' => Value::error("ERR the reply exceeds a limit"),
+            'E' => Value::error("ERR other"),
+            _ => Value::text("ERR the reply exceeds a limit"),
+        });
+        JobResult::of(1, &Vec::from_iter(replies), end)
+    }
+
+    #[test]
+    fn only_a_last_reply_that_is_too_large_and_of_a_streamable_read_is_streamed() {
+        let pipeline = "GET a;GET b;TTL c";
+        let skipping = "GET a;CLIENT REPLY SKIP;GET b;GET c";
+        for (commands, letters, end, expected) in [
+            (pipeline, "", End::Stopped, false),
+            (pipeline, "L", End::Stopped, true),
+            (pipeline, "v", End::Stopped, false),
+            (pipeline, "vL", End::Stopped, true),
+            (pipeline, "EL", End::Stopped, true),
+            (pipeline, "Lv", End::Stopped, false),
+            (pipeline, "LE", End::Stopped, false),
+            (pipeline, "vvL", End::Stopped, false),
+            (skipping, "L", End::Stopped, true),
+            (skipping, "vL", End::Stopped, false),
+            (skipping, "vvL", End::Stopped, true),
+            ("MULTI;TTL a;GET b;EXEC", "L", End::Aborted, true),
+            ("MULTI;TTL a;GET b;EXEC", "vL", End::Committed, false),
+            ("MULTI;GET a;DEL b;EXEC", "L", End::Aborted, false),
+        ] {
+            let acceptor = unflushed_acceptor(&FakeNode::new());
+            let router = &acceptor.server.router;
+            let (_client, mut task) = start(&acceptor, commands);
+            let result = result_of(letters, end);
+            assert!(!router.must_stream(&mut task, &result, 0), "no node has a copy to read");
+
+            router.forwarder.attach(node_at(1));
+            task.must_not_stream = true;
+            assert!(!router.must_stream(&mut task, &result, 0), "a stream is repeated");
+            assert_eq!(
+                router.must_stream(&mut task, &result, 0),
+                expected,
+                "{commands}: {letters}"
+            );
         }
     }
 }

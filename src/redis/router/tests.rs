@@ -13,7 +13,7 @@ use crate::redis::pubsub::notifier::Notifier;
 use crate::testkit::{FakeNode, RedisNode};
 
 /// Sends inline commands, separated by semicolons. Returns the replies on one line.
-fn ask(node: &mut RedisNode, client: usize, commands: &str) -> String {
+pub(in crate::redis) fn ask(node: &mut RedisNode, client: usize, commands: &str) -> String {
     node.send(client, (commands.replace(';', "\r\n") + "\r\n").as_bytes());
     node.run();
     let replies = String::from_utf8(node.receive(client).unwrap()).unwrap();
@@ -589,7 +589,7 @@ fn each_client_gets_its_own_replies_in_order_whichever_unit_of_a_batch_is_refuse
 }
 
 /// A front end whose tasks the test answers itself.
-fn unflushed_acceptor(node: &FakeNode) -> Acceptor {
+pub(in crate::redis) fn unflushed_acceptor(node: &FakeNode) -> Acceptor {
     let frontend = Frontend::without_thread(node.context(), Box::new(Default::default)).unwrap();
     let waker = Multiplexer::new(1, "").unwrap().waker().unwrap();
     Acceptor {
@@ -598,8 +598,25 @@ fn unflushed_acceptor(node: &FakeNode) -> Acceptor {
     }
 }
 
-fn take_task(router: &Router) -> Box<Task> {
+pub(super) fn take_task(router: &Router) -> Box<Task> {
     router.groups.lock().remove(0).tasks.remove(0)
+}
+
+/// A new client, and the task of its commands, which are separated by semicolons.
+pub(super) fn start(acceptor: &Acceptor, commands: &str) -> (TestConnection, Box<Task>) {
+    crate::time_slice::make_unlimited();
+    let mut node = FakeNode::new();
+    let mut client = TestConnection::new(acceptor, &mut node).unwrap();
+    client.send((commands.replace(';', "\r\n") + "\r\n").as_bytes());
+    client.hear(&mut node);
+    (client, take_task(&acceptor.server.router))
+}
+
+/// A new client that waits for one reply.
+pub(in crate::redis) fn waiting_client(acceptor: &Acceptor) -> (TestConnection, Responder) {
+    let (client, task) = start(acceptor, "GET a");
+    let Sink::Client(responder) = task.sink else { unreachable!("a client has sent it") };
+    (client, responder)
 }
 
 #[test]

@@ -1,13 +1,13 @@
-//! What the probe of a waiting consumer changes in a store.
+//! What the probe of a waiting client changes in a store, and what its result means.
 
 use super::*;
 use crate::kv::redis::request::Request;
-use crate::kv::redis::response::{self, JobResult};
+use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::{Command, Kv, Limits, Reply, SessionSeq};
 use crate::machine::{At, StateMachine};
 use crate::redis::blocking::clients::probed;
 use crate::redis::blocking::waiters::Outcome;
-use crate::resp::Version;
+use crate::resp::{Value, Version};
 
 const STREAMS: [&str; 2] = ["s", "t"];
 
@@ -105,5 +105,28 @@ fn each_probe_resets_the_idle_time_of_its_consumer_and_changes_nothing_else() {
     for key in STREAMS {
         let after = store.describe(key);
         assert!(after.contains("new $7 pending :0 $4 idle :0 "), "{after}");
+    }
+}
+
+#[test]
+fn a_probe_succeeds_only_if_it_commits_and_every_key_has_a_length_or_a_group() {
+    let group = || Demand::Group("g".into());
+    let (no_entries, error) = (|| Value::Groups(Vec::new()), || Value::error("NOGROUP no"));
+    for (demand, replies, end, expected) in [
+        (Demand::List, [Value::Int(0), Value::Int(2)], End::Committed, Some((8, vec![0, 2]))),
+        (Demand::List, [Value::Int(0), Value::Int(2)], End::Stopped, None),
+        (Demand::List, [error(), Value::Int(2)], End::Committed, None),
+        // The probe of a group has not looked for entries, even those of its own revision.
+        (group(), [no_entries(), no_entries()], End::Committed, Some((7, vec![]))),
+        (group(), [no_entries(), error()], End::Committed, None),
+        (group(), [no_entries(), Value::NullArray], End::Aborted, None),
+    ] {
+        let result = JobResult::of(7, &replies, end).decode();
+        let found = match probed(&demand, result) {
+            Outcome::Probed { unseen, lengths } => Some((unseen, lengths)),
+            Outcome::Failed(_) => None,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(found, expected, "{replies:?}");
     }
 }
