@@ -31,6 +31,12 @@ pub fn integer_arg(word: &[u8]) -> Result<i64, Value> {
     integer(word).ok_or(Value::error(NOT_AN_INTEGER))
 }
 
+/// Parses a timeout in milliseconds.
+pub fn timeout_arg(word: &[u8]) -> Result<u64, Value> {
+    let ms = integer(word).ok_or(Value::error("ERR timeout is not an integer or out of range"))?;
+    u64::try_from(ms).map_err(|_| Value::error("ERR timeout is negative"))
+}
+
 /// Parses a float. NaN is refused, as are finite numbers that would round to infinity or zero.
 pub fn float(text: &[u8]) -> Option<f64> {
     let number = lenient_float(text).filter(|_| !text.is_empty() && text[0] != b' ')?;

@@ -308,5 +308,12 @@ mod tests {
                 assert!(!is_refused || server.pause.scope().is_none(), "a refused pause has begun");
             }
         }
+
+        let acceptor = queuing_acceptor();
+        let server = &acceptor.server;
+        (0..=LIMIT).for_each(|_| server.coordinator.run(server, Operation::Unpause, drop));
+        let mut client = client_after(&acceptor, "MULTI;CLIENT KILL SKIPME no;EXEC;PING");
+        let reply = client.receive().unwrap();
+        assert!(reply.ends_with(b"+PONG\r\n"), "a refused kill closes its own connection");
     }
 }

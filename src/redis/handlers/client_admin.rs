@@ -11,7 +11,7 @@ use crate::redis::client::operation::{MAX_LIST, Operation, Outcome};
 use crate::redis::client::pause::Scope;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
-use crate::resp::number::{integer, integer_arg};
+use crate::resp::number::{integer, integer_arg, timeout_arg};
 use crate::resp::{SYNTAX, Value, shown};
 
 /// `CLIENT subcommand ...`, for a subcommand in uppercase that needs an administrator.
@@ -128,7 +128,6 @@ fn kill(client: &mut ClientState, args: &[Bytes]) -> Result<Plan, Value> {
 
     // Closing its own connection at once would lose the reply.
     let kills_itself = !spares_itself && filters.iter().all(|filter| filter.matches(&client.info));
-    client.is_closing |= kills_itself;
     filters.push(Filter::Except(client.info.id));
 
     let to_reply = move |outcome: Outcome| match outcome.count + u64::from(kills_itself) {
@@ -136,7 +135,9 @@ fn kill(client: &mut ClientState, args: &[Bytes]) -> Result<Plan, Value> {
         _ if is_by_address => Value::OK,
         count => outcome.unless_incomplete(Value::Int(count as i64)),
     };
-    everywhere_or_soon(client, Operation::Kill(filters), to_reply)
+    let plan = everywhere_or_soon(client, Operation::Kill(filters), to_reply)?;
+    client.is_closing |= kills_itself;
+    Ok(plan)
 }
 
 /// Reads one condition of `CLIENT KILL`, whose name is in uppercase.
@@ -213,9 +214,7 @@ fn pause(ms: &Bytes, scope: Option<&Bytes>) -> Result<Operation, Value> {
         Some(_) => return Err(Value::error("ERR CLIENT PAUSE mode must be WRITE or ALL")),
     };
 
-    let ms = integer(ms).ok_or(Value::error("ERR timeout is not an integer or out of range"))?;
-    let ms = u64::try_from(ms).map_err(|_| Value::error("ERR timeout is negative"))?;
-    Ok(Operation::Pause { ms, scope })
+    Ok(Operation::Pause { ms: timeout_arg(ms)?, scope })
 }
 
 fn change_pause(client: &ClientState, operation: Operation) -> Result<Plan, Value> {

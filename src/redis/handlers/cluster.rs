@@ -11,7 +11,7 @@ use crate::redis::plan::Plan;
 use crate::redis::waits::Wait;
 use crate::resp::Value;
 use crate::resp::hash_slot::{SLOTS, slot};
-use crate::resp::number::integer_arg;
+use crate::resp::number::{integer, integer_arg, timeout_arg};
 use crate::wire::client::{Answer, Ask, Status};
 
 /// The Redis Cluster node id: 40 hex digits.
@@ -289,26 +289,23 @@ fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Va
 /// The arguments of `WAIT` or `WAITAOF`.
 struct Wanted {
     copies: i64,
-    timeout_ms: i64,
+    timeout_ms: u64,
     to_reply: fn(usize) -> Value,
 }
 
 impl Wanted {
     fn parse(args: &[Bytes]) -> Result<Self, Value> {
-        let within = |arg: &Bytes, most: i64, error: &'static str| match integer_arg(arg)? {
-            number if (0..=most).contains(&number) => Ok(number),
-            _ => Err(Value::error(error)),
-        };
-        let timeout_ms = |arg| within(arg, i64::MAX, "ERR timeout is negative");
-
         if args[0].eq_ignore_ascii_case(b"WAIT") {
             let copies = integer_arg(&args[1])?;
-            return Ok(Self { copies, timeout_ms: timeout_ms(&args[2])?, to_reply: Value::count });
+            return Ok(Self { copies, timeout_ms: timeout_arg(&args[2])?, to_reply: Value::count });
         }
-        within(&args[1], 1, "ERR value is out of range, value must between 0 and 1")?;
+        if !matches!(integer_arg(&args[1])?, 0 | 1) {
+            return Err(Value::error("ERR value is out of range, value must between 0 and 1"));
+        }
+        let copies = integer(&args[2]).filter(|copies| *copies >= 0);
         Ok(Self {
-            copies: within(&args[2], i64::MAX, "ERR value is out of range, must be positive")?,
-            timeout_ms: timeout_ms(&args[3])?,
+            copies: copies.ok_or(Value::error("ERR value is out of range, must be positive"))?,
+            timeout_ms: timeout_arg(&args[3])?,
             to_reply: |copies| Value::Array(vec![Value::Int(1), Value::count(copies)]),
         })
     }
@@ -334,7 +331,7 @@ pub fn wait(client: &mut ClientState, args: &[Bytes]) -> Plan {
     };
 
     let server = client.server.clone();
-    let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms.cast_unsigned()));
+    let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
     Plan::handoff(move |responder| {
         let status = server.context.api.status();
         server.waits.add(Wait {
@@ -423,20 +420,23 @@ mod tests {
 
     #[test]
     fn wait_and_waitaof_accept_each_argument_up_to_its_limits() {
-        for (line, is_valid) in [
-            ("WAIT -1 0", true),
-            ("wait 0 0", true),
-            ("WAIT 0 -1", false),
-            ("WAIT x 0", false),
-            ("WAITAOF -1 0 0", false),
-            ("WAITAOF 0 0 0", true),
-            ("WAITAOF 1 0 0", true),
-            ("WAITAOF 2 0 0", false),
-            ("WAITAOF 0 -1 0", false),
-            ("WAITAOF 0 0 -1", false),
+        for (line, expected) in [
+            ("WAIT -1 0", None),
+            ("wait 0 0", None),
+            ("WAIT 0 -1", Some("timeout is negative")),
+            ("WAIT 0 x", Some("timeout is not an integer or out of range")),
+            ("WAIT x 0", Some("value is not an integer or out of range")),
+            ("WAITAOF -1 0 0", Some("value is out of range, value must between 0 and 1")),
+            ("WAITAOF 0 0 0", None),
+            ("WAITAOF 1 0 0", None),
+            ("WAITAOF 2 0 0", Some("value is out of range, value must between 0 and 1")),
+            ("WAITAOF 0 -1 0", Some("value is out of range, must be positive")),
+            ("WAITAOF 0 x 0", Some("value is out of range, must be positive")),
+            ("WAITAOF 0 0 -1", Some("timeout is negative")),
         ] {
             let args = Vec::from_iter(line.split(' ').map(Bytes::from));
-            assert_eq!(Wanted::parse(&args).is_ok(), is_valid, "{line}");
+            let expected = expected.map(|why| Value::error(format!("ERR {why}")));
+            assert_eq!(Wanted::parse(&args).err(), expected, "{line}");
         }
     }
 
