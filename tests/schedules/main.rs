@@ -219,6 +219,21 @@ fn commands_started_by_two_threads_both_get_their_reply() {
     explore(two_threads_start_commands);
 }
 
+/// `kvcli quota` takes its figures from the node that has applied the most.
+#[test]
+fn the_gauges_of_a_status_include_every_entry_that_it_reports_as_applied() {
+    explore(|| {
+        let node = leader();
+        let pending = start(&node);
+        let status = node.status();
+        assert_eq!(pending.wait(A_WHILE), Outcome::Reply(1));
+
+        let has_command = status.applied == node.status().last_index;
+        assert!(!has_command || status.gauge("count") == Some(1), "the gauges are too old");
+        node.shutdown();
+    });
+}
+
 /// Whether a request may end so when its node is shut down meanwhile.
 fn is_an_end(outcome: &Outcome<u64>) -> bool {
     let unknown = Outcome::Ended(End::Unknown(UnknownCause::ShuttingDown));

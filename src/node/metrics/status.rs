@@ -29,10 +29,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
 
 /// Summing up the histograms of the stages takes longer than all the rest.
 pub(crate) fn without_stages<S: StateMachine>(shared: &Shared<S>) -> Status {
-    let mut gauges = shared.execution.gauges();
-    if let Some(backups) = *shared.backup_status.lock() {
-        gauges.extend(backups.gauges());
-    }
+    let backups = *shared.backup_status.lock();
     let history = &shared.history;
     let verification = shared.verification.gauges();
     let health = shared.membership.health.lock().clone();
@@ -40,7 +37,9 @@ pub(crate) fn without_stages<S: StateMachine>(shared: &Shared<S>) -> Status {
 
     let replica = shared.replica();
     let raft = replica.raft();
-    // Under the replica lock, so that a snapshot that is no longer pending is visible here.
+    // Under the replica lock, so that the gauges include every applied entry, and a snapshot that
+    // is no longer pending is visible here.
+    let gauges = shared.execution.gauges();
     let newest = shared.files.snapshots.newest();
     let sending = raft.snapshots_sending().into_iter();
     let sending = sending.map(|(to, received, snapshot)| (to, received, snapshot.bytes));
@@ -72,6 +71,7 @@ pub(crate) fn without_stages<S: StateMachine>(shared: &Shared<S>) -> Status {
         uptime_ms: u64::try_from(shared.uptime().as_millis()).unwrap_or(u64::MAX),
         gauges: gauges
             .into_iter()
+            .chain(backups.into_iter().flat_map(|backups| backups.gauges()))
             .chain([("watches", shared.watches.count())])
             .chain(history.gauges(raft, shared.uptime()))
             .chain(replica.clock_gauges())
