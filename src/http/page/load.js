@@ -53,7 +53,7 @@ function loadTables({ users, commands, keys, clients, missing }) {
         row.command]),
   ];
   return [
-    ...tables.length ? tables : [note("No requests.")],
+    ...tables.length || missing.length ? tables : [note("No requests.")],
     ...missing.map(({ id, reason }) => note(`Node ${id} gives no figures: ${reason}`)),
   ];
 }

@@ -82,7 +82,7 @@ pub fn text(load: &ClusterLoad, is_live: bool) -> String {
     ];
 
     let parts = Vec::from_iter(tables.into_iter().flatten());
-    let title = if parts.is_empty() {
+    let title = if parts.is_empty() && load.missing.is_empty() {
         "no requests in the last 10 seconds"
     } else {
         "estimates for the last 10 seconds; time is a share of one CPU"
@@ -129,4 +129,20 @@ fn user<T>(row: &Row<T>) -> String {
 
 fn command<T>(row: &Row<T>) -> String {
     escape::message(&row.source.command)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_is_called_idle_only_if_every_node_gives_figures() {
+        let text_with = |missing| {
+            let (users, commands) = (Vec::new(), Vec::new());
+            let (keys, clients) = (Vec::new(), Vec::new());
+            text(&ClusterLoad { users, commands, keys, clients, missing }, false)
+        };
+        assert!(text_with(Vec::new()).contains("no requests"));
+        assert!(!text_with(vec![(2, "it is down".into())]).contains("no requests"));
+    }
 }
