@@ -204,3 +204,54 @@ fn an_undo_keeps_its_file_for_skipped_keys_and_writes_nothing_without_one() {
     let is_refused = text(&refused.stderr).contains("only the keys of one deletion");
     assert!(is_refused, "a node was restored from a part: {refused:?}");
 }
+
+/// Only its log tells a copy at the same address from its original. Without the log, only its
+/// address does.
+#[test]
+fn an_undo_refuses_the_file_of_another_copy_of_its_cluster() {
+    let delete = |cluster: &Cluster, keys| {
+        let clerk = cluster.clerk();
+        (0..keys).for_each(|key| clerk.put(format!("app/{key}"), "old").unwrap());
+        said(cluster, &["delete", "--prefix", "app/"]);
+        clerk.put("app/1", "keeps the file").unwrap();
+        last_id(cluster)
+    };
+    let copy_data = |from: &Cluster, to: &Cluster| {
+        let _ = fs::remove_dir_all(to.data(1));
+        let copied = Command::new("cp").arg("-Rp").args([from.data(1), to.data(1)]).status();
+        assert!(copied.unwrap().success());
+    };
+
+    for has_moved in [false, true] {
+        let (mut original, mut copy) = (Cluster::start_newest(1, &[]), Cluster::not_started(1));
+        original.kill([1]).unwrap();
+        copy_data(&original, &copy);
+        original.restart([1]).unwrap();
+
+        let directory = tempfile::tempdir().unwrap();
+        let first = delete(&original, 2);
+        for _ in 0..2 {
+            succeeded(undo(&original, directory.path(), &[&first, "--yes"]).output().unwrap());
+        }
+        let [file] = &files_in(directory.path())[..] else { panic!("no file is kept") };
+        original.kill([1]).unwrap();
+
+        if !has_moved {
+            copy_data(&copy, &original);
+        }
+        let copy = if has_moved { &mut copy } else { &mut original };
+        copy.restart([1]).unwrap();
+        let second = delete(copy, 20);
+        if has_moved {
+            compact(copy);
+        }
+        // This stands for two deletions that have the same id.
+        let name = file.to_str().unwrap().strip_suffix(&format!("{first}.backup")).unwrap();
+        fs::rename(file, format!("{name}{second}.backup")).unwrap();
+
+        let refused = undo(copy, directory.path(), &[&second, "--yes"]).output().unwrap();
+        assert_eq!(copy.clerk().get("app/0"), Ok(None), "another copy's keys are restored");
+        assert!(text(&refused.stderr).contains("another copy of this cluster"), "{refused:?}");
+        assert_eq!(files_in(directory.path()).len(), 1);
+    }
+}

@@ -196,6 +196,11 @@ impl<'a> Past<'a> {
         self.find(What::Entries { from }, |_| true, read)
     }
 
+    /// A committed entry; `None` if no log or archive has it.
+    pub fn entry(&self, index: Index) -> Result<Option<Entry>, Failure> {
+        Ok(self.chunk(index)?.and_then(|entries| entries.into_iter().next()))
+    }
+
     /// Downloads a snapshot. Its files differ between nodes, so all of one comes from one source.
     fn download(&self, index: Index) -> Result<Received, Failure> {
         let mut sources = self.sources.borrow().clone();

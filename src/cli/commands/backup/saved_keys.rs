@@ -1,15 +1,20 @@
 //! The file in which an undo saves the deleted keys before it writes the first one. Its own writes
 //! make the nodes compact their logs, so a repetition may find no other source.
+//!
+//! A copy of a cluster has its original's lineage, and can have the same id for another deletion.
+//! So the file's header has the members at the time of the undo, and the deletion's last entry.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use super::contents;
+use super::past::Past;
 use crate::cli::error::{Failure, describe_file_error};
 use crate::kv::Kv;
 use crate::machine::StateMachine;
-use crate::raft::{Index, SnapshotMeta};
-use crate::storage::{Identity, write_partial};
+use crate::raft::{Configuration, Index, Member, SnapshotMeta};
+use crate::storage::{Identity, open_backup, write_partial};
 
 /// The paths at which the file of one undo may be, in the order of preference.
 pub(super) struct SavedKeys([PathBuf; 2]);
@@ -56,9 +61,51 @@ impl SavedKeys {
     }
 }
 
+/// Reads the file of an earlier attempt, unless that has run on another copy of the cluster.
+pub(super) fn read(file: &Path, members: &Configuration, past: &Past) -> Result<Kv, Failure> {
+    let refusal = |why: String| {
+        Failure::Input(format!("{why}. To read the cluster's log instead, move that file away"))
+    };
+    let (_, reader) = open_backup(file).map_err(|error| refusal(describe_file_error(&error)))?;
+    let saved = &reader.info().meta;
+
+    // A copy at the same addresses differs only in its log, which may no longer reach the deletion.
+    let is_own = share_an_address(&saved.configuration.configuration, members)
+        && past.entry(saved.last.index)?.is_none_or(|entry| entry.time_ms == saved.time_ms);
+    if !is_own {
+        return Err(refusal(format!(
+            "nothing was restored, because {} is from another copy of this cluster. If all nodes \
+             have moved instead, use it with kvcli restore --missing",
+            file.display()
+        )));
+    }
+    contents::load(file).map_err(refusal)
+}
+
+/// Members may have been replaced or moved between two attempts.
+fn share_an_address(one: &Configuration, other: &Configuration) -> bool {
+    let is_shared = |member: &Member| other.contacts().any(|it| it.address == member.address);
+    one.contacts().filter(|member| !member.address.is_empty()).any(is_shared)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_known_address_in_common_is_the_same_cluster() {
+        let at =
+            |addresses: [&str; 3]| Configuration::founding((1..).zip(addresses.map(String::from)));
+        for (now, expected) in [
+            (["a:1", "b:1", ""], true),
+            (["x:1", "b:1", "z:1"], true),
+            (["x:1", "y:1", "a:1"], true),
+            (["a:2", "b:2", "z:1"], false),
+            (["x:1", "y:1", ""], false),
+        ] {
+            assert_eq!(share_an_address(&at(["a:1", "b:1", ""]), &at(now)), expected, "{now:?}");
+        }
+    }
 
     #[test]
     fn undos_of_another_cluster_deletion_or_database_share_no_file() {

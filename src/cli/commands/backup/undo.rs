@@ -10,10 +10,9 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::args::{RestoreArgs, UndoArgs};
-use super::contents;
 use super::past::Past;
 use super::restore::{Restore, Restored};
-use super::saved_keys::SavedKeys;
+use super::saved_keys::{self, SavedKeys};
 use crate::audit::steps::{Step, Unfinished};
 use crate::cli::confirm;
 use crate::cli::error::{Failure, exit, write_line};
@@ -258,20 +257,23 @@ pub(crate) fn run(
         ));
     }
 
-    let saved = SavedKeys::of(clerk.members()?.configuration.configuration.lineage(), id, database);
+    let members = clerk.members()?.configuration;
+    let saved = SavedKeys::of(members.configuration.lineage(), id, database);
     let earlier = saved.find();
+    let past = Past::open(clerk, None, interrupt)?;
     let (keys, found) = match earlier {
         Some(file) => {
+            let keys = saved_keys::read(file, &members.configuration, &past)?;
             note(&format!("using the keys that an earlier undo has saved in {}", file.display()));
-            let advice = "To read the cluster's log instead, move that file away";
-            let keys = contents::load(file);
-            (keys.map_err(|why| Failure::Input(format!("{why}. {advice}")))?, None)
+            (keys, None)
         }
         None => {
-            let (keys, found) = find(&Past::open(clerk, None, interrupt)?, id, database)?;
+            let (keys, mut found) = find(&past, id, database)?;
+            found.meta.configuration.configuration = members.configuration;
             (keys, Some(found))
         }
     };
+    drop(past);
 
     let options = RestoreArgs {
         is_missing_only: true,
