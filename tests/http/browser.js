@@ -348,6 +348,16 @@ async function memory() {
   await until("there is no way back", `!${find("#du .trail")} && !!${find(first)}`);
 }
 
+/** The next round replaces the figures that this changes. */
+const slowFollower = () => until("a slow follower's bars leave the write path", `(() => {
+  const known = learn(), slow = [...nodes.values()].find((it) => it !== known.leads);
+  for (const stage of slow.status.stages) stage.p50_ns = 1e11;
+  way(known);
+  const end = (element) => element.getBoundingClientRect().right;
+  return document.querySelectorAll("#way .step").length === 4 &&
+    [...document.querySelectorAll("#way i")].every((bar) => end(bar) <= end(bar.parentNode));
+})()`);
+
 async function main() {
   const state = "document.getElementById('state').innerText";
   await throughOnePort(follower);
@@ -357,6 +367,7 @@ async function main() {
   await until("it does not show all nodes", `${state}.includes('all 3 nodes up')`);
   await until("it shows no steps of a write",
     "document.querySelectorAll('#way .step').length === 4");
+  await slowFollower();
   console.log("watching");
   const seconds = Number(process.env.RAFTKV_BROWSER_SECONDS);
   await pause(1000 * seconds);

@@ -560,7 +560,8 @@ function way(known) {
   const answered = commit + p(at.apply) + p(at.reply);
   steps.push({ name: "Apply and reply", bars: [bar(commit, answered - commit, "second")],
     end: answered });
-  const whole = Math.max(...steps.map((step) => step.end)) * 1.02;
+  // The medians are of different writes, so a follower's disk can end after the leader's round.
+  const whole = Math.max(...steps.flatMap((it) => it.bars).map((it) => it.from + it.length)) * 1.02;
   const percent = (ns) => `${100 * ns / whole}%`;
   const rows = steps.map(({ name, bars, end }) => {
     const track = make("span", "bar");
