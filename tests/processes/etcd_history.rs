@@ -10,7 +10,7 @@ use raftkv::kv::Watch;
 use serde_json::json;
 
 use crate::common::grpc::{Client, field};
-use crate::common::processes::Cluster;
+use crate::common::processes::{Cluster, text};
 use crate::common::{PATIENCE, gateway};
 
 fn number(field: u8, value: u64) -> Vec<u8> {
@@ -37,6 +37,15 @@ fn put(client: &mut Client, key: &str, value: &[u8]) -> u64 {
     fields(fields(&reply.unwrap())[0].1).iter().find(|it| it.0 == 3).unwrap().2
 }
 
+fn keys_in(range_response: &[u8]) -> Vec<String> {
+    let found = fields(range_response).into_iter().filter(|it| it.0 == 2);
+    found.map(|it| text(fields(it.1)[0].1).into()).collect()
+}
+
+fn names(numbers: impl Iterator<Item = usize>) -> Vec<String> {
+    numbers.map(|it| format!("k{it:02}")).collect()
+}
+
 #[test]
 fn a_range_above_the_budget_is_served_whole() {
     const KEYS: usize = 80;
@@ -60,19 +69,17 @@ fn a_range_above_the_budget_is_served_whole() {
         ([number(3, KEYS as u64), number(4, revision)].concat(), KEYS, 0, KEYS),
     ] {
         let response = client.call("KV/Range", &[&all[..], &options].concat()).unwrap();
+        assert_eq!(keys_in(&response), names((0..KEYS).chain([99]).take(keys)));
         let response = fields(&response);
-        let found = response.iter().filter(|it| it.0 == 2).map(|it| fields(it.1)[0].1.to_vec());
-        let expected = (0..KEYS).chain([99]).take(keys).map(|it| format!("k{it:02}").into_bytes());
-        assert!(found.eq(expected));
         let value_of = |tag| response.iter().find(|it| it.0 == tag).map_or(0, |it| it.2 as usize);
         assert_eq!((value_of(3), value_of(4)), (more, count));
     }
 
-    // Pages follow the order of the keys.
-    for order in [number(5, DESCEND), [number(5, ASCEND), number(6, BY_VALUE)].concat()] {
-        let response = client.call("KV/Range", &[&all[..], &order].concat());
-        assert!(response.is_err(), "a range is sent in another order than {order:?}");
-    }
+    // Pages follow the order of the keys, so these are read at once. Only a sort is too large.
+    let descending = client.call("KV/Range", &[all.clone(), number(5, DESCEND)].concat());
+    assert_eq!(keys_in(&descending.unwrap()), names((0..KEYS).chain([99]).rev()));
+    let sorted = client.call("KV/Range", &[all, number(5, ASCEND), number(6, BY_VALUE)].concat());
+    assert!(sorted.is_err_and(|why| why.contains("exceeds the budget")));
 }
 
 #[test]
