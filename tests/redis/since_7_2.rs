@@ -136,7 +136,8 @@ fn approximate_trimming_ends_at_the_same_entries_after_exact_trimming() {
 fn waitaof_counts_the_disks_of_a_majority() {
     let mut node = Socketless::new();
     assert_eq!(node.ask("WAITAOF 1 0 0"), ":1 :0");
-    for line in ["WAITAOF 2 0 0", "WAITAOF 0 -1 0", "WAITAOF 0 0 x"] {
+    for line in ["WAITAOF 2 0 0", "WAITAOF 0 -1 0"] {
         assert!(node.ask(line).starts_with("-ERR value is"), "{line}");
     }
+    assert!(node.ask("WAITAOF 0 0 x").starts_with("-ERR timeout is not an integer"));
 }
