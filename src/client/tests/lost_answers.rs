@@ -336,8 +336,8 @@ fn forwarded_writes() -> Vec<(&'static str, Begin)> {
     ]
 }
 
-/// Runs a request to its end in virtual time. `server` gives the result of each attempt, and gets
-/// its time.
+/// Runs a request to its end in virtual time. For each attempt, `server` gets the virtual time and
+/// the request, and returns the attempt's result. So a test can end an outage at a chosen time.
 fn forward(
     begin: &Begin,
     mut server: impl FnMut(Duration, Ask) -> Result<Answer, CallError>,

@@ -32,7 +32,8 @@ pub(crate) struct Relocation {
 
 impl Relocation {
     pub fn new(setting: AddressSetting, raft: &Raft) -> Self {
-        // Without a log, as during a self-repair, the contacts come from the settings.
+        // Without a log, the contacts come from the settings. They would pass for unmoved peers,
+        // and a copy that repairs itself would then probe its original.
         let former = if raft.configuration().index > 0 { raft.contacts() } else { Vec::new() };
         Self { setting, former, copies: CopyCheck::default(), reported: BTreeSet::new() }
     }

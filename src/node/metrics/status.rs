@@ -37,8 +37,8 @@ pub(crate) fn without_stages<S: StateMachine>(shared: &Shared<S>) -> Status {
 
     let replica = shared.replica();
     let raft = replica.raft();
-    // Under the replica lock, so that the gauges include every applied entry, and a snapshot that
-    // is no longer pending is visible here.
+    // Both are read under the replica lock. If read earlier, the gauges could miss an entry that
+    // the status reports as applied, and `newest` a snapshot that is no longer pending.
     let gauges = shared.execution.gauges();
     let newest = shared.files.snapshots.newest();
     let sending = raft.snapshots_sending().into_iter();

@@ -1,8 +1,9 @@
 //! The file in which an undo saves the deleted keys before it writes the first one. Its own writes
 //! make the nodes compact their logs, so a repetition may find no other source.
 //!
-//! A copy of a cluster has its original's lineage, and can have the same id for another deletion.
-//! So the file's header has the members at the time of the undo, and the deletion's last entry.
+//! A copy of a cluster can give another deletion the same file name, and an undo would then restore
+//! the wrong cluster's values. So the header records the members' addresses and the deletion's last
+//! entry, and [`read`] compares both with the running cluster.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -82,9 +83,9 @@ pub(super) fn read(file: &Path, members: &Configuration, past: &Past) -> Result<
     contents::load(file).map_err(refusal)
 }
 
-/// Members may have been replaced or moved between two attempts.
+/// One common address suffices, because members may be replaced or moved between two attempts.
 fn share_an_address(one: &Configuration, other: &Configuration) -> bool {
-    let is_shared = |member: &Member| other.contacts().any(|it| it.address == member.address);
+    let is_shared = |member: &Member| other.contacts().any(|peer| peer.address == member.address);
     one.contacts().filter(|member| !member.address.is_empty()).any(is_shared)
 }
 

@@ -12,7 +12,8 @@ fn list() -> Wait {
     Wait { database: 0, keys: vec!["jobs".into()], demand: Demand::List }
 }
 
-/// Client 1 is blocked until the [`DEADLINE`], at a node without a leader.
+/// Blocks client 1 until the [`DEADLINE`] at a node without a leader, which cannot read the list
+/// again. `has_found_nothing` is whether a read before the outage has shown the list to be empty.
 fn leaderless(has_found_nothing: bool) -> Waiters<Reply> {
     let mut waiters = Waiters::default();
     waiters.set_leader(false);

@@ -11,7 +11,8 @@ use crate::redis::router::tests::{start, take_task, unflushed_acceptor};
 use crate::resp::binary::put_value;
 use crate::testkit::FakeNode;
 
-/// A response of one-command jobs. `None` stands for a command that needs the log.
+/// Encodes the store's response to jobs of one command each. `Some` is a command's reply. `None`
+/// says that the command would write, so the router must send it again through the log.
 fn response_of(jobs: &[Option<Value>]) -> Reply {
     let mut out = vec![1];
     for reply in jobs {

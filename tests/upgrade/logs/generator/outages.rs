@@ -9,8 +9,9 @@ use super::redis::{Job, Mode};
 use super::{EPOCH_MS, Generator, Input};
 
 impl Generator {
-    /// The store ignores the first second of an outage, so this logs outages just below, at and
-    /// above that length. Some follow a change of the wall clock, which must expire no key.
+    /// Logs outages of just below, exactly and above one second, because TTLs run on only after an
+    /// outage's first second. Some outages follow a change of the wall clock. A replay that took
+    /// such a change for an outage would expire keys early.
     pub fn outages(&mut self) {
         let mut offset_ms = EPOCH_MS as i64;
         self.maintain(Maintenance::Clock { offset_ms, may_go_back: false });
