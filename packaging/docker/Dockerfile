@@ -1,4 +1,4 @@
-# From the repository's root: docker build -f packaging/docker/Dockerfile -t raftkv:0.11.0 .
+# From the repository's root: docker build -f packaging/docker/Dockerfile -t raftkv:0.12.0 .
 FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .

@@ -1,6 +1,6 @@
 # Three nodes on one machine. docs/operate/containers.md says how to build the image and the secrets.
 x-node: &node
-  image: raftkv:0.11.0
+  image: raftkv:0.12.0
   command:
     - --id=ordinal
     - --cluster=1=raftkv-0:7000,2=raftkv-1:7000,3=raftkv-2:7000

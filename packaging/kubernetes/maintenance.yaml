@@ -17,7 +17,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: shell
-      image: raftkv:0.11.0
+      image: raftkv:0.12.0
       command: [sleep, infinity]
       # As much as a node has: recover and backup load the whole state.
       resources:

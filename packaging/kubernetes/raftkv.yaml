@@ -72,7 +72,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: raftkv}
       containers:
         - name: kvnode
-          image: raftkv:0.11.0
+          image: raftkv:0.12.0
           env:
             - name: NAMESPACE
               valueFrom:

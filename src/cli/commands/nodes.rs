@@ -22,7 +22,7 @@ pub const STATUS: Spec = Spec {
               by stage: queue (waiting for the log writer), write and sync (of the log), round \
               (replication, including the follower's disk), heartbeat (round trip for reads), \
               apply and reply.",
-    examples: &["status --wait --release 2=0.11.0"],
+    examples: &["status --wait --release 2=0.12.0"],
     options: &[
         Opt {
             short: Some("-v"),
