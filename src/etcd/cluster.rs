@@ -41,6 +41,10 @@ pub(super) fn public_overview(caller: &Caller) -> (client::Status, Option<pb::Re
 pub(super) fn member_list(caller: Caller, message: Bytes) -> Started {
     let pb::MemberListRequest { .. } = decode(message)?;
     let (node, header) = public_overview(&caller);
+    // A client replaces its endpoints by the list, so an empty one would cut it off.
+    if node.routes().is_empty() {
+        return Err(caller.server.no_leader());
+    }
     let context = &caller.server.context;
     // A cluster secret encrypts only the nodes' traffic. A client that dialled TLS would be refused.
     let certificates = context.tls.as_ref().and_then(|tls| tls.settings());

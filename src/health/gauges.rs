@@ -27,8 +27,9 @@ pub(super) const VOTER: &str = "health_voter_";
 pub(super) const OUTGOING: &str = "health_outgoing_";
 /// The leader of a second bootstrap that the node ignores.
 pub(crate) const FOREIGN_LEADER: &str = "health_foreign_leader";
-/// Present until the node's move to a new address is complete.
-pub(crate) const MOVING: &str = "health_moving";
+/// Followed by the node's new address, which its log lacks: 1 if its `--cluster` gives every member
+/// a new one, else 0.
+const UNRECORDED: &str = "health_unrecorded_";
 /// A random number that the node draws at each start. It tells a node with two addresses from a
 /// node and its copy, which share the directory's id.
 pub(crate) const PROCESS: &str = "health_process";
@@ -49,16 +50,15 @@ const MISSING: &str = "health_missing";
 /// Followed by an id: twice the node's condition, plus 1 for a voter.
 const NODE: &str = "health_node_";
 
-/// The gauge of a node, with or without a leader, that reaches member `id` only at another address
-/// than the recorded one.
-pub(crate) fn fallback(id: NodeId) -> String {
-    format!("{PREFIX}fallback_{id}")
+pub(crate) fn unrecorded(address: &str, is_listed: bool) -> (String, u64) {
+    (format!("{UNRECORDED}{address}"), is_listed.into())
 }
 
-/// The gauge of a node that member `id` has asked to dial it at a new address, which is
-/// unconfirmed.
-pub(crate) fn requested(id: NodeId) -> String {
-    format!("{PREFIX}requested_{id}")
+/// The inverse of [`unrecorded`].
+#[cfg(feature = "cli")]
+pub(crate) fn unrecorded_of(status: &Status) -> Option<(&str, bool)> {
+    let mut gauges = status.gauges.iter();
+    gauges.find_map(|(name, value)| Some((name.strip_prefix(UNRECORDED)?, *value == 1)))
 }
 
 /// The gauge of a node that has no connection to member `id`.

@@ -1,4 +1,4 @@
-//! The summary and the advice. They contain no text from users or nodes, only ids.
+//! The summary and the advice. Those of a [`Health`] contain no text from users or nodes, only ids.
 
 use super::{Condition, Health, State};
 use crate::raft::NodeId;
@@ -7,6 +7,15 @@ use crate::raft::NodeId;
 pub(crate) const RESTORE: &str = "save the end of the log archive with kvnode backup BACKUP_DIR \
     FILE, or take the newest backup if there is no archive. Give that file to kvnode restore \
     on every node";
+
+/// The command that records a node's new address. `members` has the recorded ones, if any.
+pub(crate) fn move_command(id: NodeId, address: &str, members: &[(NodeId, String)]) -> String {
+    let is_removed = !members.is_empty() && members.iter().all(|(member, _)| *member != id);
+    let verb = if is_removed { "add" } else { "move" };
+    let is_taken = members.iter().any(|(member, at)| *member != id && at == address);
+    let force = if is_taken { " --force" } else { "" };
+    format!("kvcli member {verb} {id}={address}{force}")
+}
 
 impl Health {
     /// The state of the cluster in one sentence.

@@ -286,7 +286,7 @@ impl Worker {
         multiplexer: &mut Multiplexer,
     ) {
         let status = &overview.status;
-        let mut members = status.members.iter();
+        let mut members = status.routes().iter();
         let leader = members.find(|(id, _)| Some(*id) == status.leader && *id != status.id);
         let address = &self.dialled(leader.map_or(&self.context().address, |(_, address)| address));
 

@@ -112,7 +112,7 @@ pub(super) struct Args {
     /// Address advertised to peers and clients, if it differs from --cluster and --listen.
     #[arg(long, env = "RAFTKV_ADDRESS", value_name = "HOST:PORT", help_heading = ADDRESSES)]
     pub address: Option<String>,
-    /// Override the addresses at which this node dials its peers, for example to use a tunnel.
+    /// Override the addresses at which this node dials its peers, for a tunnel or during a move.
     #[arg(long, env = "RAFTKV_REACH", value_name = "ID=HOST:PORT,...", help_heading = ADDRESSES)]
     pub reach: Option<String>,
     /// Serve HTTP (metrics, health, web UI) here instead of on the main port. Use the same port

@@ -18,9 +18,8 @@ use super::output::say;
 use crate::kv::Kv;
 use crate::machine::StateMachine;
 use crate::node::{Config, Handle, check_address};
+use crate::raft::Raft;
 use crate::storage::{Disk, ReadOnlyDisk, identity_of};
-use crate::wire::client::{Answer, Ask};
-use crate::wire::members::ChangeRequest;
 
 /// The cluster name, and the default data directory.
 const NAME: &str = "raftkv-dev";
@@ -107,23 +106,15 @@ fn check_directory(data: &Path) -> Result<(), Failure> {
 pub(super) fn announce(node: &Handle<Kv>, config: &Config) {
     let address = config.address.as_deref().unwrap_or(LISTEN);
     // Clients follow the address in the log, which an earlier start may have set to another port.
-    // The change does nothing if the address is current, and only a leader accepts it.
-    let change = ChangeRequest::Move { id: config.id, address: address.to_string() };
-    let ask = Ask::Change { change, force: false };
-
-    let is_applied = |index| {
-        let status = node.status();
-        status.applied >= status.commit.max(index)
+    let serves = |raft: &Raft| {
+        let committed = raft.committed_configuration();
+        let own = committed.configuration.contact(config.id).filter(|_| committed.index > 0);
+        raft.leads_since().is_some_and(|first| raft.applied_index() >= first.max(raft.commit()))
+            && own.is_some_and(|own| own.address == address)
     };
-    while !node.is_stopping() {
-        match node.ask(&ask, Duration::from_secs(5)) {
-            Answer::Changed { index, .. } if is_applied(index) => {
-                let has_users = !node.with_machine(StateMachine::users).is_empty();
-                return say(&banner(config, address, has_users));
-            }
-            Answer::Invalid(why) => return log::warn!("cannot advertise {address}: {why}"),
-            _ => node.wait_until(Duration::from_millis(20), |_| false),
-        };
+    if node.wait_until(Duration::MAX, serves) {
+        let has_users = !node.with_machine(StateMachine::users).is_empty();
+        say(&banner(config, address, has_users));
     }
 }
 

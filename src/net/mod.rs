@@ -68,6 +68,8 @@ pub use error::NetError;
 use event_loop::EventLoop;
 pub(crate) use event_loop::signals::Stopper;
 pub use peer::advertised::Advertised;
+#[cfg(feature = "unstable")]
+pub use peer::caller::CallerIs;
 pub use peer::sender::Peers;
 pub use service::ConfirmTimeout;
 pub(crate) use service::{LoginCallback, LoginError, Service};

@@ -60,6 +60,11 @@ pub trait Service: Send {
     /// Reports a successful handshake with the peer that this node dialled at `address`.
     fn welcomed(&mut self, welcome: &PeerWelcome, address: &str);
 
+    /// Reports that a peer has refused this node's hello, with its reason.
+    fn refused(&mut self, peer: NodeId, why: &str) {
+        let _ = (peer, why);
+    }
+
     /// Reports that a peer refused a TCP connection, so its process has probably exited.
     fn report_unreachable(&mut self, peer: NodeId);
 

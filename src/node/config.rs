@@ -21,8 +21,8 @@ pub struct Config {
     /// The cluster's name. Nodes and clients of another name are refused.
     pub cluster: String,
     /// The founding members, including this node, with their advertised `host:port`. Empty for a
-    /// node that joins an existing cluster. Once the log has a configuration, the list is used only
-    /// for members that do not answer at their recorded addresses.
+    /// node that joins an existing cluster. Once the log has a configuration, the list counts only
+    /// if it gives every member a new address, which the leader then records.
     pub members: BTreeMap<NodeId, String>,
     /// The listen address. Defaults to this node's address in `members`, `address` or the log.
     pub listen: Option<String>,
@@ -32,7 +32,7 @@ pub struct Config {
     /// Host names accepted in HTTP requests, besides those in the members' addresses.
     pub http_hosts: Vec<String>,
     /// Overrides the addresses at which this node dials its peers, for a proxy or NAT. The log and
-    /// clients keep the advertised addresses.
+    /// clients keep the advertised addresses. The list may include this node.
     pub reach: BTreeMap<NodeId, String>,
     /// The advertised `host:port`, if it differs from the entry in `members` and from `listen`.
     pub address: Option<String>,
@@ -245,7 +245,6 @@ impl Config {
     /// [`StartError::Config`] if the settings are invalid.
     pub fn raft(&self, seed: u64) -> Result<raft::Config, StartError> {
         self.timing.validate().map_err(StartError::Config)?;
-        self.validate_reach().map_err(StartError::Config)?;
         self.validate_advertised().map_err(StartError::Config)?;
 
         let founding = Configuration::founding(self.members.clone());
@@ -276,19 +275,6 @@ impl Config {
         let others = self.members.iter().filter(|(id, _)| **id != self.id);
         let dialled = others.map(|(id, address)| (*id, self.dials(*id, address)));
         dialled.collect()
-    }
-
-    /// `reach` may name non-members: they may join later.
-    fn validate_reach(&self) -> Result<(), String> {
-        if self.reach.contains_key(&self.id) {
-            Err(format!(
-                "the addresses at which to reach other nodes name node {}, which is this node: a \
-                 node does not dial itself",
-                self.id
-            ))
-        } else {
-            Ok(())
-        }
     }
 
     /// Peers cannot dial a wildcard address.
@@ -351,14 +337,6 @@ mod tests {
         let core = config.raft(1).unwrap();
         let addresses = core.founding.members().iter().map(|member| &*member.address);
         assert_eq!(addresses.collect::<Vec<_>>(), ["a:1", "b:1", "c:1"]);
-    }
-
-    #[test]
-    fn a_reach_override_for_the_node_itself_is_refused() {
-        let mut config = Config::new(1, [(1, "a:1".to_string())], "data");
-        config.reach = BTreeMap::from([(1, "proxy:1".to_string())]);
-        let error = config.raft(1).unwrap_err();
-        assert!(error.to_string().contains("does not dial itself"), "{error}");
     }
 
     #[test]

@@ -61,7 +61,7 @@ impl<S: StateMachine> Shared<S> {
 
     /// See [`NodeApi::read_floor`](crate::net::NodeApi::read_floor).
     pub(super) fn read_floor(&self) -> Option<Index> {
-        if self.is_removed() {
+        if self.is_removed() || self.replica().awaits_address {
             return None;
         }
         let confirmed = self.confirmations.current_at().map(|_| 0);

@@ -23,7 +23,8 @@ use super::disk::files::Files;
 use super::history::History;
 use super::history::digests::Verification;
 use super::lifecycle::LifecycleState;
-use super::membership::state::{Membership, replaced};
+use super::membership::routes::Mode;
+use super::membership::state::{Membership, replaced, review};
 use super::metrics::counters::Counters;
 use super::metrics::slow_log::SlowLog;
 use super::metrics::stages::Stages;
@@ -33,7 +34,7 @@ use super::replay_source::ReplaySource;
 use super::replica::Replica;
 use super::replica::apply_batch::{ApplyBatch, ApplyBudget, ApplyBudgets};
 use super::replica::disk_health::DiskNotice;
-use super::replica::output::{End, Ready, ReadyFilter, SnapshotJobs};
+use super::replica::output::{End, Members, Ready, ReadyFilter, SnapshotJobs};
 use super::runtime::clock::Clock;
 use super::runtime::scheduling::Scheduling;
 use super::runtime::sync::{self, AtomicBool, Condvar, Mutex, MutexGuard};
@@ -45,9 +46,7 @@ use crate::load::stalls::Stalls;
 use crate::machine::StateMachine;
 use crate::memory::{Memory, Purpose};
 use crate::net::Replies;
-use crate::raft::{
-    ConfigurationEvent, Envelope, Event, Fault, MembershipUpdate, NodeId, Raft, Write,
-};
+use crate::raft::{ConfigurationEvent, Envelope, Event, Fault, NodeId, Raft, Write};
 use crate::storage::QuarantineCause;
 use crate::wire::client::Answer;
 use crate::wire::members::MembersReport;
@@ -434,12 +433,6 @@ impl<S: StateMachine> Shared<S> {
         self.stop_error.lock().is_some()
     }
 
-    /// Gives a stopped node a more exact reason.
-    pub(super) fn correct_failure(&self, error: NodeError) {
-        log::error!("{error}");
-        *self.stop_error.lock() = Some(error);
-    }
-
     pub(super) fn notify_applied(&self) {
         self.changed.notify_all();
     }
@@ -452,8 +445,7 @@ impl<S: StateMachine> Shared<S> {
 
     /// The membership as this node sees it.
     pub fn members_report(&self) -> MembersReport {
-        let report = self.replica().members_report();
-        self.membership.for_clients(report)
+        self.replica().members_report()
     }
 
     /// Where this node sends its requests for a member.
@@ -507,22 +499,28 @@ impl<S: StateMachine> Shared<S> {
         notices.iter().for_each(|notice| log::warn!("{notice}"));
         if !events.is_empty() {
             self.counters.changed(events);
+            review(self);
             self.changed.notify_all();
         }
     }
 
     /// Publishes a membership update to the transport, the address book and waiting threads.
-    pub(super) fn publish_membership(&self, update: Option<(u64, MembershipUpdate)>) {
-        let Some((number, update)) = update else {
+    pub(super) fn publish_membership(&self, members: Option<Box<Members>>) {
+        let Some(members) = members else {
             return;
         };
-        if !self.membership.publish(number, &update, self.transport(), &self.config) {
+        let committed = members.committed.clone();
+        if !self.membership.publish(*members, self.transport()) {
             return;
         }
 
-        if self.files.note_members(update.committed) {
+        if self.files.note_members(committed) {
             self.wake(Task::Io);
         }
+        // Read under the lock, so that a delayed thread cannot store an earlier mode.
+        let mut replica = self.replica();
+        replica.awaits_address = self.membership.mode() == Mode::Waiting;
+        drop(replica);
         self.notify_changed();
         if let Some(error) = self.with_raft(replaced) {
             self.stop(Some(error));

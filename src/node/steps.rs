@@ -40,7 +40,7 @@ pub use super::disk::log_writer::LogWriter;
 pub use super::disk::scrubber::Scrubber;
 pub use super::evaluator::Evaluated;
 pub use super::history::verifier::Verifier;
-pub use super::membership::locator::{Locate, locate_peers};
+pub use super::membership::own_address::AddressSetting;
 pub use super::membership::rejoin_check::{RejoinCheck, Verdict};
 pub use super::nudge::{Task, Wake};
 use super::outcome::AnswerCallback;
@@ -71,6 +71,11 @@ pub fn abridge(machine: &impl StateMachine, entries: &mut Vec<crate::raft::Entry
 /// Whether a node has yet to replay entries from its log on disk.
 pub fn is_replaying(raft: &crate::raft::Raft) -> bool {
     raft.replay_position().is_some()
+}
+
+/// Whether a message answers another one.
+pub fn is_response(message: &crate::raft::Message) -> bool {
+    message.is_response()
 }
 
 /// Whether a node disconnects a peer that it has `told` one standing, and that `now` has another.

@@ -79,6 +79,7 @@ impl Ticker {
 
         // The remaining steps have no timer of their own.
         shared.check_starting();
+        super::membership::state::review(shared);
         marker::tick(shared, leader_time);
         early::answer(shared);
         if shared.watches.is_due(shared.uptime()) {

@@ -30,6 +30,7 @@ pub(super) const BEFORE_RESTORE: &str = "before-restore";
 pub(super) fn is_node_file(name: &str) -> bool {
     let small = [
         address_setting::NAME,
+        address_setting::LIST,
         address_setting::LISTEN,
         address_setting::MOVING,
         ARCHIVE,

@@ -33,7 +33,7 @@
 // | `apply_marker.rs` | records the entry on which a node dies | `applying` |
 // | `clean_stop.rs` | records the end of the log for the next start | `stopped` |
 // | `wall_clock.rs` | maps cluster time to the wall clock | `clock` |
-// | `address_setting.rs` | remembers the node's address setting | `address`, `listen`, `moving` |
+// | `address_setting.rs` | remembers the node's address settings | `address`, `cluster` |
 // | `layout.rs` | which names are the node's; refuses nested data directories | |
 // | `repair/` | replaces a directory after damage or quorum loss | |
 // | `scrub.rs` | reads the files of a running node again, and verifies them | |

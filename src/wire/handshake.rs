@@ -162,8 +162,8 @@ pub struct PeerHello {
     pub address: String,
     /// The lineage of the calling node's newest committed configuration; 0 if it knows none.
     pub lineage: u64,
-    /// The index of the calling node's newest committed configuration; 0 if it knows none but
-    /// the founding one.
+    /// The index of the calling node's newest configuration; 0 if that is the founding one, or
+    /// until its new address is committed. Up to 0.11.0, only a committed configuration counts.
     pub configuration: Index,
     /// The digest of the ids with which the calling node founds its cluster; 0 if the cluster
     /// is founded already.
@@ -171,6 +171,13 @@ pub struct PeerHello {
     /// Whether the calling node's directory is admitted as that of a founder: the node may have
     /// voted and acknowledged before its log had any members.
     pub admitted: bool,
+}
+
+impl PeerHello {
+    /// Whether the caller's address setting has changed, and the new address is not committed.
+    pub fn is_unrecorded(&self) -> bool {
+        self.configuration == 0 && self.lineage != 0
+    }
 }
 
 /// The two halves of [`PeerHello::founding`].

@@ -16,17 +16,8 @@ pub struct MemberList {
     /// The lineage of the cluster: a random number that was drawn when it was founded. Lists of
     /// another lineage are of another cluster, even if it has the same name.
     pub lineage: u64,
-    /// The members: their ids and their addresses.
+    /// The members: their ids and their addresses. None while clients must not use them.
     pub members: Vec<(NodeId, String)>,
-}
-
-impl MemberList {
-    /// Whether a majority of the members has an address. A node that has moved withholds those that
-    /// it has not confirmed. A client that took such a list would stop asking the nodes that serve.
-    pub(crate) fn locates_majority(&self) -> bool {
-        let located = self.members.iter().filter(|(_, address)| !address.is_empty());
-        located.count() > self.members.len() / 2
-    }
 }
 
 /// A membership change that an operator asks for.
@@ -119,21 +110,4 @@ pub struct MemberReport {
     pub round: Option<u32>,
     /// Whether it was removed and is only being notified.
     pub is_departing: bool,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_list_locates_a_majority_if_more_members_have_an_address_than_lack_one() {
-        for located in 0..5 {
-            for withheld in 0..5 {
-                let addresses = [vec![""; withheld], vec!["host:1"; located]].concat();
-                let members = (1..).zip(addresses.into_iter().map(String::from)).collect();
-                let list = MemberList { index: 1, lineage: 1, members };
-                assert_eq!(list.locates_majority(), located > withheld, "{list:?}");
-            }
-        }
-    }
 }

@@ -16,6 +16,11 @@ impl Status {
         found.map(|(_, value)| *value)
     }
 
+    /// The [`members`](Self::members) to which clients may be sent.
+    pub(crate) fn routes(&self) -> &[(crate::raft::NodeId, String)] {
+        if self.gauge(gauge::UNCONFIRMED).is_some() { &[] } else { &self.members }
+    }
+
     /// 0 unless the cluster was restored or recovered. An import moves only the index offset.
     pub(crate) fn fork_offset(&self) -> u64 {
         let offset = self.gauge(gauge::FORK_OFFSET).or(self.gauge(gauge::INDEX_OFFSET));

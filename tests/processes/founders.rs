@@ -38,6 +38,26 @@ fn founders_with_different_data_form_no_cluster_and_report_their_origins<S: Subj
 }
 on_store_and_bank!(founders_with_different_data_form_no_cluster_and_report_their_origins);
 
+#[test]
+fn four_empty_founders_wait_beside_a_restored_one() {
+    let mut cluster = Cluster::start_settled(5);
+    cluster.clerk().put("k", "v").unwrap();
+    let backup = cluster.back_up("backup");
+    cluster.kill(1..=5).unwrap();
+    cluster.restore(&backup, [1]);
+    (2..=5).for_each(|id| cluster.lose_data(id).unwrap());
+    cluster.restart([1]).unwrap();
+    cluster.restart(2..=5).unwrap();
+    let read = cluster.clerk_for(Duration::from_secs(3)).get("k");
+    assert!(read.is_err(), "empty founders serve beside a restored one");
+    assert!(cluster.doctor().contains("node 1 was restored from backup"));
+
+    cluster.kill(2..=5).unwrap();
+    cluster.restore(&backup, 2..=5);
+    cluster.restart(2..=5).unwrap();
+    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
+}
+
 fn a_restored_node_stays_out_of_a_running_cluster_and_doctor_names_it<S: Subject>() {
     let mut cluster = Cluster::of::<S>(3, &[]);
     let (backup, seat) = (cluster.back_up("backup"), cluster.dir_of(3, 1));

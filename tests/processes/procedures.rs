@@ -3,7 +3,7 @@
 //!
 //! The check starts three real nodes, or grows them from one. A seed then draws five procedures
 //! among rename, move, replace, recover and restart. After each, `doctor` must pass, if necessary
-//! after the `member move` that it advises.
+//! after the `--reach` and the `member move` that it advises.
 //!
 //! The nodes dial each other directly, because the `--reach` of testkit's links would hide a wrong
 //! address. A node keeps its settings until a procedure changes them, so most are outdated.
@@ -163,6 +163,7 @@ impl Site {
         ids.iter().for_each(|id| self.node(*id).is_named ^= true);
         for &id in ids {
             self.reconfigure(&[id]);
+            self.confirm_moves();
             self.await_voters();
         }
     }
@@ -190,6 +191,7 @@ impl Site {
             "move" => {
                 ids.iter().for_each(|id| self.change_machine(*id));
                 self.reconfigure(&ids);
+                self.confirm_moves();
             }
             "replace" => {
                 self.wipe(id);
@@ -239,13 +241,40 @@ impl Site {
         });
     }
 
-    /// Runs `doctor` until it has no finding. Records an address only if `doctor` says to.
+    /// Follows the advice of `doctor` on addresses, until all nodes answer and none needs a step.
+    fn confirm_moves(&mut self) {
+        let mut settings = None;
+        wait_for(|| {
+            let clerk = self.clerk();
+            for id in ALL {
+                clerk.status_of(&self.address(id)).map_err(|error| error.to_string())?;
+            }
+            let said = self.cli(&["--timeout=2s", "doctor"]);
+            let reach = said.split_once("with --reach ").and_then(|(_, rest)| rest.split_once(' '));
+            if let Some((reach, _)) = reach.filter(|_| settings.is_none()) {
+                settings = Some(ALL.map(|id| self.nodes[&id].settings.clone()));
+                ALL.iter().for_each(|id| self.node(*id).settings.push(format!("--reach={reach}")));
+                self.restart(&ALL);
+            }
+            let commands = said.split("kvcli member move ").skip(1);
+            for command in commands.filter(|command| !command[1..].starts_with("=HOST")) {
+                let words = command.split([';', '"']).next().unwrap().split(' ');
+                self.cli(&Vec::from_iter(["member", "move"].into_iter().chain(words)));
+            }
+            if said.contains("member move") { Err(said) } else { Ok(()) }
+        });
+
+        if let Some(settings) = settings {
+            self.await_voters();
+            ALL.into_iter().zip(settings).for_each(|(id, own)| self.node(id).settings = own);
+            self.restart(&ALL);
+        }
+    }
+
+    /// Runs `doctor` until it has no finding.
     fn follow_doctor(&self) {
         wait_for(|| {
             let said = self.cli(&["doctor"]);
-            for id in ALL.into_iter().filter(|id| said.contains(&format!("member move {id}="))) {
-                self.cli(&["member", "move", &format!("{id}={}", self.address(id))]);
-            }
             // The speed and the free space of the disk depend on the machine.
             let is_harmless = |line: &str| {
                 line == "ok" || line.contains("slow disk") || line.contains("on disk space")
@@ -297,10 +326,10 @@ fn each_majority_serves_after_any_sequence_of_procedures() {
 }
 
 #[test]
-fn nodes_with_unrecorded_host_names_find_each_other() {
+fn a_rolling_restart_replaces_ip_addresses_by_host_names() {
     let mut site = Site::start(false);
     site.rename(&ALL);
-    // Only this node is then recorded under its name.
+    site.follow_doctor();
     site.wipe(3);
     site.restart(&[3]);
     site.await_voters();

@@ -4,20 +4,21 @@ mod copies;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
 
 use raftkv::client::{Clerk, Options};
 use raftkv::raft::NodeId;
-use raftkv::testkit::{Cable, Process, Proxy, Quality, free_addresses, scaled};
+use raftkv::testkit::{Cable, Process, free_addresses, scaled};
 use raftkv::tls::{Authority, Credentials, Settings};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use tempfile::TempDir;
 
+use crate::common::native::clerk_at;
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
-use crate::common::{PATIENCE, wait_for};
+use crate::common::{PATIENCE, http, wait_for};
 
 /// Three nodes. With TLS, each certificate names only the node's current host.
 struct Site {
@@ -26,6 +27,8 @@ struct Site {
     /// Nodes with higher ids have `--join`, so no other node's settings name them.
     founders: NodeId,
     authority: Option<Authority>,
+    /// Whether each node has `--reach` with all current addresses.
+    has_reach: bool,
     dir: TempDir,
 }
 
@@ -46,6 +49,7 @@ impl Site {
             addresses: (1..=3).map(|id| (id, new_address(false))).collect(),
             founders,
             authority: None,
+            has_reach: false,
             dir: TempDir::new().unwrap(),
         }
     }
@@ -72,10 +76,13 @@ impl Site {
         let mut command = kvnode();
         command.current_dir(self.dir.path());
         command.args([format!("--id={id}"), format!("--data={id}")]);
+        let list = |last: NodeId| {
+            let members = self.addresses.range(..=last);
+            Vec::from_iter(members.map(|(id, at)| format!("{id}={at}"))).join(",")
+        };
+        command.args(self.has_reach.then(|| format!("--reach={}", list(NodeId::MAX))));
         if id <= self.founders {
-            let founders = self.addresses.range(..=self.founders);
-            let list = Vec::from_iter(founders.map(|(id, at)| format!("{id}={at}")));
-            command.args(["--cluster", &list.join(",")]);
+            command.args(["--cluster", &list(self.founders)]);
         } else {
             command.arg(format!("--join={}", self.addresses[&1]));
             command.arg(format!("--listen={}", self.addresses[&id]));
@@ -92,19 +99,20 @@ impl Site {
     }
 
     /// Kills these nodes, starts them with the current addresses, and waits until every node gives
-    /// clients those addresses, and has finished its move.
+    /// clients those addresses, and has saved its own.
     fn restart(&mut self, ids: &[NodeId]) {
         self.kill(ids);
         self.launch(ids);
         let expected = Vec::from_iter(self.addresses.iter().map(|(id, at)| (*id, at.to_string())));
         for (id, address) in &expected {
             let clerk = self.clerk(*id);
+            let saved = || fs::read_to_string(self.data(*id).join("address")).unwrap_or_default();
             wait_for(|| match clerk.status_of(address) {
                 Ok(it)
                     if it.members == expected
                         && it.learners.is_empty()
                         && it.cluster_version > 1
-                        && !self.data(*id).join("moving").exists() =>
+                        && saved().trim() == address =>
                 {
                     Ok(())
                 }
@@ -127,12 +135,31 @@ impl Site {
         Clerk::with_options([self.addresses[&id].to_string()], options).unwrap()
     }
 
+    /// `kvcli` with the addresses of these nodes.
+    fn kvcli(&self, ids: &[NodeId]) -> Command {
+        let mut command = kvcli();
+        command.current_dir(self.dir.path());
+        command.args(self.authority.as_ref().map(|_| "--tls-ca=ca.pem"));
+        let addresses = Vec::from_iter(ids.iter().map(|id| self.addresses[id].to_string()));
+        command.args(["--cluster", &addresses.join(",")]);
+        command
+    }
+
+    /// Runs the command that a moved node has logged.
+    fn confirm(&self, id: NodeId) {
+        let line = self.running[&id].line("kvcli member move");
+        let command = line.split_once("kvcli ").unwrap().1.split_once(". If").unwrap().0;
+        let ids = Vec::from_iter(self.running.keys().copied());
+        wait_for(|| {
+            let output = self.kvcli(&ids).args(command.split(' ')).output().unwrap();
+            output.status.success().then_some(()).ok_or(format!("{output:?}"))
+        });
+    }
+
     /// `doctor` also reads through each node, which checks where the node forwards requests.
     fn await_health(&self) {
-        let mut doctor = kvcli();
-        doctor.current_dir(self.dir.path());
-        doctor.args(self.authority.as_ref().map(|_| "--tls-ca=ca.pem"));
-        doctor.args(["--cluster", &self.addresses[&1].to_string(), "doctor"]);
+        let mut doctor = self.kvcli(&[1]);
+        doctor.arg("doctor");
         wait_for(|| {
             let output = doctor.output().unwrap();
             let said = text(&output.stdout);
@@ -144,7 +171,7 @@ impl Site {
 }
 
 #[test]
-fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
+fn a_cluster_returns_at_new_addresses_after_the_documented_step() {
     for seed in 0..scaled(1, 6) {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut site = Site::new(3 - seed % 3);
@@ -154,7 +181,7 @@ fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
             fs::write(site.dir.path().join("ca.pem"), pem).unwrap();
         }
         site.restart(&[1, 2, 3]);
-        for round in 0..scaled(2, 4) {
+        for round in 0..scaled(3, 4) {
             site.clerk(1).put("round", round.to_string()).unwrap();
             let mut ids = vec![1, 2, 3];
             ids.rotate_left(random.next_u32() as usize % 3);
@@ -179,17 +206,23 @@ fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
             };
             eprintln!("seed {seed}, round {round}: nodes {ids:?} restart at {addresses:?}");
             site.addresses.extend(ids.iter().copied().zip(addresses));
-            // No setting would link the moved nodes to the others, just as with copies. One of the
-            // others therefore restarts, with its `--join` corrected.
-            let are_cut_off = (1..=site.founders).all(|id| ids.contains(&id));
-            // Two moved nodes elect no leader if neither names the other. The unmoved node then
-            // restarts, which confirms the new addresses in its settings. A swap needs no restart.
-            let need_confirmation =
-                round != 1 && site.founders < 3 && ids.len() == 2 && !ids.contains(&1);
-            if are_cut_off || need_confirmation {
-                ids.extend((1..=3).find(|id| !ids.contains(id)));
+            site.kill(&ids);
+            if round == 0 {
+                site.founders = 3;
+            } else if round < 3 && ids.len() == 1 {
+                site.launch(&ids);
+                site.confirm(ids[0]);
+                ids.clear();
+            } else if round < 3 {
+                site.kill(&[1, 2, 3]);
+                site.has_reach = true;
+                site.launch(&[1, 2, 3]);
+                ids.iter().for_each(|id| site.confirm(*id));
+                site.restart(&[]);
+                (site.has_reach, ids) = (false, vec![1, 2, 3]);
             }
             site.restart(&ids);
+            site.founders = 3 - seed % 3;
             for id in 1..=3 {
                 let value = site.clerk(id).get("round").unwrap();
                 assert_eq!(value, Some(round.to_string().into()));
@@ -200,16 +233,46 @@ fn a_cluster_returns_at_the_addresses_in_its_corrected_settings() {
 }
 
 #[test]
-fn two_joined_nodes_that_swap_addresses_in_an_outage_need_no_confirmation() {
+fn a_moved_node_serves_nothing_until_the_command_that_its_log_and_doctor_print() {
     let mut site = Site::new(1);
     site.restart(&[1, 2, 3]);
     site.clerk(1).put("key", "value").unwrap();
-    site.kill(&[1, 2, 3]);
-    site.addresses.extend([(2, site.addresses[&3]), (3, site.addresses[&2])]);
-    site.restart(&[1, 2, 3]);
-    for id in 1..=3 {
-        assert_eq!(site.clerk(id).get("key").unwrap().unwrap(), "value");
+    site.kill(&[1]);
+    site.addresses.insert(1, new_address(false));
+    site.launch(&[1]);
+    let command = format!("kvcli member move 1={}", site.addresses[&1]);
+    site.running[&1].line(&command);
+
+    let all = site.addresses.values().map(ToString::to_string).collect();
+    assert_eq!(clerk_at(all, PATIENCE).get("key").unwrap().unwrap(), "value");
+    assert_eq!(http::get(site.addresses[&1], "/readyz").status, 503);
+    let said = text(&site.kvcli(&[1, 2]).arg("doctor").output().unwrap().stdout).to_string();
+    let findings = Vec::from_iter(said.lines().filter(|line| !line.contains(" disk")));
+    assert!(matches!(findings[..], [line] if line.contains(&command)), "{said}");
+
+    site.confirm(1);
+    site.restart(&[]);
+    site.await_health();
+}
+
+#[test]
+fn a_moved_sole_voter_beside_a_learner_leads_but_serves_no_data_and_adds_no_member() {
+    let mut site = Site::new(1);
+    site.addresses.remove(&3);
+    site.restart(&[1, 2]);
+    site.clerk(1).put("key", "value").unwrap();
+    assert!(site.kvcli(&[1]).args(["member", "demote", "2"]).output().unwrap().status.success());
+    site.kill(&[1]);
+    site.addresses.extend([1, 3].map(|id| (id, new_address(false))));
+    site.launch(&[1, 3]);
+    site.running[&3].line("the leader says: this node has a new address");
+    for words in [&["get", "key"][..], &["put", "key", "other"]] {
+        let output = site.kvcli(&[1]).arg("--timeout=1s").args(words).output().unwrap();
+        assert_eq!(output.status.code(), Some(3), "a node that may be a copy serves data");
     }
+
+    site.confirm(1);
+    assert_eq!(site.clerk(2).get("key").unwrap().unwrap(), "value");
 }
 
 #[test]
@@ -224,8 +287,6 @@ fn outdated_settings_do_not_undo_a_move_while_the_recorded_address_is_down() {
     cluster.restart([2]).unwrap();
 
     cluster.clerk().put("k", "v").unwrap();
-    let commit = cluster.status(cluster.leader()).commit;
-    cluster.await_that("node 2 catches up", || cluster.status(2).applied >= commit);
     wait_for(|| {
         let said = cluster.doctor();
         let is_reported = said.contains(&moved) && said.contains("kvcli member move 2=");
@@ -235,14 +296,10 @@ fn outdated_settings_do_not_undo_a_move_while_the_recorded_address_is_down() {
 }
 
 #[test]
-fn a_follower_that_missed_the_move_of_its_leader_gets_the_address_from_a_peer() {
+fn a_follower_that_missed_the_move_of_its_leader_gets_the_address_from_its_next_hello() {
     let address = new_address(false);
-    let to_learner = Cable::default();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let link = Proxy::start(listener, address, &to_learner, 0).unwrap();
     // Node 2 never campaigns, and reaches node 1 whatever its recorded address is.
     let cluster = Cluster::start_as(2, |cluster| {
-        cluster.give(1, &["--reach", &format!("3={}", link.address())]);
         cluster.give(2, &["--election-ms", "30000"]);
         cluster.link(2, 1, &Cable::default()).unwrap();
     });
@@ -273,12 +330,8 @@ fn a_follower_that_missed_the_move_of_its_leader_gets_the_address_from_a_peer() 
     clerk.put("k", "v").unwrap();
     cluster.await_silence(3);
     drop(proxy);
-    let learner = Process::spawn(&mut command).unwrap();
+    let _learner = Process::spawn(&mut command).unwrap();
     await_applied(0);
-    // The leader opens its connection for entries on demand. After the move, that handshake would
-    // give node 3 the address.
-    to_learner.set(Quality { refused_permille: 1000, ..Quality::default() });
     cluster.change(&["move", &format!("1={}", cluster.address(1))]);
-    learner.line(&format!("dialling it at {}", cluster.address(1)));
     await_applied(cluster.status(1).commit);
 }

@@ -91,7 +91,6 @@ fn conflicting_settings_are_refused_with_the_option_names() {
         (["--listen", "no port"], "cannot listen on \"no port\""),
         (["--listen", "127.0.0.1:1,127.0.0.1:2"], "--listen takes one HOST:PORT"),
         (["--reach", "2=far"], "--reach: \"far\" has no port"),
-        (["--reach", "1=h:1"], "a node does not dial itself"),
     ];
     for (options, expected) in cases {
         let arguments = ["--id", "1", "--cluster", &list, "--data"];

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::client::error::{Error, shortened};
 use crate::client::inner::ClerkInner;
 use crate::client::transport::CallError;
-use crate::raft::Index;
+use crate::raft::{Index, NodeId};
 use crate::wire::client::{Answer, Ask, Status};
 
 /// The status of one server, or why it gave none.
@@ -189,6 +189,11 @@ impl crate::client::Clerk {
     /// Asks every known server for its status, whichever cluster it belongs to.
     pub(crate) fn survey(&self) -> Survey {
         let mut all = of_members(&self.shared, of_any_cluster);
+        // Addresses that clients must not use are asked too, but do not become routes.
+        let mut shown = unheard_members(&all, |status| &status.members);
+        shown.retain(|address| all.iter().all(|server| server.address != *address));
+        let shown = shown.into_iter().take(crate::client::retry::routes::MAX_SERVERS);
+        all.extend(ask(&self.shared, shown.collect(), of_any_cluster));
         let members = all.len();
 
         let mut addresses = self.servers();
@@ -197,7 +202,7 @@ impl crate::client::Clerk {
             addresses.retain(|address| all.iter().all(|server| server.address != *address));
             addresses.truncate(crate::client::retry::routes::MAX_SERVERS);
             all.extend(ask(&self.shared, addresses, of_any_cluster));
-            addresses = unheard_members(&all).into_iter().collect();
+            addresses = unheard_members(&all, |status| &status.members).into_iter().collect();
         }
 
         let outsiders = all.split_off(members);
@@ -221,7 +226,7 @@ fn of_members(shared: &ClerkInner, request: StatusRequest) -> Vec<ServerStatus> 
         all.extend(ask(shared, known_addresses(true), request));
     }
 
-    let mut unheard = unheard_members(&all);
+    let mut unheard = unheard_members(&all, Status::routes);
     unheard.retain(|address| all.iter().all(|server| server.address != *address));
     let learned: Vec<String> = {
         let routes = &mut shared.state.lock().routes;
@@ -235,11 +240,14 @@ fn of_members(shared: &ClerkInner, request: StatusRequest) -> Vec<ServerStatus> 
 
 /// The addresses of those members that have not answered under any address, as the answers of other
 /// servers name them.
-fn unheard_members(heard: &[ServerStatus]) -> BTreeSet<String> {
+fn unheard_members(
+    heard: &[ServerStatus],
+    named: fn(&Status) -> &[(NodeId, String)],
+) -> BTreeSet<String> {
     let statuses = || heard.iter().filter_map(|server| server.result.as_ref().ok());
     let ids: BTreeSet<_> = statuses().map(|status| status.id).collect();
     statuses()
-        .flat_map(|status| &status.members)
+        .flat_map(named)
         .filter(|(id, address)| !ids.contains(id) && !address.is_empty())
         .map(|(_, address)| address.clone())
         .collect()

@@ -82,16 +82,15 @@ fn ask_each(shared: &ClerkInner, started: Duration, stop: &Stop) -> Result<Membe
         match of_one(shared, &address, left) {
             Ok(report) if report.leader == Some(report.id) => return Ok(report),
             Ok(report) => {
-                let configuration = &report.configuration.configuration;
-                // A node that was removed may be the only one that this client knew, so the
-                // members that the report names are asked, too.
-                for member in configuration.contacts() {
-                    if report.leader == Some(member.id) {
-                        to_ask.push_front(member.address.clone())
-                    } else {
-                        to_ask.push_back(member.address.clone())
-                    }
+                // The answer may have brought a member list. The report's own addresses could be
+                // those of the cluster that the node was copied from.
+                let known = in_order(shared);
+                let members = &report.configuration.configuration;
+                let leader = report.leader.and_then(|leader| members.contact(leader));
+                if let Some(leader) = leader.filter(|leader| known.contains(&leader.address)) {
+                    to_ask.push_front(leader.address.clone());
                 }
+                to_ask.extend(known);
 
                 if best.as_ref().is_none_or(|best| recency(&report) > recency(best)) {
                     best = Some(report);

@@ -10,7 +10,7 @@ use crate::{dial, tls};
 pub(crate) const NOT_ASKED: &str = "it was not asked: --cluster does not name it";
 
 /// The reason for a member whose address the nodes do not give.
-pub(crate) const NO_ADDRESS: &str = "a node that has moved or is joining withholds its address";
+pub(crate) const NO_ADDRESS: &str = "the nodes that answer have no address for it";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoStatus {

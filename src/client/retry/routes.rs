@@ -206,6 +206,11 @@ impl Routes {
             return if is_usable { Ok(()) } else { Err(ClusterIdMismatch) };
         };
 
+        // Only a diagnosis asks an unknown address, which may be that of a copy's original.
+        if server.is_none() && list.lineage == self.newest.1 {
+            return Ok(());
+        }
+
         self.foreign &= !bit;
         self.learned(list).or_else(|mismatch| {
             self.foreign |= bit;

@@ -86,7 +86,7 @@ impl Client {
         }
 
         let list = self.announced.list();
-        if !list.locates_majority() {
+        if list.members.is_empty() {
             return None;
         }
 

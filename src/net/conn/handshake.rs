@@ -403,7 +403,7 @@ fn check_tls(hello: &Hello, turn: &Turn<'_>) -> Result<(), String> {
 /// Refuses an unknown peer if there is no room for a route back to it.
 fn refuse_unroutable(peer: &PeerHello, turn: &Turn<'_>) -> Option<String> {
     let local = turn.local;
-    let is_full = !local.directory.has_room_for(peer, local.announced.newest());
+    let is_full = !local.directory.has_room_for(peer, local.announced.logged());
     is_full.then(|| {
         format!(
             "{MAX_UNKNOWN_PEERS} nodes that node {} does not know are connected to it already, \

@@ -27,13 +27,22 @@ impl EventLoop {
         let mut added: BTreeMap<NodeId, Contact> =
             others.map(|contact| (contact.id, contact)).collect();
 
+        // Peers learn this node's address, and whether it is recorded, only from a hello.
+        let announced = &self.local.announced;
+        let address = announced.address().unwrap_or_else(|| self.local.address.clone());
+        let claim = (address, announced.is_unrecorded());
+        let must_redial = mem::replace(&mut self.claim, claim) != self.claim;
+
         let directory = self.local.directory.clone();
         let mut dialled = Vec::new();
         let gone = directory.change(|lists| {
             let mut gone = Vec::new();
+            if must_redial {
+                gone.extend(mem::take(&mut lists.unknown_peers).into_values());
+            }
             for (id, mut target) in mem::take(&mut lists.contacts) {
                 match added.remove(&id) {
-                    Some(contact) if target.is_reached_as(&contact) => {
+                    Some(contact) if !must_redial && target.is_reached_as(&contact) => {
                         target.dir = contact.dir;
                         for id in &target.dialers {
                             if let Some(dialer) = self.dialers.get_mut(id) {
@@ -107,13 +116,16 @@ impl EventLoop {
     /// Those can only be former contacts.
     fn connected_unknown_peers(&self) -> (BTreeMap<MemberId, String>, Vec<Token>) {
         let directory = &self.local.directory;
-        let newest = self.local.announced.newest();
+        let newest = self.local.announced.logged();
         directory.change(|lists| {
             let callers = self.connections.iter();
             let callers = callers
                 .filter_map(|(token, connection)| Some((*token, &connection.caller()?.hello)));
-            let mut callers: Vec<_> =
-                callers.filter(|(_, hello)| !lists.is_contact(hello, newest)).collect();
+            let mut callers = Vec::from_iter(callers);
+            for (_, hello) in &callers {
+                self.local.announced.note_caller(hello, lists.contact_of(hello));
+            }
+            callers.retain(|(_, hello)| !lists.is_contact(hello, newest));
 
             // Existing routes have priority, and a node's newest connection sets its address.
             callers.sort_by_key(|(token, hello)| {

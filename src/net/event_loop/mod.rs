@@ -83,6 +83,8 @@ pub(super) struct EventLoop {
     next_dialer: DialerId,
     /// Whether the contacts changed since the connected peers were last checked.
     contacts_changed: bool,
+    /// The address that the open connections' hellos gave, and whether it was unrecorded.
+    claim: (String, bool),
     /// An ordered index of each connection's `deadline`.
     deadlines: BTreeSet<(Instant, Token)>,
     /// The same for each connection's `timer`.
@@ -123,6 +125,7 @@ impl EventLoop {
             address: listener.local_addr()?,
             poll,
             slots: Slots::of_ports(&config.limits),
+            claim: (config.address.clone(), false),
             local: Local {
                 id: config.id,
                 cluster: config.cluster,

@@ -1,12 +1,14 @@
 //! What a node advertises to peers and clients: its address, bootstrap state and member list.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 
-use crate::raft::Index;
-use crate::wire::handshake::Founding;
+use super::caller::CallerIs;
+use crate::raft::{Index, NodeId};
+use crate::wire::handshake::{Founding, PeerHello};
 use crate::wire::members::MemberList;
 
 /// Advertised state, set from any thread and read by connections. Updates are monotonic: an older
@@ -22,6 +24,12 @@ struct State {
     founding: u64,
     admitted: bool,
     address: Option<String>,
+    /// The index of the newest configuration in the log.
+    logged: Index,
+    /// The cluster's lineage, until this node's new address is committed.
+    unrecorded_in: Option<u64>,
+    /// The configuration that each peer has last claimed, if it gave another address then.
+    moved: BTreeMap<NodeId, Index>,
 }
 
 impl State {
@@ -42,6 +50,9 @@ impl Advertised {
                 founding,
                 admitted: false,
                 address: None,
+                logged: 0,
+                unrecorded_in: None,
+                moved: BTreeMap::new(),
             }),
         }
     }
@@ -52,12 +63,57 @@ impl Advertised {
     }
 
     /// The overriding address, if any.
-    pub(crate) fn address(&self) -> Option<String> {
+    pub fn address(&self) -> Option<String> {
         self.state.read().address.clone()
     }
 
+    /// Sets the index of the newest configuration. `unrecorded_in` is the cluster's lineage,
+    /// unless this node's address is committed.
+    pub(crate) fn set_configuration(&self, logged: Index, unrecorded_in: Option<u64>) {
+        let mut state = self.state.write();
+        (state.logged, state.unrecorded_in) = (logged, unrecorded_in);
+    }
+
+    /// The index of the newest configuration in the log, committed or not.
+    pub fn logged(&self) -> Index {
+        let state = self.state.read();
+        state.logged.max(state.list.index)
+    }
+
+    /// The lineage and the configuration for a hello; see [`PeerHello::is_unrecorded`].
+    pub fn claim(&self) -> (u64, Index) {
+        let state = self.state.read();
+        match state.unrecorded_in {
+            Some(lineage) => (lineage, 0),
+            None => (state.list.lineage, state.logged.max(state.list.index)),
+        }
+    }
+
+    /// Whether this node has a new address that is not committed.
+    pub fn is_unrecorded(&self) -> bool {
+        self.state.read().unrecorded_in.is_some()
+    }
+
+    /// Notes where a connected peer says that it is.
+    pub fn note_caller(&self, hello: &PeerHello, caller: CallerIs) {
+        let moved = &mut self.state.write().moved;
+        match caller {
+            CallerIs::Elsewhere if !hello.is_unrecorded() => {
+                moved.insert(hello.from, hello.configuration)
+            }
+            CallerIs::There => moved.remove(&hello.from),
+            _ => None,
+        };
+    }
+
+    /// Whether a peer has moved by an entry that this node lacks. That outlasts its connection.
+    pub(crate) fn has_moved(&self, id: NodeId) -> bool {
+        let state = self.state.read();
+        state.moved.get(&id).is_some_and(|configuration| *configuration > state.logged)
+    }
+
     /// Advertises the committed members, unless the list is outdated. Clients get it with their
-    /// next response; peers get its index and lineage in the next handshake.
+    /// next response; peers get its lineage in the next handshake.
     pub fn announce(&self, list: MemberList) {
         let mut state = self.state.write();
         if list.index < state.list.index {

@@ -138,7 +138,7 @@ impl Dialer {
 
     /// The first bytes to send on an established connection: the magic and the hello.
     pub(crate) fn prelude(&self, local: &Local) -> Vec<u8> {
-        let list = local.announced.list();
+        let (lineage, configuration) = local.announced.claim();
         let founding = local.announced.founding();
         let moved = local.announced.address();
         let hello = Hello {
@@ -151,8 +151,8 @@ impl Dialer {
                 dir: local.dir,
                 to_dir: self.dir,
                 address: moved.unwrap_or_else(|| local.address.clone()),
-                lineage: list.lineage,
-                configuration: list.index,
+                lineage,
+                configuration,
                 founding,
                 admitted: local.announced.admitted(),
             }),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 use super::bulk::Bulk;
+use super::caller::CallerIs;
 use crate::net::conn::writer::Writer;
 use crate::raft::{Contact, DirectoryId, Envelope, Index, MemberId, NodeId};
 use crate::wire::handshake::PeerHello;
@@ -78,6 +79,10 @@ impl Directory {
             || lists.unknown_peers.contains_key(&caller(hello))
     }
 
+    pub(crate) fn contact_of(&self, hello: &PeerHello) -> CallerIs {
+        self.lists.read().contact_of(hello)
+    }
+
     /// Changes the lists, before the next message is sent.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Lists) -> T) -> T {
         change(&mut self.lists.write())
@@ -85,20 +90,14 @@ impl Directory {
 }
 
 impl Lists {
-    /// Whether responses to this peer should go to its contact address.
-    ///
-    /// A peer that advertises another address is treated as unknown if its configuration is newer
-    /// than ours: the committed one at `newest`, or the initial one. It may have moved and become
-    /// leader, and then only its entries can tell this node the new address.
+    pub(crate) fn contact_of(&self, hello: &PeerHello) -> CallerIs {
+        let contact = self.contacts.get(&hello.from).map(|target| (target.dir, &*target.address));
+        CallerIs::of(hello, contact, self.reach.contains_key(&hello.from))
+    }
+
+    /// Whether responses to this peer go to its contact address.
     pub(crate) fn is_contact(&self, hello: &PeerHello, newest: Index) -> bool {
-        self.contacts.get(&hello.from).is_some_and(|contact| {
-            let has_override = self.reach.contains_key(&hello.from);
-            let is_there = hello.address == contact.address || has_override;
-            match contact.dir {
-                Some(dir) => dir == hello.dir && (hello.configuration <= newest || is_there),
-                None => hello.configuration == 0 || is_there,
-            }
-        })
+        !self.contact_of(hello).is_called_back(hello, newest)
     }
 
     /// The address at which to dial this peer.
@@ -107,12 +106,10 @@ impl Lists {
         overridden.unwrap_or(&hello.address).clone()
     }
 
-    /// Whether a message goes to a connected unknown peer. If not, a contact's route may work.
+    /// Whether a message goes to an unknown peer. Its contact address may lead to its original.
     fn goes_to_unknown_peer(&self, envelope: &Envelope) -> bool {
-        let is_reached = |target: &Target| target.writer.is_open();
         !self.unknown_peers.is_empty()
-            && recipient(envelope)
-                .is_some_and(|who| self.unknown_peers.get(&who).is_some_and(is_reached))
+            && recipient(envelope).is_some_and(|who| self.unknown_peers.contains_key(&who))
     }
 }
 

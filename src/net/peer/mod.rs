@@ -2,6 +2,7 @@
 
 pub(crate) mod advertised;
 pub(crate) mod bulk;
+pub(crate) mod caller;
 pub(crate) mod dialer;
 pub(crate) mod directory;
 pub(crate) mod protocol;

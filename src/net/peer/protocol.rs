@@ -36,7 +36,11 @@ impl Protocol for InboundPeer {
             // The peer may learn or forget our data directory. Only a poll may address another.
             // The peer repeats polls, so closing would lose its later messages every time.
             if envelope.to_dir.is_none_or(|dir| dir == turn.local.dir) {
-                turn.service.peer(envelope);
+                let is_ignored = hello.is_unrecorded()
+                    && !turn.local.directory.contact_of(hello).accepts(hello, &envelope);
+                if !is_ignored {
+                    turn.service.peer(envelope);
+                }
             } else if !envelope.message.is_poll() {
                 return Err(Close::WrongDirectory(peer));
             }
@@ -98,6 +102,9 @@ impl Protocol for OutboundPeer {
             };
             let what = "welcome";
             let decoded = codec::decode(payload).map_err(|error| Close::Decode { what, error })?;
+            if let Welcome::Refused(why) = &decoded {
+                turn.service.refused(self.peer, why);
+            }
             let welcome = self.check(decoded, &turn.local.cluster)?;
             turn.service.check_peer(&welcome).map_err(Close::Unsupported)?;
 

@@ -38,7 +38,7 @@ fn hello_at(from: NodeId, address: SocketAddr) -> Hello {
     hello
 }
 
-/// A hello of node 2, reached at this address, whose newest committed members have this index.
+/// A hello of node 2, reached at this address, whose newest members have this index.
 fn later(configuration: u64, address: SocketAddr) -> Hello {
     let mut hello = hello_at(2, address);
     if let Caller::Peer(peer) = &mut hello.caller {
@@ -199,20 +199,63 @@ fn a_contact_that_has_moved_is_answered_at_its_new_address() {
     assert_eq!(at_new.read::<Envelope>().unwrap(), answer(2, 2));
 }
 
-/// This node has its own way to the contact, and the address that all others have leads nowhere.
+/// The old address may lead to the cluster that both nodes were copied from.
 #[test]
-fn a_contact_with_an_unreachable_advertised_address_is_answered_at_the_old_one() {
+fn a_contact_that_has_moved_is_not_answered_at_its_old_address() {
     let (home, address) = listener();
-    let dead = dead_address();
     let node = node_with(&[], Limits::default());
     node.peers.set(1, vec![contact(2, Some(2), address)]);
     let (mut at_home, _) = called(&home);
-    let mut caller = Remote::open(node.address, &later(5, dead));
+    let mut caller = Remote::open(node.address, &later(5, dead_address()));
     caller.write(&frame_of(&heartbeat(2, 1, 3)));
     // By now the loop knows the caller.
     assert!(node.told.recv_timeout(PATIENCE).is_ok());
+    assert!(node.announced.has_moved(2));
     node.peers.send(&[answer(2, 2)]);
-    assert_eq!(at_home.read::<Envelope>().unwrap(), answer(2, 2));
+
+    let unaddressed = Envelope { to_dir: None, ..heartbeat(1, 2, 10) };
+    node.peers.send(std::slice::from_ref(&unaddressed));
+    assert_eq!(at_home.read::<Envelope>().unwrap(), unaddressed, "the old address is answered");
+}
+
+#[test]
+fn a_caller_at_an_unrecorded_address_may_respond_but_not_lead() {
+    let node = node_with(&[], Limits::default());
+    let (home, address) = listener();
+    node.peers.set(1, vec![contact(2, Some(2), address)]);
+    let _at_home = called(&home);
+    let response = Envelope { message: crate::raft::Message::Outdated, ..heartbeat(2, 1, 3) };
+
+    for (at, delivered) in [(dead_address(), 1), (address, 2)] {
+        let mut hello = later(0, at);
+        if let Caller::Peer(peer) = &mut hello.caller {
+            peer.lineage = 7;
+        }
+        let mut caller = Remote::open(node.address, &hello);
+        let sent = [heartbeat(2, 1, 3), response.clone()];
+        sent.iter().for_each(|envelope| caller.write(&frame_of(envelope)));
+        for expected in &sent[2 - delivered..] {
+            let told = node.told.recv_timeout(PATIENCE);
+            let is_next = matches!(told, Ok(Told::Peer(envelope)) if envelope == *expected);
+            assert!(is_next, "an unrecorded node leads");
+        }
+    }
+}
+
+#[test]
+fn a_node_dials_again_once_its_address_is_recorded_or_changed() {
+    let (peer, address) = listener();
+    let node = node_with(&[], Limits::default());
+    let mut open = Vec::new();
+    let steps = [("new:1", Some(7), 0), ("new:1", None, 5), ("proxy:1", None, 5)];
+    for (number, (own, unrecorded_in, claimed)) in (1..).zip(steps) {
+        node.announced.reached_at(own);
+        node.announced.set_configuration(5, unrecorded_in);
+        node.peers.set(number, vec![contact(2, Some(2), address)]);
+        let (connection, hello) = called(&peer);
+        assert_eq!((&*hello.address, hello.configuration), (own, claimed));
+        open.push(connection);
+    }
 }
 
 /// A new leader has the id of a contact and another directory: the configuration that has it is not

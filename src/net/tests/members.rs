@@ -36,17 +36,17 @@ fn a_client_gets_the_member_list_once_and_only_if_its_own_is_older() {
 }
 
 #[test]
-fn a_client_gets_a_member_list_only_once_that_locates_a_majority() {
+fn a_client_gets_a_member_list_only_once_that_has_members() {
     let node = Node::echoing();
     let mut client = node.client();
 
     for index in [5, 6] {
         let mut withheld = list(index);
-        withheld.members[1].1.clear();
+        withheld.members.clear();
         node.announced.announce(withheld);
         assert_eq!(told(&mut client, 0), None);
 
-        // A confirmed address does not change the index.
+        // The first leader does not change the index.
         node.announced.announce(list(index));
         assert_eq!(told(&mut client, 0), Some(list(index)));
     }

@@ -19,6 +19,9 @@ use crate::wire::replica::describe_origin;
 /// How long a peer may take to report its members.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Begins the refusal of a founder with another origin, in all versions.
+const OTHER_DATA: &str = "the nodes have different initial data";
+
 /// Implements [`Shared::judge_hello`].
 pub fn judge_hello<S: StateMachine>(
     shared: &Shared<S>,
@@ -48,6 +51,9 @@ pub fn judge_hello<S: StateMachine>(
         (verdict, claims.then(|| shared.config.dials(peer.from, &peer.address)))
     });
 
+    if let (HelloVerdict::Peer { .. }, Caller::Peer(peer)) = (&verdict, &hello.caller) {
+        shared.membership.note_call(peer.from, &peer.address);
+    }
     if claimant.is_some() {
         *history.claimant.lock() = claimant;
         shared.verification.wake();
@@ -134,6 +140,14 @@ impl History {
         }
     }
 
+    /// Keeps an empty founder from founding a cluster while another founder has restored data. The
+    /// empty nodes could be a quorum, and would report every key as missing.
+    pub fn note_refusal(&self, handshake: &HandshakeHandler, peer: NodeId, why: &str) {
+        if self.checksum() == 0 && why.starts_with(OTHER_DATA) {
+            handshake.note_objection(peer);
+        }
+    }
+
     /// Why a peer is refused, if it is. `witnessed` is the data directory with which this node
     /// first met the peer's id as a founder.
     fn objection(
@@ -166,7 +180,7 @@ impl History {
             || is_peer_founding && (theirs.origin != 0 || peer.admitted);
         if is_at_risk && ours != theirs.origin {
             return Some(format!(
-                "the nodes have different initial data: node {id} {}, node {from} {}. To restore a \
+                "{OTHER_DATA}: node {id} {}, node {from} {}. To restore a \
                  cluster, stop all of its nodes and restore the same backup on each. To bring one \
                  node back into a running cluster, start it on an empty data directory",
                 describe_origin(ours),

@@ -7,9 +7,9 @@
 
 use std::sync::Arc;
 
-use super::allowlist;
 use super::copies;
 use super::parse::check_address;
+use super::routes::Mode;
 use crate::machine::StateMachine;
 use crate::node::outcome::AnswerCallback;
 use crate::node::replica::Replica;
@@ -43,8 +43,7 @@ enum Kind {
     Add(MemberRole),
     Replace,
     Move,
-    /// A node's own request: replaces the member with its id, or adds it unless `only_back` or
-    /// `needs_administrator`.
+    /// A node's own request: replaces the member with its id, or adds it unless `only_back`.
     Join {
         role: MemberRole,
         only_back: bool,
@@ -83,13 +82,13 @@ impl Refused {
         ))
     }
 
-    fn unauthenticated(target: &Target, role: MemberRole) -> Self {
+    /// `verb` and `options` complete the administrator's command.
+    fn unauthenticated(target: &Target, verb: &str, options: &str) -> Self {
         let id = target.id;
         let address = target.address.as_deref().unwrap_or("HOST:PORT");
-        let learner = if role == MemberRole::Learner { " --learner" } else { "" };
         Self::Reason(format!(
             "the cluster requires a login, and no secret or certificate from its nodes, so an \
-             administrator must add this one: `kvcli member add {id}={address}{learner}`"
+             administrator must add this one: `kvcli member {verb} {id}={address}{options}`"
         ))
     }
 
@@ -137,17 +136,14 @@ pub fn change<S: StateMachine>(
         ChangeRequest::Remove(id) => return respond(make(shared, &Change::Remove(id), force)),
         ChangeRequest::Add { id, address, role } => target_of(id, Kind::Add(role), Some(address)),
         ChangeRequest::Replace { id, address } => target_of(id, Kind::Replace, address),
-        ChangeRequest::Move { id, address } => {
-            shared.membership.note_requested_address(id, &address);
-            target_of(id, Kind::Move, Some(address))
-        }
+        ChangeRequest::Move { id, address } => target_of(id, Kind::Move, Some(address)),
     };
 
     begin(shared, target, respond);
 }
 
-/// Implements [`Shared::join`]. If `needs_administrator`, the request adds no id: a member gets all
-/// data, so joining would lead past the login.
+/// Implements [`Shared::join`]. If `needs_administrator`, the request admits no new data directory:
+/// a member gets all data, so joining would lead past the login.
 pub fn join<S: StateMachine>(
     shared: &Arc<Shared<S>>,
     request: JoinRequest,
@@ -187,8 +183,11 @@ fn probe<S: StateMachine>(
     refusal: Option<String>,
     respond: AnswerCallback,
 ) {
-    if let Some(reason) = unconfirmed_address(shared, &target) {
-        return respond(Answer::Invalid(reason));
+    // A new data directory would dial the recorded addresses, which may be those of an original.
+    match shared.membership.next_step().filter(|_| !matches!(target.kind, Kind::Move)) {
+        Some(_) if shared.membership.mode() == Mode::Listed => return respond(Answer::Busy),
+        Some(step) => return respond(Answer::Invalid(format!("the leader says: {step}"))),
+        None => {}
     }
     let Some(permit) = shared.membership.probes.claim(1) else {
         return respond(Answer::Busy);
@@ -221,37 +220,6 @@ fn probe<S: StateMachine>(
     shared.transport().probe(id, &probed_address, Box::new(then));
 }
 
-/// Why no new data directory may join yet: it would use a recorded address that is not on this
-/// node's [allowlist](super::allowlist).
-fn unconfirmed_address<S: StateMachine>(shared: &Shared<S>, target: &Target) -> Option<String> {
-    // A move adds no data directory, and is how an operator corrects a recorded address.
-    if matches!(target.kind, Kind::Move) {
-        return None;
-    }
-    let configuration = shared.with_raft(|raft| raft.configuration().configuration.clone());
-    // If the change gives the target a new address, the target's recorded one is no obstacle.
-    let mut kept = configuration
-        .contacts()
-        .filter(|member| member.id != target.id || target.address.is_none());
-    let Member { id, address, .. } =
-        kept.find(|member| !shared.membership.allows(&member.address))?;
-
-    if *id == shared.config.id {
-        let current = shared.membership.address_of(*id).unwrap_or_else(|| "HOST:PORT".into());
-        return Some(format!(
-            "the leader, node {id}, has a new address, but is still recorded at {address}. Record \
-             the new one first: kvcli member move {id}={current}"
-        ));
-    }
-
-    let setting = allowlist::how_to_name(&shared.config, *id, address);
-    Some(format!(
-        "the cluster has moved, and node {id} is still recorded at {address}, which may belong to \
-         another cluster. If that member has stayed there, restart the leader with {setting}. \
-         Otherwise move or remove it first"
-    ))
-}
-
 fn identity<S: StateMachine>(shared: &Shared<S>) -> Identity<'_> {
     let lineage = shared.with_raft(|raft| raft.committed_configuration().configuration.lineage());
     Identity { cluster: &shared.config.cluster, machine: &shared.identity, lineage }
@@ -265,7 +233,6 @@ fn admit<S: StateMachine>(
     max_version: u32,
     address: &str,
 ) -> Answer {
-    shared.membership.allow_owner(target.id, address, shared.transport());
     let change = target.change(dir, address);
     let result = shared.update_and_send(|replica| {
         // Under one lock, so that this leader cannot raise the version in between.
@@ -314,11 +281,18 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
             let is_new = false;
             return Precheck::Ended(Ok(Changed { index, is_new }));
         }
+        // The leader already sends the log to the address of a founder that it has never met.
+        let is_late_founder = known_dir.is_none()
+            && member.is_some_and(|member| Some(&member.address) == target.address.as_ref());
         target.kind = match member {
+            Some(_) if needs_administrator && !is_late_founder => {
+                return Precheck::Ended(Err(Refused::unauthenticated(&target, "replace", "")));
+            }
             Some(_) => Kind::Replace,
             None if only_back => return Precheck::Ended(Err(Refused::removed(&target))),
             None if needs_administrator => {
-                return Precheck::Ended(Err(Refused::unauthenticated(&target, role)));
+                let options = if role == MemberRole::Learner { " --learner" } else { "" };
+                return Precheck::Ended(Err(Refused::unauthenticated(&target, "add", options)));
             }
             None => Kind::Add(role),
         };

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::rejoin_check::others_of;
+use super::routes::Routes;
 use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::config::Config;
@@ -111,6 +112,7 @@ impl Joiner {
     /// waits for an operator. An id that `was_member` asks to be replaced, never to be added.
     pub fn rejoining(
         config: &Config,
+        routes: &Routes,
         dir: DirectoryId,
         members: &LoggedConfiguration,
         was_member: bool,
@@ -120,8 +122,9 @@ impl Joiner {
         let own = own.filter(|address| !address.is_empty());
         // With `--join` the configured address counts: the logged one may be the old directory's.
         let configured = config.advertised_address(None).filter(|_| !config.join.is_empty());
+        let configured = routes.changed().map(String::from).or(configured);
 
-        let addresses = others_of(config, Some(members));
+        let addresses = others_of(config, routes, members);
         let asks = config.rejoins && !addresses.is_empty();
         let request = JoinRequest {
             id: config.id,

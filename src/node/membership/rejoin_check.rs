@@ -10,11 +10,12 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::own_address::AddressSetting;
+use super::own_address;
+use super::routes::{Mode, Routes};
 use crate::node::config::Config;
 use crate::node::peers::tcp::call;
 use crate::raft::{DirectoryId, LoggedConfiguration};
-use crate::storage::DamagedDir;
+use crate::storage::{DamagedDir, address_setting};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::handshake::Caller;
 use crate::wire::members::MembersReport;
@@ -38,6 +39,7 @@ pub struct RejoinCheck {
     lineage: u64,
     /// The addresses to ask in the next round.
     addresses: BTreeSet<String>,
+    mode: Mode,
 }
 
 /// Whether the node may rejoin.
@@ -57,6 +59,13 @@ pub enum Verdict {
 /// Why it cannot.
 pub fn check_rejoin(config: &Config, damaged: &DamagedDir) -> Result<(), String> {
     let mut check = RejoinCheck::of(config, damaged);
+    if check.mode == Mode::Waiting && check.addresses.is_empty() {
+        return Err(
+            "its address setting has changed, so it may be a copy. To replace the member, \
+                    start the node with --join on an empty directory"
+                .into(),
+        );
+    }
     if check.addresses.is_empty() {
         return Err("no other node is known".into());
     }
@@ -76,33 +85,33 @@ pub fn check_rejoin(config: &Config, damaged: &DamagedDir) -> Result<(), String>
 }
 
 /// The peers' addresses, from a known configuration and the settings.
-pub(crate) fn others_of(config: &Config, known: Option<&LoggedConfiguration>) -> BTreeSet<String> {
-    let known = known.into_iter().flat_map(|logged| logged.configuration.contacts());
-    let others = known.filter(|member| member.id != config.id);
-    let others = others.map(|member| config.dials(member.id, &member.address));
-    let configured = config.dialled_members().into_iter().map(|(_, address)| address);
-    let all = others.chain(configured).chain(config.join.iter().cloned());
-    all.filter(|address| !address.is_empty()).collect()
+pub(crate) fn others_of(
+    config: &Config,
+    routes: &Routes,
+    known: &LoggedConfiguration,
+) -> BTreeSet<String> {
+    let others = known.configuration.contacts().filter(|member| member.id != config.id);
+    let others = others.filter_map(|member| routes.dial(known, member.id));
+    let mut all = BTreeSet::from_iter(others.map(String::from));
+    if routes.unrecorded(known).is_none() {
+        all.extend(config.dialled_members().into_iter().map(|(_, address)| address));
+        all.extend(config.join.iter().cloned());
+    }
+    all
 }
 
 impl RejoinCheck {
     /// Starts from the settings and the readable part of the directory.
     pub fn of(config: &Config, damaged: &DamagedDir) -> Self {
-        let known = damaged.members().map(|known| {
-            let own = known.configuration.contact(config.id);
-            let setting =
-                AddressSetting::read(config, own.map(|own| &*own.address), damaged.disk());
-            match setting.and_then(|setting| setting.allowlist(config)) {
-                Some(allowlist) => allowlist.filter(&known),
-                None => known,
-            }
-        });
-
+        let known = damaged.members().unwrap_or_default();
+        let saved = address_setting::read(damaged.disk());
+        let routes = own_address::routes(config, saved.as_ref(), known.index > 0);
         Self {
             config: config.clone(),
             dir: damaged.dir(),
-            lineage: known.as_ref().map_or(0, |known| known.configuration.lineage()),
-            addresses: others_of(config, known.as_ref()),
+            lineage: known.configuration.lineage(),
+            addresses: others_of(config, &routes, &known),
+            mode: routes.mode(&known),
         }
     }
 
@@ -156,8 +165,9 @@ impl RejoinCheck {
         silent: &[String],
         asked_for: Duration,
     ) -> Verdict {
-        for report in reports {
-            let named = others_of(&self.config, Some(&report.configuration));
+        let routes = Routes::new(&self.config);
+        for report in reports.iter().filter(|_| self.mode == Mode::Recorded) {
+            let named = others_of(&self.config, &routes, &report.configuration);
             let room = MAX_ADDRESSES.saturating_sub(self.addresses.len());
             self.addresses.extend(named.into_iter().take(room));
         }

@@ -1,104 +1,134 @@
 //! The membership as published to the transport and to clients.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::allowlist::{Allowlist, Until, with_addresses};
-use crate::health::{Health, gauges};
+use super::routes::{Mode, Routes};
+use crate::health::{self, Health, gauges};
+use crate::machine::StateMachine;
 use crate::memory::Pool;
+use crate::net::Advertised;
+use crate::node::replica::output::Members;
 use crate::node::runtime::sync::{AtomicBool, Mutex};
+use crate::node::shared::Shared;
 use crate::node::{Config, NodeError, Transport};
-use crate::raft::{Contact, Index, LoggedConfiguration, MemberId, MembershipUpdate, NodeId, Raft};
-use crate::wire::members::{MemberList, MembersReport};
+use crate::raft::{Change, Contact, Index, LoggedConfiguration, MemberId, NodeId, Raft, RoleName};
+use crate::wire::members::MemberList;
+use crate::wire::replica::gauge;
 
 const MAX_PROBES: usize = 8;
 
 /// The last published update. Its own lock keeps address lookups off the replica lock.
 struct Published {
-    /// The update's sequence number; see [`crate::node::Ready::membership_update`].
-    number: u64,
+    members: Members,
     me: MemberId,
-    contacts: Vec<Contact>,
-    committed: LoggedConfiguration,
-    /// The committed configuration that an earlier run has stored.
-    stored: Option<LoggedConfiguration>,
-    /// `None` if all recorded addresses may be used.
-    allowlist: Option<Allowlist>,
-    /// Overridden dial addresses.
-    reach: BTreeMap<NodeId, String>,
-    /// Where contacts were [found](super::locator) that do not answer at their recorded addresses.
-    fallbacks: BTreeMap<NodeId, String>,
-    /// The unverified address in the latest request to move each contact.
-    requested: BTreeMap<NodeId, String>,
+    routes: Routes,
+    /// `None` with a custom transport.
+    announced: Option<Arc<Advertised>>,
+    /// The committed configuration that an earlier run has stored, if any.
+    stored: LoggedConfiguration,
+    /// Whether a leader has reached this node. A copy with an unchanged setting has none, so it
+    /// never sends its clients to its original.
+    has_had_leader: bool,
+    /// The peers that have called from their addresses in `--cluster`.
+    listed_callers: BTreeSet<NodeId>,
 }
 
 impl Published {
+    fn mode(&self) -> Mode {
+        self.routes.mode(&self.members.newest)
+    }
+
     fn send(&self, to: &dyn Transport) {
-        let contacts = self.contacts.iter().filter_map(|contact| {
-            let address = self.route(contact)?.clone();
+        let Members { newest, contacts, committed, .. } = &self.members;
+        let mode = self.mode();
+        let unrecorded = self.routes.unrecorded(newest);
+        let configuration = &newest.configuration;
+        let own = configuration.contact(self.me.id).filter(|own| configuration.seats(own, self.me));
+        let recorded = own.filter(|_| newest.index > 0).map(|own| own.address.as_str());
+        if let Some(address) = unrecorded.or(recorded).filter(|address| !address.is_empty()) {
+            to.reached_at(address);
+        }
+        if let Some(announced) = &self.announced {
+            // Peers that lack the new address learn it only once no leader can take it back.
+            let certain = std::cmp::max_by_key(&self.stored, committed, |logged| logged.index);
+            let is_unrecorded = unrecorded.or(self.routes.unrecorded(certain)).is_some();
+            let lineage = if certain.index > 0 { certain } else { newest }.configuration.lineage();
+            let lineage = is_unrecorded.then_some(lineage);
+            announced.set_configuration(newest.index, lineage);
+        }
+
+        let contacts = contacts.iter().filter_map(|contact| {
+            // A leader also has contacts that it has just removed.
+            let departing = (mode == Mode::Recorded).then_some(contact.address.as_str());
+            let address = self.routes.dial(newest, contact.id).or(departing)?.to_string();
             Some(Contact { address, ..*contact })
         });
-        to.members(contacts.collect(), self.list_of(&self.committed));
+        to.members(contacts.collect(), self.list_of(committed));
     }
 
-    fn has_moved(&self) -> bool {
-        self.allowlist.as_ref().is_some_and(|list| list.until == Until::Relocated)
+    /// The members of a committed configuration, with the outgoing voters, because one of them may
+    /// lead. Their addresses are the newest: after a restart, `committed` is that of the snapshot.
+    fn addresses(&self, committed: &LoggedConfiguration) -> Vec<(NodeId, String)> {
+        let newest = &self.members.newest;
+        let address_of = |id| {
+            let recorded = || newest.configuration.contact(id).map(|member| &*member.address);
+            self.routes.address_of(newest, id).or_else(recorded).unwrap_or_default().to_string()
+        };
+        let ids = committed.configuration.contacts().map(|member| member.id);
+        ids.map(|id| (id, address_of(id))).collect()
     }
 
-    fn allows(&self, address: &str) -> bool {
-        self.allowlist.as_ref().is_none_or(|allowlist| allowlist.allows(address))
-    }
-
-    /// Where a peer gets its Raft messages; `None` if nowhere.
-    fn route<'a>(&'a self, peer: &'a Contact) -> Option<&'a String> {
-        let recorded = Some(&peer.address).filter(|address| self.allows(address));
-        self.fallbacks.get(&peer.id).or(recorded).or(self.reach.get(&peer.id))
-    }
-
-    /// A member's recorded address if that is allowed, and otherwise where it is known to be.
-    fn usable(&self, id: NodeId, recorded: &str) -> Option<String> {
-        match &self.allowlist {
-            Some(allowlist) if !allowlist.allows(recorded) => {
-                self.fallbacks.get(&id).or(allowlist.address_of(id)).cloned()
-            }
-            _ => Some(recorded.to_string()),
+    /// Whether clients may use the [`addresses`](Self::addresses).
+    fn routes_clients(&self) -> bool {
+        match self.mode() {
+            // Until the log has members, they come from the settings.
+            Mode::Recorded => self.has_had_leader || self.members.newest.index == 0,
+            Mode::Listed => true,
+            Mode::Joining | Mode::Waiting => false,
         }
     }
 
-    /// The configuration whose addresses count. Until it hears a leader, a restarted node takes
-    /// its snapshot's configuration as `committed`, which may be from before a move.
-    fn latest<'a>(&'a self, committed: &'a LoggedConfiguration) -> &'a LoggedConfiguration {
-        let stored = self.stored.as_ref().filter(|stored| {
-            stored.index > committed.index
-                && stored.configuration.lineage() == committed.configuration.lineage()
-        });
-        stored.unwrap_or(committed)
-    }
-
-    /// The member list for clients. It includes outgoing voters, because one of them may lead. An
-    /// address that this node may not reveal is empty.
+    /// The member list for clients; without members unless they may use it.
     fn list_of(&self, committed: &LoggedConfiguration) -> MemberList {
-        let latest = &self.latest(committed).configuration;
-        let address_of = |id| self.usable(id, &latest.contact(id)?.address);
-        let ids = committed.configuration.contacts().map(|member| member.id);
         MemberList {
             index: committed.index,
             lineage: committed.configuration.lineage(),
-            members: ids.map(|id| (id, address_of(id).unwrap_or_default())).collect(),
+            members: if self.routes_clients() { self.addresses(committed) } else { Vec::new() },
         }
     }
 
-    /// The recorded addresses of the peers, and of this node.
-    fn recorded(&self) -> impl Iterator<Item = &String> {
-        let committed = self.latest(&self.committed).configuration.contacts();
-        let peers = self.contacts.iter().map(|peer| &peer.address);
-        peers.chain(committed.map(|member| &member.address))
+    /// Whether a member has moved by an entry that this node lacks.
+    fn is_outdated(&self, id: NodeId) -> bool {
+        self.announced.as_ref().is_some_and(|announced| announced.has_moved(id))
+    }
+
+    /// What an operator has to do about this node's address, if anything.
+    fn next_step(&self) -> Option<String> {
+        let (id, newest) = (self.me.id, &self.members.newest);
+        let address = self.routes.unrecorded(newest)?;
+        Some(if self.mode() == Mode::Listed {
+            format!(
+                "--cluster gives every member a new address, and this node has {address}. The \
+                 leader records the list once a majority runs with it"
+            )
+        } else {
+            let command = health::text::move_command(id, address, &self.addresses(newest));
+            format!(
+                "this node has a new address, and serves no data until the cluster records it. \
+                 Unless it runs on a copy of a data directory: {command}. If no leader can be \
+                 elected without it, first give each node --reach {id}={address}"
+            )
+        })
     }
 }
 
 /// The membership state that a node's threads share.
 pub(crate) struct Membership {
     known: Mutex<Published>,
+    /// Whether [`review`] has nothing left to do.
+    is_reviewed: AtomicBool,
     /// A peer has reported that the cluster has this id with another data directory.
     is_outside: AtomicBool,
     /// This node may still take part in founding its cluster.
@@ -113,16 +143,20 @@ impl Membership {
     pub fn new(raft: &Raft, config: &Config, stored: Option<LoggedConfiguration>) -> Self {
         Self {
             known: Mutex::new(Published {
-                number: 0,
+                members: Members {
+                    number: 0,
+                    contacts: raft.contacts(),
+                    committed: raft.committed_configuration().clone(),
+                    newest: raft.configuration().clone(),
+                },
                 me: raft.member(),
-                contacts: raft.contacts(),
-                committed: raft.committed_configuration().clone(),
-                stored,
-                allowlist: None,
-                reach: config.reach.clone(),
-                fallbacks: BTreeMap::new(),
-                requested: BTreeMap::new(),
+                routes: Routes::new(config),
+                announced: None,
+                stored: stored.unwrap_or_default(),
+                has_had_leader: false,
+                listed_callers: BTreeSet::new(),
             }),
+            is_reviewed: AtomicBool::new(false),
             is_outside: AtomicBool::new(false),
             is_founding: AtomicBool::new(!config.members.is_empty()),
             probes: Pool::fixed(MAX_PROBES),
@@ -130,131 +164,89 @@ impl Membership {
         }
     }
 
-    /// Passes an update to the transport. Returns false if a later update has overtaken it.
-    pub fn publish(
-        &self,
-        number: u64,
-        update: &MembershipUpdate,
-        to: &dyn Transport,
-        config: &Config,
-    ) -> bool {
+    /// Call before the first update is published.
+    pub(super) fn set_routes(&self, routes: Routes, announced: Arc<Advertised>) {
         let mut known = self.known.lock();
-        if number <= known.number {
+        known.routes = routes;
+        known.announced = Some(announced);
+    }
+
+    pub(super) fn note_saved(&self) {
+        self.known.lock().routes.note_saved();
+    }
+
+    /// Passes an update to the transport. Returns false if a later update has overtaken it.
+    pub fn publish(&self, members: Members, to: &dyn Transport) -> bool {
+        let mut known = self.known.lock();
+        if members.number <= known.members.number {
             return false;
         }
 
-        if own_address(&update.committed, known.me).is_some() {
-            known.allowlist.take_if(|allowlist| allowlist.until == Until::Joined);
-        }
-        // A configured address takes precedence, as at startup.
-        if config.address.is_none()
-            && let Some(address) = own_address(known.latest(&update.committed), known.me)
-            && known.allows(address)
-        {
-            to.reached_at(address);
-        }
-
-        known.number = number;
-        for earlier in std::mem::replace(&mut known.contacts, update.contacts.clone()) {
-            if !update.contacts.contains(&earlier) {
-                // The peer has answered at its fallback address, which the log may now record.
-                if let Some(found) = known.fallbacks.remove(&earlier.id)
-                    && let Some(allowlist) = &mut known.allowlist
-                {
-                    allowlist.note_owner(earlier.id, &found);
-                }
-                known.requested.remove(&earlier.id);
-            }
-        }
-
-        known.committed = update.committed.clone();
+        let former = known.next_step().filter(|_| known.members.number > 0);
+        known.routes.note_committed(&members.committed);
+        known.members = members;
         known.send(to);
+
+        let step = known.next_step();
+        drop(known);
+        if let Some(step) = step.filter(|step| former.as_ref() != Some(step)) {
+            log::warn!("{step}");
+        }
         true
     }
 
-    /// Dials `peer` at `address` until its recorded address changes. `None` ends the fallback.
-    pub fn set_fallback(&self, peer: &Contact, address: Option<String>, to: &dyn Transport) {
+    pub fn mode(&self) -> Mode {
+        self.known.lock().mode()
+    }
+
+    pub(super) fn next_step(&self) -> Option<String> {
+        self.known.lock().next_step()
+    }
+
+    /// Notes an accepted peer's own address.
+    pub fn note_call(&self, id: NodeId, address: &str) {
         let mut known = self.known.lock();
-        if known.contacts.contains(peer) {
-            known.fallbacks.remove(&peer.id);
-            known.fallbacks.extend(address.map(|address| (peer.id, address)));
-            known.send(to);
+        if known.routes.listed().get(&id).is_some_and(|listed| listed == address) {
+            known.listed_callers.insert(id);
         }
     }
 
-    pub fn fallback_of(&self, id: NodeId) -> Option<String> {
-        self.known.lock().fallbacks.get(&id).cloned()
-    }
-
-    /// The status gauges of an unfinished move, and of each contact that has a fallback address.
+    /// The status gauges that say why clients must not use the addresses.
     pub fn address_gauges(&self) -> Vec<(String, u64)> {
         let known = self.known.lock();
-        let ids = known.fallbacks.keys();
-        let mut all = Vec::from_iter(ids.map(|id| (gauges::fallback(*id), 1)));
-        all.extend(known.requested.keys().map(|id| (gauges::requested(*id), 1)));
-        if known.has_moved() {
-            all.push((gauges::MOVING.into(), 1));
-        }
-        all
-    }
-
-    /// Whether this node is at a new address, and its move is not complete.
-    pub fn has_moved(&self) -> bool {
-        self.known.lock().has_moved()
+        let unrecorded = known.routes.unrecorded(&known.members.newest);
+        let is_listed = known.mode() == Mode::Listed;
+        let unrecorded = unrecorded.map(|address| gauges::unrecorded(address, is_listed));
+        let unconfirmed = (!known.routes_clients()).then(|| (gauge::UNCONFIRMED.into(), 1));
+        unrecorded.into_iter().chain(unconfirmed).collect()
     }
 
     pub fn peer_ids(&self) -> Vec<NodeId> {
-        self.known.lock().contacts.iter().map(|peer| peer.id).collect()
+        self.known.lock().members.contacts.iter().map(|peer| peer.id).collect()
     }
 
-    pub fn note_requested_address(&self, id: NodeId, address: &str) {
-        let mut known = self.known.lock();
-        if known.contacts.iter().any(|contact| contact.id == id) {
-            known.requested.insert(id, address.to_string());
-        }
-    }
-
-    pub fn requested_addresses(&self) -> BTreeMap<NodeId, String> {
-        self.known.lock().requested.clone()
-    }
-
-    pub fn take_requested_address(&self, id: NodeId) -> Option<String> {
-        self.known.lock().requested.remove(&id)
-    }
-
-    /// The committed member list, if its index is above `known` and it locates a majority.
+    /// The committed member list, if its index is above `known` and clients may use it.
     pub fn members_after(&self, known: Index) -> Option<Box<MemberList>> {
         let published = self.known.lock();
-        let committed = &published.committed;
+        let committed = &published.members.committed;
         let list = (committed.index > known).then(|| published.list_of(committed));
-        list.filter(MemberList::locates_majority).map(Box::new)
+        list.filter(|list| !list.members.is_empty()).map(Box::new)
     }
 
-    /// The members of a committed configuration, with their addresses for clients.
+    /// The members of a committed configuration, with the addresses that a status shows.
     pub fn addresses(&self, committed: &LoggedConfiguration) -> Vec<(NodeId, String)> {
-        self.known.lock().list_of(committed).members
+        self.known.lock().addresses(committed)
     }
 
-    /// Replaces the addresses that this node may not reveal.
-    pub fn for_clients(&self, mut report: MembersReport) -> MembersReport {
-        let known = self.known.lock();
-        report.configuration = with_addresses(&report.configuration, |member| {
-            known.usable(member.id, &member.address)
-        });
-        report
-    }
-
-    /// Where a member answers. The newest configuration comes before the committed one, which may
-    /// lack the leader.
+    /// Where a member answers, if this node and its clients may go there.
     pub fn address_of(&self, id: NodeId) -> Option<String> {
         let known = self.known.lock();
-        let contact = known.contacts.iter().find(|contact| contact.id == id);
-        let committed = known.latest(&known.committed).configuration.contact(id);
-        let recorded =
-            contact.map(|peer| &peer.address).or(committed.map(|member| &member.address));
-        let fallback = known.fallbacks.get(&id).cloned();
-        let address = fallback.or_else(|| known.usable(id, recorded?));
-        address.filter(|address| !address.is_empty())
+        let Members { newest, committed, .. } = &known.members;
+        // A leader that removes itself is only in the committed configuration.
+        let leaving = committed.configuration.contact(id).map(|member| member.address.as_str());
+        let leaving = leaving.filter(|_| known.mode() == Mode::Recorded && known.has_had_leader);
+        let address = known.routes.address_of(newest, id).or(leaving)?;
+        (!address.is_empty() && !known.is_outdated(id)).then(|| address.to_string())
     }
 
     /// Records that another data directory has this node's id. Returns true the first time.
@@ -275,61 +267,40 @@ impl Membership {
     }
 }
 
-/// The [allowlist](super::allowlist).
-impl Membership {
-    /// Sets the addresses that this node may contact. Call before the first update is published.
-    pub fn set_allowlist(&self, allowlist: Option<Allowlist>) {
-        self.known.lock().allowlist = allowlist;
+/// Gives clients the member list after the first leader, and as leader records a list of new
+/// addresses. Call after each tick, and each change of the leader.
+pub(crate) fn review<S: StateMachine>(shared: &Shared<S>) {
+    let membership = &shared.membership;
+    if membership.is_reviewed.load(Ordering::Relaxed) {
+        return;
+    }
+    // No leader calls a removed node, which passes requests on.
+    let leader = shared.followed_leader().ok();
+    if leader.is_none() && !shared.is_removed() {
+        return;
     }
 
-    pub fn allows(&self, address: &str) -> bool {
-        self.known.lock().allows(address)
-    }
-
-    /// Allows the address at which a node says that it is, or has answered.
-    pub fn allow_owner(&self, id: NodeId, address: &str, to: &dyn Transport) {
-        let mut known = self.known.lock();
-        if known.allowlist.as_mut().is_some_and(|allowlist| allowlist.note_owner(id, address)) {
-            known.send(to);
+    let mut known = membership.known.lock();
+    if !known.has_had_leader && leader.is_none_or(|leader| !known.is_outdated(leader)) {
+        known.has_had_leader = true;
+        if known.members.number > 0 {
+            known.send(shared.transport());
         }
     }
+    let is_done = known.has_had_leader && known.routes.changed().is_none();
+    membership.is_reviewed.store(is_done, Ordering::Relaxed);
 
-    /// Allows the recorded addresses among those that another member uses.
-    pub fn allow_recorded(&self, used: &[(NodeId, String)], to: &dyn Transport) {
-        let mut known = self.known.lock();
-        for (_, address) in used {
-            if known.recorded().any(|recorded| recorded == address)
-                && known.allowlist.as_mut().is_some_and(|allowlist| allowlist.allow(address))
-            {
-                known.send(to);
-            }
-        }
+    // One node's list could have names that the others cannot resolve.
+    let agrees = |id| id == known.me.id || known.listed_callers.contains(&id);
+    let is_due = known.mode() == Mode::Listed
+        && known.members.newest.configuration.has_quorum(|voter| agrees(voter.id));
+    // One entry has all addresses, or the copies that it moves would dial the remaining originals.
+    let change = is_due.then(|| Change::MoveAll(known.routes.listed().clone()));
+    drop(known);
+    if let Some(change) = change.filter(|_| shared.with_raft(Raft::role) == RoleName::Leader) {
+        // The next tick repeats a change that has to wait.
+        _ = shared.update(|replica| replica.change(&change, false));
     }
-
-    /// The peers that the allowlist keeps this node from dialling. The caller logs their recorded
-    /// addresses, so that the operator can add them to the settings.
-    pub fn withheld(&self) -> Vec<Contact> {
-        let known = self.known.lock();
-        let contacts = known.contacts.iter();
-        contacts.filter(|peer| known.route(peer).is_none()).cloned().collect()
-    }
-
-    /// Ends the allowlist if it has all recorded and `stored` addresses. Returns whether it has.
-    pub fn end_allowlist(&self, stored: &LoggedConfiguration) -> bool {
-        let mut known = self.known.lock();
-        let stored = stored.configuration.contacts().map(|member| &member.address);
-        let is_complete = known.recorded().chain(stored).all(|address| known.allows(address));
-        known.allowlist.take_if(|_| is_complete);
-        is_complete
-    }
-}
-
-/// This node's address in a committed, logged configuration. It can change while the node runs: a
-/// node is started at its new address first, and moved afterwards.
-fn own_address(committed: &LoggedConfiguration, me: MemberId) -> Option<&str> {
-    let configuration = &committed.configuration;
-    let own = configuration.contact(me.id).filter(|own| configuration.seats(own, me))?;
-    (committed.index > 0 && !own.address.is_empty()).then_some(&own.address)
 }
 
 /// The error to stop with, if the log says that another data directory has replaced this one.
@@ -342,72 +313,4 @@ pub(crate) fn replaced(raft: &Raft) -> Option<NodeError> {
         address: member.address.clone(),
         index: committed.index,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::raft::{Envelope, HardState};
-
-    struct Nowhere;
-
-    impl Transport for Nowhere {
-        fn send(&self, _: Vec<Envelope>) {}
-    }
-
-    #[test]
-    fn a_moved_node_dials_a_newly_recorded_address_only_if_it_has_found_the_peer_there() {
-        let config = Config::new(1, [1, 2].map(|id| (id, format!("old:{id}"))), "data");
-        let raft = Raft::new(config.raft(0).unwrap(), HardState::default(), Vec::new());
-        for recorded in ["found:2", "unknown:2"] {
-            let membership = Membership::new(&raft, &config, None);
-            membership.set_allowlist(Some(Allowlist::of(&config, "new:1", Until::Relocated)));
-            let mut contacts = raft.contacts();
-            membership.set_fallback(&contacts[0], Some("found:2".into()), &Nowhere);
-            contacts[0].address = recorded.into();
-            let committed = raft.committed_configuration().clone();
-            let update = MembershipUpdate { contacts, committed };
-            assert!(membership.publish(1, &update, &Nowhere, &config));
-            let is_dialled = membership.withheld().is_empty();
-            assert_eq!(is_dialled, recorded == "found:2", "wrong route to {recorded}");
-        }
-    }
-
-    /// Node 1 of three, with a committed configuration at index 5. Its allowlist has no peer.
-    fn restricted(until: Option<Until>) -> Membership {
-        let config = Config::new(1, [1, 2, 3].map(|id| (id, format!("old:{id}"))), "data");
-        let raft = Raft::new(config.raft(0).unwrap(), HardState::default(), Vec::new());
-        let membership = Membership::new(&raft, &config, None);
-        membership.known.lock().committed.index = 5;
-
-        let settings = Config::new(1, [], "data");
-        membership.set_allowlist(until.map(|until| Allowlist::of(&settings, "new:1", until)));
-        membership
-    }
-
-    #[test]
-    fn a_client_gets_a_newer_member_list_once_that_locates_a_majority() {
-        let membership = restricted(Some(Until::Relocated));
-        assert_eq!(membership.members_after(4), None);
-
-        membership.allow_owner(2, "old:2", &Nowhere);
-        let members = membership.members_after(4).expect("two of three are located").members;
-        assert_eq!(members, [(1, "new:1".into()), (2, "old:2".into()), (3, String::new())]);
-        assert_eq!(membership.members_after(5), None);
-    }
-
-    #[test]
-    fn the_status_shows_each_fallback_and_an_unfinished_move_but_not_a_join() {
-        for until in [None, Some(Until::Joined), Some(Until::Relocated)] {
-            let membership = restricted(until);
-            let peer = membership.known.lock().contacts[0].clone();
-            membership.set_fallback(&peer, Some("found:2".into()), &Nowhere);
-
-            let mut expected = vec![(gauges::fallback(peer.id), 1)];
-            if until == Some(Until::Relocated) {
-                expected.push((gauges::MOVING.into(), 1));
-            }
-            assert_eq!(membership.address_gauges(), expected);
-        }
-    }
 }

@@ -1,4 +1,4 @@
-//! Which new address of a member is believed, at a node without threads or sockets.
+//! Which move of a member is refused, at a node without threads or sockets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::allowlist::{Allowlist, Until};
 use super::copies::check_runs_once;
-use super::locator::{Locate, locate_peers};
 use crate::health::gauges;
 use crate::kv::{Kv, Limits};
 use crate::node::runtime::sync;
@@ -16,8 +14,8 @@ use crate::node::startup::data_dir::open;
 use crate::node::steps::{Clock, Environment, Shared, assemble};
 use crate::node::{ApplyBudgets, Config, ReadyFilter, Transport};
 use crate::raft::{
-    Configuration, DirectoryId, Entry, EntryId, Envelope, HardState, Member, MemberRole, Message,
-    NodeId, Payload, Raft, RoleName, Term,
+    Configuration, Entry, EntryId, Envelope, HardState, Member, MemberRole, Message, NodeId,
+    Payload, Raft, RoleName, Term,
 };
 use crate::storage::{Disk, SimDisk};
 use crate::wire::client::{Answer, Ask, Status};
@@ -45,28 +43,6 @@ impl Transport for Hosts {
     }
 }
 
-impl Locate for Hosts {
-    fn address(&self) -> &str {
-        "own:1"
-    }
-
-    fn is_connected(&self, _: NodeId) -> bool {
-        false
-    }
-
-    fn directory_at(&self, id: NodeId, address: &str) -> Option<DirectoryId> {
-        self.at(address).filter(|status| status.id == id).map(|_| id.into())
-    }
-
-    fn term_led_at(&self, address: &str) -> Option<Term> {
-        self.at(address).filter(|status| status.role == RoleName::Leader).map(|status| status.term)
-    }
-
-    fn last_entry_at(&self, _: &str) -> Option<EntryId> {
-        None
-    }
-}
-
 /// Node 1 of three, which its log has at `old:1` to `old:3`.
 struct First {
     shared: Arc<Shared<Kv>>,
@@ -76,13 +52,8 @@ struct First {
 impl First {
     /// In [`TERM`], without a leader.
     fn new() -> Self {
-        Self::with_settings(|_| {})
-    }
-
-    fn with_settings(change: impl FnOnce(&mut Config)) -> Self {
         let address = |id: NodeId| format!("old:{id}");
-        let mut config = Config::new(1, [1, 2, 3].map(|id| (id, address(id))), "in memory");
-        change(&mut config);
+        let config = Config::new(1, [1, 2, 3].map(|id| (id, address(id))), "in memory");
 
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         let kv = Kv::new(Limits::default());
@@ -133,12 +104,6 @@ impl First {
         assert!(has_held);
     }
 
-    fn follow(&self, leader: NodeId) {
-        let prev = self.shared.with_raft(Raft::last);
-        self.hears(leader, TERM, Message::Append { prev, commit: 1, entries: Vec::new() });
-        assert_eq!(self.shared.with_raft(Raft::leader), Some(leader));
-    }
-
     /// Wins the term after [`TERM`].
     fn lead(&self) {
         self.tick_until(|raft| raft.role() != RoleName::Follower);
@@ -153,14 +118,6 @@ impl First {
 
     fn status(&self, id: NodeId, role: RoleName, term: Term) -> Status {
         Status { id, role, term, gauges: Vec::new(), ..self.shared.status() }
-    }
-
-    /// Whether this node dials node 2 at `new:2`, after a process there has asked for that.
-    fn follows_request(&self, role: RoleName, term: Term) -> bool {
-        self.seat("new:2", self.status(2, role, term));
-        self.shared.membership.note_requested_address(2, "new:2");
-        locate_peers(&self.shared, &*self.hosts);
-        self.shared.membership.fallback_of(2).is_some_and(|address| address == "new:2")
     }
 }
 
@@ -209,50 +166,5 @@ fn a_leader_moves_itself_only_to_a_process_that_leads_in_its_term() {
         };
         assert_eq!(refuses(&leader), is_copy, "{role:?} in term {term}");
         assert!(!refuses(&follower), "a follower cannot tell, and leaves it to the leader");
-    }
-}
-
-#[test]
-fn an_unmoved_node_follows_a_request_only_of_its_leader_and_only_if_that_process_leads_its_term() {
-    for (leader, role, term, is_followed) in [
-        (Some(2), RoleName::Leader, TERM, true),
-        (Some(2), RoleName::Leader, TERM - 1, false),
-        (Some(2), RoleName::Leader, TERM + 1, false),
-        (Some(2), RoleName::Follower, TERM, false),
-        (Some(3), RoleName::Leader, TERM, false),
-        (None, RoleName::Leader, TERM, false),
-        (None, RoleName::Follower, TERM, false),
-    ] {
-        let node = First::new();
-        if let Some(leader) = leader {
-            node.follow(leader);
-        }
-        let case = format!("{role:?} in term {term}, while {leader:?} leads");
-        assert_eq!(node.follows_request(role, term), is_followed, "{case}");
-    }
-}
-
-#[test]
-fn the_request_of_a_leader_counts_only_while_that_leader_is_heard() {
-    let node = First::new();
-    node.follow(2);
-    node.tick_until(|raft| !raft.hears_leader());
-    assert!(!node.follows_request(RoleName::Leader, TERM));
-    node.follow(2);
-    assert!(node.follows_request(RoleName::Leader, TERM));
-}
-
-#[test]
-fn without_a_leader_a_new_address_is_dialled_only_by_a_moved_node_or_by_the_settings() {
-    for (until, is_followed) in [(Until::Relocated, true), (Until::Joined, false)] {
-        let node = First::new();
-        let allowlist = Allowlist::of(&node.shared.config, "own:1", until);
-        node.shared.membership.set_allowlist(Some(allowlist));
-        assert_eq!(node.follows_request(RoleName::Follower, TERM), is_followed);
-    }
-
-    for (listed, is_followed) in [("new:2", true), ("other:2", false)] {
-        let node = First::with_settings(|config| _ = config.members.insert(2, listed.into()));
-        assert_eq!(node.follows_request(RoleName::Follower, TERM), is_followed, "{listed}");
     }
 }

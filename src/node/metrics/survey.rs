@@ -1,5 +1,5 @@
 //! The `health` thread. While the node hears no leader, it collects the statuses of the other
-//! members and [assesses](crate::health) the cluster. It also handles changed addresses, and on a
+//! members and [assesses](crate::health) the cluster. It also saves a changed address, and on a
 //! leader it follows the replay of restarted members. In a healthy cluster it sends nothing.
 
 use std::time::Duration;
@@ -8,14 +8,10 @@ use super::status::status;
 use crate::health::{self, Health, Observer, gauges};
 use crate::machine::StateMachine;
 use crate::node::NodeError;
-use crate::node::membership::displaced;
-use crate::node::membership::locator::locate_peers;
-use crate::node::membership::relocation::Relocation;
-use crate::node::peers::tcp::Tcp;
+use crate::node::membership::own_address::AddressSetting;
 use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
 use crate::raft::{Index, NodeId, Raft, RoleName};
-use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask, Status};
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -26,8 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Runs until the node stops, which `stopped` signals.
 pub(crate) fn run<S: StateMachine>(
     shared: &Shared<S>,
-    tcp: &Tcp,
-    mut relocation: Option<Relocation>,
+    mut setting: Option<AddressSetting>,
     stopped: &Nudged,
 ) -> Result<(), NodeError> {
     let mut had_leader = true;
@@ -38,17 +33,13 @@ pub(crate) fn run<S: StateMachine>(
     while !shared.is_stopping() {
         last = check_replays(shared, last);
 
-        match &mut relocation {
-            Some(relocation) => relocation.step(shared, tcp),
-            None => locate_peers(shared, tcp),
+        if let Some(setting) = &mut setting {
+            setting.save(shared);
         }
 
         let has_leader = shared.with_raft(Raft::hears_leader);
         // An ordinary election ends within one period, and needs no survey.
         let health = (!has_leader && !had_leader).then(|| survey(shared));
-        if health.is_some() && !shared.is_stopping() {
-            displaced::check(shared, tcp)?;
-        }
 
         let has_loss = health.as_ref().is_some_and(|health| health.state.is_data_loss());
         // Members are asked in turn. If a first leader is elected meanwhile, the earlier ones look
@@ -70,12 +61,6 @@ pub(crate) fn run<S: StateMachine>(
 
         *shared.membership.health.lock() = health;
         stopped.wait_for(PERIOD);
-    }
-
-    if shared.history.quarantined() == Some(QuarantineCause::RolledBack)
-        && let Some(error) = displaced::explain_loss(shared, tcp)
-    {
-        shared.correct_failure(error);
     }
     Ok(())
 }

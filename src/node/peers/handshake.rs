@@ -99,8 +99,14 @@ impl HandshakeHandler {
         learn(welcome, &own)
     }
 
+    /// Defers this founder's admission until `peer` welcomes it.
+    pub(crate) fn note_objection(&self, peer: NodeId) {
+        self.registry.set_objection(peer, true);
+    }
+
     /// Acts on the verdict for a welcome from `address`.
     pub fn conclude(&self, verdict: WelcomeVerdict, welcome: &PeerWelcome, address: &str) {
+        self.registry.set_objection(welcome.id, false);
         match verdict {
             WelcomeVerdict::Nothing => return,
             WelcomeVerdict::Witness => {

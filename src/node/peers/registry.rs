@@ -31,6 +31,8 @@ struct State {
     wanted: BTreeMap<NodeId, u128>,
     /// The nodes that have welcomed this node since it started.
     welcomed_by: BTreeSet<NodeId>,
+    /// The founders that have refused this node because they have data. They defer its admission.
+    objectors: BTreeSet<NodeId>,
     admitted: bool,
     /// Whether the disk lets this node help to found its cluster.
     founding: bool,
@@ -86,6 +88,7 @@ impl PeerRegistry {
             known: peers.known().clone(),
             wanted: BTreeMap::new(),
             welcomed_by: BTreeSet::new(),
+            objectors: BTreeSet::new(),
             // A sole founder that loses its directory misleads no other node.
             admitted: peers.admitted() || founding && needed == 0,
             founding,
@@ -157,6 +160,15 @@ impl PeerRegistry {
         }
     }
 
+    pub(super) fn set_objection(&self, peer: NodeId, objects: bool) {
+        let mut state = self.state.lock();
+        if objects {
+            state.objectors.insert(peer);
+        } else if state.objectors.remove(&peer) {
+            (self.nudge)();
+        }
+    }
+
     /// Records that a peer's configuration at this index lacks this directory. Above 0 the cluster
     /// exists, so a node that is not admitted stops founding permanently.
     pub fn note_excluded_at(&self, configuration: Index) {
@@ -192,7 +204,7 @@ impl PeerRegistry {
             return Some(Entry::DataDir(*peer, *dir));
         }
         let is_due = !state.admitted && state.welcomed_by.len() >= self.needed;
-        is_due.then_some(Entry::Admission)
+        (is_due && state.objectors.is_empty()).then_some(Entry::Admission)
     }
 
     /// Whether nothing more will be written.

@@ -13,13 +13,12 @@ use serde::de::DeserializeOwned;
 
 use super::registry::PeerRegistry;
 use crate::dial;
-use crate::health::{self, gauges};
+use crate::health::gauges;
 use crate::latency::{FIRST_BYTES, RoundTrip};
 use crate::net::{Advertised, Peers};
-use crate::node::membership::locator::Locate;
 use crate::node::runtime::sync::{AtomicU64, thread};
 use crate::node::{ProbeCallback, Transport};
-use crate::raft::{Contact, DirectoryId, EntryId, Envelope, NodeId, RoleName, Term};
+use crate::raft::{Contact, Envelope, NodeId};
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{
@@ -55,13 +54,7 @@ impl Transport for Tcp {
         self.peers.send(&messages);
     }
 
-    fn members(&self, mut contacts: Vec<Contact>, list: MemberList) {
-        for contact in &mut contacts {
-            if let Some(address) = self.reach.get(&contact.id) {
-                contact.address.clone_from(address);
-            }
-        }
-
+    fn members(&self, contacts: Vec<Contact>, list: MemberList) {
         let number = self.lists.fetch_add(1, Ordering::SeqCst) + 1;
         let index = list.index;
         // The list is announced before the contacts are set, because the event loop compares the
@@ -74,7 +67,7 @@ impl Transport for Tcp {
     }
 
     fn reached_at(&self, address: &str) {
-        // After a move the log also has former addresses, under which peers would refuse this node.
+        // Peers refuse a node at an address that its certificate lacks.
         if self.tls.as_ref().is_none_or(|tls| tls.names(address)) {
             self.announced.reached_at(address);
         }
@@ -104,46 +97,7 @@ impl Transport for Tcp {
     }
 }
 
-impl Locate for Tcp {
-    fn address(&self) -> &str {
-        &self.address
-    }
-
-    fn is_connected(&self, peer: NodeId) -> bool {
-        self.peers.is_connected(peer)
-    }
-
-    fn directory_at(&self, id: NodeId, address: &str) -> Option<DirectoryId> {
-        let welcome = probe(&self.cluster, self.tls.as_ref(), id, address, PROBE);
-        welcome.ok().map(|welcome| welcome.dir)
-    }
-
-    fn term_led_at(&self, address: &str) -> Option<Term> {
-        match self.ask(address, &Ask::Status, PROBE) {
-            Ok(Answer::Status(status)) if status.role == RoleName::Leader => Some(status.term),
-            _ => None,
-        }
-    }
-
-    fn last_entry_at(&self, address: &str) -> Option<EntryId> {
-        match self.ask(address, &Ask::Status, PROBE) {
-            Ok(Answer::Status(status)) if gauges::is_leaderless(&status) => {
-                Some(health::last_entry(&status))
-            }
-            _ => None,
-        }
-    }
-}
-
 impl Tcp {
-    /// Identifies the process that answers at `address`. Blocks.
-    pub fn process_at(&self, address: &str) -> Option<u64> {
-        match self.ask(address, &Ask::Status, PROBE) {
-            Ok(Answer::Status(status)) => status.gauge(gauges::PROCESS),
-            _ => None,
-        }
-    }
-
     /// The status gauges of this process, and of its missing connections to `peers`.
     pub fn gauges(&self, peers: &[NodeId]) -> Vec<(String, u64)> {
         let unconnected = peers.iter().filter(|id| !self.peers.is_connected(**id));

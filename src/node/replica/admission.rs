@@ -62,7 +62,7 @@ impl<W> Replica<W> {
             Admission::Duplicate(id)
         } else if self.disk_health.is_full() {
             Admission::Refuse(End::NoSpace)
-        } else if self.awaits_min_version() {
+        } else if self.withholds_data() {
             if is_client { Admission::Hold(End::Busy) } else { Admission::Refuse(End::Busy) }
         } else if let Err(end) = self.check_version(command) {
             Admission::Refuse(end)

@@ -209,8 +209,7 @@ impl<W> Replica<W> {
 
     /// Which confirmed queries may be answered. Logins need the revision at any time.
     pub(super) fn query_filter(&self) -> impl Fn(&Bytes) -> bool + use<W> {
-        let is_early =
-            self.awaits_min_version() || self.reads_await_unix_offset(self.readable_index());
+        let is_early = self.withholds_data() || self.reads_await_unix_offset(self.readable_index());
         let only = is_early.then(self.cluster_version.revision_query);
         move |query| match &only {
             None => true,

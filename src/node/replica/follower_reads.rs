@@ -19,7 +19,7 @@ impl<W> Replica<W> {
     pub fn query_anywhere(&mut self, query: Bytes, timeout: u64, waiter: W) {
         let is_able = self.raft.role() == RoleName::Follower
             && !self.stopped
-            && !self.awaits_min_version()
+            && !self.withholds_data()
             && self.resources.allows_follower_reads()
             && self.reads.len() < self.max_waiting
             && !self.lags();

@@ -118,6 +118,8 @@ pub struct Replica<W> {
     /// The state machine has yet to start a new history after a restore or a recovery. Until then
     /// it would hand out ids that the old cluster has used, so a leader serves nobody.
     pub(super) awaits_fork: bool,
+    /// Whether the node waits for an operator to record its new address. It may be a copy.
+    pub(super) awaits_address: bool,
     /// The node has stopped: every request ends at once.
     stopped: bool,
 }
@@ -155,6 +157,7 @@ impl<W> Replica<W> {
             retries: Retries::default(),
             unix_clock: UnixClock::default(),
             awaits_fork: false,
+            awaits_address: false,
             stopped: false,
         }
     }
@@ -347,6 +350,11 @@ impl<W> Replica<W> {
             Err(ReadError::NotLeader) => drop(self.refuse(waiter, self.not_leader())),
         }
         accepted.is_ok().then_some(id)
+    }
+
+    /// Whether requests for data must wait. Logins, status and membership changes do not.
+    pub(crate) fn withholds_data(&self) -> bool {
+        self.awaits_address || self.awaits_min_version()
     }
 
     pub(super) fn is_forking(&self) -> bool {
@@ -626,9 +634,14 @@ impl<W> Replica<W> {
             io_jobs: SnapshotJobs { to_store: output.to_store, to_send: output.to_send },
             work,
             ended: std::mem::take(&mut self.ended),
-            membership_update: output
-                .membership_update
-                .map(|membership_update| (self.membership_updates, membership_update)),
+            membership_update: output.membership_update.map(|update| {
+                Box::new(output::Members {
+                    number: self.membership_updates,
+                    contacts: update.contacts,
+                    committed: update.committed,
+                    newest: self.raft.configuration().clone(),
+                })
+            }),
             events: output.events,
             configuration_events: output.configuration_events,
             disk_notices: self.disk_health.take_notices(),

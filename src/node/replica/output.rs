@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use super::apply_batch::{ApplyBatch, ApplyBudget};
 use super::disk_health::DiskNotice;
 use crate::raft::{
-    ChunkRequest, ConfigurationEvent, Envelope, Event, Fault, MembershipUpdate, NodeId, Removed,
-    RoleName, SnapshotChunk, Term, Write,
+    ChunkRequest, ConfigurationEvent, Contact, Envelope, Event, Fault, LoggedConfiguration, NodeId,
+    Removed, RoleName, SnapshotChunk, Term, Write,
 };
 use crate::wire::client::UnknownCause;
 
@@ -58,8 +58,8 @@ pub struct Ready<W> {
     pub work: ApplyBatch<W>,
     /// Requests that end without having been executed here.
     pub ended: Vec<(W, End)>,
-    /// A membership update, numbered so that a delayed thread cannot overwrite a newer one.
-    pub membership_update: Option<(u64, MembershipUpdate)>,
+    /// The members, if they have changed.
+    pub membership_update: Option<Box<Members>>,
     /// Changes of role, term or leader, for the operator's log.
     pub events: Vec<Event>,
     /// Membership changes, for the operator's log.
@@ -117,4 +117,15 @@ pub enum End {
     },
     /// Not known: a write may still be executed; a read has no answer.
     Unknown(UnknownCause),
+}
+
+/// A [`MembershipUpdate`](crate::raft::MembershipUpdate) with the configuration of its contacts.
+#[derive(Clone, Debug)]
+pub struct Members {
+    /// Keeps a delayed thread from overwriting a newer update.
+    pub(crate) number: u64,
+    pub(crate) contacts: Vec<Contact>,
+    pub(crate) committed: LoggedConfiguration,
+    /// The configuration in force, committed or not.
+    pub(crate) newest: LoggedConfiguration,
 }

@@ -24,7 +24,6 @@ use super::membership::change;
 use super::metrics::{charge, status};
 use super::outcome::Waiter;
 use super::peers::handshake::HandshakeHandler;
-use super::peers::handshake_rules::HelloVerdict;
 use super::peers::tcp::Tcp;
 use super::runtime::scheduling::ThreadPolicy;
 use super::runtime::sync;
@@ -42,7 +41,7 @@ use crate::raft::{Envelope, NodeId, Raft};
 use crate::users::ConnectionIdentity;
 use crate::wire::client::{Answer, Ask, Request};
 use crate::wire::codec;
-use crate::wire::handshake::{Caller, Hello, Login, PeerWelcome, Welcome};
+use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
 use crate::wire::routing::Routing;
 use admin::{snapshot, transfer};
 use intake::Intake;
@@ -123,12 +122,7 @@ impl<S: StateMachine> NodeService<S> {
 
 impl<S: StateMachine> Service for NodeService<S> {
     fn hello(&mut self, hello: &Hello, _: SocketAddr) -> Option<Welcome> {
-        let judged = judge_hello(&self.shared, &self.handshake, hello);
-        if let (HelloVerdict::Peer { .. }, Caller::Peer(peer)) = (&judged, &hello.caller) {
-            let shared = &self.shared;
-            shared.membership.allow_owner(peer.from, &peer.address, shared.transport());
-        }
-        self.handshake.answer(judged)
+        self.handshake.answer(judge_hello(&self.shared, &self.handshake, hello))
     }
 
     fn local_node(&self) -> Option<LocalNode> {
@@ -177,6 +171,10 @@ impl<S: StateMachine> Service for NodeService<S> {
         let learned = self.shared.with_raft(learned);
         // Outside the replica lock, because logging may block.
         handshake.conclude(learned, welcome, address);
+    }
+
+    fn refused(&mut self, peer: NodeId, why: &str) {
+        self.shared.history.note_refusal(&self.handshake, peer, why);
     }
 
     fn report_unreachable(&mut self, peer: NodeId) {

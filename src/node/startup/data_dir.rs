@@ -8,12 +8,12 @@ use crate::machine::StateMachine;
 use crate::memory::Plan;
 use crate::node::StartError;
 use crate::node::config::Config;
-use crate::node::membership::allowlist::{Allowlist, Until};
 use crate::node::membership::join::{Joiner, explain_waiting};
 use crate::node::membership::own_address::AddressSetting;
+use crate::node::membership::routes::Routes;
 use crate::node::peers::registry::PeerRegistry;
 use crate::node::store::replays_from_disk;
-use crate::raft::{Index, LoggedConfiguration, NodeId, Payload};
+use crate::raft::{Index, LoggedConfiguration, Payload};
 use crate::storage::{self, Abridger, Disk, Identity, Recovered, Storage, StorageError};
 
 /// An opened data directory.
@@ -33,8 +33,6 @@ pub(crate) struct Opened {
     pub seated: Index,
     /// Whether the node serves other protocols than the native one.
     pub has_front_ends: bool,
-    /// `None` if the node may use all addresses in its log.
-    pub allowlist: Option<Allowlist>,
     /// Whether the node waits for a call from former peers before it founds a cluster alone.
     pub awaits_former_peers: bool,
 }
@@ -74,38 +72,20 @@ impl Opened {
         Some(member.address.clone()).filter(|address| !address.is_empty())
     }
 
+    /// The newest logged members, or those of the damaged directory that this one replaces.
+    pub fn members(&self) -> Option<&LoggedConfiguration> {
+        let known = self.logged.iter().chain(&self.rejoin);
+        known.filter(|logged| logged.index > 0).max_by_key(|logged| logged.index)
+    }
+
+    /// Whether no committed configuration is known to have this directory.
+    pub fn is_joining(&self) -> bool {
+        self.logged.is_none() || self.rejoin.is_some()
+    }
+
+    /// `None` for a directory outside the file system, where no setting is saved.
     pub fn address_setting(&self, config: &Config) -> Option<AddressSetting> {
-        let recorded = self.own_address(config);
-        AddressSetting::read(config, recorded.as_deref(), self.storage.real_disk()?)
-    }
-
-    /// The allowlist of a node at `address` that has yet to receive the log.
-    pub fn allowlist_of_joiner(&self, config: &Config, address: &str) -> Option<Allowlist> {
-        let mut allowlist = Allowlist::of(config, address, Until::Joined);
-        let known = self.rejoin.iter().flat_map(|logged| logged.configuration.contacts());
-        for address in known.map(|member| &member.address).chain(config.members.values()) {
-            allowlist.allow(address);
-        }
-        (self.logged.is_none() || self.rejoin.is_some()).then_some(allowlist)
-    }
-
-    fn allowed(&self, logged: &LoggedConfiguration) -> LoggedConfiguration {
-        match &self.allowlist {
-            Some(allowlist) => allowlist.filter(logged),
-            None => logged.clone(),
-        }
-    }
-
-    /// The first peers to dial: the logged members, else the founders.
-    pub fn contacts(&self, config: &Config) -> Vec<(NodeId, String)> {
-        let Some(logged) = &self.logged else {
-            return config.dialled_members();
-        };
-        let logged = self.allowed(logged);
-        let others = logged.configuration.contacts();
-        let others = others.filter(|member| member.id != config.id);
-        let dialled = others.map(|member| (member.id, config.dials(member.id, &member.address)));
-        dialled.filter(|(_, address)| !address.is_empty()).collect()
+        Some(AddressSetting::read(config, self.storage.real_disk()?, self.members().is_some()))
     }
 }
 
@@ -164,7 +144,6 @@ pub(crate) fn open(
         seed: disk.unique_id(),
         admitted: !config.members.is_empty(),
         has_front_ends: !config.hosts.is_empty(),
-        allowlist: None,
         awaits_former_peers: false,
     })
 }
@@ -210,18 +189,21 @@ pub(crate) fn resolve(text: &str) -> Result<SocketAddr, StartError> {
 
 /// The joiner, if this node may have to join. A logged configuration overrides the bootstrap
 /// settings, but an unfinished join resumes, because its entry may have been rolled back.
-pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>, StartError> {
+pub(crate) fn joiner(
+    config: &Config,
+    opened: &Opened,
+    routes: &Routes,
+) -> Result<Option<Joiner>, StartError> {
     if let Some(members) = &opened.rejoin {
         let dir = opened.storage.own_dir();
         // Only committed members count: a joining node may be in its own uncommitted log.
         let was_member = members.configuration.contact(config.id).is_some();
-        let newer = opened.logged.as_ref().filter(|logged| logged.index > members.index);
-        let members = opened.allowed(newer.unwrap_or(members));
-        let joiner = Joiner::rejoining(config, dir, &members, was_member);
+        let members = opened.members().unwrap_or(members);
+        let joiner = Joiner::rejoining(config, routes, dir, members, was_member);
 
-        if let (None, Some(address)) =
-            (&joiner, config.advertised_address(opened.own_address(config)))
-        {
+        let changed = routes.changed().map(String::from);
+        let address = changed.or_else(|| config.advertised_address(opened.own_address(config)));
+        if let (None, Some(address)) = (&joiner, address) {
             explain_waiting(config.id, &address);
         }
         return Ok(joiner);
@@ -232,15 +214,18 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
         let of_log = logged.configuration.contacts();
         let is_same = listed.eq(of_log.map(|member| (&member.id, &member.address)));
         let may_ask = opened.may_be_outside(config, logged);
-        if !config.join.is_empty() && !may_ask || !config.members.is_empty() && !is_same {
+        let is_unused =
+            !config.join.is_empty() && !may_ask || !config.members.is_empty() && !is_same;
+        let is_recorded = routes.unrecorded(logged).is_none();
+        if is_unused && is_recorded {
             log::info!(
-                "the members are those of entry {} in the log, {}; --cluster and --join are \
-                 used only for members that do not answer there",
+                "the members are those of entry {} in the log, {}, whatever --cluster and --join \
+                 say",
                 logged.index,
                 logged.configuration
             );
         }
-        return Ok(Joiner::of(config, opened.storage.own_dir()).filter(|_| may_ask));
+        return Ok(Joiner::of(config, opened.storage.own_dir()).filter(|_| may_ask && is_recorded));
     }
 
     let recovered = &opened.recovered;
@@ -300,7 +285,7 @@ mod tests {
                 index: 90,
                 configuration: Configuration::of(7, members[..count].to_vec(), Vec::new()),
             });
-            joiner(&config, &opened).unwrap().is_some()
+            joiner(&config, &opened, &Routes::new(&config)).unwrap().is_some()
         };
         assert!(asks(2, 0), "it trusts an uncommitted entry");
         assert!(!asks(2, 90), "it is a member");

@@ -18,6 +18,8 @@ use std::time::Duration;
 
 use super::apply_loop::marker::Marker;
 use super::evaluator;
+use super::membership::own_address::AddressSetting;
+use super::membership::routes::Routes;
 use super::nudge::channels;
 use super::replica::apply_batch::ApplyBudgets;
 use super::runtime::clock::Clock;
@@ -25,7 +27,7 @@ use super::runtime::sync;
 use super::shared::Environment;
 use super::{Config, Danger, Handle, NodeError, StartError, Transport};
 use crate::machine::StateMachine;
-use crate::net::{self, NodeContext, ProtocolServer};
+use crate::net::{self, Advertised, NodeContext, ProtocolServer};
 use crate::storage::{Disk, RealDisk, StorageError, finish_interrupted};
 use addresses::Addresses;
 use data_dir::{Opened, check_bootstrap, joiner, listen_address, open, resolve};
@@ -216,26 +218,21 @@ impl Node {
         opened.has_front_ends |= front_ends.is_some();
         opened.awaits_former_peers =
             registry.is_founding() && awaits_former_peers(&config, &opened, front_ends);
-        let setting = opened.address_setting(&config);
+        let mut setting = opened.address_setting(&config);
         let identity = machine.identity();
         let handshake =
             network::handshake_config(&config, &opened, identity, &registry, setting.as_ref());
-        opened.allowlist = network::allowlist(&config, &opened, setting.as_ref(), &handshake);
 
-        // A changed address is saved only once the node has bound its ports.
         let mut net = network::bind(&config, &opened, &addresses, &peers, &handshake, limits)?;
         if let Some(address) = front_ends.and_then(|front_ends| front_ends.metrics_listen) {
             net.listen_for_metrics(resolve(address)?)?;
-        }
-        if let Some(setting) = &setting {
-            setting.begin_move()?;
-            setting.save();
         }
 
         // From here on, an error drops the handle, which stops the threads that already run.
         let (on_stop, stopped) = network::stop_hook(&net, &registry);
         let transport = Arc::new(network::transport(&config, &handshake, &registry, &net));
-        let mut handle = launch(config, machine, opened, transport.clone(), on_stop)?;
+        let addressing = setting.as_mut().map(|setting| (setting, net.announced()));
+        let mut handle = launch(config, machine, opened, transport.clone(), addressing, on_stop)?;
         log_start(&handle.shared.config, net.local_addr());
 
         net.join(&handle.shared.memory);
@@ -250,7 +247,7 @@ impl Node {
         peers.start_writer(&mut handle, &net)?;
         let service = network::start_service(&mut handle, handshake, registry, &transport, &net)?;
         handle.threads.start("evaluate", |shared| evaluator::run(shared))?;
-        network::start_survey(&mut handle, transport, setting, stopped)?;
+        network::start_survey(&mut handle, setting, stopped)?;
         handle.threads.start("rpc", move |_: &_| net.run(service).map_err(NodeError::Net))?;
 
         log_exposure(&handle.shared.config, &addresses);
@@ -270,7 +267,7 @@ impl Node {
         transport: Arc<dyn Transport>,
     ) -> Result<Handle<S>, StartError> {
         let opened = open(&config, &disk, &machine)?;
-        launch(config, machine, opened, transport, Box::new(|| {}))
+        launch(config, machine, opened, transport, None, Box::new(|| {}))
     }
 }
 
@@ -328,11 +325,14 @@ pub(super) fn launch<S: StateMachine>(
     machine: S,
     opened: Opened,
     transport: Arc<dyn Transport>,
+    addressing: Option<(&mut AddressSetting, Arc<Advertised>)>,
     on_stop: Box<dyn Fn() + Send + Sync>,
 ) -> Result<Handle<S>, StartError> {
     let mut core = config.raft(opened.seed)?;
     core.admitted = opened.admitted;
-    let joiner = joiner(&config, &opened)?;
+    let routes = addressing.as_ref().map(|(setting, _)| setting.routes.clone());
+    let joiner = joiner(&config, &opened, &routes.unwrap_or_else(|| Routes::new(&config)))?;
+    let is_joining = opened.is_joining();
 
     let (wake, receivers) = channels();
     let env = Environment {
@@ -348,7 +348,9 @@ pub(super) fn launch<S: StateMachine>(
     let parts = assemble(config, core, machine, stored, env, sync::now())?;
 
     parts.shared.has_front_ends.store(opened.has_front_ends, Ordering::Relaxed);
-    parts.shared.membership.set_allowlist(opened.allowlist);
+    if let Some((setting, announced)) = addressing {
+        setting.apply(&parts.shared, announced, is_joining);
+    }
     if opened.awaits_former_peers {
         log::info!(
             "the data directory is empty: this node founds a cluster in {FORMER_PEERS_WAIT:?}, \

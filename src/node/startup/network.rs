@@ -9,10 +9,8 @@ use super::data_dir::Opened;
 use crate::machine::StateMachine;
 use crate::net::{self, Net, NodeContext};
 use crate::node::local::local_node;
-use crate::node::membership::allowlist::Allowlist;
 use crate::node::membership::join;
 use crate::node::membership::own_address::AddressSetting;
-use crate::node::membership::relocation::Relocation;
 use crate::node::metrics::survey;
 use crate::node::peers::handshake::HandshakeHandler;
 use crate::node::peers::handshake_rules::{HandshakeConfig, founding_digest};
@@ -63,9 +61,13 @@ pub(super) fn handshake_config(
     registry: &PeerRegistry,
     setting: Option<&AddressSetting>,
 ) -> HandshakeConfig {
-    let address = setting
-        .and_then(AddressSetting::advertised)
-        .or_else(|| config.advertised_address(opened.own_address(config)));
+    // Peers refuse a node at an address that its certificate lacks.
+    let is_certified = |address: &String| config.tls.as_ref().is_none_or(|tls| tls.names(address));
+    let changed = setting.and_then(|setting| setting.routes.changed()).map(String::from);
+    let recorded = opened.own_address(config);
+    let all = [changed, config.address.clone(), recorded, config.advertised_address(None)];
+    let all = Vec::from_iter(all.into_iter().flatten());
+    let address = all.iter().find(|address| is_certified(address)).or(all.first()).cloned();
     let founders = config.members.keys().copied();
     HandshakeConfig {
         cluster: config.cluster.clone(),
@@ -75,17 +77,6 @@ pub(super) fn handshake_config(
         seated: opened.seated,
         is_join_pending: opened.rejoin.is_some(),
     }
-}
-
-/// The addresses that a node keeps to while it moves or joins. `None` for any other node.
-pub(super) fn allowlist(
-    config: &Config,
-    opened: &Opened,
-    setting: Option<&AddressSetting>,
-    handshake: &HandshakeConfig,
-) -> Option<Allowlist> {
-    let of_move = setting.and_then(|setting| setting.allowlist(config));
-    of_move.or_else(|| opened.allowlist_of_joiner(config, &handshake.address))
 }
 
 /// Binds the ports. Connections wait there until the RPC loop runs.
@@ -106,7 +97,8 @@ pub(super) fn bind(
         dir: peers.file.own_dir(),
         address: handshake.address.clone(),
         founding: Founding::pack(opened.origin(), handshake.founding),
-        peers: opened.contacts(config),
+        // Logged members are dialled once they are published.
+        peers: if opened.members().is_none() { config.dialled_members() } else { Vec::new() },
         reach: config.reach.clone(),
         tls: config.tls.clone(),
         limits,
@@ -205,15 +197,12 @@ pub(super) fn start_service<S: StateMachine>(
     NodeService::start(&handle.shared, &mut handle.threads, handler, transport.clone(), net)
 }
 
-/// Starts the `health` thread, which also completes a move to another address.
+/// Starts the `health` thread, which also saves a changed address setting.
 pub(super) fn start_survey<S: StateMachine>(
     handle: &mut Handle<S>,
-    transport: Arc<Tcp>,
     setting: Option<AddressSetting>,
     stopped: Nudged,
 ) -> Result<(), StartError> {
-    let relocation = setting.map(|setting| handle.with_raft(|raft| Relocation::new(setting, raft)));
-    let survey =
-        move |shared: &Arc<Shared<S>>| survey::run(shared, &transport, relocation, &stopped);
+    let survey = move |shared: &Arc<Shared<S>>| survey::run(shared, setting, &stopped);
     handle.threads.start("health", survey)
 }

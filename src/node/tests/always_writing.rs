@@ -46,7 +46,6 @@ fn busy_node(during_sync: &DuringSync) -> Arc<Handle<Machine>> {
         Storage::open(disk, &identity, options).expect("a new directory opens");
     let opened = Opened {
         has_front_ends: false,
-        allowlist: None,
         awaits_former_peers: false,
         rejoin: None,
         seated: 0,
@@ -56,7 +55,7 @@ fn busy_node(during_sync: &DuringSync) -> Arc<Handle<Machine>> {
         admitted: true,
         logged: None,
     };
-    let node = launch(config, machine, opened, Arc::new(Nowhere), Box::new(|| {}));
+    let node = launch(config, machine, opened, Arc::new(Nowhere), None, Box::new(|| {}));
     let node = Arc::new(node.expect("the node starts"));
     assert!(node.wait_until(PATIENCE, |raft| raft.role() == RoleName::Leader));
     node

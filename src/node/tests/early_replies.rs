@@ -76,7 +76,7 @@ fn early_replies_see_each_committed_entry_once_and_no_uncommitted_one() {
     let disk: Arc<dyn Disk> =
         Arc::new(HookedDisk::new(SimDisk::new(1), move |_, _| drop(hooked.lock())));
     let opened = open(&config(), &disk, &machine).unwrap();
-    let node = launch(config(), machine, opened, Arc::new(Nowhere), Box::new(|| {})).unwrap();
+    let node = launch(config(), machine, opened, Arc::new(Nowhere), None, Box::new(|| {})).unwrap();
     assert!(node.wait_until(PATIENCE, |raft| raft.applied_index() > 0));
     let submit = |command: &'static str| node.start(Bytes::from(command), PATIENCE).unwrap();
 

@@ -5,14 +5,14 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use super::{Machine, PATIENCE};
-use crate::node::membership::allowlist::{Allowlist, Until};
 use crate::node::peers::handshake_rules::Exclusion;
+use crate::node::replica::output::Members;
 use crate::node::startup::data_dir::open;
 use crate::node::startup::launch;
 use crate::node::{Config, NodeError, Transport};
 use crate::raft::{
-    Configuration, Contact, DirectoryId, Entry, EntryId, Envelope, HardState, Index, Member,
-    MemberRole, MembershipUpdate, NodeId, Payload, RoleName, Write,
+    Configuration, DirectoryId, Entry, EntryId, Envelope, HardState, Index, LoggedConfiguration,
+    Member, MemberRole, NodeId, Payload, RoleName, Write,
 };
 use crate::storage::{Disk, SimDisk};
 use crate::testkit::{Cluster, address};
@@ -231,27 +231,6 @@ fn an_address_with_the_wrong_node_or_no_node_is_refused() {
 }
 
 #[test]
-fn a_moved_leader_adds_no_member_and_says_whose_address_is_unconfirmed() {
-    let cluster = Cluster::of_stores(3);
-    settled(&cluster);
-    // Any node may lead, so all get such an allowlist.
-    let refusal_with = |named: &[NodeId], own: fn(NodeId) -> String| {
-        for id in cluster.ids() {
-            let settings = Config::new(id, list(named), "in memory");
-            let allowlist = Allowlist::of(&settings, &own(id), Until::Relocated);
-            cluster.node(id).shared.membership.set_allowlist(Some(allowlist));
-        }
-        refusal(&cluster, add(4, &address(4)))
-    };
-
-    let own = refusal_with(&[1, 2, 3], |_| "moved:1".into());
-    assert!(own.contains("kvcli member move") && own.ends_with("=moved:1"), "{own}");
-
-    let of_peer = refusal_with(&[], address);
-    assert!(of_peer.contains("in its --cluster list"), "{of_peer}");
-}
-
-#[test]
 fn a_repeated_membership_request_is_idempotent() {
     let cluster = Cluster::of_stores(3);
     cluster.add(4, MemberRole::Joining);
@@ -357,7 +336,7 @@ fn a_founder_with_a_new_directory_asks_to_rejoin_once_it_knows_the_cluster_exist
     opened.admitted = false;
     let dir = opened.storage.own_dir();
     let transport = Arc::new(Asked(sender));
-    let node = launch(config, machine, opened, transport, Box::new(|| {}));
+    let node = launch(config, machine, opened, transport, None, Box::new(|| {}));
     let node = node.expect("the node starts");
     assert!(node.introduction().is_blank);
     let known = Some((Some(dir + 1), address(1)));
@@ -383,7 +362,7 @@ fn a_joining_node_asks_again_after_a_restart_even_if_its_log_has_members() {
         config.join = join.iter().map(ToString::to_string).collect();
         let opened = open(&config, &disk, &machine()).expect("the directory opens");
         let transport = Arc::new(Asked(sender));
-        let node = launch(config, machine(), opened, transport, Box::new(|| {}));
+        let node = launch(config, machine(), opened, transport, None, Box::new(|| {}));
         (node.expect("the node starts"), asked)
     };
     let (node, asked) = start(&["node-9:1"]);
@@ -428,10 +407,10 @@ fn a_late_membership_update_does_not_replace_a_newer_one() {
     let machine = Machine(Box::new(|| {}), |_| Ok(()));
     let node = super::leader(machine, Box::new(|| {}));
     let membership_update = |number, address: &str| {
-        let contact = Contact { id: 2, dir: None, address: address.to_string() };
-        let committed = node.shared.with_raft(|raft| raft.committed_configuration().clone());
-        let contacts = vec![contact];
-        node.shared.publish_membership(Some((number, MembershipUpdate { contacts, committed })));
+        let configuration = Configuration::founding([(2, address.to_string())]);
+        let newest = LoggedConfiguration { index: 0, configuration };
+        let members = Members { number, contacts: Vec::new(), committed: newest.clone(), newest };
+        node.shared.publish_membership(Some(members.into()));
     };
     membership_update(1002, "new:1");
     membership_update(1001, "old:1");

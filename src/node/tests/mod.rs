@@ -9,7 +9,6 @@ mod handshakes;
 mod members;
 mod memory_pressure;
 mod peer_handshakes;
-mod relocation;
 mod restored;
 mod shutdown;
 mod snapshots;
@@ -105,7 +104,7 @@ pub(super) fn config() -> Config {
 fn leader(machine: Machine, on_stop: Box<dyn Fn() + Send + Sync>) -> Handle<Machine> {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
     let opened = open(&config(), &disk, &machine).expect("a new directory opens");
-    let node = launch(config(), machine, opened, Arc::new(Nowhere), on_stop);
+    let node = launch(config(), machine, opened, Arc::new(Nowhere), None, on_stop);
     let node = node.expect("the node starts");
     // The longest timeout there is: its end lies beyond what a clock can count to.
     assert!(node.wait_until(Duration::MAX, |raft| raft.role() == RoleName::Leader));

@@ -86,12 +86,12 @@ pub fn watch<S: StateMachine>(
     }
 }
 
-/// The refusal for watches, if this node has no leader or is below the minimum cluster version.
+/// The refusal for watches, if this node has no leader or withholds its data.
 fn refusal<S: StateMachine>(shared: &Shared<S>) -> Option<End> {
     let leader = shared.followed_leader();
     let replica = shared.replica();
     Some(match leader {
-        Ok(_) if !replica.awaits_min_version() => return None,
+        Ok(_) if !replica.withholds_data() => return None,
         Ok(leader) if leader == shared.config.id => End::Busy,
         Err(Stale::Stopping) => End::Unknown(UnknownCause::ShuttingDown),
         _ => replica.not_leader(),

@@ -42,6 +42,8 @@ pub enum Change {
         /// The new address.
         address: String,
     },
+    /// Changes the addresses of all members that the list has, which must be distinct.
+    MoveAll(BTreeMap<NodeId, String>),
     /// Makes a joining member a voter. The leader proposes this once the member has caught up.
     Seat(NodeId),
     /// Records the data directories of members that have none yet. The leader proposes this once
@@ -114,7 +116,7 @@ impl Change {
             | Change::Replace { id, .. }
             | Change::Move { id, .. }
             | Change::Seat(id) => Some(*id),
-            Change::Settle { .. } => None,
+            Change::MoveAll(_) | Change::Settle { .. } => None,
         }
     }
 
@@ -153,6 +155,13 @@ impl Change {
                 }
                 member.address.clone_from(address);
             }
+            Change::MoveAll(addresses) => {
+                for member in members {
+                    if let Some(address) = addresses.get(&member.id) {
+                        member.address.clone_from(address);
+                    }
+                }
+            }
             Change::Settle { dirs, .. } => {
                 for member in members {
                     member.dir = member.dir.or(dirs.get(&member.id).copied());
@@ -178,10 +187,8 @@ impl Change {
         // Also check the largest configuration ahead: a joint one with all joining members voting.
         let seated = next.members().iter().filter(|member| member.is_to_vote());
         let later = Configuration::of(1, next.members().to_vec(), seated.cloned().collect());
-        let weight = next.weight().max(match self.address() {
-            Some(_) => later.weight(),
-            None => 0,
-        });
+        let assigns_address = self.address().is_some() || matches!(self, Change::MoveAll(_));
+        let weight = next.weight().max(if assigns_address { later.weight() } else { 0 });
         if weight <= MAX_CONFIGURATION_WEIGHT {
             Ok(())
         } else {

@@ -206,7 +206,7 @@ impl Worker {
         self.fence.learn(&overview.members);
 
         let dial_address = self.server.frontend.forwarder.dial_address.get();
-        for (place, (id, address)) in overview.status.members.iter().enumerate() {
+        for (place, (id, address)) in overview.status.routes().iter().enumerate() {
             if *id == overview.status.id || !operation.concerns(*id) {
                 continue;
             }

@@ -53,7 +53,7 @@ fn primary(status: &Status) -> Option<NodeId> {
 /// The members, the leader first; `None` without a leader.
 fn leader_first(status: &Status) -> Option<Vec<(NodeId, String)>> {
     let leader = primary(status)?;
-    let mut members = status.members.clone();
+    let mut members = status.routes().to_vec();
     members.retain(|(_, address)| !address.is_empty());
     members.sort_by_key(|(id, _)| (*id != leader, *id));
     let is_known = members.first().is_some_and(|(id, _)| *id == leader);

@@ -134,7 +134,9 @@ impl DamagedDir {
         let options = self.options.clone();
         let (mut storage, _) = Storage::open(new.clone(), &self.identity, options)?;
         storage.peers()?.found_no_more()?;
-        address_setting::copy(&self.disk, &new)?;
+        if let Some(setting) = address_setting::read(self.disk.clone()) {
+            address_setting::write(new.clone(), &setting)?;
+        }
 
         let owner = SnapshotOwner::from(&self.identity);
         let intact = newest_intact(&old, &owner)?;

@@ -282,13 +282,13 @@ impl Survivor {
     /// one, which must not replace the address of the recovery.
     fn copy_address_setting(&self, new: &Arc<dyn Disk>) -> Result<(), StorageError> {
         // A directory that has not saved its setting most likely ran at its recorded address.
-        if address_setting::read(self.dir.disk(), address_setting::NAME).is_none()
-            && let Some(members) = self.members()
-            && let Some(own) = members.configuration.contact(self.identity().node)
-        {
-            address_setting::write(new.clone(), address_setting::NAME, &own.address)?;
-        }
-        address_setting::copy(&self.dir.disk(), new)
+        let recorded = || {
+            let members = self.members()?;
+            let address = members.configuration.contact(self.identity().node)?.address.clone();
+            Some(address_setting::Saved { address, list: String::new() })
+        };
+        let setting = address_setting::read(self.dir.disk()).or_else(recorded);
+        setting.map_or(Ok(()), |setting| address_setting::write(new.clone(), &setting))
     }
 
     /// Creates the files of a cluster whose only member is this node, from the entry `index` on.

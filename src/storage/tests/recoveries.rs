@@ -98,9 +98,9 @@ fn an_unexecuted_recovery_keeps_the_commands_and_drops_the_old_members() {
 }
 
 #[test]
-fn a_recovery_keeps_the_address_settings_or_else_takes_the_recorded_address() {
+fn a_recovery_keeps_the_address_setting_or_else_takes_the_recorded_address() {
     use crate::raft::{Configuration, Entry, Payload, Write};
-    use crate::storage::address_setting::{self as setting, LISTEN};
+    use crate::storage::address_setting as setting;
 
     // Each of the lowest four bits is one property of the survivor or of the recovery.
     for case in 0..16 {
@@ -120,12 +120,15 @@ fn a_recovery_keeps_the_address_settings_or_else_takes_the_recorded_address() {
         open(&disk).0.write(&write).unwrap();
 
         let old: Arc<dyn Disk> = Arc::new(disk.clone());
-        setting::write(old.clone(), LISTEN, "listen:1").unwrap();
         if is_saved {
-            setting::write(old.clone(), setting::NAME, "saved:1").unwrap();
+            setting::write(
+                old.clone(),
+                &setting::Saved { address: "saved:1".into(), list: String::new() },
+            )
+            .unwrap();
         }
         if is_moving {
-            setting::begin_move(old).unwrap();
+            crate::storage::disk::DataDir::new(old).create(setting::MOVING, |_| Ok(())).unwrap();
         }
         let before = contents(&disk);
 
@@ -137,10 +140,13 @@ fn a_recovery_keeps_the_address_settings_or_else_takes_the_recorded_address() {
 
         let disk = disk.crash();
         let new: Arc<dyn Disk> = Arc::new(disk.clone());
-        let expected = if is_saved { Some("saved:1") } else { is_member.then_some("recorded:1") };
-        assert_eq!(setting::read(new.clone(), setting::NAME).as_deref(), expected, "{case:04b}");
-        assert_eq!(setting::read(new.clone(), LISTEN).as_deref(), Some("listen:1"), "{case:04b}");
-        assert_eq!(setting::is_moving(new), is_moving, "{case:04b}");
+        let saved = (is_saved && !is_moving).then_some("saved:1");
+        let expected = saved.or(is_member.then_some("recorded:1"));
+        assert_eq!(
+            setting::read(new).map(|saved| saved.address).as_deref(),
+            expected,
+            "{case:04b}"
+        );
         assert!(is_kept(&disk, ASIDE, &before), "the survivor has changed: {case:04b}");
     }
 }

@@ -4,6 +4,8 @@
 pub const ORIGIN: &str = "origin";
 /// The cluster's lineage, [shortened](shorten); 0 if the node knows none.
 pub const LINEAGE: &str = "lineage";
+/// Present while the members' addresses may be those of the cluster that the node was copied from.
+pub(crate) const UNCONFIRMED: &str = "health_unconfirmed";
 /// By how much the indexes in the status exceed those in the log.
 pub const INDEX_OFFSET: &str = "index_offset";
 /// The part of the index offset that restores and recoveries have added. It is absent below

@@ -38,13 +38,21 @@ fn advice(cluster: &Cluster, id: NodeId) -> String {
 }
 
 #[test]
-fn with_users_and_no_secret_only_an_administrator_adds_a_node_but_a_replacement_joins() {
+fn with_users_and_no_secret_only_an_administrator_adds_or_replaces_a_node() {
     let mut cluster = start(3);
     assert_done(&run(&cluster, "root", "put card number"));
     assert!(text(&run(&cluster, "root", "doctor").stdout).contains(FINDING));
 
     cluster.kill([3]).unwrap();
     join(&mut cluster, 3, &[]);
+    let replace = advice(&cluster, 3);
+    let address = cluster.address(3).to_string();
+    assert_eq!(replace, format!("member replace 3={address}"));
+    assert!(!members(&cluster).contains(&address), "a replacement has joined without a login");
+    wait_for(|| {
+        let output = run(&cluster, "root", &replace);
+        output.status.success().then_some(()).ok_or(format!("{output:?}"))
+    });
     await_role(&cluster, 3, "voter");
 
     let roles = [(4, "voter", &[][..]), (5, "learner", &["--learner"])];

@@ -1,24 +1,31 @@
-//! Members that return at a new address.
+//! Members and their copies at other addresses. `RAFTKV_MOVE_SEEDS=FIRST..END` chooses the seeds.
 
 use raftkv_verify::sim::moves;
 
-#[test]
-fn a_stale_copy_at_a_new_address_forms_no_quorum_and_a_real_move_succeeds() {
-    for seed in 1..=if cfg!(debug_assertions) { 12 } else { 500 } {
-        moves::run(seed).unwrap_or_else(|rule| panic!("seed {seed}: {rule}"));
+fn check(scenario: fn(u64) -> Result<(), String>, quick_seeds: u64) {
+    let seeds = match std::env::var("RAFTKV_MOVE_SEEDS") {
+        Ok(range) => {
+            let (first, end) = range.split_once("..").expect("FIRST..END");
+            first.parse().unwrap()..end.parse().unwrap()
+        }
+        Err(_) => 0..if cfg!(debug_assertions) { quick_seeds } else { 500 },
+    };
+    for seed in seeds {
+        scenario(seed).unwrap_or_else(|rule| panic!("seed {seed}: {rule}"));
     }
 }
 
 #[test]
-fn a_follower_does_not_take_a_stale_copy_for_the_leader_that_it_has_just_heard() {
-    for seed in 1..=if cfg!(debug_assertions) { 12 } else { 500 } {
-        moves::replace_leader(seed).unwrap_or_else(|rule| panic!("seed {seed}: {rule}"));
-    }
+fn no_write_is_lost_at_unconfirmed_addresses_and_the_cluster_serves_once_they_are_confirmed() {
+    check(moves::return_elsewhere, 24);
 }
 
 #[test]
-fn a_moved_majority_serves_unconfirmed_only_after_a_swap_and_loses_no_write() {
-    for seed in 1..=if cfg!(debug_assertions) { 45 } else { 1500 } {
-        moves::move_majority(seed).unwrap_or_else(|rule| panic!("seed {seed}: {rule}"));
-    }
+fn copies_with_a_list_of_new_addresses_form_a_cluster_apart_from_their_originals() {
+    check(moves::clone_cluster, 16);
+}
+
+#[test]
+fn members_that_have_missed_a_move_form_a_quorum_with_the_moved_member() {
+    check(moves::miss_move, 6);
 }

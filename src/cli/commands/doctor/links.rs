@@ -4,6 +4,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::membership::is_unrecorded;
 use super::{Finding, Severity, finding};
 use crate::cli::commands::status::Report;
 use crate::client::Clerk;
@@ -21,7 +22,8 @@ fn working_voters(report: &Report) -> Vec<NodeId> {
 }
 
 pub(super) fn unconnected_voters(report: &Report) -> Vec<Finding> {
-    let voters = working_voters(report);
+    let mut voters = working_voters(report);
+    voters.retain(|id| !is_unrecorded(report, *id));
     let mut findings = Vec::new();
     for status in report.statuses().filter(|status| voters.contains(&status.id)) {
         for peer in

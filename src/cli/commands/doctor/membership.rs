@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Finding, Severity, finding};
 use crate::cli::commands::status::{Node, Report};
+use crate::health::text::{move_command, names};
 use crate::health::{Condition, State, gauges};
 use crate::raft::NodeId;
 use crate::wire::client::Status;
@@ -16,26 +17,67 @@ pub(super) fn blocked_change(members: &MembersReport) -> Option<Finding> {
     Some(finding(Severity::Warning, what, meaning, "kvcli member list shows its progress"))
 }
 
-/// Members that run, but not at their recorded addresses. This client may reach a node through a
-/// mapped port, so another address counts only if the node's peers miss it too.
+/// Whether a node's log lacks its new address. One finding covers all that follows from that.
+pub(super) fn is_unrecorded(report: &Report, id: NodeId) -> bool {
+    report.statuses().any(|status| status.id == id && gauges::unrecorded_of(status).is_some())
+}
+
+/// The nodes whose address settings have changed, with the commands that record them.
+pub(super) fn unrecorded_addresses(report: &Report) -> Option<Finding> {
+    let moved = Vec::from_iter(report.statuses().filter_map(|status| {
+        let (address, is_listed) = gauges::unrecorded_of(status)?;
+        Some((status, address, is_listed))
+    }));
+    let ids = Vec::from_iter(moved.iter().map(|(status, ..)| status.id));
+    let what = match ids.len() {
+        0 => return None,
+        1 => format!("{} has a new address, which is not recorded", names(&ids)),
+        _ => format!("{} have new addresses, which are not recorded", names(&ids)),
+    };
+    let has_leader = report.leader.is_some();
+    let severity = if has_leader { Severity::Warning } else { Severity::Bad };
+
+    if moved.iter().all(|(.., is_listed)| *is_listed) {
+        let meaning = "--cluster gives every member a new address, and a majority must agree";
+        return Some(finding(severity, what, meaning, "give each member the same --cluster"));
+    }
+
+    let leader = report.statuses().find(|status| Some(status.id) == report.leader);
+    let commands = moved.iter().map(|(status, address, _)| {
+        move_command(status.id, address, &leader.unwrap_or(status).members)
+    });
+    let commands = Vec::from_iter(commands).join("; ");
+    let reach = moved.iter().map(|(status, address, _)| format!("{}={address}", status.id));
+    let advice = if has_leader {
+        format!("unless the data directory is a copy: {commands}")
+    } else {
+        format!(
+            "start the members that are down. Or, unless a data directory is a copy, restart each \
+             node with --reach {} until this is done: {commands}",
+            Vec::from_iter(reach).join(",")
+        )
+    };
+    let meaning = "such a node serves no data, and the others do not dial it there";
+    Some(finding(severity, what, meaning, advice))
+}
+
+/// Members with unchanged settings that run, but not at their recorded addresses. This client may
+/// reach a node through a mapped port, so another address counts only if its peers miss it too.
 pub(super) fn outdated_addresses(report: &Report, members: Option<&MembersReport>) -> Vec<Finding> {
     let check = |node: &Node| {
         let id = node.answer.as_ref().ok()?.id;
         let recorded = &members?.configuration.configuration.contact(id)?.address;
-        let is_elsewhere = node.address != *recorded;
         let is_missed = report.health.state == State::Partitioned
             || report.health.condition(id) == Some(Condition::Unheard);
-        let has_fallback =
-            report.statuses().any(|status| status.gauge(&gauges::fallback(id)).is_some());
 
-        let address = if is_elsewhere { node.address.as_str() } else { "HOST:PORT" };
+        let address = &node.address;
         let mut advice = format!("if it has moved: kvcli member move {id}={address}");
         if report.leader.is_none() {
-            advice += ". That needs a leader: first give every node the new addresses in --cluster \
-                       or --join, and with TLS a certificate for its new host";
+            advice +=
+                &format!(". That needs a leader: first give each node --reach {id}={address}");
         }
 
-        (has_fallback || is_elsewhere && is_missed).then(|| {
+        (address != recorded && is_missed && !is_unrecorded(report, id)).then(|| {
             finding(
                 Severity::Warning,
                 format!("node {id} runs, but is not reached at its recorded address, {recorded}"),
@@ -46,52 +88,6 @@ pub(super) fn outdated_addresses(report: &Report, members: Option<&MembersReport
     };
 
     report.nodes.iter().filter_map(check).collect()
-}
-
-/// Moves that need the operator, because no leader can log them.
-pub(super) fn unconfirmed_moves(report: &Report) -> Vec<Finding> {
-    let leaderless = report.statuses().filter(|_| report.leader.is_none());
-    let requests = leaderless.flat_map(|status| {
-        let ids = status.members.iter().map(|(id, _)| *id);
-        ids.filter(|id| status.gauge(&gauges::requested(*id)).is_some()).map(|id| (status.id, id))
-    });
-
-    let findings = requests.map(|(asked, id)| {
-        finding(
-            Severity::Warning,
-            format!(
-                "node {id} has a new address, which node {asked} does not use without a leader"
-            ),
-            "it may run on a stale copy of its data directory, and lack acknowledged writes",
-            format!(
-                "start the members that are down. Or, if node {id} has its original directory, put \
-                 its new address in the --cluster or --join of node {asked}, and restart that node"
-            ),
-        )
-    });
-    findings.collect()
-}
-
-/// Nodes that still use only the addresses that they have confirmed. No move ends without a leader.
-pub(super) fn unfinished_moves(report: &Report) -> Vec<Finding> {
-    if report.leader.is_none() {
-        return Vec::new();
-    }
-
-    let moving = report.statuses().filter(|status| status.gauge(gauges::MOVING).is_some());
-    let findings = moving.map(|Status { id, members, .. }| {
-        let remedy = match members.iter().find(|(_, address)| address.is_empty()) {
-            Some((peer, _)) => format!("add node {peer} to its --cluster or --join and restart it"),
-            None => format!("record the address in its settings: kvcli member move {id}=HOST:PORT"),
-        };
-        finding(
-            Severity::Warning,
-            format!("node {id} has a new address in its settings, and its move is not complete"),
-            "after a restart it may not find the other members, and as leader it may add none",
-            format!("unless it runs on a copy of a data directory, {remedy}"),
-        )
-    });
-    findings.collect()
 }
 
 /// Nodes whose member list differs from the leader's.
@@ -106,7 +102,8 @@ pub(super) fn stale_lists(report: &Report) -> Vec<Finding> {
     let expected = addresses(leader);
     let others = report
         .statuses()
-        .filter(|status| addresses(status) != expected && !report.is_lost(status.id));
+        .filter(|status| addresses(status) != expected && !report.is_lost(status.id))
+        .filter(|status| !is_unrecorded(report, status.id));
     let findings = others.map(|status| {
         finding(
             Severity::Warning,

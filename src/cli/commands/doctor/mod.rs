@@ -8,7 +8,7 @@
 //! | `history` | nodes whose history or state differs |
 //! | `links` | voters that do not reach each other, or do not keep up with the leader |
 //! | `load` | expensive commands for which other requests wait |
-//! | `membership` | blocked changes, unfinished moves, and outdated addresses and member lists |
+//! | `membership` | blocked changes, unrecorded and outdated addresses, and stale member lists |
 //! | `memory` | the quotas, and eviction |
 //! | `node` | each node's disk, lag, version, clients, clock and security |
 //! | `service` | reads and large packets at each node |
@@ -109,7 +109,7 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
     for _ in 0..RECHECKS {
         if !quorum::may_be_transient(&report)
             && links::unconnected_voters(&report).is_empty()
-            && membership::unfinished_moves(&report).is_empty()
+            && membership::unrecorded_addresses(&report).is_none()
         {
             break;
         }
@@ -155,12 +155,11 @@ impl Findings {
     /// Runs all checks. `members` is the membership report, if one was available.
     fn of(report: &Report, members: Option<&MembersReport>) -> Self {
         let mut findings = history::findings(report);
+        findings.extend(membership::unrecorded_addresses(report));
         findings.extend(quorum::findings(report));
         findings.extend(memory::findings(report));
         findings.extend(members.and_then(membership::blocked_change));
         findings.extend(membership::outdated_addresses(report, members));
-        findings.extend(membership::unconfirmed_moves(report));
-        findings.extend(membership::unfinished_moves(report));
         findings.extend(links::unconnected_voters(report));
         findings.extend(node::findings(report));
         findings.extend(report.statuses().filter_map(certificates::of_node));

@@ -1,5 +1,6 @@
 //! Findings about the [health](crate::health) of the cluster, and about members that do not work.
 
+use super::membership::{is_unrecorded, unrecorded_addresses};
 use super::{Finding, Severity, finding};
 use crate::cli::commands::status::{Node, Report};
 use crate::client::cause::no_status::NoStatus;
@@ -13,7 +14,9 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
 
     for (id, member) in &report.health.nodes {
         match member.condition {
-            Condition::Unheard => findings.push(unheard_voter(report, *id)),
+            Condition::Unheard if !is_unrecorded(report, *id) => {
+                findings.push(unheard_voter(report, *id))
+            }
             // Without a quorum the node cannot rejoin, and the verdict names it.
             Condition::Empty | Condition::Rejoining if report.has_quorum() => {
                 findings.push(lost_data(report, *id, member.is_voter));
@@ -40,6 +43,7 @@ fn verdict(report: &Report) -> Option<Finding> {
     let meaning = match report.health.state {
         // Reported with each node's origin.
         State::UnequalFounders => return None,
+        State::Partitioned if unrecorded_addresses(report).is_some() => return None,
         _ if report.is_inconclusive() => "this client cannot tell whether the cluster works",
         State::NoLeader if report.health.is_led => "clients on this machine may get no service",
         State::LostMajority => "the cluster stays down until it is recovered",
@@ -54,7 +58,13 @@ fn verdict(report: &Report) -> Option<Finding> {
 fn unheard_voter(report: &Report, id: NodeId) -> Finding {
     let (severity, meaning) = loss(report, true);
     let what = format!("node {id} runs, but the leader does not hear it");
-    let advice = "its log and the leader's say why: check the network, certificates and secrets";
+    let leader = report.statuses().find(|status| Some(status.id) == report.leader);
+    let mut members = leader.iter().flat_map(|leader| &leader.members);
+    let recorded = members.find(|(member, _)| *member == id).map_or("its address", |(_, at)| at);
+    let advice = format!(
+        "its log and the leader's say why: check the network, certificates and secrets. If it is \
+         not at {recorded}: kvcli member move {id}=HOST:PORT"
+    );
     finding(severity, what, meaning, advice)
 }
 
@@ -73,8 +83,8 @@ fn lost_data(report: &Report, id: NodeId, is_voter: bool) -> Finding {
         format!("node {id} has no data yet")
     };
     let advice = format!(
-        "it rejoins by itself: kvcli member list shows the progress. With --no-rejoin: kvcli \
-         member replace {id}"
+        "it rejoins by itself: kvcli member list shows the progress. With --no-rejoin, or if its \
+         log asks for an administrator: kvcli member replace {id}"
     );
     finding(severity, what, meaning, advice)
 }

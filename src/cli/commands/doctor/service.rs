@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::history::is_embedded;
+use super::membership::is_unrecorded;
 use super::{Finding, Severity, finding};
 use crate::cli::commands::status::{Node, Report};
 use crate::cli::resp::{Client, Reply};
@@ -33,7 +34,7 @@ pub(super) fn findings(report: &Report, options: &Options) -> Vec<Finding> {
     let check = |node: &Node| {
         let id = node.answer.as_ref().ok()?.id;
         // Such a node serves nothing, and another finding gives the real cause.
-        if report.is_lost(id) {
+        if report.is_lost(id) || is_unrecorded(report, id) {
             return None;
         }
         // Twice, because the leader may just have changed.

@@ -493,14 +493,28 @@ fn a_server_is_not_called_new_if_it_is_a_member_or_silent_or_no_node_leads() {
 }
 
 #[test]
-fn an_unconfirmed_address_is_reported_only_for_a_member_and_without_a_leader() {
-    for (mut answers, moved, is_reported) in
-        [(leaderless(), 3, true), (leaderless(), 4, false), (sound(), 3, false)]
-    {
-        answers[0].as_mut().unwrap().gauges.push((gauges::requested(moved), 1));
-        let text = found(answers).raw().join("\n");
-        let what = format!("node {moved} has a new address, which node 1 does not use");
-        assert_eq!(text.contains(&what), is_reported, "{text}");
+fn a_new_address_is_one_finding_with_the_command_that_records_it() {
+    let what = "node 3 has a new address, which is not recorded";
+    for (address, command) in [("new:3", "move 3=new:3"), ("127.0.0.1:7001", ":7001 --force")] {
+        let mut answers = sound();
+        answers[1].as_mut().unwrap().active = vec![1, 2];
+        answers[2].as_mut().unwrap().gauges.push(gauges::unrecorded(address, false));
+        let findings = found(answers);
+        check(&findings, &[(Severity::Warning, what)]);
+        assert!(findings.0[0].advice.ends_with(command), "{findings:?}");
+    }
+}
+
+#[test]
+fn without_a_leader_new_addresses_need_reach_unless_a_list_has_them_all() {
+    let reach = "--reach 2=new:2,3=new:3 until this is done: kvcli member move 2=new:2; kvcli";
+    for (is_listed, advice) in [(false, reach), (true, "give each member the same --cluster")] {
+        let mut answers = leaderless();
+        for status in answers[1..].iter_mut().flatten() {
+            status.gauges.push(gauges::unrecorded(&format!("new:{}", status.id), is_listed));
+        }
+        let first = &found(answers).0[0];
+        assert!(first.severity == Severity::Bad && first.advice.contains(advice), "{first:?}");
     }
 }
 
@@ -565,26 +579,6 @@ fn a_missing_connection_of_a_learner_or_without_a_leader_is_not_reported() {
         assert!(!is_reported(from, to, |status| status.active = vec![1, 2]));
         assert!(!is_reported(from, to, |status| status.role = RoleName::Follower));
     }
-}
-
-#[test]
-fn an_unfinished_move_is_reported_with_what_it_lacks_but_only_under_a_leader() {
-    let begin_move = |status: &mut Status| status.gauges.push((gauges::MOVING.into(), 1));
-    let what = "node 1 has a new address in its settings, and its move is not complete";
-    let unrecorded = with(begin_move);
-    check(&unrecorded, &[(Severity::Warning, what)]);
-    assert!(unrecorded.0[0].advice.ends_with("kvcli member move 1=HOST:PORT"), "{unrecorded:?}");
-
-    let without_peer = with(|status| {
-        begin_move(status);
-        status.members[2].1.clear();
-    });
-    assert!(without_peer.0[0].advice.contains("add node 3 to its --cluster"), "{without_peer:?}");
-
-    let mut answers = sound();
-    begin_move(answers[0].as_mut().unwrap());
-    answers[1] = Ok(status(2, RoleName::Candidate, 5));
-    assert!(!found(answers).table().contains(what));
 }
 
 #[test]

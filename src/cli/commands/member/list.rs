@@ -226,13 +226,7 @@ impl Listing {
         if let Some(Member { id, address, role, .. }) =
             members().chain(configuration.outgoing()).find(silent)
         {
-            let start = match &**address {
-                "" => format!(
-                    "start node {id} or, unless the leader runs on a copy, add that node to the \
-                     leader's --cluster or --join and restart the leader"
-                ),
-                _ => format!("start node {id} at {address}"),
-            };
+            let start = format!("start node {id} at {address}");
             return Some(match role {
                 _ if !is_stable => start,
                 MemberRole::Joining => format!("{start} with --join, or kvcli member remove {id}"),

@@ -86,10 +86,7 @@ impl Goal {
             (Goal::Learns(_), role) => Some(role == Some(MemberRole::Learner)),
             (Goal::IsGone(_), role) => Some(role.is_none()),
             (Goal::HasPlace(_), role) => Some(role.is_some()),
-            // A node that has moved itself may withhold the address.
-            (Goal::IsAt(_, to), _) => Some(
-                member.is_some_and(|member| member.address == *to || member.address.is_empty()),
-            ),
+            (Goal::IsAt(_, to), _) => Some(member.is_some_and(|member| member.address == *to)),
         }
     }
 }

@@ -12,11 +12,7 @@ impl NoStatus {
                 "check the host name and DNS. The name of a container may exist only while it runs"
             }
             Self::NotAsked => "add its address to --cluster",
-            Self::NoAddress => {
-                "if it belongs with these nodes, start it with their addresses, or add it to the \
-                 --cluster or --join of one of them and restart that one. If they are copies \
-                 without it, remove it"
-            }
+            Self::NoAddress => "add its address to --cluster, unless it has been removed",
             Self::Silent => {
                 "it accepts connections, but is silent: check that the port is a node's, and \
                  whether its process is suspended or its machine overloaded"

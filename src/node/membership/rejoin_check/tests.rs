@@ -49,6 +49,7 @@ fn asking() -> RejoinCheck {
         dir: DAMAGED,
         lineage: LINEAGE,
         addresses: BTreeSet::new(),
+        mode: Mode::Recorded,
     }
 }
 
@@ -172,8 +173,10 @@ fn peers_are_queried_at_the_addresses_from_the_directory_and_the_settings() {
     config.join = vec!["join:1".to_string()];
     config.reach = [(1, "proxy:1".to_string())].into();
     let known = LoggedConfiguration { index: 2, configuration: voters(3) };
-    let all: Vec<String> = others_of(&config, Some(&known)).into_iter().collect();
-    assert_eq!(all, ["host:2", "join:1", "proxy:1", "told:2"]);
+    let asked = |routes| Vec::from_iter(others_of(&config, &routes, &known));
+    assert_eq!(asked(Routes::new(&config)), ["host:2", "join:1", "proxy:1", "told:2"]);
+    let moved = Routes::after_change(&config, "own:3", config.members.clone());
+    assert_eq!(asked(moved), ["proxy:1"], "a damaged copy asks its originals");
 }
 
 /// The directory is from a time when nodes 4 and 5 were no members yet, and node 5 leads.

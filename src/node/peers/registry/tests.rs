@@ -96,6 +96,18 @@ fn a_founder_keeps_founding_if_admitted_or_unknown_only_to_another_founder() {
 }
 
 #[test]
+fn a_founder_is_not_admitted_while_one_with_data_objects() {
+    let mut node = node(&SimDisk::new(1), 1..=5);
+    let registry = node.registry.clone();
+    registry.set_objection(5, true);
+    (2..=4).for_each(|id| registry.welcomed_by(id));
+    assert_eq!(writes(&mut node), [], "empty nodes found a cluster beside a restored one");
+
+    registry.set_objection(5, false);
+    assert_eq!(writes(&mut node), [Written::Admission]);
+}
+
+#[test]
 fn welcomes_from_non_founders_do_not_admit_a_node() {
     let mut node = node(&SimDisk::new(1), 1..=3);
     [2, 4].iter().for_each(|id| node.registry.welcomed_by(*id));

@@ -53,6 +53,12 @@ impl Transport for Outbox {
         *self.list.lock() = Some(list);
     }
 
+    fn reached_at(&self, address: &str) {
+        if let Some(announced) = self.announced.get() {
+            announced.reached_at(address);
+        }
+    }
+
     fn probe(&self, _: NodeId, _: &str, then: ProbeCallback) {
         self.probes.lock().push(then);
     }
@@ -110,7 +116,7 @@ impl Outbox {
     /// The advertised member list, if it is newer than the index `known`.
     pub fn list_after(&self, known: Index) -> Option<MemberList> {
         let list = self.list.lock();
-        list.as_ref().filter(|list| list.index > known).cloned()
+        list.as_ref().filter(|list| list.index > known && !list.members.is_empty()).cloned()
     }
 
     pub fn take_probes(&self) -> Vec<ProbeCallback> {

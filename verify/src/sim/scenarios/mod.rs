@@ -5,7 +5,7 @@
 //! | `forks` | restores, recoveries and user changes, with operator mistakes |
 //! | `lab` | a cluster whose faults a test controls |
 //! | `moments` | a membership change with a crash at every possible point |
-//! | `moves` | a member returns at a new address, perhaps on a stale copy |
+//! | `moves` | members and their copies start at other addresses |
 //! | `overload` | more load than links, disks and memory can handle |
 
 pub(super) mod forks;

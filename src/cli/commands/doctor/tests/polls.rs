@@ -86,7 +86,7 @@ impl Transport for Nodes {
 
 #[test]
 fn a_missing_connection_or_a_move_that_ends_at_once_is_not_reported() {
-    for gauge in [gauges::unconnected(3), gauges::MOVING.into()] {
+    for gauge in [gauges::unconnected(3), gauges::unrecorded("new:1", true).0] {
         let clerk = Nodes::clerk(Some(gauge), |_, _| Some(0));
         check(&run(&clerk, false).unwrap(), &[]);
     }
