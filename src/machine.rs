@@ -556,6 +556,8 @@ pub(crate) const OUTAGE_MARGIN_MS: u64 = 1000;
 /// The commands by which a leader tells the state machine how long the cluster had none.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutageCommands {
+    /// The first cluster version that counts outages.
+    pub since: u32,
     /// Replaces [`StateMachine::set_unix_clock`] for the first offset of a term, or after a pause.
     pub end: fn(i64) -> Bytes,
     /// Precedes the commands of clients while the logged offset may be too low.

@@ -36,12 +36,15 @@ pub(crate) const V9_CORRECTIONS: u32 = 9;
 /// flushes a database in one step, and erases the history that a compaction names.
 pub(crate) const V10_OUTAGES: u32 = 10;
 
+/// Also logs an upper bound of the time, from which outages count. No release has frozen it yet.
+pub(crate) const V11_BOUNDS: u32 = 11;
+
 /// The lowest cluster version at which a node serves clients. Lower ones occur in old logs and
 /// snapshots, and at the start of every log.
 pub(in crate::kv) const OLDEST_SERVED: u32 = V9_CORRECTIONS;
 
 /// The highest cluster version that this release supports.
-pub(in crate::kv) const NEWEST: u32 = V10_OUTAGES;
+pub(in crate::kv) const NEWEST: u32 = V11_BOUNDS;
 
 /// The variant number of [`CommandOf::Execute`](crate::kv::CommandOf::Execute).
 pub(in crate::kv) const EXECUTE: u32 = 3;

@@ -78,6 +78,7 @@ const REPLY_OVERHEAD: usize = 64;
 const LOG_TIME_MS: u64 = 1000;
 
 const OUTAGE_COMMANDS: OutageCommands = OutageCommands {
+    since: cluster_version::V10_OUTAGES,
     end: |offset_ms| Principal::Node.with_header(&Maintenance::EndOutage { offset_ms }.to_bytes()),
     ignore: || Principal::Node.with_header(&Maintenance::IgnoreOutage.to_bytes()),
 };

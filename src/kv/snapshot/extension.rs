@@ -1,4 +1,4 @@
-//! State versions 9 to 11: an [extension], followed by a complete state of version 8.
+//! State versions 9 to 12: an [extension], followed by a complete state of version 8.
 //!
 //! `kvcli` reads snapshots itself, and may be older than the nodes. So whatever follows the
 //! extension must stay a valid state 8, and later versions add their fields here too.
@@ -17,14 +17,14 @@
 use std::io;
 
 use super::{
-    Reader, Snapshot, WITH_CORRECTIONS, WITH_ISOLATION, WITH_OUTAGES, Writer, invalid,
+    Reader, Snapshot, WITH_BOUNDS, WITH_CORRECTIONS, WITH_ISOLATION, WITH_OUTAGES, Writer, invalid,
     unknown_version,
 };
 use crate::kv::api::numbers::Revision;
 use crate::kv::history::earned::{Earned, MAX_CLOSED, Period};
 use crate::kv::keyspace::division::Division;
 use crate::kv::keyspace::outages::Outages;
-use crate::kv::policy::cluster_version::{V8_ISOLATION, V9_CORRECTIONS, V10_OUTAGES};
+use crate::kv::policy::cluster_version::{V8_ISOLATION, V9_CORRECTIONS, V10_OUTAGES, V11_BOUNDS};
 use crate::machine::At;
 use crate::wire::codec::extension;
 
@@ -34,7 +34,7 @@ const BAD_ROOM: &str = "the earned room of the history is malformed";
 /// No count of earned room is larger, so their sums cannot overflow.
 const MAX_EARNED: u64 = 1 << 56;
 
-/// What cluster versions 8 to 10 add to the state.
+/// What cluster versions 8 to 11 add to the state.
 pub(super) struct Extension {
     pub cluster_version: u32,
     pub eviction_threshold: Option<u64>,
@@ -67,7 +67,8 @@ impl Writer<'_> {
         let version = match state.version {
             ..V9_CORRECTIONS => WITH_ISOLATION,
             V9_CORRECTIONS => WITH_CORRECTIONS,
-            V10_OUTAGES.. => WITH_OUTAGES,
+            V10_OUTAGES => WITH_OUTAGES,
+            V11_BOUNDS.. => WITH_BOUNDS,
         };
         let numbers = [version as u64, threshold.unwrap_or(0)]
             .into_iter()
@@ -97,6 +98,7 @@ impl Reader<'_> {
                 Ok(WITH_ISOLATION) => V8_ISOLATION,
                 Ok(WITH_CORRECTIONS) => V9_CORRECTIONS,
                 Ok(WITH_OUTAGES) => V10_OUTAGES,
+                Ok(WITH_BOUNDS) => V11_BOUNDS,
                 _ => return Err(unknown_version(version)),
             },
             eviction_threshold: Some(next()?).filter(|bytes| *bytes != 0),
@@ -141,7 +143,7 @@ pub(crate) fn without_newer_extension(mut state: impl io::Read) -> io::Result<im
     if start == extension::MAGIC {
         let body = extension::read_body(&mut state)?;
         start = match body.first_chunk().copied().map(u64::from_le_bytes) {
-            Some(version) if version > WITH_OUTAGES as u64 => Vec::new(),
+            Some(version) if version > WITH_BOUNDS as u64 => Vec::new(),
             _ => extension::frame(&body),
         };
     }

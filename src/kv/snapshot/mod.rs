@@ -5,7 +5,7 @@
 //!
 //! | bytes | what |
 //! | --- | --- |
-//! | | *in versions 9 to 11, at cluster versions 8 to 10:* the [extension]; a state of version 8 follows |
+//! | | *in versions 9 to 12, at cluster versions 8 to 11:* the [extension]; a state of version 8 follows |
 //! | 8 | `rkvstate` |
 //! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4, 6 at cluster version 5, 7 at cluster version 6, 8 from cluster version 7 |
 //! | 8, 8 | *from version 4 on:* revision minus log index; cluster time of the last checkpoint |
@@ -126,6 +126,8 @@ const WITH_ISOLATION: usize = 9;
 const WITH_CORRECTIONS: usize = 10;
 /// The version of the format at cluster version 10.
 const WITH_OUTAGES: usize = 11;
+/// The version of the format at cluster version 11.
+const WITH_BOUNDS: usize = 12;
 
 /// Added to the length of a [paged](Value::is_paged) value.
 const PAGED: usize = 1 << 31;
@@ -695,7 +697,7 @@ impl<'a> Reader<'a> {
 fn unknown_version(version: u64) -> io::Error {
     invalid(format!(
         "it has the format version {version}; this program reads versions {PLAIN} to \
-         {WITH_OUTAGES}"
+         {WITH_BOUNDS}"
     ))
 }
 

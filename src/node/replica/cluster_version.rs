@@ -151,10 +151,6 @@ impl<W> Replica<W> {
         raising.is_some_and(|(id, target)| id.term == self.raft().term() && target > in_force)
     }
 
-    pub(super) fn has_raised_in_term(&self) -> bool {
-        self.cluster_version.raising.is_some_and(|(id, _)| id.term == self.raft().term())
-    }
-
     /// Whether a client's command may enter the log of this leader.
     pub(crate) fn check_version(&self, command: &[u8]) -> Result<(), End> {
         let newest = self.cluster_version.newest;
@@ -314,6 +310,7 @@ impl<W> Replica<W> {
         }) else {
             return;
         };
+        self.note_raise();
         let command = (self.cluster_version.raise)(cluster_version);
         let id = command.and_then(|command| self.propose_internal(command));
         self.cluster_version.raising = id.map(|id| (id, cluster_version));

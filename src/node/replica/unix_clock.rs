@@ -23,7 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Replica;
-use crate::machine::{OUTAGE_MARGIN_MS, StateMachine};
+use crate::machine::{OUTAGE_MARGIN_MS, OutageCommands, StateMachine};
 use crate::raft::{Envelope, Extension, Index, Member, Message, NodeId, RoleName, Term};
 use crate::wire::replica::gauge;
 
@@ -80,6 +80,8 @@ struct Leadership {
     able_since: Option<u64>,
     /// Whether the term began with the pending fork of a restore or a recovery.
     began_with_fork: bool,
+    /// The cluster version before the first raise of this term.
+    raised_from: Option<u32>,
     is_in_doubt: bool,
     /// Whether the last clock command of this term has the next outage ignored.
     is_ignoring: bool,
@@ -98,6 +100,7 @@ impl Leadership {
             outage: Some(Outage::Election),
             able_since: None,
             began_with_fork: false,
+            raised_from: None,
             is_in_doubt: false,
             is_ignoring: false,
             proposed: None,
@@ -250,6 +253,12 @@ impl<W> Replica<W> {
         let Leadership { began_with_fork, outage, .. } = self.leadership();
         self.may_have_unapplied_raise()
             || began_with_fork && outage == Some(Outage::Election) && self.expects_raise()
+    }
+
+    /// Call before this leader proposes a higher cluster version.
+    pub(super) fn note_raise(&mut self) {
+        let cluster_version = self.cluster_version();
+        self.leadership_mut().raised_from.get_or_insert(cluster_version);
     }
 
     /// Treats the time that cluster time has just dropped as an outage. Its offset is logged at
@@ -421,15 +430,17 @@ impl<W> Replica<W> {
 
     /// Returns `None` if the log does not take the entry.
     fn log_offset(&mut self, offset_ms: i64, may_go_back: bool) -> Option<Index> {
-        let Leadership { outage, began_with_fork, .. } = self.leadership();
-        let counts = match outage {
-            // An outage before the raise happened under the rules of the lower version. A backup
-            // has aged under any version.
-            Some(Outage::Election) => began_with_fork || !self.has_raised_in_term(),
+        let Leadership { outage, began_with_fork, raised_from, .. } = self.leadership();
+        let counts = |commands: &OutageCommands| match outage {
+            // An outage before a raise happened under the rules of the lower version. A backup has
+            // aged under any version.
+            Some(Outage::Election) => {
+                began_with_fork || raised_from.is_none_or(|from| from >= commands.since)
+            }
             Some(Outage::Pause(_)) => true,
             Some(Outage::Uncounted) | None => false,
         };
-        let commands = self.resources.outage_commands().filter(|_| counts);
+        let commands = self.resources.outage_commands().filter(counts);
         let command = match commands {
             Some(commands) => (commands.end)(offset_ms),
             None => self.unix_clock.command?(offset_ms, may_go_back)?,

@@ -70,8 +70,8 @@ fn metric(cluster: &Cluster, name: &str) -> u64 {
 }
 
 fn await_newest_version(cluster: &Cluster) {
-    let is_raised = || log(cluster, 1).contains("the cluster version is now 10");
-    cluster.await_that("cluster version 10", is_raised);
+    let is_raised = || log(cluster, 1).contains("the cluster version is now 11");
+    cluster.await_that("cluster version 11", is_raised);
 }
 
 #[test]

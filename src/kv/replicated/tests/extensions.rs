@@ -91,10 +91,10 @@ fn only_tools_skip_the_extension_of_a_later_release() {
     };
     let bytes = written(&Client::newest().replica.kv);
     let older = &bytes[extension::at_start(&bytes).len()..];
-    let later = [&extension::frame(&12u64.to_le_bytes()), older].concat();
+    let later = [&extension::frame(&13u64.to_le_bytes()), older].concat();
     assert_eq!(read_by_tool(&bytes), bytes);
     assert_eq!(read_by_tool(older), older);
     assert_eq!(read_by_tool(&later), older);
     let error = restored(Limits::default(), &later).err().unwrap();
-    assert!(error.to_string().contains("format version 12"), "{error}");
+    assert!(error.to_string().contains("format version 13"), "{error}");
 }

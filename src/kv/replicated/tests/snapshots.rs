@@ -240,7 +240,7 @@ fn each_invalid_snapshot_field_is_refused_with_its_reason() {
     // that the refusal must give.
     for (place, byte, reason) in [
         (0, b'x', "does not begin with"),
-        (8, 12, "format version 12; this program reads versions 1 to 11"),
+        (8, 13, "format version 13; this program reads versions 1 to 12"),
         (35, 1, "key 2 of 72057594037927937: the key is empty"),
         (36, 0, "key 1 of 1: the key is empty"),
         (38, 2, "key 1 of 1: the key has 131073 bytes"),

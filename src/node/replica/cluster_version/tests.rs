@@ -413,11 +413,11 @@ fn a_raise_is_expected_until_it_is_applied_unless_a_member_prevents_it() {
     leader.hears(&[(2, 2), (3, 2), (4, 1)]);
     assert!(!leader.0.expects_raise());
     leader.hears(&[(4, 2)]);
-    assert!(leader.0.expects_raise() && !leader.0.has_raised_in_term());
+    assert!(leader.0.expects_raise());
 
     leader.0.tick();
     leader.hears(&[(4, 1)]);
     assert!(leader.0.expects_raise(), "a downgrade does not undo the entry");
     leader.commit();
-    assert!(!leader.0.expects_raise() && leader.0.has_raised_in_term());
+    assert!(!leader.0.expects_raise());
 }

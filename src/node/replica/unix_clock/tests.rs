@@ -295,10 +295,21 @@ fn an_old_backup_keeps_its_ttls_beside_an_old_member_or_after_a_write() {
 }
 
 #[test]
-fn an_outage_before_an_upgrade_is_not_counted() {
-    let mut leader = Leader::elected(9, [Some(0); 3]);
-    leader.run(100);
-    assert_eq!((leader.kv.level(), leader.counted_ms()), (leader.kv.newest_level(), 0));
+fn an_outage_before_an_upgrade_counts_if_the_lower_version_counts_outages() {
+    for (cluster_version, counted_ms) in [(9, 0), (10, OUTAGE_MS - MARGIN_MS)] {
+        // The raise precedes the first reports of the clocks.
+        let mut leader = Leader::elected(cluster_version, [Some(0), None, None]);
+        let max_version = leader.kv.newest_level();
+        for id in [2, 3] {
+            leader.hears(id, TERM, Message::HeartbeatReply { round: 0, max_version });
+        }
+        leader.run(20);
+        assert_eq!(leader.kv.level(), max_version);
+
+        leader.errors_ms = [Some(0); 3];
+        leader.run(100);
+        assert_eq!(leader.counted_ms(), counted_ms, "an upgrade from {cluster_version}");
+    }
 }
 
 #[test]
