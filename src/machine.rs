@@ -535,7 +535,7 @@ pub struct Resources {
     pub(crate) release: Option<&'static [u8]>,
     /// `None` unless the state machine is the store, at a cluster version that counts outages.
     pub(crate) outage_commands: Option<OutageCommands>,
-    /// By how much the last [end of an outage](OutageCommands::end) has shortened TTLs.
+    /// By how much the last [end of an outage](ClockBounds::ends_outage) has shortened TTLs.
     pub(crate) last_outage_ms: u64,
     /// Finds the commands that change users, so that a login need not wait for the others. `None`
     /// if logins must wait for all commands.
@@ -553,20 +553,38 @@ pub struct Resources {
 /// clocks expires a key early. Changing it needs a new cluster version.
 pub(crate) const OUTAGE_MARGIN_MS: u64 = 1000;
 
+/// The ceiling after [`OutageCommands::ignore`]. No offset is above it, so no outage counts.
+pub(crate) const INFINITE_CEILING: i64 = i64::MAX;
+
+/// What a leader knows about Unix time minus cluster time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClockBounds {
+    /// The lower bound; see [`StateMachine::set_unix_clock`].
+    pub offset_ms: i64,
+    /// The upper bound, from which the next outage counts.
+    pub ceiling_ms: i64,
+    pub may_go_back: bool,
+    /// Whether the offset's rise above the last ceiling shortens TTLs.
+    pub ends_outage: bool,
+}
+
 /// The commands by which a leader tells the state machine how long the cluster had none.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OutageCommands {
     /// The first cluster version that counts outages.
     pub since: u32,
-    /// Replaces [`StateMachine::set_unix_clock`] for the first offset of a term, or after a pause.
-    pub end: fn(i64) -> Bytes,
-    /// Precedes the commands of clients while the logged offset may be too low.
+    /// Whether [`set`](Self::set) records the ceiling. Otherwise outages count from the offset.
+    pub has_ceiling: bool,
+    /// Replaces [`StateMachine::set_unix_clock`].
+    pub set: fn(ClockBounds) -> Bytes,
+    /// Makes the ceiling infinite until the next offset.
     pub ignore: fn() -> Bytes,
 }
 
 impl PartialEq for OutageCommands {
     fn eq(&self, other: &Self) -> bool {
-        std::ptr::fn_addr_eq(self.end, other.end) && std::ptr::fn_addr_eq(self.ignore, other.ignore)
+        // The functions follow from these.
+        (self.since, self.has_ceiling) == (other.since, other.has_ceiling)
     }
 }
 

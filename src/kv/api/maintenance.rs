@@ -119,6 +119,18 @@ pub enum Maintenance {
     /// Keeps the next offset from shortening TTLs, because clients write before it. Only nodes may
     /// submit it. Needs cluster version 10.
     IgnoreOutage,
+    /// Replaces [`Clock`](Self::Clock) and [`EndOutage`](Self::EndOutage) from cluster version 11.
+    /// Only nodes may submit it.
+    ClockBounds {
+        /// Unix time minus cluster time is at least this. The Unix clock follows it.
+        offset_ms: i64,
+        /// It is at most this. The next outage counts from here.
+        ceiling_ms: i64,
+        /// Whether a lower offset replaces the current one.
+        may_go_back: bool,
+        /// Whether the offset's rise above the last ceiling counts against the TTLs of keys.
+        ends_outage: bool,
+    },
 }
 
 impl Maintenance {

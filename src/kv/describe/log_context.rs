@@ -49,7 +49,8 @@ impl LogContext {
         if let Some((Principal::Node, command)) = Maintenance::decode(command) {
             self.offset = command.revision(revision) - index;
             match command {
-                Maintenance::Clock { offset_ms, may_go_back } => {
+                Maintenance::Clock { offset_ms, may_go_back }
+                | Maintenance::ClockBounds { offset_ms, may_go_back, .. } => {
                     self.clock.set(offset_ms, may_go_back)
                 }
                 Maintenance::EndOutage { offset_ms } => self.clock.set(offset_ms, false),

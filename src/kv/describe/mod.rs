@@ -43,6 +43,7 @@ pub(crate) fn command(bytes: &[u8]) -> String {
             }
             Maintenance::Checkpoint => "a comparison of the replicas".into(),
             Maintenance::Clock { .. }
+            | Maintenance::ClockBounds { .. }
             | Maintenance::EndOutage { .. }
             | Maintenance::IgnoreOutage => "an adjustment of the clock".into(),
             Maintenance::Restore { .. } => "the start of a restore of keys".into(),

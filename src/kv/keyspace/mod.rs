@@ -239,9 +239,9 @@ impl Keyspace {
     }
 
     /// What cluster version 10 adds to snapshots and digests.
-    pub fn numbers_since_v10(&self) -> impl Iterator<Item = u64> {
+    pub fn numbers_since_v10(&self, version: u32) -> impl Iterator<Item = u64> {
         let erased = self.db0.details().map_or(0, |details| details.history.erased);
-        self.outages.numbers().into_iter().chain([erased])
+        self.outages.numbers(version).into_iter().chain([erased])
     }
 
     /// Takes one short step of a [defragmentation](super::store::defragment), in the cursor's

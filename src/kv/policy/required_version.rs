@@ -2,7 +2,7 @@
 
 use super::cluster_version::{
     EXECUTE, NEWEST, V1_PLAIN, V2_DETAILED, V3_MAINTENANCE, V4_QUOTA, V5_REDIS, V6_BUDGET,
-    V7_DATABASES, V8_ISOLATION, V10_OUTAGES,
+    V7_DATABASES, V8_ISOLATION, V10_OUTAGES, V11_BOUNDS,
 };
 use crate::kv::api::administration::{self, Administration};
 use crate::kv::api::command::{CommandOf, OpOf};
@@ -68,6 +68,7 @@ fn of_anonymous(command: &[u8]) -> u32 {
                 )) => V7_DATABASES,
                 Some((_, Maintenance::EvictionThreshold { .. })) => V8_ISOLATION,
                 Some((_, Maintenance::EndOutage { .. } | Maintenance::IgnoreOutage)) => V10_OUTAGES,
+                Some((_, Maintenance::ClockBounds { .. })) => V11_BOUNDS,
                 _ => V3_MAINTENANCE,
             }
         }

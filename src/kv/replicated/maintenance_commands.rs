@@ -1,5 +1,7 @@
 //! How the state machine raises its cluster version and applies [`Maintenance`] commands.
 
+use bytes::Bytes;
+
 use super::Kv;
 use crate::kv::api::command::Reply;
 use crate::kv::api::maintenance::{Maintenance, Quota};
@@ -12,7 +14,7 @@ use crate::kv::policy::quota::QuotaState;
 use crate::kv::replicated::audit;
 use crate::kv::replicated::maintenance_state::MaintenanceState;
 use crate::kv::sessions::Sessions;
-use crate::machine::StateMachine;
+use crate::machine::{ClockBounds, OutageCommands, StateMachine};
 use crate::users::Principal;
 
 impl Kv {
@@ -22,7 +24,7 @@ impl Kv {
             && let Some(offset_ms) = self.keyspace.clock.offset_ms
         {
             // Earlier outages have extended the TTLs, and stay uncounted.
-            self.keyspace.outages.note_offset(offset_ms);
+            self.keyspace.outages.note_bounds(offset_ms, None);
         }
 
         self.version = self.version.max(cluster_version);
@@ -147,6 +149,7 @@ impl Kv {
                 Reply::Done
             }
             Maintenance::Clock { .. }
+            | Maintenance::ClockBounds { .. }
             | Maintenance::EndOutage { .. }
             | Maintenance::IgnoreOutage
                 if principal != Principal::Node =>
@@ -158,16 +161,24 @@ impl Kv {
             {
                 Reply::NotYet
             }
-            Maintenance::Clock { offset_ms, may_go_back } => self.set_clock(offset_ms, may_go_back),
+            Maintenance::ClockBounds { .. } if self.version < cluster_version::V11_BOUNDS => {
+                Reply::NotYet
+            }
+            Maintenance::ClockBounds { offset_ms, ceiling_ms, may_go_back, ends_outage } => {
+                if ends_outage {
+                    self.count_outage(offset_ms);
+                }
+                self.set_clock(offset_ms, Some(ceiling_ms), may_go_back)
+            }
+            Maintenance::Clock { offset_ms, may_go_back } => {
+                self.set_clock(offset_ms, None, may_go_back)
+            }
             Maintenance::EndOutage { offset_ms } => {
-                let mut outages = self.keyspace.outages;
-                outages.count(offset_ms);
-                self.local.last_outage_ms = outages.total_ms - self.keyspace.outages.total_ms;
-                self.keyspace.set_outages(outages);
-                self.set_clock(offset_ms, false)
+                self.count_outage(offset_ms);
+                self.set_clock(offset_ms, None, false)
             }
             Maintenance::IgnoreOutage => {
-                self.keyspace.outages.ignores_next = true;
+                self.keyspace.outages.ignore_next();
                 Reply::Done
             }
             Maintenance::Restore { database, keys, revision } => {
@@ -225,13 +236,50 @@ impl Kv {
         self.empty_transaction()
     }
 
-    fn set_clock(&mut self, offset_ms: i64, may_go_back: bool) -> Reply {
+    /// The clock commands of this cluster version, if it counts outages.
+    pub(super) fn outage_commands(&self) -> Option<OutageCommands> {
+        fn of_node(command: Maintenance) -> Bytes {
+            Principal::Node.with_header(&command.to_bytes())
+        }
+
+        let has_ceiling = self.version >= cluster_version::V11_BOUNDS;
+        let set: fn(ClockBounds) -> Bytes = if has_ceiling {
+            |ClockBounds { offset_ms, ceiling_ms, may_go_back, ends_outage }| {
+                of_node(Maintenance::ClockBounds {
+                    offset_ms,
+                    ceiling_ms,
+                    may_go_back,
+                    ends_outage,
+                })
+            }
+        } else {
+            |ClockBounds { offset_ms, may_go_back, ends_outage, .. }| {
+                of_node(if ends_outage {
+                    Maintenance::EndOutage { offset_ms }
+                } else {
+                    Maintenance::Clock { offset_ms, may_go_back }
+                })
+            }
+        };
+        let since = cluster_version::V10_OUTAGES;
+        let ignore = || of_node(Maintenance::IgnoreOutage);
+        (self.version >= since).then_some(OutageCommands { since, has_ceiling, set, ignore })
+    }
+
+    fn count_outage(&mut self, offset_ms: i64) {
+        let mut outages = self.keyspace.outages;
+        outages.count(offset_ms);
+        self.local.last_outage_ms = outages.total_ms - self.keyspace.outages.total_ms;
+        self.keyspace.set_outages(outages);
+    }
+
+    fn set_clock(&mut self, offset_ms: i64, ceiling_ms: Option<i64>, may_go_back: bool) -> Reply {
         if self.version < cluster_version::V6_BUDGET {
             return Reply::NotYet;
         }
         self.keyspace.clock.set(offset_ms, may_go_back);
         if self.version >= cluster_version::V10_OUTAGES {
-            self.keyspace.outages.note_offset(offset_ms);
+            self.keyspace.outages.note_bounds(offset_ms, ceiling_ms);
         }
         Reply::Done
     }

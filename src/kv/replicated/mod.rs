@@ -38,7 +38,7 @@ use crate::audit::Record;
 use crate::kv::api::numbers::Revision;
 use crate::kv::api::transaction::Transaction;
 use crate::machine::speculation::Factory;
-use crate::machine::{At, EarlyReplies, Gate, OutageCommands, Resources, StateMachine};
+use crate::machine::{At, EarlyReplies, Gate, Resources, StateMachine};
 use crate::users::pending::Decoder;
 use crate::users::{Principal, Users};
 use crate::wire::codec;
@@ -76,12 +76,6 @@ const REPLY_OVERHEAD: usize = 64;
 /// While anything has a deadline, the leader logs a command at least this often, in milliseconds.
 /// Only the log keeps cluster time, so this bounds what a restart of all nodes adds to a TTL.
 const LOG_TIME_MS: u64 = 1000;
-
-const OUTAGE_COMMANDS: OutageCommands = OutageCommands {
-    since: cluster_version::V10_OUTAGES,
-    end: |offset_ms| Principal::Node.with_header(&Maintenance::EndOutage { offset_ms }.to_bytes()),
-    ignore: || Principal::Node.with_header(&Maintenance::IgnoreOutage.to_bytes()),
-};
 
 /// The key/value store that the cluster replicates. A clone is made in O(1).
 ///
@@ -510,8 +504,7 @@ impl StateMachine for Kv {
             speculation: Some(Factory(Speculative::of)),
             smallest_memory_limit: self.quota().and_then(|quota| quota.memory),
             unix_offset_ms: self.keyspace.clock.offset_ms,
-            outage_commands: (self.version >= cluster_version::V10_OUTAGES)
-                .then_some(OUTAGE_COMMANDS),
+            outage_commands: self.outage_commands(),
             last_outage_ms: self.local.last_outage_ms,
             user_commands: (self.version >= cluster_version::V6_BUDGET)
                 .then_some(Decoder(user_command)),
@@ -784,7 +777,7 @@ impl StateMachine for Kv {
             division.numbers().for_each(|number| digest.number(number));
         }
         if self.version >= cluster_version::V10_OUTAGES {
-            self.keyspace.numbers_since_v10().for_each(|number| digest.number(number));
+            self.keyspace.numbers_since_v10(self.version).for_each(|number| digest.number(number));
         }
 
         self.sessions.digest(self.last.time_ms, self.limits.session_ttl_ms, &mut digest);

@@ -11,7 +11,7 @@
 //! | 16 × 8 | the limit of each database whose reservation is lowered, or all ones |
 //! | 8, 8 | the bytes of the history's expired room; number of closed periods of earned room |
 //! | 8, 8, 8 | for the open period, then each closed one: the time of its last change, its changes and its bytes |
-//! | 8, 8, 8 | *from version 11 on:* the milliseconds of all outages, which the deadlines of keys and fields include; the highest offset of the Unix clock, or -2⁶³; 1 if the next outage is ignored |
+//! | 8, 8, 8 | *from version 11 on:* the milliseconds of all outages, which the deadlines of keys and fields include; the highest offset of the Unix clock, or -2⁶³; the ceiling, or -2⁶³, but in version 11 only 1 if it is infinite, or 0 |
 //! | 8 | *from version 11 on:* the revision up to which a compaction has erased values |
 
 use std::io;
@@ -74,7 +74,9 @@ impl Writer<'_> {
             .into_iter()
             .chain(state.keyspace.division.iter().flat_map(Division::numbers))
             .chain(earned.into_iter().flat_map(Earned::numbers))
-            .chain(state.keyspace.numbers_since_v10().filter(|_| version >= WITH_OUTAGES));
+            .chain(
+                state.keyspace.numbers_since_v10(state.version).filter(|_| version >= WITH_OUTAGES),
+            );
         let body: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
         self.bytes(&extension::frame(&body))
     }
@@ -108,7 +110,8 @@ impl Reader<'_> {
             erased: 0,
         };
         if extension.cluster_version >= V10_OUTAGES {
-            let outages = Outages::from_numbers([next()?, next()?, next()?]);
+            let numbers = [next()?, next()?, next()?];
+            let outages = Outages::from_numbers(numbers, extension.cluster_version);
             extension.outages = outages.ok_or_else(|| invalid("its outages are malformed"))?;
             extension.erased = next()?;
         }

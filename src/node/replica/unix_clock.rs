@@ -2,20 +2,17 @@
 //! a majority of the voters.
 //!
 //! Cluster time stands still without a leader, so each leader logs a new offset, and requests wait
-//! for that entry. The clock advances only to a time that a quorum has reached, and goes back only
-//! if a quorum is far behind it. One wrong clock therefore has no effect, even the leader's.
+//! for that entry. The entry has two bounds: the offset is the latest time that a quorum has
+//! reached, and the *ceiling* the earliest that a quorum has not passed. The true time lies between
+//! them if one clock in each quorum is right. The clock goes back only if the ceiling is far below.
 //!
-//! The rise of a term's first offset is the length of the outage before it, by which the store
-//! shortens TTLs. So is the rise after a pause of the leader's process. An outage must not shorten
-//! the TTLs that were set after it, so the next one is [ignored](Replica::ignore_outage) while the
-//! logged offset may be too low:
+//! An outage, by which the store shortens TTLs, is a term's first offset minus the ceiling before
+//! it. So is the first offset after a pause of the leader's process. One wrong clock therefore ends
+//! no key early, and makes an outage count short by at most its error.
 //!
-//! - A client's command has not waited for the offset.
-//! - The offset is *in doubt*: the reachable clocks disagree, and it follows the earlier one.
-//!
-//! Every offset ends the ignoring, so an offset in doubt is logged in one step with the command
-//! that resumes it. A crash can still cut the log between the two, so such an offset is logged only
-//! if it advances the clock.
+//! An outage must not shorten the TTLs that were set after it. So the ceiling
+//! [becomes infinite](Replica::ignore_outage) before a command that has not waited for the offset.
+//! At cluster version 10, which logs no ceiling, it also does while the bounds are far apart.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +20,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Replica;
-use crate::machine::{OUTAGE_MARGIN_MS, OutageCommands, StateMachine};
+use crate::machine::{
+    ClockBounds, INFINITE_CEILING, OUTAGE_MARGIN_MS, OutageCommands, StateMachine,
+};
 use crate::raft::{Envelope, Extension, Index, Member, Message, NodeId, RoleName, Term};
 use crate::wire::replica::gauge;
 
@@ -40,8 +39,8 @@ const MAX_BEHIND_MS: i64 = 20;
 const MAX_AHEAD_MS: i64 = 1000;
 /// The store ignores this much of each outage.
 const MARGIN_MS: i64 = OUTAGE_MARGIN_MS as i64;
-/// An offset is in doubt once the true one may be this much higher, not counting a report's delay.
-const MAX_DOUBT_MS: i64 = MARGIN_MS - MAX_DELAY_US / 1000;
+/// The logged ceiling may be this far off: the margin covers that, and a report's delay.
+const TOLERANCE_MS: i64 = MARGIN_MS - MAX_DELAY_US / 1000;
 
 /// A member's Unix time minus this node's uptime, in microseconds. A delay only lowers a reading,
 /// so the highest recent one is the most exact.
@@ -58,6 +57,13 @@ struct Bounds {
     reached: i64,
     /// Of the earliest time that a quorum has not passed.
     not_passed: i64,
+}
+
+impl Bounds {
+    /// Whether a later term would take the error of this offset for an outage, without a ceiling.
+    fn is_far_above(self, offset_ms: i64) -> bool {
+        self.not_passed > offset_ms.saturating_add(TOLERANCE_MS)
+    }
 }
 
 /// Time that cluster time has missed, and for which the leader has yet to log an offset.
@@ -82,9 +88,8 @@ struct Leadership {
     began_with_fork: bool,
     /// The cluster version before the first raise of this term.
     raised_from: Option<u32>,
-    is_in_doubt: bool,
-    /// Whether the last clock command of this term has the next outage ignored.
-    is_ignoring: bool,
+    /// The ceiling after the last clock command of this term.
+    ceiling_ms: Option<i64>,
     /// The entry of the last offset, and the clock's offset after it.
     proposed: Option<(Index, i64)>,
     /// The entry of the last outage's offset, for which reads wait; 0 for none.
@@ -101,8 +106,7 @@ impl Leadership {
             able_since: None,
             began_with_fork: false,
             raised_from: None,
-            is_in_doubt: false,
-            is_ignoring: false,
+            ceiling_ms: None,
             proposed: None,
             outage_end: 0,
             is_unreported: false,
@@ -278,26 +282,23 @@ impl<W> Replica<W> {
         self.propose_unix_offset();
     }
 
-    /// Keeps the next outage from shortening TTLs, if the logged offset may be too low. Call before
-    /// a client's command enters the log.
+    /// Keeps an outage whose offset is not logged yet from shortening TTLs. Call before a client's
+    /// command enters the log.
     pub(super) fn ignore_outage(&mut self) {
-        if self.raft.role() != RoleName::Leader {
-            return;
+        if self.raft.role() == RoleName::Leader && self.leadership().outage.is_some() {
+            self.leadership_mut().outage = Some(Outage::Uncounted);
+            // This term may end without the offset, and the next would then count the outage.
+            self.log_infinite_ceiling();
         }
-        let leadership = self.leadership_mut();
-        if let Some(outage) = &mut leadership.outage {
-            *outage = Outage::Uncounted;
-        }
-        let is_low = leadership.outage.is_some() || leadership.is_in_doubt;
+    }
 
-        // This term may end without a better offset, and the next would then count the rest.
-        if is_low
-            && !leadership.is_ignoring
+    fn log_infinite_ceiling(&mut self) {
+        if self.leadership().ceiling_ms != Some(INFINITE_CEILING)
             && self.logged_offset().is_some()
             && let Some(commands) = self.resources.outage_commands()
+            && self.propose_internal((commands.ignore)()).is_some()
         {
-            let is_logged = self.propose_internal((commands.ignore)()).is_some();
-            self.leadership_mut().is_ignoring = is_logged;
+            self.leadership_mut().ceiling_ms = Some(INFINITE_CEILING);
         }
     }
 
@@ -358,16 +359,20 @@ impl<W> Replica<W> {
             Some(Outage::Pause(ms)) => {
                 return Some((reached.min(self.logged_offset()?.saturating_add(ms)), false));
             }
-            None if self.unapplied_offset().is_some() => return None,
             None => {}
         }
 
         let logged = self.logged_offset()?;
-        if reached > logged.saturating_add(MAX_BEHIND_MS) {
+        // This cannot wait for the last entry to be applied: clients write during a stall too.
+        let ceiling = self.ceiling(bounds, logged.max(reached));
+        if ceiling.abs_diff(leadership.ceiling_ms?) > TOLERANCE_MS.unsigned_abs() {
             return Some((reached, false));
         }
-        // Without an offset after the doubt, the next outage would be ignored.
-        if leadership.is_ignoring && !self.is_in_doubt(bounds, logged) {
+
+        if self.unapplied_offset().is_some() {
+            return None;
+        }
+        if reached > logged.saturating_add(MAX_BEHIND_MS) {
             return Some((reached, false));
         }
 
@@ -376,13 +381,16 @@ impl<W> Replica<W> {
         (is_ahead && ticks >= self.period_ticks()).then_some((not_passed, true))
     }
 
-    /// Whether a later term might take the error of this offset for an outage.
-    fn is_in_doubt(&self, bounds: Bounds, offset_ms: i64) -> bool {
-        self.resources.outage_commands().is_some()
-            && bounds.not_passed > offset_ms.saturating_add(MAX_DOUBT_MS)
+    /// The ceiling that this cluster version can record beside this offset of the clock.
+    fn ceiling(&self, bounds: Bounds, offset_ms: i64) -> i64 {
+        match self.resources.outage_commands() {
+            Some(commands) if commands.has_ceiling => bounds.not_passed,
+            Some(_) if bounds.is_far_above(offset_ms) => INFINITE_CEILING,
+            _ => offset_ms,
+        }
     }
 
-    /// Logs an offset if one is due, and has the next outage ignored while the offset is in doubt.
+    /// Logs the bounds if they are due.
     pub(super) fn propose_unix_offset(&mut self) {
         // Until the log is applied, a fork that is long past may seem to be pending.
         if self.is_forking() && self.knows_cluster_version() {
@@ -403,35 +411,33 @@ impl<W> Replica<W> {
         let Some(bounds) = self.bounds() else {
             return;
         };
+        let Some((offset_ms, may_go_back)) = self.wanted_offset(bounds, ticks) else {
+            return;
+        };
 
-        let logged = self.logged_offset();
-        let wanted = self.wanted_offset(bounds, ticks);
-        let highest = logged.max(wanted.map(|(offset_ms, _)| offset_ms));
-        let is_in_doubt = highest.is_some_and(|highest| self.is_in_doubt(bounds, highest));
-        // The report of a further voter may end the doubt, and then the whole outage counts.
-        if is_in_doubt && outage == Some(Outage::Election) && self.awaits_unix_offset() {
+        // The report of a further voter may narrow the bounds, and then the whole outage counts.
+        let is_wide = self.resources.outage_commands().is_some()
+            && bounds.is_far_above(self.offset_after(offset_ms, may_go_back));
+        if is_wide && outage == Some(Outage::Election) && self.awaits_unix_offset() {
             return;
         }
 
-        // An offset in doubt is logged only if it advances the clock; see the module comment.
-        if let Some((offset_ms, may_go_back)) = wanted.filter(|_| !is_in_doubt || highest > logged)
-            && self.log_offset(offset_ms, may_go_back).is_none()
-        {
-            return;
-        }
-        let leadership = self.leadership_mut();
-        leadership.outage = None;
-        leadership.is_in_doubt = is_in_doubt;
-        self.ignore_outage();
-        if outage.is_some() {
+        if self.log_bounds(bounds, offset_ms, may_go_back).is_some() && outage.is_some() {
+            self.leadership_mut().outage = None;
             self.release_held();
         }
     }
 
-    /// Returns `None` if the log does not take the entry.
-    fn log_offset(&mut self, offset_ms: i64, may_go_back: bool) -> Option<Index> {
+    /// The clock's offset once this one is applied.
+    fn offset_after(&self, offset_ms: i64, may_go_back: bool) -> i64 {
+        let floor = self.logged_offset().filter(|_| !may_go_back);
+        floor.map_or(offset_ms, |floor| floor.max(offset_ms))
+    }
+
+    /// Whether the next offset ends an outage that shortens TTLs.
+    fn ends_outage(&self, commands: OutageCommands) -> bool {
         let Leadership { outage, began_with_fork, raised_from, .. } = self.leadership();
-        let counts = |commands: &OutageCommands| match outage {
+        match outage {
             // An outage before a raise happened under the rules of the lower version. A backup has
             // aged under any version.
             Some(Outage::Election) => {
@@ -439,21 +445,35 @@ impl<W> Replica<W> {
             }
             Some(Outage::Pause(_)) => true,
             Some(Outage::Uncounted) | None => false,
-        };
-        let commands = self.resources.outage_commands().filter(counts);
+        }
+    }
+
+    /// Returns `None` if the log does not take the entry.
+    fn log_bounds(&mut self, bounds: Bounds, offset_ms: i64, may_go_back: bool) -> Option<Index> {
+        let offset_after = self.offset_after(offset_ms, may_go_back);
+        let ceiling_ms = self.ceiling(bounds, offset_after);
+        let commands = self.resources.outage_commands();
+        let ends_outage = commands.is_some_and(|commands| self.ends_outage(commands));
         let command = match commands {
-            Some(commands) => (commands.end)(offset_ms),
+            Some(commands) => {
+                (commands.set)(ClockBounds { offset_ms, ceiling_ms, may_go_back, ends_outage })
+            }
             None => self.unix_clock.command?(offset_ms, may_go_back)?,
         };
 
-        let floor = self.logged_offset().filter(|_| !may_go_back).unwrap_or(offset_ms);
         let index = self.propose_internal(command)?.index;
         let leadership = self.leadership_mut();
-        leadership.proposed = Some((index, offset_ms.max(floor)));
-        leadership.is_ignoring = false;
-        if outage.is_some() {
+        leadership.proposed = Some((index, offset_after));
+        if leadership.outage.is_some() {
             leadership.outage_end = index;
-            leadership.is_unreported = commands.is_some();
+            leadership.is_unreported = ends_outage;
+        }
+        if ceiling_ms == INFINITE_CEILING {
+            // The offset has cleared the ceiling, and cluster version 10 needs a second entry.
+            leadership.ceiling_ms = Some(offset_after);
+            self.log_infinite_ceiling();
+        } else {
+            leadership.ceiling_ms = Some(ceiling_ms);
         }
         Some(index)
     }

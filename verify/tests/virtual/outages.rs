@@ -196,6 +196,8 @@ struct WrongClock {
     run: Run,
     wrong: usize,
     error_ms: i64,
+    /// Each earlier error, and the virtual time at which it ended.
+    earlier: Vec<(i64, u64)>,
 }
 
 impl WrongClock {
@@ -213,32 +215,59 @@ impl WrongClock {
         let error_ms = error_ms[lab.below(error_ms.len() as u64) as usize];
         println!("server {} is {error_ms} ms ahead", self.wrong);
         lab.set_wall_clock(self.wrong, error_ms);
+        self.earlier.push((self.error_ms, self.run.now_ms()));
         self.error_ms = error_ms;
     }
 
-    /// Starts the servers that are down, or only enough for a quorum with the wrong clock.
-    fn start(&mut self, is_bare: bool) {
+    /// How far the logged upper bound may be above the true time.
+    fn ahead_ms(&self) -> u64 {
+        let now_ms = self.run.now_ms();
+        let errors = || self.earlier.iter().copied().chain([(self.error_ms, now_ms)]);
+        // A server reports its highest reading for four seconds, and the leader keeps that as long.
+        let is_read = |ended_ms| now_ms < ended_ms + 8000 && !self.knows_time();
+        let read = errors().filter_map(|(ms, ended_ms)| is_read(ended_ms).then_some(ms));
+        let read_ms = read.fold(0, i64::max);
+        // A leader does not log a change of less than a second.
+        let logged = errors().map(|(ms, _)| ms).filter(|ms| *ms < read_ms + 1000);
+        logged.fold(read_ms, i64::max).unsigned_abs()
+    }
+
+    /// How far a new leader's first lower bound may be below the true time.
+    fn behind_ms(&self) -> u64 {
+        // It waits for the other clocks, unless this one is only a little behind.
+        let is_outvoted = self.knows_time() && self.error_ms <= -1000;
+        if is_outvoted { 0 } else { self.error_ms.min(0).unsigned_abs() }
+    }
+
+    /// Starts and stops servers so that this many are up, among them the one with the wrong clock.
+    fn keep_up(&mut self, count: usize) {
         let lab = &mut self.run.lab;
-        let servers = lab.servers();
-        let count = if is_bare { servers / 2 + 1 } else { servers };
-        for server in (self.wrong..self.wrong + count).map(|server| server % servers) {
-            if !lab.is_up(server) {
-                lab.start(server);
+        for place in 0..lab.servers() {
+            let server = (self.wrong + place) % lab.servers();
+            match (place < count, lab.is_up(server)) {
+                (true, false) => lab.start(server),
+                (false, true) => lab.crash(server),
+                _ => {}
             }
         }
     }
 
     fn disturb(&mut self) {
-        let servers = 0..self.run.lab.servers();
-        let time = Duration::from_millis(1500 + self.run.lab.below(4000));
-        let fault = self.run.lab.below(8);
-        println!("{} ms: fault {fault} for {time:?}", self.run.now_ms());
+        let lab = &mut self.run.lab;
+        let servers = lab.servers();
+        let quorum = servers / 2 + 1;
+        let count = [quorum, quorum, servers - 1, servers][lab.below(4) as usize];
+        let time = Duration::from_millis(1500 + lab.below(12_000));
+        let fault = lab.below(8);
+        println!("{} ms: fault {fault} for {time:?}, then {count} servers", self.run.now_ms());
         match fault {
             0 => self.set_error(),
-            1 => self.start(false),
+            1 => self.keep_up(count),
             2 => {
-                servers.for_each(|server| self.run.lab.pause(server, time));
+                (0..servers).for_each(|server| self.run.lab.pause(server, time));
                 self.run.wait(time);
+                // Readings age only while their server runs.
+                self.earlier.iter_mut().for_each(|(_, ms)| *ms += time.as_millis() as u64);
             }
             3 => {
                 // The operator restarts the server, perhaps with a better clock.
@@ -248,11 +277,17 @@ impl WrongClock {
                 self.run.lab.start(self.wrong);
             }
             _ => {
-                servers.for_each(|server| self.run.lab.crash(server));
+                self.keep_up(0);
                 self.run.wait(time);
-                self.set_error();
-                self.start(fault < 6);
+                if fault < 6 {
+                    self.set_error();
+                }
+                self.keep_up(count);
             }
+        }
+        if matches!(fault, 0 | 1 | 3) {
+            // The leader may have stayed, and still have readings of servers that are down.
+            self.run.wait(5 * T);
         }
     }
 
@@ -262,18 +297,11 @@ impl WrongClock {
         self.run.add_field(ttl_ms);
         self.run.add_field(100_000);
 
-        let (began_ms, knew_time) = (self.run.now_ms(), self.knows_time());
+        let (began_ms, ahead_ms) = (self.run.now_ms(), self.ahead_ms());
         self.disturb();
-        self.run.allow_lateness(LATE_PER_FAULT_MS);
-        if (-1000..0).contains(&self.error_ms) {
-            // A leader follows a clock that is only a little behind without waiting for others.
-            self.run.allow_lateness(self.error_ms.unsigned_abs());
-        }
-        if !(knew_time && self.knows_time()) {
-            // Nothing tells which clock is wrong, so the time without a leader may be lost.
-            self.run.call(Action::Get("ready".into()));
-            self.run.allow_lateness(self.run.now_ms() - began_ms);
-        }
+        self.run.call(Action::Get("ready".into()));
+        let lost_ms = (ahead_ms + self.behind_ms()).min(self.run.now_ms() - began_ms);
+        self.run.allow_lateness(lost_ms + LATE_PER_FAULT_MS);
         self.run.check_tokens();
         // The leader compares the clocks of all servers that are up, and stays.
         self.run.wait(T);
@@ -282,7 +310,7 @@ impl WrongClock {
 }
 
 #[test]
-fn one_wrong_clock_expires_nothing_early_and_revives_nothing_beside_a_right_quorum() {
+fn one_wrong_clock_expires_nothing_early_and_shortens_an_outage_by_at_most_its_error() {
     for seed in crate::seeds::all() {
         for servers in [3, 5] {
             println!("seed {seed}, {servers} servers");
@@ -291,9 +319,10 @@ fn one_wrong_clock_expires_nothing_early_and_revives_nothing_beside_a_right_quor
                 run.lab.snapshot(Every::Entries(40));
             }
             let wrong = run.lab.below(servers as u64) as usize;
-            let mut cluster = WrongClock { run, wrong, error_ms: 0 };
-            (0..8).for_each(|_| cluster.round());
-            cluster.start(false);
+            let mut cluster = WrongClock { run, wrong, error_ms: 0, earlier: Vec::new() };
+            cluster.set_error();
+            (0..10).for_each(|_| cluster.round());
+            cluster.keep_up(servers);
             cluster.run.wait(T);
             cluster.run.lab.check_states_equal_replay();
         }

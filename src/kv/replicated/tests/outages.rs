@@ -2,7 +2,8 @@
 
 use super::client::Client;
 use super::*;
-use crate::kv::policy::cluster_version::{V9_CORRECTIONS, V10_OUTAGES};
+use crate::kv::describe::log_context::LogContext;
+use crate::kv::policy::cluster_version::{V9_CORRECTIONS, V10_OUTAGES, V11_BOUNDS};
 use crate::kv::snapshot::records::{Content, Records};
 use crate::kv::{Expiry, Life, Step};
 use crate::raft::tests::dice::Dice;
@@ -22,6 +23,12 @@ impl Client {
     fn end_outage(&mut self, rise_ms: i64) -> Reply {
         self.log_as_node(Maintenance::EndOutage { offset_ms: START_MS + rise_ms })
     }
+}
+
+/// Bounds that are this much above the first offset.
+fn bounds([low_ms, high_ms]: [i64; 2], ends_outage: bool) -> Maintenance {
+    let (offset_ms, ceiling_ms) = (START_MS + low_ms, START_MS + high_ms);
+    Maintenance::ClockBounds { offset_ms, ceiling_ms, may_go_back: false, ends_outage }
 }
 
 fn with_token(version: u32) -> Client {
@@ -85,8 +92,9 @@ fn the_first_offset_and_the_raise_expire_no_key() {
 
 #[test]
 fn only_a_node_reports_an_outage() {
-    let mut client = with_token(V10_OUTAGES);
-    for command in [Maintenance::EndOutage { offset_ms: i64::MAX }, Maintenance::IgnoreOutage] {
+    let mut client = with_token(V11_BOUNDS);
+    let end = Maintenance::EndOutage { offset_ms: i64::MAX };
+    for command in [end, Maintenance::IgnoreOutage, bounds([0, 0], true)] {
         assert!(matches!(client.maintain(command), Reply::Denied(_)));
     }
 }
@@ -250,4 +258,49 @@ fn a_repeated_raise_does_not_end_the_ignoring_of_an_outage() {
     client.replica.apply(&Command::Raise { cluster_version: V10_OUTAGES });
     client.end_outage(11_000);
     assert_eq!(client.redis("PTTL token"), ":100000");
+}
+
+#[test]
+fn an_outage_counts_from_the_last_ceiling_or_the_highest_offset() {
+    let mut client = with_token(V11_BOUNDS);
+    for (rises_ms, ends_outage, left_ms) in [
+        ([0, 3_600_000], false, 100_000),
+        ([0, 5000], false, 100_000),
+        ([16_000, 18_000], true, 90_000),
+        ([30_000, 30_000], false, 90_000),
+        ([-5000, -5000], true, 90_000),
+        ([41_000, 41_000], true, 80_000),
+    ] {
+        assert_eq!(client.log_as_node(bounds(rises_ms, ends_outage)), Reply::Done);
+        client.restart();
+        assert_eq!(client.redis("PTTL token"), format!(":{left_ms}"), "{rises_ms:?}");
+    }
+}
+
+#[test]
+fn bounds_need_cluster_version_11_and_an_infinite_ceiling_outlasts_the_raise() {
+    let mut client = with_token(V10_OUTAGES);
+    client.log_as_node(Maintenance::IgnoreOutage);
+    let end = bounds([11_000, 11_000], true);
+    assert_eq!(Kv::level_of(&end.to_bytes()), V11_BOUNDS);
+    assert_eq!(client.log_as_node(end), Reply::NotYet);
+
+    client.replica.apply(&Command::Raise { cluster_version: V11_BOUNDS });
+    client.restart();
+    client.log_as_node(end);
+    assert_eq!(client.redis("PTTL token"), ":100000");
+    client.log_as_node(bounds([22_000, 22_000], true));
+    assert_eq!(client.redis("PTTL token"), ":90000");
+}
+
+#[test]
+fn entries_are_dated_by_the_offset_of_the_bounds() {
+    let mut context = LogContext::default();
+    let steps = [(5000, false, 5000), (2000, false, 5000), (2000, true, 2000)];
+    for (index, (offset_ms, may_go_back, unix_ms)) in (1..).zip(steps) {
+        let (ceiling_ms, ends_outage) = (9000, false);
+        let command = Maintenance::ClockBounds { offset_ms, ceiling_ms, may_go_back, ends_outage };
+        context.follow(index, &Principal::Node.with_header(&command.to_bytes()));
+        assert_eq!(context.unix_ms(At { index, time_ms: 0 }), Some(unix_ms), "misdated");
+    }
 }

@@ -68,7 +68,12 @@ impl Leader {
 
     /// At the newest cluster version, when commands wait no longer.
     fn new(errors_ms: [Option<i64>; 3]) -> Self {
-        let mut leader = Self::elected(Kv::new(Limits::default()).newest_level(), errors_ms);
+        Self::at_version(Kv::new(Limits::default()).newest_level(), errors_ms)
+    }
+
+    /// At a cluster version above which node 3 supports none.
+    fn at_version(version: u32, errors_ms: [Option<i64>; 3]) -> Self {
+        let mut leader = Self { third_version: version, ..Self::elected(version, errors_ms) };
         leader.run(1000);
         leader
     }
@@ -150,8 +155,11 @@ impl Leader {
     fn end_later_outage(&mut self, outage_ms: i64) {
         let raft = self.replica.raft();
         let at = At { index: raft.last().index + 1, time_ms: raft.time_ms() };
-        let end = self.kv.resources().unwrap().outage_commands.unwrap().end;
-        self.kv.apply(at, &end(self.true_ms() + outage_ms - at.time_ms as i64));
+        let set = self.kv.resources().unwrap().outage_commands.unwrap().set;
+        let offset_ms = self.true_ms() + outage_ms - at.time_ms as i64;
+        let bounds =
+            ClockBounds { offset_ms, ceiling_ms: offset_ms, may_go_back: false, ends_outage: true };
+        self.kv.apply(at, &set(bounds));
     }
 
     /// By how many milliseconds the TTL of a key has fallen.
@@ -170,42 +178,76 @@ impl Leader {
 
 #[test]
 fn an_outage_that_a_slow_clock_hides_is_not_counted_against_later_keys() {
-    for error_ms in [-HOUR_MS, -OUTAGE_MS / 2, -1500] {
-        for errors_ms in [[Some(0), Some(error_ms), None], [Some(error_ms), Some(0), None]] {
-            let mut leader = Leader::new(errors_ms);
-            leader.lock();
-            let last = leader.replica.raft().last();
-            leader.run(1000);
-            assert_eq!(leader.replica.raft().last(), last, "a lasting doubt fills the log");
+    for version in [10, 11] {
+        for error_ms in [-HOUR_MS, -OUTAGE_MS / 2, -1500] {
+            for errors_ms in [[Some(0), Some(error_ms), None], [Some(error_ms), Some(0), None]] {
+                let mut leader = Leader::at_version(version, errors_ms);
+                leader.lock();
+                let last = leader.replica.raft().last();
+                leader.run(1000);
+                assert_eq!(leader.replica.raft().last(), last, "a wrong clock fills the log");
 
-            leader.end_later_outage(0);
-            assert_eq!(leader.age("lock"), 1000, "an earlier outage shortens a new TTL");
+                leader.end_later_outage(0);
+                assert_eq!(leader.age("lock"), 1000, "an earlier outage shortens a new TTL");
+            }
         }
     }
 }
 
 #[test]
-fn an_offset_in_doubt_is_omitted_unless_it_advances_the_clock() {
-    let leader = Leader::new([Some(0), Some(-HOUR_MS), None]);
-    assert_eq!(leader.replica.leadership().proposed, None);
-    let leader = Leader::new([Some(0), Some(HOUR_MS), None]);
-    assert_eq!(leader.counted_ms(), OUTAGE_MS - MARGIN_MS);
-}
-
-#[test]
-fn outages_count_again_when_the_doubt_has_ended() {
-    for error_ms in [-HOUR_MS, HOUR_MS] {
-        let mut leader = Leader::new([Some(0), Some(error_ms), None]);
-        leader.errors_ms[2] = Some(0);
-        leader.run(100);
-        leader.lock();
-        leader.end_later_outage(OUTAGE_MS);
-        assert_eq!(leader.age("lock"), OUTAGE_MS - MARGIN_MS, "the next outage is ignored");
+fn a_slow_clock_shortens_the_outage_before_it_and_a_fast_one_the_outage_after_it() {
+    for error_ms in [-HOUR_MS, -2000, -500, 0, 500, 2000, HOUR_MS] {
+        for errors_ms in [[Some(0), Some(error_ms), None], [Some(error_ms), Some(0), None]] {
+            let counted_ms = |lost_ms: i64| (OUTAGE_MS - MARGIN_MS - lost_ms.max(0)).max(0);
+            let mut leader = Leader::new(errors_ms);
+            assert_eq!(leader.counted_ms(), counted_ms(-error_ms), "{errors_ms:?}");
+            leader.lock();
+            leader.end_later_outage(OUTAGE_MS);
+            assert_eq!(leader.age("lock"), counted_ms(error_ms), "{errors_ms:?}");
+        }
     }
 }
 
 #[test]
-fn a_first_offset_in_doubt_waits_for_the_other_voters() {
+fn a_wrong_clock_stops_mattering_when_it_is_outvoted() {
+    for version in [10, 11] {
+        for error_ms in [-HOUR_MS, HOUR_MS] {
+            let mut leader = Leader::at_version(version, [Some(0), Some(error_ms), None]);
+            leader.errors_ms[2] = Some(0);
+            leader.run(100);
+            leader.lock();
+            leader.end_later_outage(OUTAGE_MS);
+            assert_eq!(leader.age("lock"), OUTAGE_MS - MARGIN_MS, "the next outage is ignored");
+        }
+    }
+}
+
+#[test]
+fn an_upgrade_beside_a_wrong_clock_replaces_the_infinite_ceiling() {
+    let mut leader = Leader::at_version(10, [Some(0), Some(2000), None]);
+    leader.replica.propose_internal(Kv::raise(11).unwrap()).unwrap();
+    leader.run(20);
+    leader.lock();
+    leader.end_later_outage(OUTAGE_MS);
+    assert_eq!(leader.age("lock"), OUTAGE_MS - MARGIN_MS - 2000);
+}
+
+#[test]
+fn a_stall_that_ends_in_a_crash_is_not_counted_against_the_keys_written_in_it() {
+    let mut leader = Leader::new([Some(0); 3]);
+    leader.replica.limit_time(true);
+    // Nothing is applied meanwhile.
+    for _ in 0..40 {
+        leader.pass(100);
+        leader.replica.propose_unix_offset();
+    }
+    leader.lock();
+    leader.end_later_outage(0);
+    assert_eq!(leader.age("lock"), 0, "a stall shortens a later TTL");
+}
+
+#[test]
+fn a_first_offset_waits_for_the_other_voters_while_the_bounds_are_far_apart() {
     let newest = Kv::new(Limits::default()).newest_level();
     let mut leader = Leader::elected(newest, [Some(0), Some(-HOUR_MS), None]);
     leader.run(100);
@@ -325,10 +367,10 @@ fn a_pause_delays_reads_only_if_it_exceeds_the_second_that_no_outage_counts() {
 }
 
 #[test]
-fn the_next_outage_counts_unless_two_clocks_differ_by_about_a_second() {
+fn at_cluster_version_10_the_next_outage_counts_unless_two_clocks_differ_by_about_a_second() {
     for (error_ms, counts) in [(0, true), (899, true), (901, false), (1000, false)] {
         for error_ms in [error_ms, -error_ms] {
-            let mut leader = Leader::new([Some(0), Some(error_ms), None]);
+            let mut leader = Leader::at_version(10, [Some(0), Some(error_ms), None]);
             leader.lock();
             leader.end_later_outage(OUTAGE_MS);
             let expected = if counts { OUTAGE_MS - MARGIN_MS..=OUTAGE_MS } else { 0..=0 };
