@@ -13,11 +13,12 @@ use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport, transaction};
 use crate::kv::collection::rows::RowType;
-use crate::kv::{Command, Kv, Life, Limits, Record};
+use crate::kv::{Command, Kv, Life, Limits, Maintenance, Record, Reply};
 use crate::machine::{At, StateMachine};
 use crate::raft::{Configuration, EntryId, Index, LoggedConfiguration, SnapshotMeta};
 use crate::resp::Version;
 use crate::storage::{Identity, write_backup};
+use crate::users::Principal;
 use crate::wire::client::{Answer, Ask};
 
 /// A store at the newest cluster version.
@@ -31,10 +32,12 @@ struct State {
     step_ms: u64,
     /// If set, gets a copy of the store after each command.
     copies: Option<Vec<Arc<Store>>>,
+    /// A query that the store refuses, as an earlier release would.
+    unknown_query: Option<&'static [u8]>,
 }
 
 impl State {
-    fn apply(&mut self, command: &Bytes) -> <Kv as StateMachine>::Reply {
+    fn apply(&mut self, command: &Bytes) -> Reply {
         self.at.index += 1;
         let reply = self.kv.apply(self.at, command);
         if let Some(copies) = &mut self.copies {
@@ -48,7 +51,7 @@ impl State {
 
 impl Store {
     fn of(kv: Kv, at: At) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(State { kv, at, step_ms: 0, copies: None })))
+        Arc::new(Self(Mutex::new(State { kv, at, step_ms: 0, copies: None, unknown_query: None })))
     }
 
     fn new() -> Arc<Self> {
@@ -66,6 +69,10 @@ impl Store {
         store
     }
 
+    pub fn log_as_node(&self, command: Maintenance) {
+        self.0.lock().apply(&Principal::Node.with_header(&command.to_bytes()));
+    }
+
     pub fn clerk(self: &Arc<Self>) -> Clerk {
         let options = Options { deadline: Duration::from_secs(60), ..Options::default() };
         Clerk::over(Arc::clone(self) as _, ["127.0.0.1:1"], options).unwrap()
@@ -81,6 +88,10 @@ impl Store {
 
     pub fn set_step(&self, ms: u64) {
         self.0.lock().step_ms = ms;
+    }
+
+    pub fn refuse_query(&self, query: &'static [u8]) {
+        self.0.lock().unknown_query = Some(query);
     }
 
     pub fn record_states(&self) {
@@ -126,6 +137,9 @@ impl Transport for Store {
                     return Ok(Answer::Invalid(reason).into());
                 }
                 state.apply(command)
+            }
+            Ask::Query(query) if state.unknown_query == Some(query) => {
+                Reply::Refused("this is not a query of the store".into())
             }
             Ask::Query(query) => state.kv.query(state.at.time_ms, query),
             _ => return Ok(Answer::Invalid("this is only a store".into()).into()),

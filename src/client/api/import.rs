@@ -1,4 +1,4 @@
-//! The requests of `kvcli import`.
+//! The requests of `kvcli import` and `export`.
 
 use bytes::Bytes;
 
@@ -7,19 +7,28 @@ use crate::client::error::Error;
 use crate::kv::etcd::import::{self, Step};
 use crate::kv::{
     Administration, CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery, FIRST_REVISION_QUERY,
-    Position, Reply, Revision, SessionSeq,
+    LATEST_TIME_QUERY, Position, Reply, Revision, SessionSeq,
 };
 use crate::wire::codec;
 
 impl Clerk {
     /// The lowest revision that a key can have. Needs an administrator.
     pub(crate) fn first_revision(&self) -> Result<Revision, Error> {
-        let reply = self.shared.query(Bytes::from_static(FIRST_REVISION_QUERY))?;
-        let revision = match &reply {
+        self.query_number(FIRST_REVISION_QUERY, "the first revision")
+    }
+
+    /// The upper bound of the cluster's Unix time in milliseconds; 0 if it has no clock.
+    pub(crate) fn latest_time(&self) -> Result<u64, Error> {
+        self.query_number(LATEST_TIME_QUERY, "the latest time")
+    }
+
+    fn query_number(&self, query: &'static [u8], what: &str) -> Result<u64, Error> {
+        let reply = self.shared.query(Bytes::from_static(query))?;
+        let number = match &reply {
             Reply::Value(Some(encoded)) => codec::decode(encoded).ok(),
             _ => None,
         };
-        revision.ok_or_else(|| Error::bad_answer(&reply, "the first revision"))
+        number.ok_or_else(|| Error::bad_answer(&reply, what))
     }
 
     /// A page of the keys that any client has changed.

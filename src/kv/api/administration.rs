@@ -28,6 +28,10 @@ pub(crate) const ROLES_QUERY: &[u8] = &[PREFIX, 1];
 /// Needs an administrator.
 pub(crate) const FIRST_REVISION_QUERY: &[u8] = &[PREFIX, 2];
 
+/// Asks for the upper bound of the cluster's Unix time, by which an export dates keys. The reply's
+/// value is the encoded number of milliseconds, or 0 without a clock.
+pub(crate) const LATEST_TIME_QUERY: &[u8] = &[PREFIX, 5];
+
 /// Add a variant only at the end: logs contain its number.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Administration {

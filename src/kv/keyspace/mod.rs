@@ -110,6 +110,14 @@ impl Keyspace {
         cluster_ms.saturating_add(self.outages.total_ms)
     }
 
+    /// The [latest](Outages::latest_offset) Unix time that a cluster time may be; `None` without a
+    /// Unix clock.
+    pub fn latest_unix_ms(&self, at: At) -> Option<u64> {
+        let mut clock = self.clock;
+        clock.set(self.outages.latest_offset(clock.offset_ms?), false);
+        clock.unix_ms(at)
+    }
+
     /// Enables cluster version 7 or a later one. Idempotent.
     pub fn raise(&mut self, version: u32) {
         self.unstamped.get_or_insert_default();

@@ -50,6 +50,13 @@ impl Outages {
         }
     }
 
+    /// The offset by which exports and backups date keys, given the Unix clock's. That clock may be
+    /// behind, and an import would drop a live key that is dated too early.
+    pub fn latest_offset(&self, offset_ms: i64) -> i64 {
+        let finite = self.ceiling_ms.filter(|ceiling_ms| *ceiling_ms != INFINITE_CEILING);
+        finite.map_or(offset_ms, |ceiling_ms| ceiling_ms.max(offset_ms))
+    }
+
     /// The state as snapshots and digests have it at this cluster version.
     pub fn numbers(&self, version: u32) -> [u64; 3] {
         let encode = |ms: Option<i64>| ms.unwrap_or(i64::MIN).cast_unsigned();

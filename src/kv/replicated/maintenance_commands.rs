@@ -14,8 +14,9 @@ use crate::kv::policy::quota::QuotaState;
 use crate::kv::replicated::audit;
 use crate::kv::replicated::maintenance_state::MaintenanceState;
 use crate::kv::sessions::Sessions;
-use crate::machine::{ClockBounds, OutageCommands, StateMachine};
+use crate::machine::{At, ClockBounds, OutageCommands, StateMachine};
 use crate::users::Principal;
+use crate::wire::codec;
 
 impl Kv {
     pub(super) fn raise_to(&mut self, cluster_version: u32) -> Reply {
@@ -282,6 +283,15 @@ impl Kv {
             self.keyspace.outages.note_bounds(offset_ms, ceiling_ms);
         }
         Reply::Done
+    }
+
+    /// Answers the [`LATEST_TIME_QUERY`](crate::kv::api::administration::LATEST_TIME_QUERY).
+    pub(super) fn latest_time(&self, now_ms: u64, principal: Principal) -> Reply {
+        if let Err(why) = self.users.allow_any(principal) {
+            return Reply::Denied(why);
+        }
+        let unix_ms = self.keyspace.latest_unix_ms(At { time_ms: now_ms, ..self.last });
+        Reply::Value(Some(codec::to_bytes(&unix_ms.unwrap_or(0))))
     }
 
     /// The cluster time at which the next periodic checkpoint is due.

@@ -248,11 +248,18 @@ impl Kv {
         self.keyspace.clock.unix_ms(self.last)
     }
 
+    /// As [`unix_ms`](Self::unix_ms), but an upper bound. The TTLs of saved keys count from it.
+    #[cfg(feature = "cli")]
+    pub(crate) fn latest_unix_ms(&self) -> Option<u64> {
+        self.keyspace.latest_unix_ms(self.last)
+    }
+
     /// Converts a later Unix time to cluster time, so that a restore can tell which TTLs have ended
     /// since this state. Without a logged offset, returns the time of the last command.
     #[cfg(feature = "cli")]
     pub(crate) fn time_at(&self, unix_ms: u64) -> u64 {
-        self.last.time_ms + self.unix_ms().map_or(0, |last_ms| unix_ms.saturating_sub(last_ms))
+        let since_ms = self.latest_unix_ms().map_or(0, |last_ms| unix_ms.saturating_sub(last_ms));
+        self.last.time_ms + since_ms
     }
 
     /// The range deletions and flushes since the last call. The first call starts their recording.

@@ -4,7 +4,9 @@
 use bytes::Bytes;
 
 use super::Kv;
-use crate::kv::api::administration::{self, FIRST_REVISION_QUERY, GRANTS_QUERY, ROLES_QUERY};
+use crate::kv::api::administration::{
+    self, FIRST_REVISION_QUERY, GRANTS_QUERY, LATEST_TIME_QUERY, ROLES_QUERY,
+};
 use crate::kv::api::changed_keys::CHANGED_KEYS_QUERY;
 use crate::kv::api::command::Reply;
 use crate::kv::api::key_sizes::SIZES_QUERY;
@@ -70,6 +72,7 @@ impl Kv {
             GRANTS_QUERY => Some(self.list_database_grants(principal)),
             ROLES_QUERY => Some(self.list_roles(principal)),
             FIRST_REVISION_QUERY => Some(self.first_revision(principal)),
+            LATEST_TIME_QUERY => Some(self.latest_time(now_ms, principal)),
             _ if let Some(body) = body.strip_prefix(CHANGED_KEYS_QUERY) => {
                 self.changed_keys(principal, body, room)
             }

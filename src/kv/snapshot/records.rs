@@ -9,6 +9,7 @@ use super::{DETAILED, PLAIN, Reader, Snapshot, WITH_USERS, invalid};
 use crate::kv::collection::Collection;
 use crate::kv::data::stamp::{Stamp, Until};
 use crate::kv::data::value::Value;
+use crate::kv::keyspace::outages::Outages;
 use crate::kv::store::Details;
 use crate::kv::{Expiry, Limits, Revision};
 use crate::machine::At;
@@ -119,13 +120,16 @@ impl<'a> Records<'a> {
 
     /// The Unix time from which the TTLs count, if the cluster has a Unix clock.
     pub(crate) fn unix_ms(&self) -> Option<i64> {
-        let offset_ms = self.reader.unix_offset_ms?;
+        let offset_ms = self.outages().latest_offset(self.reader.unix_offset_ms?);
         Some(offset_ms.saturating_add_unsigned(self.last.time_ms))
     }
 
     fn ttl_time(&self) -> u64 {
-        let outages = self.reader.extension.as_ref().map(|extension| extension.outages);
-        self.last.time_ms.saturating_add(outages.unwrap_or_default().total_ms)
+        self.last.time_ms.saturating_add(self.outages().total_ms)
+    }
+
+    fn outages(&self) -> Outages {
+        self.reader.extension.as_ref().map(|extension| extension.outages).unwrap_or_default()
     }
 
     fn begin_database(&mut self, have_owners: bool) -> io::Result<()> {

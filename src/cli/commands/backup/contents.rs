@@ -39,9 +39,9 @@ impl Contents {
         self.store.revision()
     }
 
-    /// The Unix time of the backup's last command, if its cluster had a clock.
+    /// The latest Unix time that the backup's last command may have, if its cluster had a clock.
     pub(crate) fn unix_ms(&self) -> Option<u64> {
-        self.store.unix_ms()
+        self.store.latest_unix_ms()
     }
 
     /// Visits the keys of all databases, in order. Each record has the TTL that its key had left at

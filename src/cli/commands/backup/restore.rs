@@ -238,7 +238,7 @@ impl<'a> Restore<'a> {
             leases.extend(clerk.leases()?.iter().map(|lease| lease.id));
         }
         let status = leader_status(clerk)?;
-        let since_ms = match store.unix_ms() {
+        let since_ms = match store.latest_unix_ms() {
             Some(saved_ms) if !args.keeps_ttls => Some(saved_ms.max(cluster_time(clerk)?)),
             _ => None,
         };

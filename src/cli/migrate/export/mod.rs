@@ -152,13 +152,12 @@ impl Forms for Exported {
 struct Page {
     records: Vec<Record>,
     revision: Revision,
-    /// The cluster's Unix time, from which their TTLs count; 0 if it has no clock.
-    time_ms: u64,
 }
 
 enum Source<'a> {
     Backup(&'a Contents),
-    Page(Page),
+    /// With the Unix time from which its TTLs count; 0 if the cluster has no clock.
+    Page(Page, u64),
     /// For each pass, the name of the snapshot's state machine and a reader of its state.
     Snapshot(Vec<(String, SnapshotReader)>),
 }
@@ -193,8 +192,8 @@ impl Keys<'_> {
                 backup.try_for_each(|record| pass_on(&record, backup.unix_ms()))?;
                 return Ok(backup.revision());
             }
-            Source::Page(page) => {
-                let since_ms = Some(page.time_ms).filter(|ms| *ms > 0);
+            Source::Page(page, time_ms) => {
+                let since_ms = Some(*time_ms).filter(|ms| *ms > 0);
                 page.records.iter().try_for_each(|record| pass_on(record, since_ms))?;
                 return Ok(page.revision);
             }
@@ -292,10 +291,17 @@ impl Export<'_> {
             None => selection::read(self.clerk, &self.args.prefix)?,
             page => page,
         };
-        match read {
-            Some(page) => Ok(Source::Page(page)),
-            None => self.snapshot(),
-        }
+        let Some(page) = read else {
+            return self.snapshot();
+        };
+
+        // Read after the keys, so that no deadline is too early.
+        let time_ms = match self.clerk.latest_time() {
+            // Nodes of 0.11.0 and earlier know no upper bound.
+            Err(Error::No { .. }) => cluster_time(self.clerk)?,
+            time_ms => time_ms?,
+        };
+        Ok(Source::Page(page, time_ms))
     }
 
     /// The keys, if they are one page of strings in database 0.
@@ -310,10 +316,6 @@ impl Export<'_> {
         let Some(Outcome::Records { records, next }) = read.outcomes.into_iter().next() else {
             return Err(Error::BadAnswer("a range was answered without records".into()));
         };
-
-        // Read after the scan, so that no deadline is too early.
-        let has_ttls = records.iter().any(|(_, record)| matches!(record.expiry, Expiry::In(_)));
-        let time_ms = if has_ttls { cluster_time(self.clerk)? } else { 0 };
 
         if next.is_some() || self.is_in_other_databases()? {
             return Ok(None);
@@ -337,7 +339,7 @@ impl Export<'_> {
             content: Content::String(record.value),
             expiry: record.expiry,
         });
-        Ok(Some(Page { records: records.collect(), revision: read.revision, time_ms }))
+        Ok(Some(Page { records: records.collect(), revision: read.revision }))
     }
 
     /// Whether another database may have a key with the prefix.

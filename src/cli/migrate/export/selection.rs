@@ -58,11 +58,7 @@ pub fn read(clerk: &Clerk, prefix: &[u8]) -> Result<Option<Page>, Error> {
             let Some(time_ms) = parse_time(clock) else { break };
             let records = keys.into_iter().zip(reads.as_chunks().0);
             let records = records.map(|(key, replies)| record(key, replies, time_ms.cast_signed()));
-            return Ok(records.collect::<Option<_>>().map(|records| Page {
-                records,
-                revision,
-                time_ms,
-            }));
+            return Ok(records.collect::<Option<_>>().map(|records| Page { records, revision }));
         }
     }
     Ok(None)

@@ -19,7 +19,7 @@ use crate::cli::migrate::unix_ms;
 use crate::cli::parse::invocation::Invocation;
 use crate::cli::parse::request::Format;
 use crate::client::{Clerk, Options, transaction};
-use crate::kv::{Content, Expiry, Life};
+use crate::kv::{Content, Expiry, LATEST_TIME_QUERY, Life, Maintenance};
 use crate::testkit::scaled;
 
 /// Clusters in 2001 and in 2096, for which the clock of `kvcli` is far ahead and far behind.
@@ -204,6 +204,47 @@ fn remaining_ttls_are_kept_on_request_or_if_the_target_is_behind_the_source() {
         succeed(&target, &format!("{load} {load_options}"));
         assert_eq!(ttls(&target), ttls(&source), "{carrier:?} {export_options}{load_options}");
     }
+}
+
+#[test]
+fn keys_are_dated_by_the_ceiling_unless_it_is_infinite() {
+    const LAG_MS: u64 = 30_000;
+    // A page of strings, and a selection.
+    for commands in [&["SET k v PX 25000"][..], &["HSET k f v", "HPEXPIRE k 25000 FIELDS 1 f"]] {
+        for (carrier, is_finite) in CARRIERS.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+            let source = Store::with_clock(EPOCHS_MS[1]);
+            let offset_ms = EPOCHS_MS[1].cast_signed();
+            source.log_as_node(Maintenance::ClockBounds {
+                offset_ms,
+                ceiling_ms: offset_ms.strict_add_unsigned(LAG_MS),
+                may_go_back: false,
+                ends_outage: false,
+            });
+            if !is_finite {
+                source.log_as_node(Maintenance::IgnoreOutage);
+            }
+            commands.iter().for_each(|command| execute(&source.clerk(), 0, command));
+
+            let directory = TempDir::new().unwrap();
+            let load = carrier.save(&source, &directory, "");
+            let target =
+                Store::with_clock(EPOCHS_MS[1] + if is_finite { LAG_MS } else { 0 } + 5000);
+            succeed(&target, &load);
+            let left_ms = ttls(&target).into_values().min();
+            assert_eq!(left_ms, Some(20_000), "{carrier:?} misdates {commands:?}");
+        }
+    }
+}
+
+#[test]
+fn an_export_from_nodes_that_know_no_ceiling_is_dated_by_their_clock() {
+    let source = Store::with_clock(EPOCHS_MS[0]);
+    source.refuse_query(LATEST_TIME_QUERY);
+    execute(&source.clerk(), 0, "SET k v PX 25000");
+    let directory = TempDir::new().unwrap();
+    let target = Store::with_clock(EPOCHS_MS[0] + 5000);
+    succeed(&target, &Carrier::Lines.save(&source, &directory, ""));
+    assert_eq!(Vec::from_iter(ttls(&target).into_values()), [20_000]);
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use super::client::Client;
 use super::*;
-use crate::kv::describe::log_context::LogContext;
 use crate::kv::policy::cluster_version::{V9_CORRECTIONS, V10_OUTAGES, V11_BOUNDS};
 use crate::kv::snapshot::records::{Content, Records};
 use crate::kv::{Expiry, Life, Step};
@@ -293,9 +292,24 @@ fn bounds_need_cluster_version_11_and_an_infinite_ceiling_outlasts_the_raise() {
     assert_eq!(client.redis("PTTL token"), ":90000");
 }
 
+#[cfg(feature = "cli")]
+#[test]
+fn the_records_of_a_snapshot_are_dated_by_the_ceiling_unless_it_is_below_the_offset() {
+    for (ceiling_ms, rise_ms) in [(30_000, 30_000), (-30_000, 0)] {
+        let mut client = with_token(V11_BOUNDS);
+        client.log_as_node(bounds([-60_000, ceiling_ms], false));
+        let kv = &client.replica.kv;
+        let bytes = super::snapshots::written(kv);
+        let mut input = &bytes[..];
+        let unix_ms = Records::new(&mut input, kv.limits()).unwrap().unix_ms();
+        assert_eq!(unix_ms, Some(START_MS + kv.last().time_ms as i64 + rise_ms));
+    }
+}
+
+#[cfg(feature = "cli")]
 #[test]
 fn entries_are_dated_by_the_offset_of_the_bounds() {
-    let mut context = LogContext::default();
+    let mut context = crate::kv::describe::LogContext::default();
     let steps = [(5000, false, 5000), (2000, false, 5000), (2000, true, 2000)];
     for (index, (offset_ms, may_go_back, unix_ms)) in (1..).zip(steps) {
         let (ceiling_ms, ends_outage) = (9000, false);
