@@ -111,7 +111,7 @@ pub struct Shared<S: StateMachine> {
     pub(super) scheduling: Scheduling,
     /// Set before the threads start.
     pub(super) has_front_ends: AtomicBool,
-    started: Instant,
+    started: Duration,
     stopping: AtomicBool,
     stop_error: Mutex<Option<NodeError>>,
 }
@@ -333,7 +333,7 @@ impl<S: StateMachine> Shared<S> {
     }
 
     pub(super) fn uptime(&self) -> Duration {
-        (self.clock().now)().saturating_duration_since(self.started)
+        (self.clock().now)().saturating_sub(self.started)
     }
 
     pub(super) fn wake(&self, task: Task) {

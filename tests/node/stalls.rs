@@ -23,7 +23,8 @@ const ELECTION_MS: u64 = 250;
 const SHORT: &[u8] = b"command";
 
 thread_local! {
-    static NOW: Cell<Instant> = Cell::new(Instant::now());
+    static START: Instant = Instant::now();
+    static NOW: Cell<Instant> = Cell::new(START.with(|start| *start));
 }
 
 /// The messages that each node has yet to read.
@@ -80,7 +81,7 @@ impl<const QUICK: bool> Node<QUICK> {
             transport: sockets,
             wake: Box::new(|_| {}),
             on_stop: Box::new(|| {}),
-            clock: Clock { now: || NOW.get(), rest: |_| {} },
+            clock: Clock { now: || NOW.get() - START.with(|start| *start), rest: |_| {} },
             shares: Default::default(),
         };
         let machine = Probe::with_step(move |_| cluster.upgrade().unwrap().apply(place));

@@ -1,7 +1,7 @@
 //! A throttled writer for background work.
 
 use std::io::{self, Write};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::memory::pressure::Pressure;
 use crate::node::runtime::clock::Clock;
@@ -51,9 +51,9 @@ pub(crate) struct Throttled<W, P, A> {
     activity: A,
     last_activity: u64,
     /// When the writer last saw the activity change; `None` until the first change.
-    served_at: Option<Instant>,
+    served_at: Option<Duration>,
     /// When the burst began.
-    since: Instant,
+    since: Duration,
     written: u64,
 }
 
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     thread_local! {
-        static NOW: Cell<Instant> = Cell::new(Instant::now());
+        static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     }
 
     const VIRTUAL: Clock = Clock { now: || NOW.get(), rest: |time| NOW.set(NOW.get() + time) };

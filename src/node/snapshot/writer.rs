@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::Duration;
 
 use super::reader::keep_sent_files;
 use super::throttle::{Pace, Throttled};
@@ -23,7 +23,7 @@ use crate::storage::{Sealed, SnapshotInfo, SnapshotWriter, StorageError};
 pub struct Snapshotter<S: StateMachine> {
     current: Option<Stage<S>>,
     /// When the current snapshot began.
-    since: Option<Instant>,
+    since: Option<Duration>,
 }
 
 /// A snapshot's progress. Anything may happen between two stages, including a crash.
@@ -49,7 +49,7 @@ impl<S: StateMachine> Snapshotter<S> {
                 Ok(ControlFlow::Continue(stage)) => self.current = Some(stage),
                 Ok(ControlFlow::Break(info)) => {
                     let now = (shared.clock().now)();
-                    let took = now.saturating_duration_since(self.since.unwrap_or(now));
+                    let took = now.saturating_sub(self.since.unwrap_or(now));
                     shared.counters.snapshot_taken(took);
                     log::info!("snapshot up to {index}: {} bytes in {took:.1?}", info.bytes);
 

@@ -100,7 +100,7 @@ impl Cluster {
             transport: self.outbox.clone(),
             wake: Box::new(|_| {}),
             on_stop: Box::new(|| {}),
-            clock: Clock { now, rest: |_| {} },
+            clock: Clock { now: || ELAPSED.get(), rest: |_| {} },
             shares: ApplyBudgets::default(),
         };
         let stored = (opened.storage, opened.recovered);

@@ -25,6 +25,11 @@ pub fn now() -> Instant {
     *NOW
 }
 
+/// As [`now`].
+pub fn since_boot() -> Duration {
+    Duration::ZERO
+}
+
 /// Stands for `parking_lot::Mutex`.
 #[derive(Default)]
 pub struct Mutex<T>(shuttle::sync::Mutex<T>);

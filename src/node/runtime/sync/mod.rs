@@ -18,6 +18,7 @@ mod real {
     pub use crossbeam::channel::{Receiver, bounded};
     use crossbeam::sync::{Parker, Unparker};
     pub use parking_lot::{Condvar, Mutex, MutexGuard};
+    use rustix::time::{ClockId, clock_gettime};
 
     /// Sends a wake-up that neither blocks nor gets lost. It uses a parker, because a channel spins
     /// before it sleeps and would take the CPU from the thread that it waits for.
@@ -58,5 +59,11 @@ mod real {
 
     pub fn now() -> std::time::Instant {
         std::time::Instant::now()
+    }
+
+    /// Unlike [`now`], this includes the time for which the machine was suspended.
+    pub fn since_boot() -> Duration {
+        let time = clock_gettime(ClockId::Boottime);
+        Duration::try_from(time).expect("the time since boot is positive")
     }
 }

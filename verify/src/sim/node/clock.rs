@@ -41,7 +41,7 @@ pub(crate) fn begin_step(now: Time, seed: u64) {
 }
 
 /// The monotonic clock that a node reads within a step.
-pub(crate) fn now() -> Instant {
+pub(crate) fn now() -> Duration {
     let mut clock = NOW.get();
     clock.random ^= clock.random << 13;
     clock.random ^= clock.random >> 7;
@@ -53,7 +53,7 @@ pub(crate) fn now() -> Instant {
         clock.ns += clock.random % 50_000;
     }
     NOW.set(clock);
-    *ORIGIN + Duration::from_nanos(clock.ns)
+    Duration::from_nanos(clock.ns)
 }
 
 /// The time of day, in milliseconds since 1970. Each run begins in January 2027.
