@@ -12,7 +12,7 @@ use raftkv::client::{Answered, CallError, Clerk, Login, Options, Stop, Tcp, Tran
 use raftkv::kv::{Kv, Limits};
 use raftkv::node::{Config, Handle};
 use raftkv::raft::{Configuration, Index, NodeId};
-use raftkv::storage::{Disk, SimDisk, restore};
+use raftkv::storage::{Disk, SimDisk, Survivor, restore};
 use raftkv::testkit::{HookedDisk, free_addresses, server};
 use raftkv::wire::client::Ask;
 
@@ -119,6 +119,9 @@ impl Cluster {
             if ids.len() == 1 {
                 // The log of a restored node does not name the members yet.
                 config.members = listening.clone();
+            } else {
+                let logged = Survivor::find(&config.data).unwrap().members().unwrap();
+                config.address = logged.configuration.contact(*id).map(|own| own.address.clone());
             }
             config.reach = listening.clone();
             config.listen = config.reach.remove(id);

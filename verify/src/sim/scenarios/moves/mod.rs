@@ -274,7 +274,11 @@ pub fn clone_cluster(seed: u64) -> Result<(), String> {
     let has_unchanged = count > quorum && cluster.site.random.chance(0.7);
     // That is the earliest copy. With a later configuration than the others', it could not tell
     // their leader from one that has missed a move.
-    let unchanged = ids[..count].iter().min().filter(|_| has_unchanged);
+    let is_saved = |copy: &Launch| {
+        copy.disk.contents("address") == Some(format!("{}\n", copy.listens).into_bytes())
+    };
+    let unchanged = ids[..count].iter().min();
+    let unchanged = unchanged.filter(|id| has_unchanged && is_saved(&cluster.copies[id]));
     for id in &ids[..count] {
         let copy = &cluster.copies[id];
         let mut launch = relocated(copy, &list);
