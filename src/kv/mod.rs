@@ -131,5 +131,5 @@ pub(crate) use {
     },
     snapshot::extension::without_newer_extension,
     snapshot::records::{Content, Record, Records},
-    store::{DeletedKeys, Deletion},
+    store::{DeletedKeys, Deletion, Recorded, key_hash},
 };

@@ -43,7 +43,11 @@ const ANOTHER_BACKUP: &str = "Use another backup, and look for the cause";
 
 /// Precedes the state machine's identity in a backup that has only some keys, so that no node can
 /// start from it.
-pub(crate) const PARTIAL: &str = "part of ";
+const PARTIAL: &str = "part of ";
+
+/// Follows [`PARTIAL`] if a preface precedes the state. 0.11.0 wrote none.
+#[cfg(feature = "cli")]
+const PREFACED: &str = "prefaced ";
 
 /// What a backup has copied, and what it could not use.
 #[derive(Debug)]
@@ -184,17 +188,42 @@ pub(crate) fn write_backup_for(
 }
 
 /// Writes a [partial](PARTIAL) backup. Its name is predictable, so another user's pipe of that name
-/// must not receive it.
+/// must not receive it. `preface` comes back from [`read_preface`].
 #[cfg(feature = "cli")]
 pub(crate) fn write_partial(
     to: &Path,
+    may_replace: bool,
     of: &Identity,
     meta: SnapshotMeta,
+    preface: &[u8],
     write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
 ) -> Result<SnapshotInfo, StorageError> {
-    check_absent(to)?;
-    let identity = Identity { machine: format!("{PARTIAL}{}", of.machine), ..of.clone() };
-    export(&beside(to, Owner::default())?, file_name(to)?, to, &identity, meta, write_state)
+    if !may_replace {
+        check_absent(to)?;
+    }
+    let identity = Identity { machine: format!("{PARTIAL}{PREFACED}{}", of.machine), ..of.clone() };
+    export(&beside(to, Owner::default())?, file_name(to)?, to, &identity, meta, |out| {
+        out.write_all(&(preface.len() as u64).to_le_bytes())?;
+        out.write_all(preface)?;
+        write_state(out)
+    })
+}
+
+/// Reads what precedes the state in a backup, which is nothing in a whole one. Also returns the
+/// identity of the machine to which that state belongs.
+#[cfg(feature = "cli")]
+pub(crate) fn read_preface<'a>(
+    machine: &'a str,
+    state: &mut SnapshotReader,
+) -> io::Result<(&'a str, Vec<u8>)> {
+    use io::Read as _;
+
+    let machine = machine.trim_start_matches(PARTIAL);
+    let Some(machine) = machine.strip_prefix(PREFACED) else { return Ok((machine, Vec::new())) };
+    let (mut length, mut preface) = ([0; 8], Vec::new());
+    state.read_exact(&mut length)?;
+    state.take(u64::from_le_bytes(length)).read_to_end(&mut preface)?;
+    Ok((machine, preface))
 }
 
 fn export(

@@ -117,7 +117,7 @@ mod wall_clock;
 
 pub(crate) use apply_marker::{ApplyMark, ApplyMarker};
 #[cfg(feature = "cli")]
-pub(crate) use backup::{PARTIAL, Received, open_verified, write_partial};
+pub(crate) use backup::{Received, open_verified, read_preface, write_partial};
 #[cfg(feature = "cli")]
 pub(crate) use backup::{Source, check_restorable, cluster_of_backup, foreign_snapshot};
 pub(crate) use backup::{check_target, write_backup, write_backup_for};

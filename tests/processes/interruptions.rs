@@ -10,7 +10,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::data_dirs::contents;
-use super::undo::{compact, fill, last_id, said, succeeded};
+use super::undo::{compact, fill, incomplete, last_id, said, succeeded};
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 /// Runs a command, and kills it when a thread makes one of these system calls for the `nth` time.
@@ -124,7 +124,6 @@ fn an_undo_that_is_killed_anywhere_can_be_repeated_without_the_log() {
     }
     let expected = keys_of(&cluster);
 
-    let directory = tempfile::tempdir().unwrap();
     let mut random = ChaCha8Rng::seed_from_u64(2);
     let mut without_log = 0;
     for round in 0..scaled(6, 30) {
@@ -132,17 +131,26 @@ fn an_undo_that_is_killed_anywhere_can_be_repeated_without_the_log() {
             0 => assert_eq!(redis.ask("FLUSHALL"), "+OK\r\n"),
             _ => _ = said(&cluster, &["delete", "--prefix", "app/"]),
         }
-        let mut command = undo(&cluster, directory.path(), &[&last_id(&cluster), "--yes"]);
-        let (calls, nth) = match round % 4 {
+        let (id, directory) = (last_id(&cluster), tempfile::tempdir().unwrap());
+        let mut command = undo(&cluster, directory.path(), &[&id, "--yes"]);
+        let (calls, mut nth) = match round % 4 {
             0 => ("/^rename", 1),
             // The first one is for the downloaded snapshot, the second for the saved keys.
             3 => ("/^unlink", 2),
             _ => ("/^send", 1 + random.next_u64() % 24),
         };
-        let first = killed_at(calls, nth, &command);
+        let mut first = killed_at(calls, nth, &command);
+        let has_written = || cluster.clerk().get("app/0").unwrap().is_some();
+        // The number of requests before the first write depends on the earlier deletions.
+        while calls == "/^send" && without_log == 0 && !first.status.success() && !has_written() {
+            assert!(first.status.code().is_none(), "{nth}: {first:?}");
+            // With its files, an undo sends fewer requests.
+            files_in(directory.path()).iter().for_each(|file| fs::remove_file(file).unwrap());
+            nth += 4;
+            first = killed_at(calls, nth, &command);
+        }
 
-        let has_written = cluster.clerk().get("app/0").unwrap().is_some();
-        if has_written && first.status.code().is_none() && without_log < scaled(1, 4) {
+        if has_written() && first.status.code().is_none() && without_log < scaled(1, 4) {
             compact(&cluster);
             without_log += 1;
         }
@@ -151,7 +159,10 @@ fn an_undo_that_is_killed_anywhere_can_be_repeated_without_the_log() {
             assert!(again.status.success(), "it cannot be repeated: {calls} {nth}: {again:?}");
         }
         assert!(keys_of(&cluster) == expected, "keys stay lost after {calls} {nth}");
-        assert_eq!(files_in(directory.path()), [] as [PathBuf; 0]);
+        // The deletions of earlier rounds had the same keys, so they get files too.
+        let mut files = files_in(directory.path());
+        files.retain(|path| path.to_str().unwrap().contains(&format!("-{id}.")));
+        assert_eq!(files, [] as [PathBuf; 0]);
     }
     assert!(without_log > 0, "no undo was killed after its first write");
 }
@@ -190,6 +201,9 @@ fn an_undo_keeps_its_file_for_skipped_keys_and_writes_nothing_without_one() {
     let read =
         |words: &[&str]| succeeded(kvcli().arg("--backup").arg(file).args(words).output().unwrap());
     assert_eq!((read(&["get", "app/1"]).trim(), read(&["count"]).trim()), ("v1", "5"));
+    assert!(
+        succeeded(kvnode().arg("inspect").arg(file).output().unwrap()).contains("5 in database 0")
+    );
 
     // A pipe of that name could lead to another user.
     let saved = directory.path().join("saved");
@@ -231,7 +245,7 @@ fn an_undo_refuses_the_file_of_another_copy_of_its_cluster() {
         let directory = tempfile::tempdir().unwrap();
         let first = delete(&original, 2);
         for _ in 0..2 {
-            succeeded(undo(&original, directory.path(), &[&first, "--yes"]).output().unwrap());
+            incomplete(undo(&original, directory.path(), &[&first, "--yes"]).output().unwrap());
         }
         let [file] = &files_in(directory.path())[..] else { panic!("no file is kept") };
         original.kill([1]).unwrap();
@@ -250,8 +264,9 @@ fn an_undo_refuses_the_file_of_another_copy_of_its_cluster() {
         fs::rename(file, format!("{name}{second}.backup")).unwrap();
 
         let refused = undo(copy, directory.path(), &[&second, "--yes"]).output().unwrap();
-        assert_eq!(copy.clerk().get("app/0"), Ok(None), "another copy's keys are restored");
-        assert!(text(&refused.stderr).contains("another copy of this cluster"), "{refused:?}");
+        let is_refused = text(&refused.stderr).contains("another copy of this cluster");
+        assert!(is_refused, "another copy's file is used: {refused:?}");
+        assert_eq!(copy.clerk().get("app/0"), Ok(None));
         assert_eq!(files_in(directory.path()).len(), 1);
     }
 }

@@ -16,6 +16,15 @@ pub fn succeeded(output: Output) -> String {
     text(&output.stdout).into()
 }
 
+/// The answer of an undo that has skipped a key.
+pub fn incomplete(output: Output) -> String {
+    assert!(
+        output.status.code() == Some(1) && text(&output.stderr).contains("is kept"),
+        "{output:?}"
+    );
+    text(&output.stdout).into()
+}
+
 pub fn said(cluster: &Cluster, words: &[&str]) -> String {
     succeeded(cluster.run(words))
 }
@@ -65,8 +74,8 @@ fn a_deletion_of_several_entries_is_undone_under_writes_and_after_a_leader_chang
 
         assert_eq!(rows.len(), 1, "{rows:?}");
         assert_eq!((&*rows[0]["start"], &rows[0]["keys"]), ("app/", &KEYS.to_string()));
-        let expected = format!("restored={} leased=0 existing=1\n", KEYS - 1);
-        assert_eq!(succeeded(undone.unwrap()), expected);
+        let expected = format!("restored={} leased=0 existing=1 equal=0 written=1\n", KEYS - 1);
+        assert_eq!(incomplete(undone.unwrap()), expected);
         writer.join().unwrap()
     });
 
@@ -104,7 +113,7 @@ fn a_flush_is_undone_with_its_databases_types_and_ttls_and_only_after_confirmati
 
     assert_eq!(
         said(&cluster, &["--db", "0", "undo", flushall, "--yes"]),
-        "restored=1 leased=0 existing=0\n"
+        "restored=1 leased=0 existing=0 equal=0 written=0\n"
     );
     assert_eq!(redis.ask("DBSIZE"), ":0\r\n");
     said(&cluster, &["undo", flushall, "--yes", "--db", "3"]);
@@ -231,7 +240,18 @@ fn the_log_archive_reaches_further_than_the_log() {
     });
     let id = delete_and_compact(&cluster);
     assert_eq!(last_id(&cluster), id);
-    said(&cluster, &["undo", &id, "--yes"]);
+
+    fill(&cluster, "second/", 1);
+    said(&cluster, &["delete", "--prefix", "second/"]);
+    fill(&cluster, "later/", 1);
+    cluster.await_that("the archive has the second deletion", || {
+        let backups = cluster.dir().join("backups");
+        let found = super::point_in_time::offline("inspect", &backups, &["--key", "later/0"]);
+        text(&found.stdout).contains("later/0")
+    });
+    let done = cluster.run(&["undo", &id, "--yes"]);
+    assert!(!text(&done.stderr).contains("may lose"), "an archived deletion is saved: {done:?}");
+    succeeded(done);
     assert_eq!(cluster.clerk().get("app/key"), Ok(Some("value".into())));
 }
 
@@ -248,8 +268,11 @@ fn a_damaged_snapshot_is_replaced_by_an_older_one_and_more_of_the_log() {
     let file = std::fs::File::options().write(true).open(files.next().unwrap()).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, b"damage", 4096 + 30).unwrap();
 
-    let done = cluster.run(&["undo", &id, "--yes"]);
-    assert!(text(&done.stderr).contains("a snapshot is skipped"), "{done:?}");
+    // Only a dry run begins at the newest snapshot.
+    let plan = cluster.run(&["undo", &id, "--dry-run"]);
+    assert!(text(&plan.stderr).contains("a snapshot is skipped"), "{plan:?}");
+    assert!(succeeded(plan).starts_with("valid=3 "));
+    said(&cluster, &["undo", &id, "--yes"]);
     assert_eq!(cluster.clerk().get("app/2"), Ok(Some("v2".into())));
 }
 
@@ -275,13 +298,14 @@ fn a_key_whose_lease_ends_between_the_steps_of_a_deletion_is_counted_and_saved()
     clerk.revoke(lease).unwrap();
 
     let id = last_id(&cluster);
-    let (undo, count) = (|| said(&cluster, &["undo", &id, "--yes"]), raftkv::kv::MAX_DELETED - 1);
-    assert_eq!(undo(), format!("restored={count} leased=1 existing=0\n"));
-    assert_eq!(undo(), format!("restored=0 leased=1 existing={count}\n"));
+    let undo = || incomplete(cluster.run(&["undo", &id, "--yes"]));
+    let count = raftkv::kv::MAX_DELETED - 1;
+    assert_eq!(undo(), format!("restored={count} leased=1 existing=0 equal=0 written=0\n"));
+    assert_eq!(undo(), format!("restored=0 leased=1 existing={count} equal={count} written=0\n"));
 }
 
 #[test]
-fn an_undo_keeps_its_file_only_for_a_leased_or_a_differing_key() {
+fn an_undo_keeps_its_file_and_exits_with_1_only_for_a_leased_or_a_differing_key() {
     let cluster = Cluster::start_newest(1, &[]);
     let clerk = cluster.clerk();
     let leased = Life::Lease(clerk.grant(std::time::Duration::from_secs(3600)).unwrap());
@@ -302,8 +326,11 @@ fn an_undo_keeps_its_file_only_for_a_leased_or_a_differing_key() {
         let (id, directory) = (last_id(&cluster), tempfile::tempdir().unwrap());
         let mut undo = cluster.cli();
         undo.current_dir(directory.path()).args(["undo", &id, "--yes"]).args(options);
-        succeeded(undo.output().unwrap());
-        let files = std::fs::read_dir(directory.path()).unwrap().count();
+        assert_eq!(undo.output().unwrap().status.code(), Some(is_kept.into()), "{key}");
+        // The earlier deletions that are not back get files too.
+        let files = std::fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
+        let files =
+            files.filter(|path| path.to_str().unwrap().contains(&format!("-{id}."))).count();
         assert_eq!(files, usize::from(is_kept), "{key}");
     }
 }

@@ -97,13 +97,22 @@ impl Loader<'_> {
         }
 
         let staged_end_ms = self.open.as_ref().map_or(0, |open| open.staged_end_ms);
-        match self.send_to_staging(is_last, now_ms) {
+        let since = self.guarded_since(&key);
+        match self.send_to_staging(is_last, now_ms, since) {
             Ok(replies) if is_last => {
                 self.open = None;
                 self.count(&key, &replies);
             }
             Ok(_) => self.open.iter_mut().for_each(|open| open.write.clear()),
             Err(error) if is_about_keys(&error) => {
+                if self.skip_written(&key)? {
+                    self.abandon();
+                    return Ok(());
+                }
+                if is_last && self.guarded_since(&key) != since {
+                    return self.stage(true);
+                }
+
                 // The staging key is also gone if it has expired, with the key or with its fields.
                 let now_ms = self.time()?;
                 if self.skip_expired(now_ms) {
@@ -143,7 +152,8 @@ impl Loader<'_> {
         deleted.map(drop).map_err(|error| self.failure(error))
     }
 
-    fn send_to_staging(&mut self, is_last: bool, now_ms: u64) -> Replies {
+    /// `since` is the revision after which nobody may have written the key.
+    fn send_to_staging(&mut self, is_last: bool, now_ms: u64, since: Option<Revision>) -> Replies {
         let Some(open) = &mut self.open else {
             return Ok(Vec::new());
         };
@@ -170,7 +180,8 @@ impl Loader<'_> {
             commands.push(vec!["pexpire".into(), staging, STAGING_TTL_MS.to_string().into()]);
         }
         let mut job = transaction(key.database, commands);
-        job.mode = Mode::Transaction(watched.into_iter().collect());
+        let guarded = since.filter(|_| is_last).map(|revision| key.missing_at(revision));
+        job.mode = Mode::Transaction(watched.into_iter().chain(guarded).collect());
 
         self.send(vec![job])?.pop().unwrap_or(Ok(Vec::new()))
     }

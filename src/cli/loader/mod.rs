@@ -6,6 +6,7 @@
 mod collections;
 pub mod deadline;
 pub mod forecast;
+mod guard;
 mod staging;
 mod write;
 
@@ -18,13 +19,14 @@ use super::error::Failure;
 use super::interrupt::Interrupt;
 use super::parse::lexer;
 use crate::client::{Clerk, Error, Kind, Replies, transaction};
-use crate::kv::redis::request::Job;
-use crate::kv::{Life, Limits, MAX_STEPS, Step, Transaction};
+use crate::kv::redis::request::{Job, Mode};
+use crate::kv::{Life, Limits, MAX_STEPS, Step, Transaction, key_hash};
 use crate::plural::counted;
 use crate::resp::Value;
 pub use collections::STRING_PART;
 use deadline::cluster_time;
-pub use staging::is_staging_key;
+pub use guard::Guard;
+pub use staging::{is_staging_key, staging_key};
 use write::{Piece, Write};
 
 /// The maximum size of a batch of puts. A larger value is sent alone.
@@ -40,6 +42,12 @@ const CANCELLED: Error = Error::Cancelled { maybe_executed: false };
 pub struct Key {
     pub database: u8,
     pub name: Bytes,
+}
+
+impl Key {
+    pub fn hash(&self) -> u64 {
+        key_hash(self.database, &self.name)
+    }
 }
 
 impl fmt::Display for Key {
@@ -73,6 +81,8 @@ pub struct Loader<'a> {
     pub expired: u64,
     /// If set, keys that exist are left as they are, and listed here.
     pub existing: Option<BTreeSet<Key>>,
+    /// If set with `existing`, so are the keys that it finds written.
+    pub guard: Option<&'a mut dyn Guard>,
 }
 
 impl<'a> Loader<'a> {
@@ -95,6 +105,7 @@ impl<'a> Loader<'a> {
             written: 0,
             expired: 0,
             existing: None,
+            guard: None,
         }
     }
 
@@ -164,41 +175,64 @@ impl<'a> Loader<'a> {
     fn write_jobs(&mut self) -> Result<(), Failure> {
         self.job_keys.clear();
         let writes = mem::take(&mut self.jobs);
+        let mut left = self.try_jobs(writes)?;
+        while !left.is_empty() {
+            left = self.try_jobs(left)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the writes whose `WATCH` has failed.
+    fn try_jobs(&mut self, writes: Vec<Write>) -> Result<Vec<Write>, Failure> {
         let is_skipped = self.skip_existing(writes.iter().map(|write| &write.key))?;
         let needs_time = writes.iter().any(Write::needs_time);
         let mut now_ms = if needs_time { self.time()? } else { 0 };
 
+        // A watched key needs no staging key. Renaming one counts as a deletion, and a large load
+        // would so make the cluster forget the deletions that its own `WATCH` needs.
+        let is_conditional = self.existing.is_some() && self.guard.is_none();
         let (mut sent, mut jobs) = (Vec::new(), Vec::new());
         for (write, _) in writes.into_iter().zip(is_skipped).filter(|(_, is_skipped)| !is_skipped) {
-            let Some(commands) = write.whole(self.existing.is_some(), now_ms) else {
+            let Some(commands) = write.whole(is_conditional, now_ms) else {
                 self.expired += 1;
                 continue;
             };
-            jobs.push(transaction(write.key.database, commands));
-            sent.push(write);
+            let since = self.guarded_since(&write.key);
+            let mut job = transaction(write.key.database, commands);
+            job.mode = Mode::Transaction(Vec::from_iter(since.map(|at| write.key.missing_at(at))));
+            jobs.push(job);
+            sent.push((write, since));
         }
 
         let results = self.send(jobs);
         let results = results.unwrap_or_else(|error| vec![Err(error); sent.len()]);
 
         // Count all written keys first, because a refusal or an error reports that number.
-        for (write, result) in sent.iter().zip(&results) {
-            result.iter().for_each(|replies| self.count(&write.key, replies));
+        let mut refused = Vec::new();
+        for ((write, _), result) in sent.iter().zip(&results) {
+            match result {
+                Ok(replies) if is_conditional => self.count(&write.key, replies),
+                Ok(_) => self.written += 1,
+                Err(error) => refused.extend(is_about_keys(error).then(|| write.key.clone())),
+            }
         }
 
+        self.examine(&refused)?;
         // A staging key whose deadline has passed on the way cannot be renamed.
-        if needs_time && results.iter().any(|result| result.as_ref().is_err_and(is_about_keys)) {
+        if needs_time && !refused.is_empty() {
             now_ms = self.time()?;
         }
-        for (write, result) in sent.into_iter().zip(results) {
+        let mut left = Vec::new();
+        for ((write, since), result) in sent.into_iter().zip(results) {
             match result {
                 Ok(_) => {}
                 Err(error) if !is_about_keys(&error) => return Err(self.failure(error)),
+                Err(_) if self.guarded_since(&write.key) != since => left.push(write),
                 Err(_) if write.has_expired(now_ms) => self.expired += 1,
                 Err(error) => (self.on_refusal)(write.key, error, self.written)?,
             }
         }
-        Ok(())
+        Ok(left)
     }
 
     /// Returns for each key whether it is to be left as it is, and lists those. Writing one to its
@@ -216,9 +250,9 @@ impl<'a> Loader<'a> {
         let results = self.send(keys.clone().map(exists).collect());
         let results = results.map_err(|error| self.failure(error))?;
 
-        let found = Vec::from_iter(
-            results.iter().map(|result| matches!(result.as_deref(), Ok([Value::Int(1)]))),
-        );
+        let found = Vec::from_iter(keys.clone().zip(results).map(|(key, result)| {
+            matches!(result.as_deref(), Ok([Value::Int(1)])) || self.is_written(key)
+        }));
         let existing =
             keys.zip(&found).filter(|(_, is_found)| **is_found).map(|(key, _)| key.clone());
         self.existing.get_or_insert_default().extend(existing);

@@ -16,7 +16,7 @@ pub(super) const STAGING_TTL_MS: i64 = 3_600_000;
 const STAGING: &str = "~load-";
 
 /// Begins with the key, so that the same permissions apply.
-pub(super) fn staging_key(key: &[u8]) -> Bytes {
+pub fn staging_key(key: &[u8]) -> Bytes {
     let suffix = format!("{STAGING}{:08x}", RandomState::new().hash_one(0) as u32);
     [key, suffix.as_bytes()].concat().into()
 }

@@ -91,7 +91,7 @@ impl Keyspace {
             let since = self.db0.details().map_or(1, |details| details.since);
             let mut store = Store::default();
             store.version = self.db0.version;
-            store.deletions = self.db0.deletions.as_ref().map(|_| Vec::new());
+            store.recorded = self.db0.recorded.as_ref().map(|_| Vec::new());
             let mut details = Details::new(since);
             details.deadlines.outages_ms = self.outages.total_ms;
             store.with_details(details).numbered(number)
@@ -128,7 +128,10 @@ impl Keyspace {
     pub fn swap(&mut self, at: At, pair: [u8; 2]) {
         self.renumber(pair);
         self.replacements.push(Replacement::Swap(pair));
-        pair.into_iter().for_each(|number| self.note_replaced(at, number));
+        for number in pair {
+            self.database_mut(number).record_arrival();
+            self.note_replaced(at, number);
+        }
     }
 
     /// Empties a database without visiting its keys.
@@ -147,8 +150,10 @@ impl Keyspace {
     }
 
     fn renumber(&mut self, pair: [u8; 2]) {
-        let stores = pair.map(|number| std::mem::take(self.database_mut(number)));
-        for (number, store) in pair.into_iter().rev().zip(stores) {
+        let [mut one, mut other] = pair.map(|number| std::mem::take(self.database_mut(number)));
+        // A replay needs the records of each number in order, so they do not move with the keys.
+        std::mem::swap(&mut one.recorded, &mut other.recorded);
+        for (number, store) in pair.into_iter().zip([other, one]) {
             self.others.insert(number, store.numbered(number));
         }
     }

@@ -67,6 +67,8 @@ pub(super) mod native_requests;
 pub(super) mod redis_requests;
 mod renewals;
 mod single_requests;
+#[cfg(feature = "cli")]
+mod undo;
 
 /// How many bytes a reply counts for in [`Kv::weight`](StateMachine::weight), in addition to the
 /// value or the page in it. Without this overhead, any number of empty replies would count as no
@@ -260,21 +262,6 @@ impl Kv {
     pub(crate) fn time_at(&self, unix_ms: u64) -> u64 {
         let since_ms = self.latest_unix_ms().map_or(0, |last_ms| unix_ms.saturating_sub(last_ms));
         self.last.time_ms + since_ms
-    }
-
-    /// The range deletions and flushes since the last call. The first call starts their recording.
-    #[cfg(feature = "cli")]
-    pub(crate) fn take_deletions(&mut self) -> Vec<super::Deletion> {
-        let stores = self.keyspace.all_mut();
-        stores.flat_map(|store| store.deletions.replace(Vec::new())).flatten().collect()
-    }
-
-    /// Replaces all keys by those of a deletion. Afterwards only a snapshot may be taken.
-    #[cfg(feature = "cli")]
-    pub(crate) fn keep_only(&mut self, mut deleted: super::DeletedKeys) {
-        self.keyspace.all_mut().for_each(|store| deleted.move_to(store, self.last));
-        // `kvcli restore` of the undo's file would replace newer function libraries by these.
-        self.keyspace.libraries = Default::default();
     }
 
     /// The revision of the last command that was applied; 0 if there was none.

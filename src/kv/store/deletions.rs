@@ -1,4 +1,4 @@
-//! What range deletions and flushes remove, for a replay that undoes them.
+//! What range deletions and flushes remove, and which keys come back, for a replay that undoes them.
 //!
 //! The state before their log entries does not tell: an entry can hold the writes of several
 //! clients, and others write between the steps of a large deletion.
@@ -6,6 +6,20 @@
 use bytes::Bytes;
 
 use super::{Map, Store};
+
+/// Stands for a key and its database. The files of an undo store it, so it must not change.
+pub(crate) fn key_hash(database: u8, key: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64_with_seed(key, database.into())
+}
+
+/// What a replay learns of one database, in order.
+#[derive(Clone)]
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only kvcli reads it"))]
+pub(crate) enum Recorded {
+    /// The [`key_hash`] of a new key. Any write to a deleted key begins with its creation.
+    Creation(u64),
+    Deletion(Box<Deletion>),
+}
 
 /// One step of a deletion. It has removed the first keys of its range.
 #[derive(Clone)]
@@ -29,20 +43,31 @@ pub(crate) struct DeletedKeys(std::collections::BTreeMap<u8, Map>);
 
 #[cfg(feature = "cli")]
 impl DeletedKeys {
-    /// A key that was written between two steps and deleted again gets its later value.
-    pub fn add(&mut self, step: Deletion) {
+    /// Passes `on_added` the hash of each key that it adds to those of earlier steps. A key that
+    /// was written between two steps and deleted again keeps its first value, which may be a
+    /// queue of which the second has only the newest job.
+    pub fn add(&mut self, step: Deletion, mut on_added: impl FnMut(u64)) {
+        let digest = |value: &crate::kv::data::value::Value| {
+            let mut digest = crate::kv::data::digest::Digest::new();
+            value.digest(&mut digest);
+            digest.finish()
+        };
+
         let keys = self.0.entry(step.database).or_default();
         if keys.len() == 0 && step.count == step.before.len() {
             *keys = step.before;
             return;
         }
         for (key, value) in step.before.range(&step.start[..], None).take(step.count) {
-            keys.insert(key, value.clone());
+            if keys.get(&key[..]).is_none_or(|first| digest(first) == digest(value)) {
+                on_added(key_hash(step.database, &key));
+                keys.insert(key, value.clone());
+            }
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.0.values().all(|keys| keys.len() == 0)
+    pub fn count(&self) -> usize {
+        self.0.values().map(Map::len).sum()
     }
 
     /// Replaces the keys of a store by those deleted from its database. Its indexes and totals then
@@ -70,7 +95,7 @@ impl Store {
         (start, end): (&[u8], Option<&[u8]>),
         delete: impl FnOnce(&mut Self) -> T,
     ) -> T {
-        let before = self.deletions.is_some().then(|| self.map().clone());
+        let before = self.recorded.is_some().then(|| self.map().clone());
         let result = delete(self);
         if let Some(before) = before {
             let deletion = Deletion {
@@ -81,8 +106,16 @@ impl Store {
                 has_more: self.map.range(start, end).next().is_some(),
                 before,
             };
-            self.deletions.get_or_insert_default().push(deletion);
+            self.recorded.get_or_insert_default().push(Recorded::Deletion(deletion.into()));
         }
         result
+    }
+
+    /// Records all keys as created, after a swap has brought them into this database.
+    pub fn record_arrival(&mut self) {
+        if let Some(recorded) = &mut self.recorded {
+            let hashes = self.map.iter().map(|(key, _)| key_hash(self.database, &key));
+            recorded.extend(hashes.map(Recorded::Creation));
+        }
     }
 }

@@ -37,8 +37,8 @@ mod steps;
 mod totals;
 
 #[cfg(feature = "cli")]
-pub(crate) use deletions::DeletedKeys;
-pub(crate) use deletions::Deletion;
+pub(crate) use deletions::{DeletedKeys, Deletion};
+pub(crate) use deletions::{Recorded, key_hash};
 pub(super) use growth::{FEW_STEPS, STEP_GROWTH, most_growth};
 pub(super) use overdue::ReadTime;
 pub(super) use totals::Totals;
@@ -72,8 +72,8 @@ pub(super) struct Store {
     pub notices: Vec<u8>,
     /// See [`with_event`](Self::with_event).
     event: &'static str,
-    /// The range deletions since a replay has last taken them; `None` at a node.
-    pub deletions: Option<Vec<Deletion>>,
+    /// The range deletions and creations since a replay has last taken them; `None` at a node.
+    pub recorded: Option<Vec<Recorded>>,
 }
 
 /// The state that cluster version 2 adds.
@@ -196,7 +196,7 @@ impl Store {
             version: self.version,
             database: self.database,
             notices: std::mem::take(&mut self.notices),
-            deletions: self.deletions.clone(),
+            recorded: self.recorded.clone(),
             ..Self::default()
         };
         std::mem::replace(self, empty)
@@ -400,6 +400,9 @@ impl Store {
             Some(place) => *place = value,
             None => {
                 self.map.insert(key, value);
+                if let Some(recorded) = &mut self.recorded {
+                    recorded.push(Recorded::Creation(key_hash(self.database, name)));
+                }
             }
         }
         self.notify_with(at, name, effect, cause);

@@ -6,7 +6,7 @@ use super::{Details, Store, Totals, expiry};
 pub(in crate::kv) struct Savepoint {
     totals: Totals,
     notices: Vec<u8>,
-    deletions: usize,
+    recorded: usize,
     deadlines: Option<expiry::Savepoint>,
 }
 
@@ -14,7 +14,7 @@ impl Store {
     /// A rollback cannot undo a raise of the cluster version or a fork.
     pub fn save(&mut self) -> Savepoint {
         // Without `..`, so that a new field cannot be forgotten.
-        let Self { map, totals, details, version: _, database: _, notices, event: _, deletions } =
+        let Self { map, totals, details, version: _, database: _, notices, event: _, recorded } =
             self;
         map.save();
         let deadlines = details.as_mut().map(|details| {
@@ -22,8 +22,8 @@ impl Store {
             history.save();
             deadlines.save()
         });
-        let deletions = deletions.as_ref().map_or(0, Vec::len);
-        Savepoint { totals: *totals, notices: notices.clone(), deletions, deadlines }
+        let recorded = recorded.as_ref().map_or(0, Vec::len);
+        Savepoint { totals: *totals, notices: notices.clone(), recorded, deadlines }
     }
 
     pub fn commit(&mut self) {
@@ -38,8 +38,8 @@ impl Store {
         self.map.roll_back();
         self.totals = saved.totals;
         self.notices = saved.notices;
-        if let Some(deletions) = &mut self.deletions {
-            deletions.truncate(saved.deletions);
+        if let Some(recorded) = &mut self.recorded {
+            recorded.truncate(saved.recorded);
         }
         if let Some((details, deadlines)) = self.details.as_mut().zip(saved.deadlines) {
             details.deadlines.roll_back(deadlines);

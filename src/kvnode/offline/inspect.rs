@@ -16,8 +16,8 @@ use crate::kvnode::stop_point::StopPoint;
 use crate::machine::StateMachine;
 use crate::plural::counted;
 use crate::storage::{
-    ApplyMark, CommandValidator, Identity, InspectedCommand, Inspection, PARTIAL, ReadOnlyDisk,
-    StoredState, UnixMs, inspect_with, open_verified, origin_of, quarantine_of,
+    ApplyMark, CommandValidator, Identity, InspectedCommand, Inspection, ReadOnlyDisk, StoredState,
+    UnixMs, inspect_with, open_verified, origin_of, quarantine_of, read_preface,
 };
 
 /// Maximum number of invalid commands shown.
@@ -65,7 +65,7 @@ fn inspect_backup(file: &Path) -> Done {
             "backup     of cluster {cluster:?}: {info}\nmachine    {machine}\n\
              written    {written}\n"
         );
-        if let Some(store) = Kv::of_identity(machine.trim_start_matches(PARTIAL)) {
+        if let Some(store) = Kv::of_identity(read_preface(machine, state)?.0) {
             text += &describe_keys(state, &store)?;
         }
         Ok(text)

@@ -15,6 +15,7 @@ use super::pipes::shell;
 use super::{refused, said};
 use crate::common::processes::Cluster;
 use crate::common::{http, resp};
+use crate::processes::undo::last_id;
 
 const PAGE: &str = include_str!("../../../docs/operate/recovery.md");
 
@@ -364,4 +365,25 @@ fn a_restore_of_missing_keys_names_differing_collections_first_and_counts_the_un
     for differing in [limit, limit + 1] {
         assert_eq!(restore_with_differing(differing), limit);
     }
+}
+
+#[test]
+#[ignore = "needs redis-cli"]
+fn the_old_jobs_of_a_skipped_queue_come_back_by_the_steps_of_the_manual() {
+    const JOBS: usize = 1500;
+    let cluster = Cluster::start_newest(1, &[]);
+    // So many bytes take several lines of an export.
+    let old = Vec::from_iter((0..JOBS).map(|job| format!("{job:01000}")));
+    redis(&cluster, &format!("SELECT 3;RPUSH jobs {};SET jobs-done 7;FLUSHDB", old.join(" ")));
+    redis(&cluster, "SELECT 3;RPUSH jobs new");
+    let undone = cluster.run(&["undo", &last_id(&cluster), "--yes"]);
+    refused(&undone, 1, "key jobs in database 3 is skipped");
+
+    let steps = PAGE.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
+    let script = format!("set -e; mkdir -p \"$TMPDIR\"; file=$(echo undo-*.backup)\n{steps}");
+    said(shell(&cluster, &script).env("url", format!("redis://{}/3", cluster.address(1))));
+    let mut client = cluster.redis(1);
+    client.ask("SELECT 3");
+    assert!(resp::strings(&client.ask("LRANGE jobs 0 -1")) == [old, vec!["new".into()]].concat());
+    assert_eq!(client.ask("DBSIZE"), ":2\r\n");
 }

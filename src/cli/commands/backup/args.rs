@@ -61,10 +61,11 @@ pub const UNDO: Spec = Spec {
     usage: "undo | undo ID",
     summary: "list range deletions and flushes, or undo one",
     details: "Lists those, of any protocol, that the nodes' logs or log archives still reach. With \
-              an ID, it asks and then restores the deleted keys. It overwrites no key, but also \
-              brings back those that were deleted on purpose since. It needs an administrator, and \
-              up to twice the store's memory here. It first saves the keys in the current \
-              directory or in TMPDIR, so it can be repeated after an interruption.",
+              an ID, it asks and then restores the deleted keys that nobody has written since. \
+              Deleting a missing key is no write. It needs an administrator, and about twice the \
+              store's memory here. It first saves the keys, and those of the other deletions, in \
+              the current directory or in TMPDIR, so it can be repeated after an interruption. If \
+              it skips a written or leased key, it keeps its file and exits with 1.",
     examples: &["undo 5212"],
     options: &[
         DB_ONLY,

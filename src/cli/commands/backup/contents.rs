@@ -10,7 +10,7 @@ use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport};
 use crate::kv::{Kv, Record, Revision, without_newer_extension};
 use crate::machine::{At, StateMachine};
 use crate::raft::Index;
-use crate::storage::{PARTIAL, StorageError, open_backup};
+use crate::storage::{StorageError, open_backup, read_preface};
 use crate::users::Principal;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
@@ -28,7 +28,7 @@ impl Contents {
     /// # Errors
     /// If the file is not a valid backup of the key/value store.
     pub fn open(file: &Path) -> Result<Arc<Self>, String> {
-        let store = load(file)?;
+        let (store, _) = load(file)?;
         let users = store.users();
         let admin = users.iter().find(|user| user.is_admin());
         let by = admin.map_or(Principal::Anonymous, |admin| Principal::User(admin.id));
@@ -61,17 +61,18 @@ impl Contents {
     }
 }
 
-/// The store in a backup.
-pub(super) fn load(file: &Path) -> Result<Kv, String> {
+/// The store in a backup, and the preface of an undo's file.
+pub(super) fn load(file: &Path) -> Result<(Kv, Vec<u8>), String> {
     read(file).map_err(|error| match error.downcast::<StorageError>() {
         Ok(error) => describe_file_error(&error),
         Err(error) => format!("{} is not a valid backup: {error}", file.display()),
     })
 }
 
-fn read(file: &Path) -> io::Result<Kv> {
-    let (machine, state) = open_backup(file).map_err(io::Error::other)?;
-    let store = Kv::of_identity(machine.trim_start_matches(PARTIAL)).ok_or_else(|| {
+fn read(file: &Path) -> io::Result<(Kv, Vec<u8>)> {
+    let (machine, mut state) = open_backup(file).map_err(io::Error::other)?;
+    let (machine, preface) = read_preface(&machine, &mut state)?;
+    let store = Kv::of_identity(machine).ok_or_else(|| {
         io::Error::other(format!(
             "it belongs to another state machine, {machine:?}, and has no keys. Use kvnode restore"
         ))
@@ -86,7 +87,7 @@ fn read(file: &Path) -> io::Result<Kv> {
         let index = index + 1;
         store.apply(At { index, time_ms }, &raise);
     }
-    Ok(store)
+    Ok((store, preface))
 }
 
 impl Transport for Contents {
@@ -140,7 +141,7 @@ mod tests {
         let (args, interrupt) = (RestoreArgs::default(), Interrupt::that_ends());
         let mut restore = Restore::new(&clerk, &store, 0, &args, &interrupt).unwrap();
         restore.now_ms = now_ms;
-        let restored = restore.copy().expect("a sound backup is restored");
+        let restored = restore.copy(None).expect("a sound backup is restored");
         assert_eq!(
             restored.json(),
             json!({

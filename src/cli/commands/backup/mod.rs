@@ -9,6 +9,7 @@ mod memory_guard;
 mod past;
 pub(crate) mod restore;
 mod saved_keys;
+mod skipped;
 pub(crate) mod undo;
 
 use std::collections::{BTreeMap, VecDeque};

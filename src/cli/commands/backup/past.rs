@@ -151,6 +151,7 @@ impl<'a> Past<'a> {
     fn find<T>(
         &self,
         what: What,
+        may_add_archives: bool,
         may_have: impl Fn(&Source) -> bool,
         read: impl Fn(Answer) -> Result<Option<T>, String>,
     ) -> Result<Option<T>, Failure> {
@@ -171,7 +172,7 @@ impl<'a> Past<'a> {
                 }
             }
 
-            if self.add_archives()? {
+            if may_add_archives && self.add_archives()? {
                 continue;
             }
             let is_overdue = Instant::now() >= deadline;
@@ -192,8 +193,48 @@ impl<'a> Past<'a> {
     /// Fetches one chunk of committed entries that begins at `from`. Returns `None` if no log or
     /// archive has that entry, in which case a replay cannot continue.
     fn chunk(&self, from: Index) -> Result<Option<Vec<Entry>>, Failure> {
-        let read = |answer| decode(answer).map(|all: Vec<Entry>| (!all.is_empty()).then_some(all));
-        self.find(What::Entries { from }, |_| true, read)
+        self.find(What::Entries { from }, true, |_| true, entries)
+    }
+
+    /// As [`chunk`](Self::chunk), from either the archives or the nodes' logs.
+    fn chunk_in(&self, is_archived: bool, from: Index) -> Result<Option<Vec<Entry>>, Failure> {
+        self.find(
+            What::Entries { from },
+            false,
+            |source| source.is_archived == is_archived,
+            entries,
+        )
+    }
+
+    fn bases_in(&self, is_archived: bool) -> BTreeSet<Index> {
+        let sources = self.sources.borrow();
+        let own = sources.iter().filter(|source| source.is_archived == is_archived);
+        own.flat_map(|source| source.snapshots.keys().copied()).collect()
+    }
+
+    /// The oldest base that the nodes' logs continue. The next compaction may remove it.
+    pub fn oldest_in_logs(&self) -> Result<Option<Index>, Failure> {
+        for base in [0].into_iter().chain(self.bases_in(false)) {
+            if base >= self.last || self.chunk_in(false, base + 1)?.is_some() {
+                return Ok(Some(base));
+            }
+        }
+        Ok(None)
+    }
+
+    /// How far towards `last` the archives alone can replay from before the entry `first`. All those
+    /// entries are read, because an archive can have gaps.
+    pub fn archived_until(&self, first: Index, last: Index) -> Result<Index, Failure> {
+        self.add_archives()?;
+        let Some(mut end) = self.bases_in(true).range(..first).next_back().copied() else {
+            return Ok(0);
+        };
+        while end < last
+            && let Some(entries) = self.chunk_in(true, end + 1)?
+        {
+            end += entries.len() as Index;
+        }
+        Ok(end)
     }
 
     /// A committed entry; `None` if no log or archive has it.
@@ -218,7 +259,7 @@ impl<'a> Past<'a> {
             result = Received::gather(|offset| {
                 bar.set_position(offset);
                 let is_chosen = |source: &Source| (source.node, source.is_archived) == chosen;
-                let bytes = self.find(What::Snapshot { index, offset }, is_chosen, piece)?;
+                let bytes = self.find(What::Snapshot { index, offset }, true, is_chosen, piece)?;
                 Ok::<_, Failure>(bytes.filter(|bytes| !bytes.is_empty()))
             });
             if matches!(result, Ok(_) | Err(Failure::Interrupted)) {
@@ -253,6 +294,21 @@ impl<'a> Past<'a> {
         Ok(None)
     }
 
+    /// The newest base up to the entry `last`, if the log continues it.
+    pub fn base_for(&self, last: Index) -> Result<Option<Index>, Failure> {
+        // Asking for entries may add the archives, and so a later base.
+        let newest = || self.bases().into_iter().rfind(|base| *base <= last).unwrap_or(0);
+        while let base = newest()
+            && base != last
+            && self.chunk(base + 1)?.is_none()
+        {
+            if newest() == base {
+                return Ok(None);
+            }
+        }
+        Ok(Some(newest()))
+    }
+
     /// Begins a replay that is to reach the entry `last`.
     pub fn replay_towards(&self, last: Index) -> Result<Replay<'_, Self, Kv>, Failure> {
         let empty = Kv::of_identity(&self.identity.machine).ok_or_else(|| {
@@ -262,16 +318,9 @@ impl<'a> Past<'a> {
             ))
         })?;
 
-        // A snapshot is large, so first find out whether the log continues it. Asking for entries
-        // may add the archives, and so a later base.
-        let newest = || self.bases().into_iter().rfind(|base| *base <= last).unwrap_or(0);
-        while let base = newest()
-            && base != last
-            && self.chunk(base + 1)?.is_none()
-        {
-            if newest() == base {
-                return Err(self.gone(base + 1)?);
-            }
+        // A snapshot is large, so first find out whether the log continues it.
+        if self.base_for(last)?.is_none() {
+            return Err(self.gone(last + 1)?);
         }
 
         let replay =
@@ -306,7 +355,7 @@ impl<'a> Past<'a> {
     }
 
     /// The failure for a missing entry, which says what is left.
-    fn gone(&self, index: Index) -> Result<Failure, Failure> {
+    pub fn gone(&self, index: Index) -> Result<Failure, Failure> {
         let left = match self.base_from(index)? {
             Some(base) => format!("The next point that is left is before entry {}", base + 1),
             None => "No later point is left either".into(),
@@ -384,6 +433,10 @@ impl History for Past<'_> {
 }
 
 const UNEXPECTED: &str = "its answer is of another kind";
+
+fn entries(answer: Answer) -> Result<Option<Vec<Entry>>, String> {
+    decode(answer).map(|all: Vec<Entry>| (!all.is_empty()).then_some(all))
+}
 
 fn decode<T: serde::de::DeserializeOwned>(answer: Answer) -> Result<T, String> {
     match answer {

@@ -1,6 +1,6 @@
 //! Restores keys and function libraries from a backup into a running cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 
 use bytes::Bytes;
@@ -8,44 +8,44 @@ use serde_json::{Value, json};
 
 use super::args::RestoreArgs;
 use super::contents::Contents;
+use super::skipped::{Comparison, Skipped};
 use crate::cli::confirm;
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::deadline::{add_field_deadline, cluster_time};
 use crate::cli::loader::forecast::{Capacity, Effect, Footprint, Forecast, leader_status};
-use crate::cli::loader::{Key, Loader, is_about_keys};
+use crate::cli::loader::{Guard, Key, Loader, is_about_keys};
 use crate::cli::migrate::libraries;
 use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
 use crate::cli::parse::lexer;
-use crate::client::{Clerk, Error, Options, transaction};
-use crate::kv::redis::rdb::Fingerprint;
-use crate::kv::{Condition, Content, Expiry, Kv, LeaseId, Life, Revision};
+use crate::client::{Clerk, Error, Options};
+use crate::kv::{Condition, Content, Expiry, Kv, LeaseId, Life, Record, Revision, key_hash};
 use crate::machine::StateMachine;
 use crate::plural::counted;
-use crate::resp;
 use crate::wire::client::Status;
 
 /// After this many refused keys the cause is probably a general one, so the restore stops.
 const MAX_REFUSED: usize = 100;
-const COMPARED_TOGETHER: usize = 500;
-/// How many skipped keys that differ from the backup get a warning each.
-const MAX_NAMED: usize = 100;
+
+const MORE_SKIPPED: &str =
+    "differ or may differ. To see others, repeat this with --dry-run and a narrower --prefix";
 
 /// The answer to `restore`.
 #[derive(Debug, Default)]
 pub struct Restored {
     /// Keys restored.
-    keys: u64,
+    pub(super) keys: u64,
     /// Keys skipped because they were attached to a lease.
     pub(super) leased: u64,
     /// Keys skipped because their TTLs have ended.
     expired: u64,
     /// Keys skipped because the cluster has them; `None` without `--missing`.
     pub(super) existing: Option<u64>,
-    /// Existing keys whose value differs from the saved one, or could not be compared. An undo
-    /// keeps its file for these keys, because the file has their only old value.
-    pub(super) differing: u64,
+    /// Keys skipped because they are among [`Restore::written`].
+    pub(super) written: u64,
+    /// How the existing and the written keys compare with their saved values.
+    pub(super) skipped: Skipped,
     /// The databases of the restored keys.
     databases: BTreeSet<u8>,
     /// Set in a dry run, in which the counts say what would be restored.
@@ -109,6 +109,13 @@ impl Forms for Restored {
     }
 
     fn table(&self) -> String {
+        self.table_with(&[(self.existing.unwrap_or(0), "existed")])
+    }
+}
+
+impl Restored {
+    /// `skipped` has further counts of skipped keys, each with its reason.
+    pub(super) fn table_with(&self, skipped: &[(u64, &str)]) -> String {
         let (would, was, were) = match self.dry_run {
             Some(_) => (" would be", "would be", "would be"),
             None => ("", "was", "were"),
@@ -127,11 +134,8 @@ impl Forms for Restored {
             );
         }
 
-        for (count, why) in [
-            (self.leased, "belonged to leases"),
-            (self.expired, "had expired"),
-            (self.existing.unwrap_or(0), "existed"),
-        ] {
+        let own = [(self.leased, "belonged to leases"), (self.expired, "had expired")];
+        for &(count, why) in own.iter().chain(skipped) {
             if count > 0 {
                 let verb = if count == 1 { was } else { were };
                 text += &format!("; {count} {why} and {verb} skipped");
@@ -183,11 +187,15 @@ pub(crate) fn run(
         write_line(&mut io::stderr(), &warning);
     }
     if args.is_dry_run {
+        if args.is_missing_only {
+            restore.compare(|_| true)?.warn(MORE_SKIPPED);
+        }
         return Ok(plan);
     }
 
     restore.announce(&plan)?;
-    let mut restored = restore.copy()?;
+    let mut restored = restore.copy(None)?;
+    restored.skipped.warn(MORE_SKIPPED);
 
     if args.is_whole() {
         match libraries::copy(&source, clerk) {
@@ -206,6 +214,14 @@ pub(crate) fn run(
     Ok(restored)
 }
 
+/// What a restore does with a saved key.
+pub(super) enum Choice {
+    Write(Life),
+    SkipExpired,
+    SkipWritten,
+    SkipLeased,
+}
+
 pub(super) struct Restore<'a> {
     /// Has the saved keys.
     store: &'a Kv,
@@ -221,6 +237,8 @@ pub(super) struct Restore<'a> {
     status: Option<Status>,
     /// The leases whose keys are restored.
     leases: BTreeSet<LeaseId>,
+    /// For an undo: the hashes of the keys that were written since the deletion.
+    pub written: Option<&'a HashSet<u64>>,
     args: &'a RestoreArgs,
     interrupt: &'a Interrupt,
 }
@@ -243,13 +261,24 @@ impl<'a> Restore<'a> {
             _ => None,
         };
         let now_ms = store.time_at(since_ms.unwrap_or(0));
-        Ok(Self { store, since_ms, now_ms, revision, clerk, status, leases, args, interrupt })
+        Ok(Self {
+            store,
+            since_ms,
+            now_ms,
+            revision,
+            clerk,
+            status,
+            leases,
+            written: None,
+            args,
+            interrupt,
+        })
     }
 
     /// Writes the keys of a [checked](Self::check) plan without libraries.
-    pub fn finish(&self, plan: &Restored) -> Result<Restored, Failure> {
+    pub fn finish(&self, plan: &Restored, guard: &mut dyn Guard) -> Result<Restored, Failure> {
         self.announce(plan)?;
-        let restored = self.copy()?;
+        let restored = self.copy(Some(guard))?;
         restored.check("no others remain")?;
         Ok(restored)
     }
@@ -262,7 +291,7 @@ impl<'a> Restore<'a> {
             bytes += footprint(&key, &content, life).bytes;
             Ok(())
         })?;
-        if plan.keys + plan.leased + plan.expired == 0 && !args.is_whole() {
+        if plan.keys + plan.leased + plan.expired + plan.written == 0 && !args.is_whole() {
             return Err(self.no_match()?);
         }
 
@@ -281,10 +310,6 @@ impl<'a> Restore<'a> {
             if args.is_missing_only {
                 plan.existing = effect.overwritten.replace(0);
                 plan.keys -= plan.existing.unwrap_or(0);
-                // An undo has no file. It names these keys when it has run.
-                if !args.file.as_os_str().is_empty() {
-                    self.name_differing(|_| true)?;
-                }
             }
             plan.dry_run = Some(effect);
         } else if asks {
@@ -364,50 +389,62 @@ impl<'a> Restore<'a> {
         confirm::ask_to(&action, "restored", &self.clerk.servers(), self.interrupt)
     }
 
-    /// Visits and counts the keys in the range, with the TTL that they have left. Skips
-    /// expired keys, and those of other leases than [`leases`](Self::leases).
-    fn select(
+    /// Visits the saved keys in the range, with the TTL that they have left.
+    pub fn for_each(
         &self,
         database: Option<u8>,
-        mut visit: impl FnMut(Key, Content, Life) -> Result<(), Failure>,
-    ) -> Result<Restored, Failure> {
+        mut visit: impl FnMut(Key, Content, Choice) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let (start, end) = (&self.args.start, self.args.end.as_ref());
-        let mut restored = Restored::default();
         self.store.snapshot().records(self.now_ms).try_for_each(|record| {
             let is_outside = record.key < start || end.is_some_and(|end| record.key >= end);
             if is_outside || database.is_some_and(|wanted| wanted != record.database) {
                 return Ok(());
             }
+            let choice = self.choose(&record);
+            visit(Key { database: record.database, name: record.key }, record.content, choice)
+        })
+    }
 
-            let life = match record.expiry {
-                Expiry::Never => Life::UntilDeleted,
-                Expiry::In(0) => {
-                    restored.expired += 1;
-                    return Ok(());
-                }
-                Expiry::In(ms) => Life::For(ms),
-                Expiry::Lease(id)
-                    if self.leases.contains(&id)
-                        && matches!(record.content, Content::String(_)) =>
-                {
-                    Life::Lease(id)
-                }
-                Expiry::Lease(_) => {
-                    restored.leased += 1;
-                    return Ok(());
-                }
-            };
+    fn choose(&self, record: &Record) -> Choice {
+        let is_written = |keys: &HashSet<_>| keys.contains(&key_hash(record.database, &record.key));
+        let is_string = matches!(record.content, Content::String(_));
+        match record.expiry {
+            Expiry::In(0) => Choice::SkipExpired,
+            _ if self.written.is_some_and(is_written) => Choice::SkipWritten,
+            Expiry::Never => Choice::Write(Life::UntilDeleted),
+            Expiry::In(ms) => Choice::Write(Life::For(ms)),
+            Expiry::Lease(id) if is_string && self.leases.contains(&id) => {
+                Choice::Write(Life::Lease(id))
+            }
+            Expiry::Lease(_) => Choice::SkipLeased,
+        }
+    }
 
-            let database = record.database;
-            let name = record.key;
-            restored.keys += 1;
-            restored.databases.insert(database);
-            visit(Key { database, name }, record.content, life)
+    /// Visits the keys that are to be written, and counts all.
+    pub fn select(
+        &self,
+        database: Option<u8>,
+        mut visit: impl FnMut(Key, Content, Life) -> Result<(), Failure>,
+    ) -> Result<Restored, Failure> {
+        let mut restored = Restored::default();
+        self.for_each(database, |key, content, choice| {
+            match choice {
+                Choice::SkipExpired => restored.expired += 1,
+                Choice::SkipWritten => restored.written += 1,
+                Choice::SkipLeased => restored.leased += 1,
+                Choice::Write(life) => {
+                    restored.keys += 1;
+                    restored.databases.insert(key.database);
+                    return visit(key, content, life);
+                }
+            }
+            Ok(())
         })?;
         Ok(restored)
     }
 
-    pub(super) fn copy(&self) -> Result<Restored, Failure> {
+    pub(super) fn copy(&self, guard: Option<&mut dyn Guard>) -> Result<Restored, Failure> {
         let bar = progress_bar("restoring {spinner} {pos} keys, {elapsed}");
         let mut refusals = Restored::default();
         let mut on_refusal = |key, error, written| {
@@ -421,6 +458,7 @@ impl<'a> Restore<'a> {
 
         let mut loader = Loader::new(self.clerk, self.interrupt, "restored", &mut on_refusal);
         loader.existing = self.args.is_missing_only.then(BTreeSet::new);
+        loader.guard = guard.map(|guard| guard as _);
 
         let mut restored = self.select(self.args.database, |key, content, life| {
             bar.set_position(loader.written);
@@ -438,72 +476,33 @@ impl<'a> Restore<'a> {
         restored.expired += loader.expired;
         if let Some(existing) = &loader.existing {
             restored.existing = Some(existing.len() as u64);
-            restored.differing = self.name_differing(|key| existing.contains(key))?;
+            if restored.written > 0 || !existing.is_empty() {
+                restored.skipped = self.compare(|key| existing.contains(key))?;
+            }
         }
         drop(loader);
         restored.refused = refusals.refused;
         Ok(restored)
     }
 
-    /// Warns of skipped keys that have another value in the cluster. Collections come first: an
-    /// application may have created one again after the deletion, without its former elements.
-    /// Returns their number.
-    fn name_differing(&self, is_skipped: impl Fn(&Key) -> bool) -> Result<u64, Failure> {
-        let mut collections = Vec::new();
-        let mut strings = Vec::new();
-        self.select(self.args.database, |key, content, _| {
-            let list = match content {
-                Content::Collection(_) => &mut collections,
-                Content::String(_) => &mut strings,
-            };
-            list.extend(is_skipped(&key).then(|| (key, Fingerprint::of(&content))));
-            Ok(())
-        })?;
-
-        let mut differing = 0;
-        for batch in collections.chunks(COMPARED_TOGETHER).chain(strings.chunks(COMPARED_TOGETHER))
-        {
-            let jobs = batch.iter().map(|(key, _)| {
-                transaction(key.database, [vec!["fingerprint".into(), key.name.clone()]])
-            });
-            let results = match self.clerk.redis(jobs.collect()) {
-                Ok(results) => results,
-                // The keys are restored, so a failed comparison is only a warning.
-                Err(error) => {
-                    let warning =
-                        format!("kvcli: warning: cannot compare the skipped keys: {error}");
-                    write_line(&mut io::stderr(), &warning);
-                    return Ok((collections.len() + strings.len()) as u64);
-                }
-            };
-
-            for ((key, saved), result) in batch.iter().zip(results) {
-                let how = match result.as_deref() {
-                    Ok([resp::Value::Int(fingerprint)]) if *fingerprint != saved.to_integer() => {
-                        "differs"
-                    }
-                    Ok(_) => continue,
-                    Err(_) => "may differ",
+    /// Compares the written keys, and those that may exist, with the cluster's. Collections come
+    /// first: an application may have created one again, without its former elements.
+    pub fn compare(&self, may_exist: impl Fn(&Key) -> bool) -> Result<Skipped, Failure> {
+        let mut comparison = Comparison::new(self.clerk, self.written.is_some());
+        for wants_strings in [false, true] {
+            self.for_each(self.args.database, |key, content, choice| {
+                let is_skipped = match choice {
+                    Choice::SkipWritten => true,
+                    Choice::Write(_) => may_exist(&key),
+                    Choice::SkipExpired | Choice::SkipLeased => false,
                 };
-                differing += 1;
-                if differing <= MAX_NAMED {
-                    let warning = format!(
-                        "kvcli: warning: key {key} is skipped, and {how} from its earlier value"
-                    );
-                    write_line(&mut io::stderr(), &warning);
+                if is_skipped && matches!(content, Content::String(_)) == wants_strings {
+                    comparison.add(key, &content);
                 }
-            }
+                Ok(())
+            })?;
         }
-
-        if differing > MAX_NAMED {
-            let warning = format!(
-                "kvcli: warning: {} more skipped keys differ or may differ. To see others, repeat \
-                 this with --dry-run and a narrower --prefix",
-                differing - MAX_NAMED
-            );
-            write_line(&mut io::stderr(), &warning);
-        }
-        Ok(differing as u64)
+        Ok(comparison.finish())
     }
 
     /// Writes the key itself, because the loader's Redis commands cannot attach a lease.
@@ -516,6 +515,9 @@ impl<'a> Restore<'a> {
     ) -> Result<(), Failure> {
         if self.interrupt.is_set() {
             return Err(Failure::Interrupted);
+        }
+        if loader.skip_written(&key)? {
+            return Ok(());
         }
 
         let mut txn = self.clerk.txn();

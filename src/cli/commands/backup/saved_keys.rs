@@ -2,9 +2,10 @@
 //! make the nodes compact their logs, so a repetition may find no other source.
 //!
 //! A copy of a cluster can give another deletion the same file name, and an undo would then restore
-//! the wrong cluster's values. So the header records the members' addresses and the deletion's last
-//! entry, and [`read`] compares both with the running cluster.
+//! the wrong cluster's values. So the header records the members' addresses and the last replayed
+//! entry, and [`last_entry`] compares both with the running cluster.
 
+use std::collections::HashSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -12,10 +13,34 @@ use std::path::{Path, PathBuf};
 use super::contents;
 use super::past::Past;
 use crate::cli::error::{Failure, describe_file_error};
-use crate::kv::Kv;
+use crate::kv::{Kv, Revision};
 use crate::machine::StateMachine;
 use crate::raft::{Configuration, Index, Member, SnapshotMeta};
 use crate::storage::{Identity, open_backup, write_partial};
+
+/// All that the undo of one deletion needs.
+#[derive(Clone)]
+pub(super) struct Deleted {
+    /// The store after the deletion's last step, with only the deleted keys.
+    pub keys: Kv,
+    /// The hashes of those keys that were written since.
+    pub written: HashSet<u64>,
+    /// `written` is complete up to here.
+    pub known: Point,
+}
+
+/// A log entry, and the revision after it.
+#[derive(Clone)]
+pub(super) struct Point {
+    pub meta: SnapshotMeta,
+    pub revision: Revision,
+}
+
+/// Where files are saved, in the order of preference.
+pub(super) fn directories() -> [PathBuf; 2] {
+    // In a container, only the temporary directory may be writable.
+    [std::env::current_dir().unwrap_or_default(), std::env::temp_dir()]
+}
 
 /// The paths at which the file of one undo may be, in the order of preference.
 pub(super) struct SavedKeys([PathBuf; 2]);
@@ -26,12 +51,10 @@ fn is_own_file(path: &Path) -> bool {
 }
 
 impl SavedKeys {
-    pub fn of(lineage: u64, id: Index, database: Option<u8>) -> Self {
+    pub fn of(directories: &[PathBuf; 2], lineage: u64, id: Index, database: Option<u8>) -> Self {
         let database = database.map_or(String::new(), |number| format!("-db{number}"));
         let name = format!("undo-{lineage:013x}-{id}{database}.backup");
-        // In a container, only the temporary directory may be writable.
-        let directories = [std::env::current_dir().unwrap_or_default(), std::env::temp_dir()];
-        Self(directories.map(|directory| directory.join(&name)))
+        Self(directories.each_ref().map(|directory| directory.join(&name)))
     }
 
     /// The file of an earlier attempt. Another user's file could hold any keys, so it is ignored.
@@ -39,39 +62,54 @@ impl SavedKeys {
         self.0.iter().map(PathBuf::as_path).find(|path| is_own_file(path))
     }
 
-    /// Saves a store that has only the deleted keys, durably.
-    pub fn write(&self, of: &Identity, meta: &SnapshotMeta, keys: &Kv) -> Result<&Path, Failure> {
+    /// Writes the file durably, or replaces it. The error says what each directory has refused.
+    pub fn write(
+        &self,
+        of: &Identity,
+        members: &Configuration,
+        deleted: &Deleted,
+    ) -> Result<&Path, String> {
+        let Deleted { keys, written, known } = deleted;
+        let numbers = [&known.revision].into_iter().chain(written);
+        let preface = Vec::from_iter(numbers.flat_map(|number| number.to_le_bytes()));
+
+        let mut meta = known.meta.clone();
+        meta.configuration.configuration = members.clone();
+
+        let earlier = self.find();
         let mut problems = Vec::new();
-        for path in &self.0 {
+        for path in self.0.iter().filter(|path| earlier.is_none_or(|earlier| earlier == *path)) {
             // A killed undo may have left an unfinished file, which would block the write.
             let unfinished = path.with_added_extension("new");
             if is_own_file(&unfinished) {
                 let _ = fs::remove_file(unfinished);
             }
             let write = |out: &mut dyn std::io::Write| Kv::write_snapshot(&keys.snapshot(), out);
-            match write_partial(path, of, meta.clone(), write) {
+            match write_partial(path, earlier.is_some(), of, meta.clone(), &preface, write) {
                 Ok(_) => return Ok(path),
                 Err(error) => problems.push(describe_file_error(&error)),
             }
         }
-        Err(Failure::Input(format!(
-            "nothing was restored, because the deleted keys cannot be saved first: {}. Repeat this \
-             in a directory with room for them, or set TMPDIR to one",
-            problems.join("; ")
-        )))
+        Err(problems.join("; "))
     }
 }
 
-/// Reads the file of an earlier attempt, unless that has run on another copy of the cluster.
-pub(super) fn read(file: &Path, members: &Configuration, past: &Past) -> Result<Kv, Failure> {
-    let refusal = |why: String| {
-        Failure::Input(format!("{why}. To read the cluster's log instead, move that file away"))
-    };
+fn refusal(why: String) -> Failure {
+    Failure::Input(format!("{why}. To read the cluster's log instead, move that file away"))
+}
+
+/// The last entry that a file knows, unless it was saved from another copy of the cluster.
+pub(super) fn last_entry(
+    file: &Path,
+    members: &Configuration,
+    past: &Past,
+) -> Result<SnapshotMeta, Failure> {
     let (_, reader) = open_backup(file).map_err(|error| refusal(describe_file_error(&error)))?;
     let saved = &reader.info().meta;
 
-    // A copy at the same addresses differs only in its log, which may no longer reach the deletion.
+    // A copy at the same addresses differs only in its log, which may no longer reach that entry.
     let is_own = share_an_address(&saved.configuration.configuration, members)
+        && saved.last.index <= past.last
         && past.entry(saved.last.index)?.is_none_or(|entry| entry.time_ms == saved.time_ms);
     if !is_own {
         return Err(refusal(format!(
@@ -80,7 +118,15 @@ pub(super) fn read(file: &Path, members: &Configuration, past: &Past) -> Result<
             file.display()
         )));
     }
-    contents::load(file).map_err(refusal)
+    Ok(saved.clone())
+}
+
+/// Reads a file with this [`last_entry`]. One of 0.11.0 ends with the deletion, and has no preface.
+pub(super) fn read(file: &Path, meta: SnapshotMeta) -> Result<Deleted, Failure> {
+    let (keys, preface) = contents::load(file).map_err(refusal)?;
+    let mut numbers = preface.as_chunks().0.iter().copied().map(u64::from_le_bytes);
+    let revision = numbers.next().unwrap_or(meta.last.index + keys.index_offset());
+    Ok(Deleted { keys, written: numbers.collect(), known: Point { meta, revision } })
 }
 
 /// One common address suffices, because members may be replaced or moved between two attempts.
@@ -111,8 +157,17 @@ mod tests {
     #[test]
     fn undos_of_another_cluster_deletion_or_database_share_no_file() {
         let undos = [(1, 1, None), (2, 1, None), (1, 2, None), (1, 1, Some(0)), (1, 1, Some(1))];
-        let paths = undos.map(|(lineage, id, database)| SavedKeys::of(lineage, id, database).0);
+        let paths = undos
+            .map(|(lineage, id, database)| SavedKeys::of(&directories(), lineage, id, database).0);
         assert_eq!(std::collections::BTreeSet::from(paths).len(), undos.len());
+    }
+
+    #[test]
+    fn a_file_of_0_11_0_knows_no_write_after_its_deletion() {
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/upgrade/undo-0.11.0.backup");
+        let meta = open_backup(&file).unwrap().1.info().meta.clone();
+        let Deleted { keys, written, known } = read(&file, meta).unwrap();
+        assert_eq!((keys.key_hashes().count(), written.len(), known.revision), (2, 0, 8));
     }
 
     #[test]

@@ -1,248 +1,94 @@
-//! `kvcli undo`: lists the range deletions and flushes in a cluster's past, and brings back the
-//! keys of one. Only a replay tells which deletions took effect, and what they removed.
+//! `kvcli undo`: brings back the keys of a range deletion or a flush.
+//!
+//! It restores a key only if nobody has written it since, it never merges, and it first saves what
+//! its own writes could push out of the log. It keeps its file, and exits with 1, unless every key
+//! is back or has expired.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, RandomState};
-use std::ops::ControlFlow;
+mod gather;
+mod list;
+mod survey;
+mod walk;
+mod watch;
+
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::args::{RestoreArgs, UndoArgs};
-use super::past::Past;
 use super::restore::{Restore, Restored};
-use super::saved_keys::{self, SavedKeys};
-use crate::audit::steps::{Step, Unfinished};
+use super::saved_keys::{self, Deleted, SavedKeys};
 use crate::cli::confirm;
-use crate::cli::error::{Failure, exit, write_line};
+use crate::cli::error::{Failure, write_line};
 use crate::cli::interrupt::Interrupt;
+use crate::cli::loader::Guard;
 use crate::cli::output::Forms;
-use crate::cli::output::format::new_table;
-use crate::cli::parse::lexer;
 use crate::client::Clerk;
-use crate::history::{History, ReplayError};
-use crate::kv::{DeletedKeys, Deletion, Kv, describe};
 use crate::machine::StateMachine;
-use crate::raft::{Entry, Index, Payload, SnapshotMeta};
+use crate::raft::{Configuration, Index};
 use crate::storage::{Identity, UnixMs};
-use crate::users::prefix_end;
-use crate::wire::json::text;
+use gather::Gathered;
+pub(crate) use list::list;
+use watch::Watch;
 
-/// Finds the deletion to which each step belongs.
-#[derive(Default)]
-struct Steps {
-    unfinished: Unfinished,
-    hasher: RandomState,
+const EXAMINED_TOGETHER: usize = 500;
+
+/// The answer to `undo ID`.
+#[derive(Debug)]
+pub struct Undone {
+    restored: Restored,
+    is_dry_run: bool,
 }
 
-impl Steps {
-    /// The steps of the entry that was just applied, each with the id of its deletion and its user.
-    fn take(&mut self, entry: &Entry, store: &mut Kv) -> Vec<(Index, String, Deletion)> {
-        let steps = store.take_deletions();
-        let (Payload::Command(command), [_, ..]) = (&entry.payload, &steps[..]) else {
-            return Vec::new();
-        };
-        let users = store.users();
-        let user = describe::user(command, |id| users.get(id).map(|user| &user.name[..]));
+impl Undone {
+    /// The keys that were written since the deletion, and do not have their old values.
+    fn written(&self) -> u64 {
+        self.restored.skipped.differing + self.restored.skipped.missing
+    }
 
-        let with_id = |deletion: Deletion| {
-            let step = Step {
-                // A deletion that was interrupted and repeated has several sessions.
-                session: self.hasher.hash_one(&user),
-                ranges: self.hasher.hash_one((deletion.database, &deletion.start, &deletion.end)),
-                has_more: deletion.has_more,
-                is_empty: deletion.count == 0 && !deletion.has_more,
-            };
-            let id = self.unfinished.follow(step, entry.id.index, entry.time_ms)?;
-            Some((id, user.trim_matches('"').into(), deletion))
-        };
-        steps.into_iter().filter_map(with_id).collect()
+    fn name_written(&self) {
+        self.restored.skipped.warn("were written since the deletion");
     }
 }
 
-/// What one deletion has removed from one database.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Row {
-    id: Index,
-    database: u8,
-    start: Bytes,
-    end: Option<Bytes>,
-    user: String,
-}
-
-impl Row {
-    fn of(id: Index, user: String, step: &Deletion) -> Self {
-        Self { id, database: step.database, start: step.start.clone(), end: step.end.clone(), user }
+impl Forms for Undone {
+    fn is_no(&self) -> bool {
+        !self.is_dry_run && self.restored.leased + self.written() > 0
     }
 
-    fn range(&self) -> String {
-        let start = lexer::excerpt(&self.start);
-        match &self.end {
-            None if matches!(*self.start, [] | [0]) => "all".into(),
-            end if *end == prefix_end(&self.start) => format!("prefix {start}"),
-            None => format!("from {start}"),
-            Some(end) => format!("from {start} to {}", lexer::excerpt(end)),
-        }
+    fn raw(&self) -> Vec<String> {
+        let (counts, equal) = (self.restored.raw().concat(), self.restored.skipped.equal);
+        vec![format!("{counts} equal={equal} written={}", self.written())]
     }
-}
 
-/// The answer to `undo` without an id: the time and the number of keys of each row.
-#[derive(Debug, Default)]
-pub struct Deletions {
-    rows: BTreeMap<Row, (Option<UnixMs>, usize)>,
-    /// The first entry that is left.
-    first: Index,
+    fn json(&self) -> Value {
+        let mut fields = self.restored.json();
+        fields["equal"] = json!(self.restored.skipped.equal);
+        fields["written"] = json!(self.written());
+        fields
+    }
+
+    fn table(&self) -> String {
+        let equal = self.restored.skipped.equal;
+        self.restored
+            .table_with(&[(equal, "had equal values"), (self.written(), "had later writes")])
+    }
 }
 
 fn shown(time: Option<UnixMs>) -> String {
     time.map_or("unknown".into(), |time| time.to_string())
 }
 
-impl Forms for Deletions {
-    fn raw(&self) -> Vec<String> {
-        let line = |(row, (time, keys)): (&Row, &(_, usize))| {
-            let Row { id, database, start, end, user } = row;
-            let end = end.as_ref().map(|end| format!(" end={}", lexer::word(end)));
-            let (time, user, start) =
-                (shown(*time), lexer::word(user.as_bytes()), lexer::word(start));
-            format!(
-                "id={id} time={time} user={user} db={database} keys={keys} start={start}{}",
-                end.unwrap_or_default()
-            )
-        };
-        self.rows.iter().map(line).collect()
-    }
-
-    fn json(&self) -> Value {
-        let rows = self.rows.iter().map(|(row, (time, keys))| {
-            json!({
-                "id": row.id, "time": time.map(|time| time.to_string()), "user": row.user,
-                "db": row.database, "keys": keys, "start": text(&row.start),
-                "end": row.end.as_deref().map(text),
-            })
-        });
-        json!({ "deletions": Vec::from_iter(rows) })
-    }
-
-    fn table(&self) -> String {
-        if self.rows.is_empty() {
-            return format!(
-                "no range deletion or flush since entry {}, the oldest that is left",
-                self.first
-            );
-        }
-        let mut table = new_table();
-        table.set_header(["id", "time", "user", "db", "range", "keys"]);
-        for (row, (time, keys)) in &self.rows {
-            table.add_row([
-                row.id.to_string(),
-                shown(*time),
-                row.user.clone(),
-                row.database.to_string(),
-                row.range(),
-                keys.to_string(),
-            ]);
-        }
-        format!("{table}\nkvcli undo ID brings the missing keys back")
-    }
-}
-
 fn note(text: &str) {
     write_line(&mut io::stderr(), &format!("kvcli: note: {text}"));
 }
 
-/// Lists the deletions that can still be undone, oldest first.
-pub(crate) fn list(clerk: &Clerk, interrupt: &Interrupt) -> Result<Deletions, Failure> {
-    let past = Past::open(clerk, None, interrupt)?;
-    let mut deletions = Deletions::default();
-    let mut next = past.base_from(0)?;
-    deletions.first = next.unwrap_or(past.last) + 1;
-    let mut unread = None;
-    while let Some(base) = next {
-        let mut replay = past.replay_towards(base)?;
-        unread = unread.or(replay.skipped.drain(..).next());
-        replay.state.take_deletions();
-        let mut steps = Steps::default();
-        let result = replay.run(past.last, |entry, store| {
-            // If the snapshot `base` is damaged, the replay starts from an older one. The entries
-            // up to `base` would then be counted twice.
-            let found = steps.take(entry, store).into_iter().filter(|_| entry.id.index > base);
-            for (id, user, step) in found {
-                let time = store.unix_ms().map(UnixMs);
-                deletions.rows.entry(Row::of(id, user, &step)).or_insert((time, 0)).1 += step.count;
-            }
-            ControlFlow::Continue(())
-        });
-        next = match result {
-            Ok(()) => None,
-            Err(ReplayError::Missing(index)) => past.base_from(index.max(base + 1))?,
-            Err(error) => return Err(past.explain(error)),
-        };
-    }
-
-    // An unread snapshot may hide deletions, and an empty list would tell the operator to give up.
-    if let Some(failure) = unread.filter(|_| deletions.rows.is_empty()) {
-        return Err(failure);
-    }
-
-    for problem in past.problems() {
-        write_line(
-            &mut io::stderr(),
-            &format!("kvcli: warning: a node's log was not read: {problem}"),
-        );
-    }
-    Ok(deletions)
+fn warn(text: &str) {
+    write_line(&mut io::stderr(), &format!("kvcli: warning: {text}"));
 }
 
-/// What a replay has found of one deletion.
-struct Found {
-    identity: Identity,
-    meta: SnapshotMeta,
-    ranges: BTreeSet<String>,
-}
-
-/// Replays a deletion. Returns a store that has only the deleted keys.
-fn find(past: &Past, id: Index, database: Option<u8>) -> Result<(Kv, Found), Failure> {
-    let place = database.map_or(String::new(), |number| format!(" in database {number}"));
-    let no_deletion = || Failure::Unfinished {
-        message: format!("no deletion has the id {id}{place}: kvcli undo lists them"),
-        code: exit::NO,
-    };
-    if !(2..=past.last).contains(&id) {
-        return Err(no_deletion());
-    }
-
-    let mut replay = past.replay_towards(id - 1)?;
-    replay.state.take_deletions();
-    let mut steps = Steps::default();
-    let mut unfinished = BTreeSet::new();
-    let mut ranges = BTreeSet::new();
-    let mut deleted = DeletedKeys::default();
-    let result = replay.run(past.last, |entry, store| {
-        for (owner, user, step) in steps.take(entry, store) {
-            if owner != id || database.is_some_and(|number| number != step.database) {
-                continue;
-            }
-            let row = Row::of(id, user, &step);
-            ranges.insert(format!("{} in database {}", row.range(), row.database));
-            _ = if step.has_more { unfinished.insert(row) } else { unfinished.remove(&row) };
-            deleted.add(step);
-        }
-        let is_done = entry.id.index >= id && unfinished.is_empty();
-        if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    });
-    result.map_err(|error| past.explain(error))?;
-    if deleted.is_empty() {
-        return Err(no_deletion());
-    }
-
-    replay.state.keep_only(deleted);
-    Ok((replay.state, Found { identity: past.identity().clone(), meta: replay.meta, ranges }))
-}
-
-/// Restores the missing keys of a deletion, in one database or in all. `may_ask` is set if standard
-/// input is a terminal.
+/// Restores the keys of a deletion, in one database or in all. `may_ask` is set if standard input
+/// is a terminal.
 pub(crate) fn run(
     clerk: &Clerk,
     id: Index,
@@ -250,98 +96,193 @@ pub(crate) fn run(
     args: &UndoArgs,
     may_ask: bool,
     interrupt: &Interrupt,
-) -> Result<Restored, Failure> {
+) -> Result<Undone, Failure> {
     if !(may_ask || args.is_confirmed || args.is_dry_run) {
         return Err(Failure::Input(
             "undo asks before it writes: in a script, add --yes or --dry-run".into(),
         ));
     }
+    Undo::new(clerk, id, database, args, saved_keys::directories(), interrupt)?.run()
+}
 
-    let members = clerk.members()?.configuration;
-    let saved = SavedKeys::of(members.configuration.lineage(), id, database);
-    let earlier = saved.find();
-    let past = Past::open(clerk, None, interrupt)?;
-    let (keys, found) = match earlier {
-        Some(file) => {
-            let keys = saved_keys::read(file, &members.configuration, &past)?;
-            note(&format!("using the keys that an earlier undo has saved in {}", file.display()));
-            (keys, None)
-        }
-        None => {
-            let (keys, mut found) = find(&past, id, database)?;
-            found.meta.configuration.configuration = members.configuration;
-            (keys, Some(found))
-        }
-    };
-    drop(past);
+struct Undo<'a> {
+    clerk: &'a Clerk,
+    id: Index,
+    database: Option<u8>,
+    args: &'a UndoArgs,
+    options: RestoreArgs,
+    directories: [PathBuf; 2],
+    members: Configuration,
+    interrupt: &'a Interrupt,
+}
 
-    let options = RestoreArgs {
-        is_missing_only: true,
-        includes_leased: args.includes_leased,
-        is_dry_run: true,
-        ..RestoreArgs::default()
-    };
-    let restore = Restore::new(clerk, &keys, id - 1 + keys.index_offset(), &options, interrupt)?;
-    let plan = restore.check(&[], false)?;
-    if plan.leased > 0 && !args.includes_leased {
-        note("--leased also restores the keys whose lease still exists");
+impl<'a> Undo<'a> {
+    fn new(
+        clerk: &'a Clerk,
+        id: Index,
+        database: Option<u8>,
+        args: &'a UndoArgs,
+        directories: [PathBuf; 2],
+        interrupt: &'a Interrupt,
+    ) -> Result<Self, Failure> {
+        let options = RestoreArgs {
+            is_missing_only: true,
+            includes_leased: args.includes_leased,
+            // The question shows the answer of a dry run.
+            is_dry_run: args.is_dry_run || !args.is_confirmed,
+            ..RestoreArgs::default()
+        };
+        let members = clerk.members()?.configuration.configuration;
+        Ok(Self { clerk, id, database, args, options, directories, members, interrupt })
     }
-    if args.is_dry_run {
-        return Ok(plan);
+
+    fn run(&self) -> Result<Undone, Failure> {
+        let Gathered { identity, mut own, ranges, has_gap, others } = self.gather()?;
+        let mut watch = Watch::since(&own.known, self.clerk, self.interrupt);
+        if has_gap {
+            self.examine_all(&mut own, &mut watch)?;
+        }
+
+        let restore = self.restore(&own)?;
+        let plan = self.plan(&restore)?;
+        if self.args.is_dry_run {
+            plan.name_written();
+            return Ok(plan);
+        }
+        if !self.args.is_confirmed {
+            self.ask(&own, &ranges, &plan)?;
+        }
+
+        // These come first: a repetition that finds the file of one database reads no other.
+        self.save_others(&identity, others)?;
+        let saved = self.file(self.id, self.database);
+        let file = self.save(&saved, &identity, &own)?;
+        note(&format!(
+            "the keys are saved in {}. If this is interrupted, repeat it in the same directory",
+            file.display()
+        ));
+
+        let undone = Self::answer(restore.finish(&plan.restored, &mut watch)?, false);
+        undone.name_written();
+        if undone.is_no() {
+            // Otherwise a repetition without the log could revive what has ended after this undo.
+            let mut tried = Vec::new();
+            restore.select(None, |key, _, _| {
+                tried.push(key.hash());
+                Ok(())
+            })?;
+            if !tried.is_empty() {
+                own.written.extend(tried);
+                self.save(&saved, &identity, &own)?;
+            }
+            note(&format!(
+                "{} is kept, because it has the old values of the skipped keys. Read them with \
+                 kvcli --backup FILE show KEY, and then delete it",
+                file.display()
+            ));
+        } else if let Err(error) = fs::remove_file(file) {
+            note(&format!(
+                "{} is no longer needed, but cannot be deleted: {error}",
+                file.display()
+            ));
+        }
+        Ok(undone)
     }
-    if !args.is_confirmed {
-        let ranges = found.iter().flat_map(|found| &found.ranges).map(|range| format!(", {range}"));
+
+    fn file(&self, id: Index, database: Option<u8>) -> SavedKeys {
+        SavedKeys::of(&self.directories, self.members.lineage(), id, database)
+    }
+
+    fn restore<'b>(&'b self, deleted: &'b Deleted) -> Result<Restore<'b>, Failure> {
+        let Deleted { keys, written, .. } = deleted;
+        let revision = self.id.saturating_sub(1) + keys.index_offset();
+        let mut restore = Restore::new(self.clerk, keys, revision, &self.options, self.interrupt)?;
+        restore.written = Some(written);
+        Ok(restore)
+    }
+
+    /// Asks the cluster for the writes that the log lacks, so that the plan has them.
+    fn examine_all(&self, own: &mut Deleted, watch: &mut Watch) -> Result<(), Failure> {
+        let mut batch = Vec::new();
+        self.restore(own)?.for_each(None, |key, _, _| {
+            batch.extend((!own.written.contains(&key.hash())).then_some(key));
+            if batch.len() == EXAMINED_TOGETHER {
+                watch.examine(&std::mem::take(&mut batch))?;
+            }
+            Ok(())
+        })?;
+        watch.examine(&batch)?;
+        own.written.extend(watch.written.drain());
+        Ok(())
+    }
+
+    fn plan(&self, restore: &Restore) -> Result<Undone, Failure> {
+        let mut plan = restore.check(&[], false)?;
+        if plan.leased > 0 && !self.args.includes_leased {
+            note("--leased also restores the keys whose lease still exists");
+        }
+        if self.options.is_dry_run && plan.written > 0 {
+            plan.skipped = restore.compare(|_| false)?;
+        }
+        // The check has found these, which were created after the replay.
+        plan.skipped.differing += plan.existing.unwrap_or(0);
+        Ok(Self::answer(plan, true))
+    }
+
+    fn answer(mut restored: Restored, is_dry_run: bool) -> Undone {
+        restored.existing = Some(restored.skipped.equal + restored.skipped.differing);
+        Undone { restored, is_dry_run }
+    }
+
+    fn ask(&self, own: &Deleted, ranges: &[String], plan: &Undone) -> Result<(), Failure> {
         let question = format!(
-            "Deleted at {}{}.\n{}.\nKeys that were deleted on purpose since then come back too. \
-             Restore the missing keys",
-            shown(keys.unix_ms().map(UnixMs)),
-            String::from_iter(ranges),
+            "Deleted at {}{}.\n{}.\nDeleting a missing key is no write, so a key also comes back \
+             if a client has only deleted it since, as in a logout.\nRestore the keys",
+            shown(own.keys.unix_ms().map(UnixMs)),
+            String::from_iter(ranges.iter().map(|range| format!(", {range}"))),
             plan.table()
         );
-        confirm::ask_to(&question, "restored", &clerk.servers(), interrupt)?;
+        confirm::ask_to(&question, "restored", &self.clerk.servers(), self.interrupt)
     }
 
-    let file = match &found {
-        Some(found) => saved.write(&found.identity, &found.meta, &keys)?,
-        None => earlier.expect("the keys have one of two sources"),
-    };
-    let name = file.display();
-    if found.is_some() {
-        note(&format!(
-            "the keys are saved in {name}. If this is interrupted, repeat it in the same directory"
-        ));
+    /// Fails only if there is no file afterwards. An older one lacks only the latest writes.
+    fn save<'f>(
+        &self,
+        file: &'f SavedKeys,
+        identity: &Identity,
+        deleted: &Deleted,
+    ) -> Result<&'f Path, Failure> {
+        file.write(identity, &self.members, deleted).or_else(|why| {
+            let older = file.find().ok_or_else(|| {
+                Failure::Input(format!(
+                    "nothing was restored, because the deleted keys cannot be saved first: {why}. \
+                     Repeat this in a directory with room for them, or set TMPDIR to one"
+                ))
+            })?;
+            warn(&format!("{} cannot be brought up to date: {why}", older.display()));
+            Ok(older)
+        })
     }
-    let restored = restore.finish(&plan)?;
-    if restored.leased + restored.differing > 0 {
-        note(&format!(
-            "{name} is kept, because it has the old values of the skipped keys. Read them with \
-             kvcli --backup FILE show KEY, and then delete it"
-        ));
-    } else if let Err(error) = fs::remove_file(file) {
-        note(&format!("{name} is no longer needed, but cannot be deleted: {error}"));
+
+    fn save_others(
+        &self,
+        identity: &Identity,
+        others: Vec<(Index, Deleted)>,
+    ) -> Result<(), Failure> {
+        for (id, deleted) in others {
+            let saved = self.file(id, None);
+            let is_new = saved.find().is_none();
+            let file = self.save(&saved, identity, &deleted)?.display();
+            if is_new {
+                note(&format!(
+                    "the log may lose deletion {id}, so its keys are saved in {file}. Run kvcli \
+                     undo {id} in the same directory, or delete that file"
+                ));
+            }
+        }
+        Ok(())
     }
-    Ok(restored)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_range_is_called_all_or_a_prefix_only_if_it_is_exactly_that() {
-        for (start, end, expected) in [
-            ("", None, "all"),
-            ("\0", None, "all"),
-            ("\0", Some("b"), "from"),
-            ("\0\0", None, "from"),
-            ("a/", None, "from"),
-            ("a/", Some("a/z"), "from"),
-            ("a/", Some("a0"), "prefix"),
-            ("a/", Some("a0\0"), "from"),
-        ] {
-            let (start, end) = (Bytes::from(start), end.map(Bytes::from));
-            let row = Row { id: 2, database: 0, start, end, user: String::new() };
-            assert_eq!(row.range().split(' ').next(), Some(expected), "{row:?}");
-        }
-    }
-}
+mod tests;
