@@ -68,8 +68,12 @@ impl World {
             }
         };
         let founders = self.founders().filter(|_| n < self.plan.nodes);
+        // These nodes save no address setting, so the founders' list would count as a changed one.
+        let mut config = self.node_config(n);
+        let members = damaged.members().unwrap_or_default().configuration;
+        config.address = members.contact(config.id).map(|own| own.address.clone());
         self.nodes[n].repair = Some(SelfRepair {
-            asking: RejoinCheck::of(&self.node_config(n), &damaged),
+            asking: RejoinCheck::of(&config, &damaged),
             damaged: damaged.with_founders(Configuration::founding(founders)),
             since: self.now,
             round: 0,
