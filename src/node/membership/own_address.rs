@@ -78,6 +78,10 @@ impl AddressSetting {
         self.save(shared);
     }
 
+    pub(crate) fn is_saved(&self) -> bool {
+        self.unsaved.is_none()
+    }
+
     /// Saves the setting once the log has it for good, or at once in a new directory. If it were
     /// saved earlier, a copy could restart with the addresses of its original. Blocks.
     pub fn save<S: StateMachine>(&mut self, shared: &Shared<S>) {

@@ -15,6 +15,7 @@ use crate::raft::{Index, NodeId, Raft, RoleName};
 use crate::wire::client::{Answer, Ask, Status};
 
 const PERIOD: Duration = Duration::from_secs(1);
+const SAVES_PER_PERIOD: u32 = 50;
 
 /// How long a member may take to send its status.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,10 +33,6 @@ pub(crate) fn run<S: StateMachine>(
 
     while !shared.is_stopping() {
         last = check_replays(shared, last);
-
-        if let Some(setting) = &mut setting {
-            setting.save(shared);
-        }
 
         let has_leader = shared.with_raft(Raft::hears_leader);
         // An ordinary election ends within one period, and needs no survey.
@@ -60,9 +57,26 @@ pub(crate) fn run<S: StateMachine>(
         }
 
         *shared.membership.health.lock() = health;
-        stopped.wait_for(PERIOD);
+        rest(shared, setting.as_mut(), stopped);
     }
     Ok(())
+}
+
+/// Waits for one period. A changed setting is saved promptly: until then, the former one would
+/// count as unchanged at the next start.
+fn rest<S: StateMachine>(
+    shared: &Shared<S>,
+    setting: Option<&mut AddressSetting>,
+    stopped: &Nudged,
+) {
+    let Some(setting) = setting.filter(|setting| !setting.is_saved()) else {
+        stopped.wait_for(PERIOD);
+        return;
+    };
+    for _ in (0..SAVES_PER_PERIOD).take_while(|_| !shared.is_stopping()) {
+        stopped.wait_for(PERIOD / SAVES_PER_PERIOD);
+        setting.save(shared);
+    }
 }
 
 fn status_of<S: StateMachine>(shared: &Shared<S>, id: NodeId) -> Option<Status> {
