@@ -380,7 +380,7 @@ fn the_old_jobs_of_a_skipped_queue_come_back_by_the_steps_of_the_manual() {
     refused(&undone, 1, "key jobs in database 3 is skipped");
 
     let steps = PAGE.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
-    let script = format!("set -e; mkdir -p \"$TMPDIR\"; file=$(echo undo-*.backup)\n{steps}");
+    let script = format!("set -e; mkdir -p \"$TMPDIR\"; db=3 file=$(echo undo-*.backup)\n{steps}");
     said(shell(&cluster, &script).env("url", format!("redis://{}/3", cluster.address(1))));
     let mut client = cluster.redis(1);
     client.ask("SELECT 3");
