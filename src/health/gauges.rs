@@ -30,6 +30,9 @@ pub(crate) const FOREIGN_LEADER: &str = "health_foreign_leader";
 /// Followed by the node's new address, which its log lacks: 1 if its `--cluster` gives every member
 /// a new one, else 0.
 const UNRECORDED: &str = "health_unrecorded_";
+/// Present on a node of 0.11.0 whose move is not complete. Upgraded, it would wait for that.
+#[cfg(feature = "cli")]
+pub(crate) const MOVING: &str = "health_moving";
 /// A random number that the node draws at each start. It tells a node with two addresses from a
 /// node and its copy, which share the directory's id.
 pub(crate) const PROCESS: &str = "health_process";

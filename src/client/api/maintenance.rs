@@ -167,7 +167,20 @@ fn exchange(
 /// Requests the status of all known members, then of members learned from their answers. Former
 /// members are asked only if no member answers.
 pub(crate) fn of_all(shared: &ClerkInner) -> Vec<ServerStatus> {
-    of_members(shared, of_one)
+    let mut all = of_members(shared, of_one);
+    let why = "it was not asked, because no node that names it has had a leader";
+    all.extend(unasked_members(&all).into_iter().map(|address| ServerStatus {
+        address,
+        result: Err(CallError::NotSent(why.into()).into()),
+    }));
+    all
+}
+
+/// The members' addresses that [`of_members`] has left out, because clients must not use them.
+fn unasked_members(all: &[ServerStatus]) -> Vec<String> {
+    let mut shown = unheard_members(all, |status| &status.members);
+    shown.retain(|address| all.iter().all(|server| server.address != *address));
+    shown.into_iter().take(crate::client::retry::routes::MAX_SERVERS).collect()
 }
 
 /// The statuses for a diagnosis, which may come from several clusters of the same name.
@@ -189,11 +202,8 @@ impl crate::client::Clerk {
     /// Asks every known server for its status, whichever cluster it belongs to.
     pub(crate) fn survey(&self) -> Survey {
         let mut all = of_members(&self.shared, of_any_cluster);
-        // Addresses that clients must not use are asked too, but do not become routes.
-        let mut shown = unheard_members(&all, |status| &status.members);
-        shown.retain(|address| all.iter().all(|server| server.address != *address));
-        let shown = shown.into_iter().take(crate::client::retry::routes::MAX_SERVERS);
-        all.extend(ask(&self.shared, shown.collect(), of_any_cluster));
+        // These are asked too, but do not become routes.
+        all.extend(ask(&self.shared, unasked_members(&all), of_any_cluster));
         let members = all.len();
 
         let mut addresses = self.servers();

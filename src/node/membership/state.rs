@@ -74,7 +74,9 @@ impl Published {
         let newest = &self.members.newest;
         let address_of = |id| {
             let recorded = || newest.configuration.contact(id).map(|member| &*member.address);
-            self.routes.address_of(newest, id).or_else(recorded).unwrap_or_default().to_string()
+            let own = self.routes.unrecorded(newest).filter(|_| id == self.me.id);
+            let address = own.or_else(|| self.routes.address_of(newest, id)).or_else(recorded);
+            address.unwrap_or_default().to_string()
         };
         let ids = committed.configuration.contacts().map(|member| member.id);
         ids.map(|id| (id, address_of(id))).collect()
@@ -108,17 +110,18 @@ impl Published {
     fn next_step(&self) -> Option<String> {
         let (id, newest) = (self.me.id, &self.members.newest);
         let address = self.routes.unrecorded(newest)?;
+        let command = health::text::move_command(id, address, &self.addresses(newest));
         Some(if self.mode() == Mode::Listed {
             format!(
-                "--cluster gives every member a new address, and this node has {address}. The \
-                 leader records the list once a majority runs with it"
+                "--cluster gives every member a new address. The leader records its own list once \
+                 a majority runs at those addresses. If that list lacks this node's: {command}"
             )
         } else {
-            let command = health::text::move_command(id, address, &self.addresses(newest));
             format!(
                 "this node has a new address, and serves no data until the cluster records it. \
-                 Unless it runs on a copy of a data directory: {command}. If no leader can be \
-                 elected without it, first give each node --reach {id}={address}"
+                 Unless it runs on a copy of a data directory, ask another member: {command}. If \
+                 they elect no leader, first give each node one --reach with all new addresses, \
+                 such as {id}={address}"
             )
         })
     }
@@ -187,7 +190,8 @@ impl Membership {
         known.members = members;
         known.send(to);
 
-        let step = known.next_step();
+        // A sole member records its address at once.
+        let step = known.next_step().filter(|_| !known.members.contacts.is_empty());
         drop(known);
         if let Some(step) = step.filter(|step| former.as_ref() != Some(step)) {
             log::warn!("{step}");

@@ -75,6 +75,7 @@ impl Transport for Tcp {
 
     fn probe(&self, id: NodeId, address: &str, then: ProbeCallback) {
         let dialled = self.reach.get(&id).map_or(address, String::as_str);
+        let note = if dialled == address { "" } else { ". The leader's --reach has that address" };
         let cluster = self.cluster.clone();
         let address = dialled.to_string();
         let tls = self.tls.clone();
@@ -82,7 +83,7 @@ impl Transport for Tcp {
         let thread = thread::Builder::new().name("probe".to_string());
         let started = thread.spawn(move || {
             let answer = probe(&cluster, tls.as_ref(), id, &address, PROBE);
-            then(answer);
+            then(answer.map_err(|why| why + note));
         });
         if let Err(error) = started {
             // `then` is dropped, so the request ends with its connection.

@@ -167,7 +167,7 @@ pub fn role(client: &mut ClientState, _: &[Bytes]) -> Plan {
     Plan::status(move |status| {
         let commit = status.commit as i64;
         if is_always_primary || primary(status) == Some(status.id) {
-            let others = status.members.iter();
+            let others = status.routes().iter();
             let others = others.filter(|(id, _)| !is_always_primary && *id != status.id);
             let others = others.map(|(_, address)| {
                 let (host, port) = host_and_port(address);

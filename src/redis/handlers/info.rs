@@ -314,7 +314,7 @@ fn replication(server: &Server, node: &Overview) -> String {
             );
         }
     } else {
-        let leader = status.members.iter().find(|(id, _)| Some(*id) == status.leader);
+        let leader = status.routes().iter().find(|(id, _)| Some(*id) == status.leader);
         let (host, port) = leader.map_or(("?".into(), 0), |(_, address)| split(address));
         let link = if leader.is_some() { "up" } else { "down" };
         let fields: [(&str, &dyn Display); 7] = [

@@ -46,7 +46,8 @@ impl Site {
         let clerk = self.clerk(id);
         wait_for(|| clerk.status_of(&address.to_string()));
         clerk.members().unwrap();
-        let asked = Vec::from_iter(clerk.status().into_iter().map(|server| server.address));
+        let answering = clerk.status().into_iter().filter(|server| server.result.is_ok());
+        let asked = Vec::from_iter(answering.map(|server| server.address));
         let mut redis = resp::Client::connect(address);
         [
             format!("{asked:?} {:?}", clerk.servers()),
@@ -168,6 +169,8 @@ fn a_copy_with_an_unchanged_setting_sends_no_client_to_its_original() {
     for words in [&["delete", "owner"][..], &["quota", "1MiB"]] {
         copy.kvcli(&[3]).arg("--timeout=1s").args(words).output().unwrap();
     }
+    let snapshot = copy.kvcli(&[3]).arg("snapshot").output().unwrap();
+    assert_eq!(snapshot.status.code(), Some(3), "the other members are missed: {snapshot:?}");
     assert!(redis.ask("GET owner").contains("original"), "a copy's client reaches the original");
 }
 

@@ -37,7 +37,9 @@ pub(super) fn unrecorded_addresses(report: &Report) -> Option<Finding> {
     let has_leader = report.leader.is_some();
     let severity = if has_leader { Severity::Warning } else { Severity::Bad };
 
-    if moved.iter().all(|(.., is_listed)| *is_listed) {
+    // If the leader does not hear such a node, it has recorded another address for it.
+    let is_heard = |id| !has_leader || report.health.condition(id) != Some(Condition::Unheard);
+    if moved.iter().all(|(status, _, is_listed)| *is_listed && is_heard(status.id)) {
         let meaning = "--cluster gives every member a new address, and a majority must agree";
         return Some(finding(severity, what, meaning, "give each member the same --cluster"));
     }
@@ -59,6 +61,21 @@ pub(super) fn unrecorded_addresses(report: &Report) -> Option<Finding> {
     };
     let meaning = "such a node serves no data, and the others do not dial it there";
     Some(finding(severity, what, meaning, advice))
+}
+
+pub(super) fn unfinished_moves(report: &Report) -> impl Iterator<Item = Finding> {
+    let moving = report.statuses().filter(|status| status.gauge(gauges::MOVING).is_some());
+    moving.map(|Status { id, .. }| {
+        finding(
+            Severity::Warning,
+            format!("node {id} has a new address in its settings, and its move is not complete"),
+            "after an upgrade, it may serve no data, or dial the cluster that it was copied from",
+            format!(
+                "record that address: kvcli member move {id}=HOST:PORT. In a clone, also remove the \
+                 members that were not copied"
+            ),
+        )
+    })
 }
 
 /// Members with unchanged settings that run, but not at their recorded addresses. This client may

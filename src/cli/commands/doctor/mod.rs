@@ -160,6 +160,7 @@ impl Findings {
         findings.extend(memory::findings(report));
         findings.extend(members.and_then(membership::blocked_change));
         findings.extend(membership::outdated_addresses(report, members));
+        findings.extend(membership::unfinished_moves(report));
         findings.extend(links::unconnected_voters(report));
         findings.extend(node::findings(report));
         findings.extend(report.statuses().filter_map(certificates::of_node));

@@ -4,7 +4,7 @@ use super::membership::{is_unrecorded, unrecorded_addresses};
 use super::{Finding, Severity, finding};
 use crate::cli::commands::status::{Node, Report};
 use crate::client::cause::no_status::NoStatus;
-use crate::health::{Condition, Health, State};
+use crate::health::{Condition, Health, State, gauges};
 use crate::raft::NodeId;
 
 pub(super) fn findings(report: &Report) -> Vec<Finding> {
@@ -82,10 +82,16 @@ fn lost_data(report: &Report, id: NodeId, is_voter: bool) -> Finding {
     } else {
         format!("node {id} has no data yet")
     };
-    let advice = format!(
-        "it rejoins by itself: kvcli member list shows the progress. With --no-rejoin, or if its \
-         log asks for an administrator: kvcli member replace {id}"
-    );
+    let advice = if leader.is_some_and(|leader| leader.gauge(gauges::OPEN_TO_NODES).is_some()) {
+        format!(
+            "nodes need no secret here, so an administrator admits it: kvcli member replace {id}"
+        )
+    } else {
+        format!(
+            "it rejoins by itself: kvcli member list shows the progress. With --no-rejoin: kvcli \
+             member replace {id}"
+        )
+    };
     finding(severity, what, meaning, advice)
 }
 
@@ -175,14 +181,16 @@ fn advice_if_down(report: &Report, node: &Node) -> String {
             "keep its data directory: it may hold the newest copy".into()
         }
         Some(_) if report.health.spare < 0 => {
-            "start it again: members cannot be replaced without a quorum".into()
+            "start it again: members cannot be replaced without a quorum. If it runs at a new \
+             address, add that to --cluster"
+                .into()
         }
         Some(_) if is_stuck(report) => {
             "start it again: members cannot be replaced until the cluster works".into()
         }
         Some(id) => format!(
-            "start it again. If its machine is gone, start a new node {id} with --join, then: \
-             kvcli member replace {id}=HOST:PORT"
+            "start it again. If it has moved: kvcli member move {id}=HOST:PORT. If its machine is \
+             gone, start a new node {id} with --join, then: kvcli member replace {id}=HOST:PORT"
         ),
         None if report.leader.is_some() => {
             "it is not a member. If it runs, it may hold the data of an earlier cluster: run kvcli \

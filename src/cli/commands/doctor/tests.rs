@@ -164,8 +164,9 @@ fn an_unreachable_node_is_reported_as_leaving_no_failure_tolerance() {
     check(&findings, &[(Severity::Danger, what)]);
     assert_eq!(findings.code(), exit::NO);
     let expected = format!(
-        "danger: {what}\n  means: no other voter may fail now\n  do: start it again. If its \
-         machine is gone, start a new node 3 with --join, then: kvcli member replace 3=HOST:PORT"
+        "danger: {what}\n  means: no other voter may fail now\n  do: start it again. If it has \
+         moved: kvcli member move 3=HOST:PORT. If its machine is gone, start a new node 3 with \
+         --join, then: kvcli member replace 3=HOST:PORT"
     );
     assert_eq!(findings.table(), expected);
 }
@@ -495,14 +496,25 @@ fn a_server_is_not_called_new_if_it_is_a_member_or_silent_or_no_node_leads() {
 #[test]
 fn a_new_address_is_one_finding_with_the_command_that_records_it() {
     let what = "node 3 has a new address, which is not recorded";
-    for (address, command) in [("new:3", "move 3=new:3"), ("127.0.0.1:7001", ":7001 --force")] {
+    for (address, is_listed, command) in [
+        ("new:3", false, "move 3=new:3"),
+        ("new:3", true, "move 3=new:3"),
+        ("127.0.0.1:7001", false, ":7001 --force"),
+    ] {
         let mut answers = sound();
         answers[1].as_mut().unwrap().active = vec![1, 2];
-        answers[2].as_mut().unwrap().gauges.push(gauges::unrecorded(address, false));
+        answers[2].as_mut().unwrap().gauges.push(gauges::unrecorded(address, is_listed));
         let findings = found(answers);
         check(&findings, &[(Severity::Warning, what)]);
         assert!(findings.0[0].advice.ends_with(command), "{findings:?}");
     }
+}
+
+#[test]
+fn an_unfinished_move_of_the_last_release_is_reported_before_the_upgrade() {
+    let findings = with(|status| status.gauges.push((gauges::MOVING.into(), 1)));
+    let what = "node 1 has a new address in its settings, and its move is not complete";
+    check(&findings, &[(Severity::Warning, what)]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::cli::error::{Failure, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::parse::spec::Arguments;
 use crate::client::Clerk;
+use crate::health::text::move_command;
 use crate::health::{Condition, State, gauges};
 use crate::raft::{Index, NodeId};
 use crate::wire::client::Status;
@@ -120,6 +121,12 @@ impl Wait {
             return Err(format!("does not run {wanted}, but {}", Release::describe(release)));
         }
 
+        // A rolling restart that went on would leave no node that dials.
+        if let Some((address, false)) = gauges::unrecorded_of(status) {
+            let command = move_command(status.id, address, &status.members);
+            return Err(format!("serves no data until its new address is recorded: {command}"));
+        }
+
         let follows = status.leader == report.leader && !gauges::is_leaderless(status);
         let why = match report.health.condition(status.id) {
             Some(Condition::DiskBlocked) => "has a disk that is full or hangs",
@@ -225,6 +232,17 @@ mod tests {
         for bad in ["", "=0.10.0", "one=0.10.0", "1=", "1=0.10", "0.9.0"] {
             assert!(Wait::for_release(bad).unwrap_err().contains("--release"), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_member_that_waits_for_its_move_is_not_ready() {
+        let with_address = |is_listed| {
+            obstacle(&Wait::default(), |all| {
+                all[0].gauges.push(gauges::unrecorded("new:1", is_listed))
+            })
+        };
+        assert!(with_address(false).ends_with("kvcli member move 1=new:1"));
+        assert_eq!(with_address(true), "");
     }
 
     #[test]
