@@ -20,7 +20,7 @@ use crate::raft::{
     MemberRole, NodeId, RoleName,
 };
 use crate::wire::client::{Answer, Ask, NotLeader};
-use crate::wire::members::{ChangeRequest, MemberReport, MembersReport};
+use crate::wire::members::{ChangeRequest, MemberList, MemberReport, MembersReport};
 
 /// What else happens, in the step with this number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -282,7 +282,10 @@ impl Transport for Model {
             }
             _ => panic!("{ask:?}"),
         };
-        Ok(answer.into())
+        let LoggedConfiguration { index, configuration } = &inner.committed;
+        let members = configuration.contacts().map(|member| (member.id, member.address.clone()));
+        let list = MemberList { index: *index, lineage: 7, members: members.collect() };
+        Ok(Answered { answer, members: Some(Box::new(list)) })
     }
 }
 

@@ -12,7 +12,7 @@ use crate::client::{
 };
 use crate::raft::{Configuration, Index, LoggedConfiguration, NodeId, RoleName};
 use crate::wire::client::{Answer, Ask, NotLeader};
-use crate::wire::members::{ChangeRequest, MembersReport};
+use crate::wire::members::{ChangeRequest, MemberList, MembersReport};
 
 type Script = Vec<Result<Answer, CallError>>;
 
@@ -21,13 +21,15 @@ type Script = Vec<Result<Answer, CallError>>;
 struct Servers {
     answers: Mutex<BTreeMap<String, VecDeque<Result<Answer, CallError>>>>,
     asked: Mutex<Vec<String>>,
+    /// Whether they send no member list.
+    are_copies: bool,
 }
 
 impl Servers {
     fn of(scripts: impl IntoIterator<Item = (NodeId, Script)>) -> Arc<Self> {
         let scripts = scripts.into_iter();
         let answers = scripts.map(|(id, script)| (address(id), script.into()));
-        Arc::new(Servers { answers: Mutex::new(answers.collect()), asked: Mutex::default() })
+        Arc::new(Servers { answers: Mutex::new(answers.collect()), ..Self::default() })
     }
 
     fn clerk(self: &Arc<Self>, ids: &[NodeId]) -> Clerk {
@@ -65,7 +67,17 @@ impl Transport for Servers {
             let _ = crossbeam::channel::after(timeout).recv();
         }
         let refused = || Err(CallError::NotSent("connection refused".into()));
-        next.unwrap_or_else(refused).map(Answered::from)
+        let answer = next.unwrap_or_else(refused)?;
+        // As a node does that has had a leader.
+        let members = match &answer {
+            Answer::Members(report) if !self.are_copies => {
+                let members = report.configuration.configuration.contacts();
+                let members = members.map(|member| (member.id, member.address.clone())).collect();
+                Some(Box::new(MemberList { index: report.committed, lineage: 7, members }))
+            }
+            _ => None,
+        };
+        Ok(Answered { answer, members })
     }
 }
 
@@ -107,6 +119,15 @@ fn the_report_comes_from_the_leader_whichever_node_is_asked_first() {
     let servers = Servers::of([(1, vec![says(&follower)]), (3, vec![says(&leader)])]);
     assert_eq!(servers.clerk(&[1, 2]).members(), Ok(leader));
     assert_eq!(servers.asked(), "1 3");
+}
+
+#[test]
+fn the_addresses_in_a_report_are_not_asked_unless_a_member_list_has_them() {
+    let copy = report(1, None, 7, &[1, 2, 3]);
+    let answers = Mutex::new([(address(1), [says(&copy)].into())].into());
+    let servers = Arc::new(Servers { answers, are_copies: true, ..Servers::default() });
+    assert_eq!(servers.clerk(&[1]).members(), Ok(copy));
+    assert_eq!(servers.asked(), "1");
 }
 
 #[test]
