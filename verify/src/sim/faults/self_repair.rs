@@ -68,10 +68,9 @@ impl World {
             }
         };
         let founders = self.founders().filter(|_| n < self.plan.nodes);
-        // These nodes save no address setting, so the founders' list would count as a changed one.
+        // These nodes save no address setting, so any would count as changed. A wildcard is none.
         let mut config = self.node_config(n);
-        let members = damaged.members().unwrap_or_default().configuration;
-        config.address = members.contact(config.id).map(|own| own.address.clone());
+        config.address = Some("0.0.0.0:0".into());
         self.nodes[n].repair = Some(SelfRepair {
             asking: RejoinCheck::of(&config, &damaged),
             damaged: damaged.with_founders(Configuration::founding(founders)),
