@@ -125,6 +125,8 @@ impl EventLoop {
             for (_, hello) in &callers {
                 self.local.announced.note_caller(hello, lists.contact_of(hello));
             }
+            let ids = lists.contacts.keys().copied();
+            lists.moved = ids.filter(|id| self.local.announced.has_moved(*id)).collect();
             callers.retain(|(_, hello)| !lists.is_contact(hello, newest));
 
             // Existing routes have priority, and a node's newest connection sets its address.

@@ -107,7 +107,7 @@ impl Advertised {
     }
 
     /// Whether a peer has moved by an entry that this node lacks. That outlasts its connection.
-    pub(crate) fn has_moved(&self, id: NodeId) -> bool {
+    pub fn has_moved(&self, id: NodeId) -> bool {
         let state = self.state.read();
         state.moved.get(&id).is_some_and(|configuration| *configuration > state.logged)
     }

@@ -33,6 +33,8 @@ pub(crate) struct Lists {
     pub(crate) reach: BTreeMap<NodeId, String>,
     /// Connected peers that are not contacts.
     pub(crate) unknown_peers: BTreeMap<MemberId, Target>,
+    /// The contacts that have moved by an entry that this node lacks, connected or not.
+    pub(crate) moved: Vec<NodeId>,
 }
 
 /// A node that this one sends to.
@@ -57,7 +59,7 @@ impl Directory {
                 // Messages for another data directory are stale, or meant for a replacement node.
                 envelope.to == id
                     && fits(target.dir, envelope.to_dir)
-                    && !lists.goes_to_unknown_peer(envelope)
+                    && !lists.avoids_contact(envelope)
             });
         }
         for (&who, target) in &lists.unknown_peers {
@@ -106,10 +108,12 @@ impl Lists {
         overridden.unwrap_or(&hello.address).clone()
     }
 
-    /// Whether a message goes to an unknown peer. Its contact address may lead to its original.
-    fn goes_to_unknown_peer(&self, envelope: &Envelope) -> bool {
-        !self.unknown_peers.is_empty()
-            && recipient(envelope).is_some_and(|who| self.unknown_peers.contains_key(&who))
+    /// Whether a message goes to an unknown peer, or nowhere. The former address of a moved contact
+    /// may lead to its original.
+    fn avoids_contact(&self, envelope: &Envelope) -> bool {
+        recipient(envelope).is_some_and(|who| {
+            self.unknown_peers.contains_key(&who) || self.moved.contains(&who.id)
+        })
     }
 }
 

@@ -206,11 +206,12 @@ fn a_contact_that_has_moved_is_not_answered_at_its_old_address() {
     let node = node_with(&[], Limits::default());
     node.peers.set(1, vec![contact(2, Some(2), address)]);
     let (mut at_home, _) = called(&home);
-    let mut caller = Remote::open(node.address, &later(5, dead_address()));
-    caller.write(&frame_of(&heartbeat(2, 1, 3)));
-    // By now the loop knows the caller.
-    assert!(node.told.recv_timeout(PATIENCE).is_ok());
-    assert!(node.announced.has_moved(2));
+    let (new, new_address) = listener();
+    let caller = Remote::open(node.address, &later(5, new_address));
+    let (mut at_new, _) = called(&new);
+    // A response may have waited for the disk while its recipient crashed.
+    drop(caller);
+    at_new.expect_closed();
     node.peers.send(&[answer(2, 2)]);
 
     let unaddressed = Envelope { to_dir: None, ..heartbeat(1, 2, 10) };

@@ -233,6 +233,7 @@ impl Site {
     fn connect(&mut self, at: &str) {
         let process = &self.processes[at];
         let contacts = process.contacts().into_iter();
+        let contacts = contacts.filter(|peer| !process.announced.has_moved(peer.id));
         let mut routes = BTreeMap::from_iter(contacts.map(|peer| (peer.id, peer.address)));
         for hello in self.processes.values().filter_map(|other| other.connections.get(at)) {
             let caller = process.caller(hello);
