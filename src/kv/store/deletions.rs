@@ -1,4 +1,5 @@
-//! What range deletions and flushes remove, and which keys come back, for a replay that undoes them.
+//! What range deletions and flushes remove, and which keys come back, for a replay that undoes
+//! them.
 //!
 //! The state before their log entries does not tell: an entry can hold the writes of several
 //! clients, and others write between the steps of a large deletion.

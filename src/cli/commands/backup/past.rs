@@ -222,8 +222,8 @@ impl<'a> Past<'a> {
         Ok(None)
     }
 
-    /// How far towards `last` the archives alone can replay from before the entry `first`. All those
-    /// entries are read, because an archive can have gaps.
+    /// How far towards `last` the archives alone can replay from before the entry `first`. All
+    /// those entries are read, because an archive can have gaps.
     pub fn archived_until(&self, first: Index, last: Index) -> Result<Index, Failure> {
         self.add_archives()?;
         let Some(mut end) = self.bases_in(true).range(..first).next_back().copied() else {

@@ -71,8 +71,8 @@ pub(super) fn unfinished_moves(report: &Report) -> impl Iterator<Item = Finding>
             format!("node {id} has a new address in its settings, and its move is not complete"),
             "after an upgrade, it may serve no data, or dial the cluster that it was copied from",
             format!(
-                "record that address: kvcli member move {id}=HOST:PORT. In a clone, also remove the \
-                 members that were not copied"
+                "record that address: kvcli member move {id}=HOST:PORT. In a clone, also remove \
+                 the members that were not copied"
             ),
         )
     })

@@ -211,7 +211,9 @@ fn keys_are_dated_by_the_ceiling_unless_it_is_infinite() {
     const LAG_MS: u64 = 30_000;
     // A page of strings, and a selection.
     for commands in [&["SET k v PX 25000"][..], &["HSET k f v", "HPEXPIRE k 25000 FIELDS 1 f"]] {
-        for (carrier, is_finite) in CARRIERS.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        for (carrier, is_finite) in
+            CARRIERS.into_iter().flat_map(|carrier| [(carrier, true), (carrier, false)])
+        {
             let source = Store::with_clock(EPOCHS_MS[1]);
             let offset_ms = EPOCHS_MS[1].cast_signed();
             source.log_as_node(Maintenance::ClockBounds {

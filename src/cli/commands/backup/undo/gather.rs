@@ -89,7 +89,10 @@ impl Undo<'_> {
         }
 
         let mut survey = self.survey(past, None)?;
-        let end = survey.walked.end_after(self.id - 1).map_or(self.id - 1, |it| it.meta.last.index);
+        let end = survey
+            .walked
+            .end_after(self.id - 1)
+            .map_or(self.id - 1, |snapshot| snapshot.meta.last.index);
         let own = survey.found.get(&self.id);
         let has_more = own.is_some_and(|own| own.rows.values().any(|has_more| *has_more));
         if end < self.id || (has_more && end < past.last) {

@@ -139,7 +139,8 @@ impl Site {
         let server = &self.clerk.servers()[0];
         let index = self.cluster.wait_for("a snapshot", |_| {
             let _ = self.clerk.take_snapshot(server);
-            Some(self.clerk.status_of(server).unwrap().snapshot_index).filter(|it| *it >= last)
+            Some(self.clerk.status_of(server).unwrap().snapshot_index)
+                .filter(|index| *index >= last)
         });
         self.compacted.store(index, Ordering::SeqCst);
     }

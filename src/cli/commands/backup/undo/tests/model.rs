@@ -119,12 +119,13 @@ impl Model {
     /// Draws a deletion, and perhaps one of its databases, that the log or a file still has.
     fn draw_undo(&mut self) -> Option<(usize, Option<u8>)> {
         let place = self.below(self.deletions.len().max(1) as u32) as usize;
-        let database = Some(self.below(4 * DATABASES) as u8).filter(|it| *it < DATABASES as u8);
+        let database =
+            Some(self.below(4 * DATABASES) as u8).filter(|number| *number < DATABASES as u8);
         let Deletion { id, keys, .. } = self.deletions.get(place)?;
         let is_left = *id > self.site.compacted.load(Ordering::SeqCst)
             || self.site.has_file(*id, database)
             || self.site.has_file(*id, None);
-        let has_keys = keys.keys().any(|name| database.is_none_or(|it| it == name.0));
+        let has_keys = keys.keys().any(|name| database.is_none_or(|chosen| chosen == name.0));
         (is_left && has_keys).then_some((place, database))
     }
 
@@ -188,7 +189,7 @@ impl Model {
         before: &Keys,
     ) -> (Keys, [u64; 5]) {
         let deletion = &self.deletions[place];
-        let is_wanted = |number: u8| database.is_none_or(|it| it == number);
+        let is_wanted = |number: u8| database.is_none_or(|chosen| chosen == number);
         let mut keys = before.clone();
         let [mut restored, mut equal, mut leased, mut written] = [0; 4];
         for (name, old) in deletion.keys.iter().filter(|(name, _)| is_wanted(name.0)) {
@@ -211,10 +212,13 @@ impl Model {
     /// back before or after that undo.
     fn compact(&mut self, states: [Keys; 2]) {
         let compacted = self.site.compacted.load(Ordering::SeqCst);
-        for Deletion { id, keys, .. } in self.deletions.iter().filter(|it| it.id > compacted) {
+        for Deletion { id, keys, .. } in
+            self.deletions.iter().filter(|deletion| deletion.id > compacted)
+        {
             for (name, old) in keys {
                 let is_back = |state: &Keys| state.get(name).is_some_and(|now| now.0 == old.0);
-                let is_saved = [None, Some(name.0)].iter().any(|it| self.site.has_file(*id, *it));
+                let is_saved =
+                    [None, Some(name.0)].iter().any(|database| self.site.has_file(*id, *database));
                 let history = self.history.join("\n");
                 assert!(
                     is_saved || states.iter().any(is_back),

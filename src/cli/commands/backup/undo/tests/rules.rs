@@ -22,7 +22,7 @@ impl Site {
         let hook = move |ask: &Ask| {
             if let Ask::Submit(command) = ask
                 && times > 0
-                && command.windows(word.len()).any(|it| it == word.as_bytes())
+                && command.windows(word.len()).any(|window| window == word.as_bytes())
             {
                 times -= 1;
                 act(&site);
