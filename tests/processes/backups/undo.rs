@@ -374,16 +374,29 @@ fn the_old_jobs_of_a_skipped_queue_come_back_by_the_steps_of_the_manual() {
     let cluster = Cluster::start_newest(1, &[]);
     // So many bytes take several lines of an export.
     let old = Vec::from_iter((0..JOBS).map(|job| format!("{job:01000}")));
-    redis(&cluster, &format!("SELECT 3;RPUSH jobs {};SET jobs-done 7;FLUSHDB", old.join(" ")));
-    redis(&cluster, "SELECT 3;RPUSH jobs new");
+    let jobs = old.join(" ");
+    redis(
+        &cluster,
+        &format!("LPUSH jobs {jobs};SELECT 3;RPUSH jobs {jobs};SET jobs-done 7;FLUSHALL"),
+    );
+    redis(&cluster, "LPUSH jobs new;SELECT 3;RPUSH jobs new");
     let undone = cluster.run(&["undo", &last_id(&cluster), "--yes"]);
     refused(&undone, 1, "key jobs in database 3 is skipped");
 
-    let steps = PAGE.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
-    let script = format!("set -e; mkdir -p \"$TMPDIR\"; db=3 file=$(echo undo-*.backup)\n{steps}");
-    said(shell(&cluster, &script).env("url", format!("redis://{}/3", cluster.address(1))));
+    let as_written = PAGE.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
+    let varied = as_written.replace(r#""db":3,"#, r#""type":"#).replace("RIGHT LEFT", "LEFT RIGHT");
+    for (database, steps) in [(3, as_written), (0, &varied)] {
+        let script = format!("set -e; mkdir -p \"$TMPDIR\"; file=$(echo undo-*.backup)\n{steps}");
+        let url = format!("redis://{}/{database}", cluster.address(1));
+        said(shell(&cluster, &script).env("url", url));
+    }
+
+    let mut expected = [old, vec!["new".into()]].concat();
     let mut client = cluster.redis(1);
-    client.ask("SELECT 3");
-    assert!(resp::strings(&client.ask("LRANGE jobs 0 -1")) == [old, vec!["new".into()]].concat());
-    assert_eq!(client.ask("DBSIZE"), ":2\r\n");
+    for (database, keys) in [(3, 2), (0, 1)] {
+        client.ask(&format!("SELECT {database}"));
+        assert!(resp::strings(&client.ask("LRANGE jobs 0 -1")) == expected, "database {database}");
+        assert_eq!(client.ask("DBSIZE"), format!(":{keys}\r\n"));
+        expected.reverse();
+    }
 }
