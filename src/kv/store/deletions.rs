@@ -10,7 +10,8 @@ use super::{Map, Store};
 
 /// Stands for a key and its database. The files of an undo store it, so it must not change.
 pub(crate) fn key_hash(database: u8, key: &[u8]) -> u64 {
-    xxhash_rust::xxh3::xxh3_64_with_seed(key, database.into())
+    // As a seed, the database would cancel out against the last byte of a short key.
+    xxhash_rust::xxh3::xxh3_64(key).wrapping_add(database.into())
 }
 
 /// What a replay learns of one database, in order.
@@ -117,6 +118,27 @@ impl Store {
         if let Some(recorded) = &mut self.recorded {
             let hashes = self.map.iter().map(|(key, _)| key_hash(self.database, &key));
             recorded.extend(hashes.map(Recorded::Creation));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+    use crate::users::DATABASES;
+
+    #[test]
+    fn similar_keys_in_different_databases_have_different_hashes() {
+        let mut hashes = HashSet::new();
+        for length in 0..20 {
+            for (last, database) in
+                (0..=255).flat_map(|last| (0..DATABASES).map(move |db| (last, db)))
+            {
+                let key = [vec![b'k'; length], vec![last]].concat();
+                assert!(hashes.insert(key_hash(database, &key)), "two keys share a hash: {key:?}");
+            }
         }
     }
 }

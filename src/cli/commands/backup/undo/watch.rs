@@ -111,13 +111,15 @@ impl Guard for Watch<'_> {
                 return Err(Error::Cancelled { maybe_executed: false });
             }
             let probed = keys.iter().zip(self.probe(keys)?);
-            let failed = Vec::from_iter(probed.filter(|(_, it)| it.0).map(|(key, _)| key));
+            let failed = Vec::from_iter(
+                probed.filter(|(_, (has_failed, _))| *has_failed).map(|(key, _)| key),
+            );
 
             // The `WATCH` of a key that nobody writes fails only if the revision is forgotten.
             let databases = BTreeSet::from_iter(failed.iter().map(|key| key.database));
             let unused = |database| Key { database, name: staging_key(b"undo") };
             let unused = Vec::from_iter(databases.into_iter().map(unused));
-            match unused.iter().zip(self.probe(&unused)?).find(|(_, it)| it.0) {
+            match unused.iter().zip(self.probe(&unused)?).find(|(_, (has_failed, _))| *has_failed) {
                 Some((key, (_, now))) => self.move_on(key.database, now),
                 None => {
                     self.written.extend(failed.into_iter().map(Key::hash));
