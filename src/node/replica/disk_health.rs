@@ -193,6 +193,8 @@ impl DiskHealth {
         let Some(why) = self.trouble(raft) else {
             return;
         };
+        // Under load, no follower may ever have the whole log, so a second attempt does not wait.
+        let skips_catch_up = self.cooldown > 0 && !self.state.is_full;
         let is_stalled = self.write_ticks >= self.stall_ticks(raft);
         // Before this leader's first commit, the followers may lack entries that only the stalled
         // disk has. No follower can catch up then, so `transfer_now` does not wait for that.
@@ -203,7 +205,11 @@ impl DiskHealth {
         } else if let Some(to) = raft.successor_by_disk(self.handed_to)
             && self.hand_over(to, why, raft)
         {
-            raft.transfer(Some(to));
+            if skips_catch_up {
+                raft.transfer_now(to);
+            } else {
+                raft.transfer(Some(to));
+            }
         }
     }
 

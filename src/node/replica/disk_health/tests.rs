@@ -15,6 +15,8 @@ struct Cluster {
     full: Vec<NodeId>,
     /// The nodes that receive no messages.
     down: Vec<NodeId>,
+    /// The leader whose entries reach nobody.
+    congested: Option<NodeId>,
     notices: Vec<(NodeId, DiskNotice)>,
 }
 
@@ -30,6 +32,7 @@ impl Cluster {
             hung: Vec::new(),
             full: Vec::new(),
             down: Vec::new(),
+            congested: None,
             notices: Vec::new(),
         }
     }
@@ -104,6 +107,8 @@ impl Cluster {
                 return;
             }
             messages.retain(|message| !self.down.contains(&message.to));
+            let is_append = |sent: &Envelope| matches!(sent.message, Message::Append { .. });
+            messages.retain(|sent| self.congested != Some(sent.from) || !is_append(sent));
             for message in messages {
                 self.replica(message.to).step(message);
             }
@@ -190,6 +195,21 @@ fn a_leader_with_a_hung_disk_tries_each_voter_once_before_its_cooldown() {
     };
     assert_eq!(attempts_if_declined_by(1), (2, false), "it still leads");
     assert_eq!(attempts_if_declined_by(2), (2, true));
+}
+
+#[test]
+fn a_leader_with_a_hung_disk_is_replaced_although_no_follower_catches_up() {
+    let mut cluster = Cluster::new();
+    let first = cluster.leader().expect("one leads");
+    cluster.hung.push(first);
+    assert!(cluster.put(first));
+    cluster.congested = Some(first);
+    assert!(cluster.put(first));
+
+    cluster.wait_stalls(3);
+    let next = cluster.leader().expect("the others can elect one");
+    assert_ne!(next, first, "it still leads beside lagging followers");
+    assert!(cluster.put(next));
 }
 
 #[test]
