@@ -122,12 +122,16 @@ impl Leader {
     }
 
     /// Whether a follower waits for entries from the leader's disk. A queued read counts too,
-    /// because a hung disk may block the I/O thread before that read begins.
+    /// because a hung disk may block the I/O thread before that read begins. A snapshot counts
+    /// while entries are uncommitted, since their quorum may need its receiver.
     pub(crate) fn awaits_log_read(&self, common: &Common) -> bool {
         // `active` would not do here, because every quorum check clears it.
         let responds = |progress: &Progress| progress.silent_ticks < common.config.election_ticks;
-        let mut followers = self.progress.values();
-        followers.any(|progress| responds(progress) && is_ready_for_disk(common, progress))
+        let has_uncommitted = common.log.committed() < common.log.last().index;
+        let waits = |progress: &Progress| {
+            is_ready_for_disk(common, progress) || has_uncommitted && progress.sending().is_some()
+        };
+        self.progress.values().any(|progress| responds(progress) && waits(progress))
     }
 
     /// Takes the next read. The follower that is nearest to catching up comes first.

@@ -166,3 +166,21 @@ fn a_transfer_that_the_follower_starts_over_is_stalled_until_a_newer_snapshot_re
     assert_eq!(snapshots_sent(&mut raft), [newer]);
     assert!(!raft.has_stalled_transfer());
 }
+
+/// With a full window of proposals, no client's write could reveal that the disk hangs.
+#[test]
+fn uncommitted_entries_wait_for_the_leaders_disk_during_a_snapshot_transfer() {
+    let (mut raft, _) = spilled(config(3));
+    pass(&mut raft, config(3).election_ticks, &[2]);
+    let last = take_snapshot(&mut raft);
+    sent(&mut raft);
+    pass(&mut raft, 1, &[2, 3]);
+    assert_eq!(snapshots_sent(&mut raft), [last]);
+    assert!(!raft.awaits_log_read(), "everything is committed");
+
+    raft.propose("command".into()).unwrap();
+    assert!(raft.awaits_log_read());
+
+    pass(&mut raft, config(3).election_ticks, &[2]);
+    assert!(!raft.awaits_log_read(), "the receiver is silent");
+}
