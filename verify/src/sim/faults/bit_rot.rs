@@ -240,7 +240,11 @@ impl World {
         trace!(self, "the corruption on node {} is {outlook:?}", n + 1);
         match outlook {
             Damage::Harmless => {}
-            Damage::Fatal => self.damaged(n),
+            Damage::Fatal => {
+                // Otherwise a power failure could bring back an intact snapshot that was removed.
+                self.nodes[n].disk.sync_dir().expect("a stopped node's disk takes writes");
+                self.damaged(n);
+            }
             Damage::Unclear => self.wipe(n),
         }
         outlook
