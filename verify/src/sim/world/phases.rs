@@ -101,13 +101,18 @@ impl World {
         room || (!self.in_fault_phase && self.clients[c].done < REQUIRED_REPLIES)
     }
 
-    /// Whether there is a leader in the highest term of any live node. Its first commit depends on
-    /// how far the followers lag, so that counts towards the time allowed for progress.
+    /// Whether there is a leader in the highest term of any live member. Its first commit depends
+    /// on how far the followers lag, so that counts towards the time allowed for progress.
     fn has_leader(&self) -> bool {
         // A node whose disk hangs counts only while it leads: as a candidate, it cannot store its
         // new term, so the others never learn of it.
         let hanging = self.hanging.iter().filter(|n| self.leads(**n));
-        let running = self.live_nodes.iter().chain(hanging);
+        // The members ignore the term of a removed node.
+        let members = self.checks.members.newest();
+        let is_member = |n: &&usize| {
+            members.is_none_or(|(_, members)| members.contact(**n as NodeId + 1).is_some())
+        };
+        let running = self.live_nodes.iter().filter(is_member).chain(hanging);
         let running = running.filter_map(|n| self.nodes[*n].running.as_ref());
         let state = |raft: &Raft| (raft.term(), raft.role() == RoleName::Leader);
         let states = running.map(|running| running.shared.with_raft(state));
