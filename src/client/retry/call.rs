@@ -3,7 +3,8 @@
 //!
 //! A round tries each server at most once, without delay: the leader hint of the last refusal, then
 //! the last known leader, then the rest of the list. Former members can each cost a timeout, so
-//! they are tried only if no majority answered in the round: the member list may then be stale.
+//! they are tried only if the member list may be stale: no majority answered in the round, or the
+//! call has outlasted an election.
 //!
 //! Between rounds the call backs off, with jitter, doubling from 5 ms to 100 ms. A redirect
 //! therefore costs one request, while a redirect loop or a leaderless cluster is not flooded.
@@ -44,6 +45,8 @@ use crate::wire::routing::Routing;
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 /// The longest pause between two rounds of attempts.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+/// This many rounds take about two seconds, which is several elections.
+const ELECTION_ROUNDS: u32 = 30;
 
 /// The limit for a prolonged call. It exceeds the longest script and the time to apply it.
 pub(crate) const LONGEST_CALL: Duration = Duration::from_secs(45);
@@ -515,7 +518,7 @@ impl Call {
         let has_majority = self.answered > members.clone().count() / 2;
         let is_untried = |server: &usize| self.asked & (1 << server) == 0;
         let next = self.hint.into_iter().chain(routes.leader()).chain(members).find(is_untried);
-        if next.is_some() || has_majority {
+        if next.is_some() || has_majority && self.rounds < ELECTION_ROUNDS {
             return next;
         }
         routes.gone_in_turn().find(is_untried)

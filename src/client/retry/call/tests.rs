@@ -239,6 +239,15 @@ fn removed_servers_are_tried_only_if_no_majority_of_members_answers() {
     assert_eq!(trace(&one_answers), "bda|Done");
 }
 
+/// The listed members may have been removed without learning who followed them.
+#[test]
+fn removed_servers_are_tried_if_the_members_know_no_leader_for_long() {
+    let mut script = vec![not_leader(None); 2 * ELECTION_ROUNDS as usize + 2];
+    script.push(reply(Reply::Done));
+    let trace = play_on(&mut half_gone(), Idempotency::Once, &script);
+    assert_eq!(trace, "bd-".repeat(ELECTION_ROUNDS as usize) + "bda|Done");
+}
+
 #[test]
 fn calls_that_have_time_for_one_removed_server_each_reach_them_all() {
     let mut routes = half_gone();
