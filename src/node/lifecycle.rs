@@ -14,7 +14,7 @@ use super::membership::join::is_member;
 use super::runtime::sync::Mutex;
 use super::shared::Shared;
 use crate::machine::StateMachine;
-use crate::raft::{Index, Raft};
+use crate::raft::{EntryId, Index, Raft};
 use crate::storage::{CleanStop, StorageError};
 
 #[derive(Default)]
@@ -93,7 +93,7 @@ impl<S: StateMachine> Shared<S> {
             self.lifecycle.serves_local_reads.load(Ordering::SeqCst) && self.read_floor().is_some();
         let stop = self.with_raft(|raft| CleanStop {
             durable: raft.durable_index(),
-            last: raft.last(),
+            last: required_end(raft),
             commit: raft.commit(),
             is_read_floor,
         });
@@ -103,10 +103,41 @@ impl<S: StateMachine> Shared<S> {
     }
 }
 
+/// Where the log on disk must end for the commit index to hold. A leader that has just resigned
+/// often has its successor's first entry in memory alone.
+fn required_end(raft: &Raft) -> EntryId {
+    let index = raft.durable_index();
+    let term = raft.term_at(index).filter(|_| raft.commit() <= index);
+    term.map_or(raft.last(), |term| EntryId { term, index })
+}
+
 #[cfg(feature = "cli")]
 impl<S: StateMachine> super::Handle<S> {
     /// Lets the run after a clean stop serve local reads without a quorum.
     pub(crate) fn expect_local_reads(&self) {
         self.shared.lifecycle.serves_local_reads.store(true, Ordering::SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{Config, Configuration, Entry, Envelope, HardState, Message, Payload};
+
+    #[test]
+    fn a_clean_stop_requires_an_unwritten_entry_only_if_it_is_committed() {
+        let id = |index| EntryId { term: 1, index };
+        let entry = |index| Entry { id: id(index), time_ms: 0, payload: Payload::Empty };
+        for (commit, end) in [(1, 2), (2, 2), (3, 3)] {
+            let config = Config::new(1, Configuration::of_voters(1..=3), 1);
+            let hard_state = HardState { term: 1, vote: None };
+            let mut raft = Raft::new(config, hard_state, vec![entry(1), entry(2)]);
+            let message = Message::Append { prev: id(2), entries: vec![entry(3)], commit };
+            let from_dir = crate::raft::MemberId::plain(2).dir;
+            raft.step(Envelope { from: 2, from_dir, to: 1, to_dir: None, term: 1, message });
+
+            assert_eq!((raft.durable_index(), raft.commit(), raft.last()), (2, commit, id(3)));
+            assert_eq!(required_end(&raft), id(end));
+        }
     }
 }

@@ -28,8 +28,7 @@ const ADVICE: &str = "The node does not start with it, because it would lack ent
 pub(crate) struct CleanStop {
     /// The log or a snapshot was durable up to this index.
     pub durable: Index,
-    /// The end of the log in memory. A node commits ahead of its own disk, so `commit` holds only
-    /// for a log that ends here.
+    /// A node commits ahead of its own disk, so `commit` holds only for a log that ends here.
     pub last: EntryId,
     pub commit: Index,
     /// Whether the node served local reads, and none of them saw a state after `commit`. The next
