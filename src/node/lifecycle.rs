@@ -103,8 +103,9 @@ impl<S: StateMachine> Shared<S> {
     }
 }
 
-/// Where the log on disk must end for the commit index to hold. A leader that has just resigned
-/// often has its successor's first entry in memory alone.
+/// The entry to record as [`CleanStop::last`]: the last durable one, unless the commit index is
+/// beyond it. A node may stop before it has written its newest entries. A record that named one of
+/// those would not match the log on disk, and readers would ignore the commit index.
 fn required_end(raft: &Raft) -> EntryId {
     let index = raft.durable_index();
     let term = raft.term_at(index).filter(|_| raft.commit() <= index);

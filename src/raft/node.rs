@@ -419,7 +419,8 @@ impl Raft {
             || matches!(&self.role, Role::Leader(leader) if leader.needs_log_read(&self.common))
     }
 
-    /// Whether a read of the log on disk is needed or in flight.
+    /// Whether a read of the log on disk is needed or in flight, or a commit may wait for a read of
+    /// the snapshot.
     pub(crate) fn awaits_log_read(&self) -> bool {
         self.common.log.needs_read()
             || self.common.log.awaits_disk

@@ -28,7 +28,8 @@ const ADVICE: &str = "The node does not start with it, because it would lack ent
 pub(crate) struct CleanStop {
     /// The log or a snapshot was durable up to this index.
     pub durable: Index,
-    /// A node commits ahead of its own disk, so `commit` holds only for a log that ends here.
+    /// Readers use `commit` only if the log on disk ends with this entry. A quorum can commit
+    /// entries that this node has not written, so any other log may lack committed entries.
     pub last: EntryId,
     pub commit: Index,
     /// Whether the node served local reads, and none of them saw a state after `commit`. The next

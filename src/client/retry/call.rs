@@ -45,7 +45,8 @@ use crate::wire::routing::Routing;
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 /// The longest pause between two rounds of attempts.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
-/// This many rounds take about two seconds, which is several elections.
+/// After this many rounds, a call also tries former members, because its member list may be stale.
+/// The rounds take about two seconds, so an ordinary election ends before they do.
 const ELECTION_ROUNDS: u32 = 30;
 
 /// The limit for a prolonged call. It exceeds the longest script and the time to apply it.

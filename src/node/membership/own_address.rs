@@ -82,7 +82,7 @@ impl AddressSetting {
         self.unsaved.is_none()
     }
 
-    /// Saves the setting once the log has it for good, or at once in a new directory. If it were
+    /// Saves the setting once it is permanently logged, or at once in a new directory. If it were
     /// saved earlier, a copy could restart with the addresses of its original. Blocks.
     pub fn save<S: StateMachine>(&mut self, shared: &Shared<S>) {
         let Some(setting) = &self.unsaved else {

@@ -69,7 +69,7 @@ impl Routes {
         self.joining.take_if(|me| committed.index > 0 && has_seat(committed, *me));
     }
 
-    /// The setting is in the log for good, so a later move leaves it merely outdated.
+    /// The setting is permanently in the log, so a later move leaves it merely outdated.
     pub fn note_saved(&mut self) {
         self.has_changed = false;
     }

@@ -121,9 +121,9 @@ impl Leader {
         self.progress.values().any(|progress| needs_disk(common, progress))
     }
 
-    /// Whether a follower waits for entries from the leader's disk. A queued read counts too,
-    /// because a hung disk may block the I/O thread before that read begins. A snapshot counts
-    /// while entries are uncommitted, since their quorum may need its receiver.
+    /// Whether a follower waits for data from the leader's disk, which may hang. A queued read
+    /// counts, because a hung disk may block the I/O thread before the read begins. A snapshot
+    /// transfer counts while entries are uncommitted, because the quorum may need that follower.
     pub(crate) fn awaits_log_read(&self, common: &Common) -> bool {
         // `active` would not do here, because every quorum check clears it.
         let responds = |progress: &Progress| progress.silent_ticks < common.config.election_ticks;

@@ -230,7 +230,7 @@ fn half_gone() -> Routes {
 }
 
 #[test]
-fn removed_servers_are_tried_only_if_no_majority_of_members_answers() {
+fn removed_servers_are_skipped_at_first_if_a_majority_answers() {
     let trace = |script: &[Answered]| play_on(&mut half_gone(), Idempotency::Once, script);
     assert_eq!(trace(&[(); 6].map(|()| not_sent())), "bdac-db|unavailable");
     let an_election = [(); 6].map(|()| not_leader(None));
@@ -239,7 +239,8 @@ fn removed_servers_are_tried_only_if_no_majority_of_members_answers() {
     assert_eq!(trace(&one_answers), "bda|Done");
 }
 
-/// The listed members may have been removed without learning who followed them.
+/// Every member on the client's list may have been removed since, and know no leader. A server that
+/// the list omits may then be the client's only way to the cluster.
 #[test]
 fn removed_servers_are_tried_if_the_members_know_no_leader_for_long() {
     let mut script = vec![not_leader(None); 2 * ELECTION_ROUNDS as usize + 2];

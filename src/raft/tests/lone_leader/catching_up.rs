@@ -167,7 +167,8 @@ fn a_transfer_that_the_follower_starts_over_is_stalled_until_a_newer_snapshot_re
     assert!(!raft.has_stalled_transfer());
 }
 
-/// With a full window of proposals, no client's write could reveal that the disk hangs.
+/// A leader with too many uncommitted entries refuses writes, so no write would reveal that its
+/// disk hangs. The wait makes the node log a no-op instead.
 #[test]
 fn uncommitted_entries_wait_for_the_leaders_disk_during_a_snapshot_transfer() {
     let (mut raft, _) = spilled(config(3));

@@ -241,7 +241,8 @@ impl World {
         match outlook {
             Damage::Harmless => {}
             Damage::Fatal => {
-                // Otherwise a power failure could bring back an intact snapshot that was removed.
+                // A power failure could undo the unsynced removal of an intact snapshot. The node
+                // would then start from that snapshot, against this prediction.
                 self.nodes[n].disk.sync_dir().expect("a stopped node's disk takes writes");
                 self.damaged(n);
             }

@@ -101,8 +101,8 @@ impl World {
         room || (!self.in_fault_phase && self.clients[c].done < REQUIRED_REPLIES)
     }
 
-    /// Whether there is a leader in the highest term of any live member. Its first commit depends
-    /// on how far the followers lag, so that counts towards the time allowed for progress.
+    /// Whether a node leads in the highest term of any live member. The leader need not have
+    /// committed yet: lagging followers can delay its first commit beyond the election limit.
     fn has_leader(&self) -> bool {
         // A node whose disk hangs counts only while it leads: as a candidate, it cannot store its
         // new term, so the others never learn of it.
