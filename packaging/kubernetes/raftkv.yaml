@@ -53,6 +53,8 @@ spec:
       labels: {app.kubernetes.io/name: raftkv}
     spec:
       automountServiceAccountToken: false
+      # A stopping node finishes its requests for up to five seconds, and then syncs its files.
+      terminationGracePeriodSeconds: 30
       # The Services' variables would begin with RAFTKV_, as the node's settings do.
       enableServiceLinks: false
       securityContext:

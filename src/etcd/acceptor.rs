@@ -56,6 +56,11 @@ impl ProtocolServer for Acceptor {
         self.server.flush(node)
     }
 
+    /// Contenders for locks delete their keys after their calls have ended.
+    fn drain(&self) -> bool {
+        self.server.loads.waits.claims() == 0
+    }
+
     fn set_dial_address(&self, dial_address: DialAddress) {
         let _ = self.server.frontend.forwarder.dial_address.set(dial_address);
     }

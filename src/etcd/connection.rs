@@ -164,6 +164,10 @@ impl grpc::Service for Calls {
         }
     }
 
+    fn drain(&mut self) {
+        self.open.values_mut().for_each(OpenCall::drain);
+    }
+
     fn must_hurry(&self) -> bool {
         !self.shared.is_trusted.load(Ordering::Relaxed)
             && !self.http.as_ref().is_some_and(Requests::is_authenticated)

@@ -281,6 +281,19 @@ impl OpenCall {
         }
     }
 
+    /// For a planned stop: ends the call if it may last indefinitely.
+    pub fn drain(&mut self) {
+        match &self.state {
+            State::Unary(..) | State::Authenticate(..) | State::Started { _cancel: None } => {}
+            State::Waiting(_, backlog) => {
+                if let Some(call) = &mut backlog.lock().call {
+                    call.drain();
+                }
+            }
+            _ => self.fail(status::STOPPED),
+        }
+    }
+
     fn fail(&mut self, status: Status) {
         self.state = DONE;
         self.sink.finish(status);

@@ -278,7 +278,7 @@ impl Contender {
         }
     }
 
-    fn win(&self, place: pb::LeaderKey, revision: Revision) {
+    fn win(self: &Arc<Self>, place: pb::LeaderKey, revision: Revision) {
         let is_closed = self.caller.sink.is_closed();
         let mut state = self.state.lock();
         if is_closed || state.is_cancelled {
@@ -286,14 +286,14 @@ impl Contender {
             return self.leave();
         }
         state.claim = None;
-        drop(state);
 
+        // Under the lock, so that a cancellation cannot end the call with an error in between.
         let header = Some(self.caller.server.headers.at(revision));
         self.caller.sink.respond(Ok((self.answer)(header, place)));
     }
 
     /// Deletes the key. No limit refuses this, because the key would hold up all others.
-    fn leave(&self) {
+    fn leave(self: &Arc<Self>) {
         let Some((key, written)) = self.state.lock().claim.take() else {
             return;
         };
@@ -301,7 +301,9 @@ impl Contender {
         let request = if_equal(key.clone(), test, vec![delete(key)], Vec::new());
         let server = &self.caller.server;
         let request = Outgoing::Etcd(request.encode());
-        server.frontend.forwarder.request(self.caller.principal, request, |_, _| {});
+        // A planned stop waits while a contender exists.
+        let contender = self.clone();
+        server.frontend.forwarder.request(self.caller.principal, request, |_, _| drop(contender));
         server.frontend.wake();
     }
 }

@@ -7,10 +7,10 @@ use super::Service;
 use super::call::Call;
 use super::frame::{Reason, Violation};
 use super::gzip::Decompression;
-use super::link::Link;
+use super::link::{Link, Notice};
 use super::message::Message;
 use super::session::{Event, KEPT_EVENTS};
-use crate::net::{self, ConnectionHandler, ReadBuffer, ReadOutcome};
+use crate::net::{self, ConnectionHandler, Draining, ReadBuffer, ReadOutcome};
 
 /// The memory of a connection whose client has yet to authenticate.
 const MAX_UNAUTHENTICATED_BYTES: usize = 256 << 10;
@@ -210,6 +210,18 @@ impl ConnectionHandler for Connection {
 
     fn next_timer(&self) -> Option<Instant> {
         self.next_deadline
+    }
+
+    fn is_multiplexed(&self) -> bool {
+        true
+    }
+
+    fn drain(&mut self) -> Option<Draining> {
+        // `GOAWAY` comes first, or clients would open their watches here again.
+        let mut has_ended = false;
+        self.link.update(Notice::Promptly, None, |session| has_ended = session.drain());
+        self.service.drain();
+        Some(if has_ended { Draining::Idle } else { Draining::Busy })
     }
 
     fn announce_close(&mut self, why: &str) {

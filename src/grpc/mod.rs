@@ -59,6 +59,9 @@ pub(crate) trait Service: Send + 'static {
     /// Output may have been sent, so work that waits for room can start.
     fn end_of_turn(&mut self) {}
 
+    /// Called repeatedly during a planned stop, to end the calls that may last indefinitely.
+    fn drain(&mut self) {}
+
     /// Whether the client has yet to authenticate. The handshake timeout then applies to its calls,
     /// and the connection takes no client slot.
     fn must_hurry(&self) -> bool {

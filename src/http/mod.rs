@@ -137,6 +137,11 @@ impl ProtocolServer for Acceptor {
         self.worker.frontend.flush(node)
     }
 
+    fn drain(&self) -> bool {
+        self.worker.queue(Job::EndWatches);
+        true
+    }
+
     fn knows_node_request(&self, request: &[u8]) -> bool {
         request.starts_with(members::MAGIC)
     }

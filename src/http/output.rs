@@ -26,7 +26,7 @@ impl Output {
     ) {
         let body = response.body().filter(|_| request.method != Method::Head);
         let Some(stream) = &self.stream else {
-            let head = response.bytes(true, request.is_last);
+            let head = response.bytes(true, self.conn.end_if_draining() || request.is_last);
             return self.queue(&[&head, body.map_or(&[], |body| body)], replies);
         };
 

@@ -133,6 +133,17 @@ impl Streams {
         self.idle.push((Duration::ZERO, self.last_id));
     }
 
+    /// Ends all streams, for a planned stop.
+    pub fn end_all(&mut self) {
+        let message = "this node is stopping: resume at another node";
+        for stream in std::mem::take(&mut self.open).into_values() {
+            stream.send_line(&json!({"error": "unavailable", "message": message}));
+        }
+        self.idle.clear();
+        self.polls.clear();
+        self.tags.clear();
+    }
+
     /// Sends the polls that are due. Their answers come to the worker as [`Job::Polled`].
     pub fn poll(&mut self, now: Duration, worker: &Arc<Worker>) {
         let due: Vec<_> = self.idle.extract_if(.., |(at, _)| *at <= now).collect();

@@ -68,6 +68,8 @@ pub enum Job {
     Fetched(Box<Fetched>),
     /// Another member's request for this node's status.
     FromMember(Bytes, ReplyTo),
+    /// The node is stopping.
+    EndWatches,
 }
 
 /// A handle to the thread.
@@ -217,6 +219,7 @@ impl Worker {
                         request.finish(self, &mut streams, sent, result)
                     }
                     Job::Polled(tag, answer) => streams.on_answer(multiplexer.now(), tag, answer),
+                    Job::EndWatches => streams.end_all(),
                     Job::Fetched(fetched) => members.finish(multiplexer.now(), *fetched),
                     Job::FromMember(request, reply) => {
                         let context = self.context();

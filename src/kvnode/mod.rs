@@ -337,6 +337,9 @@ fn serve(
     }
 }
 
+/// How long a planned stop waits for its clients. Requests that find no leader end within this time.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Reloads the certificates on SIGHUP, and stops the node on any other signal.
 fn handle_signals(node: &Handle<Kv>, config: &Config, mut signals: Signals) {
     let tls = config.tls.as_deref();
@@ -346,7 +349,8 @@ fn handle_signals(node: &Handle<Kv>, config: &Config, mut signals: Signals) {
     };
 
     log::info!(
-        "signal {signal}: transferring leadership and stopping; a second signal stops at once"
+        "signal {signal}: finishing requests, transferring leadership and stopping; a second \
+         signal stops at once"
     );
     // At the limit on threads, the node must still stop.
     let _ = thread::Builder::new().spawn(move || {
@@ -356,7 +360,8 @@ fn handle_signals(node: &Handle<Kv>, config: &Config, mut signals: Signals) {
     });
 
     systemd::stopping();
-    // If the transfer fails, the others elect a leader after their election timeout.
-    node.resign(Duration::from_secs(1));
+    if !node.drain(DRAIN_TIMEOUT) {
+        log::warn!("some clients lack their replies after {DRAIN_TIMEOUT:?}: stopping anyway");
+    }
     node.shutdown();
 }

@@ -59,7 +59,8 @@ pub struct Limits {
     pub handshake: Duration,
     /// How long a connection to a peer may take to be established.
     pub connect: Duration,
-    /// How long waiting bytes are still sent after the loop is stopped.
+    /// How long waiting bytes are still sent after the loop is stopped, and how long a planned stop
+    /// waits for a quiet client to close its side.
     pub linger: Duration,
 }
 

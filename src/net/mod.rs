@@ -61,6 +61,7 @@ pub use config::{Config, Limits};
 pub(crate) use conn::admission::LARGE as LARGE_REQUEST;
 #[cfg(feature = "cli")]
 pub(crate) use conn::handshake::NO_OPERATORS;
+pub(crate) use conn::protocol::Draining;
 pub(crate) use conn::read_buffer::ReadBuffer;
 pub(crate) use conn::shared_output::{Deduplicator, SharedBytes};
 pub(crate) use error::LEFT;

@@ -23,12 +23,16 @@ use super::shared::Shared;
 use super::startup::parts::Parts;
 use super::{NodeError, StartError, watch};
 use crate::machine::StateMachine;
+use crate::net::Stopper;
 use crate::raft::{Envelope, Index, Raft, RoleName};
 use crate::storage::QuarantineCause;
 use crate::users::Users;
 use crate::wire::client::{Answer, Ask, Status, UnknownCause};
 use crate::wire::handshake::{PeerWelcome, Standing};
 use crate::wire::members::{MemberList, MembersReport};
+
+/// How long a planned stop waits for a successor. After that, the others elect one by themselves.
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running node. Dropping it stops the node.
 #[must_use = "dropping a `Handle` stops the node; keep it in a variable, or call `wait`"]
@@ -37,6 +41,8 @@ pub struct Handle<S: StateMachine> {
     pub(super) threads: Threads<S>,
     pub(super) address: Option<SocketAddr>,
     pub(super) admin_address: Option<SocketAddr>,
+    /// `None` if the node was started on another transport.
+    pub(super) event_loop: Option<Stopper>,
 }
 
 impl<S: StateMachine> fmt::Debug for Handle<S> {
@@ -61,6 +67,7 @@ impl<S: StateMachine> Handle<S> {
             threads: Threads::new(shared),
             address: None,
             admin_address: None,
+            event_loop: None,
         };
 
         let threads = &mut handle.threads;
@@ -268,6 +275,30 @@ impl<S: StateMachine> Handle<S> {
         // Without a successor there is nothing to wait for.
         let timeout = successor.map_or(Duration::ZERO, |_| timeout);
         self.wait_until(timeout, |raft| raft.role() != RoleName::Leader)
+    }
+
+    /// Prepares a planned [`shutdown`](Self::shutdown): closes the ports, transfers leadership, and
+    /// answers the requests that have arrived over the network. Later ones are not executed.
+    /// Returns false if some are unanswered at the timeout.
+    pub fn drain(&self, timeout: Duration) -> bool {
+        let began = sync::now();
+        let left = || timeout.saturating_sub(sync::now() - began);
+        self.event_loop.iter().for_each(Stopper::drain);
+
+        let leads = || self.with_raft(|raft| raft.role() == RoleName::Leader);
+        let resign = || {
+            let timeout = left().min(RESIGN_TIMEOUT);
+            // Members keep forwarding requests to this node until they know its successor.
+            !leads()
+                || self.resign(timeout) && self.wait_until(timeout, |raft| raft.leader().is_some())
+        };
+        let has_resigned = resign();
+        let is_drained = self.event_loop.as_ref().is_none_or(|net| net.wait_until_drained(left()));
+        // The node may have been elected meanwhile.
+        if has_resigned {
+            resign();
+        }
+        is_drained
     }
 
     /// Names the users who get diagnostics without a quorum while this node's log has no user.

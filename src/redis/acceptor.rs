@@ -158,6 +158,12 @@ impl ProtocolServer for Acceptor {
         self.server.frontend.flush(node)
     }
 
+    /// A pop that is in flight still gets its reply.
+    fn drain(&self) -> bool {
+        self.server.notifier.submit(|listeners, _| listeners.blocked.disconnect(true));
+        true
+    }
+
     fn knows_node_request(&self, request: &[u8]) -> bool {
         request.starts_with(coordinator::MAGIC)
     }

@@ -35,7 +35,7 @@ use super::plan::Plan;
 use super::router::Task;
 use super::server::Server;
 use super::stats::Label;
-use crate::net::{ConnectionHandler, ReadBuffer, ReadOutcome, ReplyTo, Service};
+use crate::net::{ConnectionHandler, Draining, ReadBuffer, ReadOutcome, ReplyTo, Service};
 use crate::resp::{Value, Values};
 use crate::wire::client::Answer;
 use crate::wire::handshake::Login;
@@ -314,6 +314,11 @@ impl ConnectionHandler for Connection {
         let backlog =
             if may_wait_long && !self.backlog.is_empty() { self.backlog.memory } else { 0 };
         queued + backlog + self.client.info.watched.lock().memory()
+    }
+
+    /// A paused command has not started, and the pause may outlast the stop.
+    fn drain(&mut self) -> Option<Draining> {
+        matches!(self.state, State::Paused).then_some(Draining::Idle)
     }
 
     /// Unauthenticated connections get no client slot, so they cannot exhaust the limit.

@@ -1,7 +1,7 @@
 //! A gRPC client for unary calls. It ignores flow control, so its requests must fit the node's
 //! windows, and its responses 64 KiB in all.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use flate2::read::GzEncoder;
@@ -9,10 +9,12 @@ use prost::encoding::encode_varint;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
+const REFUSED_STREAM: [u8; 4] = [0, 0, 0, 7];
 const MAX_FRAME: usize = 16 << 10;
 
 pub struct Client {
@@ -45,9 +47,12 @@ fn header(name: &str, value: &str) -> Vec<u8> {
 impl Client {
     /// An empty token is not sent.
     pub fn connect(address: SocketAddr, token: &str) -> Self {
-        let mut socket = super::connect(address);
-        socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
-        let mut client = Self { socket, token: token.into(), next_stream: 1, compresses: false };
+        Self { token: token.into(), ..Self::over(super::connect(address)) }
+    }
+
+    pub fn over(socket: TcpStream) -> Self {
+        let mut client = Self { socket, token: String::new(), next_stream: 1, compresses: false };
+        client.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         // Windows of 1 GiB for each stream and for the connection, so that no response waits.
         client.frame(SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0]);
         client.frame(WINDOW_UPDATE, 0, 0, &[0x40, 0, 0, 0]);
@@ -61,7 +66,12 @@ impl Client {
     fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let len = (payload.len() as u32).to_be_bytes();
         let frame = [&len[1..], &[kind, flags], &stream.to_be_bytes(), payload];
-        self.socket.write_all(&frame.concat()).unwrap();
+        self.write(&frame.concat());
+    }
+
+    /// After a failure, the next read fails too.
+    fn write(&mut self, bytes: &[u8]) {
+        let _ = self.socket.write_all(bytes);
     }
 
     /// Calls an etcd method, such as `KV/Put`. Returns the response, or the escaped trailers.
@@ -121,42 +131,47 @@ impl Client {
             self.frame(HEADERS, END_HEADERS | END_STREAM, stream, &block);
         }
         loop {
-            if let (HEADERS, _, block) = self.read_frame() {
+            if let (HEADERS, _, block) = self.read_frame().unwrap() {
                 return block.escape_ascii().to_string();
             }
         }
     }
 
     /// The type, flags and payload of the next frame.
-    fn read_frame(&mut self) -> (u8, u8, Vec<u8>) {
+    fn read_frame(&mut self) -> io::Result<(u8, u8, Vec<u8>)> {
         let mut head = [0; 9];
-        self.socket.read_exact(&mut head).unwrap();
+        self.socket.read_exact(&mut head)?;
         let [_, high, low, kind, flags, ..] = head;
         let mut payload = vec![0; u16::from_be_bytes([high, low]).into()];
-        self.socket.read_exact(&mut payload).unwrap();
-        (kind, flags, payload)
+        self.socket.read_exact(&mut payload)?;
+        Ok((kind, flags, payload))
     }
 
     /// Waits for the headers of a call that has not ended.
     pub fn await_headers(&mut self) {
         loop {
-            if let (HEADERS, flags, payload) = self.read_frame() {
+            if let (HEADERS, flags, payload) = self.read_frame().unwrap() {
                 return assert_eq!(flags & END_STREAM, 0, "{}", payload.escape_ascii());
             }
         }
     }
 
     pub fn receive(&mut self) -> Result<Vec<u8>, String> {
+        self.try_receive().unwrap()
+    }
+
+    pub fn try_receive(&mut self) -> io::Result<Result<Vec<u8>, String>> {
         let mut response = Vec::new();
         loop {
-            let (kind, flags, payload) = self.read_frame();
+            let (kind, flags, payload) = self.read_frame()?;
             match kind {
                 DATA => response.extend(payload),
                 HEADERS if flags & END_STREAM == 0 => {}
                 HEADERS if payload == header("grpc-status", "0") => {
-                    return Ok(response.split_off(5));
+                    return Ok(Ok(response.split_off(5)));
                 }
-                HEADERS => return Err(payload.escape_ascii().to_string()),
+                HEADERS => return Ok(Err(payload.escape_ascii().to_string())),
+                RST_STREAM if payload == REFUSED_STREAM => return Ok(Err("reset".into())),
                 _ => {}
             }
         }

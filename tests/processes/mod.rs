@@ -50,6 +50,7 @@ mod outages;
 mod overload;
 mod package;
 mod partial_failures;
+mod planned_stop;
 mod point_in_time;
 mod procedures;
 mod quarantine;

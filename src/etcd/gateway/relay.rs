@@ -93,6 +93,8 @@ enum Step {
     Joined([Bytes; 2]),
     Finish(grpc::Status),
     Cancel,
+    /// See [`OpenCall::drain`].
+    Drain,
 }
 
 impl Step {
@@ -105,7 +107,7 @@ impl Step {
         match self {
             Self::Begin(bytes, _) | Self::Message(bytes) => bytes.len(),
             Self::Joined([head, tail]) => head.len() + tail.len(),
-            Self::Finish(_) | Self::Cancel => 0,
+            Self::Finish(_) | Self::Cancel | Self::Drain => 0,
         }
     }
 }
@@ -170,6 +172,8 @@ impl Relay {
 
         if self.has_lost_client() {
             self.push([Step::Cancel]);
+        } else if self.route.may_wait() && self.output.conn.is_draining() {
+            self.push([Step::Drain]);
         } else if self.route.may_wait() {
             // It must not hold up others' large requests. Its connection is charged for the body.
             self.output.conn.release_permit();
@@ -289,6 +293,10 @@ impl Relay {
                 Code::Ok => self.fail(ends.responder, Code::Internal, "the call had no response"),
                 code => self.fail(ends.responder, code, &status.message),
             },
+            Step::Drain => {
+                ends.call.iter_mut().for_each(OpenCall::drain);
+                return Some(ends);
+            }
             // The response is incomplete, so the connection can serve no other.
             Step::Cancel => self.output.abort(LEFT),
         }

@@ -94,6 +94,8 @@ pub struct Session {
     streams: HashMap<u32, Stream>,
     /// The highest stream that the client has opened.
     last_stream: u32,
+    /// In a planned stop, the highest stream that is still served.
+    last_served: Option<u32>,
     events: Vec<Event>,
     /// About the earliest deadline, possibly of a stream that has ended since.
     next_deadline: Option<Instant>,
@@ -137,6 +139,7 @@ impl Session {
             phase: Phase::Preface,
             streams: HashMap::new(),
             last_stream: 0,
+            last_served: None,
             events: Vec::new(),
             next_deadline: None,
             step_cost: 0,
@@ -224,9 +227,21 @@ impl Session {
     /// Queues `GOAWAY`, and [closes](Self::close).
     pub fn go_away(&mut self, reason: Reason, why: &str) {
         if self.phase != Phase::Closed {
-            frame::put_goaway(&mut self.urgent, self.last_stream, reason, why);
+            let last = self.last_served.unwrap_or(self.last_stream);
+            frame::put_goaway(&mut self.urgent, last, reason, why);
             self.close();
         }
+    }
+
+    /// Queues `GOAWAY` once, and serves only the streams that are open. Clients repeat later ones
+    /// elsewhere. Returns whether all have ended.
+    pub fn drain(&mut self) -> bool {
+        if self.last_served.is_none() && self.phase != Phase::Closed {
+            self.last_served = Some(self.last_stream);
+            let why = "the node is stopping";
+            frame::put_goaway(&mut self.urgent, self.last_stream, Reason::NoError, why);
+        }
+        self.streams.is_empty()
     }
 
     /// Ends all streams without events, and ignores further input.

@@ -81,7 +81,9 @@ impl Session {
             builder.finish(self.limits.max_http_body.is_some())
         };
         match head {
-            Ok(_) if self.streams.len() >= self.concurrency.limit() => {
+            Ok(_)
+                if self.streams.len() >= self.concurrency.limit() || self.last_served.is_some() =>
+            {
                 self.reset(id, Reason::RefusedStream);
             }
             Ok(head) => self.open(id, head, ends_stream, now),

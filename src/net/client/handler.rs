@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::local::NodeApi;
 use super::login::LoginClient;
 use super::reply::{Client, Replies, ReplyTo, Waiting};
-use crate::net::conn::protocol::Port;
+use crate::net::conn::protocol::{Draining, Port};
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::conn::shared_output::SharedBytes;
 use crate::net::event_loop::listen::unmapped;
@@ -60,6 +60,12 @@ pub trait ProtocolServer: Send {
     fn flush(&self, node: &mut dyn Service) -> bool {
         let _ = node;
         false
+    }
+
+    /// Called repeatedly during a planned stop, to end the requests that wait indefinitely. Returns
+    /// false while work remains that no connection waits for.
+    fn drain(&self) -> bool {
+        true
     }
 
     /// Whether a query from another node is meant for this server, not for the state machine.
@@ -163,6 +169,17 @@ pub trait ConnectionHandler: Send {
 
     /// When the connection needs a turn even without input. Asked after each turn.
     fn next_timer(&self) -> Option<Instant> {
+        None
+    }
+
+    /// Whether requests in flight need further input, so that a planned stop must keep reading.
+    fn is_multiplexed(&self) -> bool {
+        false
+    }
+
+    /// Called repeatedly during a planned stop. After `None`, the connection is busy while it has a
+    /// [`ReadPause`].
+    fn drain(&mut self) -> Option<Draining> {
         None
     }
 
@@ -331,7 +348,7 @@ impl ConnectionHandle {
 
     /// Pauses reading until the returned guard is dropped.
     pub fn hold(&self) -> ReadPause {
-        ReadPause(Waiting::new(&self.client))
+        ReadPause(Waiting::new(&self.client, false))
     }
 
     /// How many bytes wait to be sent because the client does not read them.
@@ -344,10 +361,20 @@ impl ConnectionHandle {
         self.client.writer.cut(why);
     }
 
-    /// As [`cut`](Self::cut), after writing the queued bytes that the socket takes.
-    pub(crate) fn flush_and_cut(&self, why: &str) {
-        self.client.writer.flush();
-        self.cut(why);
+    /// Whether a planned stop has begun.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_draining(&self) -> bool {
+        self.client.signals.drain.has_begun()
+    }
+
+    /// In a planned stop, makes the request in flight the connection's last, and returns true. All
+    /// queued replies are still sent.
+    pub(crate) fn end_if_draining(&self) -> bool {
+        let is_draining = self.client.signals.drain.has_begun();
+        if is_draining {
+            self.client.is_ending.store(true, Ordering::SeqCst);
+        }
+        is_draining
     }
 
     /// Whether the connection has closed. A client that has left is noticed when writes fail.

@@ -10,7 +10,7 @@ use super::handler::{ConnectionHandle, ConnectionHandler, ProtocolServer, ReadOu
 use super::reply::{Client, ReplyTo};
 use crate::net::conn::admission::{Admission, Permit, SLOW};
 use crate::net::conn::handshake::turn_away;
-use crate::net::conn::protocol::{Next, Protocol, Refused, Slot, Stage, Turn};
+use crate::net::conn::protocol::{Draining, Next, Protocol, Refused, Slot, Stage, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
 use crate::time_slice;
@@ -56,9 +56,9 @@ impl Protocol for ClientProtocol {
             self.client.knows(members_index);
 
             // A watch may wait for minutes, and needs no more memory meanwhile.
-            let permit = input.take_permit();
-            let permit = permit.filter(|_| !matches!(request.ask, Ask::Watch(_)));
-            let reply = ReplyTo::new(&self.client, request.id).holding(permit);
+            let is_watch = matches!(request.ask, Ask::Watch(_));
+            let permit = input.take_permit().filter(|_| !is_watch);
+            let reply = ReplyTo::new(&self.client, request.id, is_watch).holding(permit);
             turn.count_message();
 
             let mut servers = turn.local.servers.iter();
@@ -80,6 +80,22 @@ impl Protocol for ClientProtocol {
 
     fn slot(&self) -> Slot {
         self.slot
+    }
+
+    /// A member's forwarded requests are refused once this node has resigned. Without an answer,
+    /// the member would take a script for the cause of a crash.
+    fn drops_input_at_stop(&self) -> bool {
+        self.client.who != ConnectionIdentity::Node
+    }
+
+    fn drain(&mut self, _: bool) -> Draining {
+        if self.client.is_busy() {
+            Draining::Busy
+        } else if self.drops_input_at_stop() {
+            Draining::Idle
+        } else {
+            Draining::Exempt
+        }
     }
 
     /// Watches can keep a throttled client above half of its limit for minutes.
@@ -188,7 +204,12 @@ impl PluginProtocol {
                 return Ok(Next::Become(turn_away(&*turn.local.servers[server], turn)));
             }
 
-            match self.handler.hear(input, turn.service) {
+            let outcome = if self.client.is_ending.load(Ordering::SeqCst) {
+                ReadOutcome::Farewell(None)
+            } else {
+                self.handler.hear(input, turn.service)
+            };
+            match outcome {
                 ReadOutcome::Incomplete if self.handler.has_started_batch() => {
                     turn.count_message();
                     return Ok(Next::Read);
@@ -279,6 +300,19 @@ impl Protocol for PluginProtocol {
 
     fn next_timer(&self) -> Option<Instant> {
         self.handler.next_timer()
+    }
+
+    fn drops_input_at_stop(&self) -> bool {
+        !self.handler.is_multiplexed()
+    }
+
+    fn drain(&mut self, is_late: bool) -> Draining {
+        if is_late && self.drops_input_at_stop() {
+            self.client.is_ending.store(true, Ordering::SeqCst);
+        }
+        self.handler
+            .drain()
+            .unwrap_or_else(|| if self.awaits_node() { Draining::Busy } else { Draining::Idle })
     }
 
     fn announce_close(&mut self, why: &str) {

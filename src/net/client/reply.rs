@@ -30,10 +30,14 @@ pub(crate) struct Client {
     pub(crate) writer: Arc<Writer>,
     address: SocketAddr,
     /// Who the client is.
-    who: ConnectionIdentity,
+    pub(super) who: ConnectionIdentity,
     /// Replaces a provisional `who`.
     confirmed: OnceLock<ConnectionIdentity>,
     pub(crate) in_flight: AtomicUsize,
+    /// How many of those requests are watches, for which a planned stop does not wait.
+    watches: AtomicUsize,
+    /// Whether the connection starts no further request, and closes after its replies.
+    pub(super) is_ending: AtomicBool,
     throttled: AtomicBool,
     /// Whether the connection needs a turn once it has [`MANY_UNREAD`] bytes of output.
     watches_output: AtomicBool,
@@ -58,6 +62,8 @@ impl Client {
             who,
             confirmed: OnceLock::new(),
             in_flight: AtomicUsize::new(0),
+            watches: AtomicUsize::new(0),
+            is_ending: AtomicBool::new(false),
             throttled: AtomicBool::new(false),
             watches_output: AtomicBool::new(false),
             token: turn.token,
@@ -110,6 +116,12 @@ impl Client {
         over && !(self.is_relieved() && self.throttled.swap(false, Ordering::SeqCst))
     }
 
+    /// Whether a request other than a watch is in flight.
+    pub(super) fn is_busy(&self) -> bool {
+        // A watch that ends meanwhile leaves the counts in the opposite order, and so hides nothing.
+        self.in_flight.load(Ordering::SeqCst) > self.watches.load(Ordering::SeqCst)
+    }
+
     pub(super) fn is_throttled(&self) -> bool {
         self.throttled.load(Ordering::SeqCst)
     }
@@ -151,23 +163,32 @@ impl Client {
 }
 
 /// Counts one request as in flight until dropped.
-pub(crate) struct Waiting(Arc<Client>);
+pub(crate) struct Waiting {
+    client: Arc<Client>,
+    is_watch: bool,
+}
 
 impl Waiting {
-    pub(crate) fn new(client: &Arc<Client>) -> Self {
+    pub(crate) fn new(client: &Arc<Client>, is_watch: bool) -> Self {
         client.in_flight.fetch_add(1, Ordering::SeqCst);
-        Self(client.clone())
+        if is_watch {
+            client.watches.fetch_add(1, Ordering::SeqCst);
+        }
+        Self { client: client.clone(), is_watch }
     }
 
     pub(crate) fn client(&self) -> &Arc<Client> {
-        &self.0
+        &self.client
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.0.in_flight.fetch_sub(1, Ordering::SeqCst);
-        self.0.relieve();
+        if self.is_watch {
+            self.client.watches.fetch_sub(1, Ordering::SeqCst);
+        }
+        self.client.in_flight.fetch_sub(1, Ordering::SeqCst);
+        self.client.relieve();
     }
 }
 
@@ -212,9 +233,9 @@ enum Destination {
 }
 
 impl ReplyTo {
-    pub(crate) fn new(client: &Arc<Client>, id: u64) -> Self {
+    pub(crate) fn new(client: &Arc<Client>, id: u64, is_watch: bool) -> Self {
         let who = *client.confirmed.get().unwrap_or(&client.who);
-        Self::by(Destination::Response(Waiting::new(client), id), who)
+        Self::by(Destination::Response(Waiting::new(client, is_watch), id), who)
     }
 
     /// For a request that this node makes itself: the response goes to `take`, which is called on

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 
-use super::protocol::{AcceptedPeer, Next, Port, Protocol, Refused, Slot, Stage, Turn};
+use super::protocol::{AcceptedPeer, Draining, Next, Port, Protocol, Refused, Slot, Stage, Turn};
 use super::read_buffer::ReadBuffer;
 use crate::audit::{NATIVE, Record};
 use crate::net::client::handler::ProtocolServer;
@@ -123,6 +123,10 @@ impl Protocol for Handshake {
 
     fn stage(&self) -> Stage {
         Stage::Handshake
+    }
+
+    fn drain(&mut self, _: bool) -> Draining {
+        Draining::Unused
     }
 
     fn has_pending_hello(&self) -> bool {

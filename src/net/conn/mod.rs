@@ -24,7 +24,7 @@ use mio::net::TcpStream;
 use super::error::Close;
 use super::peer::directory::DialerId;
 use crate::audit::{Record, TLS};
-use protocol::{AcceptedPeer, Next, Protocol, Slot, Stage, Turn};
+use protocol::{AcceptedPeer, Draining, Next, Protocol, Refused, Slot, Stage, Turn};
 use read_buffer::ReadBuffer;
 use usage::Charge;
 use writer::Writer;
@@ -85,6 +85,8 @@ pub(crate) struct Connection {
     suspended: bool,
     /// Whether input has arrived while the connection was suspended.
     has_late_input: bool,
+    /// In a planned stop, how many unread bytes had arrived before it. Later ones are dropped.
+    last_input: Option<usize>,
 }
 
 /// How a turn ended, which decides when the next one comes.
@@ -133,6 +135,7 @@ impl Connection {
             ended: false,
             suspended: false,
             has_late_input: false,
+            last_input: None,
         }
     }
 
@@ -163,6 +166,30 @@ impl Connection {
     /// See [`Protocol::announce_close`].
     pub(crate) fn announce_close(&mut self, why: &str) {
         self.protocol.announce_close(why);
+    }
+
+    /// See [`Protocol::drain`]. Until it `is_late`, requests that wait to start count as busy.
+    pub(crate) fn drain(&mut self, is_late: bool) -> Draining {
+        if self.last_input.is_none() && self.protocol.drops_input_at_stop() {
+            // Only a socket that is gone fails.
+            self.last_input = Some(rustix::io::ioctl_fionread(&*self.socket).unwrap_or(0) as usize);
+        }
+        if is_late && self.last_input.is_some() {
+            self.last_input = Some(0);
+            self.input.clear();
+        }
+
+        let has_input = self.runnable || self.is_held_back || self.last_input > Some(0);
+        match self.protocol.drain(is_late) {
+            Draining::Idle if has_input && !is_late => Draining::Busy,
+            draining => draining,
+        }
+    }
+
+    /// Ends the output after the queued replies, and discards the input from now on.
+    pub(crate) fn finish(&mut self) {
+        self.writer.finish();
+        self.protocol = Box::new(Refused);
     }
 
     /// Whether the node has yet to answer a login.
@@ -373,7 +400,11 @@ impl Connection {
     }
 
     /// Appends received bytes to the read buffer, decrypting them if necessary.
-    fn receive(&mut self, received: &[u8]) -> Result<(), Close> {
+    fn receive(&mut self, mut received: &[u8]) -> Result<(), Close> {
+        if let Some(left) = &mut self.last_input {
+            received = &received[..received.len().min(*left)];
+            *left -= received.len();
+        }
         if !self.is_encrypted {
             self.input.append(received);
             return Ok(());

@@ -81,6 +81,16 @@ pub(crate) trait Protocol: Send {
         None
     }
 
+    /// Whether a planned stop drops all later input. If not, the protocol refuses new requests.
+    fn drops_input_at_stop(&self) -> bool {
+        false
+    }
+
+    /// Called repeatedly during a planned stop. Once it `is_late`, no request may start.
+    fn drain(&mut self, _is_late: bool) -> Draining {
+        Draining::Exempt
+    }
+
     /// Tells the other side why this node is about to close the connection.
     fn announce_close(&mut self, _why: &str) {}
 
@@ -106,6 +116,19 @@ pub(crate) enum Next {
     Become(Box<dyn Protocol>),
     /// Relay the remaining input to the member with this address.
     Tunnel(String),
+}
+
+/// What a planned stop finds at a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Draining {
+    /// It stays open until the node exits, and nothing waits for it.
+    Exempt,
+    /// A request is in flight.
+    Busy,
+    /// All requests that have started are answered.
+    Idle,
+    /// It has not carried a request.
+    Unused,
 }
 
 /// A connection's stage, which decides whether it has a deadline.
@@ -219,6 +242,10 @@ impl Protocol for Refused {
 
     fn stage(&self) -> Stage {
         Stage::Refused
+    }
+
+    fn drain(&mut self, _: bool) -> Draining {
+        Draining::Idle
     }
 
     /// A closing plug-in may still have long responses queued. The deadline bounds the wait.

@@ -81,6 +81,8 @@ struct State {
     blocked: Option<Instant>,
     /// Whether to refuse new messages and shut down writing once the buffer is flushed.
     finishing: bool,
+    /// Whether that has happened. Each `shutdown` causes an event, and so another write.
+    is_shut_down: bool,
     /// Why the connection ended, if this node aborted it or a write failed.
     broken: Option<Close>,
 }
@@ -422,7 +424,7 @@ impl State {
         if self.buffer.capacity() > bounds.keep {
             self.buffer = Vec::new();
         }
-        if self.finishing {
+        if self.finishing && !std::mem::replace(&mut self.is_shut_down, true) {
             // If `shutdown` fails, the socket is closed already.
             let _ = socket.shutdown(Shutdown::Write);
         }

@@ -1,14 +1,15 @@
 //! The event loop: polls the sockets and gives each ready connection a *turn*.
 //!
 //! [`accept`] and [`connecting`] open connections, [`contacts`] decides which peers to dial,
-//! [`slots`] counts connections, [`tunnel`] relays clients to other members, and other threads
-//! reach the loop through [`signals`].
+//! [`slots`] counts connections, [`tunnel`] relays clients to other members, and [`drain`] closes
+//! them in a planned stop. Other threads reach the loop through [`signals`].
 //!
 //! A suspended connection costs nothing: whatever ends its wait requests a turn for it alone.
 
 pub(crate) mod accept;
 mod connecting;
 mod contacts;
+mod drain;
 pub(crate) mod listen;
 pub(crate) mod signals;
 mod slots;
@@ -106,6 +107,8 @@ pub(super) struct EventLoop {
     slots: [Slots; 3],
     /// Each end of a tunnel holds a reference.
     tunnels: Arc<()>,
+    /// When a planned stop checks the connections again.
+    next_drain: Option<Instant>,
     next_token: usize,
     scratch: Vec<u8>,
 }
@@ -157,6 +160,7 @@ impl EventLoop {
             unreachable: Vec::new(),
             has_waiting_handshakes: false,
             tunnels: Arc::new(()),
+            next_drain: None,
             next_token: FIRST_CONNECTION,
             scratch: vec![0; SCRATCH],
         };
@@ -244,6 +248,7 @@ impl EventLoop {
             // After the turns, so that a stall of this thread times out no hello that has arrived.
             self.close_overdue();
             self.evict_for_memory();
+            self.drain();
 
             let unreachable = std::mem::take(&mut self.unreachable);
             unreachable.iter().for_each(|peer| service.report_unreachable(*peer));
@@ -266,7 +271,7 @@ impl EventLoop {
             let opening = self.deadlines.first().map(|&(deadline, _)| deadline);
             let accepting = self.acceptors().filter_map(Acceptor::deadline);
             let timer = self.timers.first().map(|&(at, _)| at);
-            let others = [opening, timer].into_iter().flatten();
+            let others = [opening, timer, self.next_drain].into_iter().flatten();
             let next = dials.chain(accepting).chain(others).min();
             next.map(|deadline| deadline.saturating_duration_since(Instant::now()))
         } else {

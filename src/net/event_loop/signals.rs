@@ -4,10 +4,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use mio::{Token, Waker};
 use parking_lot::Mutex;
 
+use super::drain::Drain;
 use crate::net::peer::directory::DialerId;
 use crate::raft::Contact;
 
@@ -18,6 +20,7 @@ pub(crate) type Resolved = (DialerId, io::Result<Vec<SocketAddr>>);
 pub(crate) struct LoopSignals {
     waker: Waker,
     stop: AtomicBool,
+    pub(crate) drain: Drain,
     /// Finished DNS lookups, at most one per dialer.
     resolved: Mutex<Vec<Resolved>>,
     contacts: Mutex<PendingContacts>,
@@ -45,6 +48,7 @@ impl LoopSignals {
         Self {
             waker,
             stop: AtomicBool::new(false),
+            drain: Drain::default(),
             resolved: Mutex::new(Vec::new()),
             contacts: Mutex::default(),
             logins: Mutex::default(),
@@ -126,6 +130,17 @@ pub struct Stopper {
 }
 
 impl Stopper {
+    /// Begins a [planned stop](super::drain). The loop keeps running.
+    pub(crate) fn drain(&self) {
+        self.signals.drain.begin();
+        self.signals.wake();
+    }
+
+    /// Returns whether that stop has answered all clients within `timeout`.
+    pub(crate) fn wait_until_drained(&self, timeout: Duration) -> bool {
+        self.signals.drain.wait(timeout)
+    }
+
     /// Makes [`Net::run`](crate::net::Net::run) return soon, and does not wait until it has.
     pub fn stop(&self) {
         self.signals.stop.store(true, Ordering::SeqCst);

@@ -239,6 +239,7 @@ impl Node {
         network::add_protocols(&handshake, &handle.shared, front_ends, &mut net)?;
         handle.address = Some(net.local_addr());
         handle.admin_address = net.admin_addr();
+        handle.event_loop = Some(net.stopper());
         if !registry.is_founding() {
             handle.shared.stop_founding();
         }

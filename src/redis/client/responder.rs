@@ -88,8 +88,11 @@ impl Responder {
     /// Closes the connection instead of replying. The socket gets the earlier replies first.
     pub fn close(mut self, why: &str) {
         self.is_answered = true;
-        self.pending.client.conn.say(|out| self.encoder.write(&Values::default(), out));
-        self.pending.client.conn.flush_and_cut(why);
+        let conn = &self.pending.client.conn;
+        conn.say(|out| self.encoder.write(&Values::default(), out));
+        if !conn.end_if_draining() {
+            conn.cut(why);
+        }
     }
 
     /// Encodes replies of this node. `None` if the connection has to be closed instead, with

@@ -81,6 +81,8 @@ spec:
       {{- end }}
     spec:
       {{- include "raftkv.pod" . | nindent 6 }}
+      # A stopping node finishes its requests for up to five seconds, and then syncs its files.
+      terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
