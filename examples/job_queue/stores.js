@@ -12,6 +12,8 @@ const NAME = "mymaster";
 /**
  * @typedef {object} Store
  * @property {number} sentinelPort
+ * @property {(info: string) => boolean} leads judges a server by its reply to INFO
+ * @property {(info: string, leader: number) => boolean} follows
  * @property {(machine: number, directory: string) => string[][]} configure
  *   prepares a machine's directory, and returns the commands to run in it
  */
@@ -20,6 +22,9 @@ const NAME = "mymaster";
 const raftkv = {
   // Every node answers Sentinel's commands itself.
   sentinelPort: PORT,
+  leads: (info) => info.includes("raft_role:leader"),
+  follows: (info, leader) =>
+    info.includes("raft_role:follower") && info.includes(`raft_leader:${leader + 1}\r`),
   configure(machine) {
     const members = HOSTS.map((host, index) => `${index + 1}=${host}:${PORT}`).join(",");
     const options = `--id ${machine + 1} --cluster ${members} --data data --insecure`;
@@ -30,6 +35,9 @@ const raftkv = {
 /** @type {Store} */
 const redis = {
   sentinelPort: SENTINEL_PORT,
+  leads: (info) => info.includes("role:master"),
+  follows: (info, leader) =>
+    info.includes(`master_host:${HOSTS[leader]}\r`) && info.includes("master_link_status:up"),
   configure(machine, directory) {
     const server = [
       `port ${PORT}`,
@@ -70,7 +78,7 @@ async function ask(host, port, ...words) {
   client.on("error", () => {});
   const reply = await client.call(...words).catch(() => []);
   client.disconnect();
-  return Array.isArray(reply) ? reply : [];
+  return Array.isArray(reply) ? reply : [reply];
 }
 
 class Cluster {
@@ -126,12 +134,12 @@ class Cluster {
       Promise.all(
         HOSTS.map((host) => ask(host, this.store.sentinelPort, "SENTINEL", question, NAME)),
       );
-    const [roles, announced, ...peerLists] = await Promise.all([
-      Promise.all(HOSTS.map((host) => ask(host, PORT, "ROLE"))),
+    const [infos, announced, ...peerLists] = await Promise.all([
+      Promise.all(HOSTS.map((host) => ask(host, PORT, "INFO"))),
       ...["get-master-addr-by-name", "replicas", "sentinels"].map(askSentinels),
     ]);
-    const leader = roles.findIndex(([role]) => role === "master");
-    const followers = roles.filter((role) => role[1] === HOSTS[leader] && role[3] === "connected");
+    const leader = infos.findIndex((info) => this.store.leads(String(info)));
+    const followers = infos.filter((info) => this.store.follows(String(info), leader));
     const healthy =
       followers.length === 2 &&
       announced.every(([host]) => host === HOSTS[leader]) &&

@@ -180,22 +180,24 @@ try() { # CLIENT
 
 # Has a client write while its own node is killed and started again, again and again.
 lose_nodes() { # CLIENT
-    local mode script
+    local mode modes=(plain sentinel) program script code=0
     script=$(printf '%q --quiet --data %q' "$ROOT/scripts/cluster.sh" "$WORK/cluster")
     case $1 in
-    python)
-        for mode in plain cluster sentinel numbered; do
-            "$WORK/python/bin/python" "$PROGRAMS/lost_node.py" \
-                "$mode" "${DOOR##*:}" "$LOSSES" "$script" >&2 || return
-        done
-        ;;
-    ioredis)
-        for mode in plain cluster sentinel; do
-            NODE_PATH=$WORK/node/node_modules node "$PROGRAMS/lost_node.js" \
-                "$mode" "${DOOR##*:}" "$LOSSES" "$script" >&2 || return
-        done
-        ;;
+    python) program=("$WORK/python/bin/python" "$PROGRAMS/lost_node.py") modes+=(numbered) ;;
+    ioredis) program=(env "NODE_PATH=$WORK/node/node_modules" node "$PROGRAMS/lost_node.js") ;;
+    *) return 0 ;;
     esac
+    for mode in "${modes[@]}"; do
+        "${program[@]}" "$mode" "${DOOR##*:}" "$LOSSES" "$script" >&2 || return
+    done
+
+    # Cluster clients need the other role, with which Sentinel clients must work too.
+    cluster stop && RAFTKV_REDIS_ROLE=actual cluster start || return
+    for mode in cluster sentinel; do
+        RAFTKV_REDIS_ROLE=actual "${program[@]}" "$mode" "${DOOR##*:}" "$LOSSES" "$script" >&2 ||
+            code=1
+    done
+    cluster stop && cluster start && return "$code"
 }
 
 # Starts a listener for each client that has one. It prints to WORK/heard/CLIENT.
@@ -241,7 +243,7 @@ listen_through_outages() {
 
 # Prints the id of the leader. If the clients' node leads, it is told to hand over.
 leader_elsewhere() {
-    if [[ $(at_door ROLE | head -n 1) == master ]]; then
+    if [[ $(at_door INFO raft) == *raft_role:leader* ]]; then
         at_door RAFT TRANSFER >/dev/null
         return 1
     fi

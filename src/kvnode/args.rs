@@ -171,10 +171,10 @@ pub(super) struct Args {
     #[arg(long, env = "RAFTKV_REDIS_OUTAGE_ERRORS", value_name = "KIND", default_value = "cluster",
           value_parser = ["cluster", "standalone"], help_heading = PROTOCOLS)]
     pub redis_outage_errors: String,
-    /// The role that Redis clients see. actual: only the leader is the primary. primary: every node
-    /// is, for clients that reach the cluster through one address and refuse a replica there.
-    #[arg(long, env = "RAFTKV_REDIS_ROLE", value_name = "ROLE", default_value = "actual",
-          value_parser = ["actual", "primary"], help_heading = PROTOCOLS)]
+    /// The role that Redis clients see. primary: every node is a standalone primary. actual: only
+    /// the leader is the primary, and CLUSTER is served, for Cluster clients and reads at replicas.
+    #[arg(long, env = "RAFTKV_REDIS_ROLE", value_name = "ROLE", default_value = "primary",
+          value_parser = ["primary", "actual"], help_heading = PROTOCOLS)]
     pub redis_role: String,
     /// Emit only these classes of keyspace events, such as KEA, and let every matching pattern get
     /// them. By default all are emitted, but only to channels and patterns that begin with `__key`.
@@ -429,7 +429,7 @@ pub(super) fn front_end_options(args: &Args) -> front_ends::Options {
         },
         has_open_sentinel: args.auth.open_sentinel,
         keyspace_events: args.notify_keyspace_events,
-        is_always_primary: args.redis_role == "primary",
+        has_actual_role: args.redis_role == "actual",
     };
     front_ends::Options {
         redis,

@@ -40,9 +40,9 @@ pub struct Options {
     pub has_open_sentinel: bool,
     /// The initial `notify-keyspace-events`. `None`: events name the effect of each change.
     pub keyspace_events: Option<EventClasses>,
-    /// Makes `ROLE`, `INFO` and `HELLO` report a primary at followers too. Some clients refuse a
-    /// replica, and would fail whenever a load balancer sends them to a follower.
-    pub(crate) is_always_primary: bool,
+    /// Whether followers are replicas, and `CLUSTER` is served, as Cluster clients need. Otherwise
+    /// each node is a standalone primary, because plain clients refuse a replica or a redirect.
+    pub has_actual_role: bool,
 }
 
 impl Options {
@@ -104,7 +104,7 @@ pub(crate) fn serve(
     let mut server = new_server(frontend.clone(), notifier);
     server.outage_errors = options.outage_errors;
     server.has_open_sentinel = options.has_open_sentinel;
-    server.is_always_primary = options.is_always_primary;
+    server.has_actual_role = options.has_actual_role;
     let server = Arc::new(server);
 
     // If a thread cannot be started, dropping this stops the others.

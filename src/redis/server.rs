@@ -46,7 +46,8 @@ pub struct Server {
     pub upkeep: Upkeep,
     /// Whether clients may look up addresses with `SENTINEL` before they log in.
     pub has_open_sentinel: bool,
-    pub is_always_primary: bool,
+    /// See [`Options::has_actual_role`](super::Options::has_actual_role).
+    pub has_actual_role: bool,
     clients: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
     last_client_id: AtomicU64,
 }
@@ -71,7 +72,7 @@ impl Server {
             waits: Waits::default(),
             upkeep: Upkeep::default(),
             has_open_sentinel: false,
-            is_always_primary: false,
+            has_actual_role: false,
             coordinator: Coordinator::default(),
             monitors: Arc::default(),
             pause: Pause::default(),

@@ -50,6 +50,20 @@ impl Nodes {
         Self::start_with(size, steady)
     }
 
+    /// As [`steady`](Self::steady), with only the Redis front end, and the role `actual`.
+    pub fn with_actual_roles(size: usize) -> Self {
+        let nodes = Self::start_with(size, |config| {
+            steady(config);
+            config.hosts = vec![|node| {
+                let mut options = raftkv::redis::Options::default();
+                options.has_actual_role = true;
+                raftkv::redis::host_with(node, options)
+            }];
+        });
+        (0..size).for_each(|place| nodes.client(place).wait_for("LPUSHX none x", ":0"));
+        nodes
+    }
+
     /// As [`start`](Self::start), with other settings.
     pub fn start_with(size: usize, adjust: impl Fn(&mut Config)) -> Self {
         Self::start_as(size, adjust, start_node)

@@ -95,7 +95,8 @@ fn requests_are_forwarded_through_the_addresses_in_reach() {
 
 #[test]
 fn sentinel_clients_are_notified_of_a_new_leader_and_a_dead_node() {
-    let mut cluster = Cluster::start_settled(3);
+    let mut cluster = Cluster::start_with(3, &["--redis-role", "actual"]);
+    cluster.settle();
     let old = cluster.leader();
     let mut socket = connect(cluster.address(old % 3 + 1));
     socket.write_all(b"SUBSCRIBE +switch-master\r\n").unwrap();

@@ -76,6 +76,8 @@ impl Site {
         let mut command = kvnode();
         command.current_dir(self.dir.path());
         command.args([format!("--id={id}"), format!("--data={id}")]);
+        // Only with this role do Redis clients learn all addresses.
+        command.arg("--redis-role=actual");
         let list = |last: NodeId| {
             let members = self.addresses.range(..=last);
             Vec::from_iter(members.map(|(id, at)| format!("{id}={at}"))).join(",")

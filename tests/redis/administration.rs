@@ -203,7 +203,7 @@ fn only_administrators_monitor_and_pause() {
 
 #[test]
 fn a_client_that_asks_only_for_cluster_nodes_is_not_redirected() {
-    let nodes = Nodes::start(3);
+    let nodes = Nodes::with_actual_roles(3);
     let mut client = nodes.client((nodes.leader() + 1) % 3);
     assert!(client.ask("CLUSTER NODES").contains("master"));
     assert_eq!(client.ask("SET a 1"), OK);

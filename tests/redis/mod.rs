@@ -14,6 +14,7 @@ mod functions;
 mod geo;
 mod histories;
 mod hyperloglog;
+mod identity;
 mod isolation;
 mod keyspace_events;
 mod large;

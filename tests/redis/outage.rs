@@ -11,7 +11,8 @@ use crate::common::resp::Client;
 use crate::common::{Nodes, PATIENCE, add_users, steady};
 
 const STANDALONE: ServerFactory = |node| {
-    let options = Options::default().with_outage_errors(OutageErrors::Standalone);
+    let mut options = Options::default().with_outage_errors(OutageErrors::Standalone);
+    options.has_actual_role = true;
     host_with(node, options)
 };
 

@@ -1,4 +1,4 @@
-//! Clients that can find the leader themselves are sent there.
+//! With the role `actual`, clients that can find the leader themselves are sent there.
 
 use raftkv::client::Clerk;
 use raftkv::wire::members::ChangeRequest;
@@ -7,7 +7,7 @@ use crate::common::{Nodes, wait_until};
 
 #[test]
 fn a_cluster_client_is_redirected_to_the_leader_but_can_read_at_any_node() {
-    let nodes = Nodes::steady(3);
+    let nodes = Nodes::with_actual_roles(3);
     let leader = nodes.leader();
     let mut client = nodes.client((leader + 1) % 3);
     let moved = format!("-MOVED 866 {}\r\n", nodes.address(leader));
@@ -31,7 +31,7 @@ fn a_cluster_client_is_redirected_to_the_leader_but_can_read_at_any_node() {
 /// leader afterwards, and the `SET` would wipe out an acknowledged write.
 #[test]
 fn equal_commands_of_a_pipeline_are_all_sent_to_the_leader() {
-    let nodes = Nodes::steady(3);
+    let nodes = Nodes::with_actual_roles(3);
     let leader = nodes.leader();
     let mut client = nodes.client((leader + 1) % 3);
     assert_eq!(client.ask("SET hello 1"), "+OK\r\n");
@@ -46,7 +46,7 @@ fn equal_commands_of_a_pipeline_are_all_sent_to_the_leader() {
 /// The former leader would send the client back, and so on without end.
 #[test]
 fn a_node_that_has_become_the_leader_sends_no_client_to_the_former_one() {
-    let nodes = Nodes::steady(3);
+    let nodes = Nodes::with_actual_roles(3);
     let next = (nodes.leader() + 1) % 3;
     let mut client = nodes.client(next);
     assert_eq!(client.ask("SET hello 1"), "+OK\r\n");
@@ -59,7 +59,7 @@ fn a_node_that_has_become_the_leader_sends_no_client_to_the_former_one() {
 /// A removed node never campaigns and hears of no new leader: its last one may be gone for good.
 #[test]
 fn a_removed_node_sends_no_client_to_a_leader_that_it_does_not_hear() {
-    let nodes = Nodes::steady(3);
+    let nodes = Nodes::with_actual_roles(3);
     let leader = nodes.leader();
     let removed = (leader + 1) % 3;
     let mut client = nodes.client(removed);
@@ -73,7 +73,7 @@ fn a_removed_node_sends_no_client_to_a_leader_that_it_does_not_hear() {
 
 #[test]
 fn a_transaction_does_not_overtake_a_redirected_write() {
-    let nodes = Nodes::steady(3);
+    let nodes = Nodes::with_actual_roles(3);
     let mut client = nodes.client((nodes.leader() + 1) % 3);
     assert_eq!(client.ask("SET hello 1"), "+OK\r\n");
     assert!(client.ask("CLUSTER SLOTS").starts_with('*'));

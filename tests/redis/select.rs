@@ -70,7 +70,7 @@ fn a_select_that_is_refused_before_the_login_counts_too() {
 
 #[test]
 fn only_a_client_of_database_0_takes_the_node_for_redis_cluster() {
-    let nodes = Nodes::start(1);
+    let nodes = Nodes::with_actual_roles(1);
     let mut client = nodes.client(0);
     let host = nodes.address(0).ip().to_string();
     for database in (0..16).rev() {

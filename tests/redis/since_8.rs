@@ -142,14 +142,3 @@ fn a_long_string_survives_a_restart_and_is_no_value_for_other_protocols() {
     let reply = redis.ask("GET bits");
     assert!(reply.starts_with(&format!("${len}\r\n")) && reply.ends_with("\0\x01\r\n"));
 }
-
-#[test]
-fn with_the_role_primary_a_follower_calls_itself_one() {
-    let cluster = Cluster::start_newest(3, &["--redis-role", "primary"]);
-    let mut follower = cluster.redis(cluster.leader() % 3 + 1);
-    for line in ["ROLE", "INFO replication", "HELLO"] {
-        let reply = follower.ask(line);
-        assert!(reply.contains("master\r\n") && !reply.contains("slave\r\n"), "{reply}");
-    }
-    assert_eq!(follower.ask("INCR n"), ":1\r\n");
-}

@@ -45,7 +45,7 @@ pub fn client(client: &mut ClientState, args: &[Bytes]) -> Plan {
         (b"REPLY", [arg]) => return reply(client, arg),
         (b"CAPA", options) if !options.is_empty() => {
             let redirect = options.iter().any(|option| option.eq_ignore_ascii_case(b"redirect"));
-            client.can_be_redirected |= redirect;
+            client.can_be_redirected |= redirect && client.server.has_actual_role;
             Value::OK
         }
         (b"TRACKING", options @ [_, ..]) => return caching::track(client, options),

@@ -60,8 +60,17 @@ fn leader_first(status: &Status) -> Option<Vec<(NodeId, String)>> {
     is_known.then_some(members)
 }
 
+/// Begins with the error of Redis, which clients search for. JuiceFS takes an error with the words
+/// "cluster mode" for Redis Cluster.
+const NO_CLUSTER: &str = "ERR This instance has cluster support disabled: start the nodes with \
+                          --redis-role actual to enable it";
+
 /// `CLUSTER subcommand ...`
 pub fn cluster(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    if !client.server.has_actual_role {
+        return Value::error(NO_CLUSTER).into();
+    }
+
     let subcommand = args[1].to_ascii_uppercase();
     // Not `NODES`, which plain clients send too. A Cluster client that uses it is served as well.
     client.is_cluster_aware |= matches!(&subcommand[..], b"SLOTS" | b"SHARDS");
@@ -69,8 +78,8 @@ pub fn cluster(client: &mut ClientState, args: &[Bytes]) -> Plan {
         (b"SLOTS", []) => with_health(client, slots),
         (b"SHARDS", []) => with_health(client, shards),
         (b"NODES", []) => with_health(client, |status, down| Value::Text(nodes(status, down))),
-        // A plain client such as JuiceFS takes an answer, or an error with the words "cluster mode",
-        // for Redis Cluster. That has only database 0, so the client would look for its keys there.
+        // A plain client such as JuiceFS takes an answer for Redis Cluster. That has only database
+        // 0, so the client would look for its keys there.
         (b"INFO", []) if client.info.database() != 0 => {
             Value::error("ERR This instance has cluster support disabled outside database 0").into()
         }
@@ -163,12 +172,12 @@ fn info(status: &Status) -> String {
 
 /// `ROLE`
 pub fn role(client: &mut ClientState, _: &[Bytes]) -> Plan {
-    let is_always_primary = client.server.is_always_primary;
+    let has_actual_role = client.server.has_actual_role;
     Plan::status(move |status| {
         let commit = status.commit as i64;
-        if is_always_primary || primary(status) == Some(status.id) {
+        if !has_actual_role || primary(status) == Some(status.id) {
             let others = status.routes().iter();
-            let others = others.filter(|(id, _)| !is_always_primary && *id != status.id);
+            let others = others.filter(|(id, _)| has_actual_role && *id != status.id);
             let others = others.map(|(_, address)| {
                 let (host, port) = host_and_port(address);
                 let parts = [host, port.to_string(), commit.to_string()];

@@ -192,7 +192,7 @@ fn greet(client: &mut ClientState, version: Version, name: Option<&Bytes>) -> Va
     }
 
     let server = &client.server;
-    let role = if !server.is_always_primary && server.context.api.leader_elsewhere().is_some() {
+    let role = if server.has_actual_role && server.context.api.leader_elsewhere().is_some() {
         "replica"
     } else {
         "master"

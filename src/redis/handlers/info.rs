@@ -290,7 +290,6 @@ fn about_raft(status: &Status) -> String {
     ])
 }
 
-/// Clients that look for a master find the leader.
 fn replication(server: &Server, node: &Overview) -> String {
     let status = &node.status;
     let mut lines = String::new();
@@ -298,7 +297,7 @@ fn replication(server: &Server, node: &Overview) -> String {
     let others = others.filter(|(id, _)| *id != status.id && status.active.contains(id));
     let split = crate::redis::failover::host_and_port;
     // Writing into memory does not fail, here and below.
-    if server.is_always_primary {
+    if !server.has_actual_role {
         lines += "role:master\r\nconnected_slaves:0\r\n";
     } else if status.role == RoleName::Leader {
         let _ = write!(lines, "role:master\r\nconnected_slaves:{}\r\n", others.clone().count());

@@ -56,7 +56,7 @@ fn assert_full_leader_serves(
     // A transfer is abandoned after an election timeout, which one slow sync can exceed.
     cluster.await_that("the full node leads", || {
         assert_done(&kvcli(&format!("transfer {full}")));
-        clients[0].ask("ROLE").contains("master")
+        clients[0].ask("INFO raft").contains("raft_role:leader")
     });
 
     let mut healthy = resp::Client::connect(cluster.address(other));

@@ -64,8 +64,8 @@ async function ask(connection, ...command) {
 async function killLeader() {
   let leader;
   await waitUntil(async () => {
-    const roles = await Promise.all(nodes.map((node) => ask(node, "ROLE")));
-    leader = roles.findIndex(([role]) => role === "master");
+    const roles = await Promise.all(nodes.map((node) => ask(node, "INFO", "raft")));
+    leader = roles.findIndex((info) => info.includes("raft_role:leader"));
     return leader >= 0;
   });
   const script = path.join(__dirname, "../../../scripts/cluster.sh");

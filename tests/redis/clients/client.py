@@ -9,9 +9,8 @@ host, port, writes = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
 client = redis.Redis(host=host, port=port, decode_responses=True)
 client.flushall()
 
-# In the modes for clusters and for Sentinel, the client goes to the leader itself.
-cluster = redis.cluster.RedisCluster(host=host, port=port)
-assert cluster.incr("modes") == 1
+# In Sentinel mode, the client goes to the leader itself.
+assert client.incr("modes") == 1
 sentinel = redis.sentinel.Sentinel([(host, port)])
 assert sentinel.master_for("mymaster").incr("modes") == 2
 assert sentinel.slave_for("mymaster").get("modes") == b"2"

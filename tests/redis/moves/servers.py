@@ -100,7 +100,8 @@ class Cluster:
     def leader(self) -> Server:
         def find() -> Server | None:
             running = (node for node in self.nodes if node.process.poll() is None)
-            return next((node for node in running if node("ROLE")[0] == "master"), None)
+            leaders = (node for node in running if "raft_role:leader" in node("INFO", "raft"))
+            return next(leaders, None)
 
         return wait_for("a leader", find)
 
