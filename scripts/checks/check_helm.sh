@@ -9,7 +9,7 @@
 # usage: RAFTKV_BIN_DIR=target/debug scripts/checks/check_helm.sh
 #        check_helm.sh --write      only regenerates the manifests in packaging/kubernetes
 #
-# helm, kubectl and kube-apiserver come from PATH, or else from conda-forge with micromamba.
+# Helm 4, kubectl and kube-apiserver come from PATH, or else from conda-forge with micromamba.
 #
 #   RAFTKV_BIN_DIR        a folder with kvnode and kvcli to use, instead of building them
 #   RAFTKV_CLIENT_TOOLS   a folder in which to keep what is installed, for the next run
@@ -31,7 +31,7 @@ generate() { # FILE HELM_OPTION...
     echo "# Generated from packaging/helm/raftkv by scripts/checks/check_helm.sh --write."
     echo "# docs/operate/containers.md says how to build the image and create the Secret."
     quiet_helm template raftkv "$CHART" --show-only "templates/$1" "${@:2}" |
-        sed -e '1{/^---$/d}' -e '/^# Source: /d'
+        sed -e '1{/^---$/d}' -e '/^# Source: /d' -e '${/^$/d}'
 }
 
 main() {

@@ -418,8 +418,10 @@ class ApiServer(Servers):
         self.kubectl(*apply, "--kustomize", MANIFESTS)
         spec = ("get", "statefulset", "raftkv", "--namespace=plain", "--output=jsonpath={.spec}")
         before = self.kubectl(*spec)
-        self.helm("plain", {"backups": {"enabled": True}}, "install", "--take-ownership")
+        values = {"backups": {"enabled": True}}
+        self.helm("plain", values, "install", "--take-ownership", "--server-side=false")
         self.assertEqual(self.kubectl(*spec), before)
+        self.helm("plain", values | {"image": {"tag": "next"}}, "upgrade")
 
 
 class Pods(Servers):
@@ -563,6 +565,35 @@ class Nodes(Pods):
 
         self.secrets["root"]["password"] = self.secrets["raftkv"]["admin-password"] = "wrong"
         self.assertEqual(run_job().returncode, 1)
+
+    def test_a_user_that_is_deleted_between_two_renderings_fails_the_job(self):
+        self.start_nodes(render(ALTERNATIVES | {"replicas": 1}))
+        user = {"passwordSecret": {"name": "shop", "key": "password"}}
+
+        def run_job(*names):
+            values = {"replicas": 1, "users": {"applications": dict.fromkeys(names, user)}}
+            words, self.admin = self.prepare("job", pod_of(render(values)["Job", "raftkv-users"]))
+            self.assertIn("MAX_GRANTS=64", words[2])
+            # A few users then fill a record.
+            words[2] = words[2].replace("MAX_GRANTS=64", "MAX_GRANTS=2")
+            return attempt(*words, env=self.admin)
+
+        def follow(heading, done, count):
+            self.assertEqual(done.returncode, 1, "a deleted user keeps access unnoticed")
+            lines = re.search(f"{heading}\n((    .*\n)*)", done.stderr)[1]
+            self.assertEqual(lines.count("\n"), count, done.stderr)
+            run("bash", "-ec", lines, env=self.admin)
+
+        odd = ["@", "-a/] \"b' $(c) é\\"]
+        self.assertEqual(run_job("shop", "shop2", *odd).returncode, 0)
+        self.assertEqual(run_job("shop2").returncode, 1)
+        follow("out of the record:", run_job("shop2", *odd), 1)
+        follow("remove them:", run_job("shop2"), 2)
+        self.assertEqual(run_job("shop2", "new").returncode, 0)
+        users = json.loads(run("kvcli", "--output=json", "user", "list", env=self.admin))["users"]
+        records = [len(it["rights"]) for it in users if it["name"].startswith("helm:record-")]
+        self.assertEqual((len(records), sum(records)), (2, 2))
+        self.assertIn("shop", [it["name"] for it in users])
 
     def test_client_certificates(self):
         self.check(EVERYTHING)

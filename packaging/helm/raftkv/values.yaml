@@ -50,7 +50,8 @@ users:
     passwordSecret: {name: raftkv, key: admin-password}
   # After each install and upgrade, a Job adds these users and grants, and sets the passwords.
   # It removes nothing, and fails if one of these users has more access than is listed here,
-  # or if a user that you have deleted here still exists.
+  # or if a user that you have deleted here still exists. It lists their names in the grants of the
+  # user helm:record-1.
   #
   #   shop:
   #     passwordSecret: {name: shop, key: password}

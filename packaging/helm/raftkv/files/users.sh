@@ -2,6 +2,7 @@
 # Adds users and grants, and sets passwords. It is safe to run again. It fails if one of these users
 # has more access than its grants give, or if a user that was deleted from the values still exists.
 # It revokes nothing: that access may have been given by hand.
+# It records the users that it is given, because helm template cannot look up earlier values.
 # The RAFTKV_* variables name the cluster and its administrator.
 #
 # usage: users.sh [user NAME PASSWORD_FILE | grant RIGHT DATABASE PREFIX | deleted NAME]...
@@ -9,6 +10,12 @@
 # A grant belongs to the user before it. An empty PASSWORD_FILE means login by certificate, and an
 # empty DATABASE means all databases.
 set -euo pipefail
+
+# The record consists of the users helm:record-1, -2 and so on, with one grant for each name. Unlike
+# a key, a grant is never evicted, flushed or exported. Nobody logs in as such a user: it has no
+# password, and its name is no DNS name.
+RECORD=helm:record
+MAX_GRANTS=64
 
 # Prints the users once the cluster answers. Exit code 1 is a refusal, which waiting does not cure.
 await_users() {
@@ -75,37 +82,86 @@ is_covered() { # RIGHT DATABASE PREFIX
     return 1
 }
 
-# Adds to SURPLUS the command that revokes each grant of this user that GRANTS does not cover.
-find_surplus() { # NAME
-    local string='"(([^"\]|\\.)*)"' rest database prefix right words
+# Sets HELD to the right, the database and the prefix of each grant of this user.
+read_grants() { # NAME
+    local string='"(([^"\]|\\.)*)"' rest prefix
     local object='^[[,]\{("db":([0-9]+),)?("prefix":('$string'|\{[^}]*\}),)?"right":"([a-z]+)"\}'
+    HELD=()
     is_listed "$1" || return 0
     rest=${USERS#*"$(name_field "$1"),\"rights\":"}
     while [[ $rest =~ $object ]]; do
         rest=${rest:${#BASH_REMATCH[0]}}
-        database=${BASH_REMATCH[2]} right=${BASH_REMATCH[7]}
         printf -v prefix %b "${BASH_REMATCH[5]//'\"'/'"'}"
         # A prefix that is not UTF-8 comes in base64, which is named as it is.
         if [[ ${BASH_REMATCH[4]} == '{'* ]]; then prefix=${BASH_REMATCH[4]}; fi
+        HELD+=("${BASH_REMATCH[7]}" "${BASH_REMATCH[2]}" "$prefix")
+    done
+    [[ $rest == ']'* || $rest == '[]'* ]] || { echo "cannot read the grants of $1" >&2 && exit 1; }
+}
+
+# Adds to SURPLUS the command that revokes each grant of this user that GRANTS does not cover.
+find_surplus() { # NAME
+    local i database prefix right words
+    read_grants "$1"
+    for ((i = 0; i < ${#HELD[@]}; i += 3)); do
+        right=${HELD[i]} database=${HELD[i + 1]} prefix=${HELD[i + 2]}
         if is_covered "$right" "$database" "$prefix"; then continue; fi
 
         words=(${database:+"--db=$database"} -- "$1" "$right")
         if [[ $right == read || $right == write ]]; then words+=("$prefix"); fi
         SURPLUS+=("kvcli user revoke$(printf ' %q' "${words[@]}")")
     done
-    [[ $rest == ']'* || $rest == '[]'* ]] || { echo "cannot read the grants of $1" >&2 && exit 1; }
+}
+
+# The length in front keeps one name's grant from covering another's.
+entry() { # NAME
+    local LC_ALL=C
+    printf '%s/%s/%s' "$RECORD" "${#1}" "$1"
+}
+
+# Fills RECORDED with the number of the record that has each name, and SIZES with their sizes. It
+# drops the users that no longer exist.
+read_records() {
+    local n i name
+    for ((n = 1; ; n++)); do
+        is_listed "$RECORD-$n" || return 0
+        read_grants "$RECORD-$n"
+        SIZES[n]=0
+        for ((i = 2; i < ${#HELD[@]}; i += 3)); do
+            name=${HELD[i]#"$RECORD"/*/}
+            if is_listed "$name"; then
+                RECORDED[$name]=$n
+                SIZES[n]=$((SIZES[n] + 1))
+            else
+                kvcli user revoke -- "$RECORD-$n" read "${HELD[i]}" >/dev/null
+            fi
+        done
+    done
+}
+
+record() { # NAME
+    local n=1
+    [[ -z ${RECORDED[$1]:-} ]] || return 0
+    while ((${SIZES[n]:-0} >= MAX_GRANTS)); do n=$((n + 1)); done
+    [[ -n ${SIZES[n]:-} ]] || kvcli user add --certificate -- "$RECORD-$n" >/dev/null
+    kvcli user grant -- "$RECORD-$n" read "$(entry "$1")" >/dev/null
+    SIZES[n]=$((${SIZES[n]:-0} + 1))
 }
 
 USERS=$(await_users)
+declare -A RECORDED=() GIVEN=() DELETED=()
+SIZES=()
 SURPLUS=()
-REMAINING=()
+read_records
 while (($#)); do
     name=$2
     if [[ $1 == deleted ]]; then
-        if is_listed "$name"; then REMAINING+=("kvcli user remove -- $(printf %q "$name")"); fi
+        if is_listed "$name"; then DELETED[$name]=1; fi
         shift 2
         continue
     fi
+    GIVEN[$name]=1
+    record "$name"
     ensure_user "$name" "$3"
     shift 3
     GRANTS=()
@@ -117,14 +173,22 @@ while (($#)); do
     find_surplus "$name"
 done
 
-if ((${#REMAINING[@]})); then
+KEEPING=()
+for name in "${!RECORDED[@]}"; do
+    [[ -z ${GIVEN[$name]:-} ]] || continue
+    DELETED[$name]=1
+    KEEPING+=("$RECORD-${RECORDED[$name]}" "$(entry "$name")")
+done
+if ((${#DELETED[@]})); then
     echo "users that were deleted from the chart's values still have access. To keep one outside" \
-        "the chart, take its name out of the ConfigMap raftkv-users. Otherwise remove them:" >&2
-    printf '    %s\n' "${REMAINING[@]}" >&2
-fi
+        "the chart, take its name out of the ConfigMap raftkv-users and out of the record:"
+    ((${#KEEPING[@]} == 0)) || printf '    kvcli user revoke -- %q read %q\n' "${KEEPING[@]}"
+    echo "Otherwise remove them:"
+    printf '    kvcli user remove -- %q\n' "${!DELETED[@]}"
+fi >&2
 if ((${#SURPLUS[@]})); then
     echo "users have grants that the chart's values lack. Add them there, or revoke them:" >&2
     printf '    %s\n' "${SURPLUS[@]}" >&2
 fi
-((${#REMAINING[@]} + ${#SURPLUS[@]} == 0)) || exit 1
+((${#DELETED[@]} + ${#SURPLUS[@]} == 0)) || exit 1
 echo "the users are up to date"

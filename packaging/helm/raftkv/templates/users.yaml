@@ -8,8 +8,8 @@
 {{- range until (int .Values.replicas) }}
 {{- $addresses = append $addresses (printf "raftkv-%d.$(PEERS)" .) }}
 {{- end -}}
-# Every user that the Job has been given. As a hook, this outlasts a rollback and an uninstall, as
-# the users do.
+# Every user that the Job has been given, so that it also runs after the last one is deleted. As a
+# hook, this outlasts a rollback and an uninstall, as the users do.
 apiVersion: v1
 kind: ConfigMap
 metadata:
