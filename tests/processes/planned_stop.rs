@@ -77,7 +77,7 @@ fn requests_in_flight_are_answered_and_later_ones_are_not_executed() {
         cluster.node(3 - id).signal("CONT").unwrap();
 
         let replies = writer.rest();
-        assert_eq!(worker.rest(), "*2\r\n$4\r\njobs\r\n$3\r\njob\r\n");
+        assert_eq!(strings(&worker.rest()), ["jobs", "job"], "a request in flight lacks its reply");
         let answer = web.answer(true);
         assert!(answer.status < 300, "{}", answer.text());
         assert_eq!(answer.header("connection"), Some("close"));
@@ -160,7 +160,7 @@ fn requests_that_could_wait_indefinitely_end_at_once_and_leave_nothing_behind() 
     admin.wait_for("INFO clients", "blocked_clients:2");
     let _silent = connect(node);
 
-    assert!(nodes.nodes[place].drain(PATIENCE));
+    assert!(nodes.nodes[place].drain(PATIENCE), "the stop waits for them");
     nodes.nodes[place].shutdown();
 
     assert_eq!(contender.answer(true).status, 503);

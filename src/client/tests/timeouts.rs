@@ -78,6 +78,10 @@ const ROWS: &[(&str, fn())] = &[
         let cluster = Cluster::of_stores(1);
         assert!(!cluster.node(cluster.wait_for_leader()).resign(MAX));
     }),
+    ("Handle::drain", || {
+        let cluster = Cluster::of_stores(1);
+        assert!(cluster.node(cluster.wait_for_leader()).drain(MAX));
+    }),
     ("slow_request", || serves(store, |config| config.slow_request = Some(MAX))),
     ("scrub", || serves(store, |config| config.scrub = Some(MAX))),
     ("Timing::election", || serves(store, |config| config.timing.election = MAX)),

@@ -310,9 +310,11 @@ impl Protocol for PluginProtocol {
         if is_late && self.drops_input_at_stop() {
             self.client.is_ending.store(true, Ordering::SeqCst);
         }
-        self.handler
-            .drain()
-            .unwrap_or_else(|| if self.awaits_node() { Draining::Busy } else { Draining::Idle })
+        match self.handler.drain() {
+            Some(draining) => draining,
+            None if self.awaits_node() => Draining::Busy,
+            None => Draining::Idle,
+        }
     }
 
     fn announce_close(&mut self, why: &str) {

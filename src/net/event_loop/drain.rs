@@ -40,6 +40,11 @@ impl Drain {
         self.began.get().is_some()
     }
 
+    pub(super) fn report(&self, is_done: bool) {
+        *self.is_done.lock() = is_done;
+        self.checked.notify_all();
+    }
+
     /// Returns whether all clients had their replies within `timeout`.
     pub(super) fn wait(&self, timeout: Duration) -> bool {
         let mut is_done = self.is_done.lock();
@@ -89,8 +94,6 @@ impl EventLoop {
             is_done &= server.drain();
         }
 
-        let drain = &self.local.signals.drain;
-        *drain.is_done.lock() = is_done;
-        drain.checked.notify_all();
+        self.local.signals.drain.report(is_done);
     }
 }

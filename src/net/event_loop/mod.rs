@@ -229,6 +229,7 @@ impl EventLoop {
             connection.writer.finish();
             connection.writer.close();
         }
+        self.local.signals.drain.report(true);
         result
     }
 

@@ -22,11 +22,13 @@ enum Kind {
     Producer,
     Worker,
     Pipeline,
+    Script,
     Http,
     Etcd,
 }
 
-const KINDS: [Kind; 5] = [Kind::Producer, Kind::Worker, Kind::Pipeline, Kind::Http, Kind::Etcd];
+const KINDS: [Kind; 6] =
+    [Kind::Producer, Kind::Worker, Kind::Pipeline, Kind::Script, Kind::Http, Kind::Etcd];
 
 #[derive(Default)]
 struct Clients {
@@ -75,6 +77,12 @@ impl Clients {
                         reply(&mut connection)?;
                         self.written.lock().extend(suffix.map(|suffix| format!("{name}{suffix}")));
                     }
+                }
+                Kind::Script => {
+                    // A new script is suspected if its leader leaves it unanswered.
+                    send(&connection, &format!("EVAL \"redis.call('SET', '{name}', 1)\" 0\r\n"))?;
+                    reply(&mut connection)?;
+                    self.written.lock().insert(name);
                 }
                 Kind::Http => {
                     let head = "HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1";
