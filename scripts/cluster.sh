@@ -481,7 +481,8 @@ stop_nodes() { # IDS...
         if pid=$(pid_of "$id"); then kill -TERM "$pid" 2>/dev/null || true; fi
     done
     for id in "$@"; do
-        if ! end_node "$id" TERM 15; then
+        # A second SIGTERM would end the node at once.
+        if ! end_node "$id" CONT 15; then
             say "node $id did not stop within 15 s and is killed; its log is $DATA/node-$id.log"
             end_node "$id" KILL 15 || die "node $id cannot be killed"
             failed=1

@@ -94,7 +94,11 @@ fn the_cluster_script_starts_and_stops_one_node_and_prints_its_log() {
     cluster("--ports 7801 start 3", 0);
 
     cluster("kill 2", 0);
+    // An idle client prolongs the stop, which a second signal would cut short.
+    let mut client = crate::common::resp::Client::connect(([127, 0, 0, 1], 7803).into());
+    client.ask("PING");
     assert_eq!(cluster("stop 3", 0), "node 3 stopped\n");
+    assert!(root.path().join("data/cluster/node-3/stopped").exists(), "the stop was not clean");
     assert_eq!(cluster("running", 0), "1\n");
     assert_eq!(cluster("start 3", 0), "node 3 started\n");
     assert_eq!(cluster("start 3", 0), "node 3 is already running\n");
