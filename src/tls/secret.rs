@@ -43,13 +43,16 @@ const SHORTEST: usize = 24;
 /// Maximum size of the secret file, in bytes.
 const LONGEST: u64 = 4096;
 
+/// How comments and PEM markers begin. Anyone could guess such a line.
+const NO_SECRET: [&str; 4] = ["#", "; ", "// ", "-----"];
+
 const HOW_TO_MAKE: &str = "make one with: head -c 32 /dev/urandom | base64";
 
 /// A shared secret with which nodes authenticate each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSecret {
     /// The secret file: one line of at least 24 characters. Secrets on further lines are also
-    /// trusted, for rotation.
+    /// trusted, for rotation. Comments are refused.
     pub path: PathBuf,
     /// The name of the cluster. Clusters of other names that have the same secret stay apart.
     pub cluster: String,
@@ -98,6 +101,15 @@ impl ClusterSecret {
     pub(super) fn read(&self) -> Result<(Vec<CertificateDer<'static>>, KeyChain), String> {
         let failed = |why: String| unusable(&self.path, &why);
         let text = text_of(&self.path)?;
+        let is_comment = |line| NO_SECRET.iter().any(|start| unmarked(line).starts_with(start));
+        if let Some(index) = text.lines().position(is_comment) {
+            return Err(failed(format!(
+                "line {} is a comment or a PEM marker, and every line counts as a secret: delete \
+                 it. In a running cluster, first move it to the end on all nodes, and reload them",
+                index + 1
+            )));
+        }
+
         let lines = text.lines().map(str::trim);
         let secrets: Vec<_> = lines.filter(|line| !unmarked(line).is_empty()).collect();
         if secrets.iter().any(|secret| secret.chars().count() < SHORTEST) {

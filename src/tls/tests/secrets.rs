@@ -70,6 +70,7 @@ fn the_certificate_authority_derived_from_a_secret_is_stable() {
     let key = "864825854917f225b48de90f0d72d26cd43aa4a194cd283e305f23cc99125074";
     let shown = format!("{authorities:?}");
     assert!(shown.contains(key), "{shown}");
+    assert_eq!(common_name::of(&authorities[0]).unwrap(), b"raftkv authority");
 }
 
 /// As docs/operate/tls.md has it: in each step nodes with the file of before meet nodes with the
@@ -109,4 +110,26 @@ fn a_weak_secret_is_refused_and_not_echoed() {
     refused(open, "chmod o= ");
     let node = secrets.node(&format!("hunter2{SECRET}"));
     assert!(!format!("{node:?}").contains("hunter2"));
+}
+
+#[test]
+fn a_comment_or_a_pem_marker_in_the_file_of_secrets_is_refused() {
+    let secrets = Secrets::new();
+    for comment in [
+        "# The shared secret of the nodes",
+        "\u{feff}#The shared secret of the nodes",
+        "  # old",
+        "; The shared secret of the nodes",
+        "// The shared secret of the nodes",
+        "-----BEGIN PRIVATE KEY-----",
+    ] {
+        for (text, line) in
+            [(format!("{comment}\n{SECRET}"), 1), (format!("{SECRET}\r\n\r\n{comment}"), 3)]
+        {
+            let why = secrets.write("file", &text).read().expect_err("a comment is a secret");
+            assert!(why.contains(&format!("line {line} is a comment")), "{why}");
+        }
+    }
+    // Base64 can begin with slashes.
+    secrets.write("file", "//a secret of 24 characters; with # and -----").read().unwrap();
 }
