@@ -8,11 +8,15 @@ use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ED25519,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, PublicKeyData,
 };
-use rustls::pki_types::{PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 
-/// The CA's name is fixed, so its key alone is enough to issue more certificates.
+use super::common_name::{self, signed_fields};
+
+/// The name of a CA that only its key identifies. Nodes of all releases must give it to the CA of a
+/// cluster secret.
 const NAME: &str = "raftkv authority";
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -49,7 +53,10 @@ impl fmt::Debug for Pair {
 /// assert!(node.certificate.starts_with("-----BEGIN CERTIFICATE-----"));
 /// # Ok::<(), String>(())
 /// ```
-pub struct Authority(Issuer<'static, KeyPair>);
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    name: String,
+}
 
 /// Omits the private key.
 impl fmt::Debug for Authority {
@@ -68,24 +75,45 @@ impl Authority {
     /// # Errors
     /// If the system has no random numbers.
     pub fn make() -> Result<Self, String> {
-        let key = new_key()?;
-        Ok(Self(Issuer::new(own_params(), key)))
+        Ok(Self::named(NAME.into(), new_key()?))
     }
 
-    /// Loads a CA from its PEM private key.
+    /// Makes an authority with a name of its own, because a revocation list finds its CA by name.
+    #[cfg(feature = "cli")]
+    pub(crate) fn make_unique() -> Result<Self, String> {
+        let key = new_key()?;
+        let id = key.public_key_raw().last_chunk().expect("a public key has 65 bytes");
+        Ok(Self::named(format!("{NAME} {:016x}", u64::from_be_bytes(*id)), key))
+    }
+
+    /// Loads a CA from its PEM private key. The key of a CA from `kvcli tls init` must be followed
+    /// by its certificate, which has the CA's name.
     ///
     /// # Errors
-    /// If the key is invalid.
+    /// If the key is invalid, or is followed only by other certificates.
     pub fn of(key: &str) -> Result<Self, String> {
+        let certificates = Vec::from_iter(CertificateDer::pem_slice_iter(key.as_bytes()).flatten());
         let key = KeyPair::from_pem(key).map_err(message)?;
-        Ok(Self(Issuer::new(own_params(), key)))
+        if certificates.is_empty() {
+            return Ok(Self::named(NAME.into(), key));
+        }
+
+        let public = key.subject_public_key_info();
+        let mut all = certificates.iter();
+        let own = all.find(|der| signed_fields(der).is_some_and(|fields| fields.contains(&public)));
+        let name = own.and_then(|der| String::from_utf8(common_name::of(der)?).ok());
+        Ok(Self::named(name.ok_or("the CA's key belongs to none of the certificates")?, key))
+    }
+
+    fn named(name: String, key: KeyPair) -> Self {
+        Self { issuer: Issuer::new(own_params(&name), key), name }
     }
 
     /// Derives a CA from an Ed25519 seed.
     pub(super) fn of_seed(seed: &[u8; 32]) -> Result<Self, String> {
         let key = PrivatePkcs8KeyDer::from([&BEFORE_SEED[..], seed].concat());
         let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(message)?;
-        Ok(Self(Issuer::new(own_params(), key)))
+        Ok(Self::named(NAME.into(), key))
     }
 
     /// The authority's own certificate, and its key.
@@ -93,8 +121,8 @@ impl Authority {
     /// # Errors
     /// If the system has no random numbers.
     pub fn pair(&self) -> Result<Pair, String> {
-        let certificate = own_params().self_signed(self.0.key()).map_err(message)?;
-        Ok(Pair { certificate: certificate.pem(), key: self.0.key().serialize_pem() })
+        let certificate = own_params(&self.name).self_signed(self.key()).map_err(message)?;
+        Ok(Pair { certificate: certificate.pem(), key: self.key().serialize_pem() })
     }
 
     /// Issues a node certificate for these host names and IP addresses.
@@ -129,9 +157,8 @@ impl Authority {
         self.sign(params, name)
     }
 
-    #[cfg(feature = "cli")]
     pub(super) fn key(&self) -> &KeyPair {
-        self.0.key()
+        self.issuer.key()
     }
 
     fn sign(&self, params: CertificateParams, name: &str) -> Result<Pair, String> {
@@ -144,7 +171,7 @@ impl Authority {
     /// Signs a certificate with a new key.
     pub(super) fn issue(&self, params: &CertificateParams) -> Result<Pair, String> {
         let key = new_key()?;
-        let certificate = params.signed_by(&key, &self.0).map_err(message)?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(message)?;
         Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 }
@@ -157,8 +184,8 @@ fn node_params(hosts: &[String]) -> Result<CertificateParams, String> {
     Ok(params)
 }
 
-fn own_params() -> CertificateParams {
-    let mut params = valid_for(CertificateParams::default(), DAYS[0], NAME);
+fn own_params(name: &str) -> CertificateParams {
+    let mut params = valid_for(CertificateParams::default(), DAYS[0], name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params

@@ -23,8 +23,8 @@ use super::revocation::{self, List};
 use super::session::Session;
 use super::source::Source;
 use super::trust::{KeyChain, Trust};
-use super::{alpn, common_name};
-use crate::input::{self, BOM};
+use super::{alpn, common_name, pem};
+use crate::plural::counted;
 
 /// With optional TLS: how long a server that failed the handshake is dialled in plaintext.
 const PLAIN_FOR: Duration = Duration::from_secs(2);
@@ -44,6 +44,20 @@ pub struct Settings {
     /// Whether to accept plaintext connections and fall back to them. Only for a rolling migration
     /// to TLS, because it allows downgrade attacks.
     pub is_optional: bool,
+}
+
+impl Settings {
+    /// The revocation lists. Fails unless each can be applied.
+    pub(super) fn lists(&self) -> Result<Vec<List>, String> {
+        let lists = revocation::read(&self.authority)?;
+        if let Some((path, _)) = &self.own
+            && revocation::read(path)?.iter().any(|list| !lists.contains(list))
+        {
+            let why = "a revocation list in it would be ignored: move it to the CA file";
+            return Err(unusable(path, &why));
+        }
+        Ok(lists)
+    }
 }
 
 /// The oldest TLS version that a node accepts from clients. Nodes always use 1.3 with each other.
@@ -301,14 +315,9 @@ impl Loaded {
         let (authorities, own) = source.certificates()?;
         let (authority_path, own_path) = source.paths();
 
-        let mut roots = RootCertStore::empty();
-        for certificate in &authorities {
-            let added = roots.add(certificate.clone());
-            added.map_err(|error| unusable(authority_path, &explain(&error)))?;
-        }
-        let roots = Arc::new(roots);
+        let roots = roots(&authorities, authority_path)?;
         let lists = match source.settings() {
-            Some(settings) => revocation::read(&settings.authority)?,
+            Some(settings) => settings.lists()?,
             None => Vec::new(),
         };
 
@@ -322,6 +331,11 @@ impl Loaded {
             if chain.into_iter().flatten().any(|own| revocation::is_revoked(own, &lists)) {
                 log::warn!("the certificate in {} is revoked: replace it", path.display());
             }
+        }
+
+        if !lists.is_empty() {
+            let revoked = counted(revocation::count(&lists), "certificate", "certificates");
+            log::info!("{} revokes {revoked}", authority_path.display());
         }
 
         let refused = |error: Error| match error {
@@ -405,26 +419,27 @@ pub(super) fn server(
     Ok(config)
 }
 
-/// Without byte-order marks, of which concatenated files have several. Text between the sections
-/// may be in any 8-bit encoding.
-pub(super) fn pem_text(path: &Path) -> Result<String, String> {
-    let bytes = std::fs::read(path).map_err(|error| unusable(path, &error))?;
-    let text = String::from_utf8_lossy(&bytes).replace(BOM, "");
-    match input::text(bytes) {
-        Err(error) if !text.contains("-----BEGIN") => Err(unusable(path, &error)),
-        _ => Ok(text),
+/// Fails if one of the certificates in `path` cannot be a CA.
+pub(super) fn roots(
+    authorities: &[CertificateDer<'static>],
+    path: &Path,
+) -> Result<Arc<RootCertStore>, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in authorities {
+        roots.add(certificate.clone()).map_err(|error| unusable(path, &explain(&error)))?;
     }
+    Ok(Arc::new(roots))
 }
 
 pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    let text = pem_text(path)?;
+    let text = pem::text(path)?;
     if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") {
         let why = "the key is encrypted: decrypt it with openssl pkey -in KEY -out NEW";
         return Err(unusable(path, &why));
     }
 
     let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
-    let key = key.map_err(|error| unusable(path, &error))?;
+    let key = key.map_err(|_| unusable(path, &"there is no intact private key in it"))?;
     if provider().key_provider.load_private_key(key.clone_key()).is_err() {
         let why = "the key type is not supported: use ECDSA P-256 or P-384, Ed25519, or RSA with \
                    2048 to 4096 bits";
@@ -434,7 +449,7 @@ pub(super) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String>
 }
 
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let text = pem_text(path)?;
+    let text = pem::text(path)?;
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let all = read.map_err(|error| unusable(path, &error))?;
     if all.is_empty() { Err(unusable(path, &"there is no certificate in it")) } else { Ok(all) }

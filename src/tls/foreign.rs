@@ -19,12 +19,11 @@ use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, Uni
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{
-    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
-    SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
 };
 
 use super::common_name::{elements, signed_fields};
-use super::credentials::{Settings, certificates, name_of, private_key, provider};
+use super::credentials::{Settings, certificates, name_of, private_key, provider, roots};
 use super::error::{explain, unusable};
 use super::revocation;
 use super::session::Session;
@@ -45,12 +44,11 @@ pub(crate) fn call(
     let own = settings.own.as_ref().map(|(chain, key)| certified_key(chain, key, &provider));
     let own = own.transpose()?;
     let pinned = certificates(&settings.authority)?;
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(pinned.iter().cloned());
+    let roots = roots(&pinned, &settings.authority)?;
 
     let chain = own.as_ref().map(|key| &key.cert[..]);
-    let lists = revocation::read(&settings.authority)?;
-    let trust = Trust::new(&Arc::new(roots), &lists, &provider, chain);
+    let lists = settings.lists()?;
+    let trust = Trust::new(&roots, &lists, &provider, chain);
     let verifier = Verifier {
         trust: trust.map_err(|why| unusable(&settings.authority, &why))?,
         pinned,

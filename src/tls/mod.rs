@@ -21,6 +21,7 @@ mod credentials;
 pub(crate) mod error;
 #[cfg(feature = "cli")]
 pub(crate) mod foreign;
+pub(crate) mod pem;
 #[cfg(feature = "cli")]
 pub(crate) mod renewal;
 mod revocation;

@@ -16,8 +16,9 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use rustls::server::WebPkiClientVerifier;
 
 use super::common_name::{elements, is_signed_with, signed_fields};
-use super::credentials::{certificates, pem_text, provider};
+use super::credentials::{certificates, provider};
 use super::error::unusable;
+use super::pem;
 
 pub(super) type List = CertificateRevocationListDer<'static>;
 
@@ -36,8 +37,12 @@ const UNSUPPORTED: &str = "a revocation list in it is damaged or unsupported. It
 
 /// The lists in a CA file. Fails unless each can be applied.
 pub(super) fn read(path: &Path) -> Result<Vec<List>, String> {
-    let lists: Result<Vec<_>, _> = List::pem_slice_iter(pem_text(path)?.as_bytes()).collect();
+    let text = pem::text(path)?;
+    let lists: Result<Vec<_>, _> = List::pem_slice_iter(text.as_bytes()).collect();
     let lists = lists.map_err(|error| unusable(path, &error))?;
+    if text.matches("\nCertificate Revocation List (CRL):").count() > lists.len() {
+        return Err(unusable(path, &"a revocation list in it is only text: omit openssl's -noout"));
+    }
     if !lists.is_empty() {
         check(&lists, &certificates(path)?).map_err(|why| unusable(path, &why))?;
     }
@@ -58,9 +63,8 @@ fn check(lists: &[List], authorities: &[CertificateDer<'static>]) -> Result<(), 
         let named = authorities.iter().filter(|fields| fields.get(SUBJECT) == Some(&issuer));
         let keys = BTreeSet::from_iter(named.filter_map(|fields| fields.get(PUBLIC_KEY)));
         if keys.len() > 1 {
-            return Err("two CAs in it have the name of a revocation list's issuer, as all from \
-                        kvcli tls init do: remove the list until one CA is left, which admits its \
-                        certificates meanwhile");
+            return Err("two CAs in it have the name of a revocation list's issuer: give the new \
+                        CA its own name, as kvcli tls init does in a new directory");
         }
         if keys.iter().any(|key| has_signed(key, list) != Some(true)) {
             return Err("a revocation list in it is not signed by the CA that it names, or with \
@@ -77,10 +81,18 @@ fn check(lists: &[List], authorities: &[CertificateDer<'static>]) -> Result<(), 
 pub(super) fn is_revoked(certificate: &[u8], lists: &[List]) -> bool {
     let fields = signed_fields(certificate).unwrap_or_default();
     let of_issuer = |list: &&List| field(list, LIST_ISSUER).as_ref() == fields.get(ISSUER);
-    // An empty list has its extensions in place of the entries, and they are no sequence.
-    let entries = |list: &List| elements(&field(list, LIST_ENTRIES)?);
-    let entries = lists.iter().filter(of_issuer).filter_map(entries).flatten();
+    let entries = lists.iter().filter(of_issuer).flat_map(entries);
     entries.filter_map(|entry| elements(&entry)).any(|entry| entry.first() == fields.get(SERIAL))
+}
+
+/// How many certificates the lists name.
+pub(super) fn count(lists: &[List]) -> u64 {
+    lists.iter().flat_map(entries).count() as u64
+}
+
+/// An empty list has its extensions in place of the entries, and they are no sequence.
+fn entries(list: &List) -> Vec<Vec<u8>> {
+    field(list, LIST_ENTRIES).and_then(|entries| elements(&entries)).unwrap_or_default()
 }
 
 fn field(list: &[u8], position: usize) -> Option<Vec<u8>> {

@@ -1,5 +1,7 @@
 //! Tests of sessions without a socket, and certificates for the tests of other modules.
 
+#[cfg(feature = "cli")]
+mod files;
 pub(crate) mod secrets;
 #[cfg(feature = "cli")]
 mod sources;

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use raftkv::tls::{Authority, Credentials, Settings};
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 
+use super::revocation::name_of_ca;
 use super::tls::{options, start};
 use crate::common::processes::{kvcli, text};
 
@@ -19,7 +20,7 @@ pub fn shorten(dir: &Path, file: &str, name: &str, days: u64) {
         KeyPair::from_pem(&pem).unwrap()
     };
     let mut authority = CertificateParams::default();
-    authority.distinguished_name.push(DnType::CommonName, "raftkv authority");
+    authority.distinguished_name.push(DnType::CommonName, name_of_ca(dir));
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
     let end = if days == 0 { now - DAY } else { now + days * DAY + DAY / 2 };
     let mut params = CertificateParams::new([name.to_string()]).unwrap();

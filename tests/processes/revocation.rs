@@ -8,13 +8,20 @@ use rcgen::{
     CertificateParams, CertificateRevocationListParams, DnType, Issuer, KeyIdMethod, KeyPair,
     RevokedCertParams, date_time_ymd,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 
 use super::tls::{certificates, options, start};
 use crate::common::processes::{Cluster, kvcli, text};
 use crate::common::wait_for;
 
-/// The name of every CA from `kvcli tls init`.
-const NAME: &str = "raftkv authority";
+/// The name of the CA from `kvcli tls init`.
+pub fn name_of_ca(dir: &Path) -> String {
+    let der = CertificateDer::from_pem_file(dir.join("ca.pem")).unwrap();
+    let start = der.windows(16).position(|bytes| bytes == b"raftkv authority").unwrap();
+    // A DER string follows its length.
+    text(&der[start..][..der[start - 1].into()]).into()
+}
 
 fn read(dir: &Path, file: &str) -> String {
     fs::read_to_string(dir.join(file)).unwrap()
@@ -31,7 +38,8 @@ fn issue(dir: &Path, file: &str, host: &str, serial: u64) {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::new([host.to_string()]).unwrap();
     params.serial_number = Some(serial.into());
-    let signed = params.signed_by(&key, &issuer(NAME, &read(dir, "ca-key.pem"))).unwrap();
+    let signed =
+        params.signed_by(&key, &issuer(&name_of_ca(dir), &read(dir, "ca-key.pem"))).unwrap();
     fs::write(dir.join(format!("{file}.pem")), signed.pem()).unwrap();
     fs::write(dir.join(format!("{file}-key.pem")), key.serialize_pem()).unwrap();
 }
@@ -92,12 +100,13 @@ fn a_revoked_certificate_is_refused_and_the_others_work() {
     cluster.restart([1]).unwrap();
     wait_for(|| write(&cluster, &dir, "ca.pem", "first"));
 
-    trust(&dir, &[&ca, &list(NAME, &key, &[2])]);
+    trust(&dir, &[&ca, &list(&name_of_ca(&dir), &key, &[2])]);
     await_refusal(&cluster, &dir, "bare.pem", "first", "this side's certificate is revoked");
     wait_for(|| write(&cluster, &dir, "ca.pem", "second"));
+    cluster.node(1).line("ca.pem revokes 1 certificate");
 
     // The node applies a list that names its own certificate, and so do its callers.
-    trust(&dir, &[&ca, &list(NAME, &key, &[1, 2, 3])]);
+    trust(&dir, &[&ca, &list(&name_of_ca(&dir), &key, &[1, 2, 3])]);
     await_refusal(&cluster, &dir, "bare.pem", "second", "this side's certificate is revoked");
     await_refusal(&cluster, &dir, "ca.pem", "admin", "the certificate is revoked");
     cluster.node(1).line("node.pem is revoked");
@@ -107,7 +116,7 @@ fn a_revoked_certificate_is_refused_and_the_others_work() {
 fn a_node_with_a_revoked_certificate_joins_only_with_a_new_one() {
     let (mut cluster, dir) = start(1, &[]);
     let host = cluster.address(1).ip().to_string();
-    let list = list(NAME, &read(&dir, "ca-key.pem"), &[7]);
+    let list = list(&name_of_ca(&dir), &read(&dir, "ca-key.pem"), &[7]);
     trust(&dir, &[&read(&dir, "ca.pem"), &list]);
     cluster.node(1).line("were reloaded");
 
@@ -129,19 +138,22 @@ fn a_list_that_would_be_ignored_or_lock_everyone_out_is_refused() {
     let cluster = Cluster::not_started(1);
     let dir = certificates(&cluster, "certs");
     let (ca, key) = (read(&dir, "ca.pem"), read(&dir, "ca-key.pem"));
-    let renewed = Authority::of(&key).unwrap().pair().unwrap().certificate;
+    let renewed = Authority::of(&format!("{key}{ca}")).unwrap().pair().unwrap().certificate;
     let other = Authority::make().unwrap().pair().unwrap();
-    let (empty, own) = (list(NAME, &key, &[]), list(NAME, &key, &[1]));
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name_of_ca(&dir));
+    let namesake = params.self_signed(&KeyPair::from_pem(&other.key).unwrap()).unwrap().pem();
+    let (empty, own) = (list(&name_of_ca(&dir), &key, &[]), list(&name_of_ca(&dir), &key, &[1]));
     let damaged = "-----BEGIN X509 CRL-----\nMAA=\n-----END X509 CRL-----\n";
     let cases: [(&[&str], _); 9] = [
         (&[&ca, &empty], None),
         (&[&own, &ca], None),
         (&[&ca, &renewed, &own], None),
-        (&[&ca, &other.certificate], None),
+        (&[&ca, &namesake], None),
         (&[&ca, &own, &list("intermediate", &other.key, &[1])], None),
         (&[&ca, &empty, &own], Some("two revocation lists")),
-        (&[&ca, &other.certificate, &own], Some("two CAs")),
-        (&[&other.certificate, &own], Some("not signed by the CA")),
+        (&[&ca, &namesake, &own], Some("two CAs")),
+        (&[&namesake, &own], Some("not signed by the CA")),
         (&[&ca, damaged], Some("damaged or unsupported")),
     ];
     for (parts, refusal) in cases {
@@ -156,15 +168,28 @@ fn a_list_that_would_be_ignored_or_lock_everyone_out_is_refused() {
 }
 
 #[test]
+fn a_list_stays_in_the_file_while_a_new_ca_replaces_its_issuer() {
+    let cluster = Cluster::not_started(1);
+    let [old, new] = ["old", "new"].map(|name| certificates(&cluster, name));
+    let list = list(&name_of_ca(&old), &read(&old, "ca-key.pem"), &[1]);
+    trust(&old, &[&read(&old, "ca.pem"), &read(&new, "ca.pem"), &list]);
+    for dir in [&old, &new] {
+        let own = Some((dir.join("node.pem"), dir.join("node-key.pem")));
+        let settings = Settings { authority: old.join("ca.pem"), own, ..Settings::default() };
+        Credentials::read(settings).expect("the list is refused beside a new CA");
+    }
+}
+
+#[test]
 fn a_renewal_undoes_no_revocation() {
     let cluster = Cluster::not_started(1);
     let dir = certificates(&cluster, "certs");
     issue(&dir, "leaked", "leaked", 200);
     issue(&dir, "kept", "kept", 201);
-    let list = list(NAME, &read(&dir, "ca-key.pem"), &[5, 200]);
+    let list = list(&name_of_ca(&dir), &read(&dir, "ca-key.pem"), &[5, 200]);
     // An expired CA is renewed too.
     let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, NAME);
+    params.distinguished_name.push(DnType::CommonName, name_of_ca(&dir));
     params.not_after = date_time_ymd(2020, 1, 1);
     let key = KeyPair::from_pem(&read(&dir, "ca-key.pem")).unwrap();
     trust(&dir, &[&params.self_signed(&key).unwrap().pem(), &list]);

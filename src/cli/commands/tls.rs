@@ -18,7 +18,7 @@ use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::text;
 use crate::plural::counted;
-use crate::tls::{Authority, Pair, renewal};
+use crate::tls::{Authority, Pair, pem, renewal};
 use crate::users::name::{check_name, escape_name};
 
 /// The `tls` command.
@@ -124,10 +124,13 @@ fn make(dir: &Path, nodes: &[Vec<String>], users: &[String]) -> Result<Certifica
     let mut certificates =
         Certificates { dir: dir.into(), files: Vec::new(), is_renewal: false, is_complete: true };
 
-    let key = dir.join("ca-key.pem");
+    let (key, ca) = (dir.join("ca-key.pem"), dir.join("ca.pem"));
     let authority = match fs::read_to_string(&key) {
+        Ok(key) if ca.exists() => Authority::of(&format!("{key}\n{}", pem::text(&ca)?))
+            .map_err(|why| format!("cannot use {} with ca-key.pem: {why}", ca.display()))?,
+        // Writing the certificate then fails, with advice.
         Ok(key) => Authority::of(&key)?,
-        Err(error) if error.kind() == ErrorKind::NotFound => Authority::make()?,
+        Err(error) if error.kind() == ErrorKind::NotFound => Authority::make_unique()?,
         Err(error) => return Err(format!("cannot read {}: {error}", key.display())),
     };
     certificates.ensure("ca", "the authority: for all nodes and clients", || authority.pair())?;
@@ -385,6 +388,30 @@ mod tests {
         let own = Some((dir.join("db4.pem"), dir.join("db4-key.pem")));
         let settings = Settings { authority: dir.join("ca.pem"), own, ..Settings::default() };
         assert!(Credentials::read(settings).is_ok());
+    }
+
+    #[test]
+    fn init_issues_under_the_name_that_its_ca_has_among_others_in_the_file() {
+        let other = Authority::make_unique().unwrap().pair().unwrap().certificate;
+        // Earlier releases gave every CA the name that `make` gives.
+        for own in [Authority::make(), Authority::make_unique()] {
+            let own = own.unwrap().pair().unwrap();
+            let dir = tempfile::tempdir().unwrap();
+            let file = |name: &str| dir.path().join(name);
+            let init = || make(dir.path(), &[vec!["db1".into()]], &[]);
+            fs::write(file("ca-key.pem"), own.key.trim_end()).unwrap();
+
+            fs::write(file("ca.pem"), &other).unwrap();
+            assert!(init().unwrap_err().contains("belongs to none of the certificates"));
+            fs::write(file("ca.pem"), format!("{other}\u{feff}{}", own.certificate)).unwrap();
+            init().unwrap();
+            assert_eq!(renew(dir.path()).unwrap().code(), exit::DONE);
+
+            fs::write(file("ca.pem"), &own.certificate).unwrap();
+            let own = Some((file("db1.pem"), file("db1-key.pem")));
+            let settings = Settings { authority: file("ca.pem"), own, ..Settings::default() };
+            Credentials::read(settings).unwrap();
+        }
     }
 
     #[test]

@@ -70,17 +70,17 @@ fn a_source_must_prove_a_signed_or_a_pinned_certificate_in_each_tls_version() {
 }
 
 /// The serial number of the source's certificate.
-const SERIAL: u64 = 200;
+pub(super) const SERIAL: u64 = 200;
 
 /// A CA, and the certificate that it has signed for the host `source`.
-struct Source {
+pub(super) struct Source {
     issuer: Issuer<'static, KeyPair>,
-    ca: String,
-    own: Pair,
+    pub ca: String,
+    pub own: Pair,
 }
 
 impl Source {
-    fn of_ca(name: &str) -> Self {
+    pub fn of_ca(name: &str) -> Self {
         let key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let (ca_key, key) = (key(), key());
         let mut params = CertificateParams::default();
@@ -96,7 +96,7 @@ impl Source {
     }
 
     /// A revocation list that expired long ago, and must still apply.
-    fn list(&self, serials: &[u64]) -> String {
+    pub fn list(&self, serials: &[u64]) -> String {
         let revoked = serials.iter().map(|serial| RevokedCertParams {
             serial_number: (*serial).into(),
             revocation_time: date_time_ymd(2020, 1, 1),
