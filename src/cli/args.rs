@@ -226,6 +226,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     session.confirms = stdin.is_terminal() && backup.is_none();
     session.is_terminal = stdout.is_terminal();
     session.selected = args.db;
+    session.password_file.clone_from(&args.password_file);
     session.backend = backup.clone().map_or(Backend::Tcp, Backend::Backup);
 
     if request.is_none()

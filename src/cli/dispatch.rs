@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -48,6 +48,8 @@ pub struct Session {
     /// Whether `select` set `selected`. Commands for the whole cluster then get no warning.
     has_selected: bool,
     pub(super) backend: Backend,
+    /// The file of the login's password, for the programs that commands run.
+    pub(super) password_file: Option<PathBuf>,
 }
 
 /// What a session's Clerk talks to.
@@ -71,6 +73,7 @@ impl Session {
             selected: None,
             has_selected: false,
             backend: Backend::Other,
+            password_file: None,
         }
     }
 
@@ -265,6 +268,7 @@ impl Session {
             confirm::ask(&self.clerk.servers(), database, &self.interrupt)?;
         }
 
+        let password_file = self.password_file.as_deref();
         match command {
             Command::Scan(range) => return self.scan(range, database, printer),
             Command::Transact(transaction) => {
@@ -279,7 +283,7 @@ impl Session {
                 if let Some(hint) = globs::for_watch(&self.clerk, &args.watch) {
                     write_line(&mut io::stderr(), &format!("kvcli: {hint}"));
                 }
-                return watch::run(&self.clerk, args, &self.interrupt, printer);
+                return watch::run(&self.clerk, password_file, args, &self.interrupt, printer);
             }
             Command::Backup { file, .. }
                 if backup::uses_stream(file, io::stdout(), printer.is_single())? =>
@@ -301,7 +305,7 @@ impl Session {
             Command::Top { is_once: false } => top::run(&self.clerk, &self.interrupt, printer)?,
             Command::Hold(args) => {
                 refuse_program_in_pipe(&args.program, printer)?;
-                let mut outcome = lock::hold(&self.clerk, args, &self.interrupt)?;
+                let mut outcome = lock::hold(&self.clerk, password_file, args, &self.interrupt)?;
                 // The interactive shell does not show exit codes.
                 if outcome.code != exit::DONE && !printer.is_single() {
                     let ended = format!("exited with code {}", outcome.code);

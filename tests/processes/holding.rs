@@ -121,3 +121,77 @@ fn a_watch_reports_every_change_once_while_nodes_are_killed_in_turn() {
     let expected: Vec<_> = (1..=60).map(|number| number.to_string()).collect();
     assert_eq!(values, expected);
 }
+
+/// The words before a program, for each command that runs one. The key `k` must exist.
+const RUNNERS: [&str; 3] = ["lock l", "elect l v", "watch k --present --limit 1"];
+
+#[test]
+fn a_program_gets_the_file_of_the_password_and_never_a_password_from_it() {
+    let cluster = Cluster::start(1);
+    fs::write(cluster.dir().join("password"), "hunter2\n").unwrap();
+    assert!(cluster.run(&["put", "k", "v"]).status.success());
+    let mut add = cluster.cli();
+    add.args(["user", "add", "ann", "--admin"]).env("RAFTKV_NEW_PASSWORD", "hunter2");
+    assert!(add.output().unwrap().status.success());
+
+    // Prints the environment, and then the answer of a nested kvcli in another directory.
+    let program = ["--", "sh", "-c", r#"env; cd /; "$0" get k"#, env!("CARGO_BIN_EXE_kvcli")];
+    let run = |runner: &str, variable: &str, value: &str| {
+        let mut command = cluster.cli();
+        command.current_dir(cluster.dir()).env(variable, value);
+        command.stdin(fs::File::open(cluster.dir().join("password")).unwrap());
+        command.args(["--user", "ann"]).args(runner.split(' ')).args(program).output().unwrap()
+    };
+    for (runner, file, logs_in) in [
+        (RUNNERS[0], "password", true),
+        (RUNNERS[1], "password", true),
+        (RUNNERS[2], "password", true),
+        (RUNNERS[0], "/dev/stdin", false),
+        (RUNNERS[2], "-", false),
+    ] {
+        let output = run(runner, "RAFTKV_PASSWORD_FILE", file);
+        assert!(!text(&output.stdout).contains("hunter2"), "the program has the password");
+        assert_eq!(output.status.success(), logs_in, "{runner}, {file}: {output:?}");
+        assert!(logs_in || text(&output.stderr).contains("the password of ann is missing"));
+    }
+    assert!(run(RUNNERS[0], "RAFTKV_PASSWORD", "hunter2").status.success());
+}
+
+#[test]
+fn a_program_has_the_huge_pages_of_the_process_that_started_kvcli() {
+    let cluster = Cluster::start(1);
+    assert!(cluster.run(&["put", "k", "v"]).status.success());
+    let own = fs::read_to_string("/proc/self/status").unwrap();
+    let own = own.lines().find(|line| line.starts_with("THP_enabled")).unwrap_or_default();
+    for runner in RUNNERS {
+        let program = ["--", "grep", "THP_enabled", "/proc/self/status"];
+        let output = cluster.cli().args(runner.split(' ')).args(program).output().unwrap();
+        assert_eq!(text(&output.stdout).trim_end(), own, "{runner}");
+    }
+}
+
+#[test]
+fn a_watch_passes_no_collection_as_empty_and_no_value_of_an_outer_watch() {
+    let cluster = Cluster::start(1);
+    let lines = br#"{"key":"list","type":"list","value":["a"]}
+        {"key":"empty","value":""}"#;
+    assert!(super::migration::import(&cluster, &[], lines).status.success());
+    for (words, code, printed, error) in [
+        ("empty", 0, "<>\n", ""),
+        ("list", 1, "", "add --value none"),
+        ("list --value stdin", 1, "", "add --value none"),
+        ("list --value none", 0, "<unset>\n", ""),
+    ] {
+        let mut command = cluster.cli();
+        command.env("RAFTKV_VALUE", "outer").args(["watch", "--present", "--limit", "1"]);
+        command.args(words.split(' ')).args([
+            "--",
+            "sh",
+            "-c",
+            r#"echo "<${RAFTKV_VALUE-unset}>""#,
+        ]);
+        let output = command.output().unwrap();
+        assert_eq!((output.status.code(), text(&output.stdout)), (Some(code), printed), "{words}");
+        assert!(text(&output.stderr).contains(error), "{output:?}");
+    }
+}

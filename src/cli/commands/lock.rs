@@ -5,6 +5,7 @@
 //! process does so (`subprocess/guard.rs`). A deleted key or a revoked lease frees the lock at
 //! once, and kvcli kills the program when it notices, within a third of the TTL.
 
+use std::path::Path;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
@@ -134,15 +135,20 @@ fn build(name: Bytes, value: Option<Bytes>, arguments: &mut Arguments) -> Result
 ///
 /// # Errors
 /// [`Failure`]: the lock was not free in time, was lost, or the program cannot be started.
-pub fn hold(clerk: &Clerk, args: &LockArgs, interrupt: &Interrupt) -> Result<Outcome, Failure> {
+pub fn hold(
+    clerk: &Clerk,
+    password_file: Option<&Path>,
+    args: &LockArgs,
+    interrupt: &Interrupt,
+) -> Result<Outcome, Failure> {
     let value = args.value.clone().unwrap_or_else(this_process);
     let Some(lock) = clerk.lock(&args.name, value, args.ttl, args.wait)? else {
         return Err(wait_timed_out(clerk, args));
     };
 
-    let mut command = subprocess::command(&args.program, clerk);
-    subprocess::set(&mut command, "RAFTKV_LOCK", &args.name);
-    subprocess::set(&mut command, "RAFTKV_LOCK_KEY", lock.key());
+    let mut command = subprocess::command(&args.program, clerk, password_file);
+    subprocess::set(&mut command, "RAFTKV_LOCK", &args.name).map_err(Failure::Input)?;
+    subprocess::set(&mut command, "RAFTKV_LOCK_KEY", lock.key()).map_err(Failure::Input)?;
     command.env("RAFTKV_TOKEN", lock.token().to_string());
     let program = Program::start_guarded(command, guard_deadline(&lock, args.ttl))?;
 

@@ -3,6 +3,7 @@
 mod read_ahead;
 
 use std::io;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -10,16 +11,16 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::database::DB_0;
-use crate::cli::error::{Failure, Outcome, write_line};
+use crate::cli::error::{Failure, Outcome, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::format::shortened;
 use crate::cli::output::{Answer, Forms, Printer};
 use crate::cli::parse::lexer;
-use crate::cli::parse::request::{Command, WatchArgs};
+use crate::cli::parse::request::{Command, Delivery, WatchArgs};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::number;
 use crate::cli::subprocess;
-use crate::client::{Clerk, Ended, Error, PresentPages};
+use crate::client::{Cause, Clerk, Ended, Error, PresentPages};
 use crate::kv::{Change, Changed, Revision, Values, Watch};
 use crate::wire::json::text;
 use read_ahead::ReadAhead;
@@ -47,14 +48,15 @@ pub const SPEC: Spec = Spec {
               those, use --present again. A compacted change is an \
               error. COMMAND gets the new value on standard input, and the variables \
               RAFTKV_REVISION, RAFTKV_CHANGE (put, delete or expire), RAFTKV_KEY, RAFTKV_VERSION, \
-              RAFTKV_VALUE and RAFTKV_PREVIOUS, except for values with a NUL byte or over 120 KiB. \
-              If COMMAND fails, kvcli exits with its exit code.",
+              RAFTKV_VALUE and RAFTKV_PREVIOUS. The watch fails if one would have a NUL byte or \
+              over 120 KiB, or if the key now holds a Redis collection. If COMMAND fails, \
+              kvcli exits with its exit code.",
     examples: &[
         "watch colour",
         "watch --prefix config/ --from 812 -o json",
         "watch --prefix config/ --present",
         "watch colour --limit 1",
-        "watch config/proxy -- sh -c 'cat > proxy.conf && systemctl reload proxy'",
+        "watch config/proxy --value stdin -- sh -c 'cat > proxy.conf && nginx -s reload'",
     ],
     options: &[
         Opt::taking("--prefix", "PREFIX", "all keys with this prefix"),
@@ -62,6 +64,7 @@ pub const SPEC: Spec = Spec {
         Opt::flag("--present", "print the current values first"),
         Opt::taking("--limit", "N", "exit after this many changes, and the rest of their revision"),
         Opt::flag("--previous", "also print the previous value"),
+        Opt::taking("--value", "stdin|none", "give COMMAND the value only there, or not at all"),
         DB_0,
     ],
     operands: &[Operand::Key, Operand::Program],
@@ -95,11 +98,21 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         watch.values = Values::NewAndPrevious;
     }
 
+    let program = arguments.program();
+    let delivery = match arguments.take("--value").as_deref() {
+        None => Delivery::StdinAndVariable,
+        Some(_) if program.is_empty() => return Err("--value needs a COMMAND after --".into()),
+        Some(b"stdin") => Delivery::Stdin,
+        Some(b"none") => Delivery::None,
+        Some(_) => return Err("--value must be stdin or none".into()),
+    };
+
     Ok(Command::Watch(WatchArgs {
         watch,
         present,
         limit: positive("--limit", arguments)?.unwrap_or(u64::MAX),
-        program: arguments.program(),
+        program,
+        delivery,
     }))
 }
 
@@ -109,6 +122,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
 /// On Ctrl-C, an unreachable cluster, a compacted revision, or a failed program.
 pub fn run(
     clerk: &Clerk,
+    password_file: Option<&Path>,
     args: &WatchArgs,
     interrupt: &Interrupt,
     printer: &mut Printer,
@@ -121,7 +135,7 @@ pub fn run(
 
     let watcher = ReadAhead::start(watcher)
         .map_err(|error| Failure::Input(format!("cannot start a thread: {error}")))?;
-    let mut emitter = Emitter { clerk, args, printer, left: args.limit };
+    let mut emitter = Emitter { clerk, password_file, args, printer, left: args.limit };
     let scanned = if args.present { emitter.emit_current(interrupt)? } else { Some(Vec::new()) };
     let Some(scanned) = scanned else {
         let note = format!("--limit has ended the current values early; to continue {AGAIN}");
@@ -189,6 +203,7 @@ fn is_in_initial_scan(scanned: &[ScannedPage], change: &Change) -> bool {
 /// Prints or handles changes, up to `--limit`.
 struct Emitter<'a, 'b> {
     clerk: &'a Clerk,
+    password_file: Option<&'a Path>,
     args: &'a WatchArgs,
     printer: &'a mut Printer<'b>,
     left: u64,
@@ -199,7 +214,7 @@ impl Emitter<'_, '_> {
     fn emit(&mut self, change: Change, resume: &str) -> Result<(), Failure> {
         self.left = self.left.saturating_sub(1);
         if !self.args.program.is_empty() {
-            return handle(self.clerk, &self.args.program, &change, resume);
+            return self.handle(&change, resume);
         }
         let with_previous = self.args.watch.values == Values::NewAndPrevious;
         let event = Event { change, with_previous };
@@ -226,41 +241,70 @@ impl Emitter<'_, '_> {
         }
         Ok(Some(pages))
     }
+
+    /// Runs the program for one change.
+    fn handle(&self, change: &Change, resume: &str) -> Result<(), Failure> {
+        let program = lexer::word(&self.args.program[0]);
+        let (key, revision) = (lexer::word(&change.key), change.revision);
+        let failed = |what: String, code| Failure::Unfinished {
+            message: format!(
+                "{program} {what} for the change of {key} at revision {revision}; to continue \
+                 {resume}"
+            ),
+            code,
+        };
+
+        let value = match &change.now {
+            Changed::Put { value, .. } if self.args.delivery != Delivery::None => Some(&value[..]),
+            _ => None,
+        };
+        // A watch reports a collection or a long Redis string as empty. Only a read tells them
+        // apart, so one that has been replaced since goes unnoticed.
+        if value.is_some_and(<[u8]>::is_empty)
+            && let Err(error) = self.clerk.get(&change.key)
+        {
+            let advice = match error.refusal() {
+                Some(Cause::WrongType) => ". If it needs no value, add --value none",
+                _ => "",
+            };
+            let failure = Failure::from(error);
+            return Err(failed(format!("was not run ({failure}{advice})"), failure.code()));
+        }
+
+        let mut command = subprocess::command(&self.args.program, self.clerk, self.password_file);
+        let in_variable = value.filter(|_| self.args.delivery == Delivery::StdinAndVariable);
+        describe(&mut command, change, in_variable)
+            .map_err(|why| failed(format!("was not run ({why})"), exit::NO))?;
+        match subprocess::feed(command, value.unwrap_or_default())? {
+            status if status.success() => Ok(()),
+            status => Err(failed(format!("failed ({status})"), subprocess::code(status))),
+        }
+    }
 }
 
-/// Runs the program for one change.
-fn handle(clerk: &Clerk, words: &[Bytes], change: &Change, resume: &str) -> Result<(), Failure> {
-    let mut command = subprocess::command(words, clerk);
-    let revision = change.revision;
-    command.env("RAFTKV_REVISION", revision.to_string());
+/// Puts a change into the program's environment.
+fn describe(
+    command: &mut std::process::Command,
+    change: &Change,
+    value: Option<&[u8]>,
+) -> Result<(), String> {
+    // kvcli may itself be the program of a watch.
+    command.env_remove("RAFTKV_VERSION").env_remove("RAFTKV_VALUE").env_remove("RAFTKV_PREVIOUS");
+    command.env("RAFTKV_REVISION", change.revision.to_string());
     command.env("RAFTKV_CHANGE", name(&change.now));
-    subprocess::set(&mut command, "RAFTKV_KEY", &change.key);
-    let value = match &change.now {
-        Changed::Put { value, version } => {
-            command.env("RAFTKV_VERSION", version.to_string());
-            subprocess::set(&mut command, "RAFTKV_VALUE", value);
-            value.clone()
-        }
-        Changed::Deleted | Changed::Expired => Bytes::new(),
-    };
+    subprocess::set(command, "RAFTKV_KEY", &change.key)?;
+    if let Changed::Put { version, .. } = &change.now {
+        command.env("RAFTKV_VERSION", version.to_string());
+    }
+    if let Some(value) = value {
+        subprocess::set(command, "RAFTKV_VALUE", value)
+            .map_err(|why| why + ". If it reads standard input, add --value stdin")?;
+    }
     if let Some(previous) = &change.previous {
-        subprocess::set(&mut command, "RAFTKV_PREVIOUS", previous);
+        subprocess::set(command, "RAFTKV_PREVIOUS", previous)
+            .map_err(|why| why + ". Omit --previous")?;
     }
-
-    let status = subprocess::feed(command, &value)?;
-    if status.success() {
-        return Ok(());
-    }
-
-    let program = lexer::word(&words[0]);
-    let key = lexer::word(&change.key);
-    Err(Failure::Unfinished {
-        message: format!(
-            "{program} failed ({status}) for the change of {key} at revision {revision}; to \
-             continue {resume}"
-        ),
-        code: subprocess::code(status),
-    })
+    Ok(())
 }
 
 /// One change.

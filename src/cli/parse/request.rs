@@ -265,6 +265,16 @@ pub struct WatchArgs {
     pub limit: u64,
     /// The program to run per change, with its arguments; empty to print changes.
     pub program: Vec<Bytes>,
+    /// How the program gets a new value.
+    pub delivery: Delivery,
+}
+
+/// How the program of a watch gets a new value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Delivery {
+    StdinAndVariable,
+    Stdin,
+    None,
 }
 
 /// A lock, and the program to run while it is held.

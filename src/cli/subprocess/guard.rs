@@ -74,6 +74,7 @@ fn run(program: &OsString, arguments: &[OsString]) -> io::Result<()> {
         return Ok(());
     }
 
+    super::restore_huge_pages();
     let at_terminal = input.is_terminal();
     let mut command = Command::new(program);
     // The guard leaves kvcli's process group to survive a signal for that group. At a terminal

@@ -9,9 +9,11 @@ mod link;
 mod tree;
 
 use std::ffi::OsStr;
+use std::fs;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::{CommandExt, ExitStatusExt, parent_id};
+use std::path::{self, Path};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
 use super::error::{Failure, write_line};
 use crate::client::Clerk;
-use crate::client::settings::{PASSWORD_VARIABLE, VARIABLES};
+use crate::client::settings::VARIABLES;
 use guarded::Guarded;
 
 pub use guard::run_if_guard;
@@ -29,8 +31,10 @@ pub(super) use link::now;
 /// The maximum length of an environment value. Linux allows 128 KiB including the name.
 const LONGEST_VARIABLE: usize = 120 << 10;
 
-/// Builds a command whose environment points a nested kvcli at the same cluster.
-pub fn command(words: &[Bytes], clerk: &Clerk) -> Command {
+/// Builds a command whose environment points a nested kvcli at the same cluster. It gets the
+/// password's file, but not the password, because the program may switch to another account.
+pub fn command(words: &[Bytes], clerk: &Clerk, password_file: Option<&Path>) -> Command {
+    restore_huge_pages();
     let word = |word| OsStr::from_bytes(word);
     let name = words.first().map_or(OsStr::new(""), |name| word(name));
     let mut command = Command::new(name);
@@ -51,21 +55,39 @@ pub fn command(words: &[Bytes], clerk: &Clerk) -> Command {
     }
 
     if let Some(login) = &clerk.options().login {
-        // Only the user who runs kvcli, and root, can read the environment of its processes.
         command.env(VARIABLES.user, &login.user);
-        command.env_remove(VARIABLES.password_file);
-        set(&mut command, PASSWORD_VARIABLE, login.password.as_bytes());
+        let file = password_file.filter(|file| can_be_read_again(file));
+        match file.and_then(|file| path::absolute(file).ok()) {
+            Some(file) => command.env(VARIABLES.password_file, file),
+            None => command.env_remove(VARIABLES.password_file),
+        };
     }
     command
 }
 
-/// Sets an environment variable, or unsets it if the value would be truncated.
-pub fn set(command: &mut Command, name: &str, value: &[u8]) {
+/// A pipe has been read, and a descriptor's name means another file in another process.
+fn can_be_read_again(file: &Path) -> bool {
+    let descriptors = ["-", "/dev/stdin", "/dev/fd", "/proc"];
+    file.is_file() && !descriptors.iter().any(|start| file.starts_with(start))
+}
+
+/// The allocator turns transparent huge pages off before `main`, and programs would inherit that.
+/// Only the parent process still has the original setting.
+fn restore_huge_pages() {
+    let status = fs::read_to_string(format!("/proc/{}/status", parent_id()));
+    if !status.is_ok_and(|status| status.contains("THP_enabled:\t0")) {
+        let _ = rustix::thread::disable_transparent_huge_pages(false);
+    }
+}
+
+/// Sets an environment variable. Fails if it cannot hold the value.
+pub fn set(command: &mut Command, name: &str, value: &[u8]) -> Result<(), String> {
     if value.contains(&0) || value.len() > LONGEST_VARIABLE {
-        command.env_remove(name)
-    } else {
-        command.env(name, OsStr::from_bytes(value))
-    };
+        let longest = LONGEST_VARIABLE >> 10;
+        return Err(format!("{name} cannot hold a NUL byte or more than {longest} KiB"));
+    }
+    command.env(name, OsStr::from_bytes(value));
+    Ok(())
 }
 
 /// Runs a program to its end, with these bytes as its standard input.

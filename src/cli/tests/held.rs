@@ -213,7 +213,7 @@ fn a_watch_runs_a_program_for_each_change_and_stops_if_it_fails() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("seen");
     cluster.put(&[("k", "one"), ("k", "two")]);
-    cluster.put_bytes(b"k", b"\0");
+    cluster.put(&[("k", "")]);
     text(&cluster, "delete k");
     let script = format!(
         "(echo $RAFTKV_CHANGE $RAFTKV_KEY $RAFTKV_VERSION ${{RAFTKV_VALUE-none}}; cat) >> {}; \
@@ -227,9 +227,43 @@ fn a_watch_runs_a_program_for_each_change_and_stops_if_it_fails() {
     assert!(error.contains("for the change of k at revision "), "{error}");
     assert!(error.contains("with this change: --from "), "{error}");
     let seen = fs::read(file).unwrap();
-    let expected = b"put k 1 one\nonekput k 2 two\ntwoput k 3 none\n\0delete k none\n";
+    let expected = b"put k 1 one\nonekput k 2 two\ntwoput k 3\ndelete k none\n";
     let expected = String::from_utf8_lossy(expected).replace("onek", "one");
     assert_eq!(String::from_utf8_lossy(&seen), expected);
+}
+
+#[test]
+fn a_watch_gives_its_program_the_whole_change_or_does_not_run_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("seen");
+    let script = format!("(printf %s \"${{RAFTKV_VALUE-none}}:\"; cat) > {}", file.display());
+    let (longest, too_long) = (&"x".repeat(120 << 10)[..], &"x".repeat((120 << 10) + 1)[..]);
+    for (key, value, options, expected) in [
+        ("k", longest, "", Ok(format!("{longest}:{longest}"))),
+        ("k", too_long, "", Err("add --value stdin")),
+        ("k", "a\0b", "", Err("add --value stdin")),
+        ("k", too_long, "--value stdin", Ok(format!("none:{too_long}"))),
+        ("k", "a\0b", "--value stdin", Ok("none:a\0b".into())),
+        ("k", "a\0b", "--value none", Ok("none:".into())),
+        ("k", "v", "--value stdin --previous", Err("RAFTKV_PREVIOUS cannot hold")),
+        ("k\0", "v", "--value stdin", Err("RAFTKV_KEY cannot hold")),
+    ] {
+        let cluster = Arc::<StoreCluster>::default();
+        cluster.put(&[(key, "\0"), (key, value)]);
+        let _ = fs::remove_file(&file);
+        let line = format!("watch --prefix k --from 5 --limit 1 {options} -- sh -c '{script}'");
+        let (_, result) = single(&cluster, &line);
+        let seen = fs::read_to_string(&file).ok();
+        match expected {
+            Ok(text) => assert!(result.is_ok() && seen == Some(text), "{options}: {result:?}"),
+            Err(why) => {
+                assert!(seen.is_none(), "the program ran without a variable: {why}");
+                assert_eq!(code(&result), exit::NO);
+                let error = result.unwrap_err().to_string();
+                assert!(error.contains(why) && error.ends_with("--from 5"), "{error}");
+            }
+        }
+    }
 }
 
 #[test]
