@@ -130,8 +130,10 @@ impl Received {
         write_pieces(&dir, Self::NAME, next).map(|_| Self(dir))
     }
 
-    pub fn open(&self) -> Result<SnapshotReader, StorageError> {
-        Ok(snapshot::open_any(self.0.open(Self::NAME)?)?.1)
+    /// As [`open_backup`].
+    pub fn open(&self) -> Result<(String, SnapshotReader), StorageError> {
+        let (owner, reader) = snapshot::open_any(self.0.open(Self::NAME)?)?;
+        Ok((owner.machine, reader))
     }
 }
 

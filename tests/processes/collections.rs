@@ -219,6 +219,7 @@ fn a_bad_collection_leaves_the_old_value() {
         (line(r#""type":"list","value":[]"#), "non-empty array"),
         (line(r#""type":"map","value":["a"]"#), "is not list, set"),
         (line(r#""value":["a"]"#), "add a type"),
+        (line(r#""db":null,"value":"a""#), "line 1: db must be"),
         (line(r#""db":16,"value":"a""#), "line 1: db must be"),
         (line(r#""type":"hash","value":["a"]"#), "expected [field, value]"),
         (line(r#""type":"hash","value":[["a","1","0"]]"#), "is not a TTL"),

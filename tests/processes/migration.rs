@@ -98,6 +98,20 @@ fn an_export_is_imported_with_its_bytes_and_ttls() {
 }
 
 #[test]
+fn an_export_that_is_killed_leaves_no_file() {
+    // It keeps the export waiting, after that has created its file.
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut export = kvcli();
+    export.args(["--cluster", &server.local_addr().unwrap().to_string(), "export", "keys.jsonl"]);
+    let mut export = export.current_dir(&dir).spawn().unwrap();
+    let _connection = server.accept().unwrap();
+    export.kill().unwrap();
+    export.wait().unwrap();
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+}
+
+#[test]
 fn an_export_that_is_killed_fails_its_import() {
     let cluster = Cluster::start(1);
     assert!(import(&cluster, &[], many().as_bytes()).status.success());

@@ -354,7 +354,9 @@ fn each_part_of_an_append_only_file_names_a_way_that_imports_it() {
     let files = fs::read_dir(&aof).unwrap().map(|it| it.unwrap().path());
     for path in files.chain([aof.clone(), directory.path().to_owned()]) {
         let output = import_file(&path);
-        let has_advice = text(&output.stderr).contains("--dir DIR --appendonly yes");
+        // Redis starts empty unless it is given these names.
+        let parts = ["--dir DIR --appendonly yes", "DIR/appendonly.aof", "--appendfilename NAME"];
+        let has_advice = parts.iter().all(|part| text(&output.stderr).contains(part));
         assert!(has_advice && !output.status.success(), "{output:?}");
     }
     let mut converter = Redis::on(directory.path(), &["--appendonly", "yes"]);

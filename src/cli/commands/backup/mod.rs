@@ -18,6 +18,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::{snapshot, status};
@@ -102,6 +103,20 @@ pub(in crate::cli) fn download(
         return earlier::save(&past::Past::open(clerk, node, interrupt)?, file, before);
     }
 
+    let (info, node, revision) = download_to(clerk, node, interrupt, |next| gather(file, next))?;
+    Ok(BackupFile { file: file.display().to_string(), revision, bytes: info.bytes, node })
+}
+
+/// Returns the chunk of a snapshot at an offset, or `None` at its end.
+type Chunks<'a> = &'a dyn Fn(u64) -> Result<Option<Bytes>, Failure>;
+
+/// Has a node take a snapshot, and passes it to `save`. Also returns the node and the revision.
+pub(in crate::cli) fn download_to<T>(
+    clerk: &Clerk,
+    node: Option<NodeId>,
+    interrupt: &Interrupt,
+    save: impl FnOnce(Chunks) -> Result<T, Failure>,
+) -> Result<(T, NodeId, Revision), Failure> {
     // An empty transaction returns the current revision, linearizably.
     let revision = clerk.transact(Transaction::default())?.revision;
     let sources = await_sources(clerk, node, revision, interrupt)?;
@@ -110,18 +125,16 @@ pub(in crate::cli) fn download(
     let (node, address, snapshot) = first_snapshot(sources, revision, deadline, take)?;
 
     let bar = progress_bar("copying [{bar:24}] {bytes} of {total_bytes}, {eta} left");
-    let info = gather(file, |offset| {
+    let saved = save(&|offset| {
         let piece = fetch(clerk, &address, snapshot, offset, interrupt)?;
         if let Some(piece) = &piece {
             bar.set_length(piece.length);
             bar.set_position(offset);
         }
-        Ok::<_, Failure>(piece.map(|piece| piece.bytes))
+        Ok(piece.map(|piece| piece.bytes))
     });
     bar.finish_and_clear();
-    let info = info?;
-
-    Ok(BackupFile { file: file.display().to_string(), revision: snapshot, bytes: info.bytes, node })
+    Ok((saved?, node, snapshot))
 }
 
 /// The result of asking one node for a snapshot.

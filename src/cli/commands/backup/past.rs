@@ -398,7 +398,7 @@ impl History for Past<'_> {
         }
         let kept = self.received.take().filter(|(index, _)| *index == base);
         let received = kept.map_or_else(|| self.download(base), |(_, kept)| Ok(kept))?;
-        let reader = received.open()?;
+        let (_, reader) = received.open()?;
         self.received.replace(Some((base, received)));
         let meta = reader.info().meta.clone();
         Ok(Some(Snapshot { meta, state: Box::new(Guarded(reader, self.guard)) }))

@@ -7,20 +7,22 @@ mod rdb;
 mod selection;
 mod unfinished;
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat};
 use serde_json::{Value, json};
 
 use super::files::lines;
 use super::{libraries, path, pattern};
 use crate::cli::commands::backup::contents::Contents;
-use crate::cli::commands::backup::download;
+use crate::cli::commands::backup::download_to;
 use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::deadline::cluster_time;
@@ -36,7 +38,7 @@ use crate::kv::{
 };
 use crate::plural::counted;
 use crate::resp;
-use crate::storage::{SnapshotReader, check_absent, open_backup};
+use crate::storage::{Received, SnapshotReader, check_absent};
 use unfinished::Unfinished;
 
 pub const SPEC: Spec = Spec {
@@ -215,8 +217,14 @@ impl Keys<'_> {
     }
 }
 
-fn random_name() -> String {
-    format!("kvcli-export-{:x}", RandomState::new().hash_one(0))
+/// A file beside `path` that has no name, and the path through which it can get one. `None` on a
+/// file system without `O_TMPFILE`, such as NFS, or without `/proc`.
+fn unnamed_file(path: &Path) -> Option<(File, String)> {
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let dir = std::path::absolute(path).ok()?.parent()?.to_owned();
+    let file = rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR).ok()?;
+    let link = format!("/proc/self/fd/{}", file.as_raw_fd());
+    Path::new(&link).exists().then(|| (file.into(), link))
 }
 
 pub struct Export<'a> {
@@ -228,17 +236,26 @@ pub struct Export<'a> {
 }
 
 impl Export<'_> {
-    /// Writes a temporary file and renames it, so that a failed export never looks complete.
+    /// Names the file only when it is complete, so that a failed or killed export leaves none.
     pub fn to_file(&self, path: &Path) -> Result<Exported, Failure> {
         check_absent(path)?;
 
-        let unfinished = path.with_added_extension(random_name());
+        let fill = |file: &File| {
+            let exported = self.to(&mut BufWriter::new(file))?;
+            file.sync_all()?;
+            Ok::<_, Failure>(exported)
+        };
+        let random = RandomState::new().hash_one(0);
+        let unfinished = path.with_added_extension(format!("kvcli-export-{random:x}"));
         let write = || {
+            if let Some((file, link)) = unnamed_file(path) {
+                let exported = fill(&file)?;
+                linkat(CWD, link, CWD, path, AtFlags::SYMLINK_FOLLOW).map_err(io::Error::from)?;
+                return Ok(exported);
+            }
             let mut options = File::options();
-            let file = options.write(true).create_new(true).mode(0o600);
-            let mut out = BufWriter::new(file.open(&unfinished)?);
-            let exported = self.to(&mut out)?;
-            out.get_ref().sync_all()?;
+            let exported =
+                fill(&options.write(true).create_new(true).mode(0o600).open(&unfinished)?)?;
             fs::rename(&unfinished, path)?;
             Ok(exported)
         };
@@ -363,18 +380,8 @@ impl Export<'_> {
     }
 
     fn snapshot(&self) -> Result<Source<'_>, Failure> {
-        let dir = std::env::temp_dir().join(random_name());
-        DirBuilder::new().mode(0o700).create(&dir).map_err(|error| {
-            let dir = dir.display();
-            Failure::Input(format!("cannot create {dir}: {error}. Set TMPDIR"))
-        })?;
-
-        let file = dir.join("snapshot");
-        let downloaded = download(self.clerk, &file, None, None, self.interrupt);
-        let opened = downloaded.and_then(|_| Ok(vec![open_backup(&file)?, open_backup(&file)?]));
-        // The open file stays readable, and cannot be left behind.
-        let _ = fs::remove_dir_all(&dir);
-
+        let saved = download_to(self.clerk, None, self.interrupt, |next| Received::gather(next));
+        let opened = saved.and_then(|(file, ..)| Ok(vec![file.open()?, file.open()?]));
         opened.map(Source::Snapshot).map_err(|failure| match failure {
             Failure::Unfinished { message, code } => {
                 Failure::Unfinished { message: format!("{FROM_SNAPSHOT}: {message}"), code }

@@ -26,10 +26,11 @@ const COMPRESSED: [(&[u8], &str); 5] = [
 ];
 
 /// An append-only file holds commands, some of which only its own server can replay.
-pub const AOF_ADVICE: &str = "Let Redis convert it: copy appendonlydir, or appendonly.aof of \
-    Redis 6, into an empty directory DIR, and start `redis-server --dir DIR --appendonly yes \
-    --port 0 --unixsocket aof.sock`. Once that has loaded, run `redis-cli -s DIR/aof.sock \
-    SHUTDOWN SAVE` and `kvcli import DIR/dump.rdb`";
+pub const AOF_ADVICE: &str = "Let Redis convert it: in an empty directory DIR, copy a single file \
+    to DIR/appendonly.aof, or a directory with a manifest to DIR/appendonlydir. Start \
+    `redis-server --dir DIR --appendonly yes --port 0 --unixsocket aof.sock`, and add \
+    --appendfilename NAME if the manifest is NAME.manifest. Once that has loaded, run `redis-cli \
+    -s DIR/aof.sock SHUTDOWN SAVE` and `kvcli import DIR/dump.rdb`";
 
 /// The `jq` filter that turns an entry of `consul kv export` into a line.
 pub const FROM_CONSUL: &str = r#"{key, value: {base64: (.value // "")}}"#;

@@ -47,7 +47,9 @@ const MIN_DEADLINE_MS: u64 = 100_000_000_000;
 #[serde(deny_unknown_fields, expecting = "an object with a key and a value")]
 struct Line {
     key: Value,
-    db: Option<u64>,
+    /// A `null` is refused: it usually comes from a converter that has missed the field.
+    #[serde(default = "database_0")]
+    db: Value,
     #[serde(rename = "type")]
     kind: Option<String>,
     part: Option<u64>,
@@ -56,6 +58,10 @@ struct Line {
     ttl_ms: Option<u64>,
     expires_at_ms: Option<u64>,
     lease: Option<LeaseId>,
+}
+
+fn database_0() -> Value {
+    0.into()
 }
 
 /// A valid line.
@@ -303,7 +309,7 @@ fn parse(line: &[u8], keeps_ttls: bool) -> Result<Parsed, String> {
         (None, Some(id)) => Expiry::Lease(id),
     };
 
-    let database = u8::try_from(line.db.unwrap_or(0)).ok();
+    let database = line.db.as_u64().and_then(|number| u8::try_from(number).ok());
     let database = database.filter(|number| *number < DATABASES);
     let key = Key {
         name: bytes("key", line.key)?,
