@@ -33,6 +33,8 @@ const KINDS: [Kind; 6] =
 #[derive(Default)]
 struct Clients {
     has_ended: AtomicBool,
+    /// The load is light between the stops, so that the store stays small and a restart short.
+    is_stopping: AtomicBool,
     last_number: AtomicU64,
     /// The acknowledged requests of each kind, at each node.
     counts: [[AtomicU64; KINDS.len()]; 3],
@@ -59,6 +61,9 @@ impl Clients {
         let mut connection = BufReader::new(socket);
 
         while !self.has_ended.load(Ordering::SeqCst) {
+            if !self.is_stopping.load(Ordering::SeqCst) {
+                thread::park_timeout(Duration::from_millis(100));
+            }
             let name = format!("{kind:?}{}", self.last_number.fetch_add(1, Ordering::SeqCst));
             match kind {
                 Kind::Producer => {
@@ -151,11 +156,13 @@ fn restart_under_load(restarts: usize) {
             }
         }
 
-        (0..3).for_each(|place| clients.await_load(place));
         for restart in 0..restarts {
             // The leader, and then each follower.
             let id = (cluster.leader() - 1 + restart as u64) % 3 + 1;
+            clients.is_stopping.store(true, Ordering::SeqCst);
+            (0..3).for_each(|place| clients.await_load(place));
             assert_clean(&cluster.stop(id).unwrap());
+            clients.is_stopping.store(false, Ordering::SeqCst);
             cluster.restart([id]).unwrap();
             clients.await_load(id as usize - 1);
             native.await_more(2);
