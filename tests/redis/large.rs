@@ -195,8 +195,18 @@ fn large_replies_are_streamed_in_both_protocol_versions() {
     let reply = transact(&mut client, &["GET a".into(), "ZRANGE zset 0 -1".into()]);
     assert_same(&reply, &format!("*2\r\n$1\r\n2\r\n*18\r\n{all}"));
     assert!(client.ask("HGETALL hash").starts_with("*36\r\n"));
+    let xread = "XREAD STREAMS stream missing stream 0 0 17";
+    let entry = |(id, it): (u8, String)| {
+        format!("*2\r\n{}*2\r\n$1\r\nf\r\n{}", bulk(&format!("{id}-0")), bulk(&it))
+    };
+    let entries = Vec::from_iter((1..).zip(elements()).map(entry));
+    let first = format!("{}*18\r\n{}", bulk("stream"), entries.concat());
+    let second = format!("{}*1\r\n{}", bulk("stream"), entries[17]);
+    let reply = transact(&mut client, &[xread.into()]);
+    assert_same(&reply, &format!("*1\r\n*2\r\n*2\r\n{first}*2\r\n{second}"));
 
     client.ask("HELLO 3");
+    assert_same(&client.ask(xread), &format!("%2\r\n{first}{second}"));
     for (read, start) in [
         ("HGETALL hash", "%18\r\n$1048576"),
         ("SMEMBERS set", "~18\r\n$1048576"),
@@ -455,7 +465,7 @@ fn at_the_quota_a_unit_that_begins_by_freeing_memory_may_use_the_margin() {
 }
 
 #[test]
-fn stream_reads_return_the_entries_that_fit() {
+fn only_consumers_get_pages_of_a_stream() {
     let nodes = Nodes::start(1);
     let mut client = nodes.client(0);
     client.ask("XGROUP CREATE s g 0 MKSTREAM");
@@ -464,7 +474,8 @@ fn stream_reads_return_the_entries_that_fit() {
     }
     let ids: String = (1..=18).map(|number| format!(" {number}-0")).collect();
     for (read, entries) in [
-        ("XREAD STREAMS s 0", 14),
+        ("XREAD STREAMS s 0", 18),
+        ("XREAD BLOCK 0 STREAMS s 0", 14),
         ("XREADGROUP GROUP g a STREAMS s >", 14),
         ("XREADGROUP GROUP g a STREAMS s >", 4),
         ("XREADGROUP GROUP g a STREAMS s 0", 14),

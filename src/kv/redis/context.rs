@@ -107,6 +107,12 @@ pub(super) enum Caller {
     Script,
 }
 
+impl Caller {
+    pub fn can_wait(self) -> bool {
+        matches!(self, Self::Blocking | Self::Woken)
+    }
+}
+
 /// What happens when a command meets a key that has expired but is not deleted yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Overdue {
@@ -650,7 +656,7 @@ impl<'a> Context<'a> {
 
     /// Ends a blocking command that found nothing. A caller that cannot wait gets `nothing`.
     pub fn block(&self, kind: Kind, keys: &[&[u8]], timeout_ms: u64, nothing: Value) -> Outcome {
-        if !matches!(self.caller, Caller::Blocking | Caller::Woken) {
+        if !self.caller.can_wait() {
             return Ok(nothing);
         }
         // The response repeats the keys, and may repeat the command.

@@ -21,10 +21,10 @@ const PIECE: usize = 256 << 10;
 
 /// The reads whose reply is exactly the elements that they collect.
 #[rustfmt::skip]
-const STREAMED: [&str; 22] = [
+const STREAMED: [&str; 23] = [
     "hgetall", "hkeys", "hmget", "hvals", "keys", "lrange", "mget", "sdiff", "sinter", "smembers",
-    "sunion", "xrange", "xrevrange", "zdiff", "zinter", "zrange", "zrangebylex", "zrangebyscore",
-    "zrevrange", "zrevrangebylex", "zrevrangebyscore", "zunion",
+    "sunion", "xrange", "xread", "xrevrange", "zdiff", "zinter", "zrange", "zrangebylex",
+    "zrangebyscore", "zrevrange", "zrevrangebylex", "zrevrangebyscore", "zunion",
 ];
 
 /// Takes a piece of a reply, and may block. Returns false if the reply must end.
@@ -86,7 +86,10 @@ impl Head {
             return None;
         };
 
-        let nests_pairs = version == Version::Three && matches!(reply, Value::Pairs(_));
+        let nests_pairs = matches!(
+            (reply, version),
+            (Value::Pairs(_), Version::Three) | (Value::Groups(_), Version::Two)
+        );
         let len = elements / if nests_pairs || kind == b'%' { 2 } else { 1 };
         Some(Self { line: format!("{}{len}\r\n", char::from(kind)).into_bytes(), nests_pairs })
     }
@@ -158,13 +161,22 @@ pub(super) fn is_diverting() -> bool {
     IS_DIVERTING.get()
 }
 
+fn charge(value: &Value) -> Outcome<()> {
+    budget::work(value.weight());
+    // The value is dropped, so a copy of a string that was charged for it is free again.
+    budget::free(value.weight());
+    Ok(budget::check()?)
+}
+
+/// Takes a diverted element that is an array of `len` items, without building it.
+pub(super) fn add_array(len: usize, mut items: impl Iterator<Item = Value>) -> Outcome<()> {
+    add_element(&Value::Encoded(format!("*{len}\r\n").into()))?;
+    items.try_for_each(|item| charge(&item).and_then(|()| write(&item)))
+}
+
 /// Takes a diverted element.
 pub(super) fn add_element(value: &Value) -> Outcome<()> {
-    budget::work(value.weight());
-    // The element is dropped, so a copy of a string that was charged for it is free again.
-    budget::free(value.weight());
-    budget::check()?;
-
+    charge(value)?;
     SPOOL.with_borrow_mut(|spool| {
         if spool.nests_pairs && spool.elements.is_multiple_of(2) {
             spool.out.extend_from_slice(b"*2\r\n");

@@ -7,7 +7,9 @@ use super::prelude::*;
 use super::stream_info::advanced;
 use super::streams::{id, id_or_end};
 use crate::kv::collection::stream::{Fields, Group, Id, Pending, incremented};
+use crate::kv::policy::cluster_version::V11_BOUNDS;
 use crate::kv::redis::context::Caller;
+use crate::kv::redis::spool;
 use crate::resp::number::integer;
 
 #[rustfmt::skip]
@@ -166,16 +168,34 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
 
     let mut found = Vec::new();
     let mut room = cx.room;
-    let mut page = Page::new(cx);
+    let mut is_diverted = false;
+    // A read that can wait is not streamed, so an error would stop its consumer for good.
+    let is_paged = read.timeout_ms.is_some() && cx.caller.can_wait() || cx.version < V11_BOUNDS;
+    let mut page = is_paged.then(|| Page::new(cx));
     for (key, (stream, position)) in read.keys.iter().zip(&positions) {
-        let wanted = stream.entries(after(stream, *position, read.count));
-        let count = page.count_entries(wanted.map(|(_, fields)| Some(fields)));
-        let entries = room.array(stream.entries(after(stream, *position, count)))?;
+        let mut ranks = after(stream, *position, read.count);
+        if let Some(page) = &mut page {
+            let count = page.count_entries(stream.entries(ranks).map(|(_, fields)| Some(fields)));
+            ranks = after(stream, *position, count);
+        }
+
+        let count = ranks.len();
+        let entries = stream.entries(ranks);
+        if count > 0 && spool::is_diverting() {
+            spool::add_element(&Value::copied(key))?;
+            spool::add_array(count, entries.map(Element::into_value))?;
+            is_diverted = true;
+            continue;
+        }
+        let entries = room.array(entries)?;
         if count > 0 {
             let pair = (Value::copied(key), entries);
             room.take(pair.0.size() + pair.1.size())?;
             found.push(pair);
         }
+    }
+    if is_diverted {
+        return Ok(Value::Groups(found));
     }
 
     // A blocked read is repeated with the resolved ids, so that `$` and `+` do not move.
@@ -301,7 +321,9 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
         let ids = to_deliver(&stream, [name, consumer], word, *last, max_ids, &mut page)?;
         cx.charge_v5((10 + pending_size / 64) * ids.len())?;
 
-        let is_listed = is_repeated || !ids.is_empty();
+        // An empty list says that nothing is pending, so a stream without room is left out.
+        let lacks_room = page.is_cut() && cx.version >= V11_BOUNDS;
+        let is_listed = is_repeated && !lacks_room || !ids.is_empty();
         // From cluster version 6, a consumer is also recorded if it gets nothing.
         let is_recorded = is_listed || !cx.is_v5_or_older();
         let is_new = !stream.has_consumer(name, consumer) && is_recorded;

@@ -1,4 +1,7 @@
 //! Ends a page of elements before its bytes exceed the limit of a reply, from cluster version 6.
+//!
+//! A page is right only with a cursor, or for a consumer that reads in a loop and would never get
+//! past an error. Any other reply is whole or an error.
 
 use super::prelude::*;
 use crate::kv::collection::stream::Fields;
@@ -21,6 +24,7 @@ pub(super) struct Page {
     memory: usize,
     is_empty: bool,
     begins_stream: bool,
+    is_cut: bool,
 }
 
 impl Page {
@@ -30,13 +34,18 @@ impl Page {
         } else {
             (MAX_PAGE, cx.undivided_memory.unwrap_or_else(budget::memory) / 3)
         };
-        Self { size, memory, is_empty: true, begins_stream: false }
+        Self { size, memory, is_empty: true, begins_stream: false, is_cut: false }
     }
 
-    /// Admits the next entry if it is small. A consumer would take an empty list for the end of a
-    /// stream's pending entries.
+    /// Admits the next entry if it is small, so that each stream's pending entries make progress.
     pub fn begin_stream(&mut self) {
         self.begins_stream = true;
+        self.is_cut = false;
+    }
+
+    /// Whether an element did not fit since [`begin_stream`](Self::begin_stream).
+    pub fn is_cut(&self) -> bool {
+        self.is_cut
     }
 
     /// Adds an element of `strings` strings if it fits, and returns whether it did. The first
@@ -50,6 +59,7 @@ impl Page {
             self.size = self.size.saturating_sub(size);
             self.memory = self.memory.saturating_sub(memory);
         }
+        self.is_cut |= !fits;
         fits
     }
 

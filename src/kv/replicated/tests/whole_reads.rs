@@ -36,12 +36,13 @@ const WIDE: &str = "KEYS *,KEYS *7,SCAN 0 COUNT 999,MGET string k1 k2,GET bitmap
     XRANGE stream - +,XREVRANGE stream + -,XPENDING stream 1,XPENDING stream 1 - + 999,\
     XINFO STREAM stream FULL COUNT 0,XINFO GROUPS stream,XINFO CONSUMERS stream 1,\
     XREAD STREAMS stream stream 0 0,XREAD COUNT 150 STREAMS stream 0,\
+    XREAD STREAMS missing stream stream stream 0 $ + 9-50,\
     DUMP list,DUMP hash,DUMP set,DUMP sorted-set,DUMP stream,MEMORY USAGE hash,\
     OBJECT ENCODING hash,PUBSUB NUMSUB a";
 
 /// `#` is the cursor.
 const PAGED: [&str; 4] = [
-    "XREAD STREAMS stream #",
+    "XREAD BLOCK 1 STREAMS stream #",
     "HSCAN hash # COUNT 999",
     "SSCAN set # COUNT 999",
     "ZSCAN sorted-set # COUNT 999",
@@ -58,6 +59,9 @@ enum Path {
     Logged,
     #[cfg(feature = "lua")]
     Script,
+    Transaction,
+    /// The only path on which a command can wait.
+    Blocking,
 }
 
 const PATHS: &[Path] = &[
@@ -70,6 +74,8 @@ const PATHS: &[Path] = &[
     Path::Logged,
     #[cfg(feature = "lua")]
     Path::Script,
+    Path::Transaction,
+    Path::Blocking,
 ];
 
 fn split(line: &str) -> Vec<String> {
@@ -78,6 +84,7 @@ fn split(line: &str) -> Vec<String> {
 
 fn generated_store() -> Kv {
     let mut client = Client::new();
+    client.replica.apply(&Command::Raise { cluster_version: cluster_version::NEWEST });
     let mut dice = Dice::new(1);
     let mut lines = Vec::new();
     for number in 0..ELEMENTS {
@@ -106,7 +113,12 @@ fn answer(kv: &Kv, path: Path, budget: Budget, words: &[String]) -> Option<Vec<u
     };
     let words = script.iter().copied().chain(words.iter().map(String::as_str));
     let words = words.map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-    answer_job(kv, path, budget, Job::single(0, words))
+    let mode = match path {
+        Path::Transaction => Mode::Transaction(Vec::new()),
+        Path::Blocking => Mode::Blocking,
+        _ => Mode::Pipeline,
+    };
+    answer_job(kv, path, budget, Job::of(mode, [Call { database: 0, words }]))
 }
 
 /// As [`answer`], for the last reply of a job.
@@ -127,13 +139,15 @@ fn answer_job(kv: &Kv, path: Path, budget: Budget, job: Job) -> Option<Vec<u8>> 
     let (mut keyspace, mut state) = (kv.keyspace.clone(), kv.redis.clone());
     let executor = Executor::new(&mut keyspace, &mut state, setting);
     let response = match path {
-        Path::Leader => executor.read(&mut request, Read::Whole { room: usize::MAX })?,
+        Path::Leader | Path::Blocking => {
+            executor.read(&mut request, Read::Whole { room: usize::MAX })?
+        }
         Path::Quick => executor.read(&mut request, Read::Whole { room: 4096 })?,
         Path::Brief => executor.read(&mut request, Read::Brief { room: usize::MAX })?,
         Path::Local(parts) => {
             executor.read(&mut request, Read::Locally { is_at_log_time: true, parts })?
         }
-        Path::Logged => executor.write(&mut request, false, &mut Vec::new()).0,
+        Path::Logged | Path::Transaction => executor.write(&mut request, false, &mut Vec::new()).0,
         #[cfg(feature = "lua")]
         Path::Script => {
             let time_limit = Some(std::time::Duration::from_secs(60));
@@ -156,7 +170,9 @@ fn answer_job(kv: &Kv, path: Path, budget: Budget, job: Job) -> Option<Vec<u8>> 
         }
     };
 
-    let reply = response::decode(&Reply::Value(Some(response))).unwrap().remove(0).replies.pop()?;
+    let mut result = response::decode(&Reply::Value(Some(response))).unwrap().remove(0);
+    let is_blocked = matches!(result.end, response::End::Blocked(_));
+    let reply = if is_blocked { Value::NullArray } else { result.replies.pop()? };
     let mut out = Vec::new();
     reply.write(Default::default(), &mut out);
     (!matches!(reply, Value::Error(_))).then(|| with_one_null(out))
@@ -166,6 +182,12 @@ fn answer_job(kv: &Kv, path: Path, budget: Budget, job: Job) -> Option<Vec<u8>> 
 fn with_one_null(reply: Vec<u8>) -> Vec<u8> {
     let lines = reply.split_inclusive(|byte| *byte == b'\n');
     lines.flat_map(|line| if line == b"*-1\r\n" { b"$-1\r\n" } else { line }).copied().collect()
+}
+
+/// Only a scan has a cursor, and only a read that can wait is a consumer's.
+fn is_paged(words: &[String], path: Path) -> bool {
+    let has = |name| words.iter().any(|word| word.eq_ignore_ascii_case(name));
+    ["HSCAN", "SSCAN", "ZSCAN"].into_iter().any(has) || path == Path::Blocking && has("BLOCK")
 }
 
 fn budgets() -> impl Iterator<Item = Budget> + Clone {
@@ -189,12 +211,14 @@ fn a_read_is_whole_or_fails_on_every_path_and_with_any_budget() {
     assert_eq!(uncovered, [""; 0], "add these commands to WIDE");
 
     let mut wrong = Vec::new();
+    // The last two differ from the others only for a read that can wait.
+    let common_paths = PATHS.len() - 2;
     // For each path, how often a read has failed, and how often it was answered.
     let mut counts = vec![[0; 2]; PATHS.len()];
     for words in &all {
         let name = words[0].to_ascii_uppercase();
-        let is_paged = PAGED.iter().any(|line| line.split(' ').next() == Some(&name));
-        for (&path, counts) in PATHS.iter().zip(&mut counts) {
+        let paths = if name == "XREAD" { PATHS } else { &PATHS[..common_paths] };
+        for (&path, counts) in paths.iter().zip(&mut counts) {
             // Scripts and streams have other random numbers.
             let is_random = name.contains("RAND") && !matches!(path, Path::Quick | Path::Brief);
             let whole = answer(kv, if is_random { path } else { Path::Leader }, AMPLE, words);
@@ -204,15 +228,16 @@ fn a_read_is_whole_or_fails_on_every_path_and_with_any_budget() {
                 let reply = answer(kv, path, budget, words);
                 counts[usize::from(reply.is_some())] += 1;
                 // A page depends on nothing but the memory of the whole budget.
-                let page = || answer(kv, Path::Local(1), Budget { work: 1 << 40, ..budget }, words);
-                if reply.is_some() && reply != whole && !(is_paged && reply == page()) {
+                let page = || answer(kv, Path::Blocking, Budget { work: 1 << 40, ..budget }, words);
+                if reply.is_some() && reply != whole && !(is_paged(words, path) && reply == page())
+                {
                     wrong.push(format!("{} on {path:?} with {budget:?}", words.join(" ")));
                 }
             }
         }
     }
     assert!(wrong.is_empty(), "a part looks whole:\n{}", wrong.join("\n"));
-    assert!(counts.as_flattened().iter().all(|count| *count > 50), "{counts:?}");
+    assert!(counts[..common_paths].as_flattened().iter().all(|count| *count > 50), "{counts:?}");
 }
 
 /// The strings of all pages, and the number of pages. `None` if a page fails.
@@ -251,7 +276,7 @@ fn the_cursors_of_pages_lead_to_every_element_once() {
     for line in PAGED {
         let (whole, fewest) = follow(kv, Path::Leader, AMPLE, line).unwrap();
         assert!(whole.len() >= ELEMENTS as usize, "{line}");
-        for &path in PATHS {
+        for &path in PATHS.iter().filter(|path| is_paged(&split(line), **path)) {
             let results = budgets().filter_map(|budget| follow(kv, path, budget, line));
             let pages = results.map(|(all, pages)| {
                 assert!(all == whole, "{line} on {path:?}");
@@ -260,6 +285,42 @@ fn the_cursors_of_pages_lead_to_every_element_once() {
             assert!(pages.max() > Some(fewest), "{line} on {path:?} has no short page");
         }
     }
+}
+
+#[test]
+fn a_streamed_xread_needs_little_memory_and_older_versions_keep_their_page() {
+    let mut kv = generated_store();
+    let words = &split("XREAD STREAMS stream missing stream 0 0 9-9");
+    let whole = answer(&kv, Path::Leader, AMPLE, words);
+    assert!(answer(&kv, Path::Stream, Budget { memory: 16 << 10, ..AMPLE }, words) == whole);
+
+    kv.version = cluster_version::V10_OUTAGES;
+    let [logged, streamed] = [Path::Logged, Path::Stream]
+        .map(|path| answer(&kv, path, Budget { memory: 128 << 10, ..AMPLE }, words));
+    assert!(logged.is_some() && logged != whole && streamed == logged);
+}
+
+#[test]
+fn a_consumer_gets_an_empty_list_only_for_a_stream_without_pending_entries() {
+    let mut client = client::Client::newest();
+    let large = "x".repeat(100 << 10);
+    for key in ["a", "b", "c"] {
+        client.redis(&format!("XGROUP CREATE {key} g 0 MKSTREAM; XADD {key} 1 f {large}"));
+    }
+    client.redis("XREADGROUP GROUP g me STREAMS a b > >");
+
+    let listed = |kv: &Kv, memory| {
+        let words = split("XREADGROUP GROUP g me STREAMS a b c 0 0 0");
+        let reply = answer(kv, Path::Logged, Budget { memory, ..AMPLE }, &words).unwrap();
+        let reply = String::from_utf8(reply).unwrap();
+        let after = |key| reply.split_once(&format!("\r\n{key}\r\n"));
+        ["a", "b", "c"].map(|key| after(key).map_or("", |(_, rest)| &rest[..2])).join(",")
+    };
+    let kv = &mut client.replica.kv;
+    assert_eq!(listed(kv, 1 << 20), "*1,*1,*0");
+    assert_eq!(listed(kv, 500 << 10), "*1,,*0", "pending entries look acknowledged");
+    kv.version = cluster_version::V10_OUTAGES;
+    assert_eq!(listed(kv, 500 << 10), "*1,*0,*0");
 }
 
 #[test]
