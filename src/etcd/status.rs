@@ -102,6 +102,14 @@ pub(super) fn status_of(refusal: Refusal) -> Status {
         Refusal::Exceeded(why) => other(Code::ResourceExhausted, format!("raftkv: {why}")),
         // A leader that does not hold early reads says this in the first moments of a new cluster.
         Refusal::NotUpgraded => STARTING,
+        Refusal::WrongType(key) => {
+            let why = format!(
+                "raftkv: wrong type: \"{}\" holds a Redis collection, or a string that exceeds \
+                 max_value_bytes; use a Redis client",
+                crate::resp::shown(&key).escape_ascii()
+            );
+            other(Code::FailedPrecondition, why)
+        }
     }
 }
 

@@ -589,13 +589,11 @@ impl Value {
         self
     }
 
-    /// Whether only Redis clients can read the value: a collection, or a
-    /// [long](Self::marked_long) string.
     pub fn is_redis_only(&self) -> bool {
-        self.kind().is_some() || self.by_ref().is_long()
+        self.by_ref().is_redis_only()
     }
 
-    /// The empty string that stands for such a value in the history.
+    /// The empty string that stands for a Redis-only value in the history.
     pub fn placeholder(&self) -> Option<Self> {
         self.is_redis_only().then(|| small(self.stamp(), [b"", b""]))
     }
@@ -621,6 +619,16 @@ impl Large {
 impl<'a> ValueRef<'a> {
     fn is_long(self) -> bool {
         matches!(self, Self::Large(large) if large.is_long)
+    }
+
+    /// Whether only Redis clients can read the value: a collection, or a
+    /// [long](Value::marked_long) string.
+    pub fn is_redis_only(self) -> bool {
+        match self {
+            Self::Small(bytes) => inline_collection(bytes).is_some(),
+            Self::Shared(bytes) => inline_collection(bytes).is_some(),
+            Self::Large(large) => large.is_long || large.collection().is_some(),
+        }
     }
 
     /// Whether the value has a form that only appends and overwrites produce.

@@ -11,6 +11,7 @@ use crate::kv::data::key::Key;
 use crate::kv::data::stamp::Until;
 use crate::kv::history::Now;
 use crate::kv::policy::budget::{self, Exceeded};
+use crate::kv::policy::cluster_version::V11_BOUNDS;
 use crate::kv::policy::limits::Limits;
 use crate::kv::store::{Details, Store};
 use crate::machine::At;
@@ -25,6 +26,8 @@ const PART: usize = 384;
 /// What a request is executed with. The caller starts the [budget].
 #[derive(Clone, Copy)]
 pub(in crate::kv) struct Executor<'a> {
+    /// The cluster version.
+    pub version: u32,
     pub limits: &'a Limits,
     pub users: &'a Users,
     pub principal: Principal,
@@ -126,6 +129,7 @@ impl<'a> Executor<'a> {
             view,
             past: None,
             is_logged: true,
+            checks_type: false,
             last,
             reply_room,
             page_bytes: usize::MAX,
@@ -141,7 +145,8 @@ impl<'a> Executor<'a> {
     ) -> Result<Outcome, Refusal> {
         match request {
             Request::Op(op) => {
-                let reader = self.reader(store, self.at.index);
+                let checks_type = self.version >= V11_BOUNDS;
+                let reader = Reader { checks_type, ..self.reader(store, self.at.index) };
                 let past = reader.past_of(op);
                 read(Reader { past: past.as_ref(), is_logged: false, page_bytes, ..reader }, op)
             }

@@ -41,6 +41,8 @@ pub(super) struct Reader<'a> {
     pub past: Option<&'a Past<'a>>,
     /// Whether the read is part of a write, which must cost the same on every replica.
     pub is_logged: bool,
+    /// Whether a read of one key fails if its value would look empty. A write must not fail so.
+    pub checks_type: bool,
     pub store: &'a Store,
     pub view: View,
     /// The last revision that is complete in the store.
@@ -295,6 +297,10 @@ impl<'a> Reader<'a> {
         for (key, value) in entries {
             if range.limit != 0 && found.len() as u64 == range.limit || bytes >= self.page_bytes {
                 return Ok((found, true));
+            }
+            if self.checks_type && range.keys.is_one() && !range.keys_only && value.is_redis_only()
+            {
+                return Err(Refusal::WrongType(range.keys.key.clone()));
             }
             let result = self.result(&key, value, range.keys_only)?;
             bytes += ITEM + result.key.len() + result.value.len();

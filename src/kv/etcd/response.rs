@@ -58,7 +58,7 @@ pub enum Outcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyValue {
     pub key: Bytes,
-    /// Empty for a Redis collection.
+    /// Empty if only Redis clients can read it.
     pub value: Bytes,
     pub version: u64,
     pub created: Revision,
@@ -99,6 +99,8 @@ pub enum Refusal {
     Exceeded(String),
     /// The cluster version is below 6.
     NotUpgraded,
+    /// A read of this one key asks for a value that only Redis clients can read.
+    WrongType(Bytes),
 }
 
 impl Refusal {

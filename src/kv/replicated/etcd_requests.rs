@@ -190,6 +190,7 @@ impl Kv {
     ) -> Result<Response, Refusal> {
         let revision = self.last.index;
         let executor = Executor {
+            version: self.version,
             limits: &self.limits,
             users: &self.users,
             principal,
@@ -243,6 +244,7 @@ impl Applier<'_> {
         };
 
         let executor = Executor {
+            version: self.version,
             limits: self.limits,
             users: self.users,
             principal: self.principal,

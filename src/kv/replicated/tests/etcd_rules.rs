@@ -204,3 +204,31 @@ fn a_request_with_wrong_flags_is_malformed() {
     body[0] = 0;
     assert_eq!(Request::decode(&body), None);
 }
+
+#[test]
+fn a_read_of_one_key_is_refused_exactly_if_its_value_would_look_empty() {
+    let mut client = Client::newest();
+    let long = client.replica.kv.limits.max_value_bytes;
+    client.redis(&format!("SETRANGE long {long} x; HSET hash f v; SET plain v; SET empty v"));
+    client.redis(&format!("RPUSH list{}; XADD stream 1 f v", " element".repeat(500)));
+    client.run(put("empty", "")).unwrap();
+    let now = client.revision();
+
+    for key in ["long", "hash", "list", "stream", "plain", "empty", "missing"] {
+        for choices in 0..16 {
+            let [is_range, keys_only, count_only, has_revision] =
+                [1, 2, 4, 8].map(|bit| choices & bit != 0);
+            let keys = if is_range { Keys::prefix(key) } else { Keys::one(key) };
+            let revision = if has_revision { now } else { 0 };
+            let read =
+                Op::Range(Range { keys, keys_only, count_only, revision, ..Range::default() });
+            let is_hidden = !["plain", "empty", "missing"].contains(&key);
+            let is_refused = is_hidden && !is_range && !keys_only && !count_only;
+            let refusal = is_refused.then(|| Refusal::WrongType(key.into()));
+
+            assert_eq!(client.run(read.clone()).err(), refusal, "a value looks empty: {read:?}");
+            assert_eq!(client.run(all(vec![all(vec![read.clone()])])).err(), refusal);
+            assert_eq!(client.run(all(vec![read, put("z", "")])).err(), None, "a write fails");
+        }
+    }
+}
