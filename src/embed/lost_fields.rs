@@ -13,7 +13,8 @@
 //! fields.
 //!
 //! A skipped zero or other empty value is usually no loss, because a renamed field has it as its
-//! default. It counts if the same struct gains a field whose default is not empty.
+//! default. It counts if the same struct gains a field whose default is not empty. A zero is no
+//! `None`, so it also counts if the struct gains a nil.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Read, Seek, Write};
@@ -76,12 +77,14 @@ impl Origin {
 struct Surplus {
     all: i64,
     with_value: i64,
+    nil: i64,
 }
 
 impl Surplus {
-    fn add(&mut self, has_value: bool, step: i64) {
+    fn add(&mut self, origin: Origin, field: &Field<'_>, step: i64) {
         self.all += step;
-        self.with_value += if has_value { step } else { 0 };
+        self.with_value += if origin.has_value(field) { step } else { 0 };
+        self.nil += if field.is_nil { step } else { 0 };
     }
 
     fn is_lost_value(&self) -> bool {
@@ -90,6 +93,10 @@ impl Surplus {
 
     fn is_gained_value(&self) -> bool {
         self.all < 0 && self.with_value < 0
+    }
+
+    fn is_lost_non_nil(&self) -> bool {
+        self.all > self.nil.max(0)
     }
 }
 
@@ -126,7 +133,7 @@ impl<T> Codec<T> {
 
         let mut names = HashMap::<u16, Surplus>::new();
         let mut count = |field: Field<'_>, step: i64| {
-            names.entry(bucket(field.name)).or_default().add(self.origin.has_value(&field), step);
+            names.entry(bucket(field.name)).or_default().add(self.origin, &field, step);
         };
         scan(input, |field| count(field, 1))?;
         // The node reports a value that cannot be encoded when it takes a snapshot.
@@ -136,8 +143,12 @@ impl<T> Codec<T> {
 
         let lacks_field = names.values().any(|surplus| surplus.all < 0);
         let gains_value = names.values().any(Surplus::is_gained_value);
+        let may_become_nil = names.values().any(Surplus::is_lost_non_nil)
+            && names.values().any(|surplus| surplus.all < 0 && surplus.nil < 0);
         names.retain(|_, surplus| {
-            surplus.with_value > 0 || gains_value && (surplus.all > 0 || surplus.is_gained_value())
+            surplus.with_value > 0
+                || gains_value && (surplus.all > 0 || surplus.is_gained_value())
+                || may_become_nil && surplus.all != 0
         });
         if names.is_empty() || !(lacks_field || is_older(&value)) {
             return Ok(value);
@@ -178,7 +189,7 @@ impl<T> Codec<T> {
             let has_value = self.origin.has_value(&field);
             let place = places.entry(field.path).or_default();
             place.parent = field.parent;
-            place.surplus.add(has_value, step);
+            place.surplus.add(self.origin, &field, step);
             if step > 0 {
                 let first = if has_value { &mut place.with_value } else { &mut place.empty };
                 first.get_or_insert_with(|| Suspect { name: field.name.into(), map: field.map });
@@ -187,16 +198,20 @@ impl<T> Codec<T> {
         scan(input, |field| count(field, 1))?;
         self.scan_encoding(value, |field| count(field, -1));
 
-        // How many values each struct gains from defaults. An alias loses one name and gains one.
+        // How many values and nils each struct gains from defaults. An alias loses as many.
         let mut defaults = HashMap::<u64, i64>::new();
+        let mut nils = HashMap::<u64, i64>::new();
         for Place { surplus, parent, .. } in places.values() {
             *defaults.entry(*parent).or_default() +=
                 i64::from(surplus.is_gained_value()) - i64::from(surplus.is_lost_value());
+            *nils.entry(*parent).or_default() -= surplus.nil;
         }
 
         let lost = places.into_values().filter(|place| place.surplus.all > 0);
-        let suspect =
-            |place: Place| place.with_value.or(place.empty.filter(|_| defaults[&place.parent] > 0));
+        let suspect = |place: Place| {
+            let becomes_nil = place.surplus.is_lost_non_nil() && nils[&place.parent] > 0;
+            place.with_value.or(place.empty.filter(|_| becomes_nil || defaults[&place.parent] > 0))
+        };
         Ok(lost.filter_map(suspect).collect())
     }
 

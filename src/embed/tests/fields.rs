@@ -195,6 +195,28 @@ fn an_empty_field_is_refused_if_its_struct_gains_another_default() {
 }
 
 #[test]
+fn a_zero_is_refused_if_it_would_become_none() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Optional {
+        #[serde(alias = "former")]
+        limit: Option<u64>,
+    }
+
+    for zero in [json!(false), json!(0), json!(""), json!([])] {
+        Program::<Optional>::loses("max", json!({"max": zero}));
+    }
+    Program::<Vec<Optional>>::loses("max", json!([{"max": null}, {"max": 0}, {"max": null}]));
+    Program::<Flattened<Optional>>::loses("max", json!({"id": 1, "max": 0}));
+    Program::<Vec<Tagged<Optional>>>::loses("max", json!([{"kind": "Changed", "max": 0}]));
+
+    Program::<Optional>::keeps(json!({"max": null}));
+    Program::<Optional>::keeps(json!({"former": 0}));
+    Program::<Optional>::keeps(json!({"limit": null, "max": 0}));
+    Program::<Optional>::keeps(json!({"former": null, "max": 0}));
+    Program::<Nested<Optional>>::keeps(json!({"kept": {"max": 0}, "accounts": {"ann": {}}}));
+}
+
+#[test]
 fn at_its_own_version_a_program_accepts_added_fields_but_no_renamed_ones() {
     let of_newer_program = json!({"total": 7, "fee": 1});
     assert_eq!(Program::<Old>::refusal(&of_newer_program, 2), None, "a rollback is refused");
