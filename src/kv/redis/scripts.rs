@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::commands::{database, read_only_form};
-use super::context::{Caller, NEEDS_V6, NEEDS_V7, OVER_MAXMEMORY, Outcome, Stop};
+use super::context::{Caller, Context, NEEDS_V6, NEEDS_V7, OVER_MAXMEMORY, Outcome, Stop};
 use super::execute::Executor;
 use super::long_scripts::{Overtime, reports_no_change, without_missing_keys};
 use super::request::{CallRef, Effects, MAX_WORDS};
@@ -16,6 +16,7 @@ use crate::kv::data::digest::mix;
 use crate::lua::{self, CHECK_ACCESS, Flags, Input, Program, Script, TimeBudget};
 use crate::resp::number::integer_arg;
 use crate::resp::{Value, sha1_hex, shown, wrong_arity};
+use crate::users::{Range, Right};
 
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 pub const SCRIPTS_OFF: &str = "ERR scripting is turned off (--script-time-limit)";
@@ -67,16 +68,44 @@ pub fn keys_and_arguments<B: AsRef<[u8]>>(words: &[B]) -> Result<(&[B], &[B]), V
     words[1..].split_at_checked(count).ok_or_else(|| Value::error(error))
 }
 
+/// The database in which a script's calls run.
+#[derive(Clone, Copy)]
+struct Selection<'a> {
+    current: u8,
+    /// That of the connection.
+    own: u8,
+    /// The script's `KEYS`.
+    keys: &'a [&'a [u8]],
+}
+
+impl Selection<'_> {
+    /// Refuses a database in which the script cannot work. Lock libraries try database 0, and stay
+    /// in the connection's if that fails. Their user may have a grant for other keys there.
+    fn select(&mut self, cx: &Context, number: u8) -> Value {
+        let may_read =
+            |key: &&[u8]| cx.allow_in([Some(number)], Right::Read, Range::one(key)).is_ok();
+        let has_keys = || self.keys.is_empty() || self.keys.iter().any(may_read);
+        let has_grant = || cx.users.allow_database(cx.principal, number).is_ok();
+        if number != self.own && !(has_grant() && has_keys()) {
+            let why =
+                format!("NOPERM this user may use none of the script's KEYS in database {number}");
+            return Value::error(why);
+        }
+        self.current = number;
+        Value::OK
+    }
+}
+
 /// Looks up a script's call for the store. The error is the reply to a call that needs no keys, or
 /// that scripts may not make.
 fn admit(
     words: &[&[u8]],
-    selected: &mut u8,
+    select: impl FnOnce(u8) -> Value,
     unix_us: u64,
     is_read_only: bool,
 ) -> Result<&'static Spec, Value> {
     let Some(spec) = table::spec(words[0]).filter(|spec| !spec.is(INTERNAL)) else {
-        return Err(without_store(words, selected, unix_us));
+        return Err(without_store(words, select, unix_us));
     };
     Err(Value::error(if !spec.accepts(words.len()) {
         "ERR Wrong number of args calling Redis command from script"
@@ -89,7 +118,7 @@ fn admit(
     }))
 }
 
-fn without_store(words: &[&[u8]], selected: &mut u8, unix_us: u64) -> Value {
+fn without_store(words: &[&[u8]], select: impl FnOnce(u8) -> Value, unix_us: u64) -> Value {
     let name = shown(words[0]).to_ascii_lowercase();
     match (&name[..], &words[1..]) {
         (b"ping", []) => Value::Simple("PONG".into()),
@@ -98,13 +127,7 @@ fn without_store(words: &[&[u8]], selected: &mut u8, unix_us: u64) -> Value {
             let parts = [unix_us / 1_000_000, unix_us % 1_000_000];
             Value::Array(parts.map(|part| Value::text(part.to_string())).into())
         }
-        (b"select", [number]) => match database(number) {
-            Ok(number) => {
-                *selected = number;
-                Value::OK
-            }
-            Err(error) => error,
-        },
+        (b"select", [number]) => database(number).map_or_else(|error| error, select),
         // A script's writes are replicated only after it has ended.
         (b"wait", [_, _]) => Value::Int(0),
         (b"waitaof", [_, _, _]) => Value::Array(vec![Value::Int(0); 2]),
@@ -254,10 +277,11 @@ impl Recorder<'_, '_> {
 
     /// `redis.acl_check_cmd`. Some commands compute the names of their keys, so the command is
     /// executed and then undone.
-    fn check_access(&mut self, database: u8, words: &[&[u8]]) -> Result<Value, String> {
+    fn check_access(&mut self, mut selection: Selection, words: &[&[u8]]) -> Result<Value, String> {
         let spec = words.first().and_then(|name| table::spec(name));
         let Some(spec) = spec.filter(|spec| !spec.is(INTERNAL)) else {
-            let reply = words.first().map(|_| without_store(words, &mut 0, 0));
+            let select = |number| selection.select(&self.executor.cx, number);
+            let reply = words.first().map(|_| without_store(words, select, 0));
             return Ok(match reply {
                 Some(Value::Error(why)) if !why.starts_with("ERR Unknown") => Value::flag(false),
                 Some(Value::Error(_)) | None => {
@@ -278,7 +302,7 @@ impl Recorder<'_, '_> {
         }
 
         cx.caller = Caller::Script;
-        match self.executor.call_and_undo(CallRef { database, spec, words }) {
+        match self.executor.call_and_undo(CallRef { database: selection.current, spec, words }) {
             Err(Stop::Limit(why)) => Err(why),
             Err(Stop::Refused(why)) => Ok(Value::flag(!why.starts_with("NOPERM"))),
             _ => Ok(Value::flag(true)),
@@ -352,14 +376,16 @@ impl Recorder<'_, '_> {
             return Err(OVER_MAXMEMORY.into());
         }
 
-        let mut database = call.database;
+        let mut selection = Selection { current: call.database, own: call.database, keys: input.0 };
         let unix_us = self.executor.cx.unix_us_or(engine.sent_us);
         let unwritten = self.writes.len();
         let mut host = |words: &[&[u8]]| {
             if words[0] == CHECK_ACCESS.as_bytes() {
-                return self.check_access(database, &words[1..]);
+                return self.check_access(selection, &words[1..]);
             }
-            let mut call = match admit(words, &mut database, unix_us, is_read_only) {
+            let database = selection.current;
+            let select = |number| selection.select(&self.executor.cx, number);
+            let mut call = match admit(words, select, unix_us, is_read_only) {
                 Ok(spec) => CallRef { database, spec, words },
                 Err(reply) => return Ok(reply),
             };

@@ -79,6 +79,41 @@ fn limited_user() -> Client {
 }
 
 #[test]
+#[cfg(feature = "lua")]
+fn a_script_selects_only_a_database_in_which_its_user_may_use_one_of_its_keys() {
+    let mut client = limited_user();
+    let grant = Grant { right: Right::Write, prefix: "own/".into() };
+    let grant = DatabaseOp::ChangeUsers(Change::Grant { name: "cache".into(), grant });
+    let user = std::mem::replace(&mut client.principal, ADMIN);
+    assert_eq!(client.administer(0, grant), Reply::Done);
+    client.principal = user;
+
+    for (own, other, keys, is_allowed) in [
+        (1, 3, "0", false),
+        (1, 3, "1 lock", false),
+        (1, 0, "1 lock", false),
+        (1, 0, "2 lock own/lock", true),
+        (1, 0, "0", true),
+        (1, 2, "1 lock", true),
+        (3, 3, "1 lock", true),
+    ] {
+        let mut eval =
+            |script: String| client.evaluated(job(own, &format!("EVAL {script} {keys}")));
+        let reply = eval(format!("return(redis.pcall('select',{other}))"));
+        let expected = if is_allowed { "+OK" } else { "-NOPERM" };
+        assert!(reply.starts_with(expected), "SELECT {other} with the keys {keys}: {reply}");
+        let check = eval(format!("return(redis.acl_check_cmd('select',{other}))"));
+        assert_eq!(check == ":1", is_allowed);
+    }
+
+    let lock = "EVAL redis.pcall('select',0)return(redis.call('incr',KEYS[1])) 1";
+    for (key, database) in [("lock", 1), ("own/lock", 0)] {
+        assert_eq!(client.evaluated(job(1, &format!("{lock} {key}"))), ":1");
+        assert_eq!(client.within(database, &format!("EXISTS {key}")), ":1");
+    }
+}
+
+#[test]
 fn only_a_reader_of_a_database_may_list_its_changed_keys() {
     let client = limited_user();
     for (database, expected) in [(0, "Denied"), (2, "Value"), (3, "Denied"), (16, "Refused")] {

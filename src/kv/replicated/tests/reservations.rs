@@ -116,10 +116,10 @@ impl Client {
     }
 
     /// Logs a job as the leader does, which runs its scripts first.
-    fn evaluated(&mut self, job: Job) -> String {
+    pub(super) fn evaluated(&mut self, job: Job) -> String {
         // On a busy machine, the scripts after the first would be left for another request.
         crate::time_slice::make_unlimited();
-        let mut command = self.numbers().command(&body(job));
+        let mut command = self.principal.with_header(&self.numbers().command(&body(job)));
         if Kv::needs_evaluation(&command) {
             let index = self.replica.at.index + 1;
             command = self.replica.kv.evaluate(At { index, ..self.replica.at }, &command);
