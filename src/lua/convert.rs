@@ -155,7 +155,7 @@ impl<'a> Replier<'a> {
     pub fn reply(&mut self, value: &mlua::Value) -> Result<Value, String> {
         self.run.check().map_err(|error| error.to_string())?;
         self.elements += if value.is_table() { 4 } else { 1 };
-        let max_elements = super::engine::memory_limit() / ELEMENT_BYTES;
+        let max_elements = super::engine::plan().reserved_for_script() / ELEMENT_BYTES;
         if self.elements > max_elements {
             return Err(format!("ERR the script's reply exceeds {max_elements} elements"));
         }

@@ -19,8 +19,8 @@ use super::{compiler, messages, patterns, structs};
 use crate::memory::Plan;
 use crate::resp::{Value, Version};
 
-/// An engine that uses more than this fraction of its limit after a script is replaced. That also
-/// bounds its cache of compiled scripts.
+/// An engine that uses more than this fraction of its reserved memory after a script is replaced.
+/// That also bounds its cache of compiled scripts.
 const IDLE_SHARE: usize = 4;
 /// The most bytes of an error's text that reach the client.
 const MAX_ERROR: usize = 4096;
@@ -32,15 +32,14 @@ thread_local! {
 
 static PROCESS_MEMORY: OnceLock<u64> = OnceLock::new();
 
-/// Lowers the memory limit of scripts in a small process. Only the first call counts.
+/// Fits the memory limit of scripts to that of the process. Only the first call counts.
 #[cfg(feature = "cli")]
 pub fn fit_scripts_into(process_memory: u64) {
     PROCESS_MEMORY.get_or_init(|| process_memory);
 }
 
-/// The memory limit of an engine: the running script's data plus all compiled scripts.
-pub(super) fn memory_limit() -> usize {
-    Plan::new(PROCESS_MEMORY.get().copied()).script()
+pub(super) fn plan() -> Plan {
+    Plan::new(PROCESS_MEMORY.get().copied())
 }
 
 /// The time in nanoseconds. Scripts read the clock every few instructions, so its cost matters more
@@ -103,7 +102,7 @@ impl Run {
         if matches!(error, Error::MemoryError(_)) || text.starts_with("not enough memory") {
             self.stop(format!(
                 "ERR the script exceeds its memory limit of {} bytes",
-                memory_limit()
+                plan().script()
             ));
         } else if text.ends_with("stack overflow") || text == "error in error handling" {
             self.stop("ERR the script nests its calls too deeply".into());
@@ -236,7 +235,7 @@ impl Engine {
         let (environment, library_environment, protected) =
             load(include_str!("sandbox.luau"))?.call((&native, standard, functions))?;
 
-        lua.set_memory_limit(memory_limit())?;
+        lua.set_memory_limit(plan().script())?;
         let shared = run.clone();
         lua.set_interrupt(move |_| shared.check());
 
@@ -489,9 +488,8 @@ struct Borrowed(Option<Box<Engine>>);
 
 impl Drop for Borrowed {
     fn drop(&mut self) {
-        ENGINE.set(
-            self.0.take().filter(|engine| engine.lua.used_memory() <= memory_limit() / IDLE_SHARE),
-        );
+        let max_idle = plan().reserved_for_script() / IDLE_SHARE;
+        ENGINE.set(self.0.take().filter(|engine| engine.lua.used_memory() <= max_idle));
     }
 }
 

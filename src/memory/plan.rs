@@ -105,8 +105,14 @@ impl Plan {
         size(share.clamp(least * MIB, most.saturating_mul(MIB)))
     }
 
-    /// The data of a running script, and all compiled scripts.
+    /// The data of a running script, and all compiled scripts. A script's data grows with the
+    /// store, as when a queue removes its old jobs.
     pub fn script(self) -> usize {
+        self.memory.map_or(0, |_| self.share(16, 0, 1024)).max(self.reserved_for_script())
+    }
+
+    /// Only the leader needs more, rarely and for seconds, so the pools do not give way to that.
+    pub fn reserved_for_script(self) -> usize {
         self.share(6, 16, 128)
     }
 
@@ -165,7 +171,8 @@ impl Plan {
     /// Everything that needs no room in [`spare`](Self::spare), except the store.
     fn reserved(self) -> u64 {
         let pools = Purpose::ALL.iter().map(|(purpose, _)| self.guaranteed(*purpose));
-        let local = pools.sum::<usize>() + UNSYNCED_LOG + self.applied_log() + self.script();
+        let local =
+            pools.sum::<usize>() + UNSYNCED_LOG + self.applied_log() + self.reserved_for_script();
         PROCESS + replicated::budget(self.memory) + local as u64
     }
 
@@ -221,7 +228,8 @@ mod tests {
                 let claims = pools.each_ref().map(fill);
                 let plan = memory.plan();
                 let clients: usize = claims.iter().map(|it| it.amount()).sum();
-                let local = clients + UNSYNCED_LOG + plan.applied_log() + plan.script();
+                let local =
+                    clients + UNSYNCED_LOG + plan.applied_log() + plan.reserved_for_script();
                 let sum = PROCESS + store + replicated::budget(Some(limit)) + local as u64;
                 assert!(sum <= limit, "{sum} of {limit} beside a store of {store}");
             }
@@ -238,6 +246,14 @@ mod tests {
                 assert!(memory.pool(purpose).limit() >= maximum / 4 * 3, "{name} of {limit}");
             }
         }
+    }
+
+    #[test]
+    fn a_script_gets_more_memory_on_a_large_node_but_no_more_is_reserved() {
+        let plans = [384, 768, 2048, 4096, 65_536].map(|it| Plan::new(Some(it * MIB)));
+        assert_eq!(plans.map(|plan| plan.script() >> 20), [64, 128, 128, 256, 1024]);
+        assert_eq!(plans.map(|plan| plan.reserved_for_script() >> 20), [64, 128, 128, 128, 128]);
+        assert_eq!(Plan::default().script(), 128 << 20);
     }
 
     #[test]
