@@ -2,9 +2,10 @@
 # Has clients of Redis in several languages work on a cluster, at a node that does not lead, while
 # the leader is killed. They notice nothing: a counter that a client counts up has every number.
 # redis-py and ioredis then lose their own node again and again, go on by themselves, and miss no
-# write; and what redis-py repeats at another node under the same number counts once. Last, the
+# write; and what redis-py repeats at another node under the same number counts once. The
 # subscribers of redis-py, ioredis and node-redis must hear messages again after their node has had
-# no leader for 20 seconds, because its peers were dead or silent.
+# no leader for 20 seconds, because its peers were dead or silent. Last, all clients run again as
+# a user of one database.
 #
 # usage: scripts/checks/redis_clients.sh [all | CLIENT...]
 #
@@ -30,9 +31,10 @@ LOSSES=${RAFTKV_CLIENT_LOSSES:-10}
 CLIENTS=()
 WORK=
 DOOR=
+URL=
 LISTENERS=()
 
-at_door() { redis-cli -h "${DOOR%:*}" -p "${DOOR##*:}" "$@"; }
+at_door() { redis-cli --no-auth-warning -u "$URL" "$@"; }
 
 cluster() { "$ROOT/scripts/cluster.sh" --quiet --data "$WORK/cluster" "$@"; }
 
@@ -79,6 +81,8 @@ example() { # NAME COPY
 # Runs an example. It counts the first visit.
 visit() { # COMMAND...
     local printed
+    # The examples do not log in.
+    [[ $URL != *@* ]] || return 0
     at_door DEL visits >/dev/null
     printed=$("$@")
     [[ $printed == 1 ]] || die "the manual's example printed '$printed' and not 1: $*"
@@ -89,11 +93,11 @@ at_terminal() { # LINE TEXT
     local shown=$WORK/terminal keys=$WORK/keys
     rm -f "$shown" "$keys"
     mkfifo "$keys"
-    script -qec "stty cols 100; TERM=xterm redis-cli -h ${DOOR%:*} -p ${DOOR##*:}" /dev/null \
+    script -qec "stty cols 100; TERM=xterm redis-cli -u $URL" /dev/null \
         <"$keys" >"$shown" &
     exec 3<>"$keys"
     # What is typed before it asks is lost.
-    wait_until 10 grep -qF "${DOOR##*:}>" "$shown"
+    wait_until 10 grep -qE "${DOOR##*:}(\[3])?>" "$shown"
     printf '%s\r' "$1" >&3
     wait_until 10 grep -qF "$2" "$shown"
     wait_until 10 leaves_terminal $!
@@ -108,38 +112,37 @@ leaves_terminal() { # PID
 
 # Runs the program of a client. It prints "counting" when it begins to count.
 run() { # CLIENT
-    local host=${DOOR%:*} port=${DOOR##*:}
     case $1 in
     python)
         python_package
         example visits.py "$WORK/visits.py"
         visit "$WORK/python/bin/python" "$WORK/visits.py"
-        "$WORK/python/bin/python" "$PROGRAMS/client.py" "$host" "$port" "$WRITES"
+        "$WORK/python/bin/python" "$PROGRAMS/client.py" "$URL" "$WRITES"
         ;;
     ioredis)
         from_npm "$WORK/node" ioredis
-        NODE_PATH=$WORK/node/node_modules node "$PROGRAMS/ioredis.js" "$host" "$port" "$WRITES"
+        NODE_PATH=$WORK/node/node_modules node "$PROGRAMS/ioredis.js" "$URL" "$WRITES"
         ;;
     node-redis)
         from_npm "$WORK/node" redis
         example visits.mjs "$WORK/node/visits.mjs"
         visit node "$WORK/node/visits.mjs"
-        NODE_PATH=$WORK/node/node_modules node "$PROGRAMS/node_redis.js" "$host" "$port" "$WRITES"
+        NODE_PATH=$WORK/node/node_modules node "$PROGRAMS/node_redis.js" "$URL" "$WRITES"
         ;;
     ruby)
         # Debian has it as a package, too: ruby-redis.
         ruby -e 'require "redis"' 2>/dev/null ||
             gem install --silent --no-document --install-dir "$WORK/ruby" redis >&2
         GEM_PATH=$WORK/ruby:$(ruby -e 'puts Gem.path.join(":")') \
-            ruby "$PROGRAMS/client.rb" "$host" "$port" "$WRITES"
+            ruby "$PROGRAMS/client.rb" "$URL" "$WRITES"
         ;;
     rust)
         rust_package
         visit "$WORK/rust/target/debug/visits"
-        "$WORK/rust/target/debug/client" "$host" "$port" "$WRITES"
+        "$WORK/rust/target/debug/client" "$URL" "$WRITES"
         ;;
     redis-cli)
-        at_door FLUSHALL >&2
+        at_door FLUSHDB >&2
         [[ $(at_door -3 SET colour green) == OK ]]
         printf 'GET colour\nSTRLEN colour\n' | at_door >&2
         # At a terminal, it shows which words a command takes.
@@ -150,10 +153,10 @@ run() { # CLIENT
         printf 'done\n'
         ;;
     redis-benchmark)
-        at_door FLUSHALL >&2
+        at_door FLUSHDB >&2
         printf 'counting\n'
-        redis-benchmark -h "$host" -p "$port" --csv -c 1 -n "$WRITES" INCR count >&2
-        redis-benchmark -h "$host" -p "$port" --csv -n 5000 -P 16 -t ping,set,get,incr,mset >&2
+        redis-benchmark -u "$URL" --csv -c 1 -n "$WRITES" INCR count >&2
+        redis-benchmark -u "$URL" --csv -n 5000 -P 16 -t ping,set,get,incr,mset >&2
         [[ $(at_door GET count) == "$WRITES" ]]
         printf 'done\n'
         ;;
@@ -241,6 +244,23 @@ listen_through_outages() {
     say "listeners: ok"
 }
 
+# Runs each client again, as the user and in the database of docs/operate/day-one.md.
+run_as_user() {
+    local client
+    (
+        export RAFTKV_CLUSTER=$DOOR RAFTKV_NEW_PASSWORD=password-of-the-test
+        "$KVCLI" user add admin --admin
+        export RAFTKV_USER=admin RAFTKV_PASSWORD=$RAFTKV_NEW_PASSWORD
+        "$KVCLI" user add shop --write shop/ --write lock/shop/
+        "$KVCLI" --db 3 user grant shop write ""
+    ) >/dev/null
+    URL=redis://shop:password-of-the-test@$DOOR/3
+    for client in "${CLIENTS[@]}"; do
+        grep -x 'done' < <(run "$client") >/dev/null || die "$client fails as a user of database 3"
+    done
+    say "as a user of database 3: ok"
+}
+
 # Prints the id of the leader. If the clients' node leads, it is told to hand over.
 leader_elsewhere() {
     if [[ $(at_door INFO raft) == *raft_role:leader* ]]; then
@@ -280,10 +300,12 @@ main() {
     all) choose strict "${ALL[@]}" ;;
     *) choose strict "$@" ;;
     esac
+    find_binaries
     WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-clients.XXXXXX")
     trap clean_up EXIT
     cluster --ports "$(free_ports 7301 3)" start 3
     DOOR=$(cluster addresses | cut -d, -f1)
+    URL=redis://$DOOR/0
     for client in "${CLIENTS[@]}"; do
         if try "$client" && lose_nodes "$client"; then
             say "$client: ok"
@@ -294,6 +316,7 @@ main() {
     done
     ((${#failed[@]} == 0)) || die "failed: ${failed[*]}"
     listen_through_outages
+    run_as_user
 }
 
 main "$@"

@@ -1,17 +1,19 @@
-"""redis-py at one node: python3 client.py HOST PORT WRITES"""
+"""redis-py at one node: python3 client.py URL WRITES"""
 
 import sys
 import time
 
 import redis
 
-host, port, writes = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
-client = redis.Redis(host=host, port=port, decode_responses=True)
-client.flushall()
+url, writes = sys.argv[1], int(sys.argv[2])
+client = redis.from_url(url, decode_responses=True)
+client.flushdb()
+login = redis.connection.parse_url(url)
+address, database = (login.pop("host"), login.pop("port")), login.pop("db")
 
 # In Sentinel mode, the client goes to the leader itself.
 assert client.incr("modes") == 1
-sentinel = redis.sentinel.Sentinel([(host, port)])
+sentinel = redis.sentinel.Sentinel([address], sentinel_kwargs=login, db=database, **login)
 assert sentinel.master_for("mymaster").incr("modes") == 2
 assert sentinel.slave_for("mymaster").get("modes") == b"2"
 
@@ -21,14 +23,14 @@ assert client.mget(["colour", "missing"]) == ["green", None]
 assert sorted(client.scan_iter("col*")) == ["colour"]
 
 with client.pubsub(ignore_subscribe_messages=True) as listener:
-    listener.subscribe("__keyspace@0__:colour")
+    listener.subscribe(f"__keyspace@{database}__:colour")
     assert listener.get_message(timeout=10) is None
     client.set("colour", "blue")
     assert listener.get_message(timeout=10)["data"] == "set"
 
 # A client that keeps copies is told when they are out of date.
-keeps = redis.Redis(host=host, port=port, protocol=3, decode_responses=True,
-                    cache_config=redis.cache.CacheConfig())
+keeps = redis.from_url(url, protocol=3, decode_responses=True,
+                       cache_config=redis.cache.CacheConfig())
 assert keeps.get("colour") == "blue" and keeps.get_cache().size == 1
 client.set("colour", "grey")
 deadline = time.monotonic() + 10
@@ -61,7 +63,7 @@ assert client.get("sum") == "11", client.get("sum")
 
 # Nobody else gets a lock before it is released.
 lock = client.lock("lock", timeout=100)
-other = redis.Redis(host=host, port=port).lock("lock", timeout=100)
+other = redis.from_url(url).lock("lock", timeout=100)
 with lock:
     assert not other.acquire(blocking=False)
     assert lock.extend(100) and 150 < client.ttl("lock") <= 200
@@ -69,6 +71,9 @@ with lock:
 assert other.acquire(blocking=False)
 other.release()
 assert client.get("lock") is None
+
+# Some lock libraries try database 0 first, whichever the connection uses.
+assert client.eval("redis.pcall('SELECT', 0) return redis.call('INCR', KEYS[1])", 1, "lock") == 1
 
 print("counting", flush=True)
 for number in range(1, writes + 1):

@@ -1,11 +1,11 @@
-# redis-rb at one node: ruby client.rb HOST PORT WRITES
+# redis-rb at one node: ruby client.rb URL WRITES
 require "redis"
 
-host, port, writes = ARGV
+url, writes = ARGV
 def check(holds) = holds || raise("this does not hold")
 
-client = Redis.new(host: host, port: port.to_i)
-client.flushall
+client = Redis.new(url: url)
+client.flushdb
 check client.set("colour", "green", ex: 100) == "OK"
 check client.mget("colour", "missing") == ["green", nil]
 

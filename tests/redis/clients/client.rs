@@ -1,15 +1,15 @@
-//! redis-rs at one node: HOST PORT WRITES
+//! redis-rs at one node: URL WRITES
 
 use redis::{Commands, pipe};
 
 fn main() -> redis::RedisResult<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
-    let [host, port, writes] = &words[..] else {
-        panic!("three words: HOST PORT WRITES");
+    let [url, writes] = &words[..] else {
+        panic!("two words: URL WRITES");
     };
-    let client = redis::Client::open(format!("redis://{host}:{port}/?protocol=resp3"))?;
+    let client = redis::Client::open(format!("{url}?protocol=resp3"))?;
     let mut client = client.get_connection()?;
-    redis::cmd("FLUSHALL").exec(&mut client)?;
+    redis::cmd("FLUSHDB").exec(&mut client)?;
     let () = client.set_ex("colour", "green", 100)?;
     let found: Vec<Option<String>> = client.mget(&["colour", "missing"])?;
     assert_eq!(found, [Some("green".into()), None]);

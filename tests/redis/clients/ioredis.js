@@ -1,10 +1,10 @@
-// ioredis at one node: node ioredis.js HOST PORT WRITES
+// ioredis at one node: node ioredis.js URL WRITES
 const assert = require("node:assert");
 const Redis = require("ioredis");
 
-require("./common.js").run(async (address) => {
-  const client = new Redis(address);
-  await client.flushall();
+require("./common.js").run(async (url, database) => {
+  const client = new Redis(url);
+  await client.flushdb();
   assert.equal(await client.set("colour", "green", "EX", 100), "OK");
   assert.deepEqual(await client.mget("colour", "missing"), ["green", null]);
 
@@ -12,14 +12,14 @@ require("./common.js").run(async (address) => {
   for (let number = 0; number < 1000; number++) pipeline.set(`key${number}`, number);
   assert.ok((await pipeline.exec()).every(([error, answer]) => !error && answer === "OK"));
 
-  const listener = new Redis(address);
-  await listener.subscribe("__keyevent@0__:set");
+  const listener = new Redis(url);
+  await listener.subscribe(`__keyevent@${database}__:set`);
   const heard = new Promise((resolve) => listener.once("message", (_, key) => resolve(key)));
   await client.set("colour", "green");
   assert.equal(await heard, "colour");
 
   await client.watch("colour");
-  await new Redis(address).set("colour", "blue");
+  await new Redis(url).set("colour", "blue");
   assert.equal(await client.multi().set("colour", "red").exec(), null);
   const done = await client.multi().incr("sum").get("colour").exec();
   assert.deepEqual(done, [[null, 1], [null, "blue"]]);

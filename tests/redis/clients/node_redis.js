@@ -1,10 +1,10 @@
-// node-redis at one node: node node_redis.js HOST PORT WRITES
+// node-redis at one node: node node_redis.js URL WRITES
 const assert = require("node:assert");
 const { createClient } = require("redis");
 
-require("./common.js").run(async (address) => {
-  const client = await createClient({ socket: address, RESP: 3 }).connect();
-  await client.flushAll();
+require("./common.js").run(async (url, database) => {
+  const client = await createClient({ url, RESP: 3 }).connect();
+  await client.flushDb();
   assert.equal(await client.set("colour", "green", { EX: 100 }), "OK");
   assert.deepEqual(await client.mGet(["colour", "missing"]), ["green", null]);
 
@@ -16,14 +16,14 @@ require("./common.js").run(async (address) => {
   const listener = await client.duplicate().connect();
   let tell;
   const heard = new Promise((resolve) => (tell = resolve));
-  await listener.subscribe("__keyspace@0__:colour", tell);
+  await listener.subscribe(`__keyspace@${database}__:colour`, tell);
   await client.set("colour", "green");
   assert.equal(await heard, "set");
 
   assert.deepEqual(await client.multi().incr("sum").get("colour").exec(), [1, "green"]);
 
   // A client with a cache sees its own writes at once.
-  const caching = await createClient({ socket: address, RESP: 3, clientSideCache: {} }).connect();
+  const caching = await createClient({ url, RESP: 3, clientSideCache: {} }).connect();
   for (let number = 0; number < 200; number++) {
     assert.equal(Number(await caching.get("own")), number);
     await (number % 2 ? caching.incr("own") : caching.multi().incr("own").exec());
