@@ -34,14 +34,14 @@ write_settings() { # HOST
             printf '%s\n' "${line/\/etc\/raftkv/"$PWD"}"
         done >kvnode.toml
     local user
-    for user in queue cache patroni coredns; do cp shop-password "$user-password"; done
+    for user in cache patroni coredns; do cp shop-password "$user-password"; done
 }
 
 add_users() { # ADDRESSES
     export RAFTKV_CLUSTER=$1 RAFTKV_TIMEOUT=60s
     {
         lines operate/day-one.md 'export RAFTKV_TLS_CA'
-        lines operate/day-one.md 'kvcli user add shop'
+        lines operate/day-one.md 'kvcli (--db 3 )?user (add|grant) shop'
         # The remaining commands would prompt for a password.
         printf 'export RAFTKV_NEW_PASSWORD=%q\n' "$(<shop-password)"
         lines concepts/keyspace.md 'kvcli --db [0-9]+ (user|quota)'

@@ -5,13 +5,13 @@ const { setTimeout: sleep } = require("node:timers/promises");
 
 const setting = (name) => fs.readFileSync(`${process.env.RAFTKV_SETTINGS}/${name}`, "utf8");
 
-// The options of ioredis, for the manual's user of a queue.
+// The options of ioredis, for the user of docs/operate/day-one.md.
 const nodes = process.env.RAFTKV_PORTS.split(",").map((port) => ({
   host: "127.0.0.1",
   port: Number(port),
-  db: 1,
-  username: "queue",
-  password: setting("queue-password").trim(),
+  db: 3,
+  username: "shop",
+  password: setting("shop-password").trim(),
   tls: { ca: setting("certs/ca.pem") },
 }));
 

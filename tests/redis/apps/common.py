@@ -16,19 +16,19 @@ import redis
 
 PORTS = [int(port) for port in os.environ["RAFTKV_PORTS"].split(",")]
 SETTINGS = Path(os.environ["RAFTKV_SETTINGS"])
-# The manual's users, each of which may use only one database.
-DATABASES = {"queue": 1, "cache": 2}
+# The manual's users, each of which has one whole database.
+DATABASES = {"shop": 3, "cache": 2}
 # Includes the start of a worker, which can take over a minute on a busy machine.
 PATIENCE = 180
 
 
-def url(node: int, user: str = "queue") -> str:
+def url(node: int, user: str = "shop") -> str:
     password = quote((SETTINGS / f"{user}-password").read_text().strip(), safe="")
     tls = f"ssl_cert_reqs=required&ssl_ca_certs={quote(str(SETTINGS))}/certs/ca.pem"
     return f"rediss://{user}:{password}@127.0.0.1:{PORTS[node]}/{DATABASES[user]}?{tls}"
 
 
-def connect(node: int, user: str = "queue") -> redis.Redis:
+def connect(node: int, user: str = "shop") -> redis.Redis:
     return redis.Redis.from_url(url(node, user), socket_timeout=PATIENCE)
 
 

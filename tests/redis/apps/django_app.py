@@ -12,7 +12,7 @@ settings.configure(
         }
     }
 )
-neighbour = connect(0, "queue")
+neighbour = connect(0)
 own = connect(0, "cache")
 neighbour.set("django-bystander", "kept")
 

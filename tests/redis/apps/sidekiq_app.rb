@@ -4,11 +4,11 @@
 require 'sidekiq'
 require 'sidekiq/api'
 
-URLS = ENV.fetch('RAFTKV_PORTS').split(',').map { |port| "rediss://127.0.0.1:#{port}/1" }
+URLS = ENV.fetch('RAFTKV_PORTS').split(',').map { |port| "rediss://127.0.0.1:#{port}/3" }
 SETTINGS = ENV.fetch('RAFTKV_SETTINGS')
 OPTIONS = {
-  username: 'queue',
-  password: File.read("#{SETTINGS}/queue-password").strip,
+  username: 'shop',
+  password: File.read("#{SETTINGS}/shop-password").strip,
   ssl_params: { ca_file: "#{SETTINGS}/certs/ca.pem" },
   timeout: 60
 }.freeze
