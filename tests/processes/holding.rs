@@ -161,12 +161,16 @@ fn a_program_gets_the_file_of_the_password_and_never_a_password_from_it() {
 fn a_program_has_the_huge_pages_of_the_process_that_started_kvcli() {
     let cluster = Cluster::start(1);
     assert!(cluster.run(&["put", "k", "v"]).status.success());
-    let own = fs::read_to_string("/proc/self/status").unwrap();
-    let own = own.lines().find(|line| line.starts_with("THP_enabled")).unwrap_or_default();
-    for runner in RUNNERS {
-        let program = ["--", "grep", "THP_enabled", "/proc/self/status"];
-        let output = cluster.cli().args(runner.split(' ')).args(program).output().unwrap();
-        assert_eq!(text(&output.stdout).trim_end(), own, "{runner}");
+    // This process has the same allocator, and so begins without huge pages.
+    for are_disabled in [false, true] {
+        rustix::thread::disable_transparent_huge_pages(are_disabled).unwrap();
+        let own = fs::read_to_string("/proc/self/status").unwrap();
+        let own = own.lines().find(|line| line.starts_with("THP_enabled")).unwrap_or_default();
+        for runner in RUNNERS {
+            let program = ["--", "grep", "THP_enabled", "/proc/self/status"];
+            let output = cluster.cli().args(runner.split(' ')).args(program).output().unwrap();
+            assert_eq!(text(&output.stdout).trim_end(), own, "{runner}");
+        }
     }
 }
 
