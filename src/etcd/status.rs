@@ -106,7 +106,7 @@ pub(super) fn status_of(refusal: Refusal) -> Status {
             let why = format!(
                 "raftkv: wrong type: \"{}\" holds a Redis collection, or a string that exceeds \
                  max_value_bytes; use a Redis client",
-                crate::resp::shown(&key).escape_ascii()
+                key.escape_ascii()
             );
             other(Code::FailedPrecondition, why)
         }

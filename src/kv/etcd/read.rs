@@ -16,6 +16,7 @@ use crate::kv::data::value::{Value, ValueRef};
 use crate::kv::history::History;
 use crate::kv::policy::budget;
 use crate::kv::store::Store;
+use crate::resp::shown;
 
 /// The work of visiting a key or a change.
 const VISIT: usize = 60;
@@ -300,7 +301,7 @@ impl<'a> Reader<'a> {
             }
             if self.checks_type && range.keys.is_one() && !range.keys_only && value.is_redis_only()
             {
-                return Err(Refusal::WrongType(range.keys.key.clone()));
+                return Err(Refusal::WrongType(Bytes::copy_from_slice(shown(&key))));
             }
             let result = self.result(&key, value, range.keys_only)?;
             bytes += ITEM + result.key.len() + result.value.len();

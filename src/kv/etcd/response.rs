@@ -99,7 +99,7 @@ pub enum Refusal {
     Exceeded(String),
     /// The cluster version is below 6.
     NotUpgraded,
-    /// A read of this one key asks for a value that only Redis clients can read.
+    /// The shortened name of a key that is read alone, and whose value only Redis clients can read.
     WrongType(Bytes),
 }
 
