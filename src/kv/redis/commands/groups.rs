@@ -169,7 +169,7 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
     let mut found = Vec::new();
     let mut room = cx.room;
     let mut is_diverted = false;
-    // A read that can wait is not streamed, so an error would stop its consumer for good.
+    // A read that can wait is not streamed, so an error would stop its consumer permanently.
     let is_paged = read.timeout_ms.is_some() && cx.caller.can_wait() || cx.version < V11_BOUNDS;
     let mut page = is_paged.then(|| Page::new(cx));
     for (key, (stream, position)) in read.keys.iter().zip(&positions) {
