@@ -337,7 +337,7 @@ fn serve(
     }
 }
 
-/// How long a planned stop waits for its clients. Requests that find no leader end within this time.
+/// How long a planned stop may take.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reloads the certificates on SIGHUP, and stops the node on any other signal.
@@ -349,7 +349,7 @@ fn handle_signals(node: &Handle<Kv>, config: &Config, mut signals: Signals) {
     };
 
     log::info!(
-        "signal {signal}: finishing requests, transferring leadership and stopping; a second \
+        "signal {signal}: transferring leadership, finishing requests and stopping; a second \
          signal stops at once"
     );
     // At the limit on threads, the node must still stop.

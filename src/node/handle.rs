@@ -277,14 +277,12 @@ impl<S: StateMachine> Handle<S> {
         self.wait_until(timeout, |raft| raft.role() != RoleName::Leader)
     }
 
-    /// Prepares a planned [`shutdown`](Self::shutdown): closes the ports, transfers leadership, and
+    /// Prepares a planned [`shutdown`](Self::shutdown): transfers leadership, closes the ports, and
     /// answers the requests that have arrived over the network. Later ones are not executed.
     /// Returns false if some are unanswered at the timeout.
     pub fn drain(&self, timeout: Duration) -> bool {
         let began = sync::now();
         let left = || timeout.saturating_sub(sync::now() - began);
-        self.event_loop.iter().for_each(Stopper::drain);
-
         let leads = || self.with_raft(|raft| raft.role() == RoleName::Leader);
         let resign = || {
             let timeout = left().min(RESIGN_TIMEOUT);
@@ -292,7 +290,9 @@ impl<S: StateMachine> Handle<S> {
             !leads()
                 || self.resign(timeout) && self.wait_until(timeout, |raft| raft.leader().is_some())
         };
+        // First, so that Sentinel and Cluster clients do not reconnect to this node.
         let has_resigned = resign();
+        self.event_loop.iter().for_each(Stopper::drain);
         let is_drained = self.event_loop.as_ref().is_none_or(|net| net.wait_until_drained(left()));
         // The node may have been elected meanwhile.
         if has_resigned {

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -24,6 +25,10 @@ use crate::frontend::Frontend;
 use crate::net::{
     ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, ReplyTo, Service,
 };
+
+/// How long a stopping node serves other commands after its last blocking pop. A Celery worker
+/// records a popped job with a second command, and loses the job if that fails.
+const TIME_AFTER_POP: Duration = Duration::from_millis(500);
 
 pub(super) struct Acceptor {
     pub(super) server: Arc<Server>,
@@ -156,6 +161,11 @@ impl ProtocolServer for Acceptor {
         self.server.router.flush();
         persistence::flush(&self.server, node);
         self.server.frontend.flush(node)
+    }
+
+    fn prepare_drain(&self, lasted: Duration) -> bool {
+        let has_had_workers = self.server.notifier.stop_popping();
+        !has_had_workers || lasted >= TIME_AFTER_POP
     }
 
     /// A pop that is in flight still gets its reply.

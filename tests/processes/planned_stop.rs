@@ -5,7 +5,7 @@ mod rolling;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raftkv::kv::Watch;
 use raftkv::testkit::End;
@@ -17,6 +17,8 @@ use crate::common::native::Raw;
 use crate::common::processes::Cluster;
 use crate::common::resp::{encoded, strings, words};
 use crate::common::{Nodes, PATIENCE, connect, gateway, grpc, http, resp, wait_until};
+
+const TIME_AFTER_POP: Duration = Duration::from_millis(500);
 
 fn put(key: &str) -> Vec<u8> {
     [field(1, key.as_bytes()), field(2, b"x")].concat()
@@ -40,7 +42,7 @@ fn assert_clean(end: &End) {
 
 /// Two nodes, so that a frozen one keeps the requests of the other in flight.
 fn start_pair() -> Cluster {
-    Cluster::start_newest(2, &["--election-ms", "2000"])
+    Cluster::start_newest(2, &["--election-ms", "3000"])
 }
 
 #[test]
@@ -94,6 +96,39 @@ fn requests_in_flight_are_answered_and_later_ones_are_not_executed() {
         assert!(replies.starts_with("+OK\r\n") && replies.len() <= 15, "{replies}");
         assert_eq!(keys(&mut cluster.redis(id)), expected);
     }
+}
+
+#[test]
+fn a_worker_can_record_its_last_job_and_gets_no_further_one() {
+    let nodes = Nodes::steady(3);
+    let place = (nodes.leader() + 1) % 3;
+    let mut worker = nodes.client(place);
+    let mut observer = nodes.client(nodes.leader());
+    observer.ask("RPUSH jobs last");
+    assert_eq!(strings(&worker.ask("BRPOP jobs 0")), ["jobs", "last"]);
+
+    let began = Instant::now();
+    thread::scope(|scope| {
+        let drained = scope.spawn(|| nodes.nodes[place].drain(PATIENCE));
+        loop {
+            assert_eq!(observer.ask("RPUSH jobs next"), ":1\r\n");
+            let asked = Instant::now();
+            worker.send("BRPOP jobs 0");
+            let Ok(job) = worker.try_answer() else {
+                assert_eq!(observer.ask("LLEN jobs"), ":1\r\n");
+                assert!(began.elapsed() >= TIME_AFTER_POP, "no time to record a job");
+                break;
+            };
+            assert_eq!(strings(&job), ["jobs", "next"]);
+            worker.send("INCR recorded");
+            if worker.try_answer().is_err() {
+                // The node had not begun to stop when it popped, and has served this long since.
+                assert!(asked.elapsed() >= TIME_AFTER_POP, "no time to record a job");
+                break;
+            }
+        }
+        assert!(drained.join().unwrap());
+    });
 }
 
 #[test]

@@ -88,7 +88,7 @@ impl Selection<'_> {
         let has_grant = || cx.users.allow_database(cx.principal, number).is_ok();
         if number != self.own && !(has_grant() && has_keys()) {
             let why =
-                format!("NOPERM this user may use none of the script's KEYS in database {number}");
+                format!("NOPERM this user has no grant in database {number}, or none for KEYS");
             return Value::error(why);
         }
         self.current = number;

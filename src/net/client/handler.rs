@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -62,8 +62,15 @@ pub trait ProtocolServer: Send {
         false
     }
 
-    /// Called repeatedly during a planned stop, to end the requests that wait indefinitely. Returns
-    /// false while work remains that no connection waits for.
+    /// Called repeatedly at the start of a planned stop, which has `lasted` so long. Clients are
+    /// served as usual until it returns true.
+    fn prepare_drain(&self, lasted: Duration) -> bool {
+        let _ = lasted;
+        true
+    }
+
+    /// Called repeatedly after that, to end the requests that wait indefinitely. Returns false while
+    /// work remains that no connection waits for.
     fn drain(&self) -> bool {
         true
     }
@@ -361,16 +368,16 @@ impl ConnectionHandle {
         self.client.writer.cut(why);
     }
 
-    /// Whether a planned stop has begun.
+    /// Whether a planned stop is closing the connections.
     #[cfg(feature = "cli")]
     pub(crate) fn is_draining(&self) -> bool {
-        self.client.signals.drain.has_begun()
+        self.client.signals.drain.is_closing()
     }
 
     /// In a planned stop, makes the request in flight the connection's last, and returns true. All
     /// queued replies are still sent.
     pub(crate) fn end_if_draining(&self) -> bool {
-        let is_draining = self.client.signals.drain.has_begun();
+        let is_draining = self.client.signals.drain.is_closing();
         if is_draining {
             self.client.is_ending.store(true, Ordering::SeqCst);
         }

@@ -181,7 +181,9 @@ impl Connection {
 
         let has_input = self.runnable || self.is_held_back || self.last_input > Some(0);
         match self.protocol.drain(is_late) {
-            Draining::Idle if has_input && !is_late => Draining::Busy,
+            Draining::Idle if has_input && !is_late && !self.protocol.awaits_node() => {
+                Draining::Busy
+            }
             draining => draining,
         }
     }

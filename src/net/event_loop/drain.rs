@@ -1,12 +1,13 @@
 //! A planned stop: the node answers the requests that it has received, and takes no others.
 //!
-//! The ports close, and input that arrives later is dropped. Requests that wait indefinitely, such
-//! as watches, end at once. A client's connection is closed when its last reply is queued, so each
-//! of its requests is either answered or not executed.
+//! Once the front ends are prepared, the ports close, and input that arrives later is dropped.
+//! Requests that wait indefinitely, such as watches, end at once. A client's connection is closed
+//! when its last reply is queued, so each of its requests is either answered or not executed.
 //!
 //! Members' connections stay open, because the remaining requests need the cluster.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
@@ -17,7 +18,7 @@ use crate::net::error::Close;
 
 /// For how long received requests are still started. Clients repeat a whole pipeline if a part of
 /// it is unanswered, but the last request that starts must have time to end.
-const MAX_STARTING: Duration = Duration::from_secs(1);
+const MAX_STARTING: Duration = Duration::from_secs(3);
 
 /// How often the connections are checked. Replies come from other threads, which wake nobody.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -26,6 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Default)]
 pub(crate) struct Drain {
     began: OnceLock<Instant>,
+    is_closing: AtomicBool,
     /// Whether the last check found nothing to wait for.
     is_done: Mutex<bool>,
     checked: Condvar,
@@ -36,8 +38,9 @@ impl Drain {
         self.began.get_or_init(Instant::now);
     }
 
-    pub(crate) fn has_begun(&self) -> bool {
-        self.began.get().is_some()
+    /// Whether connections are being closed.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::SeqCst)
     }
 
     pub(super) fn report(&self, is_done: bool) {
@@ -64,6 +67,13 @@ impl EventLoop {
             return;
         }
         self.next_drain = Some(now + CHECK_INTERVAL);
+
+        let drain = &self.local.signals.drain;
+        let mut servers = self.local.servers.iter();
+        if !drain.is_closing() && !servers.all(|server| server.prepare_drain(now - began)) {
+            return;
+        }
+        drain.is_closing.store(true, Ordering::SeqCst);
 
         let mut is_done = true;
         for token in Vec::from_iter(self.connections.keys().copied()) {

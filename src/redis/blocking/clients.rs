@@ -269,7 +269,7 @@ impl BlockedClients {
         if self.clients.is_empty() {
             return;
         }
-        self.waiters.set_leader(self.notifier.has_leader());
+        self.waiters.set_leader(self.notifier.may_pop());
         self.waiters.time_out(now);
 
         let mut has_sent = false;

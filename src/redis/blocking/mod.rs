@@ -68,7 +68,7 @@ pub fn plan(state: &mut ClientState, args: &[Bytes]) -> Plan {
         return without_waiting(state, call);
     };
 
-    let must_wait = !server.notifier.has_leader() || is_behind_others(state, &call, &command);
+    let must_wait = !server.notifier.may_pop() || is_behind_others(state, &call, &command);
     let id = server.notifier.next_wait_id();
     let input = Arc::new(Input {
         is_full: AtomicBool::new(false),

@@ -85,6 +85,8 @@ pub struct Notifier {
     jobs: Mutex<Vec<Job>>,
     waker: Waker,
     is_stopping: AtomicBool,
+    /// Cleared by a planned stop.
+    is_popping: AtomicBool,
     node: OnceLock<LocalNode>,
     /// The memory of all subscribers and tracking clients.
     memory: Pool,
@@ -101,6 +103,7 @@ impl Notifier {
             jobs: Mutex::default(),
             waker,
             is_stopping: AtomicBool::new(false),
+            is_popping: AtomicBool::new(true),
             node: OnceLock::new(),
             memory: Pool::of(Purpose::RedisSubscriptions),
             blocked_memory: Pool::of(Purpose::RedisBlockedCommands),
@@ -123,6 +126,17 @@ impl Notifier {
     /// Whether the node leads, or hears a leader.
     pub fn has_leader(&self) -> bool {
         self.node.get().is_none_or(|node| node.api.has_leader())
+    }
+
+    /// Whether blocking commands are sent to the store. Otherwise they wait.
+    pub fn may_pop(&self) -> bool {
+        self.is_popping.load(Ordering::SeqCst) && self.has_leader()
+    }
+
+    /// Lets all blocking commands wait from now on. Returns whether the node has ever had one.
+    pub fn stop_popping(&self) -> bool {
+        self.is_popping.store(false, Ordering::SeqCst);
+        self.last_wait_id.load(Ordering::Relaxed) > 0
     }
 
     /// The log index of a revision.
