@@ -13,8 +13,9 @@ use crate::resp::Value;
 const CALLS_PER_LIMIT: u32 = 10_000;
 /// This many elements of a reply earn as much as one call, for passing them to Lua.
 const ELEMENTS_PER_CALL: usize = 10;
-/// The most time that the scripts of one request can earn.
-const MAX_OVERTIME: Duration = Duration::from_secs(15);
+/// The most time that the scripts of one request can earn. BullMQ needs it for a million jobs on a
+/// slow CPU, and repeats a script that fails.
+const MAX_OVERTIME: Duration = Duration::from_secs(30);
 
 /// Below cluster version 8, only these writes are left out of the log.
 const REMOVALS: [&str; 6] = ["del", "hdel", "lrem", "srem", "unlink", "zrem"];
