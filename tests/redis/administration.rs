@@ -245,7 +245,7 @@ fn kill_in_a_transaction_reaches_the_other_nodes() {
 
 #[test]
 fn wait_counts_every_active_replica_and_does_not_wait_for_a_dead_one() {
-    let nodes = Nodes::steady(3);
+    let nodes = Nodes::with_actual_roles(3);
     let leader = nodes.leader();
     let mut client = nodes.client(leader);
     client.wait_for("INFO replication", "connected_slaves:2\r");
