@@ -56,7 +56,8 @@ impl ProtocolServer for Acceptor {
         self.server.flush(node)
     }
 
-    /// Contenders for locks delete their keys after their calls have ended.
+    /// Waits until the cancelled contenders for locks have deleted their keys. A key that stayed
+    /// would hold up its lock until its lease ends.
     fn drain(&self) -> bool {
         self.server.loads.waits.claims() == 0
     }

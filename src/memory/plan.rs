@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_script_gets_more_memory_on_a_large_node_but_no_more_is_reserved() {
-        let plans = [384, 768, 2048, 4096, 65_536].map(|it| Plan::new(Some(it * MIB)));
+        let plans = [384, 768, 2048, 4096, 65_536].map(|mib| Plan::new(Some(mib * MIB)));
         assert_eq!(plans.map(|plan| plan.script() >> 20), [64, 128, 128, 256, 1024]);
         assert_eq!(plans.map(|plan| plan.reserved_for_script() >> 20), [64, 128, 128, 128, 128]);
         assert_eq!(Plan::default().script(), 128 << 20);

@@ -50,7 +50,8 @@ impl Nodes {
         Self::start_with(size, steady)
     }
 
-    /// As [`steady`](Self::steady), with only the Redis front end, and the role `actual`.
+    /// Starts nodes that serve only Redis clients, as with `--redis-role actual`: followers are
+    /// replicas and redirect. The [`STEADY`] election timeout keeps the roles from changing.
     pub fn with_actual_roles(size: usize) -> Self {
         let nodes = Self::start_with(size, |config| {
             steady(config);

@@ -593,7 +593,8 @@ impl Value {
         self.by_ref().is_redis_only()
     }
 
-    /// The empty string that stands for a Redis-only value in the history.
+    /// The empty string that the history stores in place of a Redis-only value, because watches
+    /// cannot carry such a value. `None` for any other value.
     pub fn placeholder(&self) -> Option<Self> {
         self.is_redis_only().then(|| small(self.stamp(), [b"", b""]))
     }
@@ -621,8 +622,8 @@ impl<'a> ValueRef<'a> {
         matches!(self, Self::Large(large) if large.is_long)
     }
 
-    /// Whether only Redis clients can read the value: a collection, or a
-    /// [long](Value::marked_long) string.
+    /// Whether the value is a collection, or a string [above the limit](Value::marked_long) on
+    /// values. The other protocols cannot return either, and must not pass it off as empty.
     pub fn is_redis_only(self) -> bool {
         match self {
             Self::Small(bytes) => inline_collection(bytes).is_some(),

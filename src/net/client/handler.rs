@@ -62,15 +62,15 @@ pub trait ProtocolServer: Send {
         false
     }
 
-    /// Called repeatedly at the start of a planned stop, which has `lasted` so long. Clients are
-    /// served as usual until it returns true.
+    /// Returns whether a planned stop that has `lasted` so long may close the connections. The
+    /// event loop asks repeatedly, and keeps serving clients until every server agrees.
     fn prepare_drain(&self, lasted: Duration) -> bool {
         let _ = lasted;
         true
     }
 
-    /// Called repeatedly after that, to end the requests that wait indefinitely. Returns false while
-    /// work remains that no connection waits for.
+    /// Ends the requests that could wait indefinitely, and so would hold up a planned stop. The
+    /// event loop calls this repeatedly. Returns false while the server has unfinished cleanup.
     fn drain(&self) -> bool {
         true
     }
@@ -179,13 +179,14 @@ pub trait ConnectionHandler: Send {
         None
     }
 
-    /// Whether requests in flight need further input, so that a planned stop must keep reading.
+    /// Whether the protocol is multiplexed, as HTTP/2 is. A planned stop keeps reading such a
+    /// connection, because open streams stall without their data frames and window updates.
     fn is_multiplexed(&self) -> bool {
         false
     }
 
-    /// Called repeatedly during a planned stop. After `None`, the connection is busy while it has a
-    /// [`ReadPause`].
+    /// Tells a planned stop whether the connection can be closed. The event loop asks repeatedly.
+    /// `None` keeps the connection open while a [`ReadPause`] exists.
     fn drain(&mut self) -> Option<Draining> {
         None
     }

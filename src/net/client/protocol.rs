@@ -82,8 +82,9 @@ impl Protocol for ClientProtocol {
         self.slot
     }
 
-    /// A member's forwarded requests are refused once this node has resigned. Without an answer,
-    /// the member would take a script for the cause of a crash.
+    /// A stopping node keeps reading from other members, so that it can answer their forwarded
+    /// requests with `NotLeader`. A member that gets no answer to a script suspects that the script
+    /// has crashed the leader, and fails the script instead of retrying it.
     fn drops_input_at_stop(&self) -> bool {
         self.client.who != ConnectionIdentity::Node
     }

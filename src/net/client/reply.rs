@@ -118,7 +118,8 @@ impl Client {
 
     /// Whether a request other than a watch is in flight.
     pub(super) fn is_busy(&self) -> bool {
-        // A watch that ends meanwhile leaves the counts in the opposite order, and so hides nothing.
+        // An ending watch decrements `watches` before `in_flight`. Loading `in_flight` first can
+        // therefore report a request too many, but never miss one.
         self.in_flight.load(Ordering::SeqCst) > self.watches.load(Ordering::SeqCst)
     }
 

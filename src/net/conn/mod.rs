@@ -85,7 +85,8 @@ pub(crate) struct Connection {
     suspended: bool,
     /// Whether input has arrived while the connection was suspended.
     has_late_input: bool,
-    /// In a planned stop, how many unread bytes had arrived before it. Later ones are dropped.
+    /// How many bytes that arrived before a planned stop are still in the socket. The connection
+    /// drops all later bytes, so that no new request starts.
     last_input: Option<usize>,
 }
 
@@ -168,7 +169,8 @@ impl Connection {
         self.protocol.announce_close(why);
     }
 
-    /// See [`Protocol::drain`]. Until it `is_late`, requests that wait to start count as busy.
+    /// Tells a planned stop whether the connection can be closed. Until the stop `is_late`,
+    /// received requests keep the connection busy, so that a pipeline is not cut in the middle.
     pub(crate) fn drain(&mut self, is_late: bool) -> Draining {
         if self.last_input.is_none() && self.protocol.drops_input_at_stop() {
             // Only a socket that is gone fails.

@@ -81,7 +81,8 @@ struct State {
     blocked: Option<Instant>,
     /// Whether to refuse new messages and shut down writing once the buffer is flushed.
     finishing: bool,
-    /// Whether that has happened. Each `shutdown` causes an event, and so another write.
+    /// Whether the sending half is shut down. Each `shutdown` causes a writable event, so repeating
+    /// it at every event would make the event loop spin.
     is_shut_down: bool,
     /// Why the connection ended, if this node aborted it or a write failed.
     broken: Option<Close>,

@@ -82,8 +82,9 @@ impl AddressSetting {
         self.unsaved.is_none()
     }
 
-    /// Saves the setting once it is permanently logged, or at once in a new directory. If it were
-    /// saved earlier, a copy could restart with the addresses of its original. Blocks.
+    /// Writes the node's address setting to its data directory, and blocks meanwhile. A changed
+    /// setting is written only once the log has it permanently: a copied directory would otherwise
+    /// restart as unchanged, and dial the original cluster. A new directory is written at once.
     pub fn save<S: StateMachine>(&mut self, shared: &Shared<S>) {
         let Some(setting) = &self.unsaved else {
             return;

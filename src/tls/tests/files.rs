@@ -35,7 +35,7 @@ const REFUSED: [(Form, &str); 12] = [
     (|pem| prefixed("> ", pem).into(), "in no PEM section"),
     (|pem| format!("# no line break{pem}").into(), "in no PEM section"),
     (|pem| pem.replace("-----", "\u{2014}\u{2013}").into(), "in no PEM section"),
-    (|pem| String::from_iter(pem.lines().filter(|it| !it.contains('-'))).into(), "in no PEM"),
+    (|pem| String::from_iter(pem.lines().filter(|line| !line.contains('-'))).into(), "in no PEM"),
     (|pem| pem.replace('\n', " ").into(), "line break"),
     (|pem| pem.replace('\n', "\\n").into(), "line break"),
     (|pem| pem[..pem.find("-----END").unwrap()].into(), "no END line"),
