@@ -18,6 +18,11 @@ const MIN_CHARGE: Duration = Duration::from_micros(1);
 /// Bounds how long a user waits after one very long request.
 const MAX_CHARGE: Duration = Duration::from_secs(3);
 
+/// About how long it takes to receive, replicate and sync this many bytes of the log.
+pub const fn time_of_bytes(bytes: usize) -> Duration {
+    Duration::from_nanos(5 * bytes as u64)
+}
+
 /// The sender of a command or a query.
 pub fn user_of(request: &[u8]) -> User {
     let (principal, _) = Principal::read(request).ok()?;

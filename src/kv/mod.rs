@@ -119,7 +119,7 @@ pub(crate) use {
     crate::lua::fit_scripts_into,
     api::administration::{
         Administration, DatabaseOp, FIRST_REVISION_QUERY, GRANTS_QUERY, LATEST_TIME_QUERY,
-        ROLES_QUERY,
+        LIMITS_QUERY, ROLES_QUERY,
     },
     api::changed_keys::{CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery},
     api::key_sizes,

@@ -194,6 +194,7 @@ impl Users {
         let Some(user) = own.filter(|user| user.name == name && !user.is_admin()) else {
             return self.allow_all(principal);
         };
+        self.allow_any(principal)?;
         if self.is_v8_or_newer() && user.password.is_empty() && !hash.is_empty() {
             return Err(format!(
                 "user \"{name}\" logs in by certificate only: ask an administrator for a password"
@@ -248,7 +249,9 @@ impl Users {
                 let place = self.place(name)?;
                 self.forget_roles_of(name);
                 let table = Arc::make_mut(&mut self.0);
-                table.database_grants.remove(&table.users.remove(place).id);
+                let id = table.users.remove(place).id;
+                table.database_grants.remove(&id);
+                table.limits.remove(&id);
                 Ok(())
             }
         }

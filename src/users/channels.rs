@@ -89,6 +89,7 @@ impl Users {
         };
         let mut grants = self.key_grants(user, database);
         grants.any(|grant| grant.right >= right && test(&grant.prefix))
+            && !self.limits(user.id).is_suspended()
     }
 
     /// Requires a right on a channel for a client of a database.

@@ -15,6 +15,7 @@
 mod change;
 pub(crate) mod channels;
 mod databases;
+mod limits;
 pub(crate) mod name;
 mod password;
 pub(crate) mod pending;
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 pub use change::{Change, MAX_GRANTS, MAX_PREFIX, MAX_USERS};
 pub(crate) use databases::{DATABASES, DatabaseGrant};
+pub(crate) use limits::{LimitChange, UserLimits};
 pub use name::MAX_NAME;
 pub(crate) use password::UNMATCHED;
 pub use password::{MAX_PASSWORD, hash, is_password};
@@ -147,6 +149,8 @@ struct Table {
     users: Vec<User>,
     /// Each list is ascending. An empty one still keeps its user out of databases without a grant.
     database_grants: BTreeMap<UserId, Vec<DatabaseGrant>>,
+    /// Only of the users who have any.
+    limits: BTreeMap<UserId, UserLimits>,
     token_keys: Vec<TokenKey>,
     roles: Arc<roles::Roles>,
     /// Follows from the cluster version, so snapshots do not store it.
@@ -315,6 +319,10 @@ impl Users {
             Principal::User(id) | Principal::NodeFor(id) => id,
         };
         match self.get(id) {
+            Some(user) if self.limits(id).is_suspended() => Err(format!(
+                "user \"{}\" is suspended: an administrator has set its share to 0%",
+                user.name
+            )),
             Some(user) => authorize(user),
             None => Err("this user was removed: log in as another one".into()),
         }

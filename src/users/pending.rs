@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::roles::{ROOT, RoleChange};
-use super::{Change, Grant, Principal, TokenKey, Users};
+use super::{Change, Grant, LimitChange, Principal, TokenKey, Users};
 
 /// A logged command that may change the user table.
 #[derive(Debug)]
@@ -17,6 +17,7 @@ pub(crate) enum UserCommand {
     /// In one database or in all.
     Change(Change),
     Roles(RoleChange),
+    Limits(LimitChange),
     /// From a node. It has no session, so it is certain to take effect.
     AddTokenKey(TokenKey),
 }
@@ -76,6 +77,11 @@ impl PendingChanges {
             UserCommand::Change(Change::Revoke { name, .. } | Change::Remove { name }) => {
                 self.restricted.insert(name.clone());
             }
+            UserCommand::Limits(LimitChange { name, share: Some(Some(0)), .. }) => {
+                self.restricted.insert(name.clone());
+            }
+            // The change may end a suspension, or admit more connections.
+            UserCommand::Limits(change) => _ = self.new_credentials.insert(change.name.clone()),
             UserCommand::Change(change) => self.note_grants(change.name(), change.grants()),
             UserCommand::Roles(RoleChange::AddUser { name, .. }) => self.note_grants(name, &[]),
             UserCommand::Roles(RoleChange::AddRole { .. }) => {}

@@ -313,6 +313,8 @@ pub enum UserCommand {
         /// How the user logs in from now on.
         proof: Credential,
     },
+    /// Change a user's limits.
+    Limit(crate::users::LimitChange),
     /// Another change.
     Change(Change),
 }

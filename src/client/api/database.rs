@@ -7,16 +7,20 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 
 use super::redis::{replies, request_of, transaction};
 use crate::client::clerk::Clerk;
 use crate::client::error::Error;
+use crate::client::retry::session::Ticket;
 use crate::kv::redis::native;
 use crate::kv::redis::request::{self, Job};
 use crate::kv::redis::response;
-use crate::kv::{Administration, DatabaseOp, GRANTS_QUERY, Op, Query, Reply};
+use crate::kv::{
+    Administration, DatabaseOp, GRANTS_QUERY, LIMITS_QUERY, Op, Query, Reply, SessionSeq,
+};
 use crate::resp::Value;
-use crate::users::{DatabaseGrant, UserId};
+use crate::users::{DatabaseGrant, LimitChange, UserId, UserLimits};
 use crate::wire::codec;
 
 /// One of the databases 1 to 15. It encodes requests for a caller that does not block.
@@ -102,13 +106,41 @@ impl Clerk {
 
     /// The grants in single databases of the users that [`users`](Self::users) lists.
     pub(crate) fn database_grants(&self) -> Result<BTreeMap<UserId, Vec<DatabaseGrant>>, Error> {
-        let reply = self.shared.query(Bytes::from_static(GRANTS_QUERY))?;
-        let grants = match &reply {
+        self.by_user(GRANTS_QUERY)
+    }
+
+    /// The limits of the users that [`users`](Self::users) lists.
+    pub(crate) fn user_limits(&self) -> Result<BTreeMap<UserId, UserLimits>, Error> {
+        match self.by_user(LIMITS_QUERY) {
+            // A leader of release 0.11.0 does not know the query, and its cluster has no limits.
+            Err(Error::No { .. }) => Ok(BTreeMap::new()),
+            other => other,
+        }
+    }
+
+    fn by_user<T: DeserializeOwned>(
+        &self,
+        query: &'static [u8],
+    ) -> Result<BTreeMap<UserId, T>, Error> {
+        let reply = self.shared.query(Bytes::from_static(query))?;
+        let all = match &reply {
             Reply::Value(Some(encoded)) => codec::decode::<Vec<_>>(encoded).ok(),
             _ => None,
         };
-        let grants = grants.ok_or_else(|| Error::bad_answer(&reply, "a query for grants"))?;
-        Ok(grants.into_iter().collect())
+        let all = all.ok_or_else(|| Error::bad_answer(&reply, "a query for users"))?;
+        Ok(all.into_iter().collect())
+    }
+
+    pub(crate) fn limit_user(&self, change: &LimitChange) -> Result<(), Error> {
+        let reply = self.shared.execute_encoded(&|ticket| {
+            let Ticket { session, seq, lowest_unanswered } = ticket;
+            let numbers = SessionSeq { session, seq, lowest_unanswered };
+            Administration::Limit(numbers, change.clone()).to_bytes()
+        });
+        match reply? {
+            Reply::Done => Ok(()),
+            other => Err(Error::bad_answer(&other, "a change of limits")),
+        }
     }
 
     pub(in crate::client) fn query_in(&self, at: Database, query: &Query) -> Result<Reply, Error> {

@@ -10,7 +10,7 @@ use crate::kv::policy::limits::check_seq;
 use crate::kv::policy::quota::MIN_QUOTA;
 use crate::kv::{Quota, SessionId, SessionSeq};
 use crate::users::roles::RoleChange;
-use crate::users::{Change, DATABASES, Principal, TokenKey};
+use crate::users::{Change, DATABASES, LimitChange, Principal, TokenKey};
 use crate::wire::codec;
 
 /// The first byte. No variant of `Command` or `Query` has this number.
@@ -32,6 +32,10 @@ pub(crate) const FIRST_REVISION_QUERY: &[u8] = &[PREFIX, 2];
 /// value is the encoded number of milliseconds, or 0 without a clock.
 pub(crate) const LATEST_TIME_QUERY: &[u8] = &[PREFIX, 5];
 
+/// Asks for the users' limits. The reply's value is an encoded list of user ids, each with its
+/// [limits](crate::users::UserLimits).
+pub(crate) const LIMITS_QUERY: &[u8] = &[PREFIX, 6];
+
 /// Add a variant only at the end: logs contain its number.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Administration {
@@ -44,6 +48,8 @@ pub(crate) enum Administration {
     /// Executes the encoded steps of an [import](crate::kv::etcd::import) exactly once. Needs an
     /// administrator.
     Import(SessionSeq, Bytes),
+    /// Changes a user's limits exactly once. Needs an administrator, and cluster version 11.
+    Limit(SessionSeq, LimitChange),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -81,6 +87,7 @@ impl Administration {
         let (database, op) = match self {
             Self::Execute { database, op, .. } => (database, op),
             Self::ChangeRoles(_, change) => return change.check(),
+            Self::Limit(_, change) => return change.check(),
             // An import is checked when it is applied, which is not on the event loop.
             Self::AddTokenKey(_) | Self::Import(..) => return Ok(()),
         };
@@ -105,7 +112,9 @@ impl Administration {
             Self::Execute { session, seq, lowest_unanswered, .. } => {
                 Some(SessionSeq { session, seq, lowest_unanswered })
             }
-            Self::ChangeRoles(numbers, _) | Self::Import(numbers, _) => Some(numbers),
+            Self::ChangeRoles(numbers, _) | Self::Import(numbers, _) | Self::Limit(numbers, _) => {
+                Some(numbers)
+            }
             Self::AddTokenKey(_) => None,
         }
     }

@@ -75,6 +75,7 @@ pub(in crate::kv) fn user_command(command: &[u8]) -> Option<(Principal, UserComm
         Logged::Administration(_, Administration::ChangeRoles(_, change)) => {
             UserCommand::Roles(change)
         }
+        Logged::Administration(_, Administration::Limit(_, change)) => UserCommand::Limits(change),
         Logged::Administration(_, other) => UserCommand::Change(other.user_change()?.1.clone()),
         Logged::Redis(_) | Logged::Etcd(_) | Logged::Maintenance(..) | Logged::Reads(_) => {
             return None;

@@ -56,6 +56,7 @@ pub(crate) fn command(bytes: &[u8]) -> String {
     if let Some((_, command)) = Administration::decode(bytes) {
         return match (&command, command.user_change()) {
             (_, Some(_)) | (Administration::ChangeRoles(..), _) => "a change of the users".into(),
+            (Administration::Limit(..), _) => "a change of a user's limits".into(),
             (Administration::Import(..), _) => "a part of an import from etcd".into(),
             (Administration::Execute { database, .. }, None) => {
                 format!("a change of the quota of database {database}")

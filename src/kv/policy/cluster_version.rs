@@ -36,8 +36,8 @@ pub(crate) const V9_CORRECTIONS: u32 = 9;
 /// flushes a database in one step, and erases the history that a compaction names.
 pub(crate) const V10_OUTAGES: u32 = 10;
 
-/// Also logs an upper bound of the time, from which outages count, and refuses or completes reads
-/// whose replies would look whole. No release has frozen it yet.
+/// Also logs an upper bound of the time, from which outages count, refuses or completes reads
+/// whose replies would look whole, and limits users. No release has frozen it yet.
 pub(crate) const V11_BOUNDS: u32 = 11;
 
 /// The lowest cluster version at which a node serves clients. Lower ones occur in old logs and

@@ -100,6 +100,9 @@ fn of_administration(command: &[u8]) -> u32 {
     }
 
     let decoded = Administration::decode(command);
+    if matches!(decoded, Some((_, Administration::Limit(..)))) {
+        return V11_BOUNDS;
+    }
     let name = decoded.as_ref().and_then(|(_, administration)| match administration {
         Administration::ChangeRoles(_, change) => change.user(),
         other => other.user_change().map(|(_, change)| change.name()),

@@ -1,14 +1,16 @@
 //! How the state machine applies [`Administration`] commands.
 
+use serde::Serialize;
+
 use super::{Kv, audit};
+use crate::audit::Record;
 use crate::kv::SessionSeq;
 use crate::kv::api::administration::{Administration, DatabaseOp};
 use crate::kv::api::command::Reply;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::policy::cluster_version;
 use crate::machine::At;
-use crate::users::Principal;
-use crate::users::roles::RoleChange;
+use crate::users::{Principal, Users};
 use crate::wire::codec;
 
 impl Kv {
@@ -31,7 +33,24 @@ impl Kv {
                 return Reply::Done;
             }
             Administration::ChangeRoles(numbers, change) => {
-                return self.change_roles(at, principal, numbers, &change);
+                return self.change_users(at, principal, numbers, |users| {
+                    let before = users.clone();
+                    let allowed = before.allow_role_change(principal, &change);
+                    let reply = reply_to(
+                        allowed.map(|()| users.change_roles(at.index, principal, &change)),
+                    );
+                    (audit::role_change(&change, principal, &before, &reply), reply)
+                });
+            }
+            Administration::Limit(..) if self.version < cluster_version::V11_BOUNDS => {
+                return Reply::NotYet;
+            }
+            Administration::Limit(numbers, change) => {
+                return self.change_users(at, principal, numbers, |users| {
+                    let allowed = users.allow_all(principal);
+                    let reply = reply_to(allowed.map(|()| users.change_limits(&change)));
+                    (audit::limit_change(&change, principal, users, &reply), reply)
+                });
             }
             Administration::Import(numbers, body) => {
                 return self.import(at, principal, numbers, &body);
@@ -54,11 +73,7 @@ impl Kv {
                     self.keyspace.configure(database, *quota, policy, cluster_quota)
                 }
             });
-            let reply = match result {
-                Ok(Ok(())) => Reply::Done,
-                Ok(Err(why)) => Reply::Refused(why),
-                Err(why) => Reply::Denied(why),
-            };
+            let reply = reply_to(result);
             let record = audit::database_op(&op, database, principal, &before, &reply);
             self.local.audited.push(record);
             reply
@@ -69,23 +84,17 @@ impl Kv {
         reply
     }
 
-    fn change_roles(
+    /// Runs `change` exactly once.
+    fn change_users(
         &mut self,
         at: At,
         principal: Principal,
         numbers: SessionSeq,
-        change: &RoleChange,
+        change: impl FnOnce(&mut Users) -> (Record, Reply),
     ) -> Reply {
         let execute = || {
-            let before = self.users.clone();
-            let allowed = before.allow_role_change(principal, change);
-            let reply = match allowed.map(|()| self.users.change_roles(at.index, principal, change))
-            {
-                Ok(Ok(())) => Reply::Done,
-                Ok(Err(why)) => Reply::Refused(why),
-                Err(why) => Reply::Denied(why),
-            };
-            self.local.audited.push(audit::role_change(change, principal, &before, &reply));
+            let (record, reply) = change(&mut self.users);
+            self.local.audited.push(record);
             reply
         };
 
@@ -94,18 +103,24 @@ impl Kv {
         reply
     }
 
-    pub(super) fn list_roles(&self, principal: Principal) -> Reply {
+    /// Answers any logged-in principal with the part of the users that `list` shows it.
+    pub(super) fn list<T: Serialize>(
+        &self,
+        principal: Principal,
+        list: fn(&Users, Principal) -> T,
+    ) -> Reply {
         match self.users.allow_any(principal) {
-            Ok(()) => Reply::Value(Some(codec::to_bytes(&self.users.list_roles(principal)))),
+            Ok(()) => Reply::Value(Some(codec::to_bytes(&list(&self.users, principal)))),
             Err(why) => Reply::Denied(why),
         }
     }
+}
 
-    pub(super) fn list_database_grants(&self, principal: Principal) -> Reply {
-        if let Err(why) = self.users.allow_any(principal) {
-            return Reply::Denied(why);
-        }
-        let grants = self.users.told_database_grants(principal);
-        Reply::Value(Some(codec::to_bytes(&grants)))
+/// The outer error is a denial, and the inner one an invalid change.
+fn reply_to(result: Result<Result<(), String>, String>) -> Reply {
+    match result {
+        Ok(Ok(())) => Reply::Done,
+        Ok(Err(why)) => Reply::Refused(why),
+        Err(why) => Reply::Denied(why),
     }
 }

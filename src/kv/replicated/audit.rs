@@ -17,7 +17,7 @@ use crate::kv::etcd::request::Keys;
 use crate::kv::etcd::response::Refusal;
 use crate::kv::keyspace::eviction::Policy;
 use crate::users::roles::RoleChange;
-use crate::users::{Change, Grant, Principal, Right, Users};
+use crate::users::{Change, Grant, LimitChange, Principal, Right, Users};
 
 /// Whether an operation gets a record.
 pub(in crate::kv) fn is_audited(op: &OpOf<&[u8]>) -> bool {
@@ -281,6 +281,25 @@ pub(super) fn role_change(
         RoleChange::Revoke { prefix, .. } => record.with_bytes("prefix", prefix),
         _ => record,
     };
+    concluded(record, reply)
+}
+
+pub(super) fn limit_change(
+    change: &LimitChange,
+    principal: Principal,
+    users: &Users,
+    reply: &Reply,
+) -> Record {
+    let record = Record::new(Event::User, principal, users).with("action", "limit");
+    let mut record = record.with("name", &change.name[..]);
+    let share = change.share.map(|share| share.map(u32::from));
+    for (name, limit) in [("share", share), ("connections", change.connections)] {
+        record = match limit {
+            Some(Some(number)) => record.with(name, u64::from(number)),
+            Some(None) => record.with(name, "none"),
+            None => record,
+        };
+    }
     concluded(record, reply)
 }
 

@@ -773,6 +773,7 @@ impl StateMachine for Kv {
         if self.version >= cluster_version::V10_OUTAGES {
             self.keyspace.numbers_since_v10(self.version).for_each(|number| digest.number(number));
         }
+        self.users.limit_numbers().for_each(|number| digest.number(number));
 
         self.sessions.digest(self.last.time_ms, self.limits.session_ttl_ms, &mut digest);
         digest.finish()

@@ -250,7 +250,7 @@ fn execute(
 pub(crate) fn concerns_users(command: &[u8]) -> bool {
     if let Some((_, command)) = Administration::decode(command) {
         return command.user_change().is_some()
-            || matches!(command, Administration::ChangeRoles(..));
+            || matches!(command, Administration::ChangeRoles(..) | Administration::Limit(..));
     }
 
     let native = Principal::read(command).map(|(_, body)| CommandOf::<&[u8]>::decode(body));
@@ -307,6 +307,8 @@ impl<'a> LoggedUsers<'a> {
                     let _ = users.change_in(revision, principal, database, change);
                 } else if let Administration::ChangeRoles(_, change) = &command {
                     let _ = users.change_roles(revision, principal, change);
+                } else if let Administration::Limit(_, change) = &command {
+                    let _ = users.allow_all(principal).map(|()| users.change_limits(change));
                 }
             }
 

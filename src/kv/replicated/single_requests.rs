@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::Kv;
 use crate::kv::api::administration::{
-    self, FIRST_REVISION_QUERY, GRANTS_QUERY, LATEST_TIME_QUERY, ROLES_QUERY,
+    self, FIRST_REVISION_QUERY, GRANTS_QUERY, LATEST_TIME_QUERY, LIMITS_QUERY, ROLES_QUERY,
 };
 use crate::kv::api::changed_keys::CHANGED_KEYS_QUERY;
 use crate::kv::api::command::Reply;
@@ -15,7 +15,7 @@ use crate::kv::describe::sampled;
 use crate::kv::policy::{budget, cluster_version};
 use crate::load::sampler;
 use crate::machine::At;
-use crate::users::Principal;
+use crate::users::{Principal, Users};
 
 impl Kv {
     #[inline(always)]
@@ -69,8 +69,9 @@ impl Kv {
             _ if body.first() != Some(&administration::PREFIX) => {
                 self.query_native(now_ms, query, room)
             }
-            GRANTS_QUERY => Some(self.list_database_grants(principal)),
-            ROLES_QUERY => Some(self.list_roles(principal)),
+            GRANTS_QUERY => Some(self.list(principal, Users::told_database_grants)),
+            LIMITS_QUERY => Some(self.list(principal, Users::told_limits)),
+            ROLES_QUERY => Some(self.list(principal, Users::list_roles)),
             FIRST_REVISION_QUERY => Some(self.first_revision(principal)),
             LATEST_TIME_QUERY => Some(self.latest_time(now_ms, principal)),
             _ if let Some(body) = body.strip_prefix(CHANGED_KEYS_QUERY) => {

@@ -13,6 +13,7 @@
 //! | 8, 8, 8 | for the open period, then each closed one: the time of its last change, its changes and its bytes |
 //! | 8, 8, 8 | *from version 11 on:* the milliseconds of all outages, which the deadlines of keys and fields include; the highest offset of the Unix clock, or -2⁶³; the ceiling, or -2⁶³, but in version 11 only 1 if it is infinite, or 0 |
 //! | 8 | *from version 11 on:* the revision up to which a compaction has erased values |
+//! | 8 each | *from version 12 on, up to the end:* the [limits](crate::users::Users::limit_numbers) of each user who has any |
 
 use std::io;
 
@@ -42,6 +43,7 @@ pub(super) struct Extension {
     earned: Earned,
     pub outages: Outages,
     pub erased: Revision,
+    pub user_limits: Vec<u64>,
 }
 
 impl Extension {
@@ -76,7 +78,8 @@ impl Writer<'_> {
             .chain(earned.into_iter().flat_map(Earned::numbers))
             .chain(
                 state.keyspace.numbers_since_v10(state.version).filter(|_| version >= WITH_OUTAGES),
-            );
+            )
+            .chain(state.users.limit_numbers());
         let body: Vec<u8> = numbers.flat_map(u64::to_le_bytes).collect();
         self.bytes(&extension::frame(&body))
     }
@@ -108,12 +111,16 @@ impl Reader<'_> {
             earned: earned(&mut next)?,
             outages: Outages::default(),
             erased: 0,
+            user_limits: Vec::new(),
         };
         if extension.cluster_version >= V10_OUTAGES {
             let numbers = [next()?, next()?, next()?];
             let outages = Outages::from_numbers(numbers, extension.cluster_version);
             extension.outages = outages.ok_or_else(|| invalid("its outages are malformed"))?;
             extension.erased = next()?;
+        }
+        if extension.cluster_version >= V11_BOUNDS {
+            extension.user_limits.extend(&mut numbers);
         }
 
         if numbers.next().is_some() || !rest.is_empty() {

@@ -249,6 +249,7 @@ impl Snapshot {
             state.keyspace.set_outages(extension.outages);
             state.keyspace.division = Some(extension.division);
             state.users.raise_to_v8();
+            state.users.restore_limits(&extension.user_limits).map_err(invalid)?;
         }
         input.end()?;
         Ok(state)

@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::str::FromStr;
 
 use bytes::Bytes;
 
@@ -9,14 +10,14 @@ use crate::cli::commands::database::DB_ONLY;
 use crate::cli::parse::request::{Command, Credential, UserCommand};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::text;
-use crate::users::{Change, Grant, Right};
+use crate::users::{Change, Grant, LimitChange, Right};
 
 /// The `user` command.
 pub const SPEC: Spec = Spec {
     name: "user",
     aliases: &["users"],
-    usage: "user list|add|passwd|grant|revoke|remove [NAME] [RIGHT [PREFIX]]",
-    summary: "manage users and permissions",
+    usage: "user list|add|passwd|grant|revoke|limit|remove [NAME] [RIGHT [PREFIX]]",
+    summary: "manage users, their permissions and limits",
     details: "Until the first user exists, anonymous clients have full access. The first user must \
               be an administrator; after that, all clients must log in. The right read allows \
               reading and watching keys with PREFIX, and write also allows writing; \"\" matches \
@@ -25,11 +26,14 @@ pub const SPEC: Spec = Spec {
               with --db. revoke exits with 1 if another grant still gives that access. Changes \
               apply immediately, even to open connections. list and passwd cover other users only \
               for an administrator. A new password comes from --new-password-file, \
-              RAFTKV_NEW_PASSWORD or a prompt; only its hash is sent.",
+              RAFTKV_NEW_PASSWORD or a prompt; only its hash is sent. limit gives a user's writes \
+              and scripts at most a share of the cluster's time, or bounds its connections at each \
+              node. A share of 0% suspends the user, and none lifts a limit.",
     examples: &[
         "user add root --admin",
         "user add ann --read config/ --write jobs/",
         "user grant ann write config/",
+        "user limit ann --share 20% --connections 100",
     ],
     options: &[
         DB_ONLY,
@@ -43,6 +47,8 @@ pub const SPEC: Spec = Spec {
             "FILE",
             "add, passwd: password file; - is standard input",
         ),
+        Opt::taking("--share", "P%", "limit: from 0% to 100%, or none"),
+        Opt::taking("--connections", "N", "limit: at each node, or none"),
     ],
     operands: &[Operand::OneOf(SUBCOMMANDS), Operand::Value, Operand::OneOf(RIGHTS), Operand::Key],
     required: 1,
@@ -50,7 +56,7 @@ pub const SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-const SUBCOMMANDS: &[&str] = &["list", "add", "passwd", "grant", "revoke", "remove"];
+const SUBCOMMANDS: &[&str] = &["list", "add", "passwd", "grant", "revoke", "limit", "remove"];
 const RIGHTS: &[&str] = &["admin", "backup", "read", "write"];
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
@@ -70,6 +76,14 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     }
     let proof = proof.unwrap_or(Credential::Password(None));
 
+    let share = limit(arguments, "--share", "%", "a whole percentage from 0% to 100%")?;
+    let connections = limit(arguments, "--connections", "", "a number")?;
+    match (*word == *b"limit", share.is_some() || connections.is_some()) {
+        (true, false) => return Err("limit needs --share or --connections".into()),
+        (false, true) => return Err("--share and --connections are for limit only".into()),
+        _ => {}
+    }
+
     let right = arguments.operand();
     if right.is_some() && !matches!(&*word, b"grant" | b"revoke") {
         return Err("unexpected argument after NAME".into());
@@ -88,6 +102,11 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
                 b"grant" => Change::Grant { name, grant },
                 _ => Change::Revoke { name, grant },
             })
+        }
+        b"limit" => {
+            let change = LimitChange { name: required_name()?, share, connections };
+            change.check()?;
+            UserCommand::Limit(change)
         }
         b"remove" => UserCommand::Change(Change::Remove { name: required_name()? }),
         _ => {
@@ -113,6 +132,23 @@ fn options(arguments: &mut Arguments) -> Vec<Grant> {
         all.extend(prefixes.map(|prefix| Grant { right, prefix }));
     }
     all
+}
+
+/// The value of a limit's option, as in [`LimitChange`]. The `unit` may be left out.
+fn limit<N: FromStr>(
+    arguments: &mut Arguments,
+    option: &str,
+    unit: &str,
+    expected: &str,
+) -> Result<Option<Option<N>>, String> {
+    let parse = |value: Bytes| match text(&value, option)? {
+        "none" => Ok(None),
+        value => match value.strip_suffix(unit).unwrap_or(value).parse() {
+            Ok(number) => Ok(Some(number)),
+            Err(_) => Err(format!("{option} takes {expected}, or none")),
+        },
+    };
+    arguments.take(option).map(parse).transpose()
 }
 
 fn proof(arguments: &mut Arguments) -> Result<Option<Credential>, String> {
@@ -176,6 +212,9 @@ mod tests {
             proof,
         };
         let change = UserCommand::Change;
+        let limit = |share, connections| {
+            UserCommand::Limit(LimitChange { name: name(), share, connections })
+        };
         let asked = || Credential::Password(None);
         let table = [
             ("list", UserCommand::List),
@@ -209,6 +248,9 @@ mod tests {
                     grant: grant(Right::Write, "a/"),
                 }),
             ),
+            ("limit ann --share 20%", limit(Some(Some(20)), None)),
+            ("limit ann --share 0 --connections none", limit(Some(Some(0)), Some(None))),
+            ("limit ann --connections 5 --share none", limit(Some(None), Some(Some(5)))),
             ("remove ann", change(Change::Remove { name: name() })),
         ];
         for (words, command) in table.map(|(words, it)| (words, Command::User(it))) {
@@ -230,6 +272,12 @@ mod tests {
             ("grant ann backup a/", "backup takes no PREFIX"),
             ("grant ann fly a/", "unknown permission; expected"),
             ("grant ann read a/ --admin", "are for add only"),
+            ("limit ann", "needs --share or --connections"),
+            ("limit --share 5%", "NAME is missing"),
+            ("limit ann --share 0.2", "takes a whole percentage"),
+            ("limit ann --share 101%", "from 0% to 100%"),
+            ("limit ann --connections 0", "suspend the user with a share of 0%"),
+            ("add ann --share 5%", "for limit only"),
             ("remove ann --certificate", "for add and passwd only"),
             ("passwd --certificate --new-password-file f", "cannot be used together"),
         ];

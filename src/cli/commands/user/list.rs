@@ -8,7 +8,7 @@ use crate::cli::output::Forms;
 use crate::cli::output::format::new_table;
 use crate::cli::parse::lexer;
 use crate::users::name::is_plain_name;
-use crate::users::{DatabaseGrant, Grant, Right, User, UserId};
+use crate::users::{DatabaseGrant, Grant, Right, User, UserId, UserLimits};
 use crate::wire::json::text;
 
 /// The answer to `user list`.
@@ -16,6 +16,7 @@ use crate::wire::json::text;
 pub(super) struct Rights {
     pub users: Vec<User>,
     pub database_grants: BTreeMap<UserId, Vec<DatabaseGrant>>,
+    pub limits: BTreeMap<UserId, UserLimits>,
     /// Whether the nodes have a CA, whose certificates log in any user.
     pub has_tls: bool,
 }
@@ -38,6 +39,10 @@ impl Rights {
         }
     }
 
+    fn limits(&self, user: &User) -> UserLimits {
+        self.limits.get(&user.id).copied().unwrap_or_default()
+    }
+
     /// Shows each of a user's grants. `show` also gets the database to which the grant is limited.
     fn each<T>(&self, user: &User, show: impl Fn(&Grant, Option<u8>) -> T) -> Vec<T> {
         let limited = self.database_grants.get(&user.id).into_iter().flatten();
@@ -57,7 +62,10 @@ impl Forms for Rights {
         };
         let line = |user: &User| {
             let grants = self.each(user, right).concat();
-            format!("name={} login={}{grants}", shown_name(user), self.login(user))
+            let UserLimits { share, connections } = self.limits(user);
+            let share = share.map_or(String::new(), |share| format!(" share={share}%"));
+            let most = connections.map_or(String::new(), |most| format!(" connections={most}"));
+            format!("name={} login={}{share}{most}{grants}", shown_name(user), self.login(user))
         };
 
         if self.users.is_empty() {
@@ -79,7 +87,9 @@ impl Forms for Rights {
         };
         let object = |user: &User| {
             let rights = self.each(user, right);
-            json!({"name": user.name, "login": self.login(user), "rights": rights})
+            let UserLimits { share, connections } = self.limits(user);
+            let limits = json!({"share_percent": share, "connections": connections});
+            json!({"name": user.name, "login": self.login(user), "rights": rights, "limits": limits})
         };
 
         json!({"users": self.users.iter().map(object).collect::<Vec<_>>()})
@@ -101,10 +111,11 @@ impl Forms for Rights {
         };
 
         let mut table = new_table();
-        table.set_header(["name", "logs in with", "rights"]);
+        table.set_header(["name", "logs in with", "rights", "limits"]);
         for user in &self.users {
             let rights = self.each(user, right).join("\n");
-            table.add_row([shown_name(user), self.login(user).into(), rights]);
+            let limits = self.limits(user).to_string();
+            table.add_row([shown_name(user), self.login(user).into(), rights, limits]);
         }
         table.to_string()
     }
@@ -121,7 +132,7 @@ mod tests {
     }
 
     fn list(users: Vec<User>) -> Rights {
-        Rights { users, database_grants: BTreeMap::new(), has_tls: false }
+        Rights { users, database_grants: BTreeMap::new(), limits: BTreeMap::new(), has_tls: false }
     }
 
     #[test]
@@ -138,9 +149,10 @@ mod tests {
         );
         assert_eq!(
             listing.json().to_string(),
-            r#"{"users":[{"login":"password","name":"root","rights":[{"right":"admin"}]},"#
-                .to_string()
-                + r#"{"login":"certificate","name":"web","rights":[{"prefix":"","right":"read"},"#
+            r#"{"users":[{"limits":{"connections":null,"share_percent":null},"#.to_string()
+                + r#""login":"password","name":"root","rights":[{"right":"admin"}]},"#
+                + r#"{"limits":{"connections":null,"share_percent":null},"#
+                + r#""login":"certificate","name":"web","rights":[{"prefix":"","right":"read"},"#
                 + r#"{"prefix":"a b/","right":"write"}]}]}"#
         );
         let with_tls = Rights { has_tls: true, ..list(listing.users.clone()) };

@@ -21,7 +21,7 @@ pub(crate) fn grants(command: &UserCommand) -> &[Grant] {
     match command {
         UserCommand::Add { grants, .. } => grants,
         UserCommand::Change(change) => change.grants(),
-        UserCommand::List | UserCommand::Password { .. } => &[],
+        UserCommand::List | UserCommand::Password { .. } | UserCommand::Limit(_) => &[],
     }
 }
 
@@ -118,6 +118,7 @@ fn execute(
             let rights = Rights {
                 users: clerk.users()?,
                 database_grants: clerk.database_grants()?,
+                limits: clerk.user_limits()?,
                 has_tls: clerk.options().tls.is_some(),
             };
             return Ok(Answer::Of(std::rc::Rc::new(rights)));
@@ -153,6 +154,7 @@ fn execute(
             let password = hashed(&name, proof, is_piped)?;
             Change::Password { name, password }
         }
+        UserCommand::Limit(change) => return concluded(clerk.limit_user(change), &change.name),
         UserCommand::Change(change) => change.clone(),
     };
 
@@ -161,9 +163,13 @@ fn execute(
         Some(number) => clerk.administer(number, &DatabaseOp::ChangeUsers(change)),
         None => clerk.change_user(change),
     };
+    concluded(changed, &name)
+}
+
+fn concluded(changed: Result<(), Error>, name: &str) -> Result<Answer, Failure> {
     changed.map(|()| Answer::Done).map_err(|mut error| {
         if let Error::No { reason, .. } = &mut error {
-            *reason = reason.replace(&name, &settings::shown_name(&name));
+            *reason = reason.replace(name, &settings::shown_name(name));
         }
         error.into()
     })
