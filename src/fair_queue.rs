@@ -89,6 +89,12 @@ impl<T> FairQueue<T> {
         result
     }
 
+    /// The user whose items have the most bytes.
+    pub fn largest(&self, bytes: impl Fn(&T) -> usize) -> Option<User> {
+        let total = |user: &User| self.items(*user).map(&bytes).sum::<usize>();
+        self.queues.keys().copied().max_by_key(total)
+    }
+
     /// Records the time that a user's request has taken.
     pub fn charge(&mut self, user: User, took: Duration) {
         let debt =

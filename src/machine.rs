@@ -507,6 +507,8 @@ pub trait StateMachine: Send + 'static {
 
 /// How the refusal of a write for lack of memory begins, whether the node or the store refuses it.
 pub(crate) const OVER_QUOTA: &str = "memory quota exceeded";
+/// How the refusal of a user who is far beyond its share begins.
+pub(crate) const OVER_SHARE: &str = "share exceeded";
 
 /// What a replica has and needs; see [`StateMachine::resources`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -540,6 +542,8 @@ pub struct Resources {
     /// Finds the commands that change users, so that a login need not wait for the others. `None`
     /// if logins must wait for all commands.
     pub(crate) user_commands: Option<Decoder>,
+    /// Whether every possible leader understands a follower's report of its readers.
+    pub(crate) reports_readers: bool,
     /// The cluster version below which no client is served; 0 unless the state machine is the
     /// store.
     pub(crate) min_cluster_version: u32,

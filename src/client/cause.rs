@@ -12,6 +12,7 @@ use super::error::Error;
 use crate::kv::refusals::{
     NOT_UPGRADED, OVER_QUOTA, RESPONSE_LOST, UPLOAD_LOST, UPLOADS_FULL, WRONG_TYPE,
 };
+use crate::machine::OVER_SHARE;
 use crate::users::LOG_IN;
 use crate::wire::client::DISK_FULL;
 use crate::wire::handshake::FULL;
@@ -41,6 +42,8 @@ pub(crate) const LEADER_DIED: &str = "the leader died while it had this request.
 pub(crate) enum Cause {
     /// The memory quota is reached, or the disk is full.
     StoreFull,
+    /// The user is far beyond its share of the cluster's time.
+    OverShare,
     /// The key holds another Redis type.
     WrongType,
     /// The request may have killed a leader, so no part of it may be sent again.
@@ -61,6 +64,7 @@ pub(crate) enum Cause {
 const REFUSALS: &[(&str, Cause)] = &[
     (OVER_QUOTA, Cause::StoreFull),
     (DISK_FULL, Cause::StoreFull),
+    (OVER_SHARE, Cause::OverShare),
     (WRONG_TYPE, Cause::WrongType),
     (LEADER_DIED, Cause::LeaderDied),
     (RESPONSE_LOST, Cause::ResponseLost),

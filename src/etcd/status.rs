@@ -121,6 +121,7 @@ pub(super) fn status_of_error(error: &Error) -> Status {
             let why = "raftkv: the leader does not know this request: upgrade all nodes";
             other(Code::Unavailable, why)
         }
+        (Some(Cause::OverShare), _) => other(Code::ResourceExhausted, format!("raftkv: {error}")),
         (Some(Cause::LoginRequired), _) => USER_EMPTY,
         (Some(Cause::ResponseLost | Cause::LeaderDied), _) => {
             other(Code::Unknown, format!("raftkv: {error}"))

@@ -329,6 +329,9 @@ pub fn failed(error: &Error) -> Response {
         (Error::No { reason, .. }, _) if error.is_store_full() => {
             (Status::InsufficientStorage, reason.clone())
         }
+        (Error::No { reason, .. }, _) if error.refusal() == Some(Cause::OverShare) => {
+            (Status::TooManyRequests, reason.clone())
+        }
         (Error::No { reason, .. }, _) => (Status::BadRequest, reason.clone()),
         (_, Kind::Unknown) => (Status::GatewayTimeout, error.to_string()),
         (_, Kind::No) => (Status::BadRequest, error.to_string()),

@@ -23,8 +23,6 @@ use crate::machine::StateMachine;
 use crate::machine::speculation::{Copied, Evaluation, Factory, Options, Progress, Speculation};
 use state::State;
 
-/// After this time a round takes no further command, because other writes wait for it.
-const ROUND_TIME: Duration = Duration::from_millis(20);
 /// How often the thread checks whether a user's pause has ended, or the state is to be dropped.
 const POLL: Duration = Duration::from_millis(10);
 /// For this long after a state was lost, evaluations keep a backup. In a full store many scripts
@@ -143,7 +141,7 @@ pub fn begin<S: StateMachine>(shared: &Shared<S>) -> Option<Evaluated> {
         let is_last = progress == Progress::Lost
             || !round.parts.is_empty()
             || times.len() == round.commands.len()
-            || now - began > ROUND_TIME;
+            || now - began > round.max_time;
         // The next command of the round must see this result. The last result is not applied here,
         // which would delay it: the next round finds it in the log.
         if let (Some(result), Progress::Unchanged, false) = (&result, progress, is_last) {

@@ -6,8 +6,7 @@ use std::time::Duration;
 use super::replica::output::End;
 use super::replica::resources::Space;
 use super::runtime::sync::{Receiver, bounded};
-use crate::machine::OVER_QUOTA;
-use crate::machine::StateMachine;
+use crate::machine::{OVER_QUOTA, OVER_SHARE, StateMachine};
 use crate::net::{Replies, ReplyTo, RequestInfo};
 use crate::raft::EntryId;
 use crate::storage::Shortage;
@@ -134,6 +133,10 @@ pub(super) fn answer(
             // Space has been freed since the refusal.
             None => format!("the disk of node {id} is no longer full: try again"),
         }),
+        End::OverShare { percent } => Answer::Invalid(format!(
+            "{OVER_SHARE}: this user's writes and scripts may take {percent}% of the cluster's \
+             time. Try again later, or ask an administrator to change that with kvcli user limit"
+        )),
         End::Unknown(cause) => Answer::Unknown(cause),
     }
 }

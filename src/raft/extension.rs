@@ -1,12 +1,13 @@
 //! Messages that were added after [`Message`] was released.
 //!
-//! That type can get no new variant or field, so these five travel in the fields of other messages:
+//! That type can get no new variant or field, so these six travel in the fields of other messages:
 //!
 //! | message | sender | travels as | mark | contents |
 //! | --- | --- | --- | --- | --- |
 //! | [read index request](Extension::ReadIndexRequest) | follower | `HeartbeatReply` | bit 62 of `round` | the request's id in `round` |
 //! | [read index reply](Extension::ReadIndexReply) | leader | `Heartbeat` | bit 62 of `round` | that id, and the read index in `matched_by_all` |
 //! | [clock report](Extension::ClockReport) | follower | `HeartbeatReply` | bit 63 of `round` | the Unix time in microseconds in `round` |
+//! | [reader report](Extension::ReaderReport) | follower | `HeartbeatReply` | bit 61 of `round` | the user's id in `round` |
 //! | [founders' poll](super::founders) | a node that verifies a peer | `PreVote`, answered by `PreVoteReply` | `next_term` is [`POLL_TERM`] | none; the envelope names the data directories |
 //! | resource report | follower | any `HeartbeatReply` | bit 8 of `max_version` | disk space and memory in its upper bits |
 //!
@@ -17,6 +18,8 @@
 use super::message::Message;
 use super::types::{Index, Term};
 
+/// Marks a `round` that is the id of a user.
+const READER: u64 = 1 << 61;
 /// Marks a `round` that is the id of a read index request.
 const READ_INDEX: u64 = 1 << 62;
 /// Marks a `round` that is a Unix time.
@@ -50,6 +53,9 @@ pub(crate) enum Extension {
     },
     /// A follower reports its wall clock. The node consumes these; the core ignores them.
     ClockReport { unix_us: u64 },
+    /// A user has read at a follower. The node consumes these too. Sent only from cluster version
+    /// 11, because an older leader would take it for a round.
+    ReaderReport { user: u64 },
 }
 
 impl Extension {
@@ -61,6 +67,9 @@ impl Extension {
             }
             Message::HeartbeatReply { round: id @ READ_INDEX.., .. } => {
                 Some(Self::ReadIndexRequest { id: RequestId(id) })
+            }
+            Message::HeartbeatReply { round: round @ READER.., .. } => {
+                Some(Self::ReaderReport { user: round - READER })
             }
             Message::Heartbeat {
                 commit,
@@ -83,6 +92,9 @@ impl Extension {
             Self::ClockReport { unix_us } => {
                 Message::HeartbeatReply { round: CLOCK | unix_us, max_version }
             }
+            Self::ReaderReport { user } => {
+                Message::HeartbeatReply { round: READER | (user % READER), max_version }
+            }
         }
     }
 }
@@ -101,12 +113,13 @@ mod tests {
         for (extension, message) in [
             (Extension::ReadIndexRequest { id }, response(round)),
             (Extension::ClockReport { unix_us: 5 }, response((1 << 63) + 5)),
+            (Extension::ReaderReport { user: 5 }, response((1 << 61) + 5)),
             (reply, heartbeat),
         ] {
             assert_eq!(Extension::of(&message), Some(extension));
             assert_eq!(extension.into_message(max_version), message);
         }
-        assert_eq!(Extension::of(&response((1 << 62) - 1)), None);
+        assert_eq!(Extension::of(&response((1 << 61) - 1)), None);
     }
 
     /// An unmarked round could confirm reads.

@@ -202,7 +202,7 @@ pub struct ReplyTo {
     who: ConnectionIdentity,
     asked: Option<RequestInfo>,
     /// The permit of a large request, held until the response is sent or queued.
-    _permit: Option<Permit>,
+    permit: Option<Permit>,
 }
 
 /// A request's kind and arrival time, for metrics.
@@ -247,11 +247,19 @@ impl ReplyTo {
 
     fn by(destination: Destination, who: ConnectionIdentity) -> Self {
         let asked = None;
-        Self { destination, who, asked, _permit: None }
+        Self { destination, who, asked, permit: None }
     }
 
     pub(crate) fn holding(self, permit: Option<Permit>) -> Self {
-        Self { _permit: permit, ..self }
+        Self { permit, ..self }
+    }
+
+    /// Takes the permit of a request that a member has forwarded.
+    pub(crate) fn take_members_permit(&mut self) -> Option<Permit> {
+        let is_members = |waiting: &Waiting| waiting.client().who == ConnectionIdentity::Node;
+        self.permit.take_if(|_| {
+            matches!(&self.destination, Destination::Response(waiting, _) if is_members(waiting))
+        })
     }
 
     /// Attributes the request to `who`.

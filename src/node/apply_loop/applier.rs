@@ -75,6 +75,7 @@ impl Applier {
         if self.has_moved() {
             let is_raised = machine.level() > replica.cluster_version();
             replica.set_cluster_version(machine.level());
+            replica.note_users(machine.users());
             replica.applied(self.last.index, next);
             replica.note_resources(machine.resources());
             if is_raised {

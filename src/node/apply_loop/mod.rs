@@ -276,7 +276,7 @@ fn report<S: StateMachine>(
         let old_version = replica.cluster_version();
         replica.awaits_fork = awaits_fork;
         replica.give_back(unanswered);
-        replica.note_apply_time(std::mem::take(&mut machine.apply_time));
+        replica.note_apply_times(machine.apply_times.drain(..));
         let snapshot = machine.applier.report(&machine.state, next, replica);
         (snapshot, old_version, replica.cluster_version(), replica.take_counted_outage())
     });

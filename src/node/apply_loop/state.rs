@@ -128,8 +128,8 @@ pub(crate) struct Machine<S: StateMachine> {
     pub(super) answers: Answers,
     /// Whether the last batch took too long to apply inline.
     pub(super) slow: bool,
-    /// The time spent on entries since the last report to the replica.
-    pub(super) apply_time: Duration,
+    /// The time spent on each command since the last report to the replica.
+    pub(super) apply_times: Vec<(Index, Duration)>,
     /// Set if installing a snapshot has failed. Nothing may use the state until the node stops.
     pub(super) is_invalid: bool,
 }
@@ -142,7 +142,7 @@ impl<S: StateMachine> Machine<S> {
             taken: None,
             answers: Answers::new(),
             slow: false,
-            apply_time: Duration::ZERO,
+            apply_times: Vec::new(),
             is_invalid: false,
         }
     }
@@ -172,8 +172,7 @@ impl<S: StateMachine> Machine<S> {
     ) -> ReadyReads<Waiter<S::Reply>> {
         let meter = Meter::begin(shared);
         let place = if work.leads { Place::LeadersLog } else { Place::FollowersLog };
-        let began = if work.entries.is_empty() { Duration::ZERO } else { elapsed() };
-        let mut now = began;
+        let mut now = if work.entries.is_empty() { Duration::ZERO } else { elapsed() };
         let mut entries = work.entries.into_iter();
         let is_inline = budget.takes == ApplyScope::Short;
         let mut is_first = true;
@@ -186,7 +185,6 @@ impl<S: StateMachine> Machine<S> {
             if is_inline && (is_slow || is_overdue) {
                 let rest = ApplyBatch { install: None, entries: entries.collect(), ..work };
                 self.taken = Some((rest, ApplyBudgets::default().own));
-                self.apply_time += now - began;
                 return ReadyReads::default();
             }
 
@@ -218,6 +216,7 @@ impl<S: StateMachine> Machine<S> {
             if let (Some(result), Payload::Command(command)) = (result, &entry.payload) {
                 let before = std::mem::replace(&mut now, elapsed());
                 meter.charge(place, command, now - before);
+                self.apply_times.push((entry.id.index, now - before));
 
                 let records = self.state.take_audit_records();
                 if !records.is_empty() {
@@ -235,7 +234,6 @@ impl<S: StateMachine> Machine<S> {
 
         // A read that kills the node must not be blamed on the last entry.
         drop(tracked);
-        self.apply_time += now - began;
 
         let mut reads = work.reads;
         if !reads.large.is_empty() {

@@ -51,7 +51,7 @@ impl Counters {
     pub fn ended<R>(&self, waiter: &Waiter<R>, end: &End) {
         let outcome = match end {
             End::NotLeader { .. } => Outcome::NotLeader,
-            End::Busy | End::NotYet { .. } => Outcome::Busy,
+            End::Busy | End::NotYet { .. } | End::OverShare { .. } => Outcome::Busy,
             End::NoSpace => Outcome::NoSpace,
             End::Unknown(_) => Outcome::Unknown,
         };

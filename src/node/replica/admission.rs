@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Replica;
 use super::output::End;
+use crate::fair_queue::{User, user_of};
 use crate::memory::plan::UNSYNCED_LOG;
 use crate::memory::pressure::Pressure;
 use crate::raft::{EntryId, RoleName};
@@ -29,7 +30,7 @@ pub(super) enum Admission {
     Evaluate,
     /// A [retry](super::retries) waits for the entry of its first copy.
     Duplicate(EntryId),
-    /// The command waits for its user's [slow commands](super::slow_commands).
+    /// The command waits for its user's [turn](super::turns).
     AwaitTurn,
     /// The command [waits](super::held), and gets this answer if it can wait no longer.
     Hold(End),
@@ -41,6 +42,20 @@ impl<W> Replica<W> {
     /// need a snapshot, which never ends if the disk hangs.
     pub(super) fn writes_may_await_snapshot(&self) -> bool {
         self.resources.is_compacting() || self.snapshot_pressure() == Pressure::Critical
+    }
+
+    /// Whether the command waits because its user is paused, or has filled its window.
+    pub(crate) fn must_wait(&self, command: &[u8]) -> bool {
+        self.turns.must_wait(user_of(command)) && !self.only_renews(command)
+    }
+
+    pub(super) fn awaits_turn(&self, command: &[u8]) -> bool {
+        self.turns.awaits_slow_commands(user_of(command), command) || self.must_wait(command)
+    }
+
+    /// Whose turn a command needs. A renewal needs none, because its lease would expire.
+    pub(super) fn turn_of(&self, command: &[u8]) -> User {
+        user_of(command).filter(|_| !self.only_renews(command))
     }
 
     /// The first rule that applies decides.
@@ -68,9 +83,14 @@ impl<W> Replica<W> {
             Admission::Refuse(end)
         } else if self.is_forking() {
             Admission::Refuse(End::Busy)
+        } else if is_client
+            && let Some(percent) = self.turns.exceeded_share(user_of(command))
+            && !self.only_renews(command)
+        {
+            Admission::Refuse(End::OverShare { percent })
         } else if is_client && self.evaluations.is_needed_for(command) {
             Admission::Evaluate
-        } else if is_client && self.slow_commands.must_wait(command) {
+        } else if is_client && self.awaits_turn(command) {
             Admission::AwaitTurn
         } else if is_client && self.resources.delays(command) {
             Admission::Hold(End::NoSpace)

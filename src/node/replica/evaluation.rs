@@ -12,10 +12,9 @@
 //! A command without effects becomes a read with a prepared reply. It waits until a quorum has
 //! confirmed the leadership and the entries that it saw are applied, and fails if the term ends.
 //!
-//! A [`FairQueue`] chooses among the users. One whose slow command kept another user waiting then
-//! pauses, so that the other's retries and further writes find the log free.
+//! A [`FairQueue`] chooses among the users who are not [paused](super::turns).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,8 +40,10 @@ const LONG_ROUND_MS: u64 = 100;
 const MAX_LATE_MS: u64 = 3500;
 /// A command that takes longer is slow. Users whose turn costs less share a round.
 const SLOW: Duration = Duration::from_millis(100);
-/// The pause after a slow command is its time divided by this.
-const PAUSE_DIVISOR: u64 = 4;
+/// After this time a round takes no further command, because other writes wait for it.
+const ROUND_TIME: Duration = Duration::from_millis(20);
+/// The same while several users are active.
+const SHARED_ROUND_TIME: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 struct Queued<W> {
@@ -61,10 +62,6 @@ pub(super) struct Evaluations<W> {
     queue: FairQueue<Queued<W>>,
     memory: Pool,
     arrived: u64,
-    /// The users whose commands have waited during the current round.
-    delayed: BTreeSet<User>,
-    /// When the pause of each paused user ends.
-    paused_until_ms: BTreeMap<User, u64>,
     /// The tick at which the current round loses its reservation.
     reserved_until: Option<u64>,
     round_began_ms: u64,
@@ -85,6 +82,8 @@ pub struct Round {
     pub(crate) time_ms: u64,
     /// The time until the first deadline of the commands.
     pub(crate) time_left: Duration,
+    /// After this time the round takes no further command.
+    pub(crate) max_time: Duration,
     /// The pool for the replies that bypass the log.
     pub(crate) memory: Pool,
 }
@@ -118,20 +117,6 @@ impl<W> Evaluations<W> {
         self.reserved_until.is_some()
     }
 
-    /// Notes a command that needs no evaluation, but has to wait.
-    pub fn note_held(&mut self, command: &[u8]) {
-        if self.is_reserved() {
-            self.delayed.insert(user_of(command));
-        }
-    }
-
-    /// The waiting users who are not paused, in the order of their turns.
-    fn ready_users(&self) -> Vec<User> {
-        let mut users = self.queue.users();
-        users.retain(|user| !self.paused_until_ms.contains_key(user));
-        users
-    }
-
     /// Takes the user's oldest command if it meets the condition.
     fn pop_if(&mut self, user: User, is_due: impl FnOnce(&Queued<W>) -> bool) -> Option<Queued<W>> {
         self.queue.edit(user, |requests| requests.pop_front_if(|request| is_due(request)))
@@ -143,10 +128,7 @@ impl<W> Evaluations<W> {
         if !self.memory.is_exceeded() || self.queue.len() <= 1 {
             return None;
         }
-        let bytes = |user: &User| {
-            self.queue.items(*user).map(|request| request.claim.amount()).sum::<usize>()
-        };
-        let user = self.queue.users().into_iter().max_by_key(bytes)?;
+        let user = self.queue.largest(|request| request.claim.amount())?;
         Some(self.queue.edit(user, VecDeque::pop_back)?.waiter)
     }
 }
@@ -159,8 +141,6 @@ impl<W> Default for Evaluations<W> {
             queue: FairQueue::default(),
             memory: Pool::of(Purpose::QueuedScripts),
             arrived: 0,
-            delayed: BTreeSet::new(),
-            paused_until_ms: BTreeMap::new(),
             reserved_until: None,
             round_began_ms: 0,
             base: EntryId::ZERO,
@@ -171,10 +151,13 @@ impl<W> Default for Evaluations<W> {
 impl<W> Replica<W> {
     /// Whether a command that needs no evaluation has to wait for the current round.
     pub(super) fn awaits_round(&self, command: &[u8]) -> bool {
-        let evaluations = &self.evaluations;
-        let is_long = self.elapsed_ms() >= evaluations.round_began_ms + LONG_ROUND_MS;
-        evaluations.is_reserved()
-            && !(is_long && (evaluations.commutes)(command, self.cluster_version()))
+        let is_long = self.elapsed_ms() >= self.evaluations.round_began_ms + LONG_ROUND_MS;
+        self.evaluations.is_reserved() && !(is_long && self.only_renews(command))
+    }
+
+    /// Whether the command is one of those that commute with evaluations, which keep leases alive.
+    pub(super) fn only_renews(&self, command: &[u8]) -> bool {
+        (self.evaluations.commutes)(command, self.cluster_version())
     }
 
     /// For how long the current round has run.
@@ -196,7 +179,6 @@ impl<W> Replica<W> {
         let evaluations = &mut self.evaluations;
         let user = user_of(&command);
         evaluations.arrived += 1;
-        evaluations.delayed.insert(user);
 
         let queued = Queued {
             number: evaluations.arrived,
@@ -212,17 +194,21 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Whether [`begin_round`](Self::begin_round) has anything to do.
-    pub(crate) fn awaits_evaluation(&self) -> bool {
-        let evaluations = &self.evaluations;
-        !evaluations.is_reserved()
-            && !evaluations.queue.is_empty()
-            && (evaluations.paused_until_ms.is_empty() || !evaluations.ready_users().is_empty())
+    /// The waiting users who are not paused, in the order of their turns.
+    fn ready_users(&self) -> Vec<User> {
+        let mut users = self.evaluations.queue.users();
+        users.retain(|user| !self.turns.is_paused(*user));
+        users
     }
 
-    /// Whether a round may become due without a further command, because a user's pause ends.
+    /// Whether [`begin_round`](Self::begin_round) has anything to do.
+    pub(crate) fn awaits_evaluation(&self) -> bool {
+        self.may_await_evaluation() && !self.ready_users().is_empty()
+    }
+
+    /// Whether a round is due, or becomes due when a user's pause ends.
     pub(crate) fn may_await_evaluation(&self) -> bool {
-        !self.evaluations.queue.is_empty() || !self.evaluations.paused_until_ms.is_empty()
+        !self.evaluations.is_reserved() && !self.evaluations.queue.is_empty()
     }
 
     fn max_round_ticks(&self) -> u64 {
@@ -245,11 +231,10 @@ impl<W> Replica<W> {
 
         self.evaluations.reserved_until = Some(self.ticks + self.max_round_ticks());
         self.evaluations.round_began_ms = self.elapsed_ms();
-        let evaluations = &mut self.evaluations;
-        evaluations.base = last;
-        evaluations.delayed = evaluations.queue.users().into_iter().collect();
+        self.evaluations.base = last;
+        let evaluations = &self.evaluations;
 
-        let mut users = evaluations.ready_users();
+        let mut users = self.ready_users();
         // A round's results are logged together, so a slow command also delays those before it.
         let quick_users = users.partition_point(|user| evaluations.queue.cost(*user) < SLOW);
         users.truncate(quick_users.max(1));
@@ -266,21 +251,17 @@ impl<W> Replica<W> {
             last,
             time_ms: self.raft.time_ms(),
             time_left: Duration::from_millis(ticks_left.saturating_mul(self.raft.tick_ms().max(1))),
+            max_time: if self.turns.is_shared() { SHARED_ROUND_TIME } else { ROUND_TIME },
             memory: evaluations.memory.clone(),
         })
     }
 
     /// Records how long the first commands of a round took.
     pub(crate) fn charge_round(&mut self, round: &Round, times: &[Duration]) {
-        let now_ms = self.elapsed_ms();
-        let evaluations = &mut self.evaluations;
         for ((_, command), took) in round.commands.iter().zip(times) {
             let user = user_of(command);
-            evaluations.queue.charge(user, *took);
-            if *took > SLOW && evaluations.delayed.iter().any(|other| *other != user) {
-                let pause_ms = took.as_millis() as u64 / PAUSE_DIVISOR;
-                evaluations.paused_until_ms.insert(user, now_ms + pause_ms);
-            }
+            self.evaluations.queue.charge(user, *took);
+            self.turns.charge(user, self.turns.now.saturating_sub(*took), *took);
         }
     }
 
@@ -379,8 +360,6 @@ impl<W> Replica<W> {
             self.not_leader()
         };
 
-        let now_ms = self.elapsed_ms();
-        self.evaluations.paused_until_ms.retain(|_, until| *until > now_ms);
         // A command that outlasts its deadline in a round would never finish if it were dropped.
         if !self.evaluations.is_reserved() {
             self.refuse_due_by(if leads { now } else { u64::MAX }, end);

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::Replica;
+use crate::fair_queue::user_of;
 use crate::raft::{Index, RoleName};
 
 /// A follower lags once a read index has been unapplied for this long.
@@ -25,6 +26,7 @@ impl<W> Replica<W> {
             && !self.lags();
         let id = self.reads.fresh_id();
         if is_able && self.raft.read_at_follower(id).is_ok() {
+            self.note_reader(user_of(&query));
             self.reads.add(id, query, self.ticks + timeout, waiter);
         } else {
             self.query(query, timeout, waiter);

@@ -20,10 +20,11 @@
 //! | `memory_pressure` | when a copy of the state has retained too much memory |
 //! | `pacing` | how fast writes may use memory during a snapshot or a defragmentation |
 //! | `propose` | how a command enters the log |
+//! | `readers` | when a follower tells the leader who reads there |
 //! | `retries` | which entry in the log answers a retried request |
-//! | `slow_commands` | when a user's expensive command must wait, so that others are not delayed |
 //! | `snapshot_policy` | when to take a snapshot |
 //! | `timed_proposal`, `unix_clock` | when the leader proposes expiry and clock commands |
+//! | `turns` | when a user's command must wait, so that others are not delayed |
 
 mod admission;
 pub(crate) mod apply_batch;
@@ -41,11 +42,12 @@ pub(crate) mod memory_pressure;
 pub(crate) mod output;
 mod pacing;
 mod propose;
+mod readers;
 pub(crate) mod resources;
 mod retries;
-mod slow_commands;
 pub(crate) mod snapshot_policy;
 pub(crate) mod timed_proposal;
+mod turns;
 pub(crate) mod unix_clock;
 pub(crate) mod waiters;
 
@@ -54,6 +56,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::fair_queue::user_of;
 use crate::machine::StateMachine;
 use crate::memory::pressure::Pressure;
 use crate::memory::{Memory, Plan, Pool, Purpose};
@@ -62,6 +65,7 @@ use crate::raft::{
     MemberId, MemberProgress, NodeId, Raft, ReadError, ReadId, RoleName, SnapshotMeta,
     StoredSnapshot, Term, WriteId,
 };
+use crate::users::Users;
 use crate::users::pending::Decoder;
 use crate::wire::client::UnknownCause;
 use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
@@ -74,11 +78,12 @@ use leader_waiters::LeaderWaiters;
 use login_index::IndexRequest;
 use memory_pressure::Resident;
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
+use readers::Readers;
 use resources::MemberResources;
 use retries::Retries;
-use slow_commands::SlowCommands;
 use snapshot_policy::{Outlook, SnapshotPolicy};
 use timed_proposal::TimedProposal;
+use turns::Turns;
 use unix_clock::UnixClock;
 use waiters::{Reads, Writes};
 
@@ -112,7 +117,8 @@ pub struct Replica<W> {
     resident: Resident,
     held: Held<W>,
     evaluations: Evaluations<W>,
-    slow_commands: SlowCommands,
+    turns: Turns,
+    readers: Readers,
     retries: Retries,
     unix_clock: UnixClock,
     /// The state machine has yet to start a new history after a restore or a recovery. Until then
@@ -153,7 +159,8 @@ impl<W> Replica<W> {
             resident: Resident::default(),
             held: Held::new(&Pool::of(Purpose::HeldWrites)),
             evaluations: Evaluations::default(),
-            slow_commands: SlowCommands::default(),
+            turns: Turns::default(),
+            readers: Readers::default(),
             retries: Retries::default(),
             unix_clock: UnixClock::default(),
             awaits_fork: false,
@@ -177,7 +184,7 @@ impl<W> Replica<W> {
         self.retries = Retries::of::<S>();
         self.unix_clock = UnixClock::of::<S>();
         self.evaluations = Evaluations::of::<S>(&self.memory.pool(Purpose::QueuedScripts));
-        self.slow_commands = SlowCommands::of::<S>();
+        self.turns = Turns::of(machine);
 
         self.snapshot_policy.loads_whole_log = !super::store::replays_from_disk(machine);
         self.snapshot_policy.restored(machine.resources());
@@ -234,6 +241,7 @@ impl<W> Replica<W> {
     pub fn clock_shows(&mut self, now: Duration) {
         self.raft.clock_shows(now);
         self.unix_clock.note_uptime(now);
+        self.turns.now = now;
         self.note_pause(self.raft.dropped_time());
     }
 
@@ -278,11 +286,12 @@ impl<W> Replica<W> {
         self.replace_stalled_snapshot();
         self.tick_unix_clock();
         self.retries.tick(&self.raft, self.applying);
-        self.slow_commands.tick(self.elapsed_ms());
+        self.turns.tick();
 
         self.fail_requests_if_deposed();
         self.expire_evaluations();
         self.release_held();
+        self.expire_held();
         self.propose_timed();
     }
 
@@ -303,7 +312,7 @@ impl<W> Replica<W> {
 
     /// Handles a peer's message.
     pub fn step(&mut self, mut envelope: Envelope) {
-        if self.take_clock_report(&envelope) {
+        if self.take_clock_report(&envelope) || self.take_reader_report(&envelope) {
             return;
         }
         self.resources.take_report(&mut envelope);
@@ -323,6 +332,7 @@ impl<W> Replica<W> {
 
     /// Starts a linearizable read with a timeout in ticks.
     pub fn query(&mut self, query: Bytes, timeout: u64, waiter: W) {
+        self.turns.note_active(user_of(&query));
         self.begin_read(query, timeout, waiter);
     }
 
@@ -448,7 +458,7 @@ impl<W> Replica<W> {
     pub fn applied(&mut self, index: Index, next: Option<(u64, Bytes)>) {
         self.raft.applied(index);
         self.timed.note_applied(next, &self.raft);
-        if self.slow_commands.note_applied(index, self.elapsed_ms()) {
+        if self.turns.note_applied(index) {
             self.release_held();
         }
         self.propose_timed();
@@ -523,9 +533,18 @@ impl<W> Replica<W> {
         self.applying
     }
 
-    /// Records time that the state machine has spent on entries.
-    pub(crate) fn note_apply_time(&mut self, time: Duration) {
-        self.snapshot_policy.note_apply_time(time);
+    /// Records the time that the state machine has spent on each of these entries. Call before
+    /// [`applied`](Self::applied).
+    pub(crate) fn note_apply_times(&mut self, times: impl Iterator<Item = (Index, Duration)>) {
+        let each = times.inspect(|(index, took)| self.turns.note_apply_time(*index, *took));
+        self.snapshot_policy.note_apply_time(each.map(|(_, took)| took).sum());
+    }
+
+    /// Records the users at the applied index.
+    pub(crate) fn note_users(&mut self, users: Users) {
+        if self.turns.set_users(users) {
+            self.release_held();
+        }
     }
 
     /// Whether a snapshot is being taken, or is about to be.
@@ -605,6 +624,7 @@ impl<W> Replica<W> {
 
         self.resources.add_reports(&mut output.messages);
         self.add_clock_report(&mut output.messages);
+        self.add_reader_reports(&mut output.messages);
         if let Some(write) = &output.write {
             self.disk_health.note_write(write);
         }
@@ -681,7 +701,7 @@ impl<W> Replica<W> {
 
         if let Some(last) = entries.last() {
             self.applying = last.id.index;
-            self.slow_commands.note_batch(self.elapsed_ms());
+            self.turns.note_batch();
         }
         self.snapshot_policy.count_entries(entries.len());
         self.snapshot_policy.applied(entries.iter().map(Entry::weight).sum());
@@ -721,9 +741,10 @@ impl<W> Replica<W> {
     /// Ends all pending requests, and later ones at once, because no tick would expire them.
     pub fn abandon(&mut self) {
         self.stopped = true;
-        self.slow_commands.clear();
+        self.turns.clear();
         self.expire_evaluations();
         self.release_held();
+        self.expire_held();
         self.release_leader_waiters();
 
         let all = self.writes.take_all().chain(self.reads.take_all());
@@ -736,7 +757,7 @@ impl<W> Replica<W> {
         let leads = (self.raft.role() == RoleName::Leader).then(|| self.raft.term());
         if self.led.is_some() && self.led != leads {
             let lost = End::Unknown(UnknownCause::LeadershipLost);
-            self.slow_commands.clear();
+            self.turns.clear();
             let waiters = self.writes.take_uncommitted(self.raft.commit());
             let waiters = waiters.chain(self.reads.take_prepared());
             self.ended.extend(waiters.map(|waiter| (waiter, lost)));

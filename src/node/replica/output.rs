@@ -115,6 +115,11 @@ pub enum End {
         /// The cluster version that the command needs.
         cluster_version: u32,
     },
+    /// Refused, not executed: the user's share would make the command wait too long.
+    OverShare {
+        /// That share.
+        percent: u8,
+    },
     /// Not known: a write may still be executed; a read has no answer.
     Unknown(UnknownCause),
 }

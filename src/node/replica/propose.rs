@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::Replica;
 use super::admission::{Admission, Source};
 use super::output::End;
+use crate::fair_queue::user_of;
 use crate::memory::Claim;
 use crate::raft::{EntryId, ProposeError};
 use crate::wire::client::UnknownCause;
@@ -13,14 +14,9 @@ use crate::wire::client::UnknownCause;
 impl<W> Replica<W> {
     /// As [`submit`](Self::submit), for a client that retries.
     pub(crate) fn submit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W) {
-        if self.slow_commands.must_wait(&command)
-            && let Some(place) = self.held.earlier_copy(&command)
-        {
-            place.deadline = self.ticks + timeout;
-            place.waiter = Some(waiter);
-            return;
+        if let Some(waiter) = self.take_kept_place(&command, timeout, waiter) {
+            self.admit_or_hold(command, timeout, waiter, None);
         }
-        self.admit_or_hold(command, timeout, waiter, None);
     }
 
     /// A command that was held before brings its `claim`, so that a full pool cannot refuse it.
@@ -31,12 +27,13 @@ impl<W> Replica<W> {
         waiter: W,
         claim: Option<Claim>,
     ) {
+        self.turns.note_active(user_of(&command));
         let refusal = match self.admission(&command, Source::Client) {
             Admission::Log => {
                 let previous = self.raft.last();
-                if let Some(id) = self.propose(&[], command.clone(), None, timeout, waiter) {
+                let is_slow = (self.turns.is_slow)(&command);
+                if let Some(id) = self.propose(&[], command, is_slow, None, timeout, waiter) {
                     self.note_commuted(previous, id);
-                    self.slow_commands.note_logged(id.index, &command);
                 }
                 return;
             }
@@ -51,16 +48,13 @@ impl<W> Replica<W> {
             }
             Admission::Refuse(end) => return self.ended.push((waiter, end)),
             Admission::AwaitTurn => {
-                self.slow_commands.note_waiting(&command);
+                self.turns.note_waiting(user_of(&command), &command);
                 End::Busy
             }
             Admission::Hold(end) => end,
         };
 
-        self.evaluations.note_held(&command);
-        if let Err(waiter) = self.held.push(command, self.ticks + timeout, waiter, claim) {
-            self.refuse(waiter, refusal);
-        }
+        self.hold(command, timeout, waiter, claim, refusal);
     }
 
     /// Proposes a command with a timeout in ticks. Returns its entry; `None` if it was refused, and
@@ -81,26 +75,30 @@ impl<W> Replica<W> {
     ) -> Option<EntryId> {
         match self.admission(&command, Source::Local) {
             Admission::Refuse(end) => self.refuse(waiter, end),
-            _ => self.propose(parts, command, time_ms, timeout, waiter),
+            _ => self.propose(parts, command, false, time_ms, timeout, waiter),
         }
     }
 
-    /// Proposes a command that has been admitted.
+    /// Proposes a command that has been admitted. `is_slow`: it counts among its user's slow ones.
     fn propose(
         &mut self,
         parts: &[Bytes],
         command: Bytes,
+        is_slow: bool,
         time_ms: Option<u64>,
         timeout: u64,
         waiter: W,
     ) -> Option<EntryId> {
         self.ignore_outage();
         let bytes = command.len() + parts.iter().map(Bytes::len).sum::<usize>();
+        let user = user_of(&command);
         let mut propose = |command| self.raft.propose_at(command, time_ms);
         let proposed = parts.iter().try_for_each(|part| propose(part.clone()).map(drop));
         match proposed.and_then(|()| propose(command)) {
             Ok(id) => {
                 self.disk_health.note_proposal(bytes);
+                let is_first = id.index == self.raft.applied_index() + 1;
+                self.turns.note_logged(id.index, user, bytes, is_slow, is_first);
                 let replaced = self.writes.add(id, self.ticks + timeout, waiter);
                 let lost = End::Unknown(UnknownCause::LeadershipLost);
                 self.ended.extend(replaced.map(|waiter| (waiter, lost)));

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::machine::StateMachine;
 use crate::memory::{Claim, Pool, Purpose};
+use crate::net::LARGE_REQUEST;
 use crate::node::NodeError;
 use crate::node::apply_loop::validation::{self, in_message};
 use crate::node::apply_loop::{self};
@@ -132,12 +133,22 @@ impl<S: StateMachine> Intake<S> {
 
         let inputs = self.inputs.drain(..);
         let mut has_scripts = false;
+        // Dropping a permit may wake the event loop, which must not happen under the lock.
+        let mut needless_permits = Vec::new();
         let feed = |replica: &mut Replica<Waiter<S::Reply>>| {
             for input in inputs {
                 match input {
                     Input::Unreachable(peer) => replica.report_unreachable(peer),
                     Input::Message(envelope) => replica.step(envelope),
-                    Input::Submit(command, ticks, waiter) => {
+                    Input::Submit(command, ticks, mut waiter) => {
+                        // A member forwards all users' large requests on one connection, which the
+                        // permits of a waiting user would block. That member holds a permit too.
+                        if command.len() > LARGE_REQUEST
+                            && replica.must_wait(&command)
+                            && let Waiter::Remote(to) = &mut waiter
+                        {
+                            needless_permits.extend(to.take_members_permit());
+                        }
                         replica.submit_or_hold(command, ticks, waiter);
                     }
                     Input::Query(routing, query, ticks, waiter) => match routing {
@@ -147,7 +158,7 @@ impl<S: StateMachine> Intake<S> {
                     },
                 }
             }
-            has_scripts = replica.awaits_evaluation();
+            has_scripts = replica.may_await_evaluation();
         };
 
         // While a batch runs, this thread reads no heartbeats. Tracking the batch lets the ticker

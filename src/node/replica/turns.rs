@@ -1,0 +1,311 @@
+//! Decides when a user's command must wait, so that it does not delay other users.
+//!
+//! Every replica applies the log in order, so a request waits for all unapplied entries before it.
+//! Three rules bound those:
+//!
+//! | rule | holds for |
+//! | --- | --- |
+//! | a few [slow](StateMachine::is_slow) commands at a time | everybody |
+//! | a *window* of unapplied work, or one larger command | all users while several are active, and a user with a share |
+//! | a *pause* after a turn | the same, but without a share only after a long turn |
+//!
+//! Most commands that may be slow are not. So while a user's slow commands wait, their limit grows
+//! with each one that is applied quickly. It returns to 1 after one that is not.
+//!
+//! A user who must wait is released only by [`Turns::note_applied`], [`Turns::tick`] or
+//! [`Turns::set_users`]. The held commands follow at once, so no new one overtakes them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use crate::fair_queue::{User, time_of_bytes};
+use crate::machine::StateMachine;
+use crate::raft::Index;
+use crate::users::Users;
+
+/// A batch that takes longer to apply counts as slow.
+const SLOW_BATCH: Duration = Duration::from_millis(50);
+const MAX_EXTRA_SLOW: usize = 15;
+/// What is known of a user's commands is halved this often, so that an idle user starts anew.
+const HALF_LIFE: Duration = Duration::from_secs(1);
+
+/// A user is active for this long after a request.
+const ACTIVE: Duration = Duration::from_secs(2);
+/// What an entry costs besides its command, in bytes.
+const ENTRY_OVERHEAD: usize = 256;
+/// A window is as much work as fits into this many commits of an idle log. A fixed size would cost
+/// a cluster with slow disks or links most of its throughput.
+const WINDOW_COMMITS: u32 = 2;
+const MIN_COMMIT: Duration = Duration::from_micros(100);
+
+/// A shorter turn causes no pause, which would slow down a busy queue beside any other user.
+const LONG_TURN: Duration = Duration::from_millis(5);
+/// Bounds a pause that no share demands, so that the user's waiting requests do not time out.
+const MAX_PAUSE: Duration = Duration::from_secs(2);
+/// This much idle time counts against later pauses. Pauses end only at ticks, and a turn that a
+/// busy CPU has prolonged should cause none.
+const MAX_CREDIT: Duration = Duration::from_millis(20);
+/// A user whose pause lasts longer is refused, because its clients would time out.
+const LONGEST_WAIT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+struct Account {
+    unapplied_slow: usize,
+    /// How many slow commands are allowed beyond the first.
+    extra_slow: usize,
+    /// Whether a slow command has had to wait since none was unapplied.
+    has_waited: bool,
+    /// The estimated time of the unapplied entries.
+    unapplied: Duration,
+    /// The bytes of the recent entries, and the time that applying them took.
+    recent: (usize, Duration),
+    /// When the last turn that caused a pause ended.
+    turn_ended: Duration,
+    paused_until: Duration,
+    is_paused: bool,
+}
+
+#[derive(Debug)]
+struct Unapplied {
+    index: Index,
+    user: User,
+    is_slow: bool,
+    bytes: usize,
+    estimate: Duration,
+    logged_at: Duration,
+    /// Whether no other entry was unapplied at that time.
+    is_first: bool,
+    apply_time: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct Turns {
+    pub(super) is_slow: fn(&[u8]) -> bool,
+    /// The node's uptime.
+    pub now: Duration,
+    users: Users,
+    /// The user of the latest request, and its time.
+    last_active: (User, Duration),
+    /// Set while several users are active.
+    shared_until: Option<Duration>,
+    /// In log order. Only the entries to which a rule applies.
+    unapplied: VecDeque<Unapplied>,
+    accounts: BTreeMap<User, Account>,
+    /// How long an idle log takes from appending an entry to applying it.
+    commit_time: Duration,
+    /// When the state machine took its current batch.
+    batch_began: Duration,
+    halved_at: Duration,
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self {
+            is_slow: |_| false,
+            now: Duration::ZERO,
+            users: Users::default(),
+            last_active: (None, Duration::ZERO),
+            shared_until: None,
+            unapplied: VecDeque::new(),
+            accounts: BTreeMap::new(),
+            commit_time: MIN_COMMIT,
+            batch_began: Duration::ZERO,
+            halved_at: Duration::ZERO,
+        }
+    }
+}
+
+impl Turns {
+    pub fn of<S: StateMachine>(machine: &S) -> Self {
+        Self { is_slow: S::is_slow, users: machine.users(), ..Self::default() }
+    }
+
+    /// Ends the pause of each user whose share has changed. Returns whether the users have changed.
+    pub fn set_users(&mut self, users: Users) -> bool {
+        if self.users.is_same(&users) {
+            return false;
+        }
+        for (user, account) in &mut self.accounts {
+            if share(&self.users, *user) != share(&users, *user) {
+                account.paused_until = Duration::ZERO;
+                account.is_paused = false;
+            }
+        }
+        self.users = users;
+        true
+    }
+
+    /// Notes a user's read or write.
+    #[inline]
+    pub fn note_active(&mut self, user: User) {
+        if user.is_some() {
+            let (previous, at) = std::mem::replace(&mut self.last_active, (user, self.now));
+            if previous != user && previous.is_some() && self.now < at + ACTIVE {
+                self.shared_until = Some(at + ACTIVE);
+            }
+        }
+    }
+
+    /// Whether several users are active.
+    pub fn is_shared(&self) -> bool {
+        self.shared_until.is_some()
+    }
+
+    fn has_window(&self, user: User) -> bool {
+        user.is_some() && (self.is_shared() || share(&self.users, user).is_some())
+    }
+
+    pub fn is_paused(&self, user: User) -> bool {
+        self.accounts.get(&user).is_some_and(|account| account.is_paused)
+    }
+
+    /// Whether the user is paused, or has filled its window.
+    pub fn must_wait(&self, user: User) -> bool {
+        self.accounts.get(&user).is_some_and(|account| {
+            account.is_paused
+                || account.unapplied >= WINDOW_COMMITS * self.commit_time && self.has_window(user)
+        })
+    }
+
+    /// The user's share, if that demands a longer wait than clients accept.
+    pub fn exceeded_share(&self, user: User) -> Option<u8> {
+        let account = self.accounts.get(&user)?;
+        share(&self.users, user).filter(|_| account.paused_until > self.now + LONGEST_WAIT)
+    }
+
+    /// Whether the command is slow, and its user has enough of those in the log.
+    pub fn awaits_slow_commands(&self, user: User, command: &[u8]) -> bool {
+        let is_full = |account: &Account| account.unapplied_slow > account.extra_slow;
+        self.accounts.get(&user).is_some_and(is_full) && (self.is_slow)(command)
+    }
+
+    pub fn note_waiting(&mut self, user: User, command: &[u8]) {
+        if self.awaits_slow_commands(user, command) {
+            self.accounts.entry(user).or_default().has_waited = true;
+        }
+    }
+
+    /// `is_first`: all earlier entries are applied.
+    pub fn note_logged(
+        &mut self,
+        index: Index,
+        user: User,
+        bytes: usize,
+        is_slow: bool,
+        is_first: bool,
+    ) {
+        if !is_slow && !self.has_window(user) {
+            return;
+        }
+
+        let account = self.accounts.entry(user).or_default();
+        let bytes = bytes + ENTRY_OVERHEAD;
+        let (recent_bytes, recent_time) = account.recent;
+        let apply_time = recent_time.mul_f64(bytes as f64 / (recent_bytes + bytes) as f64);
+        let estimate = time_of_bytes(bytes) + apply_time;
+        account.unapplied += estimate;
+        account.unapplied_slow += usize::from(is_slow);
+        self.unapplied.push_back(Unapplied {
+            index,
+            user,
+            is_slow,
+            bytes,
+            estimate,
+            logged_at: self.now,
+            is_first,
+            apply_time: Duration::ZERO,
+        });
+    }
+
+    pub fn note_batch(&mut self) {
+        self.batch_began = self.now;
+    }
+
+    pub fn note_apply_time(&mut self, index: Index, took: Duration) {
+        if let Ok(place) = self.unapplied.binary_search_by_key(&index, |entry| entry.index) {
+            self.unapplied[place].apply_time = took;
+        }
+    }
+
+    /// Returns whether a waiting command may have room now.
+    pub fn note_applied(&mut self, applied: Index) -> bool {
+        let before = self.unapplied.len();
+        while let Some(entry) = self.unapplied.pop_front_if(|entry| entry.index <= applied) {
+            let account = self.accounts.entry(entry.user).or_default();
+            account.unapplied -= entry.estimate;
+            account.recent.0 += entry.bytes;
+            account.recent.1 += entry.apply_time;
+            if entry.is_slow {
+                account.unapplied_slow -= 1;
+                account.extra_slow = if self.now > self.batch_began + SLOW_BATCH {
+                    0
+                } else {
+                    MAX_EXTRA_SLOW.min(account.extra_slow + usize::from(account.has_waited))
+                };
+                account.has_waited &= account.unapplied_slow > 0;
+            }
+
+            let took = time_of_bytes(entry.bytes) + entry.apply_time;
+            if entry.is_first && took < LONG_TURN {
+                // It rises slowly: a larger window prolongs commits, which would enlarge it again.
+                let commit = self.now.saturating_sub(entry.logged_at + took).max(MIN_COMMIT);
+                self.commit_time = commit.min(self.commit_time * 17 / 16);
+            }
+            self.charge(entry.user, entry.logged_at, took);
+        }
+        self.unapplied.len() < before
+    }
+
+    /// Ends a turn, which `took` this much of the cluster's time. The user has not been idle since
+    /// the turn `began`, so only the time after it counts as the pause.
+    pub fn charge(&mut self, user: User, began: Duration, took: Duration) {
+        let is_long = user.is_some() && self.is_shared() && took >= LONG_TURN;
+        let for_others = if is_long { took.min(MAX_PAUSE) } else { Duration::ZERO };
+        let for_share = share(&self.users, user)
+            .map_or(Duration::ZERO, |share| took * u32::from(100 - share) / u32::from(share));
+        let pause = for_others.max(for_share);
+        if pause.is_zero() {
+            return;
+        }
+
+        let account = self.accounts.entry(user).or_default();
+        let began = began.max(std::mem::replace(&mut account.turn_ended, self.now));
+        let owed_until = account.paused_until.max(began.saturating_sub(MAX_CREDIT));
+        account.paused_until = owed_until + self.now.saturating_sub(began) + pause;
+        if for_share < pause {
+            account.paused_until = account.paused_until.min(self.now + MAX_PAUSE);
+        }
+        account.is_paused = account.paused_until > self.now;
+    }
+
+    pub fn tick(&mut self) {
+        let now = self.now;
+        self.shared_until.take_if(|until| *until <= now);
+        self.accounts.values_mut().for_each(|account| {
+            account.is_paused = account.paused_until > now;
+        });
+
+        if now >= self.halved_at + HALF_LIFE {
+            self.halved_at = now;
+            self.accounts.retain(|_, account| {
+                account.extra_slow /= 2;
+                account.recent = (account.recent.0 / 2, account.recent.1 / 2);
+                account.recent.0 > 0 || !account.unapplied.is_zero() || account.is_paused
+            });
+        }
+    }
+
+    /// Forgets all unapplied commands. Call when leadership ends: the entries may never be applied.
+    pub fn clear(&mut self) {
+        self.unapplied.clear();
+        self.accounts.clear();
+    }
+}
+
+/// A suspended user has none, so that its remaining commands are denied without a wait.
+fn share(users: &Users, user: User) -> Option<u8> {
+    users.limits(user?).share.filter(|share| *share > 0)
+}
+
+#[cfg(test)]
+mod tests;
