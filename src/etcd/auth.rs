@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 
-use super::call::Credentials;
+use super::call::{Credentials, Sink};
 use super::caller::{Caller, Started, decode};
 use super::server::Server;
 use super::token::{self, Signed, Signer, Verified};
@@ -38,6 +38,15 @@ pub(super) struct Token {
 }
 
 impl Identity {
+    /// Counts the call's connection for this user, if there is one.
+    pub fn admit(&self, sink: &dyn Sink) -> Result<(), Status> {
+        let user = match self {
+            Self::Known(principal) => principal.user(),
+            Self::Token(token) => Some(token.claim.user),
+        };
+        sink.connection().zip(user).map_or(Ok(()), |(connection, user)| connection.admit(user))
+    }
+
     /// Accepts a cached token by this node's users alone. A confirmation would need a quorum, and
     /// diagnostics must work without one.
     pub fn by_own_users(self) -> Self {
@@ -148,7 +157,7 @@ impl Token {
 
 fn client_of(caller: &Caller, address: Option<SocketAddr>) -> Client {
     let client = match caller.sink.connection() {
-        Some(connection) => connection.client.clone(),
+        Some(connection) => connection.client.login_client(),
         None => LoginClient::at(address.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into())),
     };
     Client::Call(client.speaking(ETCD))
@@ -212,14 +221,14 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
 
 /// Answers a login with a token, once the cluster knows this node's key.
 fn issue(caller: Caller, user: &User, users: &Users) {
+    if let Err(status) = Identity::Known(Principal::NodeFor(user.id)).admit(&*caller.sink) {
+        return caller.sink.finish(status);
+    }
     let server = caller.server.clone();
     let expires_s = now_s() + TOKEN_LIFETIME_S;
     let (_, header) = cluster::overview(&caller);
     let respond = move |token: Result<String, Status>| match token {
-        Ok(token) => {
-            caller.sink.connection().inspect(|connection| connection.trust());
-            caller.respond(&pb::AuthenticateResponse { header, token });
-        }
+        Ok(token) => caller.respond(&pb::AuthenticateResponse { header, token }),
         Err(status) => caller.sink.finish(status),
     };
 

@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 
 use super::load::Loads;
+use super::status;
 use crate::grpc;
-use crate::net::{LoginClient, Replies};
-use crate::users::UserId;
+use crate::net::{ConnectionHandle, Replies, Sharing};
+use crate::users::{ConnectionIdentity, UserId};
 
 /// Takes the answers to a call, from any thread. No method blocks.
 pub(crate) trait Sink: Send + Sync {
@@ -54,15 +55,20 @@ pub(crate) trait Sink: Send + Sync {
 
 /// What the calls of one connection share.
 pub(crate) struct Connection {
-    pub(super) client: LoginClient,
+    pub(super) client: ConnectionHandle,
     pub(super) loads: Loads,
     /// Whether the client has shown valid credentials. That lifts limits, but grants no access.
     pub(super) is_trusted: AtomicBool,
 }
 
 impl Connection {
-    pub(super) fn trust(&self) {
+    /// Counts the connection for a user who has shown valid credentials. One that is refused gains
+    /// no trust, and so no client slot.
+    pub(super) fn admit(&self, user: UserId) -> Result<(), grpc::Status> {
+        let admitted = self.client.admit(ConnectionIdentity::User(user), Sharing::Shared);
+        admitted.map_err(status::status_of_user)?;
         self.is_trusted.store(true, Ordering::Relaxed);
+        Ok(())
     }
 }
 

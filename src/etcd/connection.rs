@@ -78,7 +78,7 @@ impl Calls {
             server: server.clone(),
             conn: conn.clone(),
             shared: Arc::new(Connection {
-                client: conn.login_client(),
+                client: conn.clone(),
                 loads: Loads::of_connection(),
                 is_trusted: AtomicBool::new(false),
             }),
@@ -88,8 +88,9 @@ impl Calls {
             has_certificate: conn.has_certificate(),
             certified: Default::default(),
         };
-        if calls.certified_user().is_some() {
-            calls.shared.trust();
+        if let Some(user) = calls.certified_user() {
+            // Each call repeats this, and gets the refusal.
+            let _ = calls.shared.admit(user);
         }
         calls
     }

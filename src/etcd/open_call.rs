@@ -15,6 +15,7 @@ use super::server::Server;
 use super::{starting, status, watch};
 use crate::grpc::{Code, Status};
 use crate::memory::Claim;
+use crate::net::{LongCall, UserRefusal};
 use crate::users::Principal;
 
 /// The largest message of the Watch service, which holds at most two keys.
@@ -34,11 +35,13 @@ enum State {
     Authenticate(Caller, Option<SocketAddr>),
     Watch {
         stream: watch::Stream,
+        _call: Option<LongCall>,
         _permits: Vec<Claim>,
     },
     KeepAlive {
         stream: Arc<KeepAlive>,
         _leader_check: Option<watch::Stream>,
+        _call: Option<LongCall>,
         _permits: Vec<Claim>,
     },
     Waiting(Caller, Arc<Mutex<Backlog>>),
@@ -103,22 +106,37 @@ impl State {
                     return DONE;
                 };
 
+                let is_watch = matches!(method, Method::Watch);
+                let _call = begin_long_call(&caller.sink, caller.principal, is_watch);
                 let hub = &caller.server.hub;
                 let sink = caller.sink.clone();
                 match method {
                     Method::Watch => Self::Watch {
                         stream: hub.open(caller.principal, requires_leader, sink),
+                        _call,
                         _permits,
                     },
                     _ => Self::KeepAlive {
                         _leader_check: requires_leader.then(|| hub.end_without_leader(sink)),
                         stream: KeepAlive::new(caller),
+                        _call,
                         _permits,
                     },
                 }
             }
         }
     }
+}
+
+/// Ends a call that may last indefinitely when its user loses the connection.
+fn begin_long_call(sink: &Arc<dyn Sink>, principal: Principal, is_watch: bool) -> Option<LongCall> {
+    let ended = sink.clone();
+    sink.connection()?.client.begin_long_call(principal, move |refusal| {
+        // Without access, each watch of a stream is cancelled with etcd's own reason.
+        if !is_watch || matches!(refusal, UserRefusal::TooMany { .. }) {
+            ended.finish(status::status_of_user(refusal));
+        }
+    })
 }
 
 impl OpenCall {
@@ -131,9 +149,7 @@ impl OpenCall {
     ) -> Result<(), Status> {
         // The node's users are those of its snapshot, so a refusal must not be final.
         let identity = auth::identify(server, &credentials, true).or(Err(status::STARTING))?;
-        if !matches!(identity, Identity::Known(Principal::Anonymous)) {
-            self.sink.connection().inspect(|connection| connection.trust());
-        }
+        identity.admit(&*self.sink).or(Err(status::STARTING))?;
 
         let caller = Caller {
             server: server.clone(),
@@ -188,9 +204,7 @@ impl OpenCall {
             Method::Public(_) | Method::Diagnostic(_) => identity.by_own_users(),
             _ => identity,
         };
-        if !matches!(identity, Identity::Known(Principal::Anonymous)) {
-            self.sink.connection().inspect(|connection| connection.trust());
-        }
+        identity.admit(&*self.sink)?;
 
         self.state = match identity {
             Identity::Known(principal) => {
@@ -237,7 +251,13 @@ impl OpenCall {
         match &mut self.state {
             State::Unary(..) | State::Authenticate(..) => {
                 let _cancel = match std::mem::replace(&mut self.state, DONE) {
-                    State::Unary(caller, handler) => handler(caller, message)?,
+                    State::Unary(caller, handler) => {
+                        let principal = caller.principal;
+                        handler(caller, message)?.map(|cancel| {
+                            let call = begin_long_call(&self.sink, principal, false);
+                            Box::new((cancel, call)) as Box<dyn Send>
+                        })
+                    }
                     State::Authenticate(caller, from) => auth::authenticate(caller, from, message)?,
                     _ => None,
                 };

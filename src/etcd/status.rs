@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use crate::client::{Cause, Error, Kind};
 use crate::grpc::{Code, Status};
 use crate::kv::etcd::response::Refusal;
+use crate::net::UserRefusal;
 use crate::net::requests::Outcome;
 
 macro_rules! statuses {
@@ -111,6 +112,14 @@ pub(super) fn status_of(refusal: Refusal) -> Status {
             other(Code::FailedPrecondition, why)
         }
     }
+}
+
+pub(super) fn status_of_user(refusal: UserRefusal) -> Status {
+    let code = match refusal {
+        UserRefusal::Withdrawn(_) => Code::PermissionDenied,
+        UserRefusal::TooMany { .. } => Code::ResourceExhausted,
+    };
+    other(code, format!("raftkv: {refusal}"))
 }
 
 /// The status of a request that has not reached the store, or whose result is lost.

@@ -92,7 +92,7 @@ impl KeyRequest {
 
         let response = match (self.op, result) {
             (KeyOp::Watch(watch), Ok(Reply::Transacted(read))) => {
-                return streams.open(self.exchange, self.principal, watch, read.revision);
+                return streams.open(worker, self.exchange, self.principal, watch, read.revision);
             }
             (KeyOp::List(mut listing), result) => match listing.add(result) {
                 Ok(false) => {

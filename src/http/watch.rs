@@ -15,7 +15,7 @@ use super::response::{Response, Status};
 use super::worker::{Job, Worker};
 use crate::frontend::Frontend;
 use crate::kv::{Change, Changed, Changes, Position, Reply, Revision, Watch};
-use crate::net::{Deduplicator, Replies, ReplyTo};
+use crate::net::{Deduplicator, LongCall, Replies, ReplyTo, UserRefusal};
 use crate::users::Principal;
 use crate::wire::client::{Answer, Ask, Request};
 use crate::wire::codec;
@@ -69,6 +69,7 @@ struct Stream {
     /// Whether the last poll ended before this stream's position. It then shares no poll from an
     /// earlier one, so that a stream that is catching up cannot hold it back.
     is_ahead: bool,
+    _call: Option<LongCall>,
 }
 
 impl Streams {
@@ -99,6 +100,7 @@ impl Streams {
     /// current one.
     pub fn open(
         &mut self,
+        worker: &Arc<Worker>,
         exchange: Exchange,
         principal: Principal,
         mut watch: Watch,
@@ -120,7 +122,13 @@ impl Streams {
         }
         exchange.send(head);
 
+        self.last_id += 1;
+        let (id, worker) = (self.last_id, Arc::downgrade(worker));
+        let _call = exchange.output.conn.begin_long_call(principal, move |refusal| {
+            worker.upgrade().inspect(|worker| worker.queue(Job::EndWatch(id, refusal)));
+        });
         let stream = Stream {
+            _call,
             exchange,
             principal,
             watch: Watch { limit_bytes: PAGE, ..watch },
@@ -128,9 +136,22 @@ impl Streams {
             is_ahead: false,
         };
         stream.send_line(&json!({"next": stream.watch.from.revision}));
-        self.last_id += 1;
-        self.open.insert(self.last_id, stream);
-        self.idle.push((Duration::ZERO, self.last_id));
+        self.open.insert(id, stream);
+        self.idle.push((Duration::ZERO, id));
+    }
+
+    /// Ends a stream whose user has lost the connection. Its poll could last for seconds.
+    pub fn end(&mut self, id: usize, refusal: &UserRefusal) {
+        let Some(stream) = self.open.remove(&id) else {
+            return;
+        };
+        let error = match refusal {
+            UserRefusal::Withdrawn(_) => "denied",
+            UserRefusal::TooMany { .. } => "unavailable",
+        };
+        stream.send_line(&json!({"error": error, "message": refusal.to_string()}));
+        self.idle.retain(|(_, other)| *other != id);
+        self.polls.values_mut().for_each(|(_, ids)| ids.retain(|other| *other != id));
     }
 
     /// Ends all streams, for a planned stop.

@@ -26,7 +26,9 @@ use crate::frontend::Frontend;
 use crate::frontend::access::{Client, Verdict};
 use crate::kv::{Query, Reply};
 use crate::latency::{MAX_ROUND_TRIP, allowance};
-use crate::net::{ConfirmTimeout, LoginError, NodeContext, Overview, ReplyTo};
+use crate::net::{
+    ConfirmTimeout, LoginError, NodeContext, Overview, ReplyTo, Sharing, UserRefusal,
+};
 use crate::raft::NodeId;
 use crate::users::{ConnectionIdentity, LOG_IN, Principal};
 use crate::wire::client::{Answer, Ask};
@@ -68,6 +70,8 @@ pub enum Job {
     Fetched(Box<Fetched>),
     /// Another member's request for this node's status.
     FromMember(Bytes, ReplyTo),
+    /// The user of the watch with this id has lost its connection.
+    EndWatch(usize, UserRefusal),
     /// The node is stopping.
     EndWatches,
 }
@@ -159,6 +163,15 @@ impl Worker {
         let worker = self.clone();
         let client = Client::Connection(exchange.output.conn.clone());
         let then = move |verdict: Verdict| {
+            if let Ok(who) = verdict
+                && let Err(refusal) = exchange.output.conn.admit(who, Sharing::Shared)
+            {
+                let status = match refusal {
+                    UserRefusal::Withdrawn(_) => Status::Forbidden,
+                    UserRefusal::TooMany { .. } => Status::TooManyRequests,
+                };
+                return exchange.refuse(status, &refusal.to_string());
+            }
             // Set before the event loop resumes the connection and gives it a slot.
             exchange.is_authenticated.fetch_or(verdict.is_ok(), Ordering::SeqCst);
             exchange.auth_result = Some(verdict);
@@ -219,6 +232,7 @@ impl Worker {
                         request.finish(self, &mut streams, sent, result)
                     }
                     Job::Polled(tag, answer) => streams.on_answer(multiplexer.now(), tag, answer),
+                    Job::EndWatch(id, refusal) => streams.end(id, &refusal),
                     Job::EndWatches => streams.end_all(),
                     Job::Fetched(fetched) => members.finish(multiplexer.now(), *fetched),
                     Job::FromMember(request, reply) => {

@@ -68,6 +68,9 @@ pub(crate) use error::LEFT;
 pub use error::NetError;
 use event_loop::EventLoop;
 pub(crate) use event_loop::signals::Stopper;
+#[cfg(feature = "cli")]
+pub(crate) use event_loop::user_slots::LongCall;
+pub(crate) use event_loop::user_slots::{Sharing, UserRefusal, UserSlots};
 pub use peer::advertised::Advertised;
 #[cfg(feature = "unstable")]
 pub use peer::caller::CallerIs;
@@ -137,6 +140,11 @@ impl Net {
     /// Counts the clients' buffers in a node's memory plan, which then limits them.
     pub(crate) fn join(&self, memory: &Arc<crate::memory::Memory>) {
         memory.adopt(&self.event_loop.buffers.pool);
+    }
+
+    /// Counts the connections of users in this table.
+    pub(crate) fn count_users_in(&self, slots: &Arc<UserSlots>) {
+        self.event_loop.stopper().signals.user_slots.get_or_init(|| slots.clone());
     }
 
     pub(crate) fn client_count(&self) -> ClientCount {

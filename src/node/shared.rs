@@ -48,6 +48,7 @@ use crate::memory::{Memory, Purpose};
 use crate::net::Replies;
 use crate::raft::{ConfigurationEvent, Envelope, Event, Fault, NodeId, Raft, Write};
 use crate::storage::QuarantineCause;
+use crate::users::UserId;
 use crate::wire::client::Answer;
 use crate::wire::members::MembersReport;
 
@@ -175,6 +176,11 @@ impl<S: StateMachine> Shared<S> {
     /// replies needs [`update`](Self::update) instead.
     pub(super) fn replica(&self) -> MutexGuard<'_, Replica<Waiter<S::Reply>>> {
         self.replica.lock()
+    }
+
+    /// The open connections at this node of each user who has any, ascending by id.
+    pub fn connections_by_user(&self) -> Vec<(UserId, usize)> {
+        self.known_users.slots.counts()
     }
 
     /// Calls `read` with the consensus core.

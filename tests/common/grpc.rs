@@ -80,12 +80,23 @@ impl Client {
         self.receive()
     }
 
+    /// Makes later calls with another token, as a proxy does.
+    pub fn set_token(&mut self, token: &str) {
+        self.token = token.into();
+    }
+
     pub fn send(&mut self, method: &str, request: &[u8]) {
+        let stream = self.open(&format!("/etcdserverpb.{method}"), request);
+        self.frame(DATA, END_STREAM, stream, b"");
+    }
+
+    /// Begins a call with one message, and leaves it open for more. Returns its stream.
+    pub fn open(&mut self, path: &str, request: &[u8]) -> u32 {
         let stream = self.next_stream;
         self.next_stream += 2;
         // The indexes of `:method: POST` and `:scheme: http`.
         let mut block = vec![0x83, 0x86];
-        block.extend(header(":path", &format!("/etcdserverpb.{method}")));
+        block.extend(header(":path", path));
         block.extend(header("content-type", "application/grpc"));
         if !self.token.is_empty() {
             block.extend(header("token", &self.token));
@@ -102,7 +113,7 @@ impl Client {
         for piece in message.chunks(MAX_FRAME) {
             self.frame(DATA, 0, stream, piece);
         }
-        self.frame(DATA, END_STREAM, stream, b"");
+        stream
     }
 
     /// Sends a plain HTTP request. Without a body, the request ends with its headers. Returns the

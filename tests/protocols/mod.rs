@@ -1,6 +1,7 @@
 //! Tests that span the protocols.
 
 mod client;
+mod connections;
 mod manual;
 mod neighbours;
 mod node_states;

@@ -56,12 +56,11 @@ fn user_rights_are_enforced_at_every_node() {
         assert_eq!(ann.ask("GET a/1"), NOAUTH);
         assert_eq!(logged_in(&nodes, place, "admin").ask("GET b"), "$1\r\n0\r\n");
     }
-    let mut anns: Vec<Client> = (0..3).map(|place| logged_in(&nodes, place, "ann")).collect();
+    let anns: Vec<Client> = (0..3).map(|place| logged_in(&nodes, place, "ann")).collect();
     let remove = Op::ChangeUsers(Change::Remove { name: "ann".into() });
     assert_eq!(admin.execute(remove), Ok(Reply::Done));
-    for ann in &mut anns {
-        let answer = ann.ask("GET a/1");
-        assert!(answer.starts_with("-NOPERM this user was removed"), "{answer}");
+    for ann in anns {
+        assert_eq!(ann.rest(), "");
     }
 }
 

@@ -153,7 +153,7 @@ impl Relay {
             route,
             output: responder.output().clone(),
             shared: Connection {
-                client: responder.output().conn.login_client(),
+                client: responder.output().conn.clone(),
                 loads: Loads::of_connection(),
                 is_trusted: AtomicBool::new(false),
             },

@@ -23,10 +23,12 @@ use crate::net::conn::protocol::{Draining, Port};
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::conn::shared_output::SharedBytes;
 use crate::net::event_loop::listen::unmapped;
+use crate::net::event_loop::user_slots::{Sharing, UserRefusal};
 use crate::net::service::{LoginCallback, Service};
 use crate::tls::Credentials;
+use crate::users::ConnectionIdentity;
 #[cfg(feature = "cli")]
-use crate::users::Users;
+use crate::users::{Principal, Users};
 use crate::wire::handshake::Login;
 
 /// Serves one plug-in protocol.
@@ -253,6 +255,28 @@ impl ConnectionHandle {
     pub fn log_in(&self, node: &mut dyn Service, login: Login, tell: LoginCallback) {
         let client = LoginClient::of(self.address, self.protocol, &self.client.writer);
         client.log_in(node, login, &self.client.signals, self.client.token, tell);
+    }
+
+    /// Counts the connection for the user `who`, instead of its previous one. Call it after each
+    /// login or authenticated request. The node closes a connection that its user may not keep.
+    pub(crate) fn admit(
+        &self,
+        who: ConnectionIdentity,
+        sharing: Sharing,
+    ) -> Result<(), UserRefusal> {
+        self.client.admit(who, sharing)
+    }
+
+    /// Keeps a shared connection counted for the user of a call that may last indefinitely. Calls
+    /// `end` on any thread if the user loses the connection before the result is dropped.
+    #[cfg(feature = "cli")]
+    pub(crate) fn begin_long_call(
+        &self,
+        principal: Principal,
+        end: impl FnOnce(UserRefusal) + Send + 'static,
+    ) -> Option<crate::net::LongCall> {
+        let (user, slots) = principal.user().zip(self.client.signals.user_slots.get())?;
+        slots.begin_call(&self.client, user, Box::new(end))
     }
 
     /// The client for a login that does not hold up the connection's other requests.

@@ -13,6 +13,7 @@ use crate::net::conn::handshake::turn_away;
 use crate::net::conn::protocol::{Draining, Next, Protocol, Refused, Slot, Stage, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
+use crate::net::event_loop::user_slots::{Sharing, UserRefusal};
 use crate::time_slice;
 use crate::users::ConnectionIdentity;
 use crate::wire::client::{Ask, Request};
@@ -36,8 +37,20 @@ pub(crate) struct ClientProtocol {
 }
 
 impl ClientProtocol {
-    pub(crate) fn new(turn: &Turn<'_>, who: ConnectionIdentity, slot: Slot) -> Self {
-        Self { client: turn.new_client(who, turn.local.limits.max_in_flight), slot }
+    pub(crate) fn new(
+        turn: &Turn<'_>,
+        who: ConnectionIdentity,
+        slot: Slot,
+    ) -> Result<Self, UserRefusal> {
+        let client = turn.new_client(who, turn.local.limits.max_in_flight);
+        client.admit(who, Sharing::Exclusive)?;
+        Ok(Self { client, slot })
+    }
+}
+
+impl Drop for ClientProtocol {
+    fn drop(&mut self) {
+        self.client.leave();
     }
 }
 
@@ -237,6 +250,12 @@ impl PluginProtocol {
             }
         }
         Ok(Next::Yield)
+    }
+}
+
+impl Drop for PluginProtocol {
+    fn drop(&mut self) {
+        self.client.leave();
     }
 }
 

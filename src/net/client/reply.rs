@@ -12,6 +12,7 @@ use crate::net::conn::protocol::Turn;
 use crate::net::conn::shared_output::SharedBytes;
 use crate::net::conn::writer::Writer;
 use crate::net::event_loop::signals::LoopSignals;
+use crate::net::event_loop::user_slots::{Sharing, UserRefusal};
 use crate::net::peer::advertised::Advertised;
 use crate::raft::Index;
 use crate::users::ConnectionIdentity;
@@ -52,6 +53,8 @@ pub(crate) struct Client {
     pub(crate) permit: parking_lot::Mutex<Option<Permit>>,
     /// Set by a plug-in whose connections may be idle before their login.
     pub(super) is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    /// Its number among the connections of users, or 0. Only their table uses it, under its lock.
+    pub(crate) slot_number: AtomicU64,
 }
 
 impl Client {
@@ -74,7 +77,31 @@ impl Client {
             announced: turn.local.announced.clone(),
             permit: parking_lot::Mutex::default(),
             is_idle: OnceLock::new(),
+            slot_number: AtomicU64::new(0),
         }
+    }
+
+    /// Counts the connection for the user `who`, instead of its previous one.
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        who: ConnectionIdentity,
+        sharing: Sharing,
+    ) -> Result<(), UserRefusal> {
+        let user = match who {
+            ConnectionIdentity::User(id) if !who.is_provisional() => Some(id),
+            _ => None,
+        };
+        self.signals.user_slots.get().map_or(Ok(()), |slots| slots.admit(self, user, sharing))
+    }
+
+    /// Frees the slots of its users.
+    pub(super) fn leave(&self) {
+        self.signals.user_slots.get().inspect(|slots| slots.release(self));
+    }
+
+    /// Closes the connection once the requests in flight are answered.
+    pub(crate) fn dismiss(&self) {
+        self.signals.dismiss(self.token);
     }
 
     /// Notes the list of members that the client says it has.
@@ -281,10 +308,12 @@ impl ReplyTo {
     }
 
     /// The connection's provisional login is confirmed: later requests come from this user.
-    pub(crate) fn confirm_as(&self, who: ConnectionIdentity) {
+    pub(crate) fn confirm_as(&self, who: ConnectionIdentity) -> Result<(), UserRefusal> {
         if let Destination::Response(waiting, _) = &self.destination {
+            waiting.client().admit(who, Sharing::Exclusive)?;
             waiting.client().confirmed.get_or_init(|| who);
         }
+        Ok(())
     }
 
     /// Sends the response and closes the connection, so that the client logs in again.

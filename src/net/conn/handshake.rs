@@ -12,6 +12,7 @@ use crate::net::client::handler::ProtocolServer;
 use crate::net::client::login::LoginClient;
 use crate::net::client::protocol::{Admitted, ClientProtocol, PluginProtocol};
 use crate::net::error::Close;
+use crate::net::event_loop::user_slots::UserRefusal;
 use crate::net::peer::directory::MAX_UNKNOWN_PEERS;
 use crate::net::peer::protocol::InboundPeer;
 use crate::net::service::LoginError;
@@ -290,8 +291,17 @@ impl Handshake {
                 refuse(&description, welcome, turn)
             }
             (welcome @ Welcome::Accepted { .. }, _) => {
-                turn.writer.send([&welcome]);
-                Box::new(ClientProtocol::new(turn, identity, slot))
+                match ClientProtocol::new(turn, identity, slot) {
+                    Ok(protocol) => {
+                        turn.writer.send([&welcome]);
+                        Box::new(protocol)
+                    }
+                    Err(UserRefusal::Withdrawn(why)) => {
+                        refuse(&description, Welcome::Denied(why), turn)
+                    }
+                    // Not a denial, because another node may have room.
+                    Err(full) => refuse(&description, Welcome::Refused(full.to_string()), turn),
+                }
             }
             (Welcome::Peer(welcome), Caller::Peer(peer)) => {
                 let accepted =

@@ -5,6 +5,8 @@
 //! when its last reply is queued, so each of its requests is either answered or not executed.
 //!
 //! Members' connections stay open, because the remaining requests need the cluster.
+//!
+//! A connection that its [user has lost](super::user_slots) closes in the same way.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +24,10 @@ const MAX_STARTING: Duration = Duration::from_secs(3);
 
 /// How often the connections are checked. Replies come from other threads, which wake nobody.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// How long a dismissed connection waits for its replies, such as that to the removal of its own
+/// user. A blocked command would wait for ever.
+pub(super) const MAX_DISMISSAL: Duration = Duration::from_millis(500);
 
 /// The state of a node's planned stop.
 #[derive(Default)]
@@ -57,17 +63,34 @@ impl Drain {
 }
 
 impl EventLoop {
-    /// Advances a planned stop, if one has begun.
+    /// Advances the dismissals, and a planned stop if one has begun.
     pub(super) fn drain(&mut self) {
-        let Some(&began) = self.local.signals.drain.began.get() else {
+        let began = self.local.signals.drain.began.get().copied();
+        if began.is_none() && self.dismissed.is_empty() {
+            self.next_drain = None;
             return;
-        };
+        }
         let now = Instant::now();
         if self.next_drain.is_some_and(|next| now < next) {
             return;
         }
         self.next_drain = Some(now + CHECK_INTERVAL);
 
+        for (token, deadline) in std::mem::take(&mut self.dismissed) {
+            let Some(connection) = self.connections.get_mut(&token) else {
+                continue;
+            };
+            if connection.drain(true) == Draining::Busy && now < deadline {
+                self.dismissed.push((token, deadline));
+            } else {
+                connection.finish();
+                self.make_runnable(token);
+            }
+        }
+
+        let Some(began) = began else {
+            return;
+        };
         let drain = &self.local.signals.drain;
         let mut servers = self.local.servers.iter();
         if !drain.is_closing() && !servers.all(|server| server.prepare_drain(now - began)) {

@@ -15,6 +15,7 @@ pub(crate) mod signals;
 mod slots;
 pub(crate) mod socket_options;
 mod tunnel;
+pub(crate) mod user_slots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
@@ -107,8 +108,10 @@ pub(super) struct EventLoop {
     slots: [Slots; 3],
     /// Each end of a tunnel holds a reference.
     tunnels: Arc<()>,
-    /// When a planned stop checks the connections again.
+    /// When the connections that are about to close are checked again.
     next_drain: Option<Instant>,
+    /// The connections that close after their replies, each with the time at which it must.
+    dismissed: Vec<(Token, Instant)>,
     next_token: usize,
     scratch: Vec<u8>,
 }
@@ -161,6 +164,7 @@ impl EventLoop {
             has_waiting_handshakes: false,
             tunnels: Arc::new(()),
             next_drain: None,
+            dismissed: Vec::new(),
             next_token: FIRST_CONNECTION,
             scratch: vec![0; SCRATCH],
         };
@@ -323,6 +327,8 @@ impl EventLoop {
                 for token in self.local.signals.take_turns() {
                     self.make_runnable(token);
                 }
+                // After the turns, because a dismissal wakes the loop by requesting one.
+                self.dismissed.append(&mut self.local.signals.dismissed.lock());
 
                 for token in std::mem::take(&mut self.undecided) {
                     self.make_runnable(token);

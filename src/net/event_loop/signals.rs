@@ -2,14 +2,15 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use mio::{Token, Waker};
 use parking_lot::Mutex;
 
-use super::drain::Drain;
+use super::drain::{Drain, MAX_DISMISSAL};
+use super::user_slots::UserSlots;
 use crate::net::peer::directory::DialerId;
 use crate::raft::Contact;
 
@@ -28,6 +29,10 @@ pub(crate) struct LoopSignals {
     logins: Mutex<Vec<Token>>,
     /// The connections that have asked for a turn.
     turns: Mutex<Vec<Token>>,
+    /// The connections to close, each with its deadline.
+    pub(super) dismissed: Mutex<Vec<(Token, Instant)>>,
+    /// The node's table, once it serves clients.
+    pub(crate) user_slots: OnceLock<Arc<UserSlots>>,
     /// How often the loop has woken up. A test checks that an idle loop does not wake up.
     pub(crate) wakeups: AtomicU64,
     /// How many clients there were when the loop last woke up.
@@ -53,6 +58,8 @@ impl LoopSignals {
             contacts: Mutex::default(),
             logins: Mutex::default(),
             turns: Mutex::default(),
+            dismissed: Mutex::default(),
+            user_slots: OnceLock::new(),
             wakeups: AtomicU64::new(0),
             clients: AtomicUsize::new(0),
         }
@@ -101,6 +108,12 @@ impl LoopSignals {
 
     pub(crate) fn take_turns(&self) -> Vec<Token> {
         std::mem::take(&mut *self.turns.lock())
+    }
+
+    /// Closes a client's connection once the requests in flight are answered.
+    pub(crate) fn dismiss(&self, token: Token) {
+        self.dismissed.lock().push((token, Instant::now() + MAX_DISMISSAL));
+        self.request_turn(token);
     }
 
     /// Submits a contact list, unless it is outdated, and wakes the loop.

@@ -3,6 +3,8 @@
 //! A port holds its clients and a number of spare connections. Clients never get a spare one, which
 //! leaves them to members, to handshakes and, up to half, to [reserved](Slot::Reserved)
 //! connections. Handshakes and reserved connections are evicted when room is needed.
+//!
+//! [`user_slots`](super::user_slots) divides the clients among users.
 
 use std::collections::BTreeSet;
 

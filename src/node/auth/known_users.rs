@@ -6,8 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::net::UserSlots;
 use crate::node::runtime::sync::{AtomicBool, Mutex};
 use crate::raft::{EntryId, Index};
 use crate::users::{ConnectionIdentity, TokenKey, User, Users};
@@ -17,6 +19,8 @@ pub(crate) struct KnownUsers {
     /// Whether [`all`](Self::all) has any: each anonymous request checks that.
     are_any: AtomicBool,
     key: RandomState,
+    /// Follows the applied users.
+    pub slots: Arc<UserSlots>,
 }
 
 #[derive(Default)]
@@ -47,6 +51,7 @@ impl KnownUsers {
     pub fn new(applied: Users) -> Self {
         Self {
             are_any: AtomicBool::new(!applied.is_empty()),
+            slots: Arc::new(UserSlots::new(applied.clone())),
             state: Mutex::new(State { applied, ..State::default() }),
             key: RandomState::new(),
         }
@@ -77,8 +82,12 @@ impl KnownUsers {
         let passed =
             state.logged.take_if(|(last, _)| at.index >= last.index || at.term > last.term);
         if passed.is_some() || !state.applied.is_same(&users) {
+            // Under the lock, so that no login gets a user whom the slots do not know yet.
+            let end_calls = self.slots.set_users(&users);
             state.applied = users;
             self.are_any.store(!state.all().is_empty(), Ordering::SeqCst);
+            drop(state);
+            end_calls();
         }
     }
 

@@ -82,6 +82,7 @@ impl<S: StateMachine> NodeService<S> {
         threads.start("confirm", move |shared| confirmer::run(shared, link))?;
 
         shared.with_raft(|raft| handshake.notice(raft));
+        net.count_users_in(&shared.known_users.slots);
         Ok(Self {
             handshake,
             logins,
@@ -246,8 +247,11 @@ fn authorize_and_serve<S: StateMachine>(
     let audited = PendingAudit::of(shared, &ask, &reply);
     access::authorize(shared, ask, reply.who(), timeout, move |authorized| {
         drop(permit);
-        if let Some(who) = authorized.who.filter(|who| *who != reply.who()) {
-            reply.confirm_as(who);
+        if let Some(who) = authorized.who.filter(|who| *who != reply.who())
+            && reply.confirm_as(who).is_err()
+        {
+            // The client reconnects, and its handshake gets the reason.
+            return reply.send_last(Answer::Busy);
         }
 
         let left = (arrived + timeout).saturating_sub(node.uptime());

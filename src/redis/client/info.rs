@@ -11,9 +11,9 @@ use super::push::Unconfirmed;
 use super::unchanged::Unchanged;
 use super::watched::WatchedKeys;
 use crate::kv::redis::state::subscribers::Topic;
-use crate::net::ConnectionHandle;
+use crate::net::{ConnectionHandle, Sharing, UserRefusal};
 use crate::redis::pubsub::tracking::Tracking;
-use crate::resp::Version;
+use crate::resp::{Value, Version};
 use crate::users::channels::Subscriber;
 use crate::users::{ConnectionIdentity, Principal, Users};
 
@@ -132,12 +132,19 @@ impl ClientInfo {
         self.attrs.lock().version
     }
 
-    pub fn set_user(&self, who: ConnectionIdentity) {
+    /// After the error, the connection has to close: client libraries log in only when they
+    /// connect.
+    pub fn set_user(&self, who: ConnectionIdentity) -> Result<(), Value> {
+        self.conn.admit(who, Sharing::Exclusive).map_err(|refusal| match refusal {
+            UserRefusal::Withdrawn(why) => Value::error(format!("NOPERM {why}")),
+            full => Value::error(format!("ERR max number of clients reached: {full}")),
+        })?;
         let id = match who {
             ConnectionIdentity::User(id) => id,
             ConnectionIdentity::Anonymous | ConnectionIdentity::Node => 0,
         };
         self.user.store(id, Ordering::SeqCst);
+        Ok(())
     }
 
     /// Stops watching keys, and returns them.

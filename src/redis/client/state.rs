@@ -149,7 +149,7 @@ impl ClientState {
 
     /// Restores the state of a new connection.
     pub fn reset(&mut self) {
-        self.info.set_user(ConnectionIdentity::Anonymous);
+        self.info.set_user(ConnectionIdentity::Anonymous).expect("only users are refused");
         self.info.select(0);
         self.version = Version::Two;
         let mut attrs = self.info.attrs.lock();

@@ -128,7 +128,11 @@ impl Authenticator {
 
         match confirmation {
             Some(Ok(who)) => {
-                client.info.set_user(who);
+                if who != client.info.who()
+                    && let Err(error) = client.info.set_user(who)
+                {
+                    return Clearance::Revoked(error);
+                }
                 self.may_subscribe |= command.changes_subscriptions();
                 return Clearance::Granted;
             }

@@ -95,7 +95,9 @@ fn authenticate(client: &ClientState, user: &Bytes, password: &Bytes) -> Control
     let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
     match result {
         Some(Ok(who)) => {
-            client.info.set_user(who);
+            if let Err(error) = client.info.set_user(who) {
+                return Break(Plan::Close(error));
+            }
             super::pubsub::logged_in(client);
             Continue(())
         }

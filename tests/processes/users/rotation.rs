@@ -162,7 +162,7 @@ fn a_rotation_causes_no_outage_and_carries_over_keys_but_no_lease_lock_or_sessio
 
     // What is left of the old process has no access, and its lease stays.
     assert_no(&cli(&cluster, OLD, "get shop/instance"), "there is no such user");
-    old_redis.wait_for("GET visits", "-NOPERM");
+    assert_eq!(old_redis.rest(), "");
     assert_eq!(text(&cli(&cluster, NEW, "get shop/instance").stdout), "old");
     let renew = format!("lease keep {lease} --once");
     assert_no(&cli(&cluster, NEW, &renew), "belongs to another user");
