@@ -25,7 +25,7 @@ pub struct Records {
     pub slow_log: SlowLog,
     pub spikes: Spikes,
     pub denials: Denials,
-    api: Arc<dyn NodeApi>,
+    pub api: Arc<dyn NodeApi>,
 }
 
 impl Records {

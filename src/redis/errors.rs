@@ -2,7 +2,8 @@
 
 use crate::client::{Cause, Error, Kind};
 use crate::redis::args::Word;
-use crate::resp::{Failure, Value};
+use crate::resp::{Failure, Value, Values};
+use crate::users::{UserId, Users};
 
 /// The error when the pool for subscriptions refuses a claim.
 pub const NO_MEMORY: &str = "ERR subscriptions, tracked keys and blocked commands take too much \
@@ -64,6 +65,24 @@ pub fn cluster_error(error: &Error) -> Value {
         (_, Kind::Unavailable) => return failed(Failure::NoLeader, error),
         (_, Kind::Unknown) => return failed(Failure::Unknown, error),
     })
+}
+
+/// Names the user's own databases in each denial for a database in which it has no grant. The store
+/// cannot, because sessions keep its texts.
+#[cold]
+pub fn with_granted_databases(replies: &Values, users: &Users, user: UserId) -> Values {
+    let hint = |error: &str| {
+        let (_, rest) = error.strip_prefix("NOPERM ")?.rsplit_once(" database ")?;
+        let denied = rest.split(' ').next()?.parse().ok()?;
+        let grants = users.database_grants(user);
+        let mut granted = Vec::from_iter(grants.iter().map(|grant| grant.database.to_string()));
+        granted.dedup();
+        let is_lost = users.key_grants(users.get(user)?, Some(denied)).next().is_none();
+        (is_lost && !granted.is_empty())
+            .then(|| format!("{error}; its grants are for database {}", granted.join(" and ")))
+    };
+    let explain = |reply: Value| reply.error_text().and_then(hint).map_or(reply, Value::error);
+    Values::of(&Vec::from_iter(replies.decode().into_iter().map(explain)))
 }
 
 #[cfg(test)]

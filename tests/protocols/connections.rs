@@ -270,3 +270,26 @@ fn an_administrator_who_removes_itself_gets_the_reply_first() {
     assert_eq!(clerk.change_user(Change::Remove { name: "admin".into() }), Ok(()));
     idle.await_close();
 }
+
+#[test]
+fn a_denial_names_the_granted_database_and_scripts_need_a_grant() {
+    let nodes = Nodes::steady(1);
+    let node = nodes.address(0);
+    add_users(node);
+    administer(node, "--db 3 user add shop --write s/");
+    let mut shop = redis(node, "shop", "secret");
+    for command in ["SET s/k v", "GET s/k", "DBSIZE", "EVAL return\tredis.call('GET','s/k') 0"] {
+        let reply = shop.ask(command);
+        assert!(reply.starts_with("-NOPERM user \"shop\" may not "), "{reply}");
+        assert!(reply.ends_with("; its grants are for database 3\r\n"), "{reply}");
+    }
+    shop.ask("SELECT 3");
+    assert!(shop.ask("SET other v").ends_with("\"other\" in database 3\r\n"));
+    assert_eq!(shop.eval("return 1", "0"), ":1\r\n");
+
+    administer(node, "--db 3 user revoke shop write s/");
+    for command in ["EVAL return\t1 0", "EVAL_RO return\t1 0", "SCRIPT LOAD x", "FCALL f 0"] {
+        let reply = shop.ask(command);
+        assert!(reply.starts_with("-NOPERM this user has no grants"), "{command}: {reply}");
+    }
+}

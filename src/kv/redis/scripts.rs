@@ -13,6 +13,7 @@ use super::state::libraries::{Libraries, Library};
 use super::table::{self, GROW, INTERNAL, SCRIPT, SINCE_V6, SINCE_V7, Spec, WRITE};
 use super::trace::Trace;
 use crate::kv::data::digest::mix;
+use crate::kv::policy::cluster_version::V11_BOUNDS;
 use crate::lua::{self, CHECK_ACCESS, Flags, Input, Program, Script, TimeBudget};
 use crate::resp::number::integer_arg;
 use crate::resp::{Value, sha1_hex, shown, wrong_arity};
@@ -20,6 +21,7 @@ use crate::users::{Range, Right};
 
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 pub const SCRIPTS_OFF: &str = "ERR scripting is turned off (--script-time-limit)";
+const NO_GRANTS: &str = "NOPERM this user has no grants, and so may not run scripts";
 const MAY_WRITE: &str = "ERR Can not execute a script with write flag using *_ro command.";
 /// Once the effects of a request's scripts have this many bytes, the rest are left for another.
 const FULL_EFFECTS: usize = 1 << 20;
@@ -310,6 +312,12 @@ impl Recorder<'_, '_> {
     }
 
     fn evaluate(&mut self, call: CallRef, engine: &mut Engine) -> Outcome {
+        // A script needs no key to hold up all writes. A plain error keeps the speculative state.
+        let cx = &self.executor.cx;
+        if !cx.has_full_access && cx.version >= V11_BOUNDS && cx.users.lacks_grants(cx.principal) {
+            return Err(NO_GRANTS.into());
+        }
+
         let time = engine.time.as_mut().ok_or(SCRIPTS_OFF)?;
         let subject = call.words[1];
         let name = match call.spec.name {

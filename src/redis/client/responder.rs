@@ -7,6 +7,7 @@ use super::info::ClientInfo;
 use super::reply_order::ReplyOrder;
 use crate::net::{ConnectionHandle, ReadPause, Replies};
 use crate::redis::accounting::PendingRequest;
+use crate::redis::errors::with_granted_databases;
 use crate::redis::outage::{OutageErrors, UNKNOWN_OUTCOME};
 use crate::redis::pubsub::tracking::Tracking;
 use crate::resp::{Value, Values, Version};
@@ -108,7 +109,16 @@ impl Responder {
             return;
         }
         self.pending.replied(values);
+        let explained = self.explain_denials(values);
+        let values = explained.as_ref().unwrap_or(values);
         self.pending.client.conn.say(|out| self.encoder.write(values, out));
+    }
+
+    #[inline]
+    fn explain_denials(&self, values: &Values) -> Option<Values> {
+        values.errors().find(|(_, error)| error.starts_with("NOPERM "))?;
+        let user = self.client().principal().user()?;
+        Some(with_granted_databases(values, &self.pending.records.api.users(), user))
     }
 
     /// Whether the output buffer has room for more replies.
@@ -180,6 +190,8 @@ impl Responder {
     fn send_now(mut self, values: &Values, replies: &mut Replies) {
         self.is_answered = true;
         self.pending.answered(values);
+        let explained = self.explain_denials(values);
+        let values = explained.as_ref().unwrap_or(values);
 
         let write = |out: &mut Vec<u8>| {
             self.encoder.write(values, out);
