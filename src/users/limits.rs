@@ -11,7 +11,7 @@ use super::{Principal, User, UserId, Users};
 use crate::plural::counted;
 
 /// The limits of all users must fit into a snapshot's extension.
-pub(crate) const MAX_LIMITED_USERS: usize = 256;
+const MAX_LIMITED_USERS: usize = 256;
 
 /// `None` is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use mio::Token;
-
 use super::handler::{ConnectionHandle, ConnectionHandler, ProtocolServer, ReadOutcome};
 use super::reply::{Client, ReplyTo};
 use crate::net::conn::admission::{Admission, Permit, SLOW};
@@ -26,8 +24,12 @@ const TURN_TIME: Duration = Duration::from_millis(5);
 /// replies. Without a limit, one client could fill the node's memory.
 const MAX_READ_AHEAD: usize = 128 << 20;
 
-fn read_if_admitted(input: &mut ReadBuffer, admission: &Arc<Admission>, token: Token) -> Next {
-    if input.is_admitted(admission, token) { Next::Read } else { Next::Suspend }
+fn read_if_admitted(input: &mut ReadBuffer, admission: &Arc<Admission>, client: &Client) -> Next {
+    if input.is_admitted(admission, client.token, client.latest_user()) {
+        Next::Read
+    } else {
+        Next::Suspend
+    }
 }
 
 /// Passes native requests to the service, pausing while the client is throttled.
@@ -63,7 +65,7 @@ impl Protocol for ClientProtocol {
             }
 
             let Some(request) = input.next::<Request>("request")? else {
-                return Ok(read_if_admitted(input, &turn.local.native_admission, turn.token));
+                return Ok(read_if_admitted(input, &turn.local.native_admission, &self.client));
             };
             let (_, members_index) = Routing::decode(request.known);
             self.client.knows(members_index);
@@ -229,7 +231,7 @@ impl PluginProtocol {
                     return Ok(Next::Read);
                 }
                 ReadOutcome::Incomplete => {
-                    return Ok(read_if_admitted(input, &turn.local.plugin_admission, turn.token));
+                    return Ok(read_if_admitted(input, &turn.local.plugin_admission, &self.client));
                 }
                 ReadOutcome::Message => {
                     self.take_permit(input);

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use mio::Token;
 
+use crate::fair_queue::User;
 use crate::net::conn::admission::Permit;
 use crate::net::conn::protocol::Turn;
 use crate::net::conn::shared_output::SharedBytes;
@@ -55,6 +56,8 @@ pub(crate) struct Client {
     pub(super) is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// Its number among the connections of users, or 0. Only their table uses it, under its lock.
     pub(crate) slot_number: AtomicU64,
+    /// The user of its latest login or authenticated request, or 0.
+    latest_user: AtomicU64,
 }
 
 impl Client {
@@ -78,6 +81,7 @@ impl Client {
             permit: parking_lot::Mutex::default(),
             is_idle: OnceLock::new(),
             slot_number: AtomicU64::new(0),
+            latest_user: AtomicU64::new(0),
         }
     }
 
@@ -91,7 +95,14 @@ impl Client {
             ConnectionIdentity::User(id) if !who.is_provisional() => Some(id),
             _ => None,
         };
-        self.signals.user_slots.get().map_or(Ok(()), |slots| slots.admit(self, user, sharing))
+        self.signals.user_slots.get().map_or(Ok(()), |slots| slots.admit(self, user, sharing))?;
+        self.latest_user.store(user.unwrap_or(0), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The likely sender of the next request.
+    pub(super) fn latest_user(&self) -> User {
+        Some(self.latest_user.load(Ordering::Relaxed)).filter(|id| *id != 0)
     }
 
     /// Frees the slots of its users.

@@ -1,9 +1,10 @@
-//! Backpressure for large requests: they are read in arrival order, and only a few at a time.
+//! Backpressure for large requests: only a few are read at a time. The user with the fewest bytes in
+//! progress goes first, and each user's requests keep their order.
 //!
 //! A request that waits here has not been accepted. Its bytes stay with the client and the kernel,
 //! so the queues behind stay short, and accepted requests finish before they are retried.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,12 +12,14 @@ use mio::Token;
 use parking_lot::Mutex;
 
 use super::usage::BufferUsage;
+use crate::fair_queue::{FairQueue, User};
 use crate::net::event_loop::signals::LoopSignals;
 
 /// A request of more bytes needs a [`Permit`].
 pub(crate) const LARGE: usize = 64 << 10;
 
-/// The bytes of large requests that may be in progress. A larger one proceeds alone.
+/// The bytes of large requests that may be in progress. A larger one proceeds alone. A user who
+/// has none in progress may use as much again, because a paused user keeps its permits for long.
 const BUDGET: usize = 17 << 20;
 
 /// A request that takes longer to arrive leaves the budget until it is complete, so that slow
@@ -42,12 +45,25 @@ pub(crate) struct Admission {
 #[derive(Default)]
 struct State {
     last_id: u64,
-    /// The connection of each waiting request, by the request's id.
-    waiting: BTreeMap<u64, Token>,
+    /// The id and the connection of each waiting request.
+    waiting: FairQueue<(u64, Token)>,
     admitted: BTreeMap<u64, Admitted>,
 }
 
+impl State {
+    fn bytes_of(&self, user: User) -> usize {
+        self.admitted.values().filter(|other| other.user == user).map(|own| own.bytes).sum()
+    }
+
+    /// The request that is admitted next.
+    fn next(&self) -> Option<(u64, Token)> {
+        let first = |user| Some((self.bytes_of(user), *self.waiting.items(user).next()?));
+        Some(self.waiting.users().into_iter().filter_map(first).min()?.1)
+    }
+}
+
 struct Admitted {
+    user: User,
     bytes: usize,
     received: usize,
     /// When it was admitted; `None` once it has arrived.
@@ -74,6 +90,7 @@ impl Admitted {
 pub(crate) struct Permit {
     admission: Arc<Admission>,
     id: u64,
+    user: User,
 }
 
 impl Admission {
@@ -85,13 +102,13 @@ impl Admission {
         })
     }
 
-    pub fn enqueue(self: &Arc<Self>, token: Token) -> Permit {
+    pub fn enqueue(self: &Arc<Self>, token: Token, user: User) -> Permit {
         let mut state = self.state.lock();
         state.last_id += 1;
         let id = state.last_id;
-        state.waiting.insert(id, token);
+        state.waiting.edit(user, |queue| queue.push_back((id, token)));
         let admission = self.clone();
-        Permit { admission, id }
+        Permit { admission, id, user }
     }
 }
 
@@ -107,7 +124,7 @@ impl Permit {
             return true;
         }
 
-        if state.waiting.keys().next() != Some(&self.id) {
+        if state.next().is_none_or(|(id, _)| id != self.id) {
             return false;
         }
 
@@ -119,13 +136,16 @@ impl Permit {
             all_bytes += if other.is_stalled(now) { 0 } else { other.bytes };
         }
         let share = BUDGET.max(self.admission.buffers.pool.limit() / 4);
-        let exceeds = |used: usize, limit| used > 0 && used + bytes > limit;
+        let extra = if state.bytes_of(self.user) == 0 { BUDGET } else { 0 };
+        let exceeds = |used: usize, limit| used > 0 && used + bytes > limit + extra;
         if exceeds(prompt_bytes, BUDGET) || exceeds(all_bytes, share) {
             return false;
         }
 
-        state.waiting.pop_first();
-        let admitted = Admitted { bytes, received, arriving_since: Some(now), progressed: now };
+        state.waiting.edit(self.user, VecDeque::pop_front);
+        let user = self.user;
+        let admitted =
+            Admitted { user, bytes, received, arriving_since: Some(now), progressed: now };
         state.admitted.insert(self.id, admitted);
         self.wake_next(&state);
         true
@@ -136,7 +156,7 @@ impl Permit {
     }
 
     pub fn is_next(&self) -> bool {
-        self.admission.state.lock().waiting.keys().next() == Some(&self.id)
+        self.admission.state.lock().next().is_some_and(|(id, _)| id == self.id)
     }
 
     /// The whole request has been read.
@@ -148,8 +168,8 @@ impl Permit {
     }
 
     fn wake_next(&self, state: &State) {
-        if let Some(token) = state.waiting.values().next() {
-            self.admission.signals.request_turn(*token);
+        if let Some((_, token)) = state.next() {
+            self.admission.signals.request_turn(token);
         }
     }
 }
@@ -158,7 +178,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.admission.state.lock();
         if state.admitted.remove(&self.id).is_none() {
-            state.waiting.remove(&self.id);
+            state.waiting.edit(self.user, |queue| queue.retain(|(id, _)| *id != self.id));
         }
         self.wake_next(&state);
     }
@@ -180,7 +200,7 @@ mod tests {
     #[test]
     fn requests_are_admitted_in_order_as_earlier_ones_end() {
         let ((admission, _poll), now) = (admission(), Instant::now());
-        let [first, second, gone, small] = [(); 4].map(|()| admission.enqueue(Token(0)));
+        let [first, second, gone, small] = [(); 4].map(|()| admission.enqueue(Token(0), None));
         assert!(first.allows(2 * BUDGET, 0, now));
         assert!(!second.allows(BUDGET / 2, 0, now));
         drop(first);
@@ -192,9 +212,23 @@ mod tests {
     }
 
     #[test]
+    fn a_user_who_keeps_the_whole_budget_holds_up_only_its_own_requests() {
+        let ((admission, _poll), now) = (admission(), Instant::now());
+        let [flood, more, other, third] =
+            [1, 1, 2, 3].map(|user| admission.enqueue(Token(0), Some(user)));
+        assert!(flood.allows(BUDGET, 0, now));
+        assert!(!more.allows(1, 0, now));
+        assert!(other.allows(BUDGET, 0, now));
+        assert!(!third.allows(1, 0, now), "all users together have two budgets");
+        drop(other);
+        assert!(third.allows(1, 0, now));
+        assert!(!more.allows(1, 0, now));
+    }
+
+    #[test]
     fn only_the_next_request_gets_a_turn_when_one_ends() {
         let (admission, _poll) = admission();
-        let [first, second, _third] = [1, 2, 3].map(|it| admission.enqueue(Token(it)));
+        let [first, second, _third] = [1, 2, 3].map(|it| admission.enqueue(Token(it), None));
         drop(first);
         assert_eq!(admission.signals.take_turns(), [Token(2)]);
         assert!(second.allows(1, 0, Instant::now()));
@@ -205,7 +239,7 @@ mod tests {
     fn slow_requests_stay_within_the_buffer_limit_unless_they_stall() {
         let ((admission, _poll), now) = (admission(), Instant::now());
         admission.buffers.pool.set_maximum(4 * BUDGET);
-        let [slow, second] = [(); 2].map(|()| admission.enqueue(Token(0)));
+        let [slow, second] = [(); 2].map(|()| admission.enqueue(Token(0), None));
         assert!(slow.allows(BUDGET, 0, now));
         assert!(slow.allows(BUDGET, BUDGET / 2, now + STALLED));
         assert!(!second.allows(1, 0, now + STALLED + SLOW));
@@ -216,7 +250,7 @@ mod tests {
     fn a_slowly_arriving_request_does_not_block_the_queue() {
         let ((admission, _poll), now) = (admission(), Instant::now());
         admission.buffers.pool.set_maximum(4 * BUDGET);
-        let [trickle, second] = [(); 2].map(|()| admission.enqueue(Token(0)));
+        let [trickle, second] = [(); 2].map(|()| admission.enqueue(Token(0), None));
         assert!(trickle.allows(BUDGET, 12, now));
         assert!(trickle.allows(BUDGET, 14, now + STALLED));
         assert!(second.allows(1, 0, now + STALLED));
@@ -225,7 +259,7 @@ mod tests {
     #[test]
     fn a_slowly_arriving_request_counts_only_once_it_is_complete() {
         let ((admission, _poll), now) = (admission(), Instant::now());
-        let [slow, second, third] = [(); 3].map(|()| admission.enqueue(Token(0)));
+        let [slow, second, third] = [(); 3].map(|()| admission.enqueue(Token(0), None));
         assert!(slow.allows(BUDGET, 0, now));
         assert!(second.allows(1, 0, now + SLOW));
         let _slow = slow.arrived();

@@ -8,6 +8,7 @@ use mio::Token;
 use serde::de::DeserializeOwned;
 
 use super::admission::{Admission, LARGE, Permit};
+use crate::fair_queue::User;
 use crate::net::error::Close;
 use crate::wire::codec;
 use crate::wire::frame;
@@ -42,13 +43,18 @@ impl ReadBuffer {
     }
 
     /// Whether more of the incomplete message at the front may be read now.
-    pub(crate) fn is_admitted(&mut self, admission: &Arc<Admission>, token: Token) -> bool {
+    pub(crate) fn is_admitted(
+        &mut self,
+        admission: &Arc<Admission>,
+        token: Token,
+        user: User,
+    ) -> bool {
         let received = self.bytes().len();
         let bytes = std::mem::take(&mut self.expected).max(received);
         if bytes <= LARGE && self.permit.is_none() {
             return true;
         }
-        let permit = self.permit.get_or_insert_with(|| admission.enqueue(token));
+        let permit = self.permit.get_or_insert_with(|| admission.enqueue(token, user));
         permit.allows(bytes, received, Instant::now())
     }
 

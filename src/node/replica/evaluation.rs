@@ -57,8 +57,8 @@ struct Queued<W> {
 
 #[derive(Debug)]
 pub(super) struct Evaluations<W> {
-    is_needed: fn(&[u8]) -> bool,
-    commutes: fn(&[u8], u32) -> bool,
+    pub(super) is_needed: fn(&[u8]) -> bool,
+    pub(super) commutes: fn(&[u8], u32) -> bool,
     queue: FairQueue<Queued<W>>,
     memory: Pool,
     arrived: u64,

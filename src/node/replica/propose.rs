@@ -97,8 +97,7 @@ impl<W> Replica<W> {
         match proposed.and_then(|()| propose(command)) {
             Ok(id) => {
                 self.disk_health.note_proposal(bytes);
-                let is_first = id.index == self.raft.applied_index() + 1;
-                self.turns.note_logged(id.index, user, bytes, is_slow, is_first);
+                self.turns.note_logged(id.index, user, bytes, is_slow, self.raft.applied_index());
                 let replaced = self.writes.add(id, self.ticks + timeout, waiter);
                 let lost = End::Unknown(UnknownCause::LeadershipLost);
                 self.ended.extend(replaced.map(|waiter| (waiter, lost)));

@@ -6,7 +6,7 @@
 //! | rule | holds for |
 //! | --- | --- |
 //! | a few [slow](StateMachine::is_slow) commands at a time | everybody |
-//! | a *window* of unapplied work, or one larger command | all users while several are active, and a user with a share |
+//! | a [*window*](window) of unapplied work, or one larger command | all users while several are active, and a user with a share |
 //! | a *pause* after a turn | the same, but without a share only after a long turn |
 //!
 //! Most commands that may be slow are not. So while a user's slow commands wait, their limit grows
@@ -15,6 +15,8 @@
 //! A user who must wait is released only by [`Turns::note_applied`], [`Turns::tick`] or
 //! [`Turns::set_users`]. The held commands follow at once, so no new one overtakes them.
 
+mod window;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -22,6 +24,7 @@ use crate::fair_queue::{User, time_of_bytes};
 use crate::machine::StateMachine;
 use crate::raft::Index;
 use crate::users::Users;
+use window::Window;
 
 /// A batch that takes longer to apply counts as slow.
 const SLOW_BATCH: Duration = Duration::from_millis(50);
@@ -33,10 +36,6 @@ const HALF_LIFE: Duration = Duration::from_secs(1);
 const ACTIVE: Duration = Duration::from_secs(2);
 /// What an entry costs besides its command, in bytes.
 const ENTRY_OVERHEAD: usize = 256;
-/// A window is as much work as fits into this many commits of an idle log. A fixed size would cost
-/// a cluster with slow disks or links most of its throughput.
-const WINDOW_COMMITS: u32 = 2;
-const MIN_COMMIT: Duration = Duration::from_micros(100);
 
 /// A shorter turn causes no pause, which would slow down a busy queue beside any other user.
 const LONG_TURN: Duration = Duration::from_millis(5);
@@ -73,8 +72,8 @@ struct Unapplied {
     bytes: usize,
     estimate: Duration,
     logged_at: Duration,
-    /// Whether no other entry was unapplied at that time.
-    is_first: bool,
+    /// Whether its commit measures the [`Window`].
+    is_sample: bool,
     apply_time: Duration,
 }
 
@@ -91,8 +90,7 @@ pub(super) struct Turns {
     /// In log order. Only the entries to which a rule applies.
     unapplied: VecDeque<Unapplied>,
     accounts: BTreeMap<User, Account>,
-    /// How long an idle log takes from appending an entry to applying it.
-    commit_time: Duration,
+    window: Window,
     /// When the state machine took its current batch.
     batch_began: Duration,
     halved_at: Duration,
@@ -108,7 +106,7 @@ impl Default for Turns {
             shared_until: None,
             unapplied: VecDeque::new(),
             accounts: BTreeMap::new(),
-            commit_time: MIN_COMMIT,
+            window: Window::default(),
             batch_began: Duration::ZERO,
             halved_at: Duration::ZERO,
         }
@@ -162,8 +160,7 @@ impl Turns {
     /// Whether the user is paused, or has filled its window.
     pub fn must_wait(&self, user: User) -> bool {
         self.accounts.get(&user).is_some_and(|account| {
-            account.is_paused
-                || account.unapplied >= WINDOW_COMMITS * self.commit_time && self.has_window(user)
+            account.is_paused || account.unapplied > self.window.size() && self.has_window(user)
         })
     }
 
@@ -185,16 +182,16 @@ impl Turns {
         }
     }
 
-    /// `is_first`: all earlier entries are applied.
     pub fn note_logged(
         &mut self,
         index: Index,
         user: User,
         bytes: usize,
         is_slow: bool,
-        is_first: bool,
+        applied: Index,
     ) {
-        if !is_slow && !self.has_window(user) {
+        let has_window = self.has_window(user);
+        if !is_slow && !has_window {
             return;
         }
 
@@ -212,7 +209,7 @@ impl Turns {
             bytes,
             estimate,
             logged_at: self.now,
-            is_first,
+            is_sample: has_window && self.window.note_logged(index, applied, self.now),
             apply_time: Duration::ZERO,
         });
     }
@@ -246,10 +243,9 @@ impl Turns {
             }
 
             let took = time_of_bytes(entry.bytes) + entry.apply_time;
-            if entry.is_first && took < LONG_TURN {
-                // It rises slowly: a larger window prolongs commits, which would enlarge it again.
-                let commit = self.now.saturating_sub(entry.logged_at + took).max(MIN_COMMIT);
-                self.commit_time = commit.min(self.commit_time * 17 / 16);
+            // The estimate for a long turn is too coarse to be subtracted.
+            if entry.is_sample && took < LONG_TURN {
+                self.window.note_sample(self.now.saturating_sub(entry.logged_at + took), self.now);
             }
             self.charge(entry.user, entry.logged_at, took);
         }
@@ -299,6 +295,7 @@ impl Turns {
     pub fn clear(&mut self) {
         self.unapplied.clear();
         self.accounts.clear();
+        self.window = Window::default();
     }
 }
 

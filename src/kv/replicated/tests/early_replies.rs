@@ -12,7 +12,7 @@ use crate::kv::etcd::request::Request;
 use crate::kv::{Condition, SessionSeq, Step, Transaction};
 use crate::users::pending::{PendingChanges, UserCommand};
 use crate::users::roles::RoleChange;
-use crate::users::{Change, Grant, Range, Right, Users};
+use crate::users::{Change, Grant, LimitChange, Range, Right, Users};
 
 const ADMIN: Principal = Principal::NodeFor(1);
 /// May write database 0, and no other.
@@ -31,6 +31,7 @@ enum Action {
     Native(Op),
     InDatabase(u8, Change),
     Roles(RoleChange),
+    Limit(LimitChange),
     Import(import::Step),
     ExpireAfter(u64),
     Begin,
@@ -50,6 +51,7 @@ fn encode(client: &mut Client, (sender, action): &(Principal, Action)) -> Bytes 
         }
         .to_bytes(),
         Action::Roles(change) => Administration::ChangeRoles(numbers, change).to_bytes(),
+        Action::Limit(change) => Administration::Limit(numbers, change).to_bytes(),
         Action::Import(step) => Administration::Import(numbers, import::encode(&[step])).to_bytes(),
         Action::ExpireAfter(ms) => {
             client.replica.at.time_ms += ms;
@@ -120,6 +122,7 @@ fn threats(id: i64) -> Vec<Action> {
         // A first grant in database 1 ends the access of user4 to database 0, and so to its leases.
         Action::InDatabase(1, grant("user4", Right::Read)),
         Action::Roles(RoleChange::RemoveUser { name: name() }),
+        Action::Limit(LimitChange { name: name(), share: Some(Some(0)), connections: None }),
         Action::Import(import::Step::Compact(9000)),
     ]
 }

@@ -43,6 +43,7 @@ mod speculation;
 mod transactions;
 mod twins;
 mod uploads;
+mod user_limits;
 mod users;
 mod whole_reads;
 

@@ -45,6 +45,7 @@ fn finish(replica: &mut Leader, round: &Round, took: Duration) {
 fn pass(replica: &mut Leader, time: Duration) {
     let until = replica.elapsed_ms() + time.as_millis() as u64;
     while replica.elapsed_ms() < until {
+        replica.clock_shows(replica.turns.now + Duration::from_millis(10));
         replica.tick();
     }
 }
@@ -61,6 +62,8 @@ fn the_user_who_has_used_the_least_time_goes_first() {
         assert_eq!(users(&round), [ADMIN], "a light user waits for a heavy one");
         finish(&mut replica, &round, SECOND / 1000);
     }
+    pass(&mut replica, SECOND);
+    (0..2).for_each(|_| submit(&mut replica, GUEST, "script"));
     assert_eq!(users(&begin(&mut replica).unwrap()), [GUEST, GUEST]);
 }
 
@@ -71,10 +74,11 @@ fn a_user_whose_slow_script_held_up_another_pauses() {
         (0..2).for_each(|_| submit(&mut replica, GUEST, "script"));
         let round = begin(&mut replica).unwrap();
         submit(&mut replica, writer, "write");
-        finish(&mut replica, &round, SECOND);
+        pass(&mut replica, SECOND / 10);
+        finish(&mut replica, &round, SECOND / 10);
         assert_eq!(replica.awaits_evaluation(), !pauses);
         assert!(replica.may_await_evaluation());
-        pass(&mut replica, SECOND / 4);
+        pass(&mut replica, SECOND / 10);
         assert!(replica.awaits_evaluation());
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::machine::Resources;
+use crate::users::Principal;
 
 struct Follower(Replica<&'static str>);
 
@@ -115,4 +116,26 @@ fn a_follower_takes_no_read_if_it_is_not_allowed_to_is_full_or_has_stopped() {
     stopped.0.abandon();
     stopped.0.query_anywhere(Bytes::new(), 1000, "read");
     assert_eq!(stopped.ended(), [("read", End::Unknown(UnknownCause::ShuttingDown))]);
+}
+
+#[test]
+fn the_leader_counts_a_followers_readers_as_active_once_the_cluster_version_allows_it() {
+    let of = |user| Principal::NodeFor(user).with_header(&Bytes::new());
+    for (reports_readers, readers, is_shared) in
+        [(true, &[7][..], false), (true, &[8], true), (true, &[7, 8], true), (false, &[8], false)]
+    {
+        let Follower(mut follower) = Follower::new(true);
+        let allows_follower_reads = true;
+        let resources =
+            Resources { allows_follower_reads, reports_readers, ..Resources::default() };
+        follower.note_resources(Some(resources));
+        readers.iter().for_each(|user| follower.query_anywhere(of(*user), 1000, "read"));
+
+        let mut leader = leader();
+        leader.submit_or_hold(of(7), 1000, "write");
+        let mut messages = follower.output(ReadyFilter::MESSAGES).messages;
+        messages.retain(|message| !leader.take_reader_report(message));
+        assert_eq!(leader.turns.is_shared(), is_shared, "{readers:?}");
+        assert_eq!(messages.len(), 1, "the request for a read index stays");
+    }
 }

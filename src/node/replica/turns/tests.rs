@@ -1,4 +1,7 @@
+mod mixes;
+
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -16,7 +19,7 @@ const TIMEOUT: u64 = 50;
 
 fn leader() -> Leader {
     let mut replica = crate::node::replica::tests::leader();
-    replica.slow_commands.is_slow = |command| command.ends_with(b"slow");
+    replica.turns.is_slow = |command| command.ends_with(b"slow");
     apply(&mut replica, 0);
     replica
 }
@@ -33,7 +36,10 @@ fn apply(replica: &mut Leader, ticks: u64) -> Vec<&'static str> {
     }
     let work = ReadyFilter::work(ApplyBudget::EVERYTHING);
     let entries = replica.output(work).work.entries;
-    (0..ticks).for_each(|_| replica.tick());
+    for _ in 0..ticks {
+        replica.clock_shows(replica.turns.now + Duration::from_millis(10));
+        replica.tick();
+    }
     replica.applied(replica.applying(), None);
     entries.into_iter().filter_map(|it| it.1).collect()
 }
@@ -116,10 +122,23 @@ proptest::proptest! {
                 }
             }
             for (held, logged) in waiting.iter().zip(unapplied) {
-                assert!(logged <= 1 + super::MAX_EXTRA);
+                assert!(logged <= 1 + super::MAX_EXTRA_SLOW);
                 assert!(logged > 0 || held.is_empty(), "a user waits for another's commands");
             }
         }
         assert!(waiting.iter().all(VecDeque::is_empty));
     }
+}
+
+#[test]
+fn a_full_pool_refuses_the_user_who_fills_it() {
+    let mut replica = leader();
+    while replica.ended.is_empty() {
+        submit(&mut replica, 1, "flood's slow");
+    }
+    submit(&mut replica, 2, "1 slow");
+    submit(&mut replica, 2, "2 slow");
+    assert_eq!(replica.output(ReadyFilter::NOTHING).ended, [("flood's slow", End::Busy); 2]);
+    apply(&mut replica, 10);
+    assert!(apply(&mut replica, 10).contains(&"2 slow"));
 }

@@ -1,0 +1,60 @@
+//! How much unapplied work a user may have in the log while users take turns.
+//!
+//! A fixed amount would cost a cluster with slow disks or links most of its throughput. So it
+//! follows the time that an idle log takes to commit and apply an entry. A full window prolongs that
+//! time, which would enlarge the window again. So the window closes for a *probe* now and then, as
+//! in TCP's BBR: each user has one entry in the log, and the quickest commit counts.
+
+use std::time::Duration;
+
+use crate::raft::Index;
+
+/// The size of a window, and the interval between probes, in commits.
+const COMMITS: u32 = 2;
+const INTERVAL: u32 = 200;
+const SAMPLES: u32 = 3;
+const MIN_COMMIT: Duration = Duration::from_micros(100);
+/// So that a probe during a stall does not decide for long.
+const MAX_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+struct Probe {
+    /// The last entry from before the probe.
+    after: Index,
+    samples: u32,
+    quickest: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    commit: Duration,
+    next_probe: Duration,
+    probe: Option<Probe>,
+}
+
+impl Window {
+    pub fn size(&self) -> Duration {
+        if self.probe.is_some() { Duration::ZERO } else { COMMITS * self.commit }
+    }
+
+    /// Begins a probe if one is due. Returns whether the entry's commit will be a sample.
+    pub fn note_logged(&mut self, index: Index, applied: Index, now: Duration) -> bool {
+        if self.probe.is_none() && now >= self.next_probe {
+            self.probe = Some(Probe { after: index - 1, samples: 0, quickest: Duration::MAX });
+        }
+        self.probe.as_ref().is_some_and(|probe| probe.after <= applied)
+    }
+
+    /// `commit` leaves out the entry's own work.
+    pub fn note_sample(&mut self, commit: Duration, now: Duration) {
+        let ended = self.probe.take_if(|probe| {
+            probe.samples += 1;
+            probe.quickest = probe.quickest.min(commit);
+            probe.samples == SAMPLES
+        });
+        if let Some(probe) = ended {
+            self.commit = probe.quickest.max(MIN_COMMIT);
+            self.next_probe = now + MAX_INTERVAL.min(INTERVAL * self.commit);
+        }
+    }
+}
