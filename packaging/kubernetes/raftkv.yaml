@@ -53,8 +53,6 @@ spec:
       labels: {app.kubernetes.io/name: raftkv}
     spec:
       automountServiceAccountToken: false
-      # A stopping node finishes its requests for up to five seconds, and then syncs its files.
-      terminationGracePeriodSeconds: 30
       # The Services' variables would begin with RAFTKV_, as the node's settings do.
       enableServiceLinks: false
       securityContext:
@@ -64,6 +62,8 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      # A stopping node finishes its requests for up to five seconds, and then syncs its files.
+      terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
