@@ -149,6 +149,9 @@ class Templates(unittest.TestCase):
             ({"enabled": False}, "condition: raftkv.enabled"),
             (user(password="secret"), "password"),
             (user(certificate=True), "ann"),
+            (user(share=20), "share"),
+            (user(share="101%"), "share"),
+            (user(connections=0), "connections"),
             (user(grants=[{"right": "read"}]), "prefix"),
             (user(grants=[{"right": "admin", "prefix": "a/"}]), "grants"),
             (user(grants=[{"right": "read", "prefix": "", "db": 16}]), "db"),
@@ -186,7 +189,7 @@ class Templates(unittest.TestCase):
         resources = pod_of(nodes)["containers"][0]["resources"]
         self.assertEqual(resources, {"requests": requests, "limits": limits})
 
-        names = [it.replace("$$", "$") for it in pod_of(job)["containers"][0]["args"][1::3]]
+        names = [it.replace("$$", "$") for it in pod_of(job)["containers"][0]["args"][1::5]]
         self.assertCountEqual(names, values["users"]["applications"])
         remembered = objects["ConfigMap", "raftkv-users"]["data"]["names"]
         self.assertCountEqual(json.loads(remembered), names)
@@ -376,7 +379,7 @@ class ApiServer(Servers):
         done = attempt("helm", *words, stdin=values, env=self.env)
         self.assertIn("post-upgrade hooks failed", done.stderr)
         job = self.kubectl("get", "job", "raftkv-users", "--namespace=users", "--output=json")
-        words = pod_of(json.loads(job))["containers"][0]["args"][3 * len(names) :]
+        words = pod_of(json.loads(job))["containers"][0]["args"][5 * len(names) :]
         self.assertLessEqual(set(words[::2]), {"deleted"})
         return {name.replace("$$", "$") for name in words[1::2]}
 
@@ -515,13 +518,20 @@ class Nodes(Pods):
         listing = ("kvcli", "--output=json", "--timeout=5s", "user", "list")
         admin = {"RAFTKV_USER": "admin", "RAFTKV_PASSWORD_FILE": str(password)}
         users = run(*listing, env=env | admin)
-        rights = {it["name"]: it["rights"] for it in json.loads(users)["users"]}
+        listed = {it["name"]: it for it in json.loads(users)["users"]}
         for name, user in values["users"]["applications"].items():
-            self.assertCountEqual(rights[name], user["grants"])
+            self.assertCountEqual(listed[name]["rights"], user["grants"])
+            share = int(user["share"][:-1]) if "share" in user else None
+            limits = {"share_percent": share, "connections": user.get("connections")}
+            self.assertEqual(listed[name]["limits"], limits)
         self.assertEqual(run_job().stdout, "the users are up to date\n")
 
         def change(verb, *grant):
             run("kvcli", "user", verb, *grant, env=env | admin)
+
+        change("limit", "--share=0%", "--connections=1", "--", "shop")
+        lifted = "changing the limits of shop\nok\nthe users are up to date\n"
+        self.assertEqual(run_job().stdout, lifted)
 
         # The values cover these, so they give no further access.
         change("grant", "--", "shop", "read", "config/old/")

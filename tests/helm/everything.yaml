@@ -30,9 +30,12 @@ users:
     system:master:
       passwordSecret: {name: "123", key: "true"}
       grants: [{right: read, prefix: /registry/}]
+      share: 20%
+      connections: 2000000
     "../Billing, \"é\" & {a}: \\ $(PEERS) *":
       passwordSecret: {name: "123", key: "true"}
       grants: []
+      share: 0%
     nightly:
       certificate: true
       grants: [{right: backup}]

@@ -51,13 +51,16 @@ users:
   # After each install and upgrade, a Job adds these users and grants, and sets the passwords.
   # It removes nothing, and fails if one of these users has more access than is listed here,
   # or if a user that you have deleted here still exists. It lists their names in the grants of the
-  # user helm:record-1.
+  # user helm:record-1. It also sets share and connections, as kvcli user limit does, and lifts
+  # any limit of these users that is not listed here.
   #
   #   shop:
   #     passwordSecret: {name: shop, key: password}
   #     grants:
   #       - {right: read, prefix: config/}
   #       - {right: write, prefix: "", db: 1}
+  #     share: 20%          # of the cluster's time for writes; 0% suspends the user
+  #     connections: 500    # at each node
   #   nightly:
   #     certificate: true   # instead of a password; needs tls.secretName
   #     grants: [{right: backup}]

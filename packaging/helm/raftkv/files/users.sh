@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# Adds users and grants, and sets passwords. It is safe to run again. It fails if one of these users
-# has more access than its grants give, or if a user that was deleted from the values still exists.
-# It revokes nothing: that access may have been given by hand.
+# Adds users and grants, and sets passwords and limits. It is safe to run again. It fails if one of
+# these users has more access than its grants give, or if a user that was deleted from the values
+# still exists. It revokes nothing: that access may have been given by hand.
 # It records the users that it is given, because helm template cannot look up earlier values.
 # The RAFTKV_* variables name the cluster and its administrator.
 #
-# usage: users.sh [user NAME PASSWORD_FILE | grant RIGHT DATABASE PREFIX | deleted NAME]...
+# usage: users.sh [USER [grant RIGHT DATABASE PREFIX]... | deleted NAME]...
+# USER:  user NAME PASSWORD_FILE SHARE CONNECTIONS
 #
-# A grant belongs to the user before it. An empty PASSWORD_FILE means login by certificate, and an
-# empty DATABASE means all databases.
+# An empty PASSWORD_FILE means login by certificate, and an empty DATABASE means all databases.
+# SHARE and CONNECTIONS are as for kvcli user limit.
 set -euo pipefail
 
 # The record consists of the users helm:record-1, -2 and so on, with one grant for each name. Unlike
@@ -35,7 +36,7 @@ name_field() { # NAME
     printf '"name":"%s"' "${name//'"'/'\"'}"
 }
 
-# kvcli sorts the keys, so the login precedes the name, and the rights follow it.
+# kvcli sorts the keys, so the limits and the login precede the name, and the rights follow it.
 is_listed() { # NAME [LOGIN]
     [[ $USERS == *"${2:+\"$2}\",$(name_field "$1")"* ]]
 }
@@ -53,12 +54,26 @@ ensure_user() { # NAME PASSWORD_FILE
     fi
 }
 
+# A node names a user's limits only after it has verified the password.
 has_login() { # NAME PASSWORD_FILE
+    local said
     if [[ -z $2 ]]; then
         is_listed "$1" certificate
     else
-        kvcli --user="$1" --password-file="$2" user list >/dev/null 2>&1
+        said=$(kvcli --user="$1" --password-file="$2" user list 2>&1) ||
+            [[ $said == *'" is suspended'* || $said == *'" is at its limit of connections'* ]]
     fi
+}
+
+# Limits need cluster version 11, so unchanged ones are left alone.
+ensure_limits() { # NAME SHARE CONNECTIONS
+    local held='none none' limits='"connections":(\w+),"share_percent":(\w+)\},"login":"[^"]*",$'
+    if is_listed "$1" && [[ ${USERS%%"$(name_field "$1")"*} =~ $limits ]]; then
+        held="${BASH_REMATCH[2]} ${BASH_REMATCH[1]}"
+    fi
+    [[ ${held//null/none} != "${2%\%} $3" ]] || return 0
+    echo "changing the limits of $1"
+    kvcli user limit --share="$2" --connections="$3" -- "$1"
 }
 
 grant() { # NAME RIGHT DATABASE PREFIX
@@ -163,7 +178,8 @@ while (($#)); do
     GIVEN[$name]=1
     record "$name"
     ensure_user "$name" "$3"
-    shift 3
+    ensure_limits "$name" "$4" "$5"
+    shift 5
     GRANTS=()
     while [[ ${1:-} == grant ]]; do
         grant "$name" "$2" "$3" "$4" >/dev/null

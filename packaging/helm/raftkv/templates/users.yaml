@@ -72,6 +72,8 @@ spec:
             - user
             - {{ include "raftkv.literal" $name }}
             - {{ if $user.certificate }}""{{ else }}/run/secrets/raftkv/{{ $file }}{{ end }}
+            - {{ $user.share | default "none" | quote }}
+            - "{{ with $user.connections }}{{ int64 . }}{{ else }}none{{ end }}"
             {{- range $user.grants }}
             - grant
             - {{ .right }}
