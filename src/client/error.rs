@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::cause::Cause;
 use crate::kv::{Revision, SessionId};
 use crate::wire::client::{NotLeader, UnknownCause};
+use crate::wire::handshake::USER_FULL;
 
 /// Why a call failed. [`Error::kind`] tells whether a write may have been executed anyway.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -367,6 +368,10 @@ struct Advice<'a>(&'a [EndpointError]);
 
 impl fmt::Display for Advice<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.iter().any(|last| last.word.to_string().contains(USER_FULL)) {
+            return write!(f, "Close some of this user's connections, or ask for a higher limit");
+        }
+
         // A node may have been asked under two addresses.
         let mut ids = BTreeSet::new();
         let nodes = self.0.iter().filter(|last| match &last.word {
@@ -428,6 +433,7 @@ mod tests {
         for (words, expected) in [
             (vec![], "Other calls"),
             (vec![down(), down()], "None of 2 servers"),
+            (vec![node(1, 1), AttemptError::NotSent(USER_FULL.into())], "Close some"),
             (vec![node(1, 0), down(), down()], "1 of 3 servers answer, which is not a majority"),
             (vec![node(1, 0), down()], "1 of 2 servers answer, which is not a majority"),
             (vec![node(1, 0), node(1, 0), down()], "1 of 2 servers answer, which is not"),

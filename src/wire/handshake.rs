@@ -40,6 +40,9 @@ pub(crate) const RESERVED: [u8; 8] = *b"raftkv\0R";
 /// Part of the refusal at the client limit, in all versions.
 pub(crate) const FULL: &str = "clients are connected already";
 
+/// Part of the refusal of a user who may have no further connection.
+pub(crate) const USER_FULL: &str = "is at its limit of connections";
+
 /// [`TUNNEL`] and a frame with the member's address. What follows is for that member.
 pub(crate) fn tunnel_request(member: &str) -> Vec<u8> {
     let mut bytes = TUNNEL.to_vec();

@@ -143,7 +143,7 @@ fn a_user_keeps_its_oldest_connections_of_all_protocols_up_to_its_limit() {
         let page = http::ask(node, "GET /metrics", &[&http::login("admin")], "").text();
         let line = page.lines().find(|line| line.starts_with("raftkv_clients ")).unwrap();
         let clients: usize = line["raftkv_clients ".len()..].parse().unwrap();
-        (clients <= 12).then_some(()).ok_or(format!("{clients} clients"))
+        (clients <= 12).then_some(()).ok_or(format!("refused connections hold slots: {clients}"))
     });
 
     administer(node, "user limit ann --connections 1");
@@ -254,7 +254,8 @@ fn a_lower_limit_ends_only_its_users_calls_on_a_shared_connection() {
     }
     administer(node, "user limit ann --connections 1");
     assert!(proxy.receive().unwrap_err().contains("limit of connections"));
-    proxy.call("KV/Range", &field(1, b"a/")).unwrap();
+    proxy.send("KV/Range", &field(1, b"a/"));
+    assert!(matches!(proxy.try_receive(), Ok(Ok(_))), "another user has lost the connection");
 }
 
 #[test]
@@ -290,6 +291,6 @@ fn a_denial_names_the_granted_database_and_scripts_need_a_grant() {
     administer(node, "--db 3 user revoke shop write s/");
     for command in ["EVAL return\t1 0", "EVAL_RO return\t1 0", "SCRIPT LOAD x", "FCALL f 0"] {
         let reply = shop.ask(command);
-        assert!(reply.starts_with("-NOPERM this user has no grants"), "{command}: {reply}");
+        assert!(reply.starts_with("-NOPERM this user has no grants"), "it ran: {command} {reply}");
     }
 }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::net::client::reply::Client;
 use crate::users::{Principal, UserId, Users};
+use crate::wire::handshake::USER_FULL;
 
 /// The number of a connection that has closed, and so cannot get a slot.
 const CLOSED: u64 = u64::MAX;
@@ -22,7 +23,7 @@ pub(crate) enum UserRefusal {
     /// The user was removed, or is suspended.
     #[error("{0}")]
     Withdrawn(String),
-    #[error("user \"{name}\" is at its limit of connections to this node, which is {limit}")]
+    #[error("user \"{name}\" {USER_FULL} to this node, which is {limit}")]
     TooMany { name: String, limit: u32 },
 }
 
