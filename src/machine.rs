@@ -542,8 +542,8 @@ pub struct Resources {
     /// Finds the commands that change users, so that a login need not wait for the others. `None`
     /// if logins must wait for all commands.
     pub(crate) user_commands: Option<Decoder>,
-    /// Whether every possible leader understands a follower's report of its readers.
-    pub(crate) reports_readers: bool,
+    /// Whether every member understands the reports for the users' turns.
+    pub(crate) reports_turns: bool,
     /// The cluster version below which no client is served; 0 unless the state machine is the
     /// store.
     pub(crate) min_cluster_version: u32,

@@ -122,6 +122,10 @@ impl<S: StateMachine> NodeApi for Api<S> {
         Some(shared.with_raft(|raft| (shared.config.id, raft.term(), shared.history.lineage(raft))))
     }
 
+    fn batch_limit(&self) -> usize {
+        self.shared.batch_limit.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     fn has_leader(&self) -> bool {
         self.shared.followed_leader().is_ok()
     }

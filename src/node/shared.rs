@@ -10,7 +10,7 @@
 //! the lock is released, so no thread waits for another's system call.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use super::apply_loop::state::{ApplyState, Machine, StateCopy};
@@ -112,6 +112,8 @@ pub struct Shared<S: StateMachine> {
     pub(super) scheduling: Scheduling,
     /// Set before the threads start.
     pub(super) has_front_ends: AtomicBool,
+    /// [`Replica::batch_limit`] as of the last tick, so that a request takes no lock for it.
+    pub(super) batch_limit: AtomicUsize,
     started: Duration,
     stopping: AtomicBool,
     stop_error: Mutex<Option<NodeError>>,
@@ -140,6 +142,7 @@ impl<S: StateMachine> Shared<S> {
             stalls: parking_lot::Mutex::default(),
             stall: Mutex::default(),
             lifecycle: LifecycleState::default(),
+            batch_limit: AtomicUsize::new(usize::MAX),
             has_front_ends: AtomicBool::new(!config.hosts.is_empty()),
             config,
             replica: Mutex::new(replica),

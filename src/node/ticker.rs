@@ -141,6 +141,9 @@ impl Ticker {
                 }
                 replica.tick();
             }
+            shared
+                .batch_limit
+                .store(replica.batch_limit().unwrap_or(usize::MAX), Ordering::Relaxed);
             marker::leader_time(replica.raft())
         })
     }

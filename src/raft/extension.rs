@@ -1,6 +1,6 @@
 //! Messages that were added after [`Message`] was released.
 //!
-//! That type can get no new variant or field, so these six travel in the fields of other messages:
+//! That type can get no new variant or field, so these seven travel in the fields of other messages:
 //!
 //! | message | sender | travels as | mark | contents |
 //! | --- | --- | --- | --- | --- |
@@ -8,6 +8,7 @@
 //! | [read index reply](Extension::ReadIndexReply) | leader | `Heartbeat` | bit 62 of `round` | that id, and the read index in `matched_by_all` |
 //! | [clock report](Extension::ClockReport) | follower | `HeartbeatReply` | bit 63 of `round` | the Unix time in microseconds in `round` |
 //! | [reader report](Extension::ReaderReport) | follower | `HeartbeatReply` | bit 61 of `round` | the user's id in `round` |
+//! | [batch limit](Extension::BatchLimit) | leader | `Heartbeat` | bit 61 of `round` | the bytes in `round` |
 //! | [founders' poll](super::founders) | a node that verifies a peer | `PreVote`, answered by `PreVoteReply` | `next_term` is [`POLL_TERM`] | none; the envelope names the data directories |
 //! | resource report | follower | any `HeartbeatReply` | bit 8 of `max_version` | disk space and memory in its upper bits |
 //!
@@ -18,8 +19,8 @@
 use super::message::Message;
 use super::types::{Index, Term};
 
-/// Marks a `round` that is the id of a user.
-const READER: u64 = 1 << 61;
+/// Marks a `round` that concerns the users' turns.
+const TURNS: u64 = 1 << 61;
 /// Marks a `round` that is the id of a read index request.
 const READ_INDEX: u64 = 1 << 62;
 /// Marks a `round` that is a Unix time.
@@ -56,6 +57,8 @@ pub(crate) enum Extension {
     /// A user has read at a follower. The node consumes these too. Sent only from cluster version
     /// 11, because an older leader would take it for a round.
     ReaderReport { user: u64 },
+    /// While users take turns, front ends should put at most so many bytes into an entry. As above.
+    BatchLimit { bytes: u64 },
 }
 
 impl Extension {
@@ -68,8 +71,8 @@ impl Extension {
             Message::HeartbeatReply { round: id @ READ_INDEX.., .. } => {
                 Some(Self::ReadIndexRequest { id: RequestId(id) })
             }
-            Message::HeartbeatReply { round: round @ READER.., .. } => {
-                Some(Self::ReaderReport { user: round - READER })
+            Message::HeartbeatReply { round: round @ TURNS.., .. } => {
+                Some(Self::ReaderReport { user: round - TURNS })
             }
             Message::Heartbeat {
                 commit,
@@ -77,6 +80,9 @@ impl Extension {
                 round: id @ READ_INDEX..,
                 time_ms,
             } => Some(Self::ReadIndexReply { id: RequestId(id), index, commit, time_ms }),
+            Message::Heartbeat { round: round @ TURNS.., .. } => {
+                Some(Self::BatchLimit { bytes: round - TURNS })
+            }
             _ => None,
         }
     }
@@ -92,8 +98,12 @@ impl Extension {
             Self::ClockReport { unix_us } => {
                 Message::HeartbeatReply { round: CLOCK | unix_us, max_version }
             }
+            Self::BatchLimit { bytes } => {
+                let round = TURNS | (bytes % TURNS);
+                Message::Heartbeat { commit: 0, matched_by_all: 0, round, time_ms: 0 }
+            }
             Self::ReaderReport { user } => {
-                Message::HeartbeatReply { round: READER | (user % READER), max_version }
+                Message::HeartbeatReply { round: TURNS | (user % TURNS), max_version }
             }
         }
     }

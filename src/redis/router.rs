@@ -312,7 +312,16 @@ impl Router {
     pub fn run(&self, mut task: Box<Task>) {
         task.choose_window();
         let principal = task.principal;
-        let load = task.load();
+        let mut load = task.load();
+        let mut max_bytes = MAX_BATCH_BYTES;
+        if principal.user().is_some()
+            && load.flags & WRITE != 0
+            && let Some(node) = self.forwarder.node()
+        {
+            let limit = node.api.batch_limit();
+            load = task.fit_window(load, limit);
+            max_bytes = max_bytes.min(limit);
+        }
         let needs = task.needs(load);
         let Load { steps, bytes, .. } = load;
         if task.is_large(load) {
@@ -338,7 +347,7 @@ impl Router {
         let open = groups.iter_mut().rev().take(8).find(|group| {
             (group.principal, group.needs) == (principal, needs)
                 && group.steps + steps <= MAX_BATCH_STEPS
-                && group.bytes + bytes <= MAX_BATCH_BYTES
+                && group.bytes + bytes <= max_bytes
         });
         match open {
             Some(group) => {

@@ -54,6 +54,11 @@ pub(crate) trait NodeApi: Send + Sync {
     /// Charges a front end's read of the local state.
     fn charge_read(&self, _principal: Principal, _took: Duration, _samples: Samples) {}
 
+    /// The most bytes to gather into one write, while users take turns in the log.
+    fn batch_limit(&self) -> usize {
+        usize::MAX
+    }
+
     // The state machine.
 
     /// This node's current view of the users.

@@ -261,7 +261,7 @@ impl<W> Replica<W> {
         for ((_, command), took) in round.commands.iter().zip(times) {
             let user = user_of(command);
             self.evaluations.queue.charge(user, *took);
-            self.turns.charge(user, self.turns.now.saturating_sub(*took), *took);
+            self.turns.note_evaluated(user, command.len(), *took);
         }
     }
 

@@ -20,10 +20,10 @@
 //! | `memory_pressure` | when a copy of the state has retained too much memory |
 //! | `pacing` | how fast writes may use memory during a snapshot or a defragmentation |
 //! | `propose` | how a command enters the log |
-//! | `readers` | when a follower tells the leader who reads there |
 //! | `retries` | which entry in the log answers a retried request |
 //! | `snapshot_policy` | when to take a snapshot |
 //! | `timed_proposal`, `unix_clock` | when the leader proposes expiry and clock commands |
+//! | `turn_reports` | what leader and followers tell each other about the active users |
 //! | `turns` | when a user's command must wait, so that others are not delayed |
 
 mod admission;
@@ -42,11 +42,11 @@ pub(crate) mod memory_pressure;
 pub(crate) mod output;
 mod pacing;
 mod propose;
-mod readers;
 pub(crate) mod resources;
 mod retries;
 pub(crate) mod snapshot_policy;
 pub(crate) mod timed_proposal;
+mod turn_reports;
 mod turns;
 pub(crate) mod unix_clock;
 pub(crate) mod waiters;
@@ -78,11 +78,11 @@ use leader_waiters::LeaderWaiters;
 use login_index::IndexRequest;
 use memory_pressure::Resident;
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
-use readers::Readers;
 use resources::MemberResources;
 use retries::Retries;
 use snapshot_policy::{Outlook, SnapshotPolicy};
 use timed_proposal::TimedProposal;
+use turn_reports::TurnReports;
 use turns::Turns;
 use unix_clock::UnixClock;
 use waiters::{Reads, Writes};
@@ -118,7 +118,7 @@ pub struct Replica<W> {
     held: Held<W>,
     evaluations: Evaluations<W>,
     turns: Turns,
-    readers: Readers,
+    turn_reports: TurnReports,
     retries: Retries,
     unix_clock: UnixClock,
     /// The state machine has yet to start a new history after a restore or a recovery. Until then
@@ -160,7 +160,7 @@ impl<W> Replica<W> {
             held: Held::new(&Pool::of(Purpose::HeldWrites)),
             evaluations: Evaluations::default(),
             turns: Turns::default(),
-            readers: Readers::default(),
+            turn_reports: TurnReports::default(),
             retries: Retries::default(),
             unix_clock: UnixClock::default(),
             awaits_fork: false,
@@ -312,7 +312,7 @@ impl<W> Replica<W> {
 
     /// Handles a peer's message.
     pub fn step(&mut self, mut envelope: Envelope) {
-        if self.take_clock_report(&envelope) || self.take_reader_report(&envelope) {
+        if self.take_clock_report(&envelope) || self.take_turn_report(&envelope) {
             return;
         }
         self.resources.take_report(&mut envelope);
@@ -624,7 +624,7 @@ impl<W> Replica<W> {
 
         self.resources.add_reports(&mut output.messages);
         self.add_clock_report(&mut output.messages);
-        self.add_reader_reports(&mut output.messages);
+        self.add_turn_reports(&mut output.messages);
         if let Some(write) = &output.write {
             self.disk_health.note_write(write);
         }

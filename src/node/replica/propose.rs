@@ -91,7 +91,9 @@ impl<W> Replica<W> {
     ) -> Option<EntryId> {
         self.ignore_outage();
         let bytes = command.len() + parts.iter().map(Bytes::len).sum::<usize>();
-        let user = user_of(&command);
+        // A renewal is not counted: it does not wait, so its user's pause might never end.
+        let user = user_of(&command)
+            .filter(|user| !self.turns.has_window(Some(*user)) || !self.only_renews(&command));
         let mut propose = |command| self.raft.propose_at(command, time_ms);
         let proposed = parts.iter().try_for_each(|part| propose(part.clone()).map(drop));
         match proposed.and_then(|()| propose(command)) {

@@ -178,8 +178,8 @@ impl MemberResources {
         self.own.is_some_and(|own| own.allows_follower_reads)
     }
 
-    pub fn reports_readers(&self) -> bool {
-        self.own.is_some_and(|own| own.reports_readers)
+    pub fn reports_turns(&self) -> bool {
+        self.own.is_some_and(|own| own.reports_turns)
     }
 
     pub fn user_commands(&self) -> Option<crate::users::pending::Decoder> {

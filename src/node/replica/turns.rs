@@ -37,8 +37,9 @@ const ACTIVE: Duration = Duration::from_secs(2);
 /// What an entry costs besides its command, in bytes.
 const ENTRY_OVERHEAD: usize = 256;
 
-/// A shorter turn causes no pause, which would slow down a busy queue beside any other user.
-const LONG_TURN: Duration = Duration::from_millis(5);
+/// Smaller batches would cost more than they save.
+const MIN_BATCH_BYTES: usize = 16 << 10;
+
 /// Bounds a pause that no share demands, so that the user's waiting requests do not time out.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// This much idle time counts against later pauses. Pauses end only at ticks, and a turn that a
@@ -56,12 +57,18 @@ struct Account {
     has_waited: bool,
     /// The estimated time of the unapplied entries.
     unapplied: Duration,
-    /// The bytes of the recent entries, and the time that applying them took.
+    /// The bytes of the recent entries, and the time that executing them took.
     recent: (usize, Duration),
     /// When the last turn that caused a pause ended.
     turn_ended: Duration,
     paused_until: Duration,
     is_paused: bool,
+}
+
+impl Account {
+    fn note_work(&mut self, bytes: usize, took: Duration) {
+        self.recent = (self.recent.0 + bytes, self.recent.1 + took);
+    }
 }
 
 #[derive(Debug)]
@@ -149,7 +156,17 @@ impl Turns {
         self.shared_until.is_some()
     }
 
-    fn has_window(&self, user: User) -> bool {
+    /// The bytes that make a [batch](Window::batch) for the user who has taken the most time.
+    pub fn batch_limit(&self) -> Option<usize> {
+        self.shared_until?;
+        let all = self.accounts.values().map(|account| account.recent);
+        let busiest = all.map(|(bytes, work)| (work + time_of_bytes(bytes), bytes)).max();
+        let bytes = busiest
+            .map_or(0.0, |(time, bytes)| bytes as f64 * self.window.batch().div_duration_f64(time));
+        Some(MIN_BATCH_BYTES.max(bytes as usize))
+    }
+
+    pub fn has_window(&self, user: User) -> bool {
         user.is_some() && (self.is_shared() || share(&self.users, user).is_some())
     }
 
@@ -230,8 +247,7 @@ impl Turns {
         while let Some(entry) = self.unapplied.pop_front_if(|entry| entry.index <= applied) {
             let account = self.accounts.entry(entry.user).or_default();
             account.unapplied -= entry.estimate;
-            account.recent.0 += entry.bytes;
-            account.recent.1 += entry.apply_time;
+            account.note_work(entry.bytes, entry.apply_time);
             if entry.is_slow {
                 account.unapplied_slow -= 1;
                 account.extra_slow = if self.now > self.batch_began + SLOW_BATCH {
@@ -244,19 +260,29 @@ impl Turns {
 
             let took = time_of_bytes(entry.bytes) + entry.apply_time;
             // The estimate for a long turn is too coarse to be subtracted.
-            if entry.is_sample && took < LONG_TURN {
+            if entry.is_sample && !self.window.is_long(took) {
                 self.window.note_sample(self.now.saturating_sub(entry.logged_at + took), self.now);
             }
-            self.charge(entry.user, entry.logged_at, took);
+            self.charge(entry.user, entry.logged_at, entry.apply_time, entry.bytes);
         }
         self.unapplied.len() < before
     }
 
-    /// Ends a turn, which `took` this much of the cluster's time. The user has not been idle since
-    /// the turn `began`, so only the time after it counts as the pause.
-    pub fn charge(&mut self, user: User, began: Duration, took: Duration) {
-        let is_long = user.is_some() && self.is_shared() && took >= LONG_TURN;
-        let for_others = if is_long { took.min(MAX_PAUSE) } else { Duration::ZERO };
+    /// Ends the evaluation of a request with this many bytes, which enter the log only afterwards.
+    pub fn note_evaluated(&mut self, user: User, bytes: usize, took: Duration) {
+        if self.has_window(user) {
+            self.accounts.entry(user).or_default().note_work(bytes, took);
+            self.charge(user, self.now.saturating_sub(took), took, 0);
+        }
+    }
+
+    /// Ends a turn. The user has not been idle since it `began`, so only the time after it counts
+    /// as the pause.
+    fn charge(&mut self, user: User, began: Duration, work: Duration, bytes: usize) {
+        let took = work + time_of_bytes(bytes);
+        let is_long = user.is_some() && self.is_shared() && self.window.is_long(took);
+        // The bytes count once more, because those of the next request arrive during the pause.
+        let for_others = (2 * took + time_of_bytes(bytes)).min(MAX_PAUSE) * u32::from(is_long);
         let for_share = share(&self.users, user)
             .map_or(Duration::ZERO, |share| took * u32::from(100 - share) / u32::from(share));
         let pause = for_others.max(for_share);

@@ -676,3 +676,16 @@ fn a_callback_gets_all_replies_in_order_wherever_its_job_stops() {
         }
     }
 }
+
+#[test]
+fn a_limit_on_batches_shortens_the_window_to_at_least_one_command() {
+    let node = FakeNode::new();
+    let acceptor = unflushed_acceptor(&node);
+    for (percent, steps) in [(100, 8), (50, 4), (0, 1)] {
+        let (_connection, mut task) = start(&acceptor, &["SET k v"; 8].join(";"));
+        task.choose_window();
+        let load = task.load();
+        assert_eq!(task.fit_window(load, load.bytes.div_ceil(2) * percent / 50).steps, steps);
+        assert_eq!(task.all_jobs().map(window::units).sum::<usize>(), 8);
+    }
+}

@@ -117,6 +117,16 @@ impl Task {
         }
     }
 
+    /// Shortens a window with this `load` to about `limit` bytes, and returns its new load.
+    pub(super) fn fit_window(&mut self, load: Load, limit: usize) -> Load {
+        if load.bytes <= limit || matches!(self.sink, Sink::Callback(..)) {
+            return load;
+        }
+        let count: usize = self.jobs().map(units).sum();
+        self.set_window((count * limit / load.bytes).max(1));
+        self.load()
+    }
+
     pub(super) fn choose_window(&mut self) {
         if matches!(self.sink, Sink::Callback(..)) {
             return;

@@ -62,7 +62,7 @@ fn the_user_who_has_used_the_least_time_goes_first() {
         assert_eq!(users(&round), [ADMIN], "a light user waits for a heavy one");
         finish(&mut replica, &round, SECOND / 1000);
     }
-    pass(&mut replica, SECOND);
+    pass(&mut replica, 2 * SECOND);
     (0..2).for_each(|_| submit(&mut replica, GUEST, "script"));
     assert_eq!(users(&begin(&mut replica).unwrap()), [GUEST, GUEST]);
 }
@@ -78,7 +78,7 @@ fn a_user_whose_slow_script_held_up_another_pauses() {
         finish(&mut replica, &round, SECOND / 10);
         assert_eq!(replica.awaits_evaluation(), !pauses);
         assert!(replica.may_await_evaluation());
-        pass(&mut replica, SECOND / 10);
+        pass(&mut replica, SECOND / 5);
         assert!(replica.awaits_evaluation());
     }
 }

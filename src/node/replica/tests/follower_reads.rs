@@ -121,21 +121,38 @@ fn a_follower_takes_no_read_if_it_is_not_allowed_to_is_full_or_has_stopped() {
 #[test]
 fn the_leader_counts_a_followers_readers_as_active_once_the_cluster_version_allows_it() {
     let of = |user| Principal::NodeFor(user).with_header(&Bytes::new());
-    for (reports_readers, readers, is_shared) in
+    for (reports_turns, readers, is_shared) in
         [(true, &[7][..], false), (true, &[8], true), (true, &[7, 8], true), (false, &[8], false)]
     {
         let Follower(mut follower) = Follower::new(true);
         let allows_follower_reads = true;
-        let resources =
-            Resources { allows_follower_reads, reports_readers, ..Resources::default() };
+        let resources = Resources { allows_follower_reads, reports_turns, ..Resources::default() };
         follower.note_resources(Some(resources));
         readers.iter().for_each(|user| follower.query_anywhere(of(*user), 1000, "read"));
 
         let mut leader = leader();
         leader.submit_or_hold(of(7), 1000, "write");
         let mut messages = follower.output(ReadyFilter::MESSAGES).messages;
-        messages.retain(|message| !leader.take_reader_report(message));
+        messages.retain(|message| !leader.take_turn_report(message));
         assert_eq!(leader.turns.is_shared(), is_shared, "{readers:?}");
         assert_eq!(messages.len(), 1, "the request for a read index stays");
     }
+}
+
+#[test]
+fn a_follower_limits_batches_for_as_long_as_the_leader_repeats_its_limit() {
+    let mut leader = leader();
+    leader.note_resources(Some(Resources { reports_turns: true, ..Resources::default() }));
+    let Follower(mut follower) = Follower::new(true);
+    for (user, is_limited) in [(7, false), (8, true)] {
+        leader.turns.note_active(Some(user));
+        let message = Message::Heartbeat { commit: 1, matched_by_all: 0, round: 0, time_ms: 0 };
+        let mut messages = vec![Envelope { message, ..append(FIRST) }];
+        leader.add_turn_reports(&mut messages);
+        messages.into_iter().for_each(|message| follower.step(message));
+        assert_eq!(follower.batch_limit(), leader.batch_limit());
+        assert_eq!(follower.batch_limit().is_some(), is_limited);
+    }
+    follower.clock_shows(Duration::from_secs(1));
+    assert_eq!(follower.batch_limit(), None);
 }

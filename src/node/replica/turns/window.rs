@@ -9,8 +9,11 @@ use std::time::Duration;
 
 use crate::raft::Index;
 
-/// The size of a window, and the interval between probes, in commits.
-const COMMITS: u32 = 2;
+/// Up to this time a commit is mostly the nodes' own work, which more entries would only prolong.
+const QUICK_COMMIT: Duration = Duration::from_millis(2);
+/// A shorter turn causes no pause, which would slow down a busy queue beside any other user.
+const MIN_LONG_TURN: Duration = Duration::from_millis(5);
+/// The interval between probes, in commits.
 const INTERVAL: u32 = 200;
 const SAMPLES: u32 = 3;
 const MIN_COMMIT: Duration = Duration::from_micros(100);
@@ -34,7 +37,21 @@ pub(super) struct Window {
 
 impl Window {
     pub fn size(&self) -> Duration {
-        if self.probe.is_some() { Duration::ZERO } else { COMMITS * self.commit }
+        match self.probe {
+            Some(_) => Duration::ZERO,
+            None => self.commit + self.commit.saturating_sub(QUICK_COMMIT),
+        }
+    }
+
+    /// The work of a front end's batch. A connection has only one in flight, and so works for two
+    /// thirds of the time.
+    pub fn batch(&self) -> Duration {
+        2 * self.commit
+    }
+
+    /// Whether a turn is followed by a pause.
+    pub fn is_long(&self, turn: Duration) -> bool {
+        turn >= MIN_LONG_TURN.max(2 * self.batch())
     }
 
     /// Begins a probe if one is due. Returns whether the entry's commit will be a sample.

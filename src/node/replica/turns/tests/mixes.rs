@@ -317,7 +317,9 @@ fn small_writes_and_quick_scripts_keep_most_of_their_rate_on_any_disk() {
     let queue = flood(Kind::Script, 32, 500, MS / 20);
     for sync_time in [MS / 2, 5 * MS] {
         for (flood, kept) in [(small_writes(), 0.6), (queue, 0.9)] {
-            let alone = settled(&[flood], sync_time).count(0);
+            // Within one user nobody takes turns.
+            let own = Load { user: flood.user, ..light(Kind::Write) };
+            let alone = settled(&[flood, own], sync_time).count(0);
             let beside = settled(&[flood, light(Kind::Write)], sync_time).count(0);
             assert!(beside >= kept * alone, "{beside} of {alone}: {flood:?}, {sync_time:?}");
         }
