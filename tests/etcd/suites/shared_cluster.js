@@ -94,7 +94,30 @@ async function analyst() {
   return { reads, scripts };
 }
 
-({ queue, cache, analyst })[role]().then((result) => {
+function flood() {
+  const sets = Array.from({ length: 1000 }, (_, key) => ["set", key, "x".repeat(100)]);
+  return repeat(10, (client) => client.pipeline(sets).exec());
+}
+
+function values() {
+  const value = require("node:crypto").randomBytes(4 << 20);
+  return repeat(4, (client) => client.set("model", value));
+}
+
+function script() {
+  return repeat(2, (client) => client.eval("while true do end", 0));
+}
+
+// Like a pool that never takes a connection back. A refused connection is not opened again.
+async function leak() {
+  while (isRunning) {
+    connect(0).options.retryStrategy = null;
+    await sleep(20);
+  }
+  return {};
+}
+
+({ queue, cache, analyst, flood, values, script, leak })[role]().then((result) => {
   console.log(JSON.stringify(result));
   process.exit(0);
 });

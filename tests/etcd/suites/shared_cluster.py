@@ -1,19 +1,23 @@
 """Kubernetes, a job queue, a cache and a user with expensive requests, on one cluster."""
 
 import json
+import re
 import secrets
+import shlex
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from harness import Production, Sandbox, equal, execute, say, setting
-from suites.kubernetes import PATIENCE, Kubernetes, load
-from testbed.processes import Process, spawn
+from suites.kubernetes import MAPS, PATIENCE, Kubernetes, load
+from testbed.processes import Process, spawn, wait_for
 
 CACHE_QUOTA = 4 << 20
 # Each Redis application has a user of its name, who may use only this database.
 DATABASES = {"queue": 1, "cache": 2, "analyst": 3}
+CULPRITS = {"flood": 4, "values": 5, "script": 6, "leak": 7}
+DATABASES |= CULPRITS
 
 
 class SharedCluster(Production):
@@ -21,13 +25,18 @@ class SharedCluster(Production):
 
     kills = 0
 
+    def start(self) -> None:
+        # A short leak then fills a node.
+        self.settings["RAFTKV_MAX_CLIENTS"] = "400"
+        super().start()
+
     def configure(self) -> None:
-        """Adds the analyst, and shrinks the manual's cache so that a short run fills it."""
-        password = secrets.token_hex(16)
-        (self.folder / "analyst-password").write_text(password)
-        self.kvcli(
-            "--db", "3", "user", "add", "analyst", "--write", "", RAFTKV_NEW_PASSWORD=password
-        )
+        """Adds the other users, and shrinks the manual's cache so that a short run fills it."""
+        for name in ("analyst", *CULPRITS):
+            password = secrets.token_hex(16)
+            (self.folder / f"{name}-password").write_text(password)
+            words = ["--db", str(DATABASES[name]), "user", "add", name, "--write", ""]
+            self.kvcli(*words, RAFTKV_NEW_PASSWORD=password)
         self.kvcli("--db", "2", "quota", str(CACHE_QUOTA))
 
     def fail_leader(self, freeze: bool, meanwhile: Callable[[], object]) -> None:
@@ -46,6 +55,28 @@ def start_role(sandbox: Sandbox, cluster: SharedCluster, role: str) -> Process:
 
 def result_of(role: Process) -> Any:
     return json.loads(role.communicate(timeout=PATIENCE)[0])
+
+
+def advised_limits(cluster: SharedCluster, api: Kubernetes) -> list[list[str]]:
+    """The commands that `doctor` prints. Kubernetes must go on writing meanwhile."""
+    api.call("POST", MAPS, {"metadata": {"generateName": "meanwhile-"}})
+    with spawn(cluster.kvcli_command("-o", "json", "doctor")) as doctor:
+        report = doctor.communicate(timeout=PATIENCE)[0]
+    return [shlex.split(words) for words in re.findall(r'kvcli (user limit [^"]+)"', report)]
+
+
+def stop_culprit(sandbox: Sandbox, cluster: SharedCluster, api: Kubernetes, name: str) -> None:
+    def advice() -> list[list[str]]:
+        return advised_limits(cluster, api)
+
+    culprit = start_role(sandbox, cluster, name)
+    commands = wait_for(f"doctor to find the {name}", advice, PATIENCE)
+    equal([words[2] for words in commands], [name])
+    cluster.kvcli(*commands[0])
+    wait_for(f"the {name} to be stopped", lambda: not advice(), PATIENCE)
+    equal(culprit.poll(), None)
+    say(f"kvcli doctor, and then kvcli {shlex.join(commands[0])}")
+    result_of(culprit)
 
 
 def run(sandbox: Sandbox) -> None:
@@ -73,6 +104,10 @@ def run(sandbox: Sandbox) -> None:
     stopped = sum(n for text, n in heavy["scripts"]["errors"].items() if "time limit" in text)
     assert heavy["reads"]["done"] > 0 and stopped > 0, heavy
     say(f"the analyst ran {heavy['reads']['done']} large reads, and {stopped} endless scripts")
+
+    wait_for("the analyst's load to end", lambda: not advised_limits(cluster, api), PATIENCE)
+    for name in CULPRITS:
+        stop_culprit(sandbox, cluster, api, name)
 
     jobs = result_of(queue)
     assert jobs["added"] > 0 and jobs["lost"] == 0, jobs

@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use crate::raft::Index;
 
-/// Up to this time a commit is mostly the nodes' own work, which more entries would only prolong.
-const QUICK_COMMIT: Duration = Duration::from_millis(2);
 /// A shorter turn causes no pause, which would slow down a busy queue beside any other user.
 const MIN_LONG_TURN: Duration = Duration::from_millis(5);
 /// The interval between probes, in commits.
@@ -36,15 +34,13 @@ pub(super) struct Window {
 }
 
 impl Window {
+    /// A little less than a [batch](Self::batch), so that a second one waits.
     pub fn size(&self) -> Duration {
-        match self.probe {
-            Some(_) => Duration::ZERO,
-            None => self.commit + self.commit.saturating_sub(QUICK_COMMIT),
-        }
+        if self.probe.is_some() { Duration::ZERO } else { self.batch() * 7 / 8 }
     }
 
-    /// The work of a front end's batch. A connection has only one in flight, and so works for two
-    /// thirds of the time.
+    /// The work of a front end's batch. With one in the log at a time, a user has two thirds of the
+    /// time.
     pub fn batch(&self) -> Duration {
         2 * self.commit
     }

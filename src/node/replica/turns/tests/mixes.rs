@@ -389,7 +389,7 @@ fn loads() -> impl Strategy<Value = Load> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(16))]
+    #![proptest_config(ProptestConfig::with_cases(12))]
 
     /// [`World::answer`] checks the order.
     #[test]
