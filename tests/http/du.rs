@@ -46,10 +46,10 @@ fn du_reads_all_pages_of_all_databases_and_shows_a_user_only_its_keys() {
         "db": 0, "key": "a/1", "truncated": false, "type": "string", "length": 1, "bytes": 52,
     });
     let expected = json!({
-        "keys": 2, "bytes": 104, "partial": true, "used_bytes": null,
-        "databases": [{"db": 0, "keys": 2, "bytes": 104}],
-        "groups": [{"db": 0, "prefix": "a/", "keys": 2, "bytes": 104}],
-        "rest": {"groups": 0, "keys": 0, "bytes": 0},
+        "keys": 2, "bytes": 104, "keys_without_ttl": 2, "partial": true, "used_bytes": null,
+        "databases": [{"db": 0, "keys": 2, "bytes": 104, "keys_without_ttl": 2}],
+        "groups": [{"db": 0, "prefix": "a/", "keys": 2, "bytes": 104, "keys_without_ttl": 2}],
+        "rest": {"groups": 0, "keys": 0, "bytes": 0, "keys_without_ttl": 0},
         "largest_keys": [key],
     });
     assert_eq!(own, expected);

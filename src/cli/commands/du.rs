@@ -21,8 +21,9 @@ pub const SPEC: Spec = Spec {
     usage: "du [PREFIX] [--db N] [--limit N]",
     summary: "show what fills the memory",
     details: "Sums up the keys by the next / or : after PREFIX, largest first, and lists the \
-              largest keys. Sizes are what the quota counts. It covers the keys that you may read, \
-              and is not a snapshot. Only the first 1 KiB of a name after PREFIX is used.",
+              largest keys. Sizes are what the quota counts. \"no TTL\" is the share of keys with \
+              neither a TTL nor a lease. It covers the keys that you may read, and is not a \
+              snapshot. Only the first 1 KiB of a name after PREFIX is used.",
     examples: &["du", "du session: --db 1"],
     options: &[
         Opt::taking("--db", "N", "only this database; default: the selected one, or all"),
@@ -79,7 +80,11 @@ pub fn run(
 }
 
 /// A table whose last column is a name, and whose columns before `text_from` are numbers.
-fn table_of(header: [&str; 5], text_from: usize, rows: impl Iterator<Item = [String; 5]>) -> Table {
+fn table_of<const N: usize>(
+    header: [&str; N],
+    text_from: usize,
+    rows: impl Iterator<Item = [String; N]>,
+) -> Table {
     let mut table = new_table();
     table.set_header(header).add_rows(rows);
     for column in table.column_iter_mut().take(text_from) {
@@ -103,7 +108,9 @@ impl SizeReport {
     fn group_table(&self) -> Table {
         let row = |sum: Size, database: String, name: String| {
             let share = format!("{}%", percent(sum.bytes, self.total.bytes));
-            [size(sum.bytes), share, sum.keys.to_string(), database, name]
+            let no_ttl = self.without_ttl(sum).map(|keys| format!("{}%", percent(keys, sum.keys)));
+            let no_ttl = no_ttl.unwrap_or("-".into());
+            [size(sum.bytes), share, sum.keys.to_string(), no_ttl, database, name]
         };
         let groups = self.groups.iter().map(|group| {
             let name = group.name.as_ref().map(|name| self.cell(name));
@@ -112,7 +119,7 @@ impl SizeReport {
         });
         let (count, sum) = self.rest();
         let rest = (count > 0).then(|| row(sum, String::new(), format!("({count} more)")));
-        table_of(["memory", "share", "keys", "db", "prefix"], 4, groups.chain(rest))
+        table_of(["memory", "share", "keys", "no TTL", "db", "prefix"], 5, groups.chain(rest))
     }
 
     fn key_table(&self) -> Table {
@@ -128,7 +135,8 @@ impl Forms for SizeReport {
     fn raw(&self) -> Vec<String> {
         let fields = |sum: Size| format!("bytes={} keys={}", sum.bytes, sum.keys);
         let used = self.used_bytes.map_or(String::new(), |bytes| format!(" used_bytes={bytes}"));
-        let total = format!("total {} partial={}{used}", fields(self.total), self.is_partial);
+        let mut total = format!("total {} partial={}{used}", fields(self.total), self.is_partial);
+        total.extend(self.without_ttl(self.total).map(|keys| format!(" keys_without_ttl={keys}")));
 
         let mut lines = vec![total];
         for (database, sum) in &self.databases {

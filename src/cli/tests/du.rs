@@ -2,16 +2,17 @@
 
 use super::*;
 use crate::client::{Answered, CallError, Stop};
-use crate::kv::key_sizes::SIZES_QUERY;
+use crate::kv::key_sizes::{SIZES_QUERY, SizesQuery};
 use crate::raft::Index;
 use crate::wire::client::Ask;
+use crate::wire::codec;
 
 #[test]
 fn du_lists_groups_and_keys_by_size_and_sums_up_the_rest() {
     let cluster = Arc::<StoreCluster>::default();
     cluster.put(&[("a/1", "x"), ("a/2", "xx"), ("b:1", "x"), ("plain", &"x".repeat(50))]);
     let expected = "\
-total bytes=308 keys=4 partial=false used_bytes=308
+total bytes=308 keys=4 partial=false used_bytes=308 keys_without_ttl=4
 database bytes=308 keys=4 db=0
 ungrouped bytes=151 keys=1 db=0
 prefix bytes=105 keys=2 db=0 a/
@@ -94,4 +95,27 @@ fn du_says_what_to_do_if_the_leader_does_not_know_its_query() {
     });
     let message = failure.to_string();
     assert!(message.contains("Upgrade it") && message.contains("--backup FILE du"), "{message}");
+}
+
+#[test]
+fn du_shows_the_share_of_keys_without_a_ttl_if_the_leader_counts_them() {
+    for (is_counted, expected) in [(true, "75%"), (false, "-")] {
+        let cluster = Arc::<StoreCluster>::default();
+        cluster.put(&[("a/1", "x"), ("a/2", "x"), ("a/3", "x")]);
+        assert_eq!(code(&single(&cluster, "put a/4 x --ttl 1h").1), 0);
+        // Release 0.11.0 calls a query malformed if any byte follows it.
+        let relay = Relay(cluster, move |query: &Bytes| {
+            let is_plain = codec::decode::<SizesQuery>(&query[SIZES_QUERY.len()..]).is_ok();
+            if is_counted || is_plain { query.clone() } else { SIZES_QUERY.into() }
+        });
+        let clerk = Clerk::over(Arc::new(relay), ["one:1"], Options::default()).unwrap();
+        let mut sizes = crate::client::SizeReport::new(None, Bytes::new(), 20);
+        while !clerk.measure(&mut sizes).unwrap() {}
+
+        let table = crate::cli::output::Forms::table(&sizes);
+        let row = table.lines().find(|line| line.contains("a/")).unwrap();
+        let cells = row.split_whitespace().filter(|cell| cell.is_ascii() && *cell != "|");
+        assert_eq!(Vec::from_iter(cells)[3..], ["4", expected, "0", "a/"], "{table}");
+        assert_eq!(sizes.json()["keys_without_ttl"].as_u64(), is_counted.then_some(3));
+    }
 }

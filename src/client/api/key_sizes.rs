@@ -10,7 +10,7 @@ use crate::client::cause::Cause;
 use crate::client::clerk::Clerk;
 use crate::client::error::Error;
 use crate::kv::Reply;
-use crate::kv::key_sizes::{KeySize, SIZES_QUERY, Size, SizesPage, SizesQuery, rank};
+use crate::kv::key_sizes::{KeySize, SIZES_QUERY, Size, SizesPage, SizesQuery, WITH_TTLS, rank};
 use crate::wire::{self, codec};
 
 /// The keys of a database that are equal up to the first separator after the report's prefix.
@@ -33,6 +33,8 @@ pub(crate) struct SizeReport {
     pub largest_keys: Vec<KeySize>,
     pub is_partial: bool,
     pub used_bytes: Option<u64>,
+    /// False once a leader has refused to count the keys without a TTL.
+    knows_ttls: bool,
     group_count: u64,
     /// The last group so far, and the database's keys without a separator. The next page can add to
     /// both, so they are not ranked yet.
@@ -54,6 +56,7 @@ impl SizeReport {
             largest_keys: Vec::new(),
             is_partial: false,
             used_bytes: None,
+            knows_ttls: true,
             group_count: 0,
             open: None,
             ungrouped: Size::default(),
@@ -64,12 +67,16 @@ impl SizeReport {
     pub fn next_query(&self) -> Bytes {
         let mut query = SIZES_QUERY.to_vec();
         codec::encode(&self.query, &mut query);
+        query.extend(self.knows_ttls.then_some(WITH_TTLS));
         query.into()
     }
 
     /// Takes the result of [`next_query`](Self::next_query). Returns whether no page is left.
     pub fn add(&mut self, result: Result<Reply, Error>) -> Result<bool, Error> {
-        let page = decode(result)?;
+        if matches!(result, Err(Error::No { .. })) && std::mem::take(&mut self.knows_ttls) {
+            return Ok(false);
+        }
+        let page = decode(result, self.knows_ttls)?;
         let database = page.database;
         if page.total.keys > 0 {
             if !self.databases.contains_key(&database) {
@@ -124,8 +131,14 @@ impl SizeReport {
         for group in &self.groups {
             rest.keys -= group.size.keys;
             rest.bytes -= group.size.bytes;
+            rest.without_ttl -= group.size.without_ttl;
         }
         (self.group_count - self.groups.len() as u64, rest)
+    }
+
+    /// How many of these keys have no TTL, if the leader has counted them.
+    pub fn without_ttl(&self, size: Size) -> Option<u64> {
+        self.knows_ttls.then_some(size.without_ttl)
     }
 
     /// The name of a group or a key with the report's prefix.
@@ -135,12 +148,15 @@ impl SizeReport {
 
     pub fn json(&self) -> Value {
         let text = |name: &[u8]| wire::json::text(&self.whole(name));
-        let databases = self.databases.iter().map(
-            |(database, size)| json!({"db": database, "keys": size.keys, "bytes": size.bytes}),
-        );
+        let sized = |size: Size, mut fields: Value| {
+            fields["keys"] = json!(size.keys);
+            fields["bytes"] = json!(size.bytes);
+            fields["keys_without_ttl"] = json!(self.without_ttl(size));
+            fields
+        };
+        let databases = self.databases.iter().map(|(db, size)| sized(*size, json!({"db": db})));
         let groups = self.groups.iter().map(|Group { database, name, size }| {
-            let prefix = name.as_deref().map(text);
-            json!({"db": database, "prefix": prefix, "keys": size.keys, "bytes": size.bytes})
+            sized(*size, json!({"db": database, "prefix": name.as_deref().map(text)}))
         });
         let largest_keys = self.largest_keys.iter().map(|key| {
             json!({
@@ -149,20 +165,19 @@ impl SizeReport {
             })
         });
         let (rest_groups, rest) = self.rest();
-        json!({
-            "keys": self.total.keys,
-            "bytes": self.total.bytes,
+        let all = json!({
             "partial": self.is_partial,
             "used_bytes": self.used_bytes,
             "databases": databases.collect::<Value>(),
             "groups": groups.collect::<Value>(),
-            "rest": {"groups": rest_groups, "keys": rest.keys, "bytes": rest.bytes},
+            "rest": sized(rest, json!({"groups": rest_groups})),
             "largest_keys": largest_keys.collect::<Value>(),
-        })
+        });
+        sized(self.total, all)
     }
 }
 
-fn decode(result: Result<Reply, Error>) -> Result<SizesPage, Error> {
+fn decode(result: Result<Reply, Error>, has_ttls: bool) -> Result<SizesPage, Error> {
     let reply = result.map_err(|error| match (error.refusal(), error) {
         (Some(Cause::UnknownRequest), Error::No { server, .. }) => {
             let reason = "the leader is older than 0.11.0, and cannot measure keys. Upgrade it, or \
@@ -172,6 +187,12 @@ fn decode(result: Result<Reply, Error>) -> Result<SizesPage, Error> {
         (_, error) => error,
     })?;
     let page = match &reply {
+        Reply::Value(Some(encoded)) if has_ttls => {
+            codec::decode::<(SizesPage, Vec<u64>)>(encoded).ok().map(|(mut page, counts)| {
+                page.sizes().zip(counts).for_each(|(size, count)| size.without_ttl = count);
+                page
+            })
+        }
         Reply::Value(Some(encoded)) => codec::decode(encoded).ok(),
         _ => None,
     };

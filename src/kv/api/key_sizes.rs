@@ -16,6 +16,10 @@ use super::administration::PREFIX;
 /// Precedes an encoded [`SizesQuery`]. The reply's value is an encoded [`SizesPage`].
 pub(crate) const SIZES_QUERY: &[u8] = &[PREFIX, 4];
 
+/// May follow the query. The page is then followed by a list with [`Size::without_ttl`] of each of
+/// its [sizes](SizesPage::sizes). Release 0.11.0 refuses such a query.
+pub(crate) const WITH_TTLS: u8 = 1;
+
 /// How many bytes of a name after the prefix are searched for a separator, and returned.
 pub(crate) const MAX_NAME: usize = 1024;
 
@@ -62,17 +66,28 @@ pub(crate) struct SizesPage {
     pub next: Option<SizesCursor>,
 }
 
+impl SizesPage {
+    pub fn sizes(&mut self) -> impl Iterator<Item = &mut Size> {
+        let groups = self.groups.iter_mut().map(|(_, size)| size);
+        [&mut self.total, &mut self.ungrouped].into_iter().chain(groups)
+    }
+}
+
 /// A number of keys, and what they count against the quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Size {
     pub keys: u64,
     pub bytes: u64,
+    /// How many of the keys have neither a TTL nor a lease.
+    #[serde(skip)]
+    pub without_ttl: u64,
 }
 
 impl AddAssign for Size {
     fn add_assign(&mut self, other: Self) {
         self.keys += other.keys;
         self.bytes += other.bytes;
+        self.without_ttl += other.without_ttl;
     }
 }
 

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use super::Kv;
 use crate::kv::Reply;
 use crate::kv::api::key_sizes::{
-    KeySize, MAX_NAME, Size, SizesCursor, SizesPage, SizesQuery, rank,
+    KeySize, MAX_NAME, Size, SizesCursor, SizesPage, SizesQuery, WITH_TTLS, rank,
 };
 use crate::kv::data::key::MapKey;
+use crate::kv::data::stamp::Until;
 use crate::kv::data::value::Value;
 use crate::kv::store::Store;
 use crate::users::{DATABASES, Principal, prefix_end};
@@ -39,7 +40,9 @@ impl Kv {
         body: &[u8],
         room: usize,
     ) -> Option<Reply> {
-        let query = codec::decode::<SizesQuery>(body).ok().filter(|query| {
+        let with_ttls = body.strip_suffix(&[WITH_TTLS]).and_then(|body| codec::decode(body).ok());
+        let wants_ttls = with_ttls.is_some();
+        let query = with_ttls.or_else(|| codec::decode::<SizesQuery>(body).ok()).filter(|query| {
             query.database.is_none_or(|number| number < DATABASES)
                 && query.limit <= SizesQuery::MAX_LIMIT
                 && query.page_keys > 0
@@ -60,7 +63,9 @@ impl Kv {
         let mut page = page_of(&query, self.keys_in(&scope, &query.from), room)?;
         page.is_partial = scope.is_partial;
         page.used_bytes = self.users.allow_all(principal).is_ok().then(|| self.keyspace.usage());
-        let reply = codec::to_bytes(&page);
+        let counts = Vec::from_iter(page.sizes().map(|size| size.without_ttl));
+        let reply =
+            if wants_ttls { codec::to_bytes(&(page, counts)) } else { codec::to_bytes(&page) };
         (reply.len() <= room).then_some(Reply::Value(Some(reply)))
     }
 
@@ -122,7 +127,8 @@ fn page_of<'a>(
 
         let bytes = store.usage_of_key(&key, value);
         page.database = database;
-        add_to_group(&mut page, name, Size { keys: 1, bytes });
+        let without_ttl = value.stamp().is_none_or(|stamp| stamp.until == Until::Deleted).into();
+        add_to_group(&mut page, name, Size { keys: 1, bytes, without_ttl });
         let describe = || {
             let collection = value.kind_and_len().map(|(kind, len)| (kind.name(), len));
             let (kind, length) = collection.unwrap_or_else(|| ("string", value.len()));

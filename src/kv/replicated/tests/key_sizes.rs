@@ -51,6 +51,7 @@ struct Key {
     kind: &'static str,
     length: u64,
     bytes: u64,
+    has_ttl: bool,
 }
 
 /// Fills a store with keys of all types. A key's size is what its deletion takes off the usage.
@@ -102,8 +103,9 @@ fn generate(random: &mut Generator) -> (Client, Vec<Key>) {
 
     let keys = keys.into_iter().map(|((database, name), (kind, length))| {
         let mut copy = client.clone();
+        let has_ttl = name == b"a/leased" || run(&mut copy, database, "TTL", &name, "") != ":-1";
         assert_eq!(run(&mut copy, database, "DEL", &name, ""), ":1");
-        Key { database, name, kind, length, bytes: client.usage() - copy.usage() }
+        Key { database, name, kind, length, bytes: client.usage() - copy.usage(), has_ttl }
     });
     let keys = keys.collect();
     (client, keys)
@@ -152,7 +154,7 @@ fn assert_reports(sizes: &SizeReport, mut keys: Vec<&Key>, case: &str) {
     let (mut total, mut databases, mut groups) =
         (Size::default(), BTreeMap::new(), BTreeMap::new());
     for key in &keys {
-        let size = Size { keys: 1, bytes: key.bytes };
+        let size = Size { keys: 1, bytes: key.bytes, without_ttl: (!key.has_ttl).into() };
         let name = start(key);
         let end = name.iter().position(|byte| b"/:".contains(byte));
         let group = end.map(|end| Bytes::copy_from_slice(&name[..=end]));
@@ -284,7 +286,7 @@ fn many_groups_take_many_small_pages_that_wait_among_the_large_reads() {
     assert_eq!(ask(&client, &sizes, 16 << 10), None);
     let replies = complete(&client, &mut sizes);
     assert!(replies.len() > 2 && replies.iter().all(|reply| Kv::weight(reply) < 2000));
-    assert_eq!(sizes.total, Size { keys: 10_000, bytes: client.usage() });
+    assert_eq!(sizes.total, Size { keys: 10_000, bytes: client.usage(), without_ttl: 10_000 });
     assert_eq!((sizes.groups.len(), sizes.rest().0), (20, 9980));
 }
 
