@@ -82,6 +82,8 @@ pub(crate) struct ArchiveStatus {
     pub gaps: u64,
     /// See [`gauge::ARCHIVE_TRIMMED`].
     pub is_trimmed: bool,
+    /// See [`gauge::ARCHIVE_SHORTENED`].
+    pub is_shortened: bool,
     /// Whether there are backups, but none leads to the end of the archive.
     pub needs_backup: bool,
     pub bytes: u64,
@@ -99,6 +101,7 @@ impl ArchiveStatus {
             reported_at: Instant::now(),
             gaps: 0,
             is_trimmed: false,
+            is_shortened: false,
             needs_backup: false,
             bytes: 0,
             can_free_space: false,
@@ -127,6 +130,7 @@ impl BackupStatus {
         if let Some(archive) = self.archive {
             let lag_ms = archive.reached_at.elapsed().as_millis() as u64;
             gauges.extend(archive.is_trimmed.then_some((gauge::ARCHIVE_TRIMMED, 1)));
+            gauges.extend(archive.is_shortened.then_some((gauge::ARCHIVE_SHORTENED, 1)));
             gauges.extend([
                 (gauge::ARCHIVE_WINDOW_MS, archive.window_ms),
                 (gauge::ARCHIVE_LAG_MS, lag_ms),

@@ -66,6 +66,7 @@ fn has_row(name: &str) -> bool {
         gauge::EARLIER_BACKUPS,
         gauge::BACKUP_NEEDED,
         gauge::ARCHIVE_TRIMMED,
+        gauge::ARCHIVE_SHORTENED,
         gauge::LINEAGE,
         gauge::INDEX_OFFSET,
         gauge::FORK_OFFSET,

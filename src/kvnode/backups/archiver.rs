@@ -475,8 +475,8 @@ impl Archiver {
         let backups = &self.catalog.backups;
         let oldest = backups.iter().find(|backup| self.leads_to_end(backup, &runs, open));
         let oldest = oldest.filter(|_| !open.is_foreign);
-        let scheduled = self.catalog.scheduled().next_back();
-        let is_trimmed = scheduled.is_some_and(|backup| backup.index < self.dropped.min(start - 1));
+        let lacks_log = |backup: &Backup| backup.index < self.dropped.min(start - 1);
+        let is_trimmed = self.catalog.scheduled().next_back().is_some_and(lacks_log);
         let unfinished = open.writing.as_ref().map_or(0, |writing| written_bytes(&writing.path));
         let holds_space = self.held_bytes(open) + unfinished > 0;
 
@@ -486,6 +486,7 @@ impl Archiver {
             reported_at: Instant::now(),
             gaps: runs.len().saturating_sub(1) as u64 + u64::from(is_trimmed),
             is_trimmed,
+            is_shortened: self.catalog.scheduled().any(lacks_log),
             needs_backup: oldest.is_none() && !backups.is_empty(),
             bytes: open.writer.bytes_after(0),
             wants_compaction: open.wants_compaction,

@@ -93,6 +93,8 @@ pub(crate) const EARLIER_BACKUPS: &str = "earlier_backups";
 pub(crate) const BACKUP_NEEDED: &str = "backup_needed";
 /// 1 if one of the archive's gaps is its oldest log, deleted to save space; else absent.
 pub(crate) const ARCHIVE_TRIMMED: &str = "archive_trimmed";
+/// 1 if the archive has deleted log since the oldest scheduled backup to save space; else absent.
+pub(crate) const ARCHIVE_SHORTENED: &str = "archive_shortened";
 /// The time that the log archive covers without a gap. Absent, like the next three, if the log
 /// is not archived.
 pub(crate) const ARCHIVE_WINDOW_MS: &str = "archive_window_ms";

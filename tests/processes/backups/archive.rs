@@ -292,6 +292,7 @@ fn the_archive_keeps_to_its_size_and_still_restores_the_last_moments() {
     assert!(sizes.map(|it| it.len()).sum::<u64>() < (2 << 20) + (64 << 10), "the size is exceeded");
     cluster.await_that("the gap is reported", || reported(&cluster, 1, "archive_gaps") == Some(1));
     assert_eq!(backups(&directory, 1).len(), 1);
+    cluster.await_that("doctor's report", || cluster.doctor().contains("the log archive is full"));
 }
 
 /// Mounts a file system of 8 MiB until the result is dropped.

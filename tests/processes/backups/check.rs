@@ -304,7 +304,8 @@ impl Check {
             let is_alarm = |finding: &serde_json::Value| {
                 let what = finding["what"].as_str().unwrap();
                 // A node that is short of space compacts its log at once, so a gap can be real.
-                let may_be_true = self.volume == Volume::Shared && what.contains("has a gap");
+                let may_be_true = self.volume == Volume::Shared && what.contains("has a gap")
+                    || what.contains("archive is full");
                 (what.contains("backup") || what.contains("archive")) && !may_be_true
             };
             let is_quiet = !report["findings"].as_array().unwrap().iter().any(is_alarm);

@@ -20,7 +20,9 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
     let of_node = |status: &Status| missing_backup(status).into_iter().chain(stalled(status));
     let mut findings = Vec::from_iter(report.statuses().flat_map(of_node));
 
-    // An archive that deletes its oldest log at its size works as configured.
+    findings.extend(shortened(report));
+
+    // The oldest log that was deleted to save space is reported as a shortened window.
     let gaps = |status: &Status| {
         let trimmed = status.gauge(gauge::ARCHIVE_TRIMMED).unwrap_or(0);
         Some(status.gauge(gauge::ARCHIVE_GAPS)?.saturating_sub(trimmed))
@@ -36,6 +38,19 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+/// Reports that lack of space, and not the age of the backups, ends the longest window.
+fn shortened(report: &Report) -> Option<Finding> {
+    let (id, window_ms) = longest_window(report)?;
+    report.statuses().find(|status| status.id == id)?.gauge(gauge::ARCHIVE_SHORTENED)?;
+    Some(finding(
+        Severity::Warning,
+        format!("the log archive is full, and reaches back only {}", duration(window_ms)),
+        "before that, only the moments of the scheduled backups can be restored",
+        "raise --backup-archive-size, or make room on its disk. If this window is enough, lower \
+         --backup-keep or --backup-interval to match it",
+    ))
 }
 
 fn missing_backup(status: &Status) -> Option<Finding> {

@@ -127,6 +127,24 @@ fn an_archive_is_reported_if_it_is_behind_or_no_node_has_one_without_a_gap() {
 }
 
 #[test]
+fn a_full_archive_is_reported_only_if_it_has_the_longest_window() {
+    let reporting = |full| {
+        let mut answers = sound();
+        for status in answers.iter_mut().flatten() {
+            status.gauges.push((gauge::ARCHIVE_WINDOW_MS.into(), status.id * 3_600_000));
+            if status.id == full {
+                status.gauges.push((gauge::ARCHIVE_SHORTENED.into(), 1));
+            }
+        }
+        found(answers)
+    };
+    check(&reporting(2), &[]);
+    let window = crate::cli::output::format::duration(3 * 3_600_000);
+    let what = format!("the log archive is full, and reaches back only {window}");
+    check(&reporting(3), &[(Severity::Warning, &what)]);
+}
+
+#[test]
 fn a_lowered_quota_is_reported_in_place_of_a_full_database() {
     let [left, set] = [1000, 4000].map(crate::cli::output::format::size);
     let what = format!("database 1 may take only {left} of its memory quota of {set}");
