@@ -9,6 +9,7 @@ const {
   checkCurrent, checkRemovals, checkWithoutQuorum, expectOldNodes, openNodes,
 } = require("./browser_current.js");
 const { checkEdits } = require("./browser_edits.js");
+const { checkFailures, checkViews } = require("./browser_failures.js");
 const {
   assert, click, dialogs, find, key, logIn, navigate, offerLogin, picture, pictures, press, read,
   redis, reload, row, run, says, select, tell, toggle, type, until,
@@ -324,11 +325,15 @@ async function databases() {
 
 /** The load view names a slow script, and its key stays text. */
 async function load() {
+  const showBy = (table) => read(`${find("#load-by")}.value = "${table}"`);
+  await showBy("commands");
   await redis(8, 'EVAL "local t = os.clock() while os.clock() - t < 0.5 do end" 1 <b>report');
   await until("the script is not shown", says("#load", "eval from 127.0.0.1:"));
   await pictures("load");
   for (let count = 0; count < 100; count++) await redis(8, "GET <i>hot");
+  await showBy("keys");
   await until("the hot key is not text", says("#load", "<i>hot"));
+  await showBy("users");
 }
 
 /** The memory view leads down to a large key, whatever bytes its name has. */
@@ -406,6 +411,8 @@ async function main() {
   await load();
   await rareWrites();
   await checkCurrent();
+  await checkFailures();
+  await checkViews();
   await redis(0, "SET a-key v");
   await checkEdits(url);
   await throughOnePort(url, follower);

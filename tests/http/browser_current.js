@@ -194,6 +194,7 @@ exports.expectOldNodes = (count) => until(`the figures of ${count} nodes are not
 /** For a cluster without a quorum, whose page lists `a-key`. Logs out, and ends the outage. */
 exports.checkWithoutQuorum = async () => {
   await until("it does not say that reads fail", says("#verdict", "reads fail"));
+  await until("the load view does not name the cause", says("#load", "has no leader"));
   await toggle("a-key");
   await until("opening a key shows nothing", says("#list .value", "Loading…"));
   await until("the failed read shows nothing",

@@ -166,3 +166,11 @@ fn cors_allows_only_the_origins_of_the_clusters_nodes() {
         }
     }
 }
+
+#[test]
+#[ignore = "needs node"]
+fn the_load_view_asks_again_after_a_failure() {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/http/page_load.js");
+    let output = std::process::Command::new("node").arg(script).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}

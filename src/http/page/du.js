@@ -1,7 +1,7 @@
 // --- what fills the memory
 
-/* global NAME, PERIOD, askAny, button, byId, clock, encode, make, message, namedTable, needLogin,
-   note, number, reasonOf, show, size, visible */
+/* global NAME, PERIOD, askAny, button, byId, clock, encode, locate, make, message, namedTable,
+   needLogin, note, number, openedRow, reasonOf, show, size, span, visible */
 
 const DU_PATIENCE = 120 * PERIOD; // the node answers when it has visited every key
 
@@ -32,30 +32,48 @@ async function measure(steps = []) {
   if (!told.isConnected) return;
   if (answer.status === 401) return needLogin();
   if (!answer.ok) return told.replaceChildren(message(body));
-  if (body.keys) told.before(groupTable(body, steps), largestKeyTable(body));
-  show(told, [
+  if (body.keys) told.after(groupTable(body, steps), largestKeyTable(body));
+  const age = make("b", "age", `Measured at ${clock()}`);
+  age.since = Date.now();
+  told.replaceChildren(age, ": ", [
     `${size(body.bytes)} in ${number(body.keys)} ${body.keys === 1 ? "key" : "keys"}` +
-      `${body.partial ? " that you may read" : ""}, at ${clock()}.`,
+      `${body.partial ? " that you may read" : ""}.`,
     body.used_bytes == null ? "" : `The quota counts ${size(body.used_bytes)} for all keys, ` +
       "leases, functions and eviction records. The history, the log and clients take more.",
   ].join(" "));
 }
 
 function groupTable({ groups, rest, bytes: total }, steps) {
-  const row = (name, { db = "", keys, bytes }) =>
-    [name, db, number(keys), size(bytes), `${Math.floor(100 * bytes / total)}%`];
+  const share = (part, whole) => part == null ? "–" : `${Math.floor(100 * part / whole)}%`;
+  const row = (name, { db = "", keys, keys_without_ttl: lasting, bytes }) =>
+    [name, db, number(keys), share(lasting, keys), size(bytes), share(bytes, total)];
   const rows = groups.map((group) => {
     if (group.prefix == null) return row(make("i", "", "keys without a further / or :"), group);
     const step = { ...duName(group.prefix), db: group.db };
     return row(button(step.text, () => measure([...steps, step])), group);
   });
   if (rest.groups) rows.push(row(make("i", "", `${number(rest.groups)} more`), rest));
-  return namedTable(["Prefix", "Database", "Keys", "Memory", "Share"], rows);
+  return namedTable(["Prefix", "Database", "Keys", "No TTL", "Memory", "Share"], rows);
+}
+
+/** Opens a key at the top of the key browser. Of a truncated name, only the start is known. */
+function keyLink({ key, truncated, db }) {
+  const { text, encoded } = duName(key);
+  return truncated ? `${text}…` : button(text, () => {
+    const row = openedRow(locate(typeof key === "string" ? key : text, encoded, db));
+    byId("list").prepend(row);
+    byId("keys").scrollIntoView();
+    row.firstElementChild.focus();
+  });
 }
 
 const largestKeyTable = (report) => namedTable(
   ["Largest keys", "Database", "Type", "Length", "Memory"],
-  report.largest_keys.map(({ key, truncated, db, type, length, bytes }) =>
-    [duName(key).text + (truncated ? "…" : ""), db, type, number(length), size(bytes)]));
+  report.largest_keys.map((key) =>
+    [keyLink(key), key.db, key.type, number(key.length), size(key.bytes)]));
 
 byId("measure").addEventListener("click", () => measure());
+setInterval(() => {
+  const age = byId("du-report").querySelector(".age"), ms = Date.now() - age?.since;
+  if (ms >= 60 * PERIOD) show(age, `Measured ${span(ms)} ago`);
+}, PERIOD);

@@ -249,16 +249,20 @@ function summary(known) {
     show(state, text);
     document.title = `${known.best.cluster}: ${text}`;
   } else {
-    const { state: name, spare_voters: spare, leader } = known.health;
-    const voters = known.health.nodes.filter((it) => it.votes).length;
+    const { state: name, spare_voters: assessed, leader } = known.health;
+    const voters = known.health.nodes.filter((it) => it.votes);
+    // The leader notices a failure later than this page.
+    const answering = voters.filter(({ id }) => isUp(nodes.get(id) ?? {})).length;
+    const spare = Math.min(assessed, answering - (voters.length >> 1) - 1);
     const fail = ["tolerates no failure", "tolerates 1 failure"][spare] ??
       `tolerates ${spare} failures`;
     const isAvailable = name === "available";
-    const rest = isAvailable ? voters > 2 && fail : name !== "no_leader" && name.replace("_", " ");
+    const rest = isAvailable ? voters.length > 2 && spare >= 0 && fail
+      : name !== "no_leader" && name.replace("_", " ");
     const who = leader ? `node ${leader} leads` : "no leader";
     const isWhole = up === all.length &&
       known.health.nodes.every((it) => it.condition === "working");
-    state.className = !isAvailable ? "bad" : isWhole ? "" : "warn";
+    state.className = !isAvailable || spare < 0 ? "bad" : isWhole ? "" : "warn";
     const whole = up === 1 ? "single node" : `all ${up} nodes up`;
     const count = isWhole && isAvailable ? whole : `${up} of ${all.length} up`;
     show(state, [who, count, rest].filter(Boolean).join(" · "));
@@ -595,7 +599,7 @@ async function round() {
   const known = learn();
   if (!known && [entry, ...nodes.values()].some((node) => node.refuses)) return needLogin();
   summary(known);
-  updateLoad();
+  updateLoad(Boolean(known?.health.leader));
   store(currentStatus(known));
   if (known) log(known);
   else logUnknown();
