@@ -510,14 +510,14 @@ tests:
               severity: "warning"
             exp_annotations:
               summary: "n1 has 90% of its connections or file descriptors in use"
-              action: "Look for clients that leak connections, and spread the clients over the nodes."
+              action: "`kvcli top` shows which user holds the connections. Limit that user, or spread the clients over the nodes."
           - exp_labels:
               job: "raftkv"
               instance: "n2"
               severity: "warning"
             exp_annotations:
               summary: "n2 has 100% of its connections or file descriptors in use"
-              action: "Look for clients that leak connections, and spread the clients over the nodes."
+              action: "`kvcli top` shows which user holds the connections. Limit that user, or spread the clients over the nodes."
   - name: A cluster that works raises no alert.
     interval: 15s
     input_series:
@@ -636,3 +636,29 @@ tests:
         eval_time: 18m
       - alertname: RaftkvInsecure
         eval_time: 18m
+
+  - name: Two in 100 writes are slow, and one in 200 reads.
+    interval: 1m
+    input_series:
+      - series: 'raftkv_request_duration_seconds_bucket{job="raftkv",kind="write",le="0.4"}'
+        values: "0+980x20"
+      - series: 'raftkv_request_duration_seconds_bucket{job="raftkv",kind="write",le="0.8"}'
+        values: "0+1000x20"
+      - series: 'raftkv_request_duration_seconds_bucket{job="raftkv",kind="write",le="+Inf"}'
+        values: "0+1000x20"
+      - series: 'raftkv_request_duration_seconds_bucket{job="raftkv",kind="read",le="0.4"}'
+        values: "0+995x20"
+      - series: 'raftkv_request_duration_seconds_bucket{job="raftkv",kind="read",le="0.8"}'
+        values: "0+1000x20"
+      - series: 'raftkv_request_duration_seconds_bucket{job="raftkv",kind="read",le="+Inf"}'
+        values: "0+1000x20"
+    alert_rule_test:
+      - alertname: RaftkvSlowRequests
+        eval_time: 9m
+      - alertname: RaftkvSlowRequests
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftkv, kind: write}
+            exp_annotations:
+              summary: "The p99 write latency of raftkv is 600ms"
+              action: "`kvcli doctor` names a user who delays the others, or a slow disk. See also `kvcli top`."

@@ -241,6 +241,18 @@ groups:
           summary: "{{ $value | humanize }} requests per second fail as {{ $labels.outcome }} in {{ $labels.job }}"
           action: "busy: the load exceeds disk throughput. unknown: no quorum responds in time."
 
+      # The waits of a user whose share is limited count too.
+      - alert: RaftkvSlowRequests
+        expr: |
+          histogram_quantile(0.99, sum by (job, kind, le) (
+            rate(raftkv_request_duration_seconds_bucket[5m]))) > 0.5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The p99 {{ $labels.kind }} latency of {{ $labels.job }} is {{ $value | humanizeDuration }}"
+          action: "`kvcli doctor` names a user who delays the others, or a slow disk. See also `kvcli top`."
+
       # New clients are refused at the limit on clients, and when file descriptors run out.
       - alert: RaftkvFewFilesLeft
         expr: |
@@ -251,7 +263,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its connections or file descriptors in use"
-          action: "Look for clients that leak connections, and spread the clients over the nodes."
+          action: "`kvcli top` shows which user holds the connections. Limit that user, or spread the clients over the nodes."
 
       # Absolute times of Redis commands follow the clocks of a majority.
       - alert: RaftkvClockSkew

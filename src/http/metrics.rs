@@ -37,6 +37,7 @@ pub(super) fn text(
     page.health(overview);
     page.members(overview);
     page.requests(overview, node.map(|node| &*node.requests));
+    page.users(node);
     page.disk(overview);
     page.access(overview);
     page.audit();
@@ -248,6 +249,18 @@ impl Page {
         let help = "The most that each pool can hold beside the store and the other pools.";
         let limits = pools.iter().map(|pool| (pool.name, pool.limit));
         self.each("raftkv_memory_pool_limit_bytes", "pool", help, limits);
+    }
+
+    fn users(&mut self, node: Option<&LocalNode>) {
+        let users = node.map(|node| node.api.users()).unwrap_or_default();
+        let account = node.and_then(|node| node.api.account());
+        let totals = account.map(|account| account.totals(&users)).unwrap_or_default();
+        // No user's name is enclosed in parentheses.
+        let name =
+            |id: Option<_>| id.and_then(|id| users.get(id)).map_or("(other)", |user| &user.name);
+        let help = "Estimated time to execute and replicate requests, for up to 100 users.";
+        let seconds = totals.into_iter().map(|(user, seconds)| (name(user), seconds));
+        self.each("raftkv_user_seconds_total", "user", help, seconds);
     }
 
     fn requests(&mut self, overview: &Overview, requests: Option<&Requests>) {

@@ -2,8 +2,9 @@
 //!
 //! The store reads no clock, and one request may hold the commands of many clients. So the node
 //! times whole requests, and the store [samples](sampler) their commands with the work that it has
-//! counted. The [`Account`] divides a request's time among its samples by that work. Waiting is
-//! never charged: a request that keeps others waiting is recorded among the [`stalls`].
+//! counted. The [`Account`] divides a request's time among its samples by that work, and adds the
+//! [time of the bytes](crate::fair_queue::time_of_bytes) that a write has logged. Waiting is never
+//! charged: a request that keeps others waiting is recorded among the [`stalls`].
 //!
 //! Nothing here is replicated or stored, and all figures are estimates.
 
@@ -16,7 +17,10 @@ mod tally;
 use serde::{Deserialize, Serialize};
 
 use crate::users::Principal;
-pub(crate) use account::{Account, Caller};
+pub(crate) use account::{Account, Caller, Execution};
+
+/// The command of the product's own requests, which no report shows.
+pub(crate) const OWN: &str = "";
 
 /// What work is charged to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -29,6 +33,7 @@ pub(crate) struct Origin {
 
 impl Origin {
     pub fn new(principal: Principal, database: u8, command: &'static str) -> Self {
+        let command = if principal == Principal::Node { OWN } else { command };
         Self { user: without_forwarder(principal), database, command }
     }
 }
@@ -41,10 +46,16 @@ fn without_forwarder(principal: Principal) -> Principal {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Figures {
     pub calls: f64,
-    /// The execution time in seconds.
+    /// The seconds to execute the calls, and to log and replicate their bytes.
     pub time: f64,
+    /// The part of that time that writes and scripts take, which run one at a time.
+    pub write_time: f64,
+    /// What the writes add to the log.
+    pub bytes: f64,
     /// The part of that time for which a single expensive command has kept others waiting.
     pub blocking: f64,
+    /// How many samples these figures rest on. Never per second.
+    pub samples: u32,
 }
 
 impl Figures {
@@ -52,8 +63,15 @@ impl Figures {
         self.calls += other.calls * factor;
         self.time += other.time * factor;
         self.blocking += other.blocking * factor;
+        self.write_time += other.write_time * factor;
+        self.bytes += other.bytes * factor;
+        self.samples = self.samples.saturating_add(other.samples);
     }
 }
+
+/// A row with fewer samples is not shown. A sample stands for up to hundreds of calls, and among
+/// many cold keys, some get two or three by chance.
+const MIN_SAMPLES: u32 = 4;
 
 /// The figure that ranks the rows of a table.
 type Rank = fn(&Figures) -> f64;

@@ -10,13 +10,14 @@ use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Figures, Rank};
-use crate::users::{Principal, Users};
+use crate::users::{Principal, UserLimits, Users};
 #[cfg(feature = "cli")]
 pub(crate) use cluster::ClusterLoad;
 
-/// The body of the `Ask::Replay` that asks for a [`Report`]. Release 0.10.0 refuses it as a
-/// malformed replay, whereas a new kind of request would cost the client its connection.
-pub const REQUEST: &[u8] = b"\x02load/1";
+/// The body of the `Ask::Replay` that asks for a [`Report`]. It ends with the version of the
+/// report. A node refuses another version as a malformed replay, whereas a new kind of request
+/// would cost the client its connection.
+pub const REQUEST: &[u8] = b"\x02load/2";
 
 /// The most rows of a table.
 const MAX_ROWS: usize = 200;
@@ -27,6 +28,17 @@ pub struct Report {
     /// The source of a key is the one that has used it most.
     pub keys: Vec<Row<Key>>,
     pub clients: Vec<Row<Client>>,
+    pub users: Vec<User>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct User {
+    pub name: String,
+    pub is_admin: bool,
+    pub limits: UserLimits,
+    pub connections: u32,
+    /// The time divided by the calls is the mean latency of the user's requests.
+    pub latency: Figures,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -5,6 +5,12 @@
 //! store's meter of work, and never affects the result of a command.
 
 use std::cell::{Cell, RefCell};
+use std::hash::{Hash, Hasher};
+
+use rustc_hash::FxHasher;
+
+use super::{OWN, Origin};
+use crate::users::Principal;
 
 /// A command with this much work is always sampled. A step of work takes about a nanosecond.
 pub(super) const HEAVY_WORK: u64 = 500_000;
@@ -12,6 +18,8 @@ pub(super) const HEAVY_WORK: u64 = 500_000;
 pub(super) const MAX_GAP: u32 = 64;
 /// Longer keys are cut.
 pub(super) const MAX_KEY_BYTES: usize = 256;
+/// `kvcli doctor` asks each node whether this key exists.
+pub const PROBE_KEY: &[u8] = b"kvcli doctor";
 
 /// What a sampled command does.
 #[derive(Debug)]
@@ -24,6 +32,23 @@ pub struct Command {
     /// False for an attempt that will be repeated, and for the logged writes of a script. Their
     /// time counts, but the client has made only one call.
     pub is_call: bool,
+    /// Whether a node or `kvcli` has sent it for its own purposes.
+    pub is_own: bool,
+    /// What it adds to the log, if it is logged.
+    pub bytes: usize,
+    /// The [`fingerprint`] of a Redis command, or 0.
+    pub fingerprint: u64,
+}
+
+/// Tells the commands of a pipeline apart, without reading long ones to their end.
+pub fn fingerprint(name: &str, arguments: &[&[u8]]) -> u64 {
+    let mut hasher = FxHasher::default();
+    // A node may send the read-only form of its client's command.
+    name.trim_end_matches("_ro").hash(&mut hasher);
+    for word in arguments.iter().take(16) {
+        (word.len(), &word[..word.len().min(MAX_KEY_BYTES)]).hash(&mut hasher);
+    }
+    hasher.finish()
 }
 
 impl Command {
@@ -40,11 +65,27 @@ impl Command {
             }
         }
         let cut = |key: &[u8]| key[..key.len().min(MAX_KEY_BYTES)].into();
-        Self { name, database, key: chosen.map(|key| cut(key.as_ref())), is_call: true }
+        Self { database, key: chosen.map(|key| cut(key.as_ref())), ..Self::without_key(name) }
     }
 
     pub fn without_key(name: &'static str) -> Self {
-        Self { name, database: 0, key: None, is_call: true }
+        Self {
+            name,
+            database: 0,
+            key: None,
+            is_call: true,
+            is_own: false,
+            bytes: 0,
+            fingerprint: 0,
+        }
+    }
+
+    pub fn own(name: &'static str) -> Self {
+        Self { is_own: true, ..Self::without_key(name) }
+    }
+
+    pub fn origin(&self, principal: Principal) -> Origin {
+        Origin::new(principal, self.database, if self.is_own { OWN } else { self.name })
     }
 
     pub fn counted_if(self, is_call: bool) -> Self {
@@ -194,9 +235,4 @@ impl Drop for Sampling {
 /// Sets the mean of this thread's later gaps.
 pub(super) fn set_mean_gap(mean: u32) {
     STATE.with(|state| state.mean_gap.set(mean));
-}
-
-/// For a thread whose samples are discarded.
-pub fn sample_rarely() {
-    set_mean_gap(MAX_GAP);
 }

@@ -33,12 +33,12 @@ impl Node {
         }
         let took = Duration::from_nanos(commands.iter().map(|(.., work)| work).sum());
         if let Some(samples) = sampling.take() {
-            self.account.charge(self.now, Principal::NodeFor(user), took, samples);
+            self.account.charge(self.now, Principal::NodeFor(user), Execution::Read, took, samples);
         }
     }
 
     fn report(&self) -> Report {
-        self.account.report(self.now, &Users::default())
+        self.account.report(self.now, &Users::default(), &Default::default())
     }
 
     /// The figures per second of a command.
@@ -93,7 +93,13 @@ fn a_light_command_is_not_charged_for_waiting_for_a_cpu() {
     let node = Node::new();
     let sampling = Sampling::begin();
     sampler::note(1000, || Command::without_key("get"));
-    node.account.charge(node.now, Principal::Anonymous, SECOND, sampling.take().unwrap());
+    node.account.charge(
+        node.now,
+        Principal::Anonymous,
+        Execution::Read,
+        SECOND,
+        sampling.take().unwrap(),
+    );
     assert!(node.figures("get").time < 0.001);
 }
 
@@ -118,7 +124,13 @@ fn a_command_counts_for_a_random_one_of_its_keys() {
     for _ in 0..20_000 {
         let sampling = Sampling::begin();
         sampler::note(HEAVY_WORK, || Command::new("mget", 0, ["a", "b", "c", "d"]));
-        node.account.charge(node.now, Principal::Anonymous, MS, sampling.take().unwrap());
+        node.account.charge(
+            node.now,
+            Principal::Anonymous,
+            Execution::Read,
+            MS,
+            sampling.take().unwrap(),
+        );
     }
     let keys = node.report().keys;
     assert_eq!(keys.len(), 4);
@@ -176,7 +188,8 @@ fn a_command_is_attributed_to_an_address_only_if_no_other_sends_it() {
             (id, Ok(crate::wire::client::Answer::Reply(report)))
         });
         let load = report::ClusterLoad::of(answers);
-        assert_eq!(load.client_of(&load.clients[0].source).as_deref(), expected);
+        let source = report::Source { user: None, database: 0, command: "eval".into() };
+        assert_eq!(load.client_of(&source).as_deref(), expected);
     }
 }
 
@@ -299,7 +312,7 @@ fn a_command_is_charged_its_whole_time_if_it_is_heavy_or_takes_up_to_two_millise
             let node = Node::new();
             let command = Command::without_key("get").counted_if(is_call);
             let samples = Samples { all: vec![Sample { command, work, weight: 1 }], work };
-            node.account.charge(node.now, Principal::Anonymous, took, samples);
+            node.account.charge(node.now, Principal::Anonymous, Execution::Read, took, samples);
             let figures = node.figures("get");
             assert_near(figures.time, charged.as_secs_f64() / (SECONDS - 1) as f64, 0.001);
             assert_eq!(figures.calls > 0.0, is_call);
@@ -358,4 +371,97 @@ fn the_last_256_stalls_are_kept_and_each_holds_only_its_kinds_of_requests() {
     let overlap =
         |is_read| stall(5).overlap(Wait { from: start + MS, to: start + SECOND, is_read });
     assert_eq!([true, false].map(overlap), [4 * MS, Duration::ZERO]);
+}
+
+#[test]
+fn a_write_is_charged_for_its_bytes_once_and_a_read_never() {
+    let time_of_value = crate::fair_queue::time_of_bytes(4 << 20).as_secs_f64();
+    for (execution, time, write_time, bytes) in [
+        (Execution::Write, 0.001 + time_of_value, 0.001 + time_of_value, 4 << 20),
+        (Execution::Evaluation, 0.001, 0.001, 0),
+        (Execution::Read, 0.001, 0.0, 0),
+        (Execution::Replica, 0.0, 0.0, 0),
+    ] {
+        let node = Node::new();
+        let command = Command { bytes: 4 << 20, ..Command::without_key("set") };
+        let samples = Samples { all: vec![Sample { command, work: 1, weight: 9 }], work: 1 };
+        node.account.charge(node.now, Principal::Anonymous, execution, MS, samples);
+        let figures = node.report().commands.pop().map(|row| row.figures).unwrap_or_default();
+        let total: f64 = node.account.totals(&Users::default()).values().sum();
+        let found = [figures.time, total / 9.0, figures.write_time, figures.bytes];
+        for (found, truth) in found.into_iter().zip([time, time, write_time, bytes.into()]) {
+            assert!((found - truth).abs() <= truth / 1000.0, "{found} instead of {truth}");
+        }
+    }
+}
+
+#[test]
+fn the_products_own_requests_are_in_no_table() {
+    let node = Node::new();
+    let key = || Command::new("get", 0, ["key"]);
+    let own = || Command { is_own: true, ..key() };
+    for (principal, command) in [(Principal::Node, key()), (Principal::User(1), own())] {
+        let origin = command.origin(principal);
+        let samples = Samples { all: vec![Sample { command, work: 1, weight: 1 }], work: 1 };
+        node.account.charge(node.now, principal, Execution::Write, MS, samples);
+        node.account.blame(node.now, origin, SECOND);
+        let caller = Caller { address: ([10, 0, 0, 1], 1).into(), protocol: "native", origin };
+        node.account.count(1, SECOND, || (node.now, caller));
+    }
+    let report = node.report();
+    assert_eq!([report.commands.len(), report.keys.len(), report.clients.len()], [0; 3]);
+    assert!(node.account.totals(&Users::default()).is_empty());
+}
+
+#[test]
+#[cfg(feature = "cli")]
+fn rare_requests_beside_a_flood_are_not_shown_as_frequent_ones() {
+    let mut node = Node::new();
+    let caller = |host, command| Caller {
+        address: ([10, 0, 0, host], 1).into(),
+        protocol: "redis",
+        origin: Origin::new(Principal::Anonymous, 0, command),
+    };
+    for number in 0..50_000_u32 {
+        node.now += MS / 5;
+        // Each of 250 users, keys and hosts has one request in five seconds.
+        let rare = (number % 100 == 0).then_some(1 + number / 100 % 250);
+        let (id, command) = rare.map_or((0, "set"), |id| (id, "get"));
+        node.run(id.into(), &[(command, &id.to_string(), 1000)]);
+        node.account.count(1, MS, || (node.now, caller(id as u8, command)));
+    }
+    node.run(0, &[("sort", "once", 20 * 1_000_000), ("lrange", "once", 19 * 1_000_000)]);
+
+    let report = node.report();
+    assert!(report.keys.len() > 3 && report.clients.len() > 1, "no rare request was sampled");
+    let answer = crate::wire::client::Answer::Reply(crate::wire::codec::to_bytes(&report));
+    let load = report::ClusterLoad::of([(1, Ok(answer))]);
+    let commands = Vec::from_iter(load.commands.iter().map(|row| &*row.source.command));
+    assert_eq!(commands, ["set", "sort"]);
+    assert_eq!([load.users.len(), load.keys.len(), load.clients.len()], [1; 3]);
+}
+
+#[test]
+fn a_light_users_latency_is_measured_beside_a_flood_and_many_users_cost_no_more() {
+    let node = Node::new();
+    for light in 2..200 {
+        let periods = (0..100).map(|period| node.now + (100 * light + period) * 100 * MS);
+        let measured = periods.filter(|now| {
+            let is_due = node.account.latency_sampler(*now);
+            assert_eq!([is_due(1), is_due(1)], [true, false]);
+            is_due(light.into())
+        });
+        assert!(measured.count() >= 90, "user {light}");
+    }
+    let is_due = node.account.latency_sampler(node.now);
+    assert_eq!((1..4096).filter(|user| is_due(*user)).count(), 64);
+}
+
+#[test]
+fn the_totals_name_a_bounded_number_of_users_and_forget_removed_ones() {
+    let mut node = Node::new();
+    (1..=300).for_each(|user| node.run(user, &[("get", "a", 1_000_000)]));
+    let totals = node.account.totals(&Users::default());
+    assert_eq!(totals.len(), 1);
+    assert_near(totals[&None], (300 - account::MAX_LABELS) as f64 / 1000.0, 0.001);
 }

@@ -1,23 +1,47 @@
 //! Records a client's replies in the statistics, the slow log, the latency monitor and the log of
 //! denials.
+//!
+//! A front end sees only how long a whole pipeline has taken. The node's [account](crate::load)
+//! knows which commands were heavy, but a follower learns that only when it has applied them, which
+//! may be after the reply. So a slow pipeline is kept for a moment, and *settled* later.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::args::Args;
 use super::client::info::{ClientInfo, DEFAULT_USER};
+use super::command::Command;
 use super::denials::{Denial, Denials, Reason};
 use super::slow_log::SlowLog;
 use super::spikes::Spikes;
 use super::stats::{Label, Stats, Timing};
 use crate::audit::REDIS;
-use crate::load::{Caller, Origin};
+use crate::load::sampler::{PROBE_KEY, fingerprint};
+use crate::load::{Caller, OWN, Origin};
 use crate::net::{NodeApi, NodeContext};
+use crate::resp::binary::Reader;
 use crate::resp::{Value, Values, shown};
 use crate::users::name::name_as_field;
+
+/// A pipeline's commands share up to this much of its time equally. The rest waits to be settled.
+const SHARED_US: u64 = 10_000;
+/// How long a slow pipeline is kept, and how many are. Each holds a backlog's buffer.
+const SETTLE_AFTER: Duration = Duration::from_secs(1);
+const MAX_UNSETTLED: usize = 16;
+
+struct SlowPipeline {
+    since: Instant,
+    took: Duration,
+    commands: Bytes,
+    labels: SmallVec<Label, 8>,
+    /// Its id in the slow log.
+    entry: Option<i64>,
+}
 
 /// What a node records about the requests of its Redis clients.
 pub struct Records {
@@ -26,6 +50,7 @@ pub struct Records {
     pub spikes: Spikes,
     pub denials: Denials,
     pub api: Arc<dyn NodeApi>,
+    unsettled: Mutex<VecDeque<SlowPipeline>>,
 }
 
 impl Records {
@@ -36,7 +61,61 @@ impl Records {
             spikes: Spikes::default(),
             denials: Denials::default(),
             api: context.api.clone(),
+            unsettled: Mutex::default(),
         }
+    }
+
+    /// Settles the pipelines that are due.
+    pub fn settle(&self) {
+        let mut unsettled = self.unsettled.lock();
+        while let is_full = unsettled.len() > MAX_UNSETTLED
+            && let Some(pipeline) = unsettled
+                .pop_front_if(|first| is_full || first.since.elapsed() > first.took + SETTLE_AFTER)
+        {
+            let rest_us = (pipeline.took.as_micros() as u64).saturating_sub(SHARED_US);
+            let slowest = self.name_slowest(&pipeline);
+            let labels = slowest.as_ref().map_or(&pipeline.labels[..], std::slice::from_ref);
+            for run in labels.chunk_by(Label::eq) {
+                self.stats.add_time(run[0], rest_us * run.len() as u64 / labels.len() as u64);
+            }
+        }
+    }
+
+    /// Brings the slow log's entries up to date, before a client reads them.
+    pub fn name_slow_commands(&self) {
+        self.unsettled.lock().iter().for_each(|pipeline| _ = self.name_slowest(pipeline));
+    }
+
+    /// Finds the command that explains a tenth or more of the time, and puts it into the slow log.
+    fn name_slowest(&self, pipeline: &SlowPipeline) -> Option<Label> {
+        let least = pipeline.took / 10;
+        let mut heavy = self.api.account()?.heavy_since(pipeline.since);
+        heavy.retain(|_, took| *took >= least);
+        let may_have_script = |label: &Label| {
+            let name = self.stats.name(*label);
+            is_script(name) || name == "exec"
+        };
+        if heavy.is_empty() && !pipeline.labels.iter().any(may_have_script) {
+            return None;
+        }
+
+        let mut rest = Reader(&pipeline.commands);
+        let (mut slowest, mut longest) = (None, None);
+        while !rest.0.is_empty() {
+            let words = rest.collect_words();
+            let Ok(command) = Command::find(&words) else { continue };
+            let name = command.spec.name;
+            // Only the leader runs scripts, so another node can only suspect one.
+            let took = heavy.get(&fingerprint(name, &words[1..])).copied();
+            let took = took.or(is_script(name).then_some(least));
+            if took > longest {
+                longest = took;
+                slowest = Some((command.label(&words), words));
+            }
+        }
+        let (label, words) = slowest?;
+        pipeline.entry.inspect(|id| self.slow_log.rename(*id, &words));
+        Some(label)
     }
 
     /// Records the error for a command that was not started. An unknown command has no label.
@@ -83,9 +162,10 @@ pub struct PendingRequest {
     pub records: Arc<Records>,
     pub client: Arc<ClientInfo>,
     pub since: Instant,
-    /// The first of its commands, and how many others there are.
+    /// The first of its commands.
     pub args: Args,
-    pub others: usize,
+    /// All commands of a batch, encoded.
+    pub commands: Bytes,
     pub started: Started,
     /// Counts the request's parsed words against the word budget. `None` for a few words.
     pub word_permit: Option<super::connection::word_budget::WordPermit>,
@@ -104,9 +184,10 @@ impl PendingRequest {
     /// As [`replied`](Self::replied), for the last replies.
     pub fn answered(&mut self, replies: &Values) {
         let took = self.replied(replies);
-        self.records.slow_log.record(&self.client, took, &self.args, self.others);
-
         let started = &self.started;
+        let others = started.commands.len().saturating_sub(1);
+        let entry = self.records.slow_log.record(&self.client, took, &self.args, others);
+
         if let (Some(account), Some(first)) = (self.records.api.account(), started.commands.first())
         {
             account.count(started.commands.len() + started.queued, took, || {
@@ -114,9 +195,10 @@ impl PendingRequest {
                 let client = &self.client;
                 let mut names =
                     started.commands.iter().map(|label| self.records.stats.name(*label));
-                let script =
-                    names.find(|name| name.starts_with("eval") || name.starts_with("fcall"));
-                let command = script.unwrap_or(self.records.stats.name(*first));
+                let script = names.find(|name| is_script(name));
+                let is_own = self.args.first_words(2).last() == Some(&PROBE_KEY);
+                let command =
+                    if is_own { OWN } else { script.unwrap_or(self.records.stats.name(*first)) };
                 let origin = Origin::new(client.principal(), client.database(), command);
                 (
                     self.since + took,
@@ -124,7 +206,21 @@ impl PendingRequest {
                 )
             });
         }
+
+        if others + started.queued > 0
+            && (entry.is_some() || took > Duration::from_micros(SHARED_US))
+        {
+            let commands = std::mem::take(&mut self.commands);
+            let labels = std::mem::take(&mut self.started.commands);
+            let pipeline = SlowPipeline { since: self.since, took, commands, labels, entry };
+            self.records.unsettled.lock().push_back(pipeline);
+            self.records.settle();
+        }
     }
+}
+
+fn is_script(name: &str) -> bool {
+    name.starts_with("eval") || name.starts_with("fcall")
 }
 
 /// One client's request, of which `args` is the first command.
@@ -178,7 +274,8 @@ impl Account<'_> {
     fn timing(&self, count: usize) -> Timing {
         let waited_us = self.took.as_micros() as u64;
         self.records.spikes.record(waited_us / 1000);
-        Timing { waited_us, share_us: waited_us / count as u64 }
+        let share_us = if count == 1 { waited_us } else { waited_us.min(SHARED_US) / count as u64 };
+        Timing { waited_us, share_us }
     }
 
     /// Records the first of these commands, as many as have a reply.

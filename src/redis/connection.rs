@@ -20,6 +20,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
+
 use self::backlog::{Backlog, Filled};
 use self::gather::{Gathered, Next};
 use self::login::{Authenticator, Confirmation};
@@ -128,7 +130,7 @@ impl Connection {
         match next {
             Next::Batch => self.start_batch(gathered),
             Next::Alone(plan, args) => {
-                let pending = self.pending_request(now, args, 0);
+                let pending = self.pending_request(now, args, Bytes::new());
                 let outcome = self.begin(plan, pending, node);
                 self.advance_reply_mode();
                 return outcome;
@@ -153,11 +155,11 @@ impl Connection {
     }
 
     fn await_subscriptions(&mut self, node: &mut dyn Service) -> ReadOutcome {
-        let pending = self.pending_request(Instant::now(), Args::SUBSCRIBE, 0);
+        let pending = self.pending_request(Instant::now(), Args::SUBSCRIBE, Bytes::new());
         self.begin(pubsub::await_confirmations(&self.client), pending, node)
     }
 
-    fn pending_request(&mut self, since: Instant, args: Args, others: usize) -> PendingRequest {
+    fn pending_request(&mut self, since: Instant, args: Args, commands: Bytes) -> PendingRequest {
         // A blocked command may wait for ever. Its backlog counts as a client buffer instead.
         let words = if self.may_block { 0 } else { self.backlog.words };
         PendingRequest {
@@ -166,7 +168,7 @@ impl Connection {
             client: self.client.info.clone(),
             since,
             args,
-            others,
+            commands,
             started: mem::take(&mut self.started),
         }
     }
@@ -176,8 +178,7 @@ impl Connection {
             return;
         };
 
-        let others = self.started.commands.len() - 1;
-        let pending = self.pending_request(gathered.since, args, others);
+        let pending = self.pending_request(gathered.since, args, gathered.commands);
         let mut responder = self.client.responder(pending);
         responder.set_order(gathered.order);
 

@@ -34,6 +34,7 @@ pub fn run(server: &Server) {
         let elapsed = sampled_at.elapsed();
         if elapsed >= SAMPLE_INTERVAL {
             sampled_at = Instant::now();
+            server.records.settle();
             totals = sample(server, totals, elapsed);
             server.upkeep.peak_memory(status().gauge(USED_BYTES).unwrap_or(0));
             busy = close_idle(server, &busy);

@@ -1,7 +1,8 @@
 //! The slow log: the most recent requests that exceeded a latency threshold.
 //!
 //! Redis measures execution time. Here replication and disk syncs dominate, so the time runs from
-//! dispatch until the reply is ready. A pipelined batch is one entry.
+//! dispatch until the reply is ready. A pipelined batch is one entry, which names its slowest
+//! command, or else its first.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -46,6 +47,8 @@ struct Entry {
     at_s: i64,
     took_us: i64,
     args: Vec<Bytes>,
+    /// How many more commands its pipeline has.
+    others: usize,
     address: SocketAddr,
     name: Bytes,
 }
@@ -70,34 +73,41 @@ impl SlowLog {
         self.ring.lock().entries.clear();
     }
 
-    /// Records a completed request if it was slow.
-    pub fn record(&self, client: &ClientInfo, took: Duration, args: &Args, others: usize) {
+    /// Records a completed request if it was slow, and returns the id of its entry.
+    pub fn record(
+        &self,
+        client: &ClientInfo,
+        took: Duration,
+        args: &Args,
+        others: usize,
+    ) -> Option<i64> {
         let limit_us = self.limit_us.load(Ordering::Relaxed);
-        if limit_us < 0 {
-            return;
-        }
         let took_us = i64::try_from(took.as_micros()).unwrap_or(i64::MAX);
-        if took_us < limit_us {
-            return;
+        if limit_us < 0 || took_us < limit_us {
+            return None;
         }
 
         // Splitting millions of words would stall the event loop.
-        let Some(mut args) = (self.redact)(&args.first_words(MAX_ARGS)) else {
-            return;
-        };
-        if others > 0 {
-            args.push(format!("... ({others} more commands)").into());
-        }
-
+        let args = (self.redact)(&args.first_words(MAX_ARGS))?;
         let entry = Entry {
             id: 0,
             at_s: now_us() / 1_000_000,
             took_us,
             args,
+            others,
             address: client.conn.address(),
             name: client.attrs.lock().name.clone(),
         };
-        self.ring.lock().add(entry);
+        Some(self.ring.lock().add(entry))
+    }
+
+    /// Replaces the command of an entry.
+    pub fn rename(&self, id: i64, words: &[&[u8]]) {
+        if let Some(args) = (self.redact)(words)
+            && let Some(entry) = self.ring.lock().entries.iter_mut().find(|entry| entry.id == id)
+        {
+            entry.args = args;
+        }
     }
 
     pub fn limit_us(&self) -> i64 {
@@ -118,11 +128,12 @@ impl SlowLog {
 }
 
 impl Ring {
-    fn add(&mut self, entry: Entry) {
+    fn add(&mut self, entry: Entry) -> i64 {
         let id = self.next;
         self.next += 1;
         self.entries.push_front(Entry { id, ..entry });
         self.entries.truncate(self.length);
+        id
     }
 
     fn resize(&mut self, length: usize) {
@@ -133,11 +144,13 @@ impl Ring {
 
 impl Entry {
     fn value(&self) -> Value {
+        let others =
+            (self.others > 0).then(|| format!("... ({} more commands)", self.others).into());
         Value::Array(vec![
             Value::Int(self.id),
             Value::Int(self.at_s),
             Value::Int(self.took_us),
-            Value::Array(self.args.iter().cloned().map(Value::Bulk).collect()),
+            Value::Array(self.args.iter().cloned().chain(others).map(Value::Bulk).collect()),
             Value::text(self.address.to_string()),
             Value::Bulk(self.name.clone()),
         ])

@@ -51,7 +51,7 @@ pub struct Calls {
 pub struct Timing {
     /// The time of its whole batch, for which the client has waited.
     pub waited_us: u64,
-    /// Its equal share of that time.
+    /// The part of that time that is charged to the command at once.
     pub share_us: u64,
 }
 
@@ -125,6 +125,10 @@ impl Stats {
             // The histogram grows as needed, so recording does not fail.
             let _ = calls.latencies.get_or_insert_with(new).record_n(timing.waited_us, count);
         }
+    }
+
+    pub fn add_time(&self, label: Label, micros: u64) {
+        self.commands[usize::from(label.0)].1.lock().micros += micros;
     }
 
     pub fn count_rejection(&self, label: Label) {

@@ -1,6 +1,7 @@
 //! An operator finds out who causes the load. A generator plants one culprit among ordinary
 //! traffic, with a random protocol, node and user.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -242,9 +243,60 @@ fn only_an_administrator_sees_the_load_and_its_names_stay_text() {
     assert_eq!(over_http("jobs").status, 403, "a user sees the load of others");
     assert_eq!(http::get(address, "/load").status, 401);
     let metrics = http::ask(address, "GET /metrics", &[&http::login("admin")], "").text();
-    assert!(
-        metrics.contains("raftkv_") && !metrics.contains("jobs") && !metrics.contains("secret")
-    );
+    assert!(metrics.contains("raftkv_") && !metrics.contains("secret"));
+}
+
+#[test]
+fn each_figure_is_close_to_the_truth_and_only_the_applications_requests_are_shown() {
+    const LARGE: usize = 600_000;
+    let cluster = cluster_with_users(3, &[]);
+    let _idle = [1, 1, 2, 3, 3].map(|id| redis(cluster.address(id), "kube"));
+    let mut jobs = redis(cluster.address(1), "jobs");
+    let mut cache = redis(cluster.address(2), "cache");
+    (0..4).for_each(|_| drop(cli(&cluster, "admin", &["doctor"])));
+
+    // Such large writes are all sampled. Small ones are estimated.
+    let value = "v".repeat(LARGE);
+    (0..6).for_each(|_| assert_eq!(jobs.call(&["SET", "large", &value]), "+OK\r\n"));
+    cache.write(&b"INCR n\r\n".repeat(4000));
+    (0..4000).for_each(|_| drop(cache.answer()));
+    assert_eq!(cache.ask("GET once"), "$-1\r\n");
+
+    let load = load(&cluster, "admin");
+    let row = |user: &str| {
+        load["users"].as_array().unwrap().iter().find(|row| row["user"] == user).unwrap()
+    };
+    // The figures cover between nine and ten seconds.
+    let assert_total = |user, figure: &str, least: f64, most: f64| {
+        let rate = row(user)[figure].as_f64().unwrap();
+        assert!(
+            (least / 10.01..most / 8.99).contains(&rate),
+            "{figure} of {user} is wrong: {load:#}"
+        );
+    };
+    assert_total("jobs", "calls_per_second", 6.0, 6.0);
+    assert_total("jobs", "bytes_per_second", 6.0 * LARGE as f64, 6.01 * LARGE as f64);
+    assert_total("cache", "calls_per_second", 2500.0, 6000.0);
+    assert_eq!(["jobs", "kube"].map(|user| row(user)["connections"].clone()), [1, 5]);
+    assert_eq!(row("kube")["command"], Value::Null);
+
+    let names = |table: &str, field: &str| {
+        let rows = load[table].as_array().unwrap().iter();
+        let rows = rows.filter(|row| row["command"] != "administration");
+        BTreeSet::from_iter(rows.map(|row| row[field].as_str().unwrap()))
+    };
+    assert_eq!(names("commands", "command"), ["incr", "set"].into(), "{load:#}");
+    assert_eq!(names("keys", "key"), ["large", "n"].into(), "{load:#}");
+    assert!(names("clients", "command").is_subset(&["incr", "set"].into()), "{load:#}");
+
+    let seconds = (1..=3).filter_map(|id| {
+        let metrics =
+            http::ask(cluster.address(id), "GET /metrics", &[&http::login("admin")], "").text();
+        let rest = metrics.split_once("raftkv_user_seconds_total{user=\"jobs\"} ")?.1;
+        rest.lines().next()?.parse::<f64>().ok()
+    });
+    let percent = 100.0 * seconds.sum::<f64>();
+    assert_total("jobs", "time_percent", 0.98 * percent, 1.02 * percent);
 }
 
 /// Repeats each load on its own thread, while `check` runs.
@@ -305,5 +357,6 @@ fn the_doctor_and_the_log_blame_a_slow_script_but_not_a_busy_cluster() {
         assert!(own.contains("for user \"jobs\", all of it to execute"), "{own}");
         let victim = cluster.node(leader).line("behind eval \"report\" for user \"jobs\"");
         assert!(victim.contains("etcd put \"victim\"") && victim.contains("\"cache\""), "{victim}");
+        assert!(findings.contains("run: kvcli user limit jobs --share 1%"), "{findings}");
     });
 }

@@ -2,8 +2,8 @@
 //! are.
 
 use super::oracle::Redis;
-use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
+use crate::common::{Nodes, wait_for};
 
 /// The answers without what differs from run to run: moments, times and ports.
 fn plain(client: &mut Client, commands: &[&str]) -> Vec<String> {
@@ -78,6 +78,49 @@ fn the_slowlog_measures_client_wait_time_and_logs_a_pipeline_once() {
     assert_eq!(noted.matches("$3\r\nSET\r\n").count(), 1, "{noted}");
     assert!(noted.contains("... (2 more commands)"), "{noted}");
     assert!(!noted.contains("INCR"), "{noted}");
+}
+
+#[test]
+fn the_slowlog_and_the_statistics_name_the_slow_command_of_a_pipeline_at_every_node() {
+    let nodes = Nodes::start(3);
+    let elements = String::from_iter((0..30_000).map(|n| format!(" {}", n * 7919 % 30_011)));
+    nodes.client(0).ask(&format!("RPUSH long{elements}"));
+    let script = "EVAL for\tn=1,3e6\tdo\tend 0";
+    let pipelines = [
+        ("GET a;SORT short STORE b;SORT long STORE b;GET c", "SORT long STORE b"),
+        ("SORT short;SORT long LIMIT 0 1", "SORT long LIMIT 0 1"),
+        ("MULTI;GET a;SORT long STORE d;EXEC", "SORT long STORE d"),
+        (&format!("GET a;{script}"), script),
+    ];
+    for place in 0..3 {
+        let mut client = nodes.client(place);
+        client.ask("CONFIG SET slowlog-log-slower-than 1000");
+        for (pipeline, slow) in pipelines {
+            let split = |line: &str| {
+                encoded(&Vec::from_iter(line.split(' ').map(|word| word.as_bytes().to_vec())))
+            };
+            // A slow disk can take so long that no command explains the time.
+            wait_for(|| {
+                client.ask("SLOWLOG RESET");
+                client.write(&Vec::from_iter(pipeline.split(';').flat_map(split)));
+                pipeline.split(';').for_each(|_| drop(client.answer()));
+                let log = client.ask("SLOWLOG GET -1");
+                let named = String::from_utf8(split(slow)).unwrap();
+                let named = named.split_once("\r\n").unwrap().1;
+                log.contains(named).then_some(()).ok_or(format!("{pipeline} at {place}: {log}"))
+            });
+        }
+    }
+
+    let mut client = nodes.client(0);
+    wait_for(|| {
+        let info = client.ask("INFO commandstats");
+        let micros = |name: &str| -> u64 {
+            let line = info.split_once(&format!("cmdstat_{name}:")).unwrap().1;
+            line.split(',').nth(1).unwrap().strip_prefix("usec=").unwrap().parse().unwrap()
+        };
+        (micros("sort") > micros("get")).then_some(()).ok_or(info.clone())
+    });
 }
 
 #[test]

@@ -17,7 +17,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("audit", &["users"]),
     ("fair_queue", &["users"]),
     ("memory", &["users"]),
-    ("load", &["users", "wire", "raft::NodeId"]),
+    ("load", &["fair_queue", "users", "wire", "raft::NodeId"]),
     ("machine", &["raft", "users", "audit"]),
     ("watch_index", &["machine::Names", "users"]),
     ("resp", &["users"]),

@@ -29,7 +29,8 @@ pub const SPEC: Spec = Spec {
     summary: "show live node statistics, and who causes the load",
     details: "Shows each node's applied entries per second, lag, fsync latency, log size, free \
               disk space, keys and sessions, until Ctrl-C. An administrator also sees the users \
-              and commands that take the most execution time, and the hottest keys. \
+              and commands that take the most time, the users' connections and limits, and the \
+              hottest keys. \
               -o json and -o raw print one line per second.",
     examples: &["top", "top --once"],
     options: &[Opt::flag("--once", "print one longer report, with the busiest clients, and exit")],

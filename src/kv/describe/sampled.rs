@@ -10,27 +10,27 @@ use crate::kv::api::transaction::{StepOf, TransactionOf};
 use crate::kv::etcd::request::{Op, Request};
 use crate::kv::redis::native;
 use crate::kv::redis::request::{Effects, EncodedCall, Step};
-use crate::load::sampler::Command;
+use crate::load::sampler::{Command, PROBE_KEY, fingerprint};
 use crate::wire::codec;
 
 /// A logged command.
 pub(crate) fn command(bytes: &[u8]) -> Command {
-    let name = match Logged::open(bytes) {
+    let command = match Logged::open(bytes) {
         Logged::Etcd(envelope) => match Request::decode(envelope.body) {
-            Some(request) => return etcd(&request),
-            None => "etcd request",
+            Some(request) => etcd(&request),
+            None => Command::without_key("etcd request"),
         },
         Logged::Native => match CommandOf::decode(without_header(bytes)) {
-            Ok(CommandOf::Execute { op, .. }) => return operation(&op),
-            Ok(CommandOf::Expire) => "expiry",
-            Ok(CommandOf::OpenSession | CommandOf::CloseSession { .. }) => "session",
-            _ => "maintenance",
+            Ok(CommandOf::Execute { op, .. }) => operation(&op),
+            Ok(CommandOf::Expire) => Command::own("expiry"),
+            Ok(CommandOf::OpenSession | CommandOf::CloseSession { .. }) => Command::own("session"),
+            _ => Command::own("maintenance"),
         },
-        Logged::Redis(envelope) => return redis_request(envelope.body),
-        Logged::Reads(_) | Logged::Maintenance(..) => "maintenance",
-        Logged::Administration(..) => "administration",
+        Logged::Redis(envelope) => redis_request(envelope.body),
+        Logged::Reads(_) | Logged::Maintenance(..) => Command::own("maintenance"),
+        Logged::Administration(..) => Command::without_key("administration"),
     };
-    Command::without_key(name)
+    Command { bytes: bytes.len(), ..command }
 }
 
 /// A native client's query.
@@ -40,7 +40,7 @@ pub(crate) fn query(bytes: &[u8]) -> Command {
         body if body.starts_with(SIZES_QUERY) => Command::without_key("du"),
         body => match Query::decode(body) {
             Ok(query) => read(&query),
-            Err(_) => Command::without_key("native query"),
+            Err(_) => Command::own("native query"),
         },
     }
 }
@@ -56,8 +56,13 @@ pub(crate) fn read(query: &Query) -> Command {
     match query {
         Query::Get { key } => Command::new("native get", 0, [key]),
         Query::Scan(scan) => Command::new("native scan", 0, [&scan.start]),
+        // An empty transaction asks for the revision.
+        Query::Transact(transaction) if *transaction == Default::default() => {
+            Command::own("native txn")
+        }
         Query::Transact(transaction) => steps(transaction),
-        _ => Command::without_key("native query"),
+        Query::Leases { .. } | Query::LeaseKeys { .. } => Command::without_key("native query"),
+        _ => Command::own("native query"),
     }
 }
 
@@ -108,7 +113,8 @@ pub(crate) fn etcd(request: &Request) -> Command {
     if let Request::Op(op) = request {
         add_keys(op, &mut keys);
     }
-    Command::new(etcd_name(request), 0, keys)
+    let is_own = matches!(request, Request::Revision);
+    Command { is_own, ..Command::new(etcd_name(request), 0, keys) }
 }
 
 pub(crate) fn etcd_name(request: &Request) -> &'static str {
@@ -144,7 +150,7 @@ pub(in crate::kv) fn redis_step(step: &Step<&[u8]>) -> Command {
                 None
             };
             Effects::decode(effects).and_then(|effects| effects.for_each(stop_at_first));
-            Command { database, ..Command::without_key("script writes") }
+            Command { database, bytes: effects.len(), ..Command::without_key("script writes") }
         }
     }
 }
@@ -162,7 +168,11 @@ pub(in crate::kv) fn redis(call: &EncodedCall<&[u8]>) -> Command {
         {
             operation(&op)
         }
-        (Some(spec), _) => Command::new(spec.name, 0, spec.keys(&words)),
+        (Some(spec), _) => Command {
+            is_own: spec.name == "subscribers" || spec.name == "exists" && words[1] == PROBE_KEY,
+            fingerprint: fingerprint(spec.name, &words[1..]),
+            ..Command::new(spec.name, 0, spec.keys(&words))
+        },
     };
-    Command { database: call.database, ..command }
+    Command { database: call.database, bytes: call.size(), ..command }
 }

@@ -386,7 +386,11 @@ impl<'a> Executor<'a> {
 
         let mark = budget::Mark::now();
         let result = self.run_step(step, seed);
-        sampler::note(mark.work(), || {
+        let bytes = match step {
+            Step::Call(call) => call.size(),
+            Step::Effects(effects) => effects.len(),
+        };
+        sampler::note(mark.work() + bytes as u64, || {
             // A query that gives up is sent again, and an evaluated command runs again from the log.
             let is_repeated = self.evaluation.engine.is_some()
                 || self.cx.is_query && matches!(result, Err(Stop::NeedsLog | Stop::Limit(_)));

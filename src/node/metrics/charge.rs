@@ -1,5 +1,6 @@
 //! Feeds the [account](crate::load) and the slow log with the requests that this node executes.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -8,9 +9,9 @@ use bytes::Bytes;
 use crate::audit::NATIVE;
 use crate::kv::describe;
 use crate::load::report::name_of;
-use crate::load::sampler::{self, Samples, Sampling};
+use crate::load::sampler::{Command, Samples, Sampling};
 use crate::load::stalls::{MIN_BLAMED_WORK, MIN_STALL, RequestId, Stall, Wait};
-use crate::load::{Caller, Origin};
+use crate::load::{Caller, Execution};
 use crate::machine::StateMachine;
 use crate::net::{Kind, RequestInfo};
 use crate::node::runtime::sync;
@@ -119,18 +120,18 @@ impl Run {
                     holds_reads: place != Place::Evaluator,
                     holds_writes: place != Place::Copy,
                     text: what + &user,
-                    culprit: culprit.map(|sample| {
-                        Origin::new(principal, sample.command.database, sample.command.name)
-                    }),
+                    culprit: culprit.map(|sample| sample.command.origin(principal)),
                 });
             }
         }
 
-        if is_charged {
-            shared.account.charge(now, principal, took, samples);
-        } else {
-            sampler::sample_rarely();
-        }
+        let execution = match place {
+            Place::LeadersLog => Execution::Write,
+            Place::FollowersLog => Execution::Replica,
+            Place::Evaluator => Execution::Evaluation,
+            Place::State | Place::Copy | Place::FrontEnd => Execution::Read,
+        };
+        shared.account.charge(now, principal, execution, took, samples);
     }
 }
 
@@ -147,16 +148,21 @@ pub(crate) fn native_client<S: StateMachine>(
         return;
     }
     shared.account.count(1, took, || {
-        let command = match kind {
-            Kind::Write => describe::sampled::command(request),
-            Kind::Read => describe::sampled::query(request),
-        };
-        let origin = Origin::new(principal_of(request), command.database, command.name);
+        let origin = command_of(kind, request).origin(principal_of(request));
         (sync::now(), Caller { address, protocol: NATIVE, origin })
     });
 }
 
-/// Blames the expensive commands for which these answered requests have waited.
+#[cold]
+fn command_of(kind: Kind, request: &[u8]) -> Command {
+    match kind {
+        Kind::Write => describe::sampled::command(request),
+        Kind::Read => describe::sampled::query(request),
+    }
+}
+
+/// Samples the latency of these answered requests, and blames the expensive commands for which they
+/// have waited.
 pub(crate) fn answered<S: StateMachine>(
     shared: &Shared<S>,
     asked: &[(RequestInfo, Bytes)],
@@ -165,6 +171,17 @@ pub(crate) fn answered<S: StateMachine>(
     if asked.is_empty() {
         return;
     }
+    if shared.execution.is_store && shared.known_users.are_any() {
+        let is_due = shared.account.latency_sampler(now);
+        for (asked, request) in asked {
+            let principal = principal_of(request);
+            if principal.user().is_some_and(&is_due) {
+                let origin = command_of(asked.kind, request).origin(principal);
+                shared.account.add_latency(now, origin, now.saturating_duration_since(asked.at));
+            }
+        }
+    }
+
     let mut stalls = shared.stalls.lock();
     let Some(last_culprit) = stalls.last_culprit else { return };
     for (asked, request) in asked.iter().filter(|(asked, _)| asked.at < last_culprit) {
@@ -178,7 +195,8 @@ pub(crate) fn report<S: StateMachine>(shared: &Shared<S>) -> Answer {
     if !shared.execution.is_store {
         return Answer::Invalid("its state machine is not the key/value store".into());
     }
-    let report = shared.account.report(sync::now(), &shared.known_users.applied());
+    let connections = BTreeMap::from_iter(shared.connections_by_user());
+    let report = shared.account.report(sync::now(), &shared.known_users.applied(), &connections);
     Answer::Reply(codec::to_bytes(&report))
 }
 

@@ -41,6 +41,10 @@ impl Backlog {
         self.len == 0
     }
 
+    pub fn bytes(&self) -> usize {
+        self.encoded.len()
+    }
+
     /// The commands, for [`Reader::words`](crate::resp::binary::Reader::words).
     pub fn encoded(&self) -> Bytes {
         self.encoded.clone()

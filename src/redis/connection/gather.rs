@@ -57,6 +57,8 @@ pub struct Gathered {
     pub order: ReplyOrder,
     /// The batch's first command, for the slow log.
     pub first_args: Option<Args>,
+    /// The encoded commands that were taken from the backlog.
+    pub commands: Bytes,
     /// The memory of the local replies within the batch's transactions.
     known_bytes: usize,
 }
@@ -82,6 +84,7 @@ impl Gathered {
             batch: Batch::default(),
             order: ReplyOrder::default(),
             first_args: None,
+            commands: Bytes::new(),
             known_bytes: 0,
         }
     }
@@ -99,10 +102,22 @@ impl Connection {
     /// `confirmation` counts for the first command.
     pub(super) fn gather(
         &mut self,
+        confirmation: Option<Confirmation>,
+        gathered: &mut Gathered,
+    ) -> Next {
+        let mut backlog = self.backlog.encoded();
+        let next = self.gather_from(&backlog, confirmation, gathered);
+        backlog.truncate(backlog.len() - self.backlog.bytes());
+        gathered.commands = backlog;
+        next
+    }
+
+    fn gather_from(
+        &mut self,
+        backlog: &Bytes,
         mut confirmation: Option<Confirmation>,
         gathered: &mut Gathered,
     ) -> Next {
-        let backlog = &self.backlog.encoded();
         let mut rest = Reader(backlog);
         while gathered.order.local.len() + gathered.known_bytes < MAX_GATHERED
             && !self.client.is_closing

@@ -14,6 +14,7 @@ pub fn slow_log(client: &mut ClientState, args: &[Bytes]) -> Plan {
         return error.into();
     }
 
+    client.server.records.name_slow_commands();
     let log = &client.server.records.slow_log;
     let value = match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"GET", []) => log.newest(10),

@@ -7,10 +7,10 @@
 //! | `certificates` | the expiry of the nodes' certificates and of this client's |
 //! | `history` | nodes whose history or state differs |
 //! | `links` | voters that do not reach each other, or do not keep up with the leader |
-//! | `load` | expensive commands for which other requests wait |
+//! | `load` | users who delay the others, and nodes with too many clients |
 //! | `membership` | blocked changes, unrecorded and outdated addresses, and stale member lists |
 //! | `memory` | the quotas, and eviction |
-//! | `node` | each node's disk, lag, version, clients, clock and security |
+//! | `node` | each node's disk, lag, version, clock and security |
 //! | `service` | reads and large packets at each node |
 //! | `snapshots` | snapshots of an embedded state that are unreadable or unchecked |
 
@@ -121,7 +121,10 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
     history::compare_embedded(&mut findings, &report, clerk);
     findings.extend(links::lagging_voters(&report, clerk));
     findings.extend(memory::shared_database(&report, clerk));
-    findings.extend(super::top::load::collect(clerk, &report).iter().flat_map(load::findings));
+    let load = super::top::load::collect(clerk, &report);
+    findings.extend(load.iter().flat_map(load::findings));
+    findings
+        .extend(report.statuses().filter_map(|status| load::many_clients(status, load.as_ref())));
     findings.extend(clerk.options().tls.as_deref().and_then(certificates::of_client));
     if is_tcp {
         findings.extend(service::findings(&report, clerk.options()));

@@ -40,7 +40,6 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
             findings.extend(behind(status, applied.unwrap_or(0)));
         }
         findings.extend(old_version(status, max_version.unwrap_or(0)));
-        findings.extend(many_clients(status));
         findings.extend(clock_skew(status));
         findings.extend(insecure(status));
     }
@@ -151,18 +150,6 @@ fn old_version(status: &Status, newest: u32) -> Option<Finding> {
             format!("node {} runs an older version than others", status.id),
             "the cluster refuses commands that this node does not support",
             "upgrade it: see docs/operate/upgrading.md",
-        )
-    })
-}
-
-fn many_clients(status: &Status) -> Option<Finding> {
-    let (clients, limit) = (status.gauge(gauge::CLIENTS)?, status.gauge(gauge::MAX_CLIENTS)?);
-    (clients >= limit - limit / 10).then(|| {
-        finding(
-            Severity::Warning,
-            format!("node {} has {clients} of at most {limit} clients", status.id),
-            "at the limit, it refuses new clients",
-            "look for clients that leak connections, or raise --max-clients and ulimit -n",
         )
     })
 }

@@ -14,6 +14,7 @@ use crate::cli::resp::{Client, Reply};
 use crate::client::Options;
 use crate::health::text::names;
 use crate::latency::MAX_ROUND_TRIP;
+use crate::load::sampler::PROBE_KEY;
 use crate::raft::NodeId;
 
 /// Longer than an election, and than the five round trips of a read at a busy, distant follower.
@@ -130,7 +131,7 @@ fn connect(address: &str, options: &Options) -> Option<Client> {
 /// Why a read fails. `None` also without a verdict: the node may serve no Redis clients, or be
 /// reachable only through a tunnel.
 fn failure(address: &str, options: &Options) -> Option<String> {
-    match connect(address, options)?.call(&[b"EXISTS", b"doctor"]) {
+    match connect(address, options)?.call(&[b"EXISTS", PROBE_KEY]) {
         Ok(Reply::Error(why))
             if ["CLUSTERDOWN", "LOADING"].iter().any(|code| why.starts_with(code)) =>
         {

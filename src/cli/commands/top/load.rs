@@ -6,10 +6,13 @@ use comfy_table::{CellAlignment, Table, presets};
 
 use crate::cli::commands::status::Report;
 use crate::cli::output::escape;
-use crate::cli::output::format::shortened;
+use crate::cli::output::format::{shortened, size};
 use crate::client::{Clerk, NodeRequestError};
 use crate::load::report::{ClusterLoad, REQUEST, Row};
 use crate::wire::client::Ask;
+
+const USER_COLUMNS: [&str; 8] =
+    ["time", "calls/s", "written/s", "conns", "db", "user", "mostly", "limits"];
 
 /// `None` for a user who is no administrator, for an embedded state, and without a leader, since a
 /// node then cannot confirm who is an administrator.
@@ -42,9 +45,23 @@ pub fn collect(clerk: &Clerk, report: &Report) -> Option<ClusterLoad> {
 /// The live view must fit into 24 lines with the nodes, so it is shorter and omits the clients.
 pub fn text(load: &ClusterLoad, is_live: bool) -> String {
     let rows = if is_live { 3 } else { 10 };
+    let users = load.first_users(rows);
     let tables = [
-        table(&load.users, rows, ["time", "calls/s", "db", "user", "mostly"], |row| {
-            [percent(row), calls(row), database(row), user(row), command(row)]
+        table(&users, users.len(), USER_COLUMNS, |row| {
+            let known = load.user_of(&row.source);
+            let or_dash =
+                |text: Option<String>| text.filter(|text| !text.is_empty()).unwrap_or("-".into());
+            let busy = |text| or_dash((!row.source.command.is_empty()).then_some(text));
+            [
+                busy(percent(row)),
+                busy(calls(row)),
+                busy(size(row.figures.bytes as u64)),
+                or_dash(known.map(|user| user.connections.to_string())),
+                busy(database(row)),
+                user(row),
+                busy(command(row)),
+                or_dash(known.map(|user| user.limits.to_string())),
+            ]
         }),
         table(
             &load.commands,
@@ -82,10 +99,10 @@ pub fn text(load: &ClusterLoad, is_live: bool) -> String {
     ];
 
     let parts = Vec::from_iter(tables.into_iter().flatten());
-    let title = if parts.is_empty() && load.missing.is_empty() {
-        "no requests in the last 10 seconds"
+    let title = if load.commands.is_empty() && load.missing.is_empty() {
+        "few or no requests in the last 10 seconds"
     } else {
-        "estimates for the last 10 seconds; time is a share of one CPU"
+        "estimates for the last 10 seconds; time is for execution and replication"
     };
     let missing = load.missing.iter();
     let missing =
@@ -104,7 +121,9 @@ fn table<T, const N: usize>(
     table.load_style(presets::NOTHING);
     table.set_header(header.map(|name| if name.is_empty() { "    " } else { name }));
     table.add_rows(rows.iter().take(count).map(cells));
-    for numbers in table.column_iter_mut().take(3) {
+    for numbers in
+        table.column_iter_mut().take(header.iter().take_while(|name| **name != "user").count())
+    {
         numbers.set_cell_alignment(CellAlignment::Right);
     }
     (!rows.is_empty()).then(|| table.trim_fmt())
@@ -137,12 +156,8 @@ mod tests {
 
     #[test]
     fn a_cluster_is_called_idle_only_if_every_node_gives_figures() {
-        let text_with = |missing| {
-            let (users, commands) = (Vec::new(), Vec::new());
-            let (keys, clients) = (Vec::new(), Vec::new());
-            text(&ClusterLoad { users, commands, keys, clients, missing }, false)
-        };
-        assert!(text_with(Vec::new()).contains("no requests"));
-        assert!(!text_with(vec![(2, "it is down".into())]).contains("no requests"));
+        assert!(text(&ClusterLoad::of([]), false).contains("no requests"));
+        let down = ClusterLoad::of([(2, Err("it is down".into()))]);
+        assert!(!text(&down, false).contains("no requests"));
     }
 }
