@@ -10,9 +10,8 @@ use std::io::ErrorKind;
 
 use super::error::Error;
 use crate::kv::refusals::{
-    NOT_UPGRADED, OVER_QUOTA, RESPONSE_LOST, UPLOAD_LOST, UPLOADS_FULL, WRONG_TYPE,
+    NOT_UPGRADED, OVER_QUOTA, OVER_SHARE, RESPONSE_LOST, UPLOAD_LOST, UPLOADS_FULL, WRONG_TYPE,
 };
-use crate::machine::OVER_SHARE;
 use crate::users::LOG_IN;
 use crate::wire::client::DISK_FULL;
 use crate::wire::handshake::FULL;

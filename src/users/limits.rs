@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::name::check_name;
 use super::{Principal, User, UserId, Users};
-use crate::plural::counted;
 
 /// The limits of all users must fit into a snapshot's extension.
 const MAX_LIMITED_USERS: usize = 256;
@@ -38,14 +37,14 @@ impl UserLimits {
     }
 }
 
-/// Such as `share 20%, 100 connections`; empty without limits.
+/// Such as `share 20%, connections 100`; empty without limits.
 impl fmt::Display for UserLimits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let share = self.share.map(|share| match share {
             0 => "suspended".into(),
             _ => format!("share {share}%"),
         });
-        let connections = self.connections.map(|most| counted(most, "connection", "connections"));
+        let connections = self.connections.map(|most| format!("connections {most}"));
         f.pad(&Vec::from_iter(share.into_iter().chain(connections)).join(", "))
     }
 }

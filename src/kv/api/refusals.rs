@@ -1,7 +1,7 @@
 //! The refusals that clients recognize by their text. A client must understand the nodes of other
 //! releases, so these never change.
 
-pub(crate) use crate::machine::OVER_QUOTA;
+pub(crate) use crate::machine::{OVER_QUOTA, OVER_SHARE};
 
 /// How the refusal of a native request for a collection begins.
 pub(crate) const WRONG_TYPE: &str = "wrong type";

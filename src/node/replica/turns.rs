@@ -24,7 +24,7 @@ use crate::fair_queue::{User, time_of_bytes};
 use crate::machine::StateMachine;
 use crate::raft::Index;
 use crate::users::Users;
-use window::Window;
+use window::{MIN_BATCH_BYTES, Window};
 
 /// A batch that takes longer to apply counts as slow.
 const SLOW_BATCH: Duration = Duration::from_millis(50);
@@ -36,9 +36,6 @@ const HALF_LIFE: Duration = Duration::from_secs(1);
 const ACTIVE: Duration = Duration::from_secs(2);
 /// What an entry costs besides its command, in bytes.
 const ENTRY_OVERHEAD: usize = 256;
-
-/// Smaller batches would cost more than they save.
-const MIN_BATCH_BYTES: usize = 16 << 10;
 
 /// Bounds a pause that no share demands, so that the user's waiting requests do not time out.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
@@ -219,6 +216,8 @@ impl Turns {
         let estimate = time_of_bytes(bytes) + apply_time;
         account.unapplied += estimate;
         account.unapplied_slow += usize::from(is_slow);
+        let all_bytes = || bytes + self.unapplied.iter().map(|entry| entry.bytes).sum::<usize>();
+        let is_sample = has_window && self.window.note_logged(index, applied, self.now, all_bytes);
         self.unapplied.push_back(Unapplied {
             index,
             user,
@@ -226,7 +225,7 @@ impl Turns {
             bytes,
             estimate,
             logged_at: self.now,
-            is_sample: has_window && self.window.note_logged(index, applied, self.now),
+            is_sample,
             apply_time: Duration::ZERO,
         });
     }

@@ -119,7 +119,7 @@ impl Task {
 
     /// Shortens a window with this `load` to about `limit` bytes, and returns its new load.
     pub(super) fn fit_window(&mut self, load: Load, limit: usize) -> Load {
-        if load.bytes <= limit || matches!(self.sink, Sink::Callback(..)) {
+        if load.bytes <= limit || self.is_tentative || matches!(self.sink, Sink::Callback(..)) {
             return load;
         }
         let count: usize = self.jobs().map(units).sum();

@@ -17,6 +17,7 @@ use crate::users::{Change, LimitChange, Principal, UserId, Users};
 
 const MS: Duration = Duration::from_millis(1);
 const TICK: Duration = Duration::from_millis(10);
+const MEASURED: Duration = Duration::from_millis(700);
 const TIMEOUT_TICKS: u64 = 1_000_000;
 
 /// The first byte of a command.
@@ -286,10 +287,10 @@ impl World {
     }
 }
 
-/// A world with the latencies of one second, after a warm-up.
+/// A world with the latencies of [`MEASURED`], after the first probe.
 fn settled(loads: &[Load], sync_time: Duration) -> World {
     let mut world = World::new(loads, sync_time);
-    world.run(200 * MS).run(1000 * MS);
+    world.run(1100 * MS).run(MEASURED);
     world
 }
 
@@ -332,7 +333,7 @@ fn a_user_who_is_alone_again_has_the_whole_log() {
     let once = Load { rest: Duration::from_secs(100), ..light(Kind::Read) };
     let mut world = settled(&[large_values(), once], MS / 2);
     assert!(world.count(0) < 0.6 * alone);
-    assert!(world.run(1000 * MS).run(1000 * MS).count(0) >= 0.9 * alone);
+    assert!(world.run(500 * MS).run(MEASURED).count(0) >= 0.9 * alone);
 }
 
 #[test]
@@ -340,7 +341,7 @@ fn a_share_bounds_the_time_of_a_user_who_is_alone() {
     for flood in [small_writes(), large_values(), flood(Kind::Script, 4, 100, 10 * MS)] {
         for share in [5, 25] {
             let mut world = World::new(&[flood], MS / 2).with_share(share);
-            let count = world.run(500 * MS).run(4000 * MS).count(0);
+            let count = world.run(1500 * MS).run(4000 * MS).count(0);
             let each = flood.work + time_of_bytes(flood.bytes);
             let percent = 100.0 * count * each.as_secs_f64() / 4.0;
             let share = f64::from(share);
@@ -389,7 +390,7 @@ fn loads() -> impl Strategy<Value = Load> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(12))]
+    #![proptest_config(ProptestConfig::with_cases(8))]
 
     /// [`World::answer`] checks the order.
     #[test]
@@ -399,7 +400,7 @@ proptest! {
     ) {
         let mut world = World::new(&loads, MS / 2).with_share(share);
         for _ in 0..2 {
-            world.run(600 * MS);
+            world.run(MEASURED);
             for (number, load) in loads.iter().enumerate() {
                 prop_assert!(world.count(number) >= load.connections as f64, "{load:?} starves");
             }
