@@ -1,4 +1,4 @@
-//! A user's connections: their limit, and their end when the user loses access.
+//! A user's limits, and the end of its connections when it loses access.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use raftkv::users::Change;
 use raftkv::wire::handshake::{Caller, Welcome};
 use serde_json::json;
 
-use super::client::{Credential, PROTOCOLS, Protocol, Writer};
+use super::client::{Credential, Outcome, PROTOCOLS, Protocol, Writer};
 use crate::common::grpc::field;
 use crate::common::native::{Raw, hello, opening};
 use crate::common::processes::{kvcli, text};
@@ -293,4 +293,28 @@ fn a_denial_names_the_granted_database_and_scripts_need_a_grant() {
         let reply = shop.ask(command);
         assert!(reply.starts_with("-NOPERM this user has no grants"), "it ran: {command} {reply}");
     }
+}
+
+#[test]
+#[cfg(feature = "lua")]
+fn a_user_far_beyond_its_share_is_refused_on_each_protocol_until_that_is_lifted() {
+    let nodes = Nodes::steady(1);
+    let node = nodes.address(0);
+    add_users(node);
+    administer(node, "user limit ann --share 1%");
+    let ann = Writer::new(node, Credential::of("ann", node));
+    let lease = ann.clerk().grant(crate::common::PATIENCE).unwrap();
+
+    // The script runs for its second, and so causes a pause of 99.
+    let reply = redis(node, "ann", "ann's").ask("EVAL while(true)do(function()end)()end 0");
+    assert!(reply.contains("time limit"), "{reply}");
+    let codes = ["No {", "-ERR share", "HTTP 429", "grpc-status\\x018", "HTTP 429"];
+    for (outcome, code) in ann.put_all("a/", "v").into_iter().zip(codes) {
+        let Outcome::Failed(why) = outcome else { panic!("{outcome:?} instead of {code}") };
+        assert!(why.contains(code) && why.contains("share exceeded"), "{why}");
+    }
+    assert!(ann.clerk().renew(lease).is_ok());
+
+    administer(node, "user limit ann --share none");
+    assert!(ann.put_all("a/", "v").iter().all(|outcome| matches!(outcome, Outcome::Done)));
 }

@@ -38,7 +38,21 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("storage", &["raft", "wire::codec"]),
     ("history", &["raft", "storage", "machine", "kv"]),
     ("tls", &["input", "plural"]),
-    ("net", &["dial", "wire", "raft", "tls", "users", "audit", "memory", "time_slice", "load"]),
+    (
+        "net",
+        &[
+            "dial",
+            "wire",
+            "raft",
+            "tls",
+            "users",
+            "audit",
+            "memory",
+            "time_slice",
+            "load",
+            "fair_queue",
+        ],
+    ),
     ("grpc", &["net"]),
     (
         "client",

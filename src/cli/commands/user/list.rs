@@ -111,11 +111,12 @@ impl Forms for Rights {
         };
 
         let mut table = new_table();
-        table.set_header(["name", "logs in with", "rights", "limits"]);
+        let columns = if self.limits.is_empty() { 3 } else { 4 };
+        table.set_header(&["name", "logs in with", "rights", "limits"][..columns]);
         for user in &self.users {
             let rights = self.each(user, right).join("\n");
             let limits = self.limits(user).to_string();
-            table.add_row([shown_name(user), self.login(user).into(), rights, limits]);
+            table.add_row(&[shown_name(user), self.login(user).into(), rights, limits][..columns]);
         }
         table.to_string()
     }
@@ -162,5 +163,11 @@ mod tests {
             assert!(table.contains(part), "{table}");
         }
         assert_eq!(list(Vec::new()).raw(), ["(empty)"]);
+
+        let limits = [(7, UserLimits { share: Some(20), connections: Some(9) })].into();
+        let limited = Rights { limits, ..list(vec![user("web", "", &[])]) };
+        assert_eq!(limited.raw(), ["name=web login=certificate share=20% connections=9"]);
+        assert_eq!(limited.json()["users"][0]["limits"]["share_percent"], 20);
+        assert!(limited.table().contains("share 20%, connections 9"));
     }
 }
