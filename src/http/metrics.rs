@@ -255,12 +255,10 @@ impl Page {
         let users = node.map(|node| node.api.users()).unwrap_or_default();
         let account = node.and_then(|node| node.api.account());
         let totals = account.map(|account| account.totals(&users)).unwrap_or_default();
-        // No user's name is enclosed in parentheses.
-        let name =
-            |id: Option<_>| id.and_then(|id| users.get(id)).map_or("(other)", |user| &user.name);
-        let help = "Estimated time to execute and replicate requests, for up to 100 users.";
-        let seconds = totals.into_iter().map(|(user, seconds)| (name(user), seconds));
-        self.each("raftkv_user_seconds_total", "user", help, seconds);
+        // Only administrators may learn the users' names, and metrics need no login.
+        let help = "Estimated time of requests, by the ids of up to 100 users; 0 is all others.";
+        let seconds = totals.into_iter().map(|(user, seconds)| (user.unwrap_or(0), seconds));
+        self.each("raftkv_user_seconds_total", "user_id", help, seconds);
     }
 
     fn requests(&mut self, overview: &Overview, requests: Option<&Requests>) {

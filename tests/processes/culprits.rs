@@ -243,7 +243,9 @@ fn only_an_administrator_sees_the_load_and_its_names_stay_text() {
     assert_eq!(over_http("jobs").status, 403, "a user sees the load of others");
     assert_eq!(http::get(address, "/load").status, 401);
     let metrics = http::ask(address, "GET /metrics", &[&http::login("admin")], "").text();
-    assert!(metrics.contains("raftkv_") && !metrics.contains("secret"));
+    assert!(
+        metrics.contains("raftkv_") && !metrics.contains("jobs") && !metrics.contains("secret")
+    );
 }
 
 #[test]
@@ -289,10 +291,13 @@ fn each_figure_is_close_to_the_truth_and_only_the_applications_requests_are_show
     assert_eq!(names("keys", "key"), ["large", "n"].into(), "{load:#}");
     assert!(names("clients", "command").is_subset(&["incr", "set"].into()), "{load:#}");
 
+    let own = cli(&cluster, "jobs", &["user", "list", "-o", "json"]);
+    let own: Value = serde_json::from_str(&own).unwrap();
+    let series = format!("raftkv_user_seconds_total{{user_id=\"{}\"}} ", own["users"][0]["id"]);
     let seconds = (1..=3).filter_map(|id| {
         let metrics =
             http::ask(cluster.address(id), "GET /metrics", &[&http::login("admin")], "").text();
-        let rest = metrics.split_once("raftkv_user_seconds_total{user=\"jobs\"} ")?.1;
+        let rest = metrics.split_once(&series)?.1;
         rest.lines().next()?.parse::<f64>().ok()
     });
     let percent = 100.0 * seconds.sum::<f64>();

@@ -89,7 +89,8 @@ impl Forms for Rights {
             let rights = self.each(user, right);
             let UserLimits { share, connections } = self.limits(user);
             let limits = json!({"share_percent": share, "connections": connections});
-            json!({"name": user.name, "login": self.login(user), "rights": rights, "limits": limits})
+            let (id, name, login) = (user.id, &user.name, self.login(user));
+            json!({"id": id, "name": name, "login": login, "rights": rights, "limits": limits})
         };
 
         json!({"users": self.users.iter().map(object).collect::<Vec<_>>()})
@@ -150,9 +151,9 @@ mod tests {
         );
         assert_eq!(
             listing.json().to_string(),
-            r#"{"users":[{"limits":{"connections":null,"share_percent":null},"#.to_string()
+            r#"{"users":[{"id":7,"limits":{"connections":null,"share_percent":null},"#.to_string()
                 + r#""login":"password","name":"root","rights":[{"right":"admin"}]},"#
-                + r#"{"limits":{"connections":null,"share_percent":null},"#
+                + r#"{"id":7,"limits":{"connections":null,"share_percent":null},"#
                 + r#""login":"certificate","name":"web","rights":[{"prefix":"","right":"read"},"#
                 + r#"{"prefix":"a b/","right":"write"}]}]}"#
         );
