@@ -34,7 +34,7 @@ write_settings() { # HOST
             printf '%s\n' "${line/\/etc\/raftkv/"$PWD"}"
         done >kvnode.toml
     local user
-    for user in cache patroni coredns; do cp shop-password "$user-password"; done
+    for user in queue cache patroni coredns; do cp shop-password "$user-password"; done
 }
 
 add_users() { # ADDRESSES
