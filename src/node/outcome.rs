@@ -133,9 +133,10 @@ pub(super) fn answer(
             // Space has been freed since the refusal.
             None => format!("the disk of node {id} is no longer full: try again"),
         }),
-        End::OverShare { percent } => Answer::Invalid(format!(
+        End::OverShare { percent, pause } => Answer::Invalid(format!(
             "{OVER_SHARE}: this user's writes and scripts may take {percent}% of the cluster's \
-             time. Try again later, or ask an administrator to change that with kvcli user limit"
+             time. Try again in {} s, or ask an administrator to change that with kvcli user limit",
+            pause.as_secs()
         )),
         End::Unknown(cause) => Answer::Unknown(cause),
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::redis::{replies, request_of, transaction};
+use crate::client::cause::Cause;
 use crate::client::clerk::Clerk;
 use crate::client::error::Error;
 use crate::client::retry::session::Ticket;
@@ -113,7 +114,7 @@ impl Clerk {
     pub(crate) fn user_limits(&self) -> Result<BTreeMap<UserId, UserLimits>, Error> {
         match self.by_user(LIMITS_QUERY) {
             // A leader of release 0.11.0 does not know the query, and its cluster has no limits.
-            Err(Error::No { .. }) => Ok(BTreeMap::new()),
+            Err(error) if error.refusal() == Some(Cause::UnknownRequest) => Ok(BTreeMap::new()),
             other => other,
         }
     }
@@ -137,9 +138,16 @@ impl Clerk {
             let numbers = SessionSeq { session, seq, lowest_unanswered };
             Administration::Limit(numbers, change.clone()).to_bytes()
         });
-        match reply? {
-            Reply::Done => Ok(()),
-            other => Err(Error::bad_answer(&other, "a change of limits")),
+        let is_unknown =
+            reply.as_ref().err().and_then(Error::refusal) == Some(Cause::UnknownRequest);
+        match reply {
+            Ok(Reply::Done) => Ok(()),
+            Ok(other) => Err(Error::bad_answer(&other, "a change of limits")),
+            Err(Error::No { server, .. }) if is_unknown => {
+                let reason = "limits of users need release 0.12.0: upgrade all nodes".into();
+                Err(Error::No { server, reason })
+            }
+            Err(error) => Err(error),
         }
     }
 

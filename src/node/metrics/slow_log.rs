@@ -157,6 +157,9 @@ impl SlowLog {
             _ if shared.execution.tracker.is_slow() => {
                 format!("a {what} has timed out while this node executes a slow command")
             }
+            _ if asked.kind == Kind::Write && shared.replica().is_anybody_paused() => {
+                "a write has timed out while a user pauses for its share or for other users".into()
+            }
             _ => format!("no majority has {lacks} a {what} within its time"),
         };
         log::warn!("slow request: {cause}, {took:.1?}{}", self.slow_disk_remark(asked.at));

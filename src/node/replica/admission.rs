@@ -46,16 +46,24 @@ impl<W> Replica<W> {
 
     /// Whether the command waits because its user is paused, or has filled its window.
     pub(crate) fn must_wait(&self, command: &[u8]) -> bool {
-        self.turns.must_wait(user_of(command)) && !self.only_renews(command)
+        self.turns.must_wait(user_of(command)) && self.turn_of(command).is_some()
     }
 
     pub(super) fn awaits_turn(&self, command: &[u8]) -> bool {
         self.turns.awaits_slow_commands(user_of(command), command) || self.must_wait(command)
     }
 
-    /// Whose turn a command needs. A renewal needs none, because its lease would expire.
+    /// Whose turn a command needs. A renewal needs none, because its lease would expire. Nor does
+    /// the retry of a request that has had its turn: it only fetches the reply, whose loss would
+    /// leave the outcome unknown.
     pub(super) fn turn_of(&self, command: &[u8]) -> User {
-        user_of(command).filter(|_| !self.only_renews(command))
+        let user = user_of(command);
+        user.filter(|_| !self.only_renews(command) && !self.turns.is_served(user, command))
+    }
+
+    /// Whether a user pauses after a turn.
+    pub(crate) fn is_anybody_paused(&self) -> bool {
+        self.turns.is_anybody_paused()
     }
 
     /// The first rule that applies decides.
@@ -84,10 +92,10 @@ impl<W> Replica<W> {
         } else if self.is_forking() {
             Admission::Refuse(End::Busy)
         } else if is_client
-            && let Some(percent) = self.turns.exceeded_share(user_of(command))
-            && !self.only_renews(command)
+            && let Some((percent, pause)) = self.turns.exceeded_share(user_of(command))
+            && self.turn_of(command).is_some()
         {
-            Admission::Refuse(End::OverShare { percent })
+            Admission::Refuse(End::OverShare { percent, pause })
         } else if is_client && self.evaluations.is_needed_for(command) {
             Admission::Evaluate
         } else if is_client && self.awaits_turn(command) {

@@ -176,8 +176,8 @@ impl<W> Replica<W> {
     }
 
     pub(super) fn queue_evaluation(&mut self, command: Bytes, timeout: u64, waiter: W) {
+        let user = self.turn_of(&command);
         let evaluations = &mut self.evaluations;
-        let user = user_of(&command);
         evaluations.arrived += 1;
 
         let queued = Queued {
@@ -284,7 +284,8 @@ impl<W> Replica<W> {
                 break;
             }
             let is_next = |first: &Queued<W>| first.number == *number;
-            let Some(queued) = self.evaluations.pop_if(user_of(request), is_next) else {
+            let mut pop = |user| self.evaluations.pop_if(user, is_next);
+            let Some(queued) = pop(user_of(request)).or_else(|| pop(None)) else {
                 break;
             };
 

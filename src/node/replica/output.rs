@@ -119,6 +119,8 @@ pub enum End {
     OverShare {
         /// That share.
         percent: u8,
+        /// The rest of the user's pause.
+        pause: std::time::Duration,
     },
     /// Not known: a write may still be executed; a read has no answer.
     Unknown(UnknownCause),

@@ -94,6 +94,7 @@ impl<W> Replica<W> {
         // A renewal is not counted: it does not wait, so its user's pause might never end.
         let user = user_of(&command)
             .filter(|user| !self.turns.has_window(Some(*user)) || !self.only_renews(&command));
+        self.turns.note_served(user, &command);
         let mut propose = |command| self.raft.propose_at(command, time_ms);
         let proposed = parts.iter().try_for_each(|part| propose(part.clone()).map(drop));
         match proposed.and_then(|()| propose(command)) {

@@ -44,6 +44,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 const MAX_CREDIT: Duration = Duration::from_millis(20);
 /// A user whose pause lasts longer is refused, because its clients would time out.
 const LONGEST_WAIT: Duration = Duration::from_secs(3);
+/// How many of a user's latest requests are recognized when they are retried.
+const KEPT_REQUESTS: usize = 64;
 
 #[derive(Debug, Default)]
 struct Account {
@@ -60,6 +62,8 @@ struct Account {
     turn_ended: Duration,
     paused_until: Duration,
     is_paused: bool,
+    /// The [ids](StateMachine::request_id) of the latest requests that have had their turn.
+    served: VecDeque<u128>,
 }
 
 impl Account {
@@ -84,6 +88,7 @@ struct Unapplied {
 #[derive(Debug)]
 pub(super) struct Turns {
     pub(super) is_slow: fn(&[u8]) -> bool,
+    request_id: fn(&[u8]) -> Option<u128>,
     /// The node's uptime.
     pub now: Duration,
     users: Users,
@@ -104,6 +109,7 @@ impl Default for Turns {
     fn default() -> Self {
         Self {
             is_slow: |_| false,
+            request_id: |_| None,
             now: Duration::ZERO,
             users: Users::default(),
             last_active: (None, Duration::ZERO),
@@ -119,7 +125,12 @@ impl Default for Turns {
 
 impl Turns {
     pub fn of<S: StateMachine>(machine: &S) -> Self {
-        Self { is_slow: S::is_slow, users: machine.users(), ..Self::default() }
+        Self {
+            is_slow: S::is_slow,
+            request_id: S::request_id,
+            users: machine.users(),
+            ..Self::default()
+        }
     }
 
     /// Ends the pause of each user whose share has changed. Returns whether the users have changed.
@@ -178,10 +189,32 @@ impl Turns {
         })
     }
 
-    /// The user's share, if that demands a longer wait than clients accept.
-    pub fn exceeded_share(&self, user: User) -> Option<u8> {
-        let account = self.accounts.get(&user)?;
-        share(&self.users, user).filter(|_| account.paused_until > self.now + LONGEST_WAIT)
+    pub fn is_anybody_paused(&self) -> bool {
+        self.accounts.values().any(|account| account.is_paused)
+    }
+
+    /// The user's share and the rest of its pause, if clients would not wait for so long.
+    pub fn exceeded_share(&self, user: User) -> Option<(u8, Duration)> {
+        let rest = self.accounts.get(&user)?.paused_until.saturating_sub(self.now);
+        Some((share(&self.users, user).filter(|_| rest > LONGEST_WAIT)?, rest))
+    }
+
+    /// Notes that a request has had its turn.
+    pub fn note_served(&mut self, user: User, command: &[u8]) {
+        if self.has_window(user)
+            && let Some(id) = (self.request_id)(command)
+        {
+            let served = &mut self.accounts.entry(user).or_default().served;
+            served.truncate(KEPT_REQUESTS - 1);
+            served.push_front(id);
+        }
+    }
+
+    pub fn is_served(&self, user: User, command: &[u8]) -> bool {
+        let known = self.accounts.get(&user).filter(|account| !account.served.is_empty());
+        known.is_some_and(|account| {
+            (self.request_id)(command).is_some_and(|id| account.served.contains(&id))
+        })
     }
 
     /// Whether the command is slow, and its user has enough of those in the log.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::fair_queue::user_of;
 use crate::node::replica::Replica;
 use crate::node::replica::apply_batch::ApplyBudget;
+use crate::node::replica::evaluation::Verdict;
 use crate::node::replica::output::{End, ReadyFilter};
 use crate::raft::Payload;
 use crate::users::{Principal, UserId};
@@ -141,4 +142,28 @@ fn a_full_pool_refuses_the_user_who_fills_it() {
     assert_eq!(replica.output(ReadyFilter::NOTHING).ended, [("flood's slow", End::Busy); 2]);
     apply(&mut replica, 10);
     assert!(apply(&mut replica, 10).contains(&"2 slow"));
+}
+
+#[test]
+fn a_retry_fetches_its_reply_during_the_pause_that_its_request_has_caused() {
+    let mut replica = leader();
+    replica.note_users(mixes::users_with_share(Some(1)));
+    replica.turns.request_id = |command| Some(command[command.len() - 1].into());
+    replica.evaluations.is_needed = |command| command.contains(&b'!');
+    let evaluate = |replica: &mut Leader, took| {
+        let round = replica.begin_round(replica.raft().last().index).unwrap();
+        replica.charge_round(&round, &[took]);
+        replica.finish_round(&round, vec![Verdict::Write(round.commands[0].1.clone())]);
+        apply(replica, 0)
+    };
+
+    submit(&mut replica, 2, "write 1");
+    submit(&mut replica, 2, "script! 2");
+    assert_eq!(evaluate(&mut replica, Duration::from_secs(1)), ["write 1", "script! 2"]);
+    for command in ["write 1", "script! 2", "write 3", "script! 4"] {
+        submit(&mut replica, 2, command);
+    }
+    let refused = replica.output(ReadyFilter::NOTHING).ended.into_iter().map(|(waiter, _)| waiter);
+    assert_eq!(Vec::from_iter(refused), ["write 3", "script! 4"]);
+    assert_eq!(evaluate(&mut replica, Duration::ZERO), ["write 1", "script! 2"]);
 }

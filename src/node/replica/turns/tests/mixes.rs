@@ -92,7 +92,7 @@ struct World {
     refusals: usize,
 }
 
-fn users_with_share(share: Option<u8>) -> Users {
+pub(super) fn users_with_share(share: Option<u8>) -> Users {
     let mut users = Users::default();
     users.begin(1, "admin", "").unwrap();
     let add = Change::Add { name: "flood".into(), password: String::new(), grants: Vec::new() };
