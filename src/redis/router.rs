@@ -68,6 +68,7 @@ struct Sent {
     began: Duration,
 }
 
+#[expect(clippy::large_enum_variant, reason = "its task is boxed, and most are of clients")]
 enum Sink {
     /// Gets the replies of a batch as they come.
     Client(Responder),
