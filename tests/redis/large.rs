@@ -425,9 +425,8 @@ fn reads_errors_and_repeated_samples_earn_a_script_no_time() {
 }
 
 #[test]
-fn many_scripts_earn_a_user_without_grants_no_time() {
-    let limit = Some(Kv::MAX_SCRIPT_TIME_LIMIT);
-    let nodes = Nodes::of_store(|| Kv::new(Limits::default()).with_script_time_limit(limit));
+fn a_long_transaction_runs_no_script_of_a_user_without_grants() {
+    let nodes = Nodes::start(1);
     let guest = Op::ChangeUsers(Change::Add {
         name: "guest".into(),
         password: hash("guest's").unwrap(),
@@ -436,12 +435,8 @@ fn many_scripts_earn_a_user_without_grants_no_time() {
     add_users(nodes.address(0)).execute(guest).unwrap();
     let mut client = nodes.client(0);
     assert_eq!(client.ask("AUTH guest guest's"), "+OK\r\n");
-    let mut commands = vec!["EVAL return 0".to_string(); 9000];
-    // Ends by itself soon after the time limit, unless that limit has stopped it.
-    let script = "local start = os.clock() while os.clock() - start < 3.2 do end";
-    commands.push(format!("EVAL \"{script}\" 0"));
-    let reply = transact(&mut client, &commands);
-    assert!(reply.starts_with("-ERR"), "{reply:.80}");
+    let reply = transact(&mut client, &vec!["EVAL return 0".to_string(); 9000]);
+    assert_eq!(reply.matches("-NOPERM this user has no grants").count(), 9000, "{reply:.80}");
 }
 
 #[test]
