@@ -17,7 +17,7 @@ pub const SPEC: Spec = Spec {
     name: "user",
     aliases: &["users"],
     usage: "user list|add|passwd|grant|revoke|limit|remove [NAME] [RIGHT [PREFIX]]",
-    summary: "manage users, their permissions and limits",
+    summary: "manage users and permissions",
     details: "Until the first user exists, anonymous clients have full access. The first user must \
               be an administrator; after that, all clients must log in. The right read allows \
               reading and watching keys with PREFIX, and write also allows writing; \"\" matches \
