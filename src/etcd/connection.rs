@@ -89,7 +89,7 @@ impl Calls {
             certified: Default::default(),
         };
         if let Some(user) = calls.certified_user() {
-            // Each call repeats this, and gets the refusal.
+            // A refusal is ignored here, because each call asks again and reports it to the client.
             let _ = calls.shared.admit(user);
         }
         calls

@@ -73,7 +73,8 @@ pub(crate) struct Account {
     latency_slots: [AtomicU64; LATENCY_SLOTS],
     /// The end, fingerprint and execution time of the latest heavy commands, oldest first.
     heavy: Mutex<VecDeque<(Instant, u64, Duration)>>,
-    /// Each user's time since the start. `None` has the anonymous clients and the surplus users.
+    /// The seconds that each user's requests have taken since the node started, for a metric.
+    /// `None` sums the anonymous clients and the users beyond [`MAX_LABELS`], to bound its series.
     totals: Mutex<BTreeMap<User, f64>>,
 }
 
@@ -126,11 +127,13 @@ impl Account {
                 blocking: 0.0,
                 samples: 1,
             };
-            // The time of a stall is measured, not estimated, so its command is shown at once.
+            // Reports hide a row with few samples. One slow command counts as enough samples,
+            // because the node has timed it, and a report would otherwise miss a rare culprit.
             let is_stall = took >= MIN_STALL;
             let measured = Figures { samples: if is_stall { MIN_SAMPLES } else { 1 }, ..figures };
 
-            // A replica's sample only sets the gap, which holds for the thread's reads too.
+            // The leader has charged this write, so a follower hides the sample. The follower still
+            // counts it, because the count sets how often this thread samples reads.
             let is_replica = execution == Execution::Replica;
             let origin = command.origin(if is_replica { Principal::Node } else { principal });
             // The gap starts each second at 1, so a node with few commands samples most of them.

@@ -46,7 +46,8 @@ fn without_forwarder(principal: Principal) -> Principal {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Figures {
     pub calls: f64,
-    /// The seconds to execute the calls, and to log and replicate their bytes.
+    /// The seconds that the calls took to execute, plus an estimate for logging and replicating
+    /// their bytes. Without that estimate, a writer of large values would rank below its victims.
     pub time: f64,
     /// The part of that time that writes and scripts take, which run one at a time.
     pub write_time: f64,

@@ -57,7 +57,8 @@ pub(crate) enum Extension {
     /// A user has read at a follower. The node consumes these too. Sent only from cluster version
     /// 11, because an older leader would take it for a round.
     ReaderReport { user: u64 },
-    /// While users take turns, front ends should put at most so many bytes into an entry. As above.
+    /// The leader asks a follower's front ends to put at most so many bytes into an entry, while
+    /// users take turns. Sent only from cluster version 11, and never passed to the core.
     BatchLimit { bytes: u64 },
 }
 

@@ -1,4 +1,5 @@
-//! A user's limits, and the end of its connections when it loses access.
+//! A node enforces a user's limits on each protocol, and ends the connections and calls of a user
+//! who is removed or suspended.
 
 use std::net::SocketAddr;
 

@@ -312,7 +312,8 @@ impl Recorder<'_, '_> {
     }
 
     fn evaluate(&mut self, call: CallRef, engine: &mut Engine) -> Outcome {
-        // A script needs no key to hold up all writes. A plain error keeps the speculative state.
+        // A script holds up all writes even if it touches no key, so its user needs a grant. The
+        // refusal is an ordinary error, because an abort would cost the speculative state.
         let cx = &self.executor.cx;
         if !cx.has_full_access && cx.version >= V11_BOUNDS && cx.users.lacks_grants(cx.principal) {
             return Err(NO_GRANTS.into());

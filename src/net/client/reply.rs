@@ -54,7 +54,7 @@ pub(crate) struct Client {
     pub(crate) permit: parking_lot::Mutex<Option<Permit>>,
     /// Set by a plug-in whose connections may be idle before their login.
     pub(super) is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    /// Its number among the connections of users, or 0. Only their table uses it, under its lock.
+    /// The connection's key in the table of users' connections, or 0. The table's lock guards it.
     pub(crate) slot_number: AtomicU64,
     /// The user of its latest login or authenticated request, or 0.
     latest_user: AtomicU64,

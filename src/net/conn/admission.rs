@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn only_the_next_request_gets_a_turn_when_one_ends() {
         let (admission, _poll) = admission();
-        let [first, second, _third] = [1, 2, 3].map(|it| admission.enqueue(Token(it), None));
+        let [first, second, _third] = [1, 2, 3].map(|id| admission.enqueue(Token(id), None));
         drop(first);
         assert_eq!(admission.signals.take_turns(), [Token(2)]);
         assert!(second.allows(1, 0, Instant::now()));

@@ -42,7 +42,8 @@ pub(crate) struct UserSlots(Mutex<Table>);
 #[derive(Default)]
 struct Table {
     users: Users,
-    /// Of connections and calls, so a newer connection has a higher number.
+    /// The last number given to a connection or call. Numbers rise, so a lowered limit can keep
+    /// the oldest connections.
     last_number: u64,
     connections: BTreeMap<u64, Occupant>,
     by_user: BTreeMap<UserId, BTreeSet<u64>>,
@@ -82,7 +83,9 @@ impl UserSlots {
         self.0.lock().admit(client, user, sharing).map(drop)
     }
 
-    /// Calls `end` once the user may not use this shared connection, which may be at once.
+    /// Registers a long call, so that removing, suspending or limiting its user runs `end`. Other
+    /// users may share the connection, so the node cannot end the call by closing it. If the user
+    /// is refused already, `end` runs before this method returns.
     pub(in crate::net) fn begin_call(
         self: &Arc<Self>,
         client: &Arc<Client>,

@@ -82,7 +82,8 @@ impl KnownUsers {
         let passed =
             state.logged.take_if(|(last, _)| at.index >= last.index || at.term > last.term);
         if passed.is_some() || !state.applied.is_same(&users) {
-            // Under the lock, so that no login gets a user whom the slots do not know yet.
+            // The connection table gets the users before this lock is released. Otherwise a new
+            // user could log in, and the table would refuse the connection as a removed user's.
             let end_calls = self.slots.set_users(&users);
             state.applied = users;
             self.are_any.store(!state.all().is_empty(), Ordering::SeqCst);

@@ -112,7 +112,8 @@ impl<W> Replica<W> {
                 }
             }
             if !queue.is_empty() {
-                // A user who waits here is active, although none of its commands is looked at.
+                // The loop has skipped this user's commands. The user still counts as active, or
+                // the others would stop taking turns while it waits.
                 self.turns.note_active(user);
                 self.held.commands.edit(user, |kept| {
                     kept.drain(..).rev().for_each(|held| queue.push_front(held));

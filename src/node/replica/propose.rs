@@ -91,7 +91,7 @@ impl<W> Replica<W> {
     ) -> Option<EntryId> {
         self.ignore_outage();
         let bytes = command.len() + parts.iter().map(Bytes::len).sum::<usize>();
-        // A renewal is not counted: it does not wait, so its user's pause might never end.
+        // Renewals are charged to nobody. They go on during a pause, and would prolong it for ever.
         let user = user_of(&command)
             .filter(|user| !self.turns.has_window(Some(*user)) || !self.only_renews(&command));
         self.turns.note_served(user, &command);
