@@ -24,6 +24,7 @@ from . import (
     size,
     speed,
     state,
+    threads,
 )
 
 
@@ -87,6 +88,9 @@ SUITES = {
         "Redis clients at other nodes", speed.forwarding, RESP, default=False, on_request=["GET64"]
     ),
     "tls": Suite("The cost of TLS", speed.tls, BASIC, default=False),
+    "threads": Suite(
+        "Several event loops", threads.threads, threads.ROWS, default=False, paired=True
+    ),
     "overload": Suite("Overload", capacity.overload, capacity.SIZES, default=False),
     "degraded": Suite("A failed or slow follower", faults.degraded, ("degraded",)),
     "members": Suite("Membership changes", faults.members, faults.CHANGES, default=False),

@@ -62,12 +62,14 @@ class Raftkv(Cluster):
 
         return wait_for(f"{field} of node {node}", read)
 
-    def metrics(self, node: int) -> Figures:
-        """Returns the last sample of each metric, by its name without `raftkv_`."""
+    def metrics_page(self, node: int) -> str:
         with closing(HTTPConnection(self.address(node), timeout=PATIENCE_SECONDS)) as connection:
             connection.request("GET", "/metrics")
-            text = connection.getresponse().read().decode()
-        samples = re.findall(r"^raftkv_(\w+).* (\S+)$", text, re.MULTILINE)
+            return connection.getresponse().read().decode()
+
+    def metrics(self, node: int) -> Figures:
+        """Returns the last sample of each metric, by its name without `raftkv_`."""
+        samples = re.findall(r"^raftkv_(\w+).* (\S+)$", self.metrics_page(node), re.MULTILINE)
         return {name: float(value) for name, value in samples}
 
     def leads(self, node: int) -> bool:
