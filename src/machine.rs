@@ -542,8 +542,9 @@ pub struct Resources {
     /// Finds the commands that change users, so that a login need not wait for the others. `None`
     /// if logins must wait for all commands.
     pub(crate) user_commands: Option<Decoder>,
-    /// Whether every member understands the reports for the users' turns.
-    pub(crate) reports_turns: bool,
+    /// Whether every member sends and understands the reports for the users' turns, and asks for
+    /// the commits that it listens for.
+    pub(crate) has_version_11_messages: bool,
     /// The cluster version below which no client is served; 0 unless the state machine is the
     /// store.
     pub(crate) min_cluster_version: u32,

@@ -37,6 +37,8 @@ pub struct Ticker {
     retries: u64,
     starvation: Starvation,
     lookahead: Lookahead,
+    /// The node's count of served requests at the last step.
+    served: u64,
 }
 
 /// How often a full disk is checked for space.
@@ -61,6 +63,7 @@ impl Ticker {
             retries: 0,
             starvation: Starvation::default(),
             lookahead: Lookahead::default(),
+            served: 0,
         }
     }
 
@@ -130,8 +133,17 @@ impl Ticker {
         let is_stalled = shared.execution.event_loop_stall.step(self.tick);
         let do_renewals_wait = shared.execution.command_stall.step(self.tick) || is_stalled;
 
+        let has_front_ends = shared.has_front_ends.load(Ordering::Relaxed);
+        let served = shared.counters.requests.served();
+        let has_served = std::mem::replace(&mut self.served, served) != served;
+        // An embedding program may look at the state without a request.
+        let is_listening = has_served || shared.watches.count() > 0 || !has_front_ends;
+
         shared.update_and_send(|replica| {
-            replica.note_wall_clock(unix_ms, shared.has_front_ends.load(Ordering::Relaxed));
+            replica.note_wall_clock(unix_ms, has_front_ends);
+            if is_listening {
+                replica.listen_for_commits();
+            }
             for _ in 0..ticks {
                 replica.note_disk(disk);
                 replica.limit_time(do_renewals_wait);

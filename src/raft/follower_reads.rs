@@ -4,6 +4,9 @@
 //! index. The follower keeps one request in flight, so that many reads share a request. A read that
 //! arrives after the request was sent waits for the next request: the leader may have acknowledged
 //! a write in between, which the earlier read index would miss.
+//!
+//! A request also makes the leader announce its commits to this follower for a while. A follower
+//! that only listens for changes therefore sends requests without reads.
 
 use super::common::Common;
 use super::error::ReadError;
@@ -18,6 +21,10 @@ pub(super) struct FollowerReads {
     /// The reads for the next request.
     waiting: Vec<ReadId>,
     request: Option<Request>,
+    /// Whether the next request is due even without reads.
+    wants_commits: bool,
+    /// Ticks for which the last request spares a listener another.
+    renew_in: u32,
     /// The leader's cluster time in the last response of `term`.
     time_ms: u64,
 }
@@ -36,6 +43,7 @@ impl FollowerReads {
     }
 
     pub fn tick(&mut self) {
+        self.renew_in = self.renew_in.saturating_sub(1);
         if let Some(request) = &mut self.request {
             request.resend_in = request.resend_in.saturating_sub(1);
         }
@@ -55,10 +63,19 @@ impl Common {
         Ok(())
     }
 
+    /// Makes a request due, unless the leader has had one recently.
+    pub fn want_commits(&mut self) {
+        if self.follower_reads.term != self.term() {
+            self.fail_follower_reads();
+        }
+        self.follower_reads.wants_commits |= self.follower_reads.renew_in == 0;
+    }
+
     /// Sends or resends the request for a read index. If the follower has lost its leader, the
     /// pending reads fail, so that their clients ask another node.
     pub fn request_read_index(&mut self, leader: Option<Sender>) {
-        if self.follower_reads.pending() == 0 {
+        let FollowerReads { waiting, request, wants_commits, .. } = &self.follower_reads;
+        if waiting.is_empty() && request.is_none() && !wants_commits {
             return;
         }
         let leader = match leader {
@@ -73,6 +90,8 @@ impl Common {
         });
         if request.resend_in == 0 {
             request.resend_in = self.config.heartbeat_ticks;
+            self.follower_reads.wants_commits = false;
+            self.follower_reads.renew_in = self.config.election_ticks;
             let message = Extension::ReadIndexRequest { id: request.id };
             self.respond(leader, message.into_message(self.config.max_version));
         }

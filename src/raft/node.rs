@@ -275,10 +275,29 @@ impl Raft {
 
     /// As [`read`](Self::read), at a follower that hears its leader and is a member.
     pub(crate) fn read_at_follower(&mut self, id: ReadId) -> Result<(), ReadError> {
-        if self.heard_leader().is_none() || self.is_unknown_to_leader() || self.is_removed() {
+        if !self.may_ask_leader() {
             return Err(ReadError::NotLeader);
         }
         self.common.add_follower_read(id)
+    }
+
+    /// Asks a leader that [withholds commits](Self::withhold_commits) to announce them for a while.
+    pub(crate) fn ask_for_commits(&mut self) {
+        if self.may_ask_leader() {
+            self.common.want_commits();
+        }
+    }
+
+    fn may_ask_leader(&self) -> bool {
+        self.heard_leader().is_some() && !self.is_unknown_to_leader() && !self.is_removed()
+    }
+
+    /// Sets whether a leader announces a commit only to followers that have recently asked for a
+    /// read index. The others learn of it with the next append or heartbeat.
+    pub(crate) fn withhold_commits(&mut self, withholds: bool) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.withholds_commits = withholds;
+        }
     }
 
     /// Whether the node hears a leader to which it may not respond. That leader does not keep the

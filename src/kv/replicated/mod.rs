@@ -493,7 +493,7 @@ impl StateMachine for Kv {
             memory_limit: self.local.memory_limit,
             snapshot_bytes,
             is_shared: self.quota().is_some(),
-            reports_turns: self.version >= cluster_version::V11_BOUNDS,
+            has_version_11_messages: self.version >= cluster_version::V11_BOUNDS,
             min_cluster_version: cluster_version::OLDEST_SERVED,
             caches: Some(self.caches()),
             speculation: Some(Factory(Speculative::of)),

@@ -10,6 +10,7 @@ use crate::net::ConfirmTimeout;
 use crate::node::NodeError;
 use crate::node::outcome::{channel, receive};
 use crate::node::peers::tcp::Link;
+use crate::node::replica::Replica;
 use crate::node::runtime::sync;
 use crate::node::shared::Shared;
 use crate::wire::client::{Answer, Ask};
@@ -78,6 +79,8 @@ fn ask<S: StateMachine>(
         return Ok(shared.answer(receive(&outcome, timeout)));
     }
 
+    // The leader's answer may be ahead of the commit index that its heartbeat brings.
+    shared.update_and_send(Replica::listen_for_commits);
     let address = shared.dial_address(read.leader).ok_or("its address is unknown")?;
     link.ask(&address, &Ask::Query(query), timeout)
 }

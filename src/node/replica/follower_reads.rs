@@ -33,6 +33,13 @@ impl<W> Replica<W> {
         }
     }
 
+    /// Has a follower learn of each commit at once, for the next few election timeouts.
+    pub(crate) fn listen_for_commits(&mut self) {
+        if self.resources.has_version_11_messages() {
+            self.raft.ask_for_commits();
+        }
+    }
+
     pub(super) fn track_lag(&mut self, index: Index) {
         if self.lag.0.is_none_or(|(awaited, _)| awaited <= self.applying) {
             self.lag.0 = Some((index, self.ticks));
@@ -58,5 +65,7 @@ impl<W> Replica<W> {
     pub(super) fn gate_read_requests(&mut self) {
         let is_early = self.is_forking() || self.reads_await_unix_offset(self.raft.commit());
         self.raft.hold_read_requests(is_early || self.stopped);
+        // A follower of an earlier release does not say that it listens.
+        self.raft.withhold_commits(self.resources.has_version_11_messages());
     }
 }

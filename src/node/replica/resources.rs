@@ -178,8 +178,8 @@ impl MemberResources {
         self.own.is_some_and(|own| own.allows_follower_reads)
     }
 
-    pub fn reports_turns(&self) -> bool {
-        self.own.is_some_and(|own| own.reports_turns)
+    pub fn has_version_11_messages(&self) -> bool {
+        self.own.is_some_and(|own| own.has_version_11_messages)
     }
 
     pub fn user_commands(&self) -> Option<crate::users::pending::Decoder> {

@@ -49,7 +49,7 @@ impl<W> Replica<W> {
         let own = &mut self.turn_reports;
         if own.unreported_readers.is_empty() && !self.turns.is_shared()
             || self.turns.now < own.next_report
-            || !self.resources.reports_turns()
+            || !self.resources.has_version_11_messages()
         {
             return;
         }

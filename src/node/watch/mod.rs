@@ -27,6 +27,7 @@ use super::NodeError;
 use super::auth::confirmation::Stale;
 use super::nudge::Task;
 use super::outcome::{Outcome, Waiter};
+use super::replica::Replica;
 use super::replica::output::End;
 use super::runtime::scheduling::ThreadPolicy;
 use super::runtime::sync::{Nudged, thread};
@@ -108,6 +109,8 @@ pub struct Watcher<S: StateMachine> {
     swept_at: Duration,
     /// When watches with an outdated position were last answered.
     advanced_at: Duration,
+    /// When this thread may next ask the leader for its commits.
+    listen_at: Duration,
     sent: Deduplicator,
 }
 
@@ -119,12 +122,19 @@ impl<S: StateMachine> Watcher<S> {
             leaderless_since: None,
             swept_at: Duration::ZERO,
             advanced_at: Duration::ZERO,
+            listen_at: Duration::ZERO,
             sent: Deduplicator::default(),
         }
     }
 
     /// Answers all watches that have events or have expired.
     pub fn step(&mut self, shared: &Shared<S>) {
+        // The ticker asks too, but a first listener must not wait for it.
+        if shared.watches.count() > 0 && shared.uptime() >= self.listen_at {
+            self.listen_at = shared.uptime() + shared.config.timing.heartbeat;
+            shared.update_and_send(Replica::listen_for_commits);
+        }
+
         if shared.watches.has_readers() {
             let (last, events) = shared.execution.latest_events();
             if let Some(then) = shared.watches.take_reader(last) {

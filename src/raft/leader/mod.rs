@@ -62,6 +62,8 @@ pub(crate) struct Leader {
     pub(crate) skip_absent_founders: bool,
     /// Whether followers must wait for a read index.
     pub(crate) holds_read_requests: bool,
+    /// Whether only followers with readers or listeners hear of a commit at once.
+    pub(crate) withholds_commits: bool,
 }
 
 /// A leadership transfer in progress (thesis 3.10).
@@ -90,6 +92,7 @@ impl Leader {
             is_leaving: false,
             skip_absent_founders: false,
             holds_read_requests: false,
+            withholds_commits: false,
         };
         leader.sync_progress(common);
         common.report(RoleName::Leader, Some(common.id()), Reason::VotesWon);
@@ -253,6 +256,7 @@ impl Leader {
                     && progress.read_request.is_none_or(|request| request.id != id)
                 {
                     progress.read_request = Some(ReadRequest { id, round: None });
+                    progress.unasked_ticks = 0;
                 }
             }
             // The follower had not voted in a later term. If that holds for a quorum, no later

@@ -65,6 +65,8 @@ pub(crate) struct Progress {
     /// The commit index in the last heartbeat to it.
     pub announced: Index,
     pub read_request: Option<ReadRequest>,
+    /// Ticks since its last request for a read index, counted only while commits are withheld.
+    pub unasked_ticks: u32,
     /// Whether entries are being read from disk for it.
     pub awaits_disk: bool,
 }
@@ -96,6 +98,7 @@ impl Progress {
             round: 0,
             announced: 0,
             read_request: None,
+            unasked_ticks: 0,
             awaits_disk: false,
         }
     }

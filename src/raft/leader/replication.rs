@@ -36,11 +36,19 @@ impl Leader {
     /// entries are uncommitted, a later append or announcement carries it instead.
     pub(crate) fn announce_commit(&mut self, common: &mut Common) {
         if common.log.committed() == common.log.last().index {
-            self.send_heartbeats_if(common, |progress, commit| commit > progress.announced);
+            // A listening follower asks once in each election timeout, and a request may be late.
+            let interest_ticks = common.config.election_ticks.saturating_mul(4);
+            self.send_heartbeats_if(common, |progress, commit| {
+                commit > progress.announced && progress.unasked_ticks < interest_ticks
+            });
         }
     }
 
-    fn send_heartbeats_if(&mut self, common: &mut Common, is_due: fn(&Progress, Index) -> bool) {
+    fn send_heartbeats_if(
+        &mut self,
+        common: &mut Common,
+        is_due: impl Fn(&Progress, Index) -> bool,
+    ) {
         let round = self.reads.number();
         let committed = common.log.committed();
         let matched_by_all = self.matched_by_all(common);

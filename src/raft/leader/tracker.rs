@@ -64,6 +64,8 @@ impl Leader {
         let last = common.log.last().index;
         for progress in self.progress.values_mut() {
             progress.tick();
+            progress.unasked_ticks =
+                progress.unasked_ticks.saturating_add(self.withholds_commits.into());
             if let Some(catch_up) = &mut progress.catch_up {
                 catch_up.tick(last, election_ticks);
             }

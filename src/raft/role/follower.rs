@@ -35,6 +35,8 @@ pub(crate) struct Follower {
     postponed: u32,
     /// Ticks by which the campaign was [deferred](Self::defer_campaign) since a leader was heard.
     deferred: u32,
+    /// The heartbeat round that this node has answered since the last tick.
+    answered: Option<u64>,
 }
 
 impl Follower {
@@ -47,6 +49,7 @@ impl Follower {
             timeout: common.random_timeout(),
             postponed: 0,
             deferred: 0,
+            answered: None,
         }
     }
 
@@ -69,6 +72,7 @@ impl Follower {
     pub fn tick(&mut self, common: &Common) -> Option<Transition> {
         self.elapsed = self.timeout.min(self.elapsed + 1);
         self.postponed = self.postponed.saturating_sub(1);
+        self.answered = None;
         // The timer also runs on nodes that may not campaign: `hears_leader` depends on it.
         if self.elapsed < self.timeout || self.postponed > 0 || !common.may_campaign() {
             return None;
@@ -181,7 +185,9 @@ impl Follower {
                 if commit == common.log.last().index {
                     common.time.heard(time_ms);
                 }
-                heartbeat(common, from, commit, matched_by_all, round);
+                // A heartbeat that repeats a round only announces a commit, and needs no response.
+                let is_new = self.answered.replace(round) != Some(round);
+                heartbeat(common, from, commit, matched_by_all, is_new.then_some(round));
             }
             Message::Snapshot { meta, bytes, offset, data } => {
                 let chunk = SnapshotChunk { meta, bytes, offset, data };
@@ -356,12 +362,18 @@ fn are_valid_entries(common: &Common, prev: EntryId, entries: &[Entry]) -> bool 
         && last.term <= common.term()
 }
 
-/// Handles a heartbeat. The response confirms the leader's term and waits for no log write.
+/// Handles a heartbeat. The response to `round` confirms the leader's term, and waits for no write.
 ///
 /// The leader caps `commit` at this node's match index, so no consistency check is needed. An index
 /// past the end of the log proves that the disk lost synced writes: the node faults and does not
 /// respond.
-fn heartbeat(common: &mut Common, from: Sender, commit: Index, matched_by_all: Index, round: u64) {
+fn heartbeat(
+    common: &mut Common,
+    from: Sender,
+    commit: Index,
+    matched_by_all: Index,
+    round: Option<u64>,
+) {
     let last = common.log.last().index;
     if commit > last {
         common.fault.get_or_insert(Fault::AcknowledgedEntriesLost { acknowledged: commit, last });
@@ -370,8 +382,10 @@ fn heartbeat(common: &mut Common, from: Sender, commit: Index, matched_by_all: I
 
     common.log.commit_to(commit);
     common.log.set_matched_by_all(matched_by_all);
-    let max_version = common.config.max_version;
-    common.respond(from, Message::HeartbeatReply { round, max_version });
+    if let Some(round) = round {
+        let max_version = common.config.max_version;
+        common.respond(from, Message::HeartbeatReply { round, max_version });
+    }
 }
 
 /// InstallSnapshot: handles one chunk from the leader (paper figure 13).

@@ -154,3 +154,46 @@ fn reads_use_the_time_of_the_leaders_response_until_its_term_ends() {
     raft.step(envelope(3, 1, 2, heartbeat(200)));
     assert_eq!(raft.read_time_ms(), 200);
 }
+
+/// The messages of one write, and whether each node then knows that it is committed.
+fn write(cluster: &mut Cluster, leader: NodeId) -> (usize, [bool; 3]) {
+    let index = cluster.propose(leader, "y");
+    let mut messages = 0;
+    cluster.settle_for(|_| {
+        messages += 1;
+        true
+    });
+    (messages, [1, 2, 3].map(|id| cluster.node(id).commit() == index))
+}
+
+#[test]
+fn the_announcement_of_a_commit_is_answered_at_most_once_in_a_tick() {
+    let (mut cluster, leader, ..) = settled(3);
+    assert_eq!(write(&mut cluster, leader), (6, [true; 3]));
+    cluster.tick();
+    assert!(write(&mut cluster, leader).0 <= 8);
+    assert_eq!(write(&mut cluster, leader), (6, [true; 3]));
+}
+
+#[test]
+fn a_leader_that_withholds_commits_announces_them_to_the_followers_that_ask() {
+    let (mut cluster, leader, follower, _) = settled(3);
+    let only = |ids: &[NodeId]| [1, 2, 3].map(|id| ids.contains(&id));
+    let ticks = 5 * cluster.node(leader).election_ticks();
+    cluster.node(leader).withhold_commits(true);
+
+    for _ in 0..2 {
+        (0..ticks).for_each(|_| cluster.tick());
+        assert_eq!(write(&mut cluster, leader), (4, only(&[leader])));
+
+        cluster.node(follower).ask_for_commits();
+        cluster.settle();
+        let commit = cluster.node(leader).commit();
+        assert_eq!(cluster.node(follower).commit(), commit, "a first listener waits for a tick");
+        for _ in 0..ticks {
+            cluster.node(follower).ask_for_commits();
+            cluster.tick();
+            assert_eq!(write(&mut cluster, leader).1, only(&[leader, follower]));
+        }
+    }
+}

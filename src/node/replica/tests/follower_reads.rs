@@ -121,12 +121,13 @@ fn a_follower_takes_no_read_if_it_is_not_allowed_to_is_full_or_has_stopped() {
 #[test]
 fn the_leader_counts_a_followers_readers_as_active_once_the_cluster_version_allows_it() {
     let of = |user| Principal::NodeFor(user).with_header(&Bytes::new());
-    for (reports_turns, readers, is_shared) in
+    for (has_version_11_messages, readers, is_shared) in
         [(true, &[7][..], false), (true, &[8], true), (true, &[7, 8], true), (false, &[8], false)]
     {
         let Follower(mut follower) = Follower::new(true);
         let allows_follower_reads = true;
-        let resources = Resources { allows_follower_reads, reports_turns, ..Resources::default() };
+        let resources =
+            Resources { allows_follower_reads, has_version_11_messages, ..Resources::default() };
         follower.note_resources(Some(resources));
         readers.iter().for_each(|user| follower.query_anywhere(of(*user), 1000, "read"));
 
@@ -142,7 +143,8 @@ fn the_leader_counts_a_followers_readers_as_active_once_the_cluster_version_allo
 #[test]
 fn a_follower_limits_batches_for_as_long_as_the_leader_repeats_its_limit() {
     let mut leader = leader();
-    leader.note_resources(Some(Resources { reports_turns: true, ..Resources::default() }));
+    leader
+        .note_resources(Some(Resources { has_version_11_messages: true, ..Resources::default() }));
     let Follower(mut follower) = Follower::new(true);
     for (user, is_limited) in [(7, false), (8, true)] {
         leader.turns.note_active(Some(user));
@@ -155,4 +157,19 @@ fn a_follower_limits_batches_for_as_long_as_the_leader_repeats_its_limit() {
     }
     follower.clock_shows(Duration::from_secs(1));
     assert_eq!(follower.batch_limit(), None);
+}
+
+#[test]
+fn a_listener_asks_for_commits_once_in_a_while_and_only_from_cluster_version_11() {
+    for has_version_11_messages in [false, true] {
+        let Follower(mut follower) = Follower::new(true);
+        follower
+            .note_resources(Some(Resources { has_version_11_messages, ..Resources::default() }));
+        let _earlier = follower.output(ReadyFilter::MESSAGES);
+        let requests = [(); 2].map(|()| {
+            follower.listen_for_commits();
+            follower.output(ReadyFilter::MESSAGES).messages.len()
+        });
+        assert_eq!(requests, [usize::from(has_version_11_messages), 0]);
+    }
 }
