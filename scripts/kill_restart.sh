@@ -29,6 +29,7 @@
 #   RAFTKV_BIN_DIR  a folder with the programs; without it they are built. For installed programs,
 #                   use ~/.cargo/bin or /usr/bin
 #   RAFTKV_NODE     the node's program: kvnode_unsynced, or kvnode if RAFTKV_BIN_DIR has only that
+#   RAFTKV_IO_THREADS  the event loops of each node; without it, the seed chooses 1 to 4
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
@@ -436,6 +437,8 @@ main() {
     local port number=0 text_rounds file deadline
     # One for each node that there may ever be.
     port=$(free_ports "$WANTED_PORT" 9)
+    export RAFTKV_IO_THREADS=${RAFTKV_IO_THREADS:-$((1 + (SEED + 1) % 4))}
+    say "loops: $RAFTKV_IO_THREADS in each node"
     cluster --ports "$port" start "$NODES"
     ADDRESSES=$(cluster addresses)
     for file in "$WORK/text.commands" "$WORK/table.commands."?; do start_stream "$file"; done

@@ -3,9 +3,16 @@
 
 use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
+
 #[cfg(test)]
 thread_local! {
     static IS_UNLIMITED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// The CPU time of the calling thread. Unlike the other clocks, this needs a system call.
+pub fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 pub fn is_over(used: Duration, slice: Duration) -> bool {

@@ -344,7 +344,7 @@ impl Forwarder {
     /// The body of the `forward` thread.
     pub fn forward(self: &Arc<Self>, mut multiplexer: Multiplexer) -> io::Result<()> {
         let mut completions = Vec::new();
-        let mut replies = Replies::new();
+        let mut replies = Replies::parallel();
         let mut fence = Fence::default();
         while !self.is_stopping.load(Ordering::SeqCst) {
             // Clear the flag first, so that an attempt queued after the drain wakes this thread.

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
-
 use super::forwarder::Forwarder;
 use crate::client::{self, Error};
 use crate::load::sampler::Sampling;
@@ -45,8 +43,7 @@ impl Forwarder {
 
     /// Runs a read of a copy, and charges its CPU time: a streamed read also waits for its client.
     pub fn charge_read<T>(&self, principal: Principal, read: impl FnOnce() -> T) -> T {
-        let cpu_time = || clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default();
-        self.charge_by(cpu_time, principal, read)
+        self.charge_by(crate::time_slice::cpu_time, principal, read)
     }
 
     /// Runs a read on the event loop, for which the system calls of the CPU clock are too slow.

@@ -27,7 +27,7 @@ pub(crate) fn acceptor(
     Box::new(Acceptor { limits: Arc::new(limits), new_service })
 }
 
-impl<F: Fn(&ConnectionHandle) -> Box<dyn Service> + Send> ProtocolServer for Acceptor<F> {
+impl<F: Fn(&ConnectionHandle) -> Box<dyn Service> + Send + Sync> ProtocolServer for Acceptor<F> {
     fn name(&self) -> &'static str {
         self.limits.name
     }

@@ -1,6 +1,6 @@
 //! Translates the `kvnode` options in a message into the settings of an embedding program.
 
-const SETTINGS: [(&str, &str); 16] = [
+const SETTINGS: [(&str, &str); 17] = [
     ("--address", "Config::address"),
     ("--admin-listen", "Config::admin_listen"),
     ("--cluster", "Config::members"),
@@ -9,6 +9,7 @@ const SETTINGS: [(&str, &str); 16] = [
     ("--data", "Config::data"),
     ("--id", "Config::id"),
     ("--insecure", "Config::allows_danger"),
+    ("--io-threads", "Config::io_threads"),
     ("--join", "Config::join"),
     ("--listen", "Config::listen"),
     ("--max-clients", "Node::start_for_clients"),

@@ -310,6 +310,13 @@ impl Page {
         let limit = overview.status.gauge(gauge::MAX_CLIENTS).unwrap_or(0);
         self.one("raftkv_max_clients", "The limit on client connections.", limit);
 
+        let threads = overview.status.gauge(gauge::IO_THREADS).unwrap_or(0);
+        self.one("raftkv_io_threads", "Event loops (--io-threads).", threads);
+        let help =
+            "CPU time of event loops that cannot overlap. Near a rate of 1, more do not help.";
+        let serial = overview.status.gauge(gauge::SERIAL_US).unwrap_or(0);
+        self.one("raftkv_io_serial_seconds_total", help, serial as f64 / MS / MS);
+
         let help = "Batch latency by pipeline stage. The sync stage is disk sync latency.";
         self.histogram(
             "raftkv_stage_duration_seconds",

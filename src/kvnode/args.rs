@@ -146,6 +146,11 @@ pub(super) struct Args {
     #[arg(long, env = "RAFTKV_MAX_CLIENTS", default_value_t = 10_000, value_name = "COUNT",
           value_parser = clap::value_parser!(u32).range(1..=1_000_000), help_heading = LIMITS)]
     pub max_clients: u32,
+    /// Threads that read, decrypt and answer clients, at most 16. Default: half of the cores that
+    /// the process may use, from 1 to 4.
+    #[arg(long, env = "RAFTKV_IO_THREADS", value_name = "COUNT", help_heading = LIMITS,
+          value_parser = clap::value_parser!(u8).range(1..=Config::MAX_IO_THREADS as i64))]
+    pub io_threads: Option<u8>,
     /// Maximum key size. Must be the same on all nodes, and cannot be changed later.
     #[arg(long, env = "RAFTKV_MAX_KEY_BYTES", default_value_t = Limits::default().max_key_bytes,
           value_name = "BYTES", value_parser = bytes, help_heading = LIMITS)]
@@ -342,6 +347,10 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
     config.allows_danger = args.auth.is_insecure();
     config.check_danger()?;
     tls::check(&config)?;
+
+    // The count respects the affinity mask and the cgroup's quota.
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    config.io_threads = args.io_threads.map_or((cores / 2).clamp(1, 4), usize::from);
 
     config.scrub = (args.scrub > 0).then(|| Duration::from_secs(args.scrub));
     let slow = Duration::from_millis(args.slow_request);

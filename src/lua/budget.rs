@@ -3,8 +3,6 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, clock_gettime};
-
 use super::{Host, Input, Program, Registered, Script, engine};
 use crate::resp::Value;
 use crate::time_slice;
@@ -37,8 +35,7 @@ struct Waiting {
 
 impl Waiting {
     fn begin(allowed: Duration) -> Self {
-        let cpu_time = clock_gettime(ClockId::ThreadCPUTime).try_into();
-        Self { since: Instant::now(), cpu_time: cpu_time.unwrap_or_default(), allowed }
+        Self { since: Instant::now(), cpu_time: crate::time_slice::cpu_time(), allowed }
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::raft::{DirectoryId, NodeId};
 use crate::tls::Credentials;
 
-/// The settings of an event loop.
+/// The settings of a node's event loops.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Where to listen. With port 0 the operating system chooses the port: see `Net::local_addr`.
@@ -36,6 +36,8 @@ pub struct Config {
     pub tls: Option<Arc<Credentials>>,
     /// Resource limits.
     pub limits: Limits,
+    /// How many event loops serve the connections; at least one.
+    pub loops: usize,
 }
 
 /// Bounds on connections, memory and time, so that clients and peers cannot use up a node.

@@ -1,9 +1,10 @@
-//! Networking: one event loop on one port, for peers and clients alike.
+//! Networking: one port for peers and clients alike, and one or more event loops behind it.
 //!
-//! The loop (`event_loop/`) reads from connections (`conn/`) of peers (`peer/`) and clients
-//! (`client/`), and passes decoded messages to a [`Service`]. Output bypasses the loop, because
-//! waking a thread costs more than a system call: [`ReplyTo`] and [`Peers`] write directly to the
-//! non-blocking socket. The loop flushes what is left when the socket becomes writable.
+//! A loop (`event_loop/`) reads from connections (`conn/`) of peers (`peer/`) and clients
+//! (`client/`), and passes decoded messages to a [`Service`]. Most output bypasses the loops,
+//! because waking a thread costs more than a system call: [`ReplyTo`] and [`Peers`] write directly
+//! to the non-blocking socket. A loop writes its share of a batch of [`Replies`], and what is left
+//! when a socket becomes writable.
 //!
 //! ```text
 //!   accepted ─▶ Handshake ─▶ ClientProtocol ─▶ Service::request ─▶ ReplyTo ─┐
@@ -41,8 +42,20 @@ mod stats;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+
+use mio::net::TcpListener;
+use mio::{Poll, Waker};
+
+use crate::dial;
+use crate::raft::{Contact, NodeId};
+use conn::protocol::{Local, Port};
+use event_loop::listen::bind;
+use event_loop::signals::{FIRST_LOOP, LoopSignals};
+use event_loop::{EventLoop, SharedService, Slots, WAKER};
 
 pub use client::handler::ServerFactory;
 pub(crate) use client::handler::{
@@ -66,7 +79,6 @@ pub(crate) use conn::read_buffer::ReadBuffer;
 pub(crate) use conn::shared_output::{Deduplicator, SharedBytes};
 pub(crate) use error::LEFT;
 pub use error::NetError;
-use event_loop::EventLoop;
 pub(crate) use event_loop::signals::Stopper;
 #[cfg(feature = "cli")]
 pub(crate) use event_loop::user_slots::LongCall;
@@ -80,92 +92,171 @@ pub(crate) use service::{LoginCallback, LoginError, Service};
 pub(crate) use stats::ClientCount;
 pub(crate) use stats::{Buckets, Overview, Sizes, Spans, Times, Totals};
 
-/// An event loop whose port is bound, ready to [`run`](Net::run).
+/// The bound ports of a node, before its [event loops](Net::into_loops) run.
 pub(crate) struct Net {
+    local: Local,
+    /// One for each loop.
+    polls: Vec<Poll>,
+    listeners: Vec<(Port, TcpListener)>,
+    address: SocketAddr,
+    admin_address: Option<SocketAddr>,
+    slots: [Slots; 3],
+    contacts: Vec<Contact>,
+}
+
+/// An event loop that is ready to run.
+pub(crate) struct Loop {
     event_loop: EventLoop,
+    service: SharedService,
 }
 
 impl Net {
-    /// Binds the port. From now on connections queue up, but nothing is read or dialled before
-    /// [`run`](Self::run).
+    /// Binds the ports. From now on connections queue up, but nothing is read or dialled before the
+    /// first loop runs.
     ///
     /// # Errors
     /// [`NetError`] if the port is taken, or an address is invalid.
     pub fn bind(config: Config) -> Result<Self, NetError> {
-        Ok(Self { event_loop: EventLoop::bind(config)? })
+        let main = bind(config.listen)?;
+        let admin = config.admin.map(bind).transpose()?;
+        let polls = (0..config.loops).map(|_| Poll::new()).collect::<io::Result<Vec<_>>>()?;
+        let wakers = polls.iter().map(|poll| Waker::new(poll.registry(), WAKER));
+        let signals = LoopSignals::new(wakers.collect::<io::Result<_>>()?);
+
+        Ok(Self {
+            address: main.local_addr()?,
+            admin_address: admin.as_ref().map(TcpListener::local_addr).transpose()?,
+            listeners: Port::ALL.into_iter().zip([main].into_iter().chain(admin)).collect(),
+            polls,
+            slots: Slots::of_ports(&config.limits),
+            contacts: first_contacts(&config)?,
+            local: Local::new(config, signals),
+        })
     }
 
     /// The address at which this node accepts connections.
     pub fn local_addr(&self) -> SocketAddr {
-        self.event_loop.local_addr()
+        self.address
     }
 
     /// Opens a further port, which serves only probes and metrics.
     pub(crate) fn listen_for_metrics(&mut self, address: SocketAddr) -> Result<(), NetError> {
-        self.event_loop.listen_for_metrics(address)
+        self.listeners.push((Port::Metrics, bind(address)?));
+        Ok(())
     }
 
     /// The admin listen address, if configured.
     pub fn admin_addr(&self) -> Option<SocketAddr> {
-        self.event_loop.admin_addr()
+        self.admin_address
     }
 
     /// The handle through which any thread sends messages to the other nodes.
     pub fn peers(&self) -> Peers {
-        self.event_loop.peers()
+        Peers { directory: self.local.directory.clone(), signals: self.local.signals.clone() }
     }
 
     /// The advertised state, which any thread may update.
     pub fn announced(&self) -> Arc<Advertised> {
-        self.event_loop.announced()
+        self.local.announced.clone()
     }
 
-    /// The handle through which any thread stops the event loop.
+    /// The handle through which any thread stops the event loops.
     pub fn stopper(&self) -> Stopper {
-        self.event_loop.stopper()
+        Stopper { signals: self.local.signals.clone() }
     }
 
     /// Registers a plug-in protocol. Servers are tried in registration order.
     pub fn receive_guests(&mut self, server: Box<dyn ProtocolServer>) {
-        self.event_loop.add_server(server);
+        self.local.servers.push(server);
     }
 
     /// Limits the memory of all clients' buffers together. Above it, clients are disconnected.
     #[cfg(test)]
     pub fn limit_client_buffers(&mut self, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        self.event_loop.buffers.pool.set_maximum(bytes);
+        self.local.usage.pool.set_maximum(bytes);
     }
 
     /// Counts the clients' buffers in a node's memory plan, which then limits them.
     pub(crate) fn join(&self, memory: &Arc<crate::memory::Memory>) {
-        memory.adopt(&self.event_loop.buffers.pool);
+        memory.adopt(&self.local.usage.pool);
     }
 
     /// Counts the connections of users in this table.
     pub(crate) fn count_users_in(&self, slots: &Arc<UserSlots>) {
-        self.event_loop.stopper().signals.user_slots.get_or_init(|| slots.clone());
+        self.local.signals.user_slots.get_or_init(|| slots.clone());
     }
 
     pub(crate) fn client_count(&self) -> ClientCount {
-        ClientCount {
-            signals: self.event_loop.stopper().signals,
-            max: self.event_loop.max_clients(),
-        }
+        let Slots { clients, max_clients, .. } = &self.slots[Port::Main as usize];
+        let signals = self.local.signals.clone();
+        ClientCount { signals, clients: clients.clone(), max: *max_clients }
     }
 
-    /// A function that wakes the loop from any thread, so that it retries undecided handshakes.
+    /// A function that wakes the first loop from any thread, so that it retries undecided
+    /// handshakes and flushes the front ends.
     pub fn waker(&self) -> impl Fn() + Send + Sync + 'static {
-        let signals = self.event_loop.stopper().signals;
+        let signals = self.local.signals.clone();
         move || signals.wake()
     }
 
-    /// Runs the event loop until it is stopped. Then sends waiting bytes, for at most
-    /// [`Limits::linger`], and closes all connections.
+    /// Returns the loops, each of which needs a thread. The first one has the ports and the peers.
     ///
     /// # Errors
     /// [`NetError::Events`] if the operating system's event queue fails.
-    pub fn run(self, mut service: impl Service) -> Result<(), NetError> {
-        self.event_loop.run(&mut service)
+    pub fn into_loops(self, service: impl Service + 'static) -> Result<Vec<Loop>, NetError> {
+        let local = Arc::new(self.local);
+        let service = SharedService::new(Box::new(service));
+        let mut loops = Vec::from_iter(self.polls.into_iter().enumerate().map(|(number, poll)| {
+            let event_loop = EventLoop::new(number, poll, local.clone(), self.slots.clone());
+            Loop { event_loop, service: service.for_other_loop() }
+        }));
+
+        let first = &mut loops[FIRST_LOOP].event_loop;
+        for (port, listener) in self.listeners {
+            first.listen(port, listener)?;
+        }
+        first.set_contacts(self.contacts);
+        Ok(loops)
     }
+}
+
+#[cfg(test)]
+impl Net {
+    /// Runs all loops until they are stopped, the first on this thread.
+    pub fn run(self, service: impl Service + 'static) -> Result<(), NetError> {
+        let mut loops = self.into_loops(service)?;
+        std::thread::scope(|scope| {
+            for other in loops.split_off(FIRST_LOOP + 1) {
+                scope.spawn(|| other.run(|| {}).expect("the loop ends well"));
+            }
+            loops.remove(FIRST_LOOP).run(|| {})
+        })
+    }
+}
+
+impl Loop {
+    /// Runs until the loops are stopped. Then sends waiting bytes, for at most [`Limits::linger`],
+    /// and closes its connections.
+    ///
+    /// # Errors
+    /// [`NetError::Events`] if the operating system's event queue fails.
+    pub fn run(mut self, mut before_round: impl FnMut()) -> Result<(), NetError> {
+        self.event_loop.run(&mut self.service, &mut before_round)
+    }
+}
+
+/// The contacts with which the loop begins.
+fn first_contacts(config: &Config) -> Result<Vec<Contact>, NetError> {
+    let mut contacts: BTreeMap<NodeId, Contact> = BTreeMap::new();
+    for (id, address) in config.peers.iter().filter(|(id, _)| *id != config.id) {
+        if !dial::is_valid(address) {
+            return Err(NetError::PeerAddress { id: *id, address: address.clone() });
+        }
+        let contact = Contact { id: *id, dir: None, address: address.clone() };
+        if contacts.insert(*id, contact).is_some() {
+            return Err(NetError::PeerTwice { id: *id });
+        }
+    }
+    Ok(contacts.into_values().collect())
 }

@@ -11,7 +11,8 @@ use crate::users::ConnectionIdentity;
 use crate::wire::client::Request;
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
 
-/// The event loop's callbacks. They run on its thread and must not block.
+/// The event loops' callbacks. They run on the thread of any loop, one at a time, and must not
+/// block.
 pub trait Service: Send {
     /// Decides a handshake whose protocol version is supported, by checking the cluster, node ids,
     /// data directories and state machine. Clients get [`Welcome::Accepted`]; peers and probes get

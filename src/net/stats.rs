@@ -1,7 +1,7 @@
 //! The status and metrics that a node exposes to plug-in protocols.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::event_loop::signals::LoopSignals;
@@ -29,17 +29,23 @@ pub struct Overview {
 /// Tells from any thread how many clients are connected, and how many may be.
 pub(crate) struct ClientCount {
     pub(super) signals: Arc<LoopSignals>,
+    pub(super) clients: Arc<AtomicUsize>,
     pub(super) max: usize,
 }
 
 impl ClientCount {
     pub fn get(&self) -> usize {
-        self.signals.clients.load(Ordering::Relaxed)
+        self.clients.load(Ordering::Relaxed)
     }
 
     pub fn add_gauges(&self, status: &mut Status) {
-        let gauges = [(gauge::CLIENTS, self.get()), (gauge::MAX_CLIENTS, self.max)];
-        status.gauges.extend(gauges.map(|(name, value)| (name.to_string(), value as u64)));
+        let gauges = [
+            (gauge::CLIENTS, self.get() as u64),
+            (gauge::MAX_CLIENTS, self.max as u64),
+            (gauge::IO_THREADS, self.signals.mailboxes.len() as u64),
+            (gauge::SERIAL_US, self.signals.flush_ns.load(Ordering::Relaxed) / 1000),
+        ];
+        status.gauges.extend(gauges.map(|(name, value)| (name.to_string(), value)));
     }
 }
 

@@ -58,6 +58,8 @@ pub struct Config {
     pub scrub: Option<Duration>,
     /// The limit on pending requests; further ones are refused as busy.
     pub max_waiting: usize,
+    /// How many event loops serve the clients, each on a thread: 1 to [`Self::MAX_IO_THREADS`].
+    pub io_threads: usize,
     /// Servers for other protocols on the node's port. The first to recognize a client serves it.
     pub hosts: Vec<ServerFactory>,
     /// TLS certificate and trusted authorities. Without them nothing is encrypted.
@@ -132,6 +134,9 @@ impl Timing {
 }
 
 impl Config {
+    /// Far more than can pay, since the loops share one replica.
+    pub const MAX_IO_THREADS: usize = 16;
+
     /// The default settings for node `id` with these founding members and data directory.
     pub fn new(
         id: NodeId,
@@ -157,6 +162,7 @@ impl Config {
             snapshot_log_bytes: Some(64 << 20),
             scrub: Some(Duration::from_secs(24 * 60 * 60)),
             max_waiting: 65_536,
+            io_threads: 1,
             hosts: Vec::new(),
             tls: None,
             requires_login: false,
@@ -246,6 +252,10 @@ impl Config {
     pub fn raft(&self, seed: u64) -> Result<raft::Config, StartError> {
         self.timing.validate().map_err(StartError::Config)?;
         self.validate_advertised().map_err(StartError::Config)?;
+        if !(1..=Self::MAX_IO_THREADS).contains(&self.io_threads) {
+            let (given, most) = (self.io_threads, Self::MAX_IO_THREADS);
+            return Err(StartError::Config(format!("--io-threads is {given}: choose 1 to {most}")));
+        }
 
         let founding = Configuration::founding(self.members.clone());
         let mut config = raft::Config::new(self.id, founding, seed);

@@ -8,6 +8,7 @@ use super::auth::confirmation::Subject;
 use super::auth::{access, confirmer};
 use super::metrics::{charge, status};
 use super::nudge::Task;
+use super::outcome::{Outcome, Waiter};
 use super::shared::Shared;
 use super::store;
 use super::watch::stall;
@@ -24,6 +25,9 @@ use crate::wire::client::Status;
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long an event loop waits for the machine, which another loop may have for a short read.
+const OTHER_LOOP_WAIT: Duration = Duration::from_micros(200);
+
 struct Api<S: StateMachine> {
     shared: Arc<Shared<S>>,
     clients: ClientCount,
@@ -37,6 +41,11 @@ pub(super) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>, net: &Net) ->
         requests: shared.counters.requests.clone(),
         memory: shared.memory.clone(),
     }
+}
+
+fn confirm<S: StateMachine>(shared: &Shared<S>, then: OnConfirmed) {
+    let timeout = ConfirmTimeout::WhileLed(CONFIRM_TIMEOUT);
+    confirmer::confirm(shared, timeout, |result| then(result.is_ok()));
 }
 
 impl<S: StateMachine> NodeApi for Api<S> {
@@ -77,12 +86,23 @@ impl<S: StateMachine> NodeApi for Api<S> {
         self.shared.wake(Task::Watch);
     }
 
+    fn try_events(&self) -> Option<(Index, Box<dyn Any + Send>)> {
+        let wait = Duration::from_millis(1);
+        let (index, events) = self
+            .shared
+            .execution
+            .try_with_position(wait, |machine, index| (index, machine.events()))?;
+        Some((index, Box::new(events)))
+    }
+
     fn copy(&self) -> Option<Box<dyn Any + Send>> {
         Some(Box::new(self.shared.execution.with_machine(S::copy)?))
     }
 
     fn try_with_store(&self, read: &mut dyn FnMut(&dyn Any)) {
-        self.shared.execution.try_with_machine(|machine| store::of(machine).map(|kv| read(kv)));
+        let wait = if self.shared.config.io_threads > 1 { OTHER_LOOP_WAIT } else { Duration::ZERO };
+        let read = |machine: &S, _| store::of(machine).map(|kv| read(kv));
+        self.shared.execution.try_with_position(wait, read);
     }
 
     fn time_ms(&self) -> u64 {
@@ -94,8 +114,22 @@ impl<S: StateMachine> NodeApi for Api<S> {
     }
 
     fn confirm(&self, then: OnConfirmed) {
-        let timeout = ConfirmTimeout::WhileLed(CONFIRM_TIMEOUT);
-        confirmer::confirm(&self.shared, timeout, |result| then(result.is_ok()));
+        confirm(&self.shared, then);
+    }
+
+    fn confirm_events(&self, then: OnConfirmed) {
+        let Some(query) = S::revision_query() else {
+            return self.confirm(then);
+        };
+        let node = Arc::downgrade(&self.shared);
+        let waiter = Waiter::Local(Box::new(move |outcome| match (outcome, node.upgrade()) {
+            (Outcome::Reply(_), _) => then(true),
+            // A follower refuses reads while it lags, and under some eviction policies.
+            (_, Some(node)) => confirm(&node, then),
+            (_, None) => {}
+        }));
+        let ticks = self.shared.timeout_ticks(CONFIRM_TIMEOUT);
+        self.shared.update_and_send(|replica| replica.query_anywhere(query, ticks, waiter));
     }
 
     fn confirm_login(&self, who: ConnectionIdentity, timeout: ConfirmTimeout, then: LoginCallback) {

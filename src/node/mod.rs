@@ -28,6 +28,7 @@
 //
 // | module | threads | job |
 // | --- | --- | --- |
+// | `rpc_loop` | `io` | further event loops, which serve clients |
 // | `startup` | | opens the data directory and spawns the threads |
 // | `disk` | `io_worker`, `scrub` | background file I/O and verification |
 // | `snapshot` | `snapshot` | writes and reads snapshots |

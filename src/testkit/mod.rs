@@ -75,3 +75,11 @@ pub use {
 pub fn scaled<T>(short: T, full: T) -> T {
     if std::env::var_os("RAFTKV_SHORT").is_some() { short } else { full }
 }
+
+/// The event loops of a test's node, so that a cluster has some with several and one with one.
+/// `RAFTKV_IO_THREADS` in the test's environment gives all nodes that number.
+#[cfg(feature = "unstable")]
+pub fn io_threads(id: crate::raft::NodeId) -> usize {
+    let chosen = std::env::var("RAFTKV_IO_THREADS").map(|text| text.parse().expect("a number"));
+    chosen.unwrap_or([2, 4, 1][id as usize % 3])
+}

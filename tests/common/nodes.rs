@@ -120,6 +120,7 @@ impl<S: StateMachine> Nodes<S> {
         let config = |id: u64| {
             let members = (1..).zip(addresses.iter().map(SocketAddr::to_string));
             let mut config = Config::new(id, members, directory.path().join(id.to_string()));
+            config.io_threads = raftkv::testkit::io_threads(id);
             adjust(&mut config);
             config
         };

@@ -75,10 +75,19 @@ impl Connection {
     }
 
     fn open(protocol: Protocol, node: SocketAddr, who: &Credential) -> Self {
-        wait_for(|| match Self::attempt(protocol, node, who) {
+        let mut connection = wait_for(|| match Self::attempt(protocol, node, who) {
             (connection, None) => Ok(connection),
             (_, Some(refusal)) => Err(refusal),
-        })
+        });
+        // Connections that have been used move to other event loops.
+        for _ in 0..12 {
+            match &mut connection {
+                Self::Redis(client) => assert_eq!(client.ask("PING"), "+PONG\r\n"),
+                Self::Grpc(client) => _ = client.call("KV/Range", &field(1, b"a/")).unwrap(),
+                Self::Native(_) | Self::Http(_) | Self::Gateway(_) => {}
+            }
+        }
+        connection
     }
 
     fn await_close(self) {

@@ -20,6 +20,7 @@ mod keyspace_events;
 mod large;
 mod limits;
 mod listeners;
+mod loops;
 mod lua_library;
 mod observing;
 mod once;

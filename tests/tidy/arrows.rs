@@ -86,7 +86,10 @@ const ARROWS: &[(&str, &[&str])] = &[
         "embed",
         &["client", "kv", "machine", "raft::Index", "users", "wire::codec", "wire::embedded"],
     ),
-    ("frontend", &["fair_queue", "client", "net", "kv", "wire", "users", "memory", "load"]),
+    (
+        "frontend",
+        &["fair_queue", "client", "net", "kv", "wire", "users", "memory", "load", "time_slice"],
+    ),
     // The names are what the status of a node is made of.
     (
         "redis",

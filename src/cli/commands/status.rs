@@ -86,6 +86,8 @@ fn has_row(name: &str) -> bool {
         gauge::DEFRAGMENTATIONS,
         gauge::CLIENTS,
         gauge::MAX_CLIENTS,
+        gauge::IO_THREADS,
+        gauge::SERIAL_US,
         gauge::RELEASE,
         "expired_keys",
         "last_write",

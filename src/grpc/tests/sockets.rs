@@ -69,6 +69,7 @@ fn config() -> net::Config {
         reach: Default::default(),
         tls: None,
         limits: net::Limits { handshake: HANDSHAKE, ..net::Limits::default() },
+        loops: 3,
     }
 }
 

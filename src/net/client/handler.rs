@@ -15,6 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use mio::net::TcpStream;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::local::NodeApi;
 use super::login::LoginClient;
@@ -31,8 +33,8 @@ use crate::users::ConnectionIdentity;
 use crate::users::{Principal, Users};
 use crate::wire::handshake::Login;
 
-/// Serves one plug-in protocol.
-pub trait ProtocolServer: Send {
+/// Serves one plug-in protocol, on all event loops of a node.
+pub trait ProtocolServer: Send + Sync {
     /// The protocol's name in the audit log and the metrics.
     fn name(&self) -> &'static str {
         "other"
@@ -57,8 +59,8 @@ pub trait ProtocolServer: Send {
         false
     }
 
-    /// Called after each round of the event loop, to batch requests across clients. Returns whether
-    /// any were submitted.
+    /// Called after each round of any event loop, to batch requests across clients. Returns whether
+    /// any were submitted. Calls do not overlap, but other loops run their handlers meanwhile.
     fn flush(&self, node: &mut dyn Service) -> bool {
         let _ = node;
         false
@@ -254,7 +256,7 @@ impl ConnectionHandle {
     /// called.
     pub fn log_in(&self, node: &mut dyn Service, login: Login, tell: LoginCallback) {
         let client = LoginClient::of(self.address, self.protocol, &self.client.writer);
-        client.log_in(node, login, &self.client.signals, self.client.token, tell);
+        client.log_in(node, login, &self.client.signals, tell);
     }
 
     /// Counts the connection for the user `who`, instead of its previous one. Call it after each
@@ -275,7 +277,7 @@ impl ConnectionHandle {
         principal: Principal,
         end: impl FnOnce(UserRefusal) + Send + 'static,
     ) -> Option<crate::net::LongCall> {
-        let (user, slots) = principal.user().zip(self.client.signals.user_slots.get())?;
+        let (user, slots) = principal.user().zip(self.client.signals.loops.user_slots.get())?;
         slots.begin_call(&self.client, user, Box::new(end))
     }
 
@@ -334,7 +336,7 @@ impl ConnectionHandle {
     /// [is behind](ConnectionHandler::is_behind).
     #[cfg(feature = "cli")]
     pub(crate) fn request_turn(&self) {
-        self.client.signals.request_turn(self.client.token);
+        self.client.signals.request_turn();
     }
 
     fn queue_counted(&self, fill: impl FnOnce(&mut Vec<u8>)) {
@@ -374,8 +376,14 @@ impl ConnectionHandle {
     /// Lets the node read other large requests before this client's is answered. The caller must
     /// bound the memory of that request instead.
     pub(crate) fn release_permit(&self) {
-        let permit = self.client.permit.lock().take();
-        drop(permit);
+        self.client.is_permit_released.store(true, Ordering::SeqCst);
+        self.client.signals.request_turn();
+    }
+
+    /// Has the node read what this client sends before it answers a later request of another
+    /// connection, and so before any request that depends on that answer. Call it from the handler.
+    pub(crate) fn keep_order_with_others(&self) {
+        self.client.signals.set_pinned(true);
     }
 
     /// Pauses reading until the returned guard is dropped.
@@ -396,13 +404,13 @@ impl ConnectionHandle {
     /// Whether a planned stop is closing the connections.
     #[cfg(feature = "cli")]
     pub(crate) fn is_draining(&self) -> bool {
-        self.client.signals.drain.is_closing()
+        self.client.signals.loops.drain.is_closing()
     }
 
     /// In a planned stop, makes the request in flight the connection's last, and returns true. All
     /// queued replies are still sent.
     pub(crate) fn end_if_draining(&self) -> bool {
-        let is_draining = self.client.signals.drain.is_closing();
+        let is_draining = self.client.signals.loops.drain.is_closing();
         if is_draining {
             self.client.is_ending.store(true, Ordering::SeqCst);
         }
@@ -443,6 +451,16 @@ impl ConnectionHandle {
     /// Whether the client has closed at least its sending half, or the connection is gone.
     pub(crate) fn has_hung_up(&self) -> bool {
         self.client.writer.has_hung_up.load(Ordering::SeqCst) || self.is_closed()
+    }
+
+    /// As [`has_hung_up`](Self::has_hung_up), but asks the kernel too. The connection's event loop
+    /// may lag behind the one whose request the caller is acting on.
+    pub(crate) fn has_just_hung_up(&self) -> bool {
+        let has_ended = |socket: Arc<TcpStream>| {
+            let mut socket = [PollFd::new(&*socket, PollFlags::RDHUP)];
+            poll(&mut socket, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+        };
+        self.has_hung_up() || self.client.writer.socket().is_none_or(has_ended)
     }
 
     /// Calls `then` once the client [has hung up](Self::has_hung_up), on any thread. It replaces an

@@ -69,6 +69,10 @@ pub(crate) trait NodeApi: Send + Sync {
     }
     /// Calls back once the applied index is at least `index`.
     fn events(&self, index: Index, then: OnEvents);
+    /// The applied index and the events, unless the machine stays busy for a millisecond.
+    fn try_events(&self) -> Option<(Index, Box<dyn Any + Send>)> {
+        None
+    }
     /// Returns a copy of the state machine. Blocks while a command is applied.
     fn copy(&self) -> Option<Box<dyn Any + Send>>;
     /// Calls `read` with the store, unless that would have to wait while a command is applied.
@@ -82,6 +86,11 @@ pub(crate) trait NodeApi: Send + Sync {
 
     /// Checks with a read on the leader that the node follows the log.
     fn confirm(&self, then: OnConfirmed);
+    /// As [`confirm`](Self::confirm), but cheaper. Only the [events](Self::events) are certain to be
+    /// current afterwards, and not yet what the node publishes, such as its users.
+    fn confirm_events(&self, then: OnConfirmed) {
+        self.confirm(then);
+    }
     /// As [`Service::confirm`](crate::net::Service::confirm), but only for this client's user.
     fn confirm_login(&self, who: ConnectionIdentity, timeout: ConfirmTimeout, then: LoginCallback);
     /// The index that the node must have applied for a read that no leader confirms. `None` if the

@@ -7,11 +7,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use mio::Token;
-
 use crate::audit::NATIVE;
+use crate::net::conn::signals::ConnectionSignals;
 use crate::net::conn::writer::Writer;
-use crate::net::event_loop::signals::LoopSignals;
 use crate::net::service::{LoginCallback, Service};
 use crate::wire::handshake::Login;
 
@@ -61,13 +59,12 @@ impl LoginClient {
         writer.is_some_and(|writer| writer.has_hung_up.load(Ordering::SeqCst)) || self.is_closed()
     }
 
-    /// Passes the login to the service. The event loop resumes `token` after `tell`.
+    /// Passes the login to the service. The event loop resumes the connection after `tell`.
     pub(crate) fn log_in(
         self,
         service: &mut dyn Service,
         login: Login,
-        signals: &Arc<LoopSignals>,
-        token: Token,
+        signals: &Arc<ConnectionSignals>,
         tell: LoginCallback,
     ) {
         if let Some(writer) = &self.writer {
@@ -77,7 +74,7 @@ impl LoginClient {
         let signals = signals.clone();
         let tell = Box::new(move |result| {
             tell(result);
-            signals.push_login(token);
+            signals.end_login();
         });
         service.queue_login(login, self, tell);
     }

@@ -25,7 +25,7 @@ const TURN_TIME: Duration = Duration::from_millis(5);
 const MAX_READ_AHEAD: usize = 128 << 20;
 
 fn read_if_admitted(input: &mut ReadBuffer, admission: &Arc<Admission>, client: &Client) -> Next {
-    if input.is_admitted(admission, client.token, client.latest_user()) {
+    if input.is_admitted(admission, &client.signals, client.latest_user()) {
         Next::Read
     } else {
         Next::Suspend
@@ -158,13 +158,6 @@ impl PluginProtocol {
         Self { client: line.client.clone(), handler: server.receive(line), admitted, permit: None }
     }
 
-    fn take_permit(&mut self, input: &mut ReadBuffer) {
-        self.permit = input.take_permit().map(|permit| (permit, Instant::now()));
-        if let Some((permit, _)) = &self.permit {
-            *self.client.permit.lock() = Some(permit.clone());
-        }
-    }
-
     /// Decides whether the event loop keeps reading the socket of a client whose requests must
     /// wait. `buffered` is the size of those requests. If the loop always stopped, a client that
     /// sends a whole pipeline before it reads any reply would deadlock with the node.
@@ -189,6 +182,10 @@ impl PluginProtocol {
     fn deliver(&mut self, input: &mut ReadBuffer, turn: &mut Turn<'_>) -> Result<Next, Close> {
         let began = Instant::now();
         while turn.messages_left > 0 {
+            let is_released = &self.client.is_permit_released;
+            if is_released.load(Ordering::SeqCst) && is_released.swap(false, Ordering::SeqCst) {
+                self.permit = None;
+            }
             // Do not throttle a client without pending input, which is the common case: the
             // responding thread would wake the loop needlessly.
             if input.bytes().is_empty() && !self.handler.is_behind() && self.permit.is_none() {
@@ -234,7 +231,7 @@ impl PluginProtocol {
                     return Ok(read_if_admitted(input, &turn.local.plugin_admission, &self.client));
                 }
                 ReadOutcome::Message => {
-                    self.take_permit(input);
+                    self.permit = input.take_permit().map(|permit| (permit, Instant::now()));
                     turn.count_message();
                     if time_slice::is_over(began.elapsed(), TURN_TIME) {
                         break;

@@ -5,14 +5,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use mio::Token;
-
 use crate::fair_queue::User;
 use crate::net::conn::admission::Permit;
 use crate::net::conn::protocol::Turn;
 use crate::net::conn::shared_output::SharedBytes;
+use crate::net::conn::signals::ConnectionSignals;
 use crate::net::conn::writer::Writer;
-use crate::net::event_loop::signals::LoopSignals;
+use crate::net::event_loop::signals::FIRST_LOOP;
 use crate::net::event_loop::user_slots::{Sharing, UserRefusal};
 use crate::net::peer::advertised::Advertised;
 use crate::raft::Index;
@@ -43,15 +42,14 @@ pub(crate) struct Client {
     throttled: AtomicBool,
     /// Whether the connection needs a turn once it has [`MANY_UNREAD`] bytes of output.
     watches_output: AtomicBool,
-    pub(super) token: Token,
     max_in_flight: usize,
     max_queued: usize,
-    pub(crate) signals: Arc<LoopSignals>,
+    pub(crate) signals: Arc<ConnectionSignals>,
     /// The index of the newest list of members that the client has, or was sent on this connection.
     known_list_index: AtomicU64,
     announced: Arc<Advertised>,
-    /// A clone of the permit of its latest large request, so that any thread can release it.
-    pub(crate) permit: parking_lot::Mutex<Option<Permit>>,
+    /// Set by any thread, so that the next turn drops the permit of the request in flight.
+    pub(super) is_permit_released: AtomicBool,
     /// Set by a plug-in whose connections may be idle before their login.
     pub(super) is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// The connection's key in the table of users' connections, or 0. The table's lock guards it.
@@ -72,13 +70,12 @@ impl Client {
             is_ending: AtomicBool::new(false),
             throttled: AtomicBool::new(false),
             watches_output: AtomicBool::new(false),
-            token: turn.token,
             max_in_flight,
             max_queued: turn.local.limits.client_queue_bytes,
-            signals: turn.local.signals.clone(),
+            signals: turn.signals.clone(),
             known_list_index: AtomicU64::new(0),
             announced: turn.local.announced.clone(),
-            permit: parking_lot::Mutex::default(),
+            is_permit_released: AtomicBool::new(false),
             is_idle: OnceLock::new(),
             slot_number: AtomicU64::new(0),
             latest_user: AtomicU64::new(0),
@@ -95,7 +92,8 @@ impl Client {
             ConnectionIdentity::User(id) if !who.is_provisional() => Some(id),
             _ => None,
         };
-        self.signals.user_slots.get().map_or(Ok(()), |slots| slots.admit(self, user, sharing))?;
+        let slots = self.signals.loops.user_slots.get();
+        slots.map_or(Ok(()), |slots| slots.admit(self, user, sharing))?;
         self.latest_user.store(user.unwrap_or(0), Ordering::Relaxed);
         Ok(())
     }
@@ -107,12 +105,7 @@ impl Client {
 
     /// Frees the slots of its users.
     pub(super) fn leave(&self) {
-        self.signals.user_slots.get().inspect(|slots| slots.release(self));
-    }
-
-    /// Closes the connection once the requests in flight are answered.
-    pub(crate) fn dismiss(&self) {
-        self.signals.dismiss(self.token);
+        self.signals.loops.user_slots.get().inspect(|slots| slots.release(self));
     }
 
     /// Notes the list of members that the client says it has.
@@ -181,8 +174,14 @@ impl Client {
     pub(super) fn output_grew(&self) {
         if self.writer.queued() >= MANY_UNREAD && self.watches_output.swap(false, Ordering::SeqCst)
         {
-            self.signals.request_turn(self.token);
+            self.signals.request_turn();
         }
+    }
+
+    /// Sends the queued output, as far as the socket takes it.
+    pub(crate) fn flush(&self) {
+        self.writer.flush();
+        self.relieve();
     }
 
     fn is_relieved(&self) -> bool {
@@ -196,7 +195,7 @@ impl Client {
             && self.is_relieved()
             && self.throttled.swap(false, Ordering::SeqCst)
         {
-            self.signals.request_turn(self.token);
+            self.signals.request_turn();
         }
     }
 }
@@ -417,12 +416,19 @@ impl ReplyTo {
 #[derive(Default)]
 pub struct Replies {
     touched: Vec<Arc<Client>>,
+    is_parallel: bool,
 }
 
 impl Replies {
     /// An empty batch.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// A batch that the clients' own event loops encrypt and write, for a thread that all requests
+    /// pass. Its replies may reach the clients after those of a later batch to other clients.
+    pub(crate) fn parallel() -> Self {
+        Self { touched: Vec::new(), is_parallel: true }
     }
 
     /// Notes that the client has queued responses.
@@ -442,10 +448,14 @@ impl Replies {
 
     /// Sends all queued responses, with one write to the socket of each client.
     pub fn flush(&mut self) {
-        for client in self.touched.drain(..) {
-            client.writer.flush();
-            client.relieve();
+        // A wake-up costs about as much as a write, and the first loop is the busiest.
+        if self.is_parallel && self.touched.len() > 1 {
+            let is_elsewhere = |client: &mut Arc<Client>| client.signals.owner() != FIRST_LOOP;
+            for client in self.touched.extract_if(.., is_elsewhere) {
+                client.signals.mailbox().post(|mail| mail.writes.push(client.clone()));
+            }
         }
+        self.touched.drain(..).for_each(|client| client.flush());
     }
 }
 

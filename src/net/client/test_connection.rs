@@ -6,20 +6,18 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
+use mio::Token;
 use mio::net::TcpStream;
-use mio::{Poll, Token, Waker};
 
 use super::handler::ProtocolServer;
 use super::protocol::{Admitted, PluginProtocol};
-use crate::net::config::Limits;
-use crate::net::conn::admission::Admission;
+use crate::net::config::{Config, Limits};
 use crate::net::conn::protocol::{Local, Next, Protocol, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
-use crate::net::conn::usage::BufferUsage;
+use crate::net::conn::signals::ConnectionSignals;
 use crate::net::conn::writer::Writer;
 use crate::net::event_loop::client_bounds;
 use crate::net::event_loop::signals::LoopSignals;
-use crate::net::peer::advertised::Advertised;
 use crate::net::service::Service;
 use crate::raft::DirectoryId;
 
@@ -27,6 +25,7 @@ use crate::raft::DirectoryId;
 pub struct TestConnection {
     protocol: Box<dyn Protocol>,
     local: Local,
+    signals: Arc<ConnectionSignals>,
     writer: Arc<Writer>,
     input: ReadBuffer,
     receives: UnixStream,
@@ -47,11 +46,13 @@ impl TestConnection {
         // The writer only writes and shuts down, which works on any stream socket.
         let sends = TcpStream::from_std(OwnedFd::from(sends).into());
         writer.open(Arc::new(sends), None, &[]);
-        let handler =
-            PluginProtocol::new(server, Admitted::Client, &turn(service, &local, &writer));
+        let signals = ConnectionSignals::new(Token(0), &local.signals);
+        let turn = turn(service, &local, &signals, &writer);
+        let handler = PluginProtocol::new(server, Admitted::Client, &turn);
         Ok(Self {
             protocol: Box::new(handler),
             local,
+            signals,
             writer,
             input: ReadBuffer::default(),
             receives,
@@ -66,7 +67,7 @@ impl TestConnection {
 
     /// Runs the handler on the queued input. Returns whether it started any request.
     pub fn hear(&mut self, service: &mut dyn Service) -> bool {
-        let mut turn = turn(service, &self.local, &self.writer);
+        let mut turn = turn(service, &self.local, &self.signals, &self.writer);
         while self.writer.is_open() {
             match self.protocol.on_bytes(&mut self.input, &mut turn) {
                 Ok(Next::Become(next)) => self.protocol = next,
@@ -112,32 +113,35 @@ impl TestConnection {
 
 /// What a connection knows of a node that has neither peers nor an event loop.
 fn local() -> io::Result<Local> {
-    let waker = Waker::new(Poll::new()?.registry(), Token(0))?;
-    let signals = Arc::new(LoopSignals::new(waker));
-    Ok(Local {
+    let config = Config {
+        listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+        admin: None,
         id: 1,
         cluster: String::new(),
         machine: String::new(),
         dir: DirectoryId::default(),
         address: String::new(),
-        limits: Limits::default(),
-        announced: Arc::new(Advertised::new(0)),
-        servers: Vec::new(),
-        has_admin: false,
-        directory: Arc::default(),
-        native_admission: Admission::new(&signals, &BufferUsage::new(&signals)),
-        plugin_admission: Admission::new(&signals, &BufferUsage::new(&signals)),
-        signals,
+        founding: 0,
+        peers: Vec::new(),
+        reach: Default::default(),
         tls: None,
-    })
+        limits: Limits::default(),
+        loops: 1,
+    };
+    Ok(Local::new(config, LoopSignals::unpolled()?))
 }
 
-fn turn<'a>(service: &'a mut dyn Service, local: &'a Local, writer: &'a Arc<Writer>) -> Turn<'a> {
+fn turn<'a>(
+    service: &'a mut dyn Service,
+    local: &'a Local,
+    signals: &'a Arc<ConnectionSignals>,
+    writer: &'a Arc<Writer>,
+) -> Turn<'a> {
     Turn {
         service,
         local,
         writer,
-        token: Token(0),
+        signals,
         address: SocketAddr::from((Ipv4Addr::LOCALHOST, 1)),
         port: crate::net::conn::protocol::Port::Main,
         is_encrypted: false,

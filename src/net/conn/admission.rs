@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mio::Token;
 use parking_lot::Mutex;
 
+use super::signals::ConnectionSignals;
 use super::usage::BufferUsage;
 use crate::fair_queue::{FairQueue, User};
-use crate::net::event_loop::signals::LoopSignals;
 
 /// A request of more bytes needs a [`Permit`].
 pub(crate) const LARGE: usize = 64 << 10;
@@ -38,15 +37,16 @@ const LONGEST_UPLOAD: Duration = Duration::from_secs(30);
 /// One queue of large requests.
 pub(crate) struct Admission {
     state: Mutex<State>,
-    signals: Arc<LoopSignals>,
     buffers: Arc<BufferUsage>,
 }
+
+/// The id and the connection of a waiting request.
+type Queued = (u64, Arc<ConnectionSignals>);
 
 #[derive(Default)]
 struct State {
     last_id: u64,
-    /// The id and the connection of each waiting request.
-    waiting: FairQueue<(u64, Token)>,
+    waiting: FairQueue<Queued>,
     admitted: BTreeMap<u64, Admitted>,
 }
 
@@ -56,9 +56,14 @@ impl State {
     }
 
     /// The request that is admitted next.
-    fn next(&self) -> Option<(u64, Token)> {
-        let first = |user| Some((self.bytes_of(user), *self.waiting.items(user).next()?));
-        Some(self.waiting.users().into_iter().filter_map(first).min()?.1)
+    fn next(&self) -> Option<&Queued> {
+        let first = |user| Some((self.bytes_of(user), self.waiting.items(user).next()?));
+        let firsts = self.waiting.users().into_iter().filter_map(first);
+        Some(firsts.min_by_key(|(bytes, (id, _))| (*bytes, *id))?.1)
+    }
+
+    fn wake_next(&self) {
+        self.next().inspect(|(_, connection)| connection.request_turn());
     }
 }
 
@@ -84,9 +89,7 @@ impl Admitted {
     }
 }
 
-/// A request's place in the queue, and then its share of the budget. Dropping it, or a clone,
-/// frees both.
-#[derive(Clone)]
+/// A request's place in the queue, and then its share of the budget. Dropping it frees both.
 pub(crate) struct Permit {
     admission: Arc<Admission>,
     id: u64,
@@ -94,19 +97,15 @@ pub(crate) struct Permit {
 }
 
 impl Admission {
-    pub fn new(signals: &Arc<LoopSignals>, buffers: &Arc<BufferUsage>) -> Arc<Self> {
-        Arc::new(Self {
-            state: Mutex::default(),
-            signals: signals.clone(),
-            buffers: buffers.clone(),
-        })
+    pub fn new(buffers: &Arc<BufferUsage>) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::default(), buffers: buffers.clone() })
     }
 
-    pub fn enqueue(self: &Arc<Self>, token: Token, user: User) -> Permit {
+    pub fn enqueue(self: &Arc<Self>, connection: &Arc<ConnectionSignals>, user: User) -> Permit {
         let mut state = self.state.lock();
         state.last_id += 1;
         let id = state.last_id;
-        state.waiting.edit(user, |queue| queue.push_back((id, token)));
+        state.waiting.edit(user, |queue| queue.push_back((id, connection.clone())));
         let admission = self.clone();
         Permit { admission, id, user }
     }
@@ -124,7 +123,7 @@ impl Permit {
             return true;
         }
 
-        if state.next().is_none_or(|(id, _)| id != self.id) {
+        if state.next().is_none_or(|(id, _)| *id != self.id) {
             return false;
         }
 
@@ -147,7 +146,7 @@ impl Permit {
         let admitted =
             Admitted { user, bytes, received, arriving_since: Some(now), progressed: now };
         state.admitted.insert(self.id, admitted);
-        self.wake_next(&state);
+        state.wake_next();
         true
     }
 
@@ -156,7 +155,7 @@ impl Permit {
     }
 
     pub fn is_next(&self) -> bool {
-        self.admission.state.lock().next().is_some_and(|(id, _)| id == self.id)
+        self.admission.state.lock().next().is_some_and(|(id, _)| *id == self.id)
     }
 
     /// The whole request has been read.
@@ -166,12 +165,6 @@ impl Permit {
         }
         self
     }
-
-    fn wake_next(&self, state: &State) {
-        if let Some((_, token)) = state.next() {
-            self.admission.signals.request_turn(token);
-        }
-    }
 }
 
 impl Drop for Permit {
@@ -180,27 +173,26 @@ impl Drop for Permit {
         if state.admitted.remove(&self.id).is_none() {
             state.waiting.edit(self.user, |queue| queue.retain(|(id, _)| *id != self.id));
         }
-        self.wake_next(&state);
+        state.wake_next();
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use mio::{Poll, Waker};
+    use mio::Token;
 
     use super::*;
+    use crate::net::event_loop::signals::LoopSignals;
 
-    fn admission() -> (Arc<Admission>, Poll) {
-        let poll = Poll::new().unwrap();
-        let signals = LoopSignals::new(Waker::new(poll.registry(), Token(0)).unwrap());
-        let signals = Arc::new(signals);
-        (Admission::new(&signals, &BufferUsage::new(&signals)), poll)
+    fn admission() -> (Arc<Admission>, Arc<ConnectionSignals>) {
+        let loops = LoopSignals::unpolled().unwrap();
+        (Admission::new(&BufferUsage::new(&loops)), ConnectionSignals::new(Token(0), &loops))
     }
 
     #[test]
     fn requests_are_admitted_in_order_as_earlier_ones_end() {
-        let ((admission, _poll), now) = (admission(), Instant::now());
-        let [first, second, gone, small] = [(); 4].map(|()| admission.enqueue(Token(0), None));
+        let ((admission, client), now) = (admission(), Instant::now());
+        let [first, second, gone, small] = [(); 4].map(|()| admission.enqueue(&client, None));
         assert!(first.allows(2 * BUDGET, 0, now));
         assert!(!second.allows(BUDGET / 2, 0, now));
         drop(first);
@@ -213,9 +205,9 @@ mod tests {
 
     #[test]
     fn a_user_who_keeps_the_whole_budget_holds_up_only_its_own_requests() {
-        let ((admission, _poll), now) = (admission(), Instant::now());
+        let ((admission, client), now) = (admission(), Instant::now());
         let [flood, more, other, third] =
-            [1, 1, 2, 3].map(|user| admission.enqueue(Token(0), Some(user)));
+            [1, 1, 2, 3].map(|user| admission.enqueue(&client, Some(user)));
         assert!(flood.allows(BUDGET, 0, now));
         assert!(!more.allows(1, 0, now));
         assert!(other.allows(BUDGET, 0, now));
@@ -227,19 +219,21 @@ mod tests {
 
     #[test]
     fn only_the_next_request_gets_a_turn_when_one_ends() {
-        let (admission, _poll) = admission();
-        let [first, second, _third] = [1, 2, 3].map(|id| admission.enqueue(Token(id), None));
+        let (admission, client) = admission();
+        let enqueue =
+            |id| admission.enqueue(&ConnectionSignals::new(Token(id), &client.loops), None);
+        let [first, second, _third] = [1, 2, 3].map(enqueue);
         drop(first);
-        assert_eq!(admission.signals.take_turns(), [Token(2)]);
+        assert_eq!(client.mailbox().take().unwrap().turns, [Token(2)]);
         assert!(second.allows(1, 0, Instant::now()));
-        assert_eq!(admission.signals.take_turns(), [Token(3)]);
+        assert_eq!(client.mailbox().take().unwrap().turns, [Token(3)]);
     }
 
     #[test]
     fn slow_requests_stay_within_the_buffer_limit_unless_they_stall() {
-        let ((admission, _poll), now) = (admission(), Instant::now());
+        let ((admission, client), now) = (admission(), Instant::now());
         admission.buffers.pool.set_maximum(4 * BUDGET);
-        let [slow, second] = [(); 2].map(|()| admission.enqueue(Token(0), None));
+        let [slow, second] = [(); 2].map(|()| admission.enqueue(&client, None));
         assert!(slow.allows(BUDGET, 0, now));
         assert!(slow.allows(BUDGET, BUDGET / 2, now + STALLED));
         assert!(!second.allows(1, 0, now + STALLED + SLOW));
@@ -248,9 +242,9 @@ mod tests {
 
     #[test]
     fn a_slowly_arriving_request_does_not_block_the_queue() {
-        let ((admission, _poll), now) = (admission(), Instant::now());
+        let ((admission, client), now) = (admission(), Instant::now());
         admission.buffers.pool.set_maximum(4 * BUDGET);
-        let [trickle, second] = [(); 2].map(|()| admission.enqueue(Token(0), None));
+        let [trickle, second] = [(); 2].map(|()| admission.enqueue(&client, None));
         assert!(trickle.allows(BUDGET, 12, now));
         assert!(trickle.allows(BUDGET, 14, now + STALLED));
         assert!(second.allows(1, 0, now + STALLED));
@@ -258,8 +252,8 @@ mod tests {
 
     #[test]
     fn a_slowly_arriving_request_counts_only_once_it_is_complete() {
-        let ((admission, _poll), now) = (admission(), Instant::now());
-        let [slow, second, third] = [(); 3].map(|()| admission.enqueue(Token(0), None));
+        let ((admission, client), now) = (admission(), Instant::now());
+        let [slow, second, third] = [(); 3].map(|()| admission.enqueue(&client, None));
         assert!(slow.allows(BUDGET, 0, now));
         assert!(second.allows(1, 0, now + SLOW));
         let _slow = slow.arrived();

@@ -347,7 +347,7 @@ impl Handshake {
         self.login = Some(outcome.clone());
         let tell = Box::new(move |result| *outcome.lock() = Some(result));
         let client = LoginClient::of(turn.address, NATIVE, turn.writer);
-        client.log_in(turn.service, login.clone(), &turn.local.signals, turn.token, tell);
+        client.log_in(turn.service, login.clone(), turn.signals, tell);
         None
     }
 }

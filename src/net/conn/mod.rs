@@ -9,6 +9,7 @@ pub(crate) mod handshake;
 pub(crate) mod protocol;
 pub(crate) mod read_buffer;
 pub(crate) mod shared_output;
+pub(crate) mod signals;
 pub(crate) mod usage;
 pub(crate) mod writer;
 
@@ -26,7 +27,8 @@ use super::peer::directory::DialerId;
 use crate::audit::{Record, TLS};
 use protocol::{AcceptedPeer, Draining, Next, Protocol, Refused, Slot, Stage, Turn};
 use read_buffer::ReadBuffer;
-use usage::Charge;
+use signals::ConnectionSignals;
+use usage::Buffers;
 use writer::Writer;
 
 /// How many bytes are read from one connection before the event loop goes on to the next one.
@@ -40,6 +42,7 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// A connection that was accepted, or that this node dialled.
 pub(crate) struct Connection {
+    pub(crate) signals: Arc<ConnectionSignals>,
     pub(crate) address: SocketAddr,
     pub(crate) writer: Arc<Writer>,
     /// The dialer that opened the connection; `None` if the connection was accepted.
@@ -62,8 +65,12 @@ pub(crate) struct Connection {
     pub(crate) port: protocol::Port,
     /// Whether the connection uses TLS.
     pub(crate) is_encrypted: bool,
-    /// The memory of an accepted connection's input.
-    pub(crate) charge: Option<Charge>,
+    /// The memory of an accepted connection.
+    pub(crate) buffers: Option<Arc<Buffers>>,
+    /// Whether it counts among the clients that its event loop has been given.
+    pub(crate) is_placed: bool,
+    /// How many turns it has had, up to the number after which it is placed.
+    pub(crate) turns: u8,
     /// When the connection last had a turn.
     pub(crate) served: Instant,
     /// Whether that turn ended with [`TurnOutcome::Suspended`].
@@ -74,7 +81,7 @@ pub(crate) struct Connection {
     pub(crate) is_waiting: bool,
     /// How many more logins may extend the deadline. Otherwise wrong passwords would keep an
     /// unauthenticated connection open for ever.
-    pub(crate) logins_left: u8,
+    pub(crate) logins_left: usize,
     /// Whether any application data has arrived over TLS.
     has_data: bool,
     socket: Arc<TcpStream>,
@@ -105,6 +112,7 @@ pub(crate) enum TurnOutcome {
 
 impl Connection {
     pub(crate) fn new(
+        signals: Arc<ConnectionSignals>,
         socket: Arc<TcpStream>,
         address: SocketAddr,
         writer: Arc<Writer>,
@@ -113,6 +121,7 @@ impl Connection {
         Self {
             stage: protocol.stage(),
             slot: Slot::Spare,
+            signals,
             address,
             writer,
             dialled: None,
@@ -121,7 +130,9 @@ impl Connection {
             deadline: None,
             timer: None,
             is_silent: false,
-            charge: None,
+            buffers: None,
+            is_placed: false,
+            turns: 0,
             served: Instant::now(),
             is_held_back: false,
             was_postponed: false,
@@ -143,8 +154,9 @@ impl Connection {
     /// Refreshes the stage and the charge. Returns the old and the new stage.
     pub(crate) fn advance(&mut self) -> (Stage, Stage) {
         let before = std::mem::replace(&mut self.stage, self.protocol.stage());
-        if let Some(charge) = self.charge.as_ref().filter(|_| self.stage != Stage::Peer) {
-            charge.set(self.input.bytes().len() + self.protocol.held_bytes());
+        if let Some(buffers) = self.buffers.as_ref().filter(|_| self.stage != Stage::Peer) {
+            *buffers.served.lock() = (!self.is_held_back).then_some(self.served);
+            buffers.input.set(self.input.bytes().len() + self.protocol.held_bytes());
         }
         (before, self.stage)
     }
@@ -218,14 +230,17 @@ impl Connection {
         &self.socket
     }
 
-    /// Replaces the protocol. The new one gets the remaining input.
-    pub(crate) fn switch_to(&mut self, protocol: Box<dyn Protocol>) {
-        self.protocol = protocol;
+    /// Makes this one end of a tunnel. `pipe` gets the remaining input.
+    pub(crate) fn relay(&mut self, pipe: Box<dyn Protocol>) {
+        self.protocol = pipe;
+        self.signals.set_pinned(true);
     }
 
-    /// The memory of a client's input and output.
-    pub(crate) fn buffered(&self) -> usize {
-        self.charge.as_ref().map_or(0, Charge::bytes) + self.writer.charged()
+    /// Sends what the socket takes, and closes it. Dropping the connection would not, because other
+    /// threads share the writer, which shares the socket.
+    pub(crate) fn shut_down(&self) {
+        self.writer.finish();
+        self.writer.close();
     }
 
     /// The accepted peer that opened this connection, if any.

@@ -5,13 +5,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use mio::Token;
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 
 use super::admission::Admission;
 use super::read_buffer::ReadBuffer;
+use super::signals::ConnectionSignals;
+use super::usage::{BufferUsage, Buffers};
 use super::writer::Writer;
 use crate::net::client::handler::ProtocolServer;
 use crate::net::client::reply::Client;
-use crate::net::config::Limits;
+use crate::net::config::{Config, Limits};
 use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::advertised::Advertised;
@@ -184,6 +188,9 @@ pub(crate) struct Local {
     pub(crate) has_admin: bool,
     pub(crate) directory: Arc<Directory>,
     pub(crate) signals: Arc<LoopSignals>,
+    pub(crate) usage: Arc<BufferUsage>,
+    /// The accepted connections of all event loops.
+    pub(crate) buffers: Mutex<FxHashMap<Token, Arc<Buffers>>>,
     /// Two queues, because a plug-in's request is forwarded as a native one, and must not wait for
     /// itself.
     pub(crate) native_admission: Arc<Admission>,
@@ -192,12 +199,38 @@ pub(crate) struct Local {
     pub(crate) tls: Option<Arc<Credentials>>,
 }
 
+impl Local {
+    pub(crate) fn new(config: Config, signals: Arc<LoopSignals>) -> Self {
+        let usage = BufferUsage::new(&signals);
+        let directory = Arc::<Directory>::default();
+        directory.change(|lists| lists.reach = config.reach);
+        Self {
+            id: config.id,
+            cluster: config.cluster,
+            machine: config.machine,
+            dir: config.dir,
+            address: config.address,
+            limits: config.limits,
+            announced: Arc::new(Advertised::new(config.founding)),
+            servers: Vec::new(),
+            has_admin: config.admin.is_some(),
+            directory,
+            signals,
+            buffers: Mutex::default(),
+            native_admission: Admission::new(&usage),
+            plugin_admission: Admission::new(&usage),
+            usage,
+            tls: config.tls,
+        }
+    }
+}
+
 /// The context and message budget of one connection's turn.
 pub(crate) struct Turn<'a> {
     pub(crate) service: &'a mut dyn Service,
     pub(crate) local: &'a Local,
     pub(crate) writer: &'a Arc<Writer>,
-    pub(crate) token: Token,
+    pub(crate) signals: &'a Arc<ConnectionSignals>,
     pub(crate) address: SocketAddr,
     pub(crate) port: Port,
     /// Whether the connection uses TLS.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use mio::Token;
 use serde::de::DeserializeOwned;
 
 use super::admission::{Admission, LARGE, Permit};
+use super::signals::ConnectionSignals;
 use crate::fair_queue::User;
 use crate::net::error::Close;
 use crate::wire::codec;
@@ -46,7 +46,7 @@ impl ReadBuffer {
     pub(crate) fn is_admitted(
         &mut self,
         admission: &Arc<Admission>,
-        token: Token,
+        connection: &Arc<ConnectionSignals>,
         user: User,
     ) -> bool {
         let received = self.bytes().len();
@@ -54,7 +54,7 @@ impl ReadBuffer {
         if bytes <= LARGE && self.permit.is_none() {
             return true;
         }
-        let permit = self.permit.get_or_insert_with(|| admission.enqueue(token, user));
+        let permit = self.permit.get_or_insert_with(|| admission.enqueue(connection, user));
         permit.allows(bytes, received, Instant::now())
     }
 

@@ -61,7 +61,7 @@ pub(crate) struct Writer {
     pub(crate) on_hang_up: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     /// Whether the connection is the last to be closed for lack of memory.
     pub(crate) is_protected: AtomicBool,
-    /// How many logins the client waits for. Only the event loop's thread changes it.
+    /// How many logins the client waits for. Only its event loop changes it.
     pub(crate) logins: AtomicUsize,
     /// The memory of a client's output.
     charge: Option<Charge>,
@@ -275,10 +275,14 @@ impl Writer {
         });
     }
 
-    /// Aborts the connection, recording why.
+    /// Aborts the connection, recording why. Replies that still wait for their event loop to write
+    /// them go first, as far as the socket takes them.
     pub(crate) fn cut(&self, why: &str) {
         self.is_cut.store(true, Ordering::SeqCst);
-        self.with(|state, _| state.abort(why.to_string()));
+        self.with(|state, bounds| {
+            state.write_unless_blocked(bounds);
+            state.abort(why.to_string());
+        });
     }
 
     /// Whether this node has [cut](Self::cut) the connection. A failed write does not count: a

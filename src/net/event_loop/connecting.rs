@@ -14,10 +14,10 @@ use super::listen::unmapped;
 use super::{EventLoop, socket_options};
 use crate::net::config::Limits;
 use crate::net::conn::Connection;
-use crate::net::conn::admission::STALLED;
 use crate::net::conn::handshake::Handshake;
 use crate::net::conn::protocol::Port;
 use crate::net::conn::protocol::{Slot, Stage};
+use crate::net::conn::signals::ConnectionSignals;
 use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
 use crate::net::peer::dialer::Dialer;
@@ -61,15 +61,15 @@ impl EventLoop {
             } else if let Some(oldest) = self.evictable(port) {
                 self.close(oldest, &Close::Crowded);
             }
-            if let Err(error) = self.add_caller(socket, unmapped(address), port) {
-                log::warn!("cannot serve the connection from {address}: {error}");
+            match self.add_caller(socket, unmapped(address), port) {
+                Ok(token) => self.mark_silent(token),
+                Err(error) => log::warn!("cannot serve the connection from {address}: {error}"),
             }
         }
     }
 
     fn acceptor_of(&mut self, port: Port) -> Option<&mut Acceptor> {
-        let (_, acceptor) = self.listeners[port as usize].as_mut()?;
-        Some(acceptor)
+        self.listeners[port as usize].as_mut()
     }
 
     /// Clears the deadline of a connection that is idle before its login, and returns whether it
@@ -79,12 +79,18 @@ impl EventLoop {
             && connection.is_idle_before_login()
             && let Some(deadline) = connection.deadline.take()
         {
-            connection.is_silent = true;
             self.deadlines.remove(&(deadline, token));
-            self.silent.insert(token);
+            self.mark_silent(token);
             return true;
         }
         false
+    }
+
+    fn mark_silent(&mut self, token: Token) {
+        if let Some(connection) = self.connections.get_mut(&token) {
+            connection.is_silent = true;
+            self.silent.insert(token);
+        }
     }
 
     /// The connection that makes room for a new one, which may be a member's.
@@ -130,78 +136,42 @@ impl EventLoop {
         silent.into_iter().chain(begun.find(is_caller)).min()
     }
 
-    /// Closes clients while their buffers take too much memory: first those that have stopped
-    /// reading or sending, and the largest first. Protected clients come last.
-    pub(super) fn evict_for_memory(&mut self) {
-        if !self.buffers.pool.is_exceeded() {
-            return;
-        }
-
-        let now = Instant::now();
-        let rank = |(token, connection): (&Token, &Connection)| {
-            let is_evictable = !connection.writer.is_protected.load(Ordering::Relaxed);
-            let is_stalled = !connection.is_held_back && now >= connection.served + STALLED;
-            (connection.buffered() > 0)
-                .then(|| (is_evictable, is_stalled, connection.buffered(), *token))
-        };
-        let mut candidates: Vec<_> = self.connections.iter().filter_map(rank).collect();
-        candidates.sort_unstable();
-
-        // The largest active client may exceed the limit. Otherwise a node with a full store would
-        // cut every large reply, however fast its client reads.
-        let active = candidates.iter().filter(|(_, is_stalled, ..)| !is_stalled);
-        let mut spared = active.map(|&(.., bytes, token)| (bytes, token)).max();
-
-        let pool = self.buffers.pool.clone();
-        while let Some((_, _, bytes, token)) = candidates.pop() {
-            let oversized = spared.map_or(0, |(bytes, _)| bytes);
-            if pool.used() <= pool.maximum().min(pool.limit().saturating_add(oversized)) {
-                return;
-            }
-            if spared == Some((bytes, token)) {
-                if pool.used() <= pool.maximum() {
-                    continue;
-                }
-                spared = None;
-            }
-
-            let why = format!(
-                "it has {bytes} bytes buffered, and all clients together may have {}",
-                pool.limit()
-            );
-            self.close(token, &Close::Aborted(why));
-        }
-    }
-
-    fn add_caller(&mut self, socket: TcpStream, address: SocketAddr, port: Port) -> io::Result<()> {
+    /// Adds a connection that takes a slot at `port`, and begins with a handshake.
+    pub(super) fn add_caller(
+        &mut self,
+        socket: TcpStream,
+        address: SocketAddr,
+        port: Port,
+    ) -> io::Result<Token> {
         socket_options::set_accepted(&socket)?;
-        let (token, socket) = self.register(socket)?;
+        let (signals, socket) = self.register(socket)?;
+        let token = signals.token;
 
         let writer = Writer::new(client_bounds(&self.local.limits));
-        let writer = Arc::new(writer.with_charge(self.buffers.charge()));
+        let writer = Arc::new(writer.with_charge(self.local.usage.charge()));
         writer.open(socket.clone(), None, &[]);
+        let buffers = self.local.usage.buffers(&signals, &writer);
+        self.local.buffers.lock().insert(token, buffers.clone());
 
         let opening = Box::new(Handshake::default());
-        let mut connection = Connection::new(socket, address, writer, opening);
-        connection.is_silent = true;
+        let mut connection = Connection::new(signals, socket, address, writer, opening);
         connection.port = port;
-        connection.charge = Some(self.buffers.charge());
+        connection.buffers = Some(buffers);
 
-        self.silent.insert(token);
-        self.slots[port as usize].accepted += 1;
+        self.slots[port as usize].accepted.fetch_add(1, Ordering::Relaxed);
         self.connections.insert(token, connection);
-        Ok(())
+        Ok(token)
     }
 
-    pub(super) fn register(
+    fn register(
         &mut self,
         mut socket: TcpStream,
-    ) -> io::Result<(Token, Arc<TcpStream>)> {
+    ) -> io::Result<(Arc<ConnectionSignals>, Arc<TcpStream>)> {
         let token = Token(self.next_token);
         self.next_token += 1;
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut socket, token, interest)?;
-        Ok((token, Arc::new(socket)))
+        Ok((ConnectionSignals::new(token, &self.local.signals), Arc::new(socket)))
     }
 
     pub(super) fn dial_due(&mut self) {
@@ -225,7 +195,7 @@ impl EventLoop {
         let Some(dialer) = self.dialers.get_mut(&id) else {
             return;
         };
-        let (token, socket) = match socket {
+        let (signals, socket) = match socket {
             Ok(registered) => registered,
             Err(error) => return dialer.lost(&Close::Io(error), now),
         };
@@ -234,7 +204,9 @@ impl EventLoop {
         let outbound = OutboundPeer::new(dialer.peer(), dialer.dir, dialer.address.clone());
         let mut protocol = Box::new(outbound);
         protocol.is_bulk = dialer.is_bulk;
-        let mut connection = Connection::new(socket, address, dialer.writer.clone(), protocol);
+        let token = signals.token;
+        let writer = dialer.writer.clone();
+        let mut connection = Connection::new(signals, socket, address, writer, protocol);
 
         let deadline = now + self.local.limits.connect;
         connection.dialled = Some(id);

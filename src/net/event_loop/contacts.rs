@@ -22,7 +22,7 @@ use crate::wire::handshake::{Caller, Hello, VERSION, Welcome};
 
 impl EventLoop {
     /// Dials these contacts from now on. The connections to contacts that stay are left alone.
-    pub(super) fn set_contacts(&mut self, contacts: Vec<Contact>) {
+    pub(in crate::net) fn set_contacts(&mut self, contacts: Vec<Contact>) {
         let others = contacts.into_iter().filter(|contact| contact.id != self.local.id);
         let mut added: BTreeMap<NodeId, Contact> =
             others.map(|contact| (contact.id, contact)).collect();

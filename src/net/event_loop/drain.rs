@@ -6,8 +6,11 @@
 //!
 //! Members' connections stay open, because the remaining requests need the cluster.
 //!
+//! Each event loop drains its own connections. The first one also waits for the others' reports.
+//!
 //! A connection that its [user has lost](super::user_slots) closes in the same way.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -15,6 +18,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use super::EventLoop;
+use super::signals::FIRST_LOOP;
 use crate::net::conn::protocol::{Draining, Stage};
 use crate::net::error::Close;
 
@@ -27,15 +31,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long a dismissed connection waits for its replies, such as that to the removal of its own
 /// user. A blocked command would wait for ever.
-pub(super) const MAX_DISMISSAL: Duration = Duration::from_millis(500);
+const MAX_DISMISSAL: Duration = Duration::from_millis(500);
 
 /// The state of a node's planned stop.
 #[derive(Default)]
 pub(crate) struct Drain {
     began: OnceLock<Instant>,
     is_closing: AtomicBool,
-    /// Whether the last check found nothing to wait for.
-    is_done: Mutex<bool>,
+    /// By loop, whether its last check found nothing to wait for.
+    reports: Mutex<BTreeMap<usize, bool>>,
     checked: Condvar,
 }
 
@@ -49,16 +53,23 @@ impl Drain {
         self.is_closing.load(Ordering::SeqCst)
     }
 
-    pub(super) fn report(&self, is_done: bool) {
-        *self.is_done.lock() = is_done;
+    pub(super) fn report(&self, number: usize, is_done: bool) {
+        self.reports.lock().insert(number, is_done);
         self.checked.notify_all();
+    }
+
+    /// Whether the loops after the first are done. `None` until each of them has reported.
+    fn are_others_done(&self, loops: usize) -> Option<bool> {
+        let reports = self.reports.lock();
+        (1..loops).try_fold(true, |are_done, number| Some(reports.get(&number)? & are_done))
     }
 
     /// Returns whether all clients had their replies within `timeout`.
     pub(super) fn wait(&self, timeout: Duration) -> bool {
-        let mut is_done = self.is_done.lock();
-        self.checked.wait_while_for(&mut is_done, |is_done| !*is_done, timeout);
-        *is_done
+        let is_done = |reports: &BTreeMap<_, _>| reports.get(&FIRST_LOOP) == Some(&true);
+        let mut reports = self.reports.lock();
+        self.checked.wait_while_for(&mut reports, |reports| !is_done(reports), timeout);
+        is_done(&reports)
     }
 }
 
@@ -75,13 +86,14 @@ impl EventLoop {
             return;
         }
         self.next_drain = Some(now + CHECK_INTERVAL);
+        self.needs_flush = true;
 
-        for (token, deadline) in std::mem::take(&mut self.dismissed) {
+        for (token, since) in std::mem::take(&mut self.dismissed) {
             let Some(connection) = self.connections.get_mut(&token) else {
                 continue;
             };
-            if connection.drain(true) == Draining::Busy && now < deadline {
-                self.dismissed.push((token, deadline));
+            if connection.drain(true) == Draining::Busy && now < since + MAX_DISMISSAL {
+                self.dismissed.insert(token, since);
             } else {
                 connection.finish();
                 self.make_runnable(token);
@@ -91,12 +103,18 @@ impl EventLoop {
         let Some(began) = began else {
             return;
         };
-        let drain = &self.local.signals.drain;
-        let mut servers = self.local.servers.iter();
-        if !drain.is_closing() && !servers.all(|server| server.prepare_drain(now - began)) {
+        let local = self.local.clone();
+        let drain = &local.signals.drain;
+        let is_prepared = || local.servers.iter().all(|server| server.prepare_drain(now - began));
+        if !(drain.is_closing() || self.number == FIRST_LOOP && is_prepared()) {
             return;
         }
         drain.is_closing.store(true, Ordering::SeqCst);
+
+        // No connection moves from now on. One that has just moved is in a mailbox by the time
+        // that its former loop reports.
+        let are_others_done = drain.are_others_done(local.signals.mailboxes.len());
+        self.read_mail();
 
         let mut is_done = true;
         for token in Vec::from_iter(self.connections.keys().copied()) {
@@ -121,12 +139,17 @@ impl EventLoop {
                 }
             };
         }
-        // Last, so that what a client sends after it has found the port closed is not executed.
-        self.listeners = Default::default();
-        for server in &self.local.servers {
-            is_done &= server.drain();
+        if self.number == FIRST_LOOP {
+            // After a check by every loop, so that what a client sends after it has found the port
+            // closed is not executed.
+            if are_others_done.is_some() {
+                self.listeners = Default::default();
+            }
+            is_done &= are_others_done == Some(true);
+            for server in &local.servers {
+                is_done &= server.drain();
+            }
         }
-
-        self.local.signals.drain.report(is_done);
+        drain.report(self.number, is_done);
     }
 }

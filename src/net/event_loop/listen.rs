@@ -10,7 +10,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::net::error::NetError;
 
-pub(super) fn bind(address: SocketAddr) -> Result<TcpListener, NetError> {
+pub(in crate::net) fn bind(address: SocketAddr) -> Result<TcpListener, NetError> {
     with_fallback(address, open).map_err(|source| match source.kind() {
         ErrorKind::AddrInUse => NetError::AddressInUse { address },
         _ => NetError::Bind { address, source },

@@ -1,16 +1,23 @@
-//! The event loop: polls the sockets and gives each ready connection a *turn*.
+//! An event loop: polls its sockets and gives each ready connection a *turn*.
 //!
 //! [`accept`] and [`connecting`] open connections, [`contacts`] decides which peers to dial,
-//! [`slots`] counts connections, [`tunnel`] relays clients to other members, and [`drain`] closes
-//! them in a planned stop. Other threads reach the loop through [`signals`].
+//! [`slots`] counts connections, and [`tunnel`] relays clients to other members. Only the first
+//! loop has work in those, and [`placement`] hands its clients to the others. [`eviction`] and
+//! [`drain`] close connections. Other threads reach a loop through its [`mailbox`], and the loops
+//! reach the node through the [`shared_service`].
 //!
 //! A suspended connection costs nothing: whatever ends its wait requests a turn for it alone.
 
 pub(crate) mod accept;
 mod connecting;
 mod contacts;
+mod deadlines;
 mod drain;
+mod eviction;
 pub(crate) mod listen;
+pub(crate) mod mailbox;
+mod placement;
+mod shared_service;
 pub(crate) mod signals;
 mod slots;
 pub(crate) mod socket_options;
@@ -19,40 +26,37 @@ pub(crate) mod user_slots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use mio::event::Event;
 use mio::net::TcpListener;
-use mio::{Events, Interest, Poll, Token, Waker};
+use mio::{Events, Interest, Poll, Token};
 use rustc_hash::FxHashMap;
 
-use super::client::handler::ProtocolServer;
-use super::config::Config;
-use super::conn::admission::Admission;
 use super::conn::protocol::{Local, Port, Slot, Stage, Turn};
-use super::conn::usage::BufferUsage;
 use super::conn::{Connection, TurnOutcome};
 use super::error::{Close, NetError};
-use super::peer::advertised::Advertised;
 use super::peer::dialer::Dialer;
 use super::peer::directory::DialerId;
-use super::peer::sender::Peers;
 use super::service::Service;
-use crate::dial;
-use crate::raft::{Contact, NodeId};
+use crate::raft::NodeId;
 use accept::Acceptor;
-use listen::bind;
-use signals::{LoopSignals, Stopper};
-use slots::Slots;
+use mailbox::Mailbox;
+use signals::FIRST_LOOP;
 
+#[cfg(feature = "unstable")]
 pub(super) use connecting::client_bounds;
+#[cfg(test)]
+pub(super) use placement::TURNS_BEFORE_MOVE;
+pub(super) use shared_service::SharedService;
+pub(super) use slots::Slots;
 
 /// The listeners have the tokens before it, in the order of [`Port`].
-const WAKER: Token = Token(Port::ALL.len());
-/// The first connection token. Tokens are never reused, so a late event cannot be misattributed.
+pub(super) const WAKER: Token = Token(Port::ALL.len());
+/// The first connection token. The first loop gives out all tokens and reuses none,
+/// so a late event cannot be misattributed.
 const FIRST_CONNECTION: usize = WAKER.0 + 1;
 
 /// How many events the event loop takes from the kernel at a time.
@@ -74,11 +78,12 @@ const SCRATCH: usize = 64 << 10;
 const PEER_KEEPS: usize = 1 << 20;
 
 pub(super) struct EventLoop {
+    /// Its position among the node's loops.
+    number: usize,
     poll: Poll,
-    local: Local,
-    address: SocketAddr,
+    local: Arc<Local>,
     /// The listener of each [`Port`] that is configured.
-    listeners: [Option<(SocketAddr, Acceptor)>; 3],
+    listeners: [Option<Acceptor>; 3],
     /// No client chooses a token, so the hash need not resist collisions.
     connections: FxHashMap<Token, Connection>,
     dialers: BTreeMap<DialerId, Dialer>,
@@ -99,7 +104,10 @@ pub(super) struct EventLoop {
     handshakes: VecDeque<Token>,
     /// The handshakes that the service has yet to decide. Each wake-up retries them.
     undecided: BTreeSet<Token>,
-    pub(super) buffers: Arc<BufferUsage>,
+    /// The connections that may go to another loop after this round.
+    misplaced: Vec<Token>,
+    /// Whether anything in this round may have left work for the front ends.
+    needs_flush: bool,
     /// The peers that refused a connection in this round.
     unreachable: Vec<NodeId>,
     /// Whether the last round left handshakes without a turn.
@@ -110,44 +118,20 @@ pub(super) struct EventLoop {
     tunnels: Arc<()>,
     /// When the connections that are about to close are checked again.
     next_drain: Option<Instant>,
-    /// The connections that close after their replies, each with the time at which it must.
-    dismissed: Vec<(Token, Instant)>,
+    /// The connections that close after their replies, each with the time of its dismissal.
+    dismissed: BTreeMap<Token, Instant>,
     next_token: usize,
     scratch: Vec<u8>,
 }
 
 impl EventLoop {
-    pub(super) fn bind(config: Config) -> Result<Self, NetError> {
-        let listener = bind(config.listen)?;
-        let admin = config.admin.map(bind).transpose()?;
-        let contacts = first_contacts(&config)?;
-
-        let poll = Poll::new()?;
-        let registry = poll.registry();
-        let signals = Arc::new(LoopSignals::new(Waker::new(registry, WAKER)?));
-        let buffers = BufferUsage::new(&signals);
-
-        let mut event_loop = Self {
-            address: listener.local_addr()?,
+    pub(super) fn new(number: usize, poll: Poll, local: Arc<Local>, slots: [Slots; 3]) -> Self {
+        Self {
+            number,
             poll,
-            slots: Slots::of_ports(&config.limits),
-            claim: (config.address.clone(), false),
-            local: Local {
-                id: config.id,
-                cluster: config.cluster,
-                machine: config.machine,
-                dir: config.dir,
-                address: config.address,
-                limits: config.limits,
-                announced: Arc::new(Advertised::new(config.founding)),
-                servers: Vec::new(),
-                has_admin: admin.is_some(),
-                directory: Arc::default(),
-                native_admission: Admission::new(&signals, &buffers),
-                plugin_admission: Admission::new(&signals, &buffers),
-                signals: signals.clone(),
-                tls: config.tls,
-            },
+            slots,
+            claim: (local.address.clone(), false),
+            local,
             listeners: Default::default(),
             connections: FxHashMap::default(),
             dialers: BTreeMap::new(),
@@ -159,88 +143,60 @@ impl EventLoop {
             runnable: Vec::new(),
             handshakes: VecDeque::new(),
             undecided: BTreeSet::new(),
-            buffers,
+            misplaced: Vec::new(),
+            needs_flush: true,
             unreachable: Vec::new(),
             has_waiting_handshakes: false,
             tunnels: Arc::new(()),
             next_drain: None,
-            dismissed: Vec::new(),
+            dismissed: BTreeMap::new(),
             next_token: FIRST_CONNECTION,
             scratch: vec![0; SCRATCH],
-        };
-
-        event_loop.add_listener(Port::Main, listener)?;
-        if let Some(listener) = admin {
-            event_loop.add_listener(Port::Admin, listener)?;
         }
-
-        let directory = &event_loop.local.directory;
-        directory.change(|lists| lists.reach = config.reach);
-        event_loop.set_contacts(contacts);
-        Ok(event_loop)
     }
 
-    fn add_listener(&mut self, port: Port, mut listener: TcpListener) -> Result<(), NetError> {
+    pub(super) fn listen(&mut self, port: Port, mut listener: TcpListener) -> Result<(), NetError> {
         self.poll.registry().register(&mut listener, Token(port as usize), Interest::READABLE)?;
-        self.listeners[port as usize] = Some((listener.local_addr()?, Acceptor::new(listener)));
+        self.listeners[port as usize] = Some(Acceptor::new(listener));
         Ok(())
     }
 
-    pub(super) fn listen_for_metrics(&mut self, address: SocketAddr) -> Result<(), NetError> {
-        self.add_listener(Port::Metrics, bind(address)?)
-    }
-
-    pub(super) fn local_addr(&self) -> SocketAddr {
-        self.address
-    }
-
-    pub(super) fn admin_addr(&self) -> Option<SocketAddr> {
-        self.listeners[Port::Admin as usize].as_ref().map(|(address, _)| *address)
-    }
-
-    pub(super) fn max_clients(&self) -> usize {
-        self.slots[0].max_clients
-    }
-
     fn acceptors(&self) -> impl Iterator<Item = &Acceptor> {
-        self.listeners.iter().flatten().map(|(_, acceptor)| acceptor)
+        self.listeners.iter().flatten()
     }
 
-    pub(super) fn add_server(&mut self, server: Box<dyn ProtocolServer>) {
-        self.local.servers.push(server);
+    fn mailbox(&self) -> &Mailbox {
+        &self.local.signals.mailboxes[self.number]
     }
 
-    pub(super) fn peers(&self) -> Peers {
-        Peers { directory: self.local.directory.clone(), signals: self.local.signals.clone() }
-    }
-
-    pub(super) fn announced(&self) -> Arc<Advertised> {
-        self.local.announced.clone()
-    }
-
-    pub(super) fn stopper(&self) -> Stopper {
-        Stopper { signals: self.local.signals.clone() }
-    }
-
-    pub(super) fn run(mut self, service: &mut dyn Service) -> Result<(), NetError> {
+    pub(super) fn run(
+        mut self,
+        service: &mut SharedService,
+        before_round: &mut dyn FnMut(),
+    ) -> Result<(), NetError> {
         let mut events = Events::with_capacity(EVENTS);
-        let served = self.serve(&mut events, service);
+        let served = self.serve(&mut events, service, before_round);
+        for connection in self.mailbox().close().arrivals {
+            self.adopt(connection);
+        }
         let result = served.and_then(|()| self.linger(&mut events));
 
-        // Dropping the connections would not close their sockets, because other threads share the
-        // writers, which share the sockets.
-        for connection in self.connections.values() {
-            connection.writer.finish();
-            connection.writer.close();
-        }
-        self.local.signals.drain.report(true);
+        self.connections.values().for_each(Connection::shut_down);
+        self.local.signals.drain.report(self.number, true);
         result
     }
 
-    fn serve(&mut self, events: &mut Events, service: &mut dyn Service) -> Result<(), NetError> {
+    fn serve(
+        &mut self,
+        events: &mut Events,
+        service: &mut SharedService,
+        before_round: &mut dyn FnMut(),
+    ) -> Result<(), NetError> {
         while !self.local.signals.stopping() {
             self.dial_due();
             self.wait(events)?;
+            before_round();
+            self.read_mail();
             for event in events.iter() {
                 self.on_event(event);
             }
@@ -249,21 +205,17 @@ impl EventLoop {
             self.recheck_peers(service);
             self.accept();
 
-            let delivered = self.give_turns(service);
+            if self.give_turns(service) {
+                service.flush();
+            }
             // After the turns, so that a stall of this thread times out no hello that has arrived.
             self.close_overdue();
             self.evict_for_memory();
             self.drain();
 
-            let unreachable = std::mem::take(&mut self.unreachable);
-            unreachable.iter().for_each(|peer| service.report_unreachable(*peer));
-            let mut has_submitted = false;
-            for server in &self.local.servers {
-                has_submitted |= server.flush(service);
-            }
-            if delivered || has_submitted || !unreachable.is_empty() {
-                service.flush();
-            }
+            self.unreachable.drain(..).for_each(|peer| service.report_unreachable(peer));
+            service.end_round(&self.local, self.number, std::mem::take(&mut self.needs_flush));
+            self.place_all();
         }
         Ok(())
     }
@@ -271,7 +223,8 @@ impl EventLoop {
     /// Waits for an event or the next deadline. Does not block if a connection is runnable.
     fn wait(&mut self, events: &mut Events) -> Result<(), NetError> {
         let accepts = self.acceptors().any(Acceptor::is_runnable);
-        let timeout = if self.runnable.is_empty() && self.handshakes.is_empty() && !accepts {
+        let is_idle = self.runnable.is_empty() && self.handshakes.is_empty() && !accepts;
+        let timeout = if is_idle && self.mailbox().begin_wait() {
             let dials = self.dialers.values().filter_map(Dialer::deadline);
             let opening = self.deadlines.first().map(|&(deadline, _)| deadline);
             let accepting = self.acceptors().filter_map(Acceptor::deadline);
@@ -288,19 +241,52 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Resumes the connections whose login has ended, and restarts their timeouts.
-    fn resume_logins(&mut self) {
-        for token in self.local.signals.take_logins() {
-            let Some(connection) = self.connections.get_mut(&token) else {
-                continue;
-            };
-            connection.writer.logins.fetch_sub(1, Ordering::Relaxed);
-            if connection.deadline.is_some() && connection.logins_left > 0 {
-                connection.logins_left -= 1;
-                self.give_deadline(token);
-            }
+    fn read_mail(&mut self) {
+        let Some(mail) = self.mailbox().take() else {
+            return;
+        };
+        mail.writes.iter().for_each(|client| client.flush());
+        mail.arrivals.into_iter().for_each(|connection| self.adopt(connection));
+        mail.turns.into_iter().for_each(|token| self.resume(token));
+
+        self.needs_flush |= mail.is_woken;
+        if !mail.is_woken || self.number != FIRST_LOOP {
+            return;
+        }
+        for token in std::mem::take(&mut self.undecided) {
             self.make_runnable(token);
         }
+
+        if let Some(contacts) = self.local.signals.take_contacts() {
+            self.set_contacts(contacts);
+            self.contacts_changed = true;
+        }
+
+        for (id, found) in self.local.signals.take_resolved() {
+            let dialer = self.dialers.get_mut(&id);
+            if let Some(address) = dialer.and_then(|dialer| dialer.resolved(found, Instant::now()))
+            {
+                self.dial(id, address);
+            }
+        }
+    }
+
+    /// Follows a connection's signals, and gives it a turn. An ended login restarts its timeout.
+    fn resume(&mut self, token: Token) {
+        let Some(connection) = self.connections.get_mut(&token) else {
+            return;
+        };
+        self.dismissed.extend(connection.signals.dismissed_at().map(|at| (token, at)));
+
+        let logins = connection.signals.take_ended_logins();
+        if logins > 0 {
+            connection.writer.logins.fetch_sub(logins, Ordering::Relaxed);
+            if connection.deadline.is_some() && connection.logins_left > 0 {
+                connection.logins_left = connection.logins_left.saturating_sub(logins);
+                self.give_deadline(token);
+            }
+        }
+        self.make_runnable(token);
     }
 
     fn fire_timers(&mut self) {
@@ -318,36 +304,12 @@ impl EventLoop {
     fn on_event(&mut self, event: &Event) {
         match event.token() {
             Token(port) if port < WAKER.0 => {
-                if let Some((_, acceptor)) = &mut self.listeners[port] {
+                if let Some(acceptor) = &mut self.listeners[port] {
                     acceptor.ready = true;
                 }
             }
-            WAKER => {
-                self.resume_logins();
-                for token in self.local.signals.take_turns() {
-                    self.make_runnable(token);
-                }
-                // After the turns, because a dismissal wakes the loop by requesting one.
-                self.dismissed.append(&mut self.local.signals.dismissed.lock());
-
-                for token in std::mem::take(&mut self.undecided) {
-                    self.make_runnable(token);
-                }
-
-                if let Some(contacts) = self.local.signals.take_contacts() {
-                    self.set_contacts(contacts);
-                    self.contacts_changed = true;
-                }
-
-                for (id, found) in self.local.signals.take_resolved() {
-                    let dialer = self.dialers.get_mut(&id);
-                    if let Some(address) =
-                        dialer.and_then(|dialer| dialer.resolved(found, Instant::now()))
-                    {
-                        self.dial(id, address);
-                    }
-                }
-            }
+            // Each round reads the mail.
+            WAKER => {}
             token => {
                 let Some(connection) = self.connections.get_mut(&token) else {
                     return;
@@ -450,16 +412,18 @@ impl EventLoop {
             return false;
         };
 
+        self.needs_flush = true;
         connection.runnable = false;
         connection.is_waiting = false;
         let was_unidentified = connection.stage == Stage::Handshake;
         let writer = connection.writer.clone();
+        let signals = connection.signals.clone();
 
         let mut turn = Turn {
             service,
             local: &self.local,
             writer: &writer,
-            token,
+            signals: &signals,
             address: connection.address,
             is_encrypted: connection.is_encrypted,
             port: connection.port,
@@ -481,6 +445,7 @@ impl EventLoop {
 
         self.advance(token);
         self.end_turn(token, turned, was_unidentified);
+        self.note_turn(token);
         delivered
     }
 
@@ -525,113 +490,40 @@ impl EventLoop {
             self.on_stage_change(token, before, stage);
         }
         if from != to {
-            self.change_slot(port, token, from, to);
+            self.slots[port].change(token, from, to);
             self.limit_reserved(port, token);
         }
     }
 
-    fn change_slot(&mut self, port: usize, token: Token, from: Slot, to: Slot) {
-        self.slots[port].change(token, from, to);
-        self.local.signals.clients.store(self.slots[0].clients, Ordering::Relaxed);
-    }
-
-    /// Updates the deadline after a stage change.
-    fn on_stage_change(&mut self, token: Token, before: Stage, stage: Stage) {
-        let Some(connection) = self.connections.get_mut(&token) else {
-            return;
-        };
-        // A client that leaves this stage is closing, or must finish a login or request in time.
-        if before == Stage::Client {
-            return self.give_deadline(token);
-        }
-
-        let caller = connection.caller().map(|peer| peer.hello.from);
-        match stage {
-            Stage::Handshake | Stage::Refused => return,
-            Stage::Client => {}
-            Stage::Peer => {
-                let dialled = connection.dialled;
-                if let Some(dialer) = dialled.and_then(|id| self.dialers.get_mut(&id)) {
-                    dialer.welcomed(Instant::now());
-                }
-            }
-        }
-
-        if let Some(deadline) = connection.deadline.take() {
-            self.deadlines.remove(&(deadline, token));
-        }
-
-        if let Some(peer) = caller {
-            for dialer in self.dialers.values_mut().filter(|dialer| dialer.peer() == peer) {
-                dialer.peer_called(Instant::now());
-            }
-            self.sync_unknown_peers();
-        }
-    }
-
-    /// Starts the timeout for a handshake, or for a refused client to read the reason and close.
-    fn give_deadline(&mut self, token: Token) {
-        let deadline = Instant::now() + self.local.limits.handshake;
-        if let Some(connection) = self.connections.get_mut(&token) {
-            connection.is_silent = false;
-            self.silent.remove(&token);
-            if let Some(earlier) = connection.deadline.replace(deadline) {
-                self.deadlines.remove(&(earlier, token));
-            }
-            self.deadlines.insert((deadline, token));
-        }
-    }
-
-    fn close_overdue(&mut self) {
-        let now = Instant::now();
-        while let Some(&(deadline, token)) = self.deadlines.first() {
-            if deadline > now {
-                break;
-            }
-            self.deadlines.pop_first();
-
-            let connection = self.connections.get_mut(&token);
-            if connection.is_some_and(Connection::is_delayed_by_node) {
-                self.give_deadline(token);
-                continue;
-            }
-            // Another thread may have sent the last reply, which causes no turn.
-            if self.wait_in_silence(token) {
-                continue;
-            }
-
-            let limits = &self.local.limits;
-            let why = match self.connections.get(&token) {
-                Some(connection) if connection.connecting => Close::ConnectTimeout(limits.connect),
-                Some(connection) if connection.stage == Stage::Refused => Close::Ended,
-                _ => Close::HandshakeTimeout(limits.handshake),
-            };
-            if let Some(connection) = self.connections.get_mut(&token) {
-                connection.announce_close("the client did not authenticate in time");
-            }
-            self.close(token, &why);
-        }
-    }
-
-    fn close(&mut self, token: Token, why: &Close) {
-        let Some(connection) = self.connections.remove(&token) else {
-            return;
-        };
-
+    /// Takes a connection out of this loop, and keeps it open.
+    fn remove(&mut self, token: Token) -> Option<Connection> {
+        let connection = self.connections.remove(&token)?;
         self.undecided.remove(&token);
         self.silent.remove(&token);
-        if connection.dialled.is_none() {
-            let port = connection.port as usize;
-            self.slots[port].accepted -= 1;
-            self.change_slot(port, token, connection.slot, Slot::Spare);
-        }
-
-        let now = Instant::now();
         if let Some(deadline) = connection.deadline {
             self.deadlines.remove(&(deadline, token));
         }
         if let Some(at) = connection.timer {
             self.timers.remove(&(at, token));
+        }
+        Some(connection)
+    }
+
+    fn close(&mut self, token: Token, why: &Close) {
+        let Some(connection) = self.remove(token) else {
+            return;
+        };
+
+        self.needs_flush = true;
+        connection.signals.set_pinned(false);
+        if connection.is_placed {
+            self.local.signals.placed[self.number].fetch_sub(1, Ordering::Relaxed);
+        }
+        if connection.dialled.is_none() {
+            let slots = &mut self.slots[connection.port as usize];
+            slots.accepted.fetch_sub(1, Ordering::Relaxed);
+            slots.change(token, connection.slot, Slot::Spare);
+            self.local.buffers.lock().remove(&token);
         }
 
         // If this node aborted the connection, log why, not the resulting socket error.
@@ -645,7 +537,7 @@ impl EventLoop {
             if connection.connecting && why.is_refusal() && dialer.is_for_contact() {
                 self.unreachable.push(dialer.peer());
             }
-            dialer.lost(why, now);
+            dialer.lost(why, Instant::now());
         } else if dialled.is_some() {
             log::debug!("the connection to {} ended: {why}", connection.address);
         } else if why.is_ordinary() {
@@ -694,19 +586,4 @@ fn poll(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) -> Resu
         }
         other => Ok(other?),
     }
-}
-
-/// The contacts with which the loop begins.
-fn first_contacts(config: &Config) -> Result<Vec<Contact>, NetError> {
-    let mut contacts: BTreeMap<NodeId, Contact> = BTreeMap::new();
-    for (id, address) in config.peers.iter().filter(|(id, _)| *id != config.id) {
-        if !dial::is_valid(address) {
-            return Err(NetError::PeerAddress { id: *id, address: address.clone() });
-        }
-        let contact = Contact { id: *id, dir: None, address: address.clone() };
-        if contacts.insert(*id, contact).is_some() {
-            return Err(NetError::PeerTwice { id: *id });
-        }
-    }
-    Ok(contacts.into_values().collect())
 }

@@ -1,15 +1,16 @@
-//! Passes data from other threads to the event loop, and wakes it.
+//! The state that a node's event loops share with all threads.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use mio::{Token, Waker};
+use mio::Waker;
 use parking_lot::Mutex;
 
-use super::drain::{Drain, MAX_DISMISSAL};
+use super::drain::Drain;
+use super::mailbox::Mailbox;
 use super::user_slots::UserSlots;
 use crate::net::peer::directory::DialerId;
 use crate::raft::Contact;
@@ -17,26 +18,27 @@ use crate::raft::Contact;
 /// The result of looking up a host name, and the dialer that waits for it.
 pub(crate) type Resolved = (DialerId, io::Result<Vec<SocketAddr>>);
 
-/// Data that other threads leave for the event loop, and the means to wake the loop.
+/// The number of the event loop that has the listeners and the peers.
+pub(crate) const FIRST_LOOP: usize = 0;
+
+/// Data that other threads leave for the event loops, and the means to wake them.
 pub(crate) struct LoopSignals {
-    waker: Waker,
+    pub(crate) mailboxes: Vec<Mailbox>,
+    /// How many clients each loop has [been given](super::placement).
+    pub(super) placed: Vec<AtomicUsize>,
+    /// How many connections are pinned to the first loop. While any is, no other loop flushes.
+    pub(crate) pinned: AtomicUsize,
     stop: AtomicBool,
     pub(crate) drain: Drain,
     /// Finished DNS lookups, at most one per dialer.
     resolved: Mutex<Vec<Resolved>>,
     contacts: Mutex<PendingContacts>,
-    /// The connections whose login has ended.
-    logins: Mutex<Vec<Token>>,
-    /// The connections that have asked for a turn.
-    turns: Mutex<Vec<Token>>,
-    /// The connections to close, each with its deadline.
-    pub(super) dismissed: Mutex<Vec<(Token, Instant)>>,
     /// The node's table, once it serves clients.
     pub(crate) user_slots: OnceLock<Arc<UserSlots>>,
-    /// How often the loop has woken up. A test checks that an idle loop does not wake up.
+    /// How often the loops have woken up. A test checks that an idle loop does not wake up.
     pub(crate) wakeups: AtomicU64,
-    /// How many clients there were when the loop last woke up.
-    pub(crate) clients: AtomicUsize,
+    /// The CPU time of all [flushes](super::shared_service), which no two loops run at once.
+    pub(crate) flush_ns: AtomicU64,
 }
 
 /// A contact list that awaits the event loop.
@@ -49,28 +51,31 @@ struct PendingContacts {
 }
 
 impl LoopSignals {
-    pub(crate) fn new(waker: Waker) -> Self {
-        Self {
-            waker,
+    pub(crate) fn new(wakers: Vec<Waker>) -> Arc<Self> {
+        Arc::new(Self {
+            placed: wakers.iter().map(|_| AtomicUsize::new(0)).collect(),
+            mailboxes: wakers.into_iter().map(Mailbox::new).collect(),
+            pinned: AtomicUsize::new(0),
             stop: AtomicBool::new(false),
             drain: Drain::default(),
             resolved: Mutex::new(Vec::new()),
             contacts: Mutex::default(),
-            logins: Mutex::default(),
-            turns: Mutex::default(),
-            dismissed: Mutex::default(),
             user_slots: OnceLock::new(),
             wakeups: AtomicU64::new(0),
-            clients: AtomicUsize::new(0),
-        }
+            flush_ns: AtomicU64::new(0),
+        })
     }
 
-    /// Wakes the event loop. The loop then takes the results of lookups and the list of contacts,
-    /// retries undecided handshakes, and sees whether it is to stop.
+    /// For tests without an event loop.
+    #[cfg(feature = "unstable")]
+    pub(crate) fn unpolled() -> io::Result<Arc<Self>> {
+        Ok(Self::new(vec![Waker::new(mio::Poll::new()?.registry(), mio::Token(0))?]))
+    }
+
+    /// Wakes the first loop, which then takes the results of lookups and the list of contacts,
+    /// retries undecided handshakes, and flushes the front ends.
     pub(crate) fn wake(&self) {
-        if let Err(error) = self.waker.wake() {
-            log::error!("cannot wake the event loop: {error}");
-        }
+        self.mailboxes[FIRST_LOOP].wake();
     }
 
     pub(crate) fn stopping(&self) -> bool {
@@ -80,40 +85,6 @@ impl LoopSignals {
     pub(crate) fn push_resolved(&self, resolved: Resolved) {
         self.resolved.lock().push(resolved);
         self.wake();
-    }
-
-    pub(crate) fn push_login(&self, token: Token) {
-        let mut logins = self.logins.lock();
-        logins.push(token);
-        // Otherwise a wake-up is pending.
-        if logins.len() == 1 {
-            drop(logins);
-            self.wake();
-        }
-    }
-
-    pub(crate) fn take_logins(&self) -> Vec<Token> {
-        std::mem::take(&mut *self.logins.lock())
-    }
-
-    pub(crate) fn request_turn(&self, token: Token) {
-        let mut turns = self.turns.lock();
-        turns.push(token);
-        // Otherwise a wake-up is pending.
-        if turns.len() == 1 {
-            drop(turns);
-            self.wake();
-        }
-    }
-
-    pub(crate) fn take_turns(&self) -> Vec<Token> {
-        std::mem::take(&mut *self.turns.lock())
-    }
-
-    /// Closes a client's connection once the requests in flight are answered.
-    pub(crate) fn dismiss(&self, token: Token) {
-        self.dismissed.lock().push((token, Instant::now() + MAX_DISMISSAL));
-        self.request_turn(token);
     }
 
     /// Submits a contact list, unless it is outdated, and wakes the loop.
@@ -136,17 +107,17 @@ impl LoopSignals {
     }
 }
 
-/// Stops the event loop, from any thread. Dropping a `Stopper` does nothing.
+/// Stops the event loops, from any thread. Dropping a `Stopper` does nothing.
 #[derive(Clone)]
 pub struct Stopper {
     pub(crate) signals: Arc<LoopSignals>,
 }
 
 impl Stopper {
-    /// Begins a [planned stop](super::drain). The loop keeps running.
+    /// Begins a [planned stop](super::drain). The loops keep running.
     pub(crate) fn drain(&self) {
         self.signals.drain.begin();
-        self.signals.wake();
+        self.signals.mailboxes.iter().for_each(Mailbox::wake);
     }
 
     /// Returns whether that stop has answered all clients within `timeout`.
@@ -154,9 +125,9 @@ impl Stopper {
         self.signals.drain.wait(timeout)
     }
 
-    /// Makes [`Net::run`](crate::net::Net::run) return soon, and does not wait until it has.
+    /// Makes all loops return soon, and does not wait until they have.
     pub fn stop(&self) {
         self.signals.stop.store(true, Ordering::SeqCst);
-        self.signals.wake();
+        self.signals.mailboxes.iter().for_each(Mailbox::wake);
     }
 }

@@ -4,9 +4,12 @@
 //! leaves them to members, to handshakes and, up to half, to [reserved](Slot::Reserved)
 //! connections. Handshakes and reserved connections are evicted when room is needed.
 //!
-//! [`user_slots`](super::user_slots) divides the clients among users.
+//! Only the first event loop takes a slot, so it can check a count and then raise it. Any loop may
+//! free one. [`user_slots`](super::user_slots) divides the clients among users.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use mio::Token;
 
@@ -15,12 +18,14 @@ use crate::net::config::{
 };
 use crate::net::conn::protocol::Slot;
 
-pub(super) struct Slots {
+/// Clones share the counts.
+#[derive(Clone)]
+pub(crate) struct Slots {
     pub max_clients: usize,
     spare: usize,
     /// All open connections that were accepted at the port.
-    pub accepted: usize,
-    pub clients: usize,
+    pub accepted: Arc<AtomicUsize>,
+    pub clients: Arc<AtomicUsize>,
     pub reserved: BTreeSet<Token>,
 }
 
@@ -35,16 +40,17 @@ impl Slots {
     }
 
     fn new(max_clients: usize, spare: usize) -> Self {
-        Self { max_clients, spare, accepted: 0, clients: 0, reserved: BTreeSet::new() }
+        let (accepted, clients) = Default::default();
+        Self { max_clients, spare, accepted, clients, reserved: BTreeSet::new() }
     }
 
     /// How many more connections can be accepted without an eviction.
     pub fn room(&self) -> usize {
-        self.max_clients.saturating_add(self.spare).saturating_sub(self.accepted)
+        self.max_clients.saturating_add(self.spare).saturating_sub(self.accepted.load(Relaxed))
     }
 
     pub fn has_room_for_client(&self) -> bool {
-        self.clients < self.max_clients
+        self.clients.load(Relaxed) < self.max_clients
     }
 
     pub fn has_too_many_reserved(&self) -> bool {
@@ -54,12 +60,12 @@ impl Slots {
     /// Moves a connection from one kind of slot to another.
     pub fn change(&mut self, token: Token, from: Slot, to: Slot) {
         match from {
-            Slot::Client => self.clients -= 1,
+            Slot::Client => _ = self.clients.fetch_sub(1, Relaxed),
             Slot::Reserved => _ = self.reserved.remove(&token),
             Slot::Spare => {}
         }
         match to {
-            Slot::Client => self.clients += 1,
+            Slot::Client => _ = self.clients.fetch_add(1, Relaxed),
             Slot::Reserved => _ = self.reserved.insert(token),
             Slot::Spare => {}
         }

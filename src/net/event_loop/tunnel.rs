@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mio::Token;
 use mio::net::TcpStream;
 
-use super::{EventLoop, client_bounds, socket_options};
-use crate::net::conn::Connection;
-use crate::net::conn::protocol::{Next, Protocol, Slot, Stage, Turn};
+use super::EventLoop;
+use crate::net::conn::protocol::{Next, Port, Protocol, Slot, Stage, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
+use crate::net::conn::signals::ConnectionSignals;
 use crate::net::conn::writer::Writer;
 use crate::net::error::Close;
 
@@ -22,7 +22,7 @@ const WINDOW: usize = 256 << 10;
 
 /// One connection of a tunnel, as the other one writes to it.
 struct End {
-    token: Token,
+    signals: Arc<ConnectionSignals>,
     writer: Arc<Writer>,
     socket: Arc<TcpStream>,
     /// Whether the other connection is suspended until this output drains.
@@ -37,11 +37,11 @@ struct Pipe {
 }
 
 impl Protocol for Pipe {
-    fn on_bytes(&mut self, input: &mut ReadBuffer, turn: &mut Turn<'_>) -> Result<Next, Close> {
+    fn on_bytes(&mut self, input: &mut ReadBuffer, _: &mut Turn<'_>) -> Result<Next, Close> {
         let Self { from, to, .. } = self;
         // Output drains on a writable event, which gives that connection a turn.
         if from.writer.queued() < WINDOW && from.is_full.swap(false, Ordering::Relaxed) {
-            turn.local.signals.request_turn(to.token);
+            to.signals.request_turn();
         }
 
         let bytes = input.bytes();
@@ -79,7 +79,8 @@ impl EventLoop {
     pub(super) fn open_tunnel(&mut self, token: Token, member: &str) -> Result<(), Close> {
         let limit = self.local.limits.max_clients;
         // Both ends count as clients. Tunnels are unauthenticated, so half of the slots stay free.
-        if self.slots[0].clients + 2 > limit || Arc::strong_count(&self.tunnels) > limit / 2 {
+        let clients = self.slots[0].clients.load(Ordering::Relaxed);
+        if clients + 2 > limit || Arc::strong_count(&self.tunnels) > limit / 2 {
             return Err(Close::Aborted("there is no room for another tunnel".into()));
         }
 
@@ -87,32 +88,25 @@ impl EventLoop {
         let address = self.connected_member(member).ok_or_else(unreachable)?;
         // Writes wait until the socket is connected, and reads report a failure.
         let socket = TcpStream::connect(address)?;
-        socket_options::set_accepted(&socket)?;
         crate::dial::reset_on_close(&socket)?;
-        let (far_token, socket) = self.register(socket)?;
-        let writer = Writer::new(client_bounds(&self.local.limits));
-        let writer = Arc::new(writer.with_charge(self.buffers.charge()));
-        writer.open(socket.clone(), None, &[]);
+        let far_token = self.add_caller(socket, address, Port::Main)?;
 
-        let client = self.connections.get_mut(&token).ok_or(Close::Ended)?;
-        let end = |token, writer: &Arc<Writer>, socket: &Arc<TcpStream>| {
+        let ends = self.connections.get_disjoint_mut([&token, &far_token]);
+        let [Some(client), Some(relayed)] = ends else {
+            unreachable!("only this loop closes them");
+        };
+        let [near, far] = [&*client, &*relayed].map(|connection| {
             Arc::new(End {
-                token,
-                writer: writer.clone(),
-                socket: socket.clone(),
+                signals: connection.signals.clone(),
+                writer: connection.writer.clone(),
+                socket: connection.socket().clone(),
                 is_full: AtomicBool::new(false),
             })
-        };
-        let near = end(token, &client.writer, client.socket());
-        let far = end(far_token, &writer, &socket);
-        let pipe = |from: &Arc<End>, to: &Arc<End>| {
-            Box::new(Pipe { from: from.clone(), to: to.clone(), _counted: self.tunnels.clone() })
-        };
-
-        client.switch_to(pipe(&near, &far));
-        let far = Connection::new(socket, address, writer, pipe(&far, &near));
-        self.connections.insert(far_token, far);
-        self.slots[0].accepted += 1;
+        });
+        for (connection, from, to) in [(client, &near, &far), (relayed, &far, &near)] {
+            let pipe = Pipe { from: from.clone(), to: to.clone(), _counted: self.tunnels.clone() };
+            connection.relay(Box::new(pipe));
+        }
 
         self.advance(far_token);
         self.advance(token);

@@ -208,7 +208,7 @@ impl Table {
             occupant.latest.take_if(|latest| *latest == user);
         }
         if may_close && occupant.latest.is_none() && occupant.calls.is_empty() {
-            occupant.client.dismiss();
+            occupant.client.signals.dismiss();
         }
         self.recount(number, user);
         calls

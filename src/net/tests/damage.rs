@@ -1,17 +1,15 @@
 //! Tests that feed arbitrary bytes, in arbitrary pieces, to the protocols of a connection, without
 //! sockets.
 
-use mio::{Poll, Token, Waker};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
-use crate::net::conn::admission::Admission;
 use crate::net::conn::handshake::Handshake;
 use crate::net::conn::protocol::{Local, Next, Protocol, Stage, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
-use crate::net::conn::usage::BufferUsage;
+use crate::net::conn::signals::ConnectionSignals;
 use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
@@ -54,8 +52,8 @@ struct Outcome {
 }
 
 fn feed<'a>(first: Box<dyn Protocol>, pieces: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
-    let poll = Poll::new().unwrap();
-    let local = local(&poll);
+    let local = Local::new(config(1), LoopSignals::unpolled().unwrap());
+    let signals = ConnectionSignals::new(mio::Token(0), &local.signals);
     let writer = Arc::new(Writer::new(Bounds { queue: 0, when_full: WhenFull::Abort, keep: 0 }));
     let mut service = Collector::default();
     let (mut protocol, mut input) = (first, ReadBuffer::default());
@@ -63,7 +61,7 @@ fn feed<'a>(first: Box<dyn Protocol>, pieces: impl IntoIterator<Item = &'a [u8]>
     'pieces: for piece in pieces {
         input.append(piece);
         let mut turn = Turn {
-            token: mio::Token(0),
+            signals: &signals,
             service: &mut service,
             local: &local,
             writer: &writer,
@@ -175,26 +173,5 @@ proptest! {
         }
         let outcome = feed(protocol(stream), [&bytes[..]]);
         prop_assert!(outcome.requests.len() + outcome.envelopes.len() >= 2);
-    }
-}
-
-fn local(poll: &Poll) -> Local {
-    let signals = Arc::new(LoopSignals::new(Waker::new(poll.registry(), Token(0)).unwrap()));
-    let config = config(1);
-    Local {
-        id: 1,
-        cluster: config.cluster,
-        machine: config.machine,
-        dir: config.dir,
-        address: config.address,
-        limits: config.limits,
-        servers: Vec::new(),
-        has_admin: false,
-        announced: Arc::new(Advertised::new(config.founding)),
-        directory: Arc::default(),
-        native_admission: Admission::new(&signals, &BufferUsage::new(&signals)),
-        plugin_admission: Admission::new(&signals, &BufferUsage::new(&signals)),
-        signals,
-        tls: None,
     }
 }

@@ -5,6 +5,7 @@ mod clients;
 mod contacts;
 mod damage;
 mod logged;
+mod loops;
 mod members;
 mod other_protocols;
 mod peers;
@@ -134,6 +135,7 @@ fn config(id: NodeId) -> Config {
         reach: BTreeMap::new(),
         tls: None,
         limits: Limits::default(),
+        loops: 3,
     }
 }
 

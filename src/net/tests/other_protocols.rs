@@ -65,8 +65,6 @@ fn a_client_that_gets_a_login_deadline_later_is_counted_once() {
         let start = std::time::Instant::now();
         while clients.get() != count {
             assert!(start.elapsed() < PATIENCE, "{} and not {count}", clients.get());
-            // The loop notes the number when it goes to sleep.
-            node.stopper.signals.wake();
             thread::yield_now();
         }
     };

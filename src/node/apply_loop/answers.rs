@@ -25,7 +25,7 @@ pub(super) struct Answers {
 
 impl Answers {
     pub fn new() -> Self {
-        Self { replies: Replies::new(), asked: Vec::new(), native: Vec::new() }
+        Self { replies: Replies::parallel(), asked: Vec::new(), native: Vec::new() }
     }
 
     /// `request` is the command or the query.

@@ -112,10 +112,18 @@ impl<S: StateMachine> ApplyState<S> {
         read(&self.machine.lock().state)
     }
 
-    /// `None` if another thread has the machine, or a snapshot has replaced only a part of it.
-    pub fn try_with_machine<T>(&self, read: impl FnOnce(&S) -> T) -> Option<T> {
-        let machine = self.machine.try_lock().filter(|machine| !machine.is_invalid)?;
-        Some(read(&machine.state))
+    /// `None` if another thread keeps the machine for longer than `wait`, or a snapshot has replaced
+    /// only a part of it.
+    pub fn try_with_position<T>(
+        &self,
+        wait: Duration,
+        read: impl FnOnce(&S, Index) -> T,
+    ) -> Option<T> {
+        // Even a wait of no time would yield the CPU.
+        let machine =
+            if wait.is_zero() { self.machine.try_lock() } else { self.machine.try_lock_for(wait) };
+        let machine = machine.filter(|machine| !machine.is_invalid)?;
+        Some(read(&machine.state, machine.applier.last().index))
     }
 }
 

@@ -1,4 +1,5 @@
-//! The RPC loop: the node's side of the [`net`](crate::net) event loop, on the `rpc` thread.
+//! The RPC loop: the node's side of the [`net`](crate::net) event loops, which take turns at it. The
+//! first runs on the `rpc` thread, and any others on `io` threads.
 //!
 //! It answers handshakes and authorizes requests. [`intake`] batches commands, reads and peer
 //! messages for the replica, and [`admin`] serves operators' requests.
@@ -25,7 +26,6 @@ use super::metrics::{charge, status};
 use super::outcome::Waiter;
 use super::peers::handshake::HandshakeHandler;
 use super::peers::tcp::Tcp;
-use super::runtime::scheduling::ThreadPolicy;
 use super::runtime::sync;
 use super::runtime::threads::Threads;
 use super::shared::Shared;
@@ -64,7 +64,6 @@ pub(super) struct NodeService<S: StateMachine> {
     unconfirmed: Pool,
     /// When the first request of this wake-up of the loop came. The clock is read once for all.
     now: Option<Instant>,
-    thread_policy: ThreadPolicy,
 }
 
 impl<S: StateMachine> NodeService<S> {
@@ -95,7 +94,6 @@ impl<S: StateMachine> NodeService<S> {
             ask_for_status: Vec::new(),
             unconfirmed: shared.memory.pool(Purpose::UnconfirmedRequests),
             now: None,
-            thread_policy: ThreadPolicy::new(),
         })
     }
 
@@ -229,7 +227,6 @@ impl<S: StateMachine> Service for NodeService<S> {
 
     fn flush(&mut self) {
         self.now = None;
-        self.thread_policy.adjust(&self.shared.scheduling);
         self.intake.flush();
         self.answer_statuses();
     }

@@ -25,7 +25,7 @@ use super::replica::apply_batch::ApplyBudgets;
 use super::runtime::clock::Clock;
 use super::runtime::sync;
 use super::shared::Environment;
-use super::{Config, Danger, Handle, NodeError, StartError, Transport};
+use super::{Config, Danger, Handle, StartError, Transport};
 use crate::machine::StateMachine;
 use crate::net::{self, Advertised, NodeContext, ProtocolServer};
 use crate::storage::{Disk, RealDisk, StorageError, finish_interrupted};
@@ -249,7 +249,7 @@ impl Node {
         let service = network::start_service(&mut handle, handshake, registry, &transport, &net)?;
         handle.threads.start("evaluate", |shared| evaluator::run(shared))?;
         network::start_survey(&mut handle, setting, stopped)?;
-        handle.threads.start("rpc", move |_: &_| net.run(service).map_err(NodeError::Net))?;
+        network::start_loops(&mut handle, net, service)?;
 
         log_exposure(&handle.shared.config, &addresses);
         Ok(handle)

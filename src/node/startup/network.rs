@@ -17,9 +17,10 @@ use crate::node::peers::handshake_rules::{HandshakeConfig, founding_digest};
 use crate::node::peers::registry::{self, PeerRegistry, RegistryWriter};
 use crate::node::peers::tcp::Tcp;
 use crate::node::rpc_loop::NodeService;
+use crate::node::runtime::scheduling::ThreadPolicy;
 use crate::node::runtime::sync::{self, Nudged};
 use crate::node::shared::Shared;
-use crate::node::{Config, Handle, StartError};
+use crate::node::{Config, Handle, NodeError, StartError};
 use crate::storage::Peers;
 use crate::wire::handshake::Founding;
 
@@ -102,6 +103,7 @@ pub(super) fn bind(
         reach: config.reach.clone(),
         tls: config.tls.clone(),
         limits,
+        loops: config.io_threads,
     })?)
 }
 
@@ -195,6 +197,21 @@ pub(super) fn start_service<S: StateMachine>(
     let on_excluded = join::on_excluded(&handle.shared);
     let handler = HandshakeHandler::new(handshake, registry, net.announced(), on_excluded);
     NodeService::start(&handle.shared, &mut handle.threads, handler, transport.clone(), net)
+}
+
+/// Starts the `io` threads, and last the `rpc` thread, which accepts the connections.
+pub(super) fn start_loops<S: StateMachine>(
+    handle: &mut Handle<S>,
+    net: Net,
+    service: NodeService<S>,
+) -> Result<(), StartError> {
+    for (number, event_loop) in net.into_loops(service)?.into_iter().enumerate().rev() {
+        handle.threads.start(if number == 0 { "rpc" } else { "io" }, move |shared| {
+            let mut policy = ThreadPolicy::new();
+            event_loop.run(|| policy.adjust(&shared.scheduling)).map_err(NodeError::Net)
+        })?;
+    }
+    Ok(())
 }
 
 /// Starts the `health` thread, which also saves a changed address setting.

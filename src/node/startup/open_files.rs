@@ -10,6 +10,8 @@ use crate::node::{Config, StartError};
 
 /// The log, snapshots, backups, event loops, the script compiler and connections being evicted.
 const NODE_FILES: usize = 48;
+/// The poll and the waker of each event loop after the first.
+const PER_LOOP: usize = 2;
 /// The connections that one member opens to another.
 const PER_PEER: usize = 6;
 /// The fewest connections that a node without peers must accept.
@@ -29,7 +31,8 @@ pub(super) fn connection_limits(
     let already_open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let peers = config.members.len().checked_sub(1).unwrap_or(PEERS_OF_JOINER);
     let other_ports = Limits::at_other_ports(config.admin_listen.is_some(), has_metrics_port);
-    let own = already_open + NODE_FILES + peers * PER_PEER + other_ports;
+    let loops = config.io_threads.saturating_sub(1) * PER_LOOP;
+    let own = already_open + NODE_FILES + loops + peers * PER_PEER + other_ports;
 
     let wanted = Limits::for_clients(max_clients);
     let enough = wanted.open_files(own);

@@ -142,7 +142,7 @@ impl Client {
     /// Ends the wait of a client that has left, or whose leaving could not be noticed. Returns
     /// whether it did.
     fn end_if_gone(&self, waiters: &mut Waiters<Value>) -> bool {
-        if self.info.conn.has_hung_up() {
+        if self.info.conn.has_just_hung_up() {
             waiters.disconnect(self.id);
         } else if self.input.is_full.load(Ordering::SeqCst) {
             let error = format!(

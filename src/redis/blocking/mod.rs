@@ -68,8 +68,9 @@ pub fn plan(state: &mut ClientState, args: &[Bytes]) -> Plan {
         return without_waiting(state, call);
     };
 
-    let must_wait = !server.notifier.may_pop() || is_behind_others(state, &call, &command);
+    // The id comes first, so that a stop that this command misses still learns of it.
     let id = server.notifier.next_wait_id();
+    let must_wait = !server.notifier.may_pop() || is_behind_others(state, &call, &command);
     let input = Arc::new(Input {
         is_full: AtomicBool::new(false),
         on_full: Box::new(clients::check_later(&server.notifier, id)),

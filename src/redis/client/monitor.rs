@@ -40,12 +40,14 @@ impl Monitors {
         self.is_active.load(Ordering::Relaxed)
     }
 
-    /// The caller has just confirmed the node's users.
-    pub fn add(&self, client: Arc<ClientInfo>) {
+    /// The caller has just confirmed the node's users. `reply` runs before the first line is sent,
+    /// but after commands have begun to be shown.
+    pub fn add(&self, client: Arc<ClientInfo>, reply: impl FnOnce()) {
         let mut state = self.state.lock();
         state.clients.push(client);
         state.confirmed_at = Some(Instant::now());
-        self.is_active.store(true, Ordering::Relaxed);
+        self.is_active.store(true, Ordering::SeqCst);
+        reply();
     }
 
     pub fn remove(&self, id: u64) {

@@ -232,10 +232,8 @@ pub fn monitor(client: &mut ClientState, _: &[Bytes]) -> Plan {
 
     let server = client.server.clone();
     let info = client.info.clone();
-    // The reply comes before the first line.
     Plan::handoff(move |responder| {
-        responder.send(&[Value::OK], &mut Replies::new());
-        server.monitors.add(info);
+        server.monitors.add(info, || responder.send(&[Value::OK], &mut Replies::new()));
         server.coordinator.wake();
     })
 }

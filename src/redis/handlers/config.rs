@@ -64,8 +64,7 @@ const SETTINGS: &[(&str, Setting)] = &[
     ("hash-max-listpack-entries", Threshold(128)),
     ("hash-max-listpack-value", Threshold(64)),
     ("hll-sparse-max-bytes", Fixed("3000")),
-    // One event loop reads all clients.
-    ("io-threads", Fixed("1")),
+    ("io-threads", Elsewhere(|server| gauge(server, gauge::IO_THREADS), "kvnode --io-threads")),
     ("latency-monitor-threshold", Number(0..=i64::MAX,
         |server| server.records.spikes.threshold_ms(), |server, ms| server.records.spikes.set_threshold_ms(ms))),
     ("latency-tracking", Custom(

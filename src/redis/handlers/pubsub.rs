@@ -34,6 +34,7 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
     }
 
     client.has_subscribed = true;
+    client.info.conn.keep_order_with_others();
     let server = client.server.clone();
     let info = client.info.clone();
     // No message may be older than a reply that this node has sent. Before a client's first

@@ -136,7 +136,7 @@ impl Notifier {
     /// Lets all blocking commands wait from now on. Returns whether the node has ever had one.
     pub fn stop_popping(&self) -> bool {
         self.is_popping.store(false, Ordering::SeqCst);
-        self.last_wait_id.load(Ordering::Relaxed) > 0
+        self.last_wait_id.load(Ordering::SeqCst) > 0
     }
 
     /// The log index of a revision.
@@ -152,7 +152,7 @@ impl Notifier {
 
     /// Numbers blocking commands in the order of their arrival.
     pub fn next_wait_id(&self) -> u64 {
-        self.last_wait_id.fetch_add(1, Ordering::Relaxed) + 1
+        self.last_wait_id.fetch_add(1, Ordering::SeqCst) + 1
     }
 
     pub fn memory(&self) -> &Pool {

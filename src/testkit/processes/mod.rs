@@ -207,6 +207,8 @@ impl ProcessCluster {
 
         let mut command = program(words[0]);
         command.args(&words[1..]);
+        // Earlier releases would refuse the option, but ignore the variable.
+        command.env("RAFTKV_IO_THREADS", super::io_threads(id).to_string());
         command.args(["--id", &id.to_string()]);
         command.args(self.address_options(id));
         command.arg("--data").arg(self.data(id));

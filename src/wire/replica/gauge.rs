@@ -110,6 +110,10 @@ pub(crate) const RELEASE: &str = "raftkv_release";
 pub const CLIENTS: &str = "clients";
 /// The limit on them.
 pub const MAX_CLIENTS: &str = "max_clients";
+/// The number of event loops.
+pub(crate) const IO_THREADS: &str = "io_threads";
+/// The microseconds that they have spent on work that only one of them can do at a time.
+pub(crate) const SERIAL_US: &str = "io_serial_us";
 
 /// The first 52 bits of a number, which JSON readers keep exact.
 pub fn shorten(number: u64) -> u64 {
