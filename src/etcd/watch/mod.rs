@@ -207,7 +207,16 @@ fn run(shared: &Arc<Shared>, mut engine: Engine) {
                 due = Some(due.map_or(check_at, |due| due.min(check_at)));
             }
             while let Some(ask) = engine.ask(now) {
-                forward(ask, node, shared);
+                // This copy bypasses the inbox, where a later one could overtake it.
+                if let Ask::Copy(_, purpose @ source::Purpose::Confirmed) = ask
+                    && let Some((applied, events)) = node.api.try_events()
+                    && let Ok(events) = events.downcast::<Events>()
+                {
+                    engine.take(Input::Copy(purpose, applied, events), now);
+                    due = Some(began + now);
+                } else {
+                    forward(ask, node, shared);
+                }
             }
         }
 
@@ -231,7 +240,9 @@ fn forward(ask: Ask, node: &LocalNode, shared: &Arc<Shared>) {
     }
 
     match ask {
-        Ask::Confirm => node.api.confirm(Box::new(move |is_ok| answer(Input::Confirmed(is_ok)))),
+        Ask::Confirm => {
+            node.api.confirm_events(Box::new(move |is_ok| answer(Input::Confirmed(is_ok))))
+        }
         Ask::Copy(index, purpose) => node.api.events(
             index,
             Box::new(move |applied, events| {

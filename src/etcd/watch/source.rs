@@ -77,7 +77,8 @@ impl Source {
         }
     }
 
-    /// Takes a copy. The node hands them out in the order of their log indexes.
+    /// Takes a copy. One that follows a confirmation is never older than those before it, but it may
+    /// overtake another.
     pub fn receive(&mut self, purpose: Purpose, applied: u64, events: Box<Events>) {
         match purpose {
             Purpose::First => self.awaits_first = false,
@@ -88,8 +89,10 @@ impl Source {
                 self.reached = self.begun;
             }
         }
-        self.newer = Some(events);
-        self.applied = applied;
+        if applied >= self.applied {
+            self.newer = Some(events);
+            self.applied = applied;
+        }
     }
 
     /// The latest copy, and the highest ticket that it serves.
@@ -138,5 +141,25 @@ impl Source {
             Purpose::Complete => (&mut self.awaits_complete, 0),
         };
         (!mem::replace(is_awaited, true)).then_some(Ask::Copy(index, purpose))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Kv, Limits};
+    use crate::machine::StateMachine;
+
+    #[test]
+    fn a_copy_that_was_overtaken_is_dropped_and_asked_for_again() {
+        let (mut source, now) = (Source::default(), Duration::ZERO);
+        let copy = || Box::new(Kv::new(Limits::default()).events());
+        assert!(matches!(source.ask(Some(Purpose::Next), now), Some(Ask::Copy(1, _))));
+        source.receive(Purpose::Confirmed, 7, copy());
+        assert!(source.take().is_some());
+
+        source.receive(Purpose::Next, 6, copy());
+        assert!(source.take().is_none(), "the watches went back in time");
+        assert!(matches!(source.ask(Some(Purpose::Next), now), Some(Ask::Copy(8, _))));
     }
 }
