@@ -24,8 +24,8 @@
 
 pub(super) mod edit;
 
-use std::borrow::Cow;
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use crate::kv::policy::budget;
 
@@ -36,7 +36,10 @@ const MAX_RANK: usize = 64 - INDEX_BITS as usize + 1;
 const RANKS: usize = 64;
 
 const HEADER: usize = 16;
-const DENSE_BYTES: usize = REGISTERS * 6 / 8;
+/// Four dense registers fill three bytes.
+const GROUP_REGISTERS: usize = 4;
+const GROUP_BYTES: usize = 3;
+const DENSE_BYTES: usize = REGISTERS / GROUP_REGISTERS * GROUP_BYTES;
 /// A larger sparse value becomes dense. This is the default of Redis's `hll-sparse-max-bytes`.
 const MAX_SPARSE_BYTES: usize = 3000;
 const MAX_SPARSE_RANK: u8 = 32;
@@ -53,10 +56,8 @@ const CORRUPT: &str = "INVALIDOBJ Corrupted HLL object detected";
 pub(crate) enum Sketch {
     /// The registers that are not zero, by ascending index.
     Sparse(Vec<Register>),
-    /// The registers as they are stored.
+    /// The value as it is stored. Its header may be out of date.
     Dense(Vec<u8>),
-    /// The rank of each register of a dense sketch, which makes merging fast.
-    Unpacked(Vec<u8>),
 }
 
 #[derive(Clone, Copy)]
@@ -93,42 +94,44 @@ fn murmur_hash_64a(bytes: &[u8]) -> u64 {
     fold(multiply(fold(hash)))
 }
 
-/// The ranks of eight dense registers. Each step splits the fields in two, and moves them apart.
+/// The ranks in a group of dense registers.
 #[inline]
-fn unpack(packed: [u8; 6]) -> [u8; 8] {
-    let [a, b, c, d, e, f] = packed;
-    let bits = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
-    let bits = bits & 0x0000_0000_00ff_ffff | (bits << 8) & 0x00ff_ffff_0000_0000;
-    let bits = bits & 0x0000_0fff_0000_0fff | (bits << 4) & 0x0fff_0000_0fff_0000;
-    let bits = bits & 0x003f_003f_003f_003f | (bits << 2) & 0x3f00_3f00_3f00_3f00;
-    bits.to_le_bytes()
-}
-
-/// The inverse of [`unpack`].
-#[inline]
-fn pack(ranks: [u8; 8]) -> [u8; 6] {
-    let bits = u64::from_le_bytes(ranks);
-    let bits = bits & 0x003f_003f_003f_003f | (bits & 0x3f00_3f00_3f00_3f00) >> 2;
-    let bits = bits & 0x0000_0fff_0000_0fff | (bits & 0x0fff_0000_0fff_0000) >> 4;
-    let bits = bits & 0x0000_0000_00ff_ffff | (bits & 0x00ff_ffff_0000_0000) >> 8;
-    let [packed @ .., _, _] = bits.to_le_bytes();
-    packed
+fn unpack([a, b, c]: [u8; GROUP_BYTES]) -> [u8; GROUP_REGISTERS] {
+    let bits = u32::from_le_bytes([a, b, c, 0]);
+    [0, 6, 12, 18].map(|shift| (bits >> shift) as u8 & 0x3f)
 }
 
 /// Returns whether the register has changed.
 fn raise_dense(packed: &mut [u8], new: Register) -> bool {
     let index = usize::from(new.index);
-    let group = &mut packed.as_chunks_mut().0[index / 8];
-    let mut ranks = unpack(*group);
-    let is_raised = raise_rank(&mut ranks[index % 8], new.rank);
-    *group = pack(ranks);
-    is_raised
+    let group = &mut packed.as_chunks_mut::<GROUP_BYTES>().0[index / GROUP_REGISTERS];
+    let bits = u32::from_le_bytes([group[0], group[1], group[2], 0]);
+    let shift = 6 * (index % GROUP_REGISTERS);
+    let rise = u32::from(new.rank).saturating_sub(bits >> shift & 0x3f);
+    group.copy_from_slice(&(bits + (rise << shift)).to_le_bytes()[..GROUP_BYTES]);
+    rise > 0
 }
 
-fn raise_rank(rank: &mut u8, new: u8) -> bool {
-    let is_raised = *rank < new;
-    *rank = new.max(*rank);
-    is_raised
+/// Raises each dense register to its rank in `theirs`. This treats all bytes alike and unpacks
+/// nothing, so that the compiler vectorizes it.
+///
+/// A byte's lower part has the high bits of one register, so the larger part wins. Its upper part
+/// has the low bits of the next register, which count only if its high bits in the next byte win.
+fn merge_dense(ours: &mut [u8], theirs: &[u8]) {
+    static LOWER: [[u8; GROUP_BYTES]; DENSE_BYTES / GROUP_BYTES] = [[0x3f, 0x0f, 0x03]; _];
+    let merged = |lower: u8, [a, next_a]: [u8; 2], [b, next_b]: [u8; 2]| {
+        let (high_a, high_b) = (next_a & lower >> 2, next_b & lower >> 2);
+        let upper_a = if high_a >= high_b { a & !lower } else { 0 };
+        let upper_b = if high_b >= high_a { b & !lower } else { 0 };
+        (a & lower).max(b & lower) | upper_a.max(upper_b)
+    };
+
+    let (a, b, lower) = (&mut ours[..DENSE_BYTES], &theirs[..DENSE_BYTES], LOWER.as_flattened());
+    let last = DENSE_BYTES - 1;
+    for at in 0..last {
+        a[at] = merged(lower[at], [a[at], a[at + 1]], [b[at], b[at + 1]]);
+    }
+    a[last] = merged(lower[last], [a[last], 0], [b[last], 0]);
 }
 
 /// Returns whether the register has changed.
@@ -169,7 +172,7 @@ fn take_run(runs: &mut &[u8]) -> Option<(u8, usize)> {
 /// exactly as many registers as there are `indexes`.
 fn decode_runs(mut runs: &[u8], indexes: Range<usize>) -> Option<Vec<Register>> {
     budget::work(REGISTER_WORK * runs.len());
-    let mut registers = Vec::new();
+    let mut registers = Vec::with_capacity(runs.len());
     let mut start = indexes.start;
     while !runs.is_empty() {
         let (rank, len) = take_run(&mut runs)?;
@@ -209,10 +212,10 @@ impl Default for Sketch {
 
 impl Sketch {
     /// The error is a Redis reply.
-    pub fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
-        match bytes.split_at_checked(HEADER) {
+    pub fn decode(bytes: impl AsRef<[u8]> + Into<Vec<u8>>) -> Result<Self, &'static str> {
+        match bytes.as_ref().split_at_checked(HEADER) {
             Some(([b'H', b'Y', b'L', b'L', 0, ..], packed)) if packed.len() == DENSE_BYTES => {
-                Ok(Self::Dense(packed.to_vec()))
+                Ok(Self::Dense(bytes.into()))
             }
             Some(([b'H', b'Y', b'L', b'L', 1, ..], runs)) => {
                 decode_runs(runs, 0..REGISTERS).map(Self::Sparse).ok_or(CORRUPT)
@@ -222,24 +225,21 @@ impl Sketch {
     }
 
     pub fn encode(mut self) -> Vec<u8> {
-        let mut out = header(self.is_dense()).to_vec();
-        match &self {
-            Self::Dense(packed) => out.extend_from_slice(packed),
-            Self::Unpacked(ranks) => {
-                out.resize(HEADER + DENSE_BYTES, 0);
-                let groups = out[HEADER..].as_chunks_mut().0.iter_mut();
-                groups.zip(ranks.as_chunks().0).for_each(|(group, ranks)| *group = pack(*ranks));
+        match self {
+            Self::Dense(mut bytes) => {
+                bytes[..HEADER].copy_from_slice(&header(true));
+                bytes
             }
-            Self::Sparse(registers) => encode_runs(registers, 0..REGISTERS, &mut out),
+            Self::Sparse(ref registers) => {
+                let mut out = header(false).to_vec();
+                encode_runs(registers, 0..REGISTERS, &mut out);
+                if out.len() > MAX_SPARSE_BYTES && self.make_dense() { self.encode() } else { out }
+            }
         }
-        if out.len() > MAX_SPARSE_BYTES && self.make_dense() {
-            return self.encode();
-        }
-        out
     }
 
     pub fn is_dense(&self) -> bool {
-        !matches!(self, Self::Sparse(_))
+        matches!(self, Self::Dense(_))
     }
 
     /// Returns whether the sketch was sparse.
@@ -247,28 +247,16 @@ impl Sketch {
         if self.is_dense() {
             return false;
         }
-        let sparse = std::mem::replace(self, Self::Unpacked(vec![0; REGISTERS]));
-        self.merge(&sparse);
+        let sparse = std::mem::replace(self, Self::Dense(vec![0; HEADER + DENSE_BYTES]));
+        sparse.visit(|register| _ = self.raise(register));
         true
-    }
-
-    /// The rank of each register of a dense sketch; empty for a sparse one.
-    fn ranks(&self) -> Cow<'_, [u8]> {
-        match self {
-            Self::Sparse(_) => Cow::default(),
-            Self::Dense(packed) => {
-                let groups = packed.as_chunks().0.iter().map(|group| unpack(*group));
-                groups.collect::<Vec<_>>().into_flattened().into()
-            }
-            Self::Unpacked(ranks) => ranks.into(),
-        }
     }
 
     /// Charges the work of reading all registers.
     fn charge_pass(&self) {
         budget::work(match self {
             Self::Sparse(registers) => REGISTER_WORK * registers.len(),
-            Self::Dense(_) | Self::Unpacked(_) => REGISTER_WORK * REGISTERS,
+            Self::Dense(_) => REGISTER_WORK * REGISTERS,
         });
     }
 
@@ -277,9 +265,9 @@ impl Sketch {
         self.charge_pass();
         match self {
             Self::Sparse(registers) => registers.iter().copied().for_each(visit),
-            Self::Dense(_) | Self::Unpacked(_) => {
-                let ranks = self.ranks();
-                let registers = (0..).zip(&*ranks).map(|(index, &rank)| Register { index, rank });
+            Self::Dense(bytes) => {
+                let ranks = bytes[HEADER..].as_chunks().0.iter().flat_map(|group| unpack(*group));
+                let registers = (0..).zip(ranks).map(|(index, rank)| Register { index, rank });
                 registers.filter(|register| register.rank > 0).for_each(visit);
             }
         }
@@ -294,24 +282,20 @@ impl Sketch {
         }
         match self {
             Self::Sparse(registers) => raise_sparse(registers, new),
-            Self::Dense(packed) => raise_dense(packed, new),
-            Self::Unpacked(ranks) => raise_rank(&mut ranks[usize::from(new.index)], new.rank),
+            Self::Dense(bytes) => raise_dense(&mut bytes[HEADER..], new),
         }
     }
 
-    /// As in Redis, the union is dense if either sketch is.
-    pub fn merge(&mut self, other: &Self) {
+    /// As in Redis, the union is dense if either sketch is. A query is charged what a dense merge
+    /// takes. At the fixed charge of logged commands, it would soon restart on another thread.
+    pub fn merge(&mut self, other: &Self, is_query: bool) {
         if other.is_dense() {
             self.make_dense();
         }
-        if let Self::Dense(_) = self {
-            *self = Self::Unpacked(self.ranks().into());
-        }
 
-        if let (Self::Unpacked(ranks), true) = (&mut *self, other.is_dense()) {
-            other.charge_pass();
-            let others = other.ranks();
-            ranks.iter_mut().zip(&*others).for_each(|(rank, other)| *rank = (*rank).max(*other));
+        if let (Self::Dense(ours), Self::Dense(theirs)) = (&mut *self, other) {
+            budget::work(if is_query { DENSE_BYTES / 4 } else { REGISTER_WORK * REGISTERS });
+            merge_dense(&mut ours[HEADER..], &theirs[HEADER..]);
         } else {
             other.visit(|register| _ = self.raise(register));
         }
@@ -322,12 +306,14 @@ impl Sketch {
         // Neighbours often have the same rank. With one table, each would wait for the last sum.
         let mut tables = [[0_u32; RANKS]; 4];
         match self {
-            Self::Sparse(_) => self.visit(|register| tables[0][usize::from(register.rank)] += 1),
-            Self::Dense(_) | Self::Unpacked(_) => {
-                self.charge_pass();
-                for neighbours in self.ranks().as_chunks::<4>().0 {
-                    for (table, rank) in tables.iter_mut().zip(neighbours) {
-                        table[usize::from(*rank) % RANKS] += 1;
+            Self::Sparse(all) => all.iter().for_each(|one| tables[0][usize::from(one.rank)] += 1),
+            Self::Dense(bytes) => {
+                let blocks = bytes[HEADER..].as_chunks::<{ 4 * GROUP_BYTES }>().0.iter();
+                for block in blocks.filter(|block| **block != [0; _]) {
+                    for ranks in block.as_chunks().0.iter().map(|group| unpack(*group)) {
+                        for (table, rank) in tables.iter_mut().zip(ranks) {
+                            table[usize::from(rank)] += 1;
+                        }
                     }
                 }
             }
@@ -335,10 +321,18 @@ impl Sketch {
         std::array::from_fn(|rank| tables.iter().map(|table| table[rank]).sum())
     }
 
-    /// The estimated number of distinct elements, by the improved estimator in Otmar Ertl's "New
-    /// cardinality estimation algorithms for HyperLogLog sketches". It uses only operations that
-    /// IEEE 754 defines exactly, so replicas agree.
-    pub fn count(&self) -> i64 {
+    /// The estimated number of distinct elements. `cache` holds it, or gets it. Replicas have
+    /// cached different counts, so the charge does not depend on that.
+    pub fn count(&self, cache: Option<&OnceLock<i64>>) -> i64 {
+        self.charge_pass();
+        budget::work(1000);
+        *cache.unwrap_or(&OnceLock::new()).get_or_init(|| self.estimate())
+    }
+
+    /// The improved estimator in Otmar Ertl's "New cardinality estimation algorithms for
+    /// HyperLogLog sketches". It uses only operations that IEEE 754 defines exactly, so replicas
+    /// agree.
+    fn estimate(&self) -> i64 {
         /// 1 / (2 ln 2)
         const ALPHA: f64 = 0.721_347_520_444_481_7;
         let histogram = self.histogram();
@@ -351,7 +345,6 @@ impl Sketch {
         }
         sum += all * sigma(zeros / all);
 
-        budget::work(1000);
         (ALPHA * all * all / sum).round() as i64
     }
 }
@@ -393,5 +386,44 @@ fn tau(share: f64) -> f64 {
             return sum / 3.0;
         }
         sum = next;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::tests::dice::Dice;
+
+    /// A dense value, written bit by bit.
+    fn stored(ranks: &[u8]) -> Vec<u8> {
+        let mut packed = vec![0; DENSE_BYTES];
+        for bit in 0..6 * REGISTERS {
+            packed[bit / 8] |= (ranks[bit / 6] >> (bit % 6) & 1) << (bit % 8);
+        }
+        [&header(true)[..], &packed].concat()
+    }
+
+    #[test]
+    fn dense_registers_are_merged_raised_and_counted_like_a_list_of_ranks() {
+        for (seed, per_mille) in (1..).zip([1000, 1000, 1000, 1000, 500, 20, 0]) {
+            let mut dice = Dice::new(seed);
+            let mut rank = || if dice.chance(per_mille) { dice.below(64) as u8 } else { 0 };
+            let [ours, theirs] = [(); 2].map(|()| Vec::from_iter((0..REGISTERS).map(|_| rank())));
+            let union = Vec::from_iter(ours.iter().zip(&theirs).map(|(a, b)| *a.max(b)));
+            let [mut merged, mut raised, other] =
+                [&ours, &ours, &theirs].map(|ranks| Sketch::decode(stored(ranks)).unwrap());
+
+            let mark = budget::Mark::now();
+            merged.merge(&other, false);
+            assert_eq!(mark.work(), 98_304, "the charge of a logged command has changed");
+            other.visit(|new| {
+                assert_eq!(raised.raise(new), new.rank > ours[usize::from(new.index)]);
+            });
+            for (rank, count) in (0..).zip(merged.histogram()).skip(1) {
+                assert_eq!(union.iter().filter(|it| **it == rank).count(), count as usize);
+            }
+            assert!(merged.encode() == stored(&union), "seed {seed}");
+            assert!(raised.encode() == stored(&union), "seed {seed}");
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! Strings as [HyperLogLog sketches](crate::kv::redis::sketch), which count distinct elements.
 
+use std::sync::OnceLock;
+
 use super::prelude::*;
 use crate::kv::data::value;
 use crate::kv::policy::cluster_version::V8_ISOLATION;
@@ -26,9 +28,10 @@ fn load(cx: &Context, key: &[u8]) -> Outcome<Option<Sketch>> {
 
 fn decode(value: &value::Value) -> Outcome<Sketch> {
     let bytes = value.read(0..sketch::MAX_BYTES);
-    let sketch = Sketch::decode(&bytes)?;
+    let len = bytes.len();
+    let sketch = Sketch::decode(bytes)?;
     // A command holds two sketches at most, however many keys it reads.
-    budget::free(bytes.len());
+    budget::free(len);
     Ok(sketch)
 }
 
@@ -43,7 +46,7 @@ fn union(cx: &Context, keys: Words) -> Outcome<Sketch> {
         union.make_dense();
     }
     for key in &keys[1..] {
-        union.merge(&load(cx, key)?.unwrap_or_default());
+        union.merge(&load(cx, key)?.unwrap_or_default(), cx.is_query);
     }
     Ok(union)
 }
@@ -81,19 +84,16 @@ fn pfadd(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn pfcount(cx: &mut Context, words: Words) -> Outcome {
-    // Replicas have cached different counts, and a logged command must cost the same on all.
-    let ([_, key], true) = (words, cx.is_query) else {
-        return Ok(Value::Int(union(cx, &words[1..])?.count()));
+    let [_, key] = words else {
+        return Ok(Value::Int(union(cx, &words[1..])?.count(None)));
     };
 
-    let Some(value) = cx.string(key)? else {
-        return Ok(Value::Int(0));
-    };
-    let count = || decode(value).map(|sketch| sketch.count());
-    Ok(Value::Int(match value.cached_count() {
-        Some(cache) if let Some(count) = cache.get() => *count,
-        Some(cache) => count().map(|count| *cache.get_or_init(|| count))?,
-        None => count()?,
+    let value = cx.string(key)?;
+    let cache = value.and_then(value::Value::cached_count);
+    Ok(Value::Int(match cache.and_then(OnceLock::get) {
+        // A logged command must be charged for decoding on all replicas.
+        Some(count) if cx.is_query => *count,
+        _ => value.map(decode).transpose()?.unwrap_or_default().count(cache),
     }))
 }
 

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::hint::select_unpredictable;
 
 use super::{
-    DENSE_BYTES, HEADER, MAX_SPARSE_BYTES, MAX_SPARSE_RANK, REGISTER_WORK, REGISTERS, Register,
-    decode_runs, encode_runs, header, raise_dense, raise_sparse, take_run,
+    DENSE_BYTES, GROUP_BYTES, GROUP_REGISTERS, HEADER, MAX_SPARSE_BYTES, MAX_SPARSE_RANK,
+    REGISTER_WORK, REGISTERS, Register, decode_runs, encode_runs, header, raise_dense,
+    raise_sparse, take_run,
 };
 use crate::kv::data::value::Value;
 use crate::kv::policy::budget;
@@ -13,10 +14,6 @@ use crate::kv::policy::budget;
 /// For more elements, decoding the whole sketch takes less time.
 const MAX_DENSE_ELEMENTS: usize = 32;
 const MAX_SPARSE_ELEMENTS: usize = 3;
-
-/// Four dense registers fill three bytes.
-const GROUP_REGISTERS: u16 = 4;
-const GROUP_BYTES: usize = 3;
 
 /// How a stored sketch changes.
 pub(in crate::kv::redis) enum Edit {
@@ -69,15 +66,11 @@ fn changed_groups(
 ) -> BTreeMap<usize, Vec<u8>> {
     let mut changed = BTreeMap::<usize, Vec<u8>>::new();
     for Register { index, rank } in registers {
-        let offset = HEADER + usize::from(index / GROUP_REGISTERS) * GROUP_BYTES;
+        let offset = HEADER + usize::from(index) / GROUP_REGISTERS * GROUP_BYTES;
         let stored = dense.read(offset..offset + GROUP_BYTES);
-        // Registers are unpacked eight at a time.
-        let mut group = [0; 2 * GROUP_BYTES];
-        group[..GROUP_BYTES].copy_from_slice(changed.get(&offset).unwrap_or(&stored));
-
-        let index = index % GROUP_REGISTERS;
-        if raise_dense(&mut group, Register { index, rank }) {
-            changed.insert(offset, group[..GROUP_BYTES].to_vec());
+        let mut group = changed.get(&offset).cloned().unwrap_or(stored);
+        if raise_dense(&mut group, Register { index: index % GROUP_REGISTERS as u16, rank }) {
+            changed.insert(offset, group);
         }
     }
     changed
