@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::client::Client;
+use super::client::{Client, job};
 use super::*;
 use crate::kv::api::watch::{Changed, Position, Watch};
 use crate::kv::history::{History, Now};
+use crate::kv::policy::budget;
 use crate::raft::tests::dice::Dice;
 
 fn history(client: &Client) -> &History {
@@ -52,6 +53,59 @@ fn an_edit_copies_a_short_string_once_and_two_pages_of_a_longer_one() {
         assert!(bytes < len.min(8000) + 200, "{bytes} of {len} bytes");
     }
     assert!(copied(cluster_version::V7_DATABASES, 30_000) > 15_000);
+}
+
+#[test]
+fn each_version_of_an_edited_string_survives_later_edits_rollbacks_and_restarts() {
+    let refused = format!("SET {} v", "k".repeat(Limits::default().max_key_bytes + 1));
+    for (seed, len) in (1..).zip([9000, 16_384, 60_000, 65_536, 70_000]) {
+        let mut dice = Dice::new(seed);
+        let mut client = Client::newest();
+        let mut model = vec![b'v'; len];
+        client.redis(&format!("SET k {}", "v".repeat(len)));
+        let mut versions = BTreeMap::from([(client.revision(), model.clone())]);
+        for round in 0..60 {
+            let part = dice.pick(&["a", "b", "c"]).repeat(dice.pick(&[1, 1, 300, 5000]));
+            let anywhere = dice.below(model.len() as u64) as usize;
+            let offset = dice.pick(&[anywhere, model.len() - 1, model.len(), model.len() + 9]);
+            let line = if offset == model.len() {
+                format!("APPEND k {part}")
+            } else {
+                format!("SETRANGE k {offset} {part}")
+            };
+
+            if dice.chance(200) {
+                assert!(client.redis(&format!("{line}; {refused}")).starts_with('-'));
+            } else {
+                client.redis(&line);
+                model.resize(model.len().max(offset + part.len()), 0);
+                model[offset..][..part.len()].copy_from_slice(part.as_bytes());
+                versions.insert(client.revision(), model.clone());
+            }
+            if dice.chance(100) {
+                let digest = client.contents();
+                client.restart();
+                assert_eq!(client.contents(), digest, "seed {seed}, round {round}");
+            }
+            assert!(client.replica.read("k").unwrap() == model, "seed {seed}, round {round}");
+        }
+
+        assert_eq!(history(&client).len(), versions.len());
+        for event in history(&client).iter() {
+            let expected = &versions[&event.revision];
+            let is_intact = matches!(event.now, Now::Value(now) if now.to_bytes() == expected);
+            assert!(is_intact, "seed {seed}, revision {}", event.revision);
+        }
+    }
+}
+
+#[test]
+fn an_overwrite_shares_the_end_of_a_string() {
+    let mut client = Client::newest();
+    client.redis("SETRANGE k 73000 v");
+    let before = distinct_bytes(history(&client));
+    client.redis("SETBIT k 0 1");
+    assert_eq!(distinct_bytes(history(&client)) - before, 4096);
 }
 
 #[test]
@@ -111,4 +165,25 @@ fn pfadd_writes_the_bytes_of_version_7_and_copies_less() {
     }
     assert_eq!(new.redis("PFDEBUG ENCODING k"), "+dense");
     assert!(4 * distinct_bytes(history(&new)) < 3 * distinct_bytes(history(&old)));
+}
+
+#[test]
+fn a_logged_pfcount_has_the_same_reply_and_charge_with_and_without_a_cached_count() {
+    let mut dice = Dice::new(1);
+    let mut client = Client::newest();
+    for round in 0..30 {
+        let count = dice.pick(&[1, 40, 900]);
+        let elements = String::from_iter((0..count).map(|_| format!(" {}", dice.below(9000))));
+        client.redis(&format!("PFADD k{elements}"));
+
+        let mut restarted = client.clone();
+        restarted.restart();
+        let queried = client.query(job(0, "PFCOUNT k"));
+        let [cached, computed] = [&mut client, &mut restarted].map(|client| {
+            let before = budget::total_work();
+            (client.redis("PFCOUNT k"), budget::total_work() - before)
+        });
+        assert_eq!((&cached, &queried), (&computed, &computed.0), "round {round}");
+    }
+    assert_eq!(client.redis("PFDEBUG ENCODING k"), "+dense");
 }
