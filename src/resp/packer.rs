@@ -65,23 +65,44 @@ pub struct Array<I>(pub I);
 impl<I: Iterator<Item: Element>> Element for Array<I> {
     #[inline]
     fn encode(self, out: &mut Vec<u8>) -> Size {
-        out.extend([Shape::Array as u8, 0]);
-        let place = out.len() - 1;
-        let (mut size, mut count) = (Size::of_one(0), 0);
-        for element in self.0 {
-            size = size + element.encode(out);
-            count += 1;
-        }
-
-        if count < 0x80 {
-            out[place] = count as u8;
-        } else {
-            let mut number = Vec::new();
-            put_number(&mut number, count);
-            out.splice(place..=place, number);
-        }
-        size
+        encode_items(Shape::Array, self.0, out, Element::encode)
     }
+}
+
+/// A map of an iterator's names and values.
+pub struct Map<I>(pub I);
+
+impl<'a, I: Iterator<Item = (&'a str, Value)>> Element for Map<I> {
+    fn encode(self, out: &mut Vec<u8>) -> Size {
+        encode_items(Shape::Map, self.0, out, |(name, value), out| {
+            name.as_bytes().encode(out) + value.encode(out)
+        })
+    }
+}
+
+#[inline]
+fn encode_items<T>(
+    shape: Shape,
+    items: impl Iterator<Item = T>,
+    out: &mut Vec<u8>,
+    encode: impl Fn(T, &mut Vec<u8>) -> Size,
+) -> Size {
+    out.extend([shape as u8, 0]);
+    let place = out.len() - 1;
+    let (mut size, mut count) = (Size::of_one(0), 0);
+    for item in items {
+        size = size + encode(item, out);
+        count += 1;
+    }
+
+    if count < 0x80 {
+        out[place] = count as u8;
+    } else {
+        let mut number = Vec::new();
+        put_number(&mut number, count);
+        out.splice(place..=place, number);
+    }
+    size
 }
 
 /// The values of a collection so far.
@@ -200,6 +221,11 @@ pub(super) mod tests {
                 }
                 prop_assert_eq!(forms(&packer.finish(shape)), forms(&ordinary));
             }
+
+            let named = || items.iter().map(|item| ("name", item.clone()));
+            let size = Map(named()).encode(&mut Vec::new());
+            prop_assert_eq!(size.weight(), Value::map(named()).weight());
+            prop_assert_eq!(forms(&Map(named()).into_value()), forms(&Value::map(named())));
 
             let nested = (None::<&[u8]>, Array(items.iter().cloned())).into_value();
             let ordinary = Value::Array(vec![Value::Null, Value::Array(items)]);

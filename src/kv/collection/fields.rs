@@ -105,6 +105,22 @@ impl Collection {
     }
 
     pub fn field(&self, name: &[u8]) -> Option<&[u8]> {
+        self.field_by(name, |key| self.index.value_of(key))
+    }
+
+    /// Returns a test for membership. It is fastest for names in the order of an index, in which
+    /// another large set yields its members.
+    pub fn membership(&self) -> impl FnMut(&[u8]) -> bool {
+        let mut cursor = self.index.cursor();
+        move |name| self.field_by(name, |key| cursor.find(key).1).is_some()
+    }
+
+    #[inline]
+    fn field_by<'a>(
+        &'a self,
+        name: &[u8],
+        search_index: impl FnOnce(&[u8]) -> Option<&'a [u8]>,
+    ) -> Option<&'a [u8]> {
         if self.is_hidden(name) {
             return None;
         }
@@ -114,7 +130,7 @@ impl Collection {
         if self.index.is_empty() {
             return self.find_unindexed(name).map(|(_, value)| value);
         }
-        self.index.value_of(&index_key(name))
+        search_index(&index_key(name))
     }
 
     /// Sets a field and removes its TTL. Returns whether the field is new.

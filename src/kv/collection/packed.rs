@@ -10,6 +10,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::{fmt, mem};
 
+use smallvec::SmallVec;
+
 use crate::kv::data::key::copy_parts;
 use crate::kv::data::value::MAX_REALLOCATED;
 use crate::kv::policy::budget;
@@ -83,6 +85,11 @@ fn encoded<'a>(entry: Entry<'a>, buffer: &'a mut [u8]) -> [&'a [u8]; 3] {
         len += 1;
     });
     [&buffer[..len], entry.0, entry.1]
+}
+
+fn charge_splice(new: Option<Entry>) {
+    budget::work(SPLICE_WORK);
+    new.inspect(|entry| charge_entry(*entry));
 }
 
 /// Charges the memory of a new entry, with its share of the tree's nodes.
@@ -361,7 +368,8 @@ impl Packed {
 
     /// In a sequence with ascending keys: the value of `key`.
     pub fn value_of(&self, key: &[u8]) -> Option<&[u8]> {
-        self.find(key).1
+        budget::search(self.len, key.len());
+        self.locate(key).1
     }
 
     /// As [`find`](Self::find), but the caller charges the budget.
@@ -375,20 +383,37 @@ impl Packed {
     /// not pay for it.
     #[inline(always)]
     fn locate(&self, key: &[u8]) -> (Place, Option<&[u8]>) {
+        let leaf = self.leaf_for(key);
+        let (place, value) = locate_in_leaf(leaf.entries, key);
+        (Place { rank: leaf.rank + place.rank, ..place }, value)
+    }
+
+    /// The leaf in which a key is or belongs.
+    #[inline(always)]
+    fn leaf_for(&self, key: &[u8]) -> LeafRest<'_> {
         let wanted = head(key);
-        let mut before = 0;
+        let (mut rank, mut next) = (0, None);
         let mut tree = self;
         while let Some(Node::Branch(children)) = &tree.node {
-            let place = children[1..].partition_point(|child| match child.head.cmp(&wanted) {
-                Ordering::Equal => child.first_key() <= key,
-                order => order.is_lt(),
-            });
-            before += children[..place].iter().map(|child| child.len).sum::<usize>();
+            let place = children[1..].partition_point(|child| child.begins_by(key, wanted));
+            rank += children[..place].iter().map(|child| child.len).sum::<usize>();
+            next = children.get(place + 1).or(next);
             tree = &children[place];
         }
+        LeafRest { entries: tree.leaf_bytes(), rank, next }
+    }
 
-        let (place, value) = locate_in_leaf(tree.leaf_bytes(), key);
-        (Place { rank: before + place.rank, ..place }, value)
+    /// Whether the first key is at most `key`, whose [`head`] is `wanted`.
+    #[inline]
+    fn begins_by(&self, key: &[u8], wanted: u64) -> bool {
+        match self.head.cmp(&wanted) {
+            Ordering::Equal => self.first_key() <= key,
+            order => order.is_lt(),
+        }
+    }
+
+    pub fn cursor(&self) -> Cursor<'_> {
+        Cursor { root: self, last_key: SmallVec::new(), rest: None }
     }
 
     /// Cheaper than a search by rank, for the many keys of a stream that share their [`head`].
@@ -414,7 +439,12 @@ impl Packed {
         budget::search(self.len, key.len());
         let (place, old) = self.locate(key);
         let is_new = old.is_none();
-        self.splice_at(place, usize::from(!is_new), Some((key, value)));
+        if old == Some(value) {
+            // A splice would copy the nodes that a savepoint shares.
+            charge_splice(Some((key, value)));
+        } else {
+            self.splice_at(place, usize::from(!is_new), Some((key, value)));
+        }
         is_new
     }
 
@@ -434,8 +464,7 @@ impl Packed {
     }
 
     fn splice_at(&mut self, start: Place, count: usize, new: Option<Entry>) {
-        budget::work(SPLICE_WORK);
-        new.inspect(|entry| charge_entry(*entry));
+        charge_splice(new);
 
         let mut siblings = self.splice_below(start, count, new);
         if !siblings.is_empty() {
@@ -670,6 +699,43 @@ impl fmt::Debug for Packed {
     }
 }
 
+/// The entries of a leaf from some rank on.
+#[derive(Clone, Copy)]
+struct LeafRest<'a> {
+    entries: &'a [u8],
+    rank: usize,
+    /// The subtree that follows the leaf.
+    next: Option<&'a Packed>,
+}
+
+/// Searches a sequence with ascending keys. A key that closely follows the last one is found
+/// without a descent from the root.
+pub struct Cursor<'a> {
+    root: &'a Packed,
+    last_key: SmallVec<u8, 64>,
+    /// Begins where `last_key` is or belongs.
+    rest: Option<LeafRest<'a>>,
+}
+
+impl<'a> Cursor<'a> {
+    /// As [`Packed::find`], for the same charge.
+    pub fn find(&mut self, key: &[u8]) -> (usize, Option<&'a [u8]>) {
+        budget::search(self.root.len, key.len());
+        let has_key = |rest: &LeafRest| {
+            rest.next.is_none_or(|next| !next.begins_by(key, head(key))) && *self.last_key <= *key
+        };
+        let mut rest = self.rest.filter(has_key).unwrap_or_else(|| self.root.leaf_for(key));
+        let (place, value) = locate_in_leaf(rest.entries, key);
+
+        rest.rank += place.rank;
+        rest.entries = &rest.entries[place.offset.unwrap_or(0)..];
+        self.rest = Some(rest);
+        self.last_key.clear();
+        self.last_key.extend_from_slice_copy(key);
+        (rest.rank, value)
+    }
+}
+
 /// A range of entries, from either end.
 pub struct Iter<'a> {
     root: &'a Packed,
@@ -793,6 +859,11 @@ mod tests {
         heights[0] + 1
     }
 
+    fn charged<T>(act: impl FnOnce() -> T) -> (T, u64) {
+        let mark = budget::Mark::now();
+        (act(), mark.work())
+    }
+
     fn text() -> impl Strategy<Value = Vec<u8>> {
         prop_oneof![9 => vec(0..3_u8, 0..11), 1 => vec(0..3_u8, 40..70)]
     }
@@ -838,6 +909,30 @@ mod tests {
             height(&tree);
             prop_assert!(tree.iter().eq(model.iter().map(|(key, value)| (&key[..], &value[..]))));
         }
+
+        #[test]
+        fn a_cursor_finds_and_charges_what_a_search_from_the_root_does(
+            stored in prop::collection::btree_map(text(), text(), 0..200),
+            mut runs in vec(vec(text(), 0..60), 1..6),
+        ) {
+            let tree: Packed = stored.iter().map(|(key, value)| (&key[..], &value[..])).collect();
+            runs.iter_mut().step_by(2).for_each(|run| run.sort());
+            let mut cursor = tree.cursor();
+            for key in runs.iter().flatten().chain(stored.keys()) {
+                prop_assert_eq!(charged(|| cursor.find(key)), charged(|| tree.find(key)));
+            }
+        }
+    }
+
+    #[test]
+    fn a_put_of_the_stored_value_is_charged_like_any_other_and_copies_no_leaf() {
+        let keys = Vec::from_iter((0..100_u32).map(u32::to_be_bytes));
+        let original: Packed = keys.iter().map(|key| (&key[..], &b"old"[..])).collect();
+        let (mut same, mut other) = (original.clone(), original.clone());
+        for key in &keys {
+            assert_eq!(charged(|| same.put(key, b"old")), charged(|| other.put(key, b"new")));
+        }
+        assert!(same.pieces().zip(original.pieces()).all(|(a, b)| std::ptr::eq(a, b)));
     }
 
     #[test]

@@ -77,3 +77,32 @@ fn merge(sets: &[Collection]) -> Result<impl Iterator<Item = Hashed<'_>>, Exceed
     // The merge is sorted, so the copies of a member are adjacent.
     Ok(all.filter(move |member| last.replace(*member) != Some(*member)))
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::btree_set;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_test_for_membership_answers_and_charges_like_single_lookups(
+            models in prop::array::uniform2(btree_set("[0-9]{1,3}|x[0-9]", 0..400)),
+        ) {
+            let [probes, set] = models.each_ref().map(|model| {
+                let mut set = Collection::new(Kind::Set);
+                model.iter().for_each(|member| _ = set.add_member(member.as_bytes()));
+                set
+            });
+            let mut contains = set.membership();
+            for (member, _) in probes.fields() {
+                let mark = budget::Mark::now();
+                let expected = (set.field(member).is_some(), mark.work());
+                let mark = budget::Mark::now();
+                prop_assert_eq!((contains(member), mark.work()), expected);
+                prop_assert_eq!(expected.0, models[1].contains(str::from_utf8(member).unwrap()));
+            }
+        }
+    }
+}

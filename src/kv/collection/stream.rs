@@ -24,6 +24,7 @@ use std::ops::{Range, RangeInclusive};
 use serde::{Deserialize, Serialize};
 
 use super::Collection;
+use super::packed::Cursor;
 use crate::kv::policy::budget;
 use crate::resp::binary::{Reader, put_string};
 use crate::wire::codec;
@@ -251,8 +252,9 @@ impl Collection {
 
     /// The ranks of the entries with these ids.
     pub(in crate::kv) fn ranks_of(&self, ids: RangeInclusive<Id>) -> Range<usize> {
-        let start = self.items.count_below(&ids.start().after(b""));
-        let (end, found) = self.items.find(&ids.end().after(b""));
+        let mut cursor = self.items.cursor();
+        let (start, _) = cursor.find(&ids.start().after(b""));
+        let (end, found) = cursor.find(&ids.end().after(b""));
         start..start.max(end + usize::from(found.is_some()))
     }
 
@@ -261,8 +263,13 @@ impl Collection {
         ranks: Range<usize>,
     ) -> impl DoubleEndedIterator<Item = (Id, Fields<'_>)> {
         let entries = self.items.range(ranks);
-        let lists = self.name_lists();
+        let lists = if entries.len() > 0 { self.name_lists() } else { &[] };
         entries.map(move |(key, value)| (Id::read(key), Fields::new(value, lists)))
+    }
+
+    /// [`Id::MIN`] if there is no entry.
+    pub(in crate::kv) fn first_id(&self) -> Id {
+        self.items.range(0..1).next().map_or(Id::MIN, |(key, _)| Id::read(key))
     }
 
     /// An upper bound on the bytes of these entries' values with their lengths, in O(log n).
@@ -279,7 +286,8 @@ impl Collection {
     /// The ranks of the records whose keys begin with `prefix`.
     fn records(&self, prefix: &[u8]) -> Range<usize> {
         let end = crate::users::prefix_end(prefix).unwrap_or_default();
-        self.index.count_below(prefix)..self.index.count_below(&end)
+        let mut cursor = self.index.cursor();
+        cursor.find(prefix).0..cursor.find(&end).0
     }
 
     fn remove_records(&mut self, prefix: &[u8]) {
@@ -369,19 +377,48 @@ impl Collection {
         consumer: Option<&[u8]>,
         ids: RangeInclusive<Id>,
     ) -> impl DoubleEndedIterator<Item = Id> + ExactSizeIterator + use<'_> {
+        self.pending_ids_by(&mut self.index.cursor(), group, consumer, ids)
+    }
+
+    /// The consumers of a group, each with the number of its pending entries.
+    pub(in crate::kv) fn consumers_with_pending(
+        &self,
+        group: &[u8],
+    ) -> impl Iterator<Item = (&[u8], Consumer, usize)> {
+        // One consumer's entries mostly begin where those of the last one end.
+        let mut cursor = self.index.cursor();
+        self.consumers(group).map(move |(name, times)| {
+            let ids = self.pending_ids_by(&mut cursor, group, Some(name), Id::MIN..=Id::MAX);
+            (name, times, ids.len())
+        })
+    }
+
+    fn pending_ids_by<'a>(
+        &'a self,
+        cursor: &mut Cursor,
+        group: &[u8],
+        consumer: Option<&[u8]>,
+        ids: RangeInclusive<Id>,
+    ) -> impl DoubleEndedIterator<Item = Id> + ExactSizeIterator + use<'a> {
         let prefix = match consumer {
             Some(consumer) => prefix(b'o', &[group, consumer]),
             None => prefix(b'p', &[group]),
         };
 
-        let start = self.index.count_below(&ids.start().after(&prefix));
-        let (end, found) = self.index.find(&ids.end().after(&prefix));
+        let (start, _) = cursor.find(&ids.start().after(&prefix));
+        let (end, found) = cursor.find(&ids.end().after(&prefix));
         let records = self.index.range(start..end + usize::from(found.is_some()));
         records.map(move |(key, _)| Id::read(&key[prefix.len()..]))
     }
 
     pub(in crate::kv) fn pending(&self, group: &[u8], id: Id) -> Option<Pending> {
-        self.index.value_of(&id.after(&prefix(b'p', &[group]))).map(decoded)
+        self.pending_lookup(group)(id)
+    }
+
+    /// Returns a search for a group's pending entries, which is fastest for ascending ids.
+    pub(in crate::kv) fn pending_lookup(&self, group: &[u8]) -> impl FnMut(Id) -> Option<Pending> {
+        let (prefix, mut cursor) = (prefix(b'p', &[group]), self.index.cursor());
+        move |id| cursor.find(&id.after(&prefix)).1.map(decoded)
     }
 
     pub(in crate::kv) fn set_pending(&mut self, group: &[u8], id: Id, pending: &Pending) {
@@ -397,5 +434,46 @@ impl Collection {
         };
         self.index.remove(&id.after(&prefix(b'o', &[group, &old.consumer])));
         self.index.remove(&id.after(&prefix(b'p', &[group])))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::kv::collection::Kind;
+
+    proptest! {
+        #[test]
+        fn pending_entries_are_counted_and_found_as_in_a_model(
+            claims in vec((0..2_usize, "[ab]{0,3}", 0..300_u64), 0..200),
+        ) {
+            let groups = [&b"g"[..], b"gg"];
+            let (mut stream, mut owners) = (Collection::new(Kind::Stream), BTreeMap::new());
+            for (group, name, ms) in &claims {
+                let pending = Pending { consumer: name.clone().into(), ..Pending::default() };
+                stream.touch_consumer(groups[*group], name.as_bytes(), 0);
+                stream.set_pending(groups[*group], Id(*ms, 0), &pending);
+                owners.insert((*group, *ms), name.as_bytes());
+            }
+
+            for (number, group) in groups.into_iter().enumerate() {
+                let owner = |ms| owners.get(&(number, ms)).copied();
+                let owned = |name| (0..300).filter(|ms| owner(*ms) == Some(name)).count();
+                let expected = stream.consumers(group).map(|(name, _)| (name, owned(name)));
+                let counts = stream.consumers_with_pending(group).map(|it| (it.0, it.2));
+                prop_assert_eq!(Vec::from_iter(counts), Vec::from_iter(expected));
+
+                let mut lookup = stream.pending_lookup(group);
+                for ms in 0..300 {
+                    let found = lookup(Id(ms, 0)).map(|pending| pending.consumer);
+                    prop_assert_eq!(found.as_deref(), owner(ms));
+                }
+            }
+        }
     }
 }

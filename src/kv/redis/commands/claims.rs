@@ -35,19 +35,16 @@ fn stream_with_group(cx: &Context, words: Words) -> Outcome<(Collection, Group)>
 }
 
 fn summary(cx: &Context, stream: &Collection, group: &[u8]) -> Outcome {
-    let all = |consumer| stream.pending_ids(group, consumer, Id::MIN..=Id::MAX);
+    let all = || stream.pending_ids(group, None, Id::MIN..=Id::MAX);
     cx.charge_v5(4 * stream.consumers(group).len())?;
-    let consumers = stream.consumers(group).map(|(name, _)| (name, all(Some(name)).len()));
-    let consumers = consumers.filter(|(_, count)| *count > 0);
-    let consumers = consumers.map(|(name, count)| {
-        Value::Array(vec![Value::copied(name), Value::text(count.to_string())])
-    });
+    let consumers = stream.consumers_with_pending(group).filter(|(.., count)| *count > 0);
+    let consumers = consumers.map(|(name, _, count)| (name, Value::text(count.to_string())));
     let consumers = cx.room.array(consumers)?;
 
     Ok(Value::Array(vec![
-        Value::count(all(None).len()),
-        all(None).next().map_or(Value::Null, Value::from),
-        all(None).next_back().map_or(Value::Null, Value::from),
+        Value::count(all().len()),
+        all().next().map_or(Value::Null, Value::from),
+        all().next_back().map_or(Value::Null, Value::from),
         if consumers == Value::empty(Shape::Array) { Value::NullArray } else { consumers },
     ]))
 }
@@ -71,12 +68,13 @@ fn xpending(cx: &mut Context, words: Words) -> Outcome {
     let (stream, _) = stream_with_group(cx, words)?;
     let mut found = Packer::default();
     let mut room = cx.room;
+    let mut lookup = stream.pending_lookup(group);
     for id in stream.pending_ids(group, consumer.first().copied(), ids) {
         if found.len() == count {
             break;
         }
         cx.charge_v5(2)?;
-        let pending = stream.pending(group, id).unwrap_or_default();
+        let pending = lookup(id).unwrap_or_default();
         let idle = idle_ms(&pending, cx.unix_ms);
         if idle >= min_idle {
             let consumer = Value::copied(&pending.consumer);

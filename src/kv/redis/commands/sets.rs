@@ -129,9 +129,10 @@ fn filter<'a, T>(
         charged = cx.charge_v5((sets.len() + 1) * (1 + member.len() / 64));
         charged.is_ok().then_some(member)
     });
+    let mut others = Vec::from_iter(sets[1..].iter().map(Collection::membership));
     let is_kept = |member: &&[u8]| {
-        let mut others = sets[1..].iter().take_while(|_| budget::check().is_ok());
-        others.all(|set| set.field(member).is_some() == in_others)
+        let mut others = others.iter_mut().take_while(|_| budget::check().is_ok());
+        others.all(|contains| contains(member) == in_others)
     };
 
     let result = consume(&mut members.filter(is_kept).fuse());

@@ -3,6 +3,7 @@
 use super::groups::no_group_in;
 use super::prelude::*;
 use crate::kv::collection::stream::{Group, Id, incremented};
+use crate::resp::packer::Map;
 
 #[rustfmt::skip]
 pub const ROWS: Rows = &[
@@ -10,20 +11,16 @@ pub const ROWS: Rows = &[
         "Describes a stream, its groups or their consumers"),
 ];
 
-fn first_id(stream: &Collection) -> Id {
-    stream.entries(0..1).next().map_or(Id::MIN, |(id, _)| id)
-}
-
 /// Whether `XDEL` has removed an entry at or after `id` that would otherwise still be there.
 fn has_gap_from(stream: &Collection, id: Id) -> bool {
     let deleted = stream.counters().max_deleted;
-    stream.len() > 0 && deleted != Id::MIN && deleted >= id.max(first_id(stream))
+    stream.len() > 0 && deleted != Id::MIN && deleted >= id.max(stream.first_id())
 }
 
 /// The number of entries ever added up to `id`, if the stream's counters determine it.
 fn count_up_to(stream: &Collection, id: Id) -> Option<u64> {
     let counters = stream.counters();
-    let first = first_id(stream);
+    let first = stream.first_id();
     if counters.added == 0 || id == counters.last || id < counters.last && stream.len() == 0 {
         return Some(counters.added);
     }
@@ -39,7 +36,7 @@ pub(super) fn advanced(stream: &Collection, group: Group, id: Id, is_v5_or_older
         if is_v5_or_older {
             return has_gap_from(stream, id);
         }
-        last < first_id(stream) || has_gap_from(stream, last)
+        last < stream.first_id() || has_gap_from(stream, last)
     };
     let counted = group.read.filter(|_| !has_skipped()).map(incremented);
     Group { last_delivered: id, read: counted.or_else(|| count_up_to(stream, id)) }
@@ -49,7 +46,7 @@ pub(super) fn advanced(stream: &Collection, group: Group, id: Id, is_v5_or_older
 fn lag(stream: &Collection, group: Group, is_v5_or_older: bool) -> Option<u64> {
     let counters = stream.counters();
     let last = group.last_delivered;
-    let is_all_unread = || last.max(counters.max_deleted) < first_id(stream);
+    let is_all_unread = || last.max(counters.max_deleted) < stream.first_id();
     if !is_v5_or_older && (stream.len() == 0 || is_all_unread()) {
         return Some(stream.len() as u64);
     }
@@ -84,7 +81,7 @@ fn overview(stream: &Collection) -> [(&'static str, Value); 7] {
         ("last-generated-id", counters.last.into()),
         ("max-deleted-entry-id", counters.max_deleted.into()),
         ("entries-added", Value::Int(counters.added as i64)),
-        ("recorded-first-entry-id", first_id(stream).into()),
+        ("recorded-first-entry-id", stream.first_id().into()),
     ]
 }
 
@@ -189,21 +186,21 @@ fn xinfo(cx: &mut Context, words: Words) -> Outcome {
                 ("consumers", Value::count(stream.consumers(name).len())),
                 ("pending", pending_count(stream, name, None)),
             ];
-            Value::map(start.into_iter().chain(progress(cx, stream, state)))
+            Map(start.into_iter().chain(progress(cx, stream, state)))
         });
         return cx.room.array(groups);
     };
 
     stream.group(group).ok_or_else(|| no_group_in(words[2], group))?;
     let since = |time_ms: u64| cx.unix_ms.saturating_sub(time_ms as i64).max(0);
-    let consumers = stream.consumers(group).map(|(name, times)| {
+    let consumers = stream.consumers_with_pending(group).map(|(name, times, pending)| {
         let fields = [
             ("name", Value::copied(name)),
-            ("pending", pending_count(stream, group, Some(name))),
+            ("pending", Value::count(pending)),
             ("idle", Value::Int(since(times.seen_ms))),
         ];
         let inactive = ("inactive", Value::Int(times.active_ms.map_or(-1, since)));
-        Value::map(fields.into_iter().chain((!cx.is_v5_or_older()).then_some(inactive)))
+        Map(fields.into_iter().chain((!cx.is_v5_or_older()).then_some(inactive)))
     });
     cx.room.array(consumers)
 }
