@@ -1,7 +1,9 @@
 //! Finds out how much memory this process may use, and how much it uses.
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use rustix::process::{Resource, getrlimit};
 
@@ -43,7 +45,11 @@ pub(crate) fn memory_within_rlimits() -> Option<u64> {
 /// The resident bytes of this process, without mapped files, whose pages the kernel can drop.
 /// `None` on systems other than Linux.
 pub(crate) fn resident_bytes() -> Option<u64> {
-    let text = fs::read_to_string("/proc/self/statm").ok()?;
+    // Opening the file takes longer than reading it, and `INFO` reads it on the event loop.
+    static STATM: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/statm").ok());
+    let mut buffer = [0; 160];
+    let len = STATM.as_ref()?.read_at(&mut buffer, 0).ok()?;
+    let text = str::from_utf8(&buffer[..len]).ok()?;
     let pages = |field| text.split(' ').nth(field)?.parse::<u64>().ok();
     Some(pages(1)?.saturating_sub(pages(2)?) * rustix::param::page_size() as u64)
 }
@@ -93,6 +99,8 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn the_resident_memory_includes_what_this_process_has_written() {
+        // A later read of the open file must be up to date.
+        resident_bytes().unwrap();
         let written = std::hint::black_box(vec![1_u8; 32 << 20]);
         assert!(resident_bytes().unwrap() > written.len() as u64);
     }

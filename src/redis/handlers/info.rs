@@ -12,7 +12,6 @@ use super::memory::{Usage, human, ratio};
 use super::process;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::redis::request::DATABASES;
-use crate::net::Overview;
 use crate::raft::RoleName;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
@@ -35,9 +34,8 @@ pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
 
     let server = &client.server;
     let mut text = String::new();
-    let mut overview = server.context.api.overview();
     // Job queues check `maxmemory_policy`, which must be the one that applies to their keys.
-    overview.status = overview.status.for_database(client.info.database());
+    let status = server.context.api.status().for_database(client.info.database());
 
     let is_named =
         |name: &str| args[1..].iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
@@ -47,7 +45,7 @@ pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
         if wants_all || is_named(name) || wants_default && !ON_REQUEST.contains(name) {
             let gap = if text.is_empty() { "" } else { "\r\n" };
             // Writing into memory does not fail.
-            let _ = write!(text, "{gap}# {name}\r\n{}", lines(server, &overview));
+            let _ = write!(text, "{gap}# {name}\r\n{}", lines(server, &status));
         }
     }
 
@@ -65,15 +63,15 @@ pub fn reset(server: &Server) {
     server.upkeep.reset_peak_memory();
 }
 
-type Section = fn(&Server, &Overview) -> String;
+type Section = fn(&Server, &Status) -> String;
 
 #[rustfmt::skip]
 const SECTIONS: &[(&str, Section)] = &[
-    ("Server", |server, node| about_server(server, &node.status)),
-    ("Clients", |server, node| clients(server, &node.status)),
-    ("Memory", |server, node| memory(server, &node.status)),
+    ("Server", about_server),
+    ("Clients", clients),
+    ("Memory", memory),
     ("Persistence", persistence),
-    ("Stats", |server, node| stats(server, &node.status)),
+    ("Stats", stats),
     ("Replication", replication),
     ("CPU", |_, _| cpu()),
     ("Modules", |_, _| String::new()),
@@ -81,8 +79,8 @@ const SECTIONS: &[(&str, Section)] = &[
     ("Errorstats", |server, _| error_stats(server)),
     ("Latencystats", |server, _| latency_stats(server)),
     ("Cluster", |_, _| info_lines(&[("cluster_enabled", &0)])),
-    ("Raft", |_, node| about_raft(&node.status)),
-    ("Keyspace", |_, node| keyspace(&node.status)),
+    ("Raft", |_, status| about_raft(status)),
+    ("Keyspace", |_, status| keyspace(status)),
 ];
 
 /// The sections that `INFO` without arguments leaves out.
@@ -225,8 +223,13 @@ fn keyspace(status: &Status) -> String {
 }
 
 fn info_lines(pairs: &[(&str, &dyn Display)]) -> String {
-    let lines = pairs.iter().map(|(name, value)| format!("{name}:{value}\r\n"));
-    lines.collect()
+    let mut lines = String::with_capacity(40 * pairs.len());
+    for (name, value) in pairs {
+        lines.extend([name, ":"]);
+        // Writing into memory does not fail.
+        let _ = write!(lines, "{value}\r\n");
+    }
+    lines
 }
 
 fn about_server(server: &Server, status: &Status) -> String {
@@ -247,12 +250,11 @@ fn about_server(server: &Server, status: &Status) -> String {
 }
 
 /// A snapshot stands for both Redis's dump and its log rewrite.
-fn persistence(server: &Server, node: &Overview) -> String {
-    let status = &node.status;
+fn persistence(server: &Server, status: &Status) -> String {
     let saves = &server.saves;
     let outcome = |has_failed| if has_failed { "err" } else { "ok" };
     let is_saving = u8::from(status.snapshot_pending);
-    let [(_, taken), _] = node.totals.snapshots;
+    let [(_, taken), _] = server.context.api.overview().totals.snapshots;
     let unsaved = status.applied.saturating_sub(status.snapshot_index);
     info_lines(&[
         ("loading", &0),
@@ -290,8 +292,7 @@ fn about_raft(status: &Status) -> String {
     ])
 }
 
-fn replication(server: &Server, node: &Overview) -> String {
-    let status = &node.status;
+fn replication(server: &Server, status: &Status) -> String {
     let mut lines = String::new();
     let others = status.members.iter();
     let others = others.filter(|(id, _)| *id != status.id && status.active.contains(id));
@@ -301,9 +302,10 @@ fn replication(server: &Server, node: &Overview) -> String {
         lines += "role:master\r\nconnected_slaves:0\r\n";
     } else if status.role == RoleName::Leader {
         let _ = write!(lines, "role:master\r\nconnected_slaves:{}\r\n", others.clone().count());
+        let members = server.context.api.overview().members.members;
         for (number, (id, address)) in others.enumerate() {
             let (host, port) = split(address);
-            let progress = node.members.members.iter().find(|member| member.id == *id);
+            let progress = members.iter().find(|member| member.id == *id);
             let (offset, lag) =
                 progress.map_or((0, 0), |member| (member.matched, member.silent_ms / 1000));
             let _ = write!(
