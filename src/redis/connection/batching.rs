@@ -3,8 +3,8 @@
 //! The node plans all commands of a batch before the store has executed any. So a command joins a
 //! batch unless it depends on the result of an earlier command, or a later one depends on its own:
 //!
-//! - It shows or changes what lies outside the store and the batch: `INFO`, `CONFIG`, `WAIT`,
-//!   `SUBSCRIBE`, and the connection's user and protocol.
+//! - It shows or changes what lies outside the store and the batch: `INFO`, `CONFIG SET`,
+//!   `WAIT`, `SUBSCRIBE`, and the connection's user and protocol.
 //! - The node acts on its result: `WATCH`, `SCAN`, `FLUSHDB`, a traced script, a command
 //!   that may block, and a transaction whose `SELECT` an abort would undo.
 //! - It is `ONCE`, whose number applies to a whole request.
@@ -34,6 +34,8 @@ pub fn is_independent(client: &ClientState, command: Command, args: &[&[u8]]) ->
         "discard" | "echo" | "function" | "multi" | "ping" | "readonly" | "readwrite"
         | "script" | "select" | "time" | "unwatch" => true,
         "client" => has_subcommand(args, &OWN_SETTINGS),
+        // No command of a batch changes a setting. Long patterns take time to compile.
+        "config" => has_subcommand(args, &["GET"]) && args.len() == 3 && args[2].len() <= 64,
         "exec" => client.queue.as_ref().is_none_or(|queue| {
             let mut queued = queue.commands();
             queue.is_broken

@@ -11,6 +11,7 @@ use crate::net::{ConnectionHandle, NodeContext, ProtocolServer, TestConnection};
 use crate::raft::{Envelope, NodeId};
 use crate::redis::acceptor::new_server;
 use crate::redis::pubsub::notifier::Notifier;
+use crate::redis::router::tests::ask;
 use crate::redis::test_acceptor::host_for;
 use crate::testkit::{FakeNode, RedisNode};
 use crate::wire::client::Request;
@@ -174,6 +175,27 @@ fn a_pipeline_is_one_entry_whether_it_reads_writes_or_has_conditions() {
         assert_eq!(node.log().len(), before + 1, "{commands:?}");
         let answers = String::from_utf8(node.receive(client).unwrap()).unwrap();
         assert!(!answers.contains("-ERR"), "{answers}");
+    }
+}
+
+#[test]
+fn config_get_shares_a_batch_and_sees_each_earlier_config_set() {
+    crate::time_slice::make_unlimited();
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let client = node.connect().unwrap();
+    ask(&mut node, client, "SET a 0");
+    let before = node.log().len();
+    let replies =
+        ask(&mut node, client, "INCR a;CONFIG GET timeout;CONFIG GET maxmemory-p*;INCR a");
+    assert_eq!(replies, ":1 *2 $7 timeout $1 0 *2 $16 maxmemory-policy $10 noeviction :2");
+    assert_eq!(node.log().len(), before + 1);
+
+    for (name, value) in [("timeout", "7"), ("maxmemory", "70000000")] {
+        let line = format!("INCR a;CONFIG GET {name};CONFIG SET {name} {value};CONFIG GET {name}");
+        let replies = ask(&mut node, client, &line);
+        let (first, second) = replies.split_once("+OK").unwrap();
+        let has_value = |reply: &str| reply.trim_end().ends_with(&format!(" {value}"));
+        assert!(!has_value(first) && has_value(second), "{replies}");
     }
 }
 

@@ -222,7 +222,8 @@ fn get(server: &Server, patterns: &[Bytes]) -> Result<Value, Value> {
 
     let mut found = Vec::new();
     for (name, setting) in SETTINGS {
-        let old_name = name.contains("listpack").then(|| name.replace("listpack", "ziplist"));
+        let has_old_name = matches!(setting, Threshold(_)) && name.contains("listpack");
+        let old_name = has_old_name.then(|| name.replace("listpack", "ziplist"));
         let is_wanted = |name: &&str| patterns.iter().any(|glob| glob.matches(name.as_bytes()));
         for alias in [Some(*name), old_name.as_deref()].into_iter().flatten().filter(is_wanted) {
             found.push((Value::text(alias), Value::text(setting.value(name, server))));
