@@ -1,6 +1,8 @@
 //! The state shared by all Redis connections of a node.
 
 use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -41,6 +43,8 @@ pub struct Server {
     pub word_budget: Arc<WordBudget>,
     pub tracked_keys: Arc<TrackedKeys>,
     id_base: OnceLock<u64>,
+    /// The `/proc` directory of the first event loop, which registers all clients.
+    pub main_thread: OnceLock<PathBuf>,
     pub saves: Saves,
     pub waits: Waits,
     pub upkeep: Upkeep,
@@ -77,6 +81,7 @@ impl Server {
             monitors: Arc::default(),
             pause: Pause::default(),
             id_base: OnceLock::new(),
+            main_thread: OnceLock::new(),
             clients: Mutex::default(),
             last_client_id: AtomicU64::new(0),
         }
@@ -84,6 +89,7 @@ impl Server {
 
     /// Assigns an id to a new connection and adds it to the client list.
     pub fn register(&self, conn: ConnectionHandle) -> Arc<ClientInfo> {
+        self.main_thread.get_or_init(|| fs::canonicalize("/proc/thread-self").unwrap_or_default());
         let base = self.id_base.get_or_init(|| id_base(self.context.api.status().id));
         let id = base + self.last_client_id.fetch_add(1, Ordering::Relaxed) + 1;
         let info = Arc::new(ClientInfo::new(id, conn));

@@ -73,7 +73,7 @@ const SECTIONS: &[(&str, Section)] = &[
     ("Persistence", persistence),
     ("Stats", stats),
     ("Replication", replication),
-    ("CPU", |_, _| cpu()),
+    ("CPU", |server, _| cpu(server)),
     ("Modules", |_, _| String::new()),
     ("Commandstats", |server, _| command_stats(server)),
     ("Errorstats", |server, _| error_stats(server)),
@@ -173,8 +173,9 @@ fn stats(server: &Server, status: &Status) -> String {
     node_lines + &store_lines.concat()
 }
 
-fn cpu() -> String {
-    let lines = process::cpu_times().map(|(name, seconds)| format!("{name}:{seconds:.6}\r\n"));
+fn cpu(server: &Server) -> String {
+    let lines = process::cpu_times(server.main_thread.get().expect("a client asks"))
+        .map(|(name, seconds)| format!("{name}:{seconds:.6}\r\n"));
     lines.collect()
 }
 
