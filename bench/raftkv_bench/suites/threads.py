@@ -1,19 +1,20 @@
 """What limits a node that has enough cores: its busiest thread, or a lock that threads share."""
 
 import re
+import select
 import socket
 import ssl
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
-from selectors import EVENT_READ, DefaultSelector
 from typing import NamedTuple
 
 from testbed.processes import HOST, RunError, call
 
 from .. import builds, resp
-from ..load import KEYS, Load
+from ..load import KEYS, PATIENCE_SECONDS, VALUE_BYTES, Load
 from ..report import Figures
 from ..run import Run
 from ..systems.etcd import RaftkvGrpc
@@ -21,7 +22,10 @@ from ..systems.raftkv import Raftkv
 from ..systems.redis import RaftkvResp
 
 LOOPS = 4
-TLS_CONNECTIONS, TLS_DEPTH, TLS_VALUE_BYTES = 12, 8, 16_000
+TLS_CONNECTIONS, TLS_PIPELINES_EACH, TLS_DEPTH = 48, 1500, 8
+VALUE = "v" * VALUE_BYTES
+# One TLS 1.3 record has a header of 5 bytes, a type and a tag of 16.
+REPLY_BYTES = TLS_DEPTH * len(f"${VALUE_BYTES}\r\n{VALUE}\r\n") + 22
 
 
 class Protocol(NamedTuple):
@@ -74,33 +78,54 @@ def limits(cluster: Raftkv, node: int, load: Load, seconds: float) -> Figures:
     return figures | times | {"limit_us": max(times.values()), "serving_cpu_us": sum(each.values())}
 
 
-def encrypted_gets(port: int, trust: ssl.SSLContext, seconds: float) -> Figures:
-    """Pipelines GETs, and has the kernel discard the replies: decrypting would need a core."""
-    batch, reply_bytes = resp.command("GET", "key") * TLS_DEPTH, TLS_DEPTH * TLS_VALUE_BYTES
-    scratch, received = bytearray(1 << 20), 0
-    with ExitStack() as stack, DefaultSelector() as selector:
-        owed = {}
-        for number in range(TLS_CONNECTIONS):
-            plain = socket.create_connection((HOST, port))
-            secure = stack.enter_context(trust.wrap_socket(plain, server_hostname=HOST))
-            secure.sendall(resp.command("SET", "key", "v" * TLS_VALUE_BYTES))
-            if secure.recv(16) != resp.OK:
-                raise RunError("the node refused a SET over TLS")
-            raw = stack.enter_context(socket.fromfd(secure.fileno(), secure.family, secure.type))
-            selector.register(raw, EVENT_READ, (number, raw, secure))
-            secure.sendall(batch)
-            owed[number] = reply_bytes
-        began = time.monotonic()
-        while (elapsed := time.monotonic() - began) < seconds:
-            for key, _ in selector.select(1):
-                number, raw, secure = key.data
-                count = raw.recv_into(scratch, 0, socket.MSG_TRUNC)
-                received += count
-                owed[number] -= count
-                if owed[number] <= 0:
-                    secure.sendall(batch)
-                    owed[number] += reply_bytes
-    return {"throughput": received / TLS_VALUE_BYTES / elapsed}
+def encrypted_requests(connection: socket.socket, trust: ssl.SSLContext) -> list[bytes]:
+    """Shakes hands, writes the key, and returns the TLS records of the GETs that may follow."""
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    session = trust.wrap_bio(incoming, outgoing, server_hostname=HOST)
+
+    def complete(step: Callable[[], object]) -> object:
+        while True:
+            try:
+                return step()
+            except ssl.SSLWantReadError:
+                connection.sendall(outgoing.read())
+                incoming.write(connection.recv(1 << 16))
+
+    def record(request: bytes) -> bytes:
+        session.write(request)
+        return outgoing.read()
+
+    complete(session.do_handshake)
+    session.write(resp.command("SET", "key", VALUE))
+    if complete(session.read) != resp.OK:
+        raise RunError("the node refused a SET over TLS")
+    pipeline = resp.command("GET", "key") * TLS_DEPTH
+    return [record(pipeline) for _ in range(TLS_PIPELINES_EACH)][::-1]
+
+
+def encrypted_gets(port: int, trust: ssl.SSLContext) -> Figures:
+    """Encrypts all requests first, and has the kernel discard the replies, to need little CPU."""
+    with ExitStack() as stack, select.epoll() as ready:
+        clients = {}
+        for _ in range(TLS_CONNECTIONS):
+            connection = stack.enter_context(socket.create_connection((HOST, port)))
+            clients[connection.fileno()] = (connection, encrypted_requests(connection, trust))
+            # The socket is ready only when it has all replies to a pipeline.
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, REPLY_BYTES)
+            ready.register(connection, select.EPOLLIN)
+
+        scratch, received, began = bytearray(1 << 16), 0, time.monotonic()
+        for connection, requests in clients.values():
+            connection.send(requests.pop())
+        while events := ready.poll(PATIENCE_SECONDS):
+            for descriptor, _ in events:
+                connection, requests = clients[descriptor]
+                received += connection.recv_into(scratch, 0, socket.MSG_TRUNC)
+                if not requests:
+                    elapsed = time.monotonic() - began
+                    return {"throughput": received / REPLY_BYTES * TLS_DEPTH / elapsed}
+                connection.send(requests.pop())
+    raise RunError("the node stopped answering over TLS")
 
 
 def over_tls(run: Run, binaries: Path | None) -> None:
@@ -108,15 +133,13 @@ def over_tls(run: Run, binaries: Path | None) -> None:
     call((binaries or builds.current()) / "kvcli", "tls", "init", certs, "--hosts", HOST)
     trust = [f"--tls-ca={certs}/ca.pem"]
     identity = [f"--tls-cert={certs}/{HOST}.pem", f"--tls-key={certs}/{HOST}-key.pem"]
-    nodes = [
-        Raftkv(*trust, *identity, *flags(n), name=name, size=1, binaries=binaries, client_flags=trust)
-        for n, name in ((2, "two loops"), (1, "one loop"))
-    ]
+    node_of = partial(Raftkv, *trust, *identity, size=1, binaries=binaries, client_flags=trust)
+    nodes = [node_of(*flags(2), name="two loops"), node_of(*flags(1), name="one loop")]
     context = ssl.create_default_context(cafile=certs / "ca.pem")
-    table = run.table("throughput", caption="A sole node, and GETs of 16 KB over TLS.")
+    table = run.table("throughput", caption=f"A sole node, over TLS, in pipelines of {TLS_DEPTH}.")
     with run.all_started(nodes):
         for node in run.turns(nodes):
-            table.add("GET", node.name, encrypted_gets(node.port(1), context, run.options.seconds))
+            table.add("GET", node.name, encrypted_gets(node.port(1), context))
 
 
 def threads(run: Run) -> None:
