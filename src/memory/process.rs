@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use rustix::process::{Resource, getrlimit};
 
@@ -46,9 +46,12 @@ pub(crate) fn memory_within_rlimits() -> Option<u64> {
 /// `None` on systems other than Linux.
 pub(crate) fn resident_bytes() -> Option<u64> {
     // Opening the file takes longer than reading it, and `INFO` reads it on the event loop.
-    static STATM: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/statm").ok());
+    static STATM: OnceLock<File> = OnceLock::new();
+    if STATM.get().is_none() {
+        let _ = STATM.set(File::open("/proc/self/statm").ok()?);
+    }
     let mut buffer = [0; 160];
-    let len = STATM.as_ref()?.read_at(&mut buffer, 0).ok()?;
+    let len = STATM.get()?.read_at(&mut buffer, 0).ok()?;
     let text = str::from_utf8(&buffer[..len]).ok()?;
     let pages = |field| text.split(' ').nth(field)?.parse::<u64>().ok();
     Some(pages(1)?.saturating_sub(pages(2)?) * rustix::param::page_size() as u64)

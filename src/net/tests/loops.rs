@@ -59,7 +59,7 @@ impl Loops {
 
     fn start(loops: usize) -> Self {
         let mut net = Net::bind(Config { loops, ..config(1) }).unwrap();
-        let (commands, received) = channel::unbounded();
+        let (commands, received) = channel::bounded(1);
         net.receive_guests(Box::new(Commands(received)));
         net.limit_client_buffers(Self::BUFFER_LIMIT as u64);
         Self { clients: net.client_count(), node: Node::run(1, net, 1 << 10, false), commands }
