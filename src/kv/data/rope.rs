@@ -27,7 +27,7 @@ pub(in crate::kv) struct Rope {
     pages: usize,
     /// `middle` and then `tail` hold the bytes after the last chunk, fewer than [`CHUNK`] together.
     /// Clones share `middle` and copy `tail`, so each version in the history costs only a short
-    /// tail. A paginated rope has only one of the two, so that its pieces begin at page boundaries.
+    /// tail. Overwrites change only pages and `tail`, so a paginated rope must keep `middle` empty.
     middle: Bytes,
     tail: Vec<u8>,
 }
@@ -85,7 +85,6 @@ impl Rope {
     /// Appends to a paginated rope, which stays paginated.
     pub fn append_pages(&mut self, part: &[u8]) {
         self.len += part.len();
-        self.tail = self.take_end().into();
         self.fill_pages(part);
     }
 
@@ -117,7 +116,6 @@ impl Rope {
 
     /// Shortens a paginated rope to `len`, and replaces the pages at these offsets.
     pub fn revert(&mut self, len: usize, pages: Vec<(usize, Bytes)>) {
-        self.tail = self.take_end().into();
         while self.pages > len / CHUNK {
             self.pages -= 1;
             let removed = self.chunks.remove(&self.pages);
@@ -147,13 +145,8 @@ impl Rope {
         (next < self.chunks.len()).then_some(next)
     }
 
-    /// Turns all chunks into pages, and pads the rope with zeros to at least `len` bytes. Leaves no
-    /// tail, which each later version would copy.
+    /// Turns all chunks into pages, and pads the rope with zeros to at least `len` bytes.
     pub fn paginate(&mut self, len: usize) {
-        if self.tail.is_empty() && self.pages == self.chunks.len() && len <= self.len {
-            return;
-        }
-
         self.tail = self.take_end().into();
         if self.pages < self.chunks.len() {
             let places = self.pages..self.chunks.len();
@@ -168,7 +161,6 @@ impl Rope {
             self.fill_pages(zeros);
             self.len += zeros.len();
         }
-        self.middle = self.take_end().into();
     }
 
     fn fill_pages(&mut self, mut bytes: &[u8]) {
@@ -184,15 +176,19 @@ impl Rope {
         }
     }
 
-    /// Overwrites bytes after a call of [`paginate`](Self::paginate). Copies only the shared pages.
+    /// Overwrites bytes of a [paginated](Self::paginate) rope. Copies only the shared pages.
     pub fn overwrite(&mut self, mut offset: usize, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let start = offset % CHUNK;
             let (part, rest) = bytes.split_at(bytes.len().min(CHUNK - start));
-            let page = self.chunks.get_mut(&(offset / CHUNK)).unwrap_or(&mut self.middle);
-            let mut own = Vec::from(mem::take(page));
-            own[start..][..part.len()].copy_from_slice(part);
-            *page = own.into();
+            match self.chunks.get_mut(&(offset / CHUNK)) {
+                Some(page) => {
+                    let mut own = Vec::from(mem::take(page));
+                    own[start..][..part.len()].copy_from_slice(part);
+                    *page = own.into();
+                }
+                None => self.tail[start..][..part.len()].copy_from_slice(part),
+            }
             offset += part.len();
             bytes = rest;
         }

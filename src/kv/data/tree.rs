@@ -22,6 +22,9 @@ pub(in crate::kv) use packed::{PREFETCHED, Packable, Packed};
 /// The most entries of a leaf, and children of a branch. Tests use small nodes to get deep trees.
 const MAX: usize = if cfg!(test) { 8 } else { 63 };
 
+/// A node that shrinks below this is merged with a neighbour.
+const MIN: usize = MAX / 3;
+
 /// A node is one too wide between an insert and its split.
 const CAPACITY: usize = MAX + 1;
 
@@ -33,9 +36,6 @@ const ROOM: usize = if cfg!(test) { 2 } else { 4 };
 pub(in crate::kv) trait TreeKey: Ord + Clone + 'static {
     /// How a node stores its keys: [`Items`] or [`Packed`].
     type Keys: Keys<Self>;
-
-    /// The most entries or children of a node: from 6 to [`MAX`].
-    const WIDTH: usize = MAX;
 }
 
 /// The keys of one node, in ascending order. There are at most [`CAPACITY`].
@@ -226,7 +226,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
     /// Returns the value that was replaced, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let replaced = self.insert_below(key, value);
-        if self.width() > K::WIDTH
+        if self.width() > MAX
             && let Some((separator, right)) = self.rebuild(None)
         {
             *self = Self::branch(vec![separator], vec![self.clone(), right]);
@@ -247,7 +247,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
             (found, Body::Branch(children)) => {
                 let place = found.map_or_else(|place| place, |place| place + 1);
                 let replaced = children[place].insert_below(key, value);
-                if children[place].width() > K::WIDTH
+                if children[place].width() > MAX
                     && !Self::share_with_neighbour(&mut node.keys, children, place)
                 {
                     Self::rebuild_child(&mut node.keys, children, place, None);
@@ -270,7 +270,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
         removed
     }
 
-    /// May leave the top node too narrow. Below a third of the width, a child joins a neighbour.
+    /// May leave the top node too narrow.
     fn remove_below<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(K, V)> {
         let Node { keys, body } = Arc::make_mut(&mut self.node);
         let removed = match (key.place_in(keys), body) {
@@ -281,7 +281,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
             (found, Body::Branch(children)) => {
                 let place = found.map_or_else(|place| place, |place| place + 1);
                 let removed = children[place].remove_below(key)?;
-                if children[place].width() < K::WIDTH / 3 {
+                if children[place].width() < MIN {
                     let left = place.saturating_sub(1);
                     let right = (keys.remove(left), children.delete(left + 1));
                     Self::rebuild_child(keys, children, left, Some(right));
@@ -316,7 +316,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
         }
 
         let width = values.len() + children.len();
-        let half = (width > K::WIDTH).then_some(width / 2);
+        let half = (width > MAX).then_some(width / 2);
         let upper = half.map(|half| {
             let upper = keys.split_off(half);
             if children.is_empty() {
@@ -352,7 +352,7 @@ impl<K: TreeKey, V: Clone> Tree<K, V> {
     fn share_with_neighbour(separators: &mut K::Keys, children: &mut [Self], place: usize) -> bool {
         let neighbours = [place.wrapping_sub(1), place + 1].into_iter();
         let with_room = neighbours.filter(|neighbour| {
-            children.get(*neighbour).is_some_and(|child| child.len + ROOM <= K::WIDTH)
+            children.get(*neighbour).is_some_and(|child| child.len + ROOM <= MAX)
         });
         let other = with_room.min_by_key(|neighbour| children[*neighbour].len);
         let Some(other) = other.filter(|_| matches!(children[place].node.body, Body::Leaf(_)))

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use super::{ROOM, Tree, TreeKey};
+use super::{MAX, ROOM, Tree, TreeKey};
 
 /// Takes linear time, and compares no keys.
 pub(in crate::kv) struct Builder<K: TreeKey, V> {
@@ -20,12 +20,12 @@ impl<K: TreeKey, V> Builder<K, V> {
     /// `key` must be above all earlier ones.
     pub fn push(&mut self, key: K, value: V) {
         // Full leaves would all split at the first writes after a restart.
-        let fill = K::WIDTH - ROOM / 2;
-        self.keys.reserve_exact(fill - self.keys.len());
-        self.values.reserve_exact(fill - self.values.len());
+        const FILL: usize = MAX - ROOM / 2;
+        self.keys.reserve_exact(FILL - self.keys.len());
+        self.values.reserve_exact(FILL - self.values.len());
         self.keys.push(key);
         self.values.push(value);
-        if self.keys.len() == fill {
+        if self.keys.len() == FILL {
             self.end_leaf();
         }
     }
@@ -41,7 +41,7 @@ impl<K: TreeKey, V> Builder<K, V> {
         self.end_leaf();
         let mut level = self.leaves;
         while level.len() > 1 {
-            let parents = level.len().div_ceil(K::WIDTH);
+            let parents = level.len().div_ceil(MAX);
             let mut rest = level.into_iter();
             // Even shares, so that the last branch does not get a single child.
             let parent = |remaining: usize| {

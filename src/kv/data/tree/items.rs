@@ -4,19 +4,16 @@ use std::cmp::Ordering;
 use std::mem;
 use std::ops::{Deref, DerefMut};
 
-use super::{CAPACITY, Keys, MAX, TreeKey};
+use super::{CAPACITY, Keys, MAX, MIN, TreeKey};
 
 /// The square root of [`MAX`], roughly.
 const STRIDE: usize = MAX.isqrt() + 1;
-
-/// A node with fewer items than this gets no spare room.
-const NARROW: usize = MAX / 3;
 
 /// A node with fewer items than this gets room for only half of [`CAPACITY`]. Otherwise deletions
 /// could leave a key with twice the memory that the quota charges for it.
 const SPARSE: usize = CAPACITY / 2 - CAPACITY / 16;
 
-/// A vector with room for [`CAPACITY`] items or half as many, or for fewer in a narrow node. With
+/// A vector with room for [`CAPACITY`] items or half as many, or for fewer in a narrow root. With
 /// so few sizes, the allocator can reuse every node that a snapshot releases.
 pub(in crate::kv) struct Items<T>(Vec<T>);
 
@@ -25,8 +22,8 @@ impl<T> From<Vec<T>> for Items<T> {
     fn from(mut items: Vec<T>) -> Self {
         let len = items.len();
         let mut moved = Vec::with_capacity(match len {
-            ..NARROW => len,
-            NARROW..SPARSE => CAPACITY / 2,
+            ..MIN => len,
+            MIN..SPARSE => CAPACITY / 2,
             _ => CAPACITY,
         });
         moved.append(&mut items);
@@ -136,12 +133,8 @@ impl TreeKey for u64 {
     type Keys = Items<Self>;
 }
 
-/// The chunks of a rope. The history keeps each version of a string, so every edit copies the nodes
-/// on its path, with an atomic operation for each of their items.
 impl TreeKey for usize {
     type Keys = Items<Self>;
-
-    const WIDTH: usize = if cfg!(test) { 6 } else { 15 };
 }
 
 impl TreeKey for (u64, u64) {

@@ -202,26 +202,3 @@ fn a_reallocation_visits_each_entry_once_and_skips_a_shared_tree() {
     assert!(visited(&mut tree).is_empty());
     assert_equal(&tree, &model);
 }
-
-fn widest(tree: &Tree<usize, u8>) -> usize {
-    match &tree.node.body {
-        Body::Leaf(values) => values.len(),
-        Body::Branch(children) => children.iter().map(widest).fold(children.len(), usize::max),
-    }
-}
-
-proptest! {
-    #[test]
-    fn a_narrow_tree_keeps_its_width_as_it_grows_and_shrinks_at_its_end(
-        lens in vec(0..300_usize, 1..6),
-    ) {
-        let mut tree = Tree::<usize, u8>::default();
-        for len in lens {
-            (tree.len()..len).for_each(|key| _ = tree.insert(key, 0));
-            (len..tree.len()).rev().for_each(|key| _ = tree.remove(&key));
-            prop_assert!(tree.iter().map(|(key, _)| *key).eq(0..len));
-            prop_assert!((0..len).all(|key| tree.rank(&key) == key));
-            prop_assert!(widest(&tree) <= usize::WIDTH);
-        }
-    }
-}

@@ -63,7 +63,7 @@ impl Field {
     }
 
     fn wrapped(&self, number: i128) -> i128 {
-        ((number - self.least()) & ((1 << self.width) - 1)) + self.least()
+        (number - self.least()).rem_euclid(1 << self.width) + self.least()
     }
 
     /// The bytes of the string that hold the field.

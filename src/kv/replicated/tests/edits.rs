@@ -100,15 +100,6 @@ fn each_version_of_an_edited_string_survives_later_edits_rollbacks_and_restarts(
 }
 
 #[test]
-fn an_overwrite_shares_the_end_of_a_string() {
-    let mut client = Client::newest();
-    client.redis("SETRANGE k 73000 v");
-    let before = distinct_bytes(history(&client));
-    client.redis("SETBIT k 0 1");
-    assert_eq!(distinct_bytes(history(&client)) - before, 4096);
-}
-
-#[test]
 fn watchers_get_the_latest_compacted_values_of_edits_and_puts() {
     const HISTORY: usize = 5 << 20;
     let mut dice = Dice::new(1);
