@@ -64,6 +64,8 @@ pub struct Limits {
     /// How long waiting bytes are still sent after the loop is stopped, and how long a planned stop
     /// waits for a quiet client to close its side.
     pub linger: Duration,
+    /// How long an event loop waits for the others to free slots before it refuses a client.
+    pub departures: Duration,
 }
 
 impl Default for Limits {
@@ -78,6 +80,7 @@ impl Default for Limits {
             handshake: Duration::from_secs(5),
             connect: Duration::from_secs(2),
             linger: Duration::from_millis(200),
+            departures: Duration::from_millis(10),
         }
     }
 }

@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use crossbeam::atomic::AtomicCell;
 
 use crate::fair_queue::User;
 use crate::net::conn::admission::Permit;
@@ -56,6 +58,9 @@ pub(crate) struct Client {
     pub(crate) slot_number: AtomicU64,
     /// The user of its latest login or authenticated request, or 0.
     latest_user: AtomicU64,
+    /// How long a user's limit waits for departures. Only the first refusal does, because a shared
+    /// connection can cause any number.
+    departures: AtomicCell<Option<Duration>>,
 }
 
 impl Client {
@@ -79,6 +84,7 @@ impl Client {
             is_idle: OnceLock::new(),
             slot_number: AtomicU64::new(0),
             latest_user: AtomicU64::new(0),
+            departures: AtomicCell::new(Some(turn.local.limits.departures)),
         }
     }
 
@@ -93,7 +99,14 @@ impl Client {
             _ => None,
         };
         let slots = self.signals.loops.user_slots.get();
-        slots.map_or(Ok(()), |slots| slots.admit(self, user, sharing))?;
+        let admit = || slots.map_or(Ok(()), |slots| slots.admit(self, user, sharing));
+        match admit() {
+            Err(UserRefusal::TooMany { .. }) if let Some(wait) = self.departures.take() => {
+                self.signals.loops.await_departures(self.signals.owner(), wait);
+                admit()?;
+            }
+            admitted => admitted?,
+        }
         self.latest_user.store(user.unwrap_or(0), Ordering::Relaxed);
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crossbeam::channel::Sender;
 use mio::{Token, Waker};
 use parking_lot::Mutex;
 
@@ -36,6 +37,8 @@ pub(crate) struct Mail {
     pub arrivals: Vec<Connection>,
     /// The clients whose queued replies this loop is to write.
     pub writes: Vec<Arc<Client>>,
+    /// To be dropped once this loop has handled what its sockets have now.
+    pub waiters: Vec<Sender<()>>,
 }
 
 impl Mailbox {

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use crossbeam::channel::Sender;
 use mio::event::Event;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
@@ -106,6 +107,10 @@ pub(super) struct EventLoop {
     undecided: BTreeSet<Token>,
     /// The connections that may go to another loop after this round.
     misplaced: Vec<Token>,
+    /// Those that wait for this loop's next poll, and the turns after it.
+    waiters: Vec<Sender<()>>,
+    /// Whether this round has waited for other loops to free a slot.
+    has_awaited_departures: bool,
     /// Whether anything in this round may have left work for the front ends.
     needs_flush: bool,
     /// The peers that refused a connection in this round.
@@ -144,6 +149,8 @@ impl EventLoop {
             handshakes: VecDeque::new(),
             undecided: BTreeSet::new(),
             misplaced: Vec::new(),
+            waiters: Vec::new(),
+            has_awaited_departures: false,
             needs_flush: true,
             unreachable: Vec::new(),
             has_waiting_handshakes: false,
@@ -196,6 +203,7 @@ impl EventLoop {
             self.dial_due();
             self.wait(events)?;
             before_round();
+            let waiters = std::mem::take(&mut self.waiters);
             self.read_mail();
             for event in events.iter() {
                 self.on_event(event);
@@ -208,6 +216,7 @@ impl EventLoop {
             if self.give_turns(service) {
                 service.flush();
             }
+            drop(waiters);
             // After the turns, so that a stall of this thread times out no hello that has arrived.
             self.close_overdue();
             self.evict_for_memory();
@@ -223,7 +232,10 @@ impl EventLoop {
     /// Waits for an event or the next deadline. Does not block if a connection is runnable.
     fn wait(&mut self, events: &mut Events) -> Result<(), NetError> {
         let accepts = self.acceptors().any(Acceptor::is_runnable);
-        let is_idle = self.runnable.is_empty() && self.handshakes.is_empty() && !accepts;
+        let is_idle = self.runnable.is_empty()
+            && self.handshakes.is_empty()
+            && self.waiters.is_empty()
+            && !accepts;
         let timeout = if is_idle && self.mailbox().begin_wait() {
             let dials = self.dialers.values().filter_map(Dialer::deadline);
             let opening = self.deadlines.first().map(|&(deadline, _)| deadline);
@@ -245,6 +257,7 @@ impl EventLoop {
         let Some(mail) = self.mailbox().take() else {
             return;
         };
+        self.waiters.extend(mail.waiters);
         mail.writes.iter().for_each(|client| client.flush());
         mail.arrivals.into_iter().for_each(|connection| self.adopt(connection));
         mail.turns.into_iter().for_each(|token| self.resume(token));
@@ -352,6 +365,7 @@ impl EventLoop {
         let mut delivered = false;
         let mut queued = 0;
         self.has_waiting_handshakes = false;
+        self.has_awaited_departures = false;
         let until = Instant::now() + LONGEST_ROUND;
         let mut postponed = Vec::new();
 
@@ -416,6 +430,14 @@ impl EventLoop {
         connection.runnable = false;
         connection.is_waiting = false;
         let was_unidentified = connection.stage == Stage::Handshake;
+        let slots = &self.slots[connection.port as usize];
+        if was_unidentified
+            && connection.slot != Slot::Client
+            && !slots.has_room_for_client()
+            && !std::mem::replace(&mut self.has_awaited_departures, true)
+        {
+            self.local.signals.await_departures(self.number, self.local.limits.departures);
+        }
         let writer = connection.writer.clone();
         let signals = connection.signals.clone();
 
@@ -427,7 +449,7 @@ impl EventLoop {
             address: connection.address,
             is_encrypted: connection.is_encrypted,
             port: connection.port,
-            room_for_client: self.slots[connection.port as usize].has_room_for_client(),
+            room_for_client: slots.has_room_for_client(),
             messages_left: MESSAGES_PER_TURN,
             delivered: false,
         };

@@ -37,7 +37,7 @@ pub(crate) struct LoopSignals {
     pub(crate) user_slots: OnceLock<Arc<UserSlots>>,
     /// How often the loops have woken up. A test checks that an idle loop does not wake up.
     pub(crate) wakeups: AtomicU64,
-    /// The CPU time of all [flushes](super::shared_service), which no two loops run at once.
+    /// The estimated CPU time of all [flushes](super::shared_service), which no two loops run at once.
     pub(crate) flush_ns: AtomicU64,
 }
 
@@ -76,6 +76,20 @@ impl LoopSignals {
     /// retries undecided handshakes, and flushes the front ends.
     pub(crate) fn wake(&self) {
         self.mailboxes[FIRST_LOOP].wake();
+    }
+
+    /// Waits until the loops other than `own` have noticed which clients have left, so that a client
+    /// that reconnects at a limit is not refused for its former connection.
+    pub(crate) fn await_departures(&self, own: usize, timeout: Duration) {
+        let (waiter, done) = crossbeam::channel::bounded(0);
+        for (number, mailbox) in self.mailboxes.iter().enumerate() {
+            if number != own && self.placed[number].load(Ordering::Relaxed) > 0 {
+                mailbox.post(|mail| mail.waiters.push(waiter.clone()));
+            }
+        }
+        drop(waiter);
+        // Nothing is sent. The wait ends when the last loop drops its sender.
+        let _ = done.recv_timeout(timeout);
     }
 
     pub(crate) fn stopping(&self) -> bool {

@@ -4,6 +4,7 @@ use std::thread::ThreadId;
 
 use super::*;
 use crate::net::event_loop::TURNS_BEFORE_MOVE;
+use crate::users::{Change, ConnectionIdentity, LimitChange, Principal, Users};
 
 /// A protocol whose requests are closures of the test. Each byte from a client runs the next one on
 /// that client's event loop.
@@ -58,7 +59,10 @@ impl Loops {
     const BUFFER_LIMIT: usize = 64 << 20;
 
     fn start(loops: usize) -> Self {
-        let mut net = Net::bind(Config { loops, ..config(1) }).unwrap();
+        Self::serve(Net::bind(Config { loops, ..config(1) }).unwrap())
+    }
+
+    fn serve(mut net: Net) -> Self {
         let (commands, received) = channel::bounded(1);
         net.receive_guests(Box::new(Commands(received)));
         net.limit_client_buffers(Self::BUFFER_LIMIT as u64);
@@ -257,4 +261,38 @@ fn a_busy_loop_hides_no_hang_up_and_loses_no_reply_before_a_cut() {
     assert_eq!(killed.queued(), 1, "the write is left to its loop");
     killed.cut("a test");
     assert_eq!(io::read_to_string(&staying.socket).unwrap(), "!");
+}
+
+#[test]
+fn a_client_that_reconnects_at_a_limit_gets_the_slot_that_a_busy_loop_has_yet_to_free() {
+    for (max_clients, of_user) in [(2, 9), (9, 1)] {
+        let limits = Limits { max_clients, departures: PATIENCE, ..Limits::default() };
+        let net = Net::bind(Config { loops: 2, limits, ..config(1) }).unwrap();
+        let (mut users, user) = (Users::default(), 2);
+        users.begin(1, "admin", "").unwrap();
+        let add = Change::Add { name: "ann".into(), password: String::new(), grants: Vec::new() };
+        users.change(user, Principal::Node, &add).unwrap();
+        let limit =
+            LimitChange { name: "ann".into(), share: None, connections: Some(Some(of_user)) };
+        users.change_limits(&limit).unwrap();
+        net.count_users_in(&Arc::new(UserSlots::new(users)));
+        let loops = Loops::serve(net);
+        let log_in = move |handler: &mut Handler| {
+            handler.conn.admit(ConnectionIdentity::User(user), Sharing::Exclusive).is_ok()
+        };
+        let (mut former, mut neighbour) = (loops.moved(), loops.moved());
+        assert!(loops.run(&mut former, log_in));
+
+        let blocked = loops.block(&mut neighbour);
+        drop(former);
+        let mut again = loops.connect();
+        thread::scope(|scope| {
+            scope.spawn(move || {
+                // Long enough for the first loop to have refused the client, if it does not wait.
+                let _ = channel::after(Duration::from_millis(200)).recv();
+                drop(blocked);
+            });
+            assert!(loops.run(&mut again, log_in), "its former connection keeps it out");
+        });
+    }
 }
