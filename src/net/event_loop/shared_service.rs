@@ -29,6 +29,9 @@ use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
 /// Work that has waited this long is not left for a further loop.
 const MAX_GATHERING: Duration = Duration::from_micros(500);
 
+/// Timing each flush would slow a lone request. A prime, so that all its flushes are sampled.
+const TIMED_EVERY: u64 = 17;
+
 /// One loop's access to the service.
 pub(crate) struct SharedService {
     shared: Arc<Shared>,
@@ -45,6 +48,7 @@ struct Shared {
 
 #[derive(Default)]
 struct NextFlush {
+    number: u64,
     inputs: Vec<Input>,
     has_delivered: bool,
     /// When a round first left work.
@@ -112,11 +116,16 @@ impl SharedService {
         let has_delivered = mem::take(&mut next.has_delivered);
         next.due_since = None;
         next.running_since = Some(now);
+        next.number += 1;
+        let is_timed = next.number.is_multiple_of(TIMED_EVERY);
         drop(next);
 
-        let began = cpu_time();
+        let began = is_timed.then(cpu_time);
         self.run_flush(local, has_delivered);
-        signals.flush_ns.fetch_add((cpu_time() - began).as_nanos() as u64, Ordering::Relaxed);
+        if let Some(began) = began {
+            let took = (cpu_time() - began).as_nanos() as u64;
+            signals.flush_ns.fetch_add(took * TIMED_EVERY, Ordering::Relaxed);
+        }
 
         let mut next = self.shared.next.lock();
         next.running_since = None;
