@@ -14,7 +14,7 @@ from typing import NamedTuple
 from testbed.processes import HOST, RunError, call
 
 from .. import builds, resp
-from ..load import KEYS, PATIENCE_SECONDS, VALUE_BYTES, Load
+from ..load import KEYS, PATIENCE_SECONDS, Load
 from ..report import Figures
 from ..run import Run
 from ..systems.etcd import RaftkvGrpc
@@ -22,10 +22,10 @@ from ..systems.raftkv import Raftkv
 from ..systems.redis import RaftkvResp
 
 LOOPS = 4
-TLS_CONNECTIONS, TLS_PIPELINES_EACH, TLS_DEPTH = 48, 1500, 8
-VALUE = "v" * VALUE_BYTES
+TLS_CONNECTIONS, TLS_PIPELINES_EACH, TLS_DEPTH = 120, 200, 32
+VALUE = "v" * 16
 # One TLS 1.3 record has a header of 5 bytes, a type and a tag of 16.
-REPLY_BYTES = TLS_DEPTH * len(f"${VALUE_BYTES}\r\n{VALUE}\r\n") + 22
+REPLY_BYTES = TLS_DEPTH * len(f"${len(VALUE)}\r\n{VALUE}\r\n") + 22
 
 
 class Protocol(NamedTuple):
@@ -136,7 +136,8 @@ def over_tls(run: Run, binaries: Path | None) -> None:
     node_of = partial(Raftkv, *trust, *identity, size=1, binaries=binaries, client_flags=trust)
     nodes = [node_of(*flags(2), name="two loops"), node_of(*flags(1), name="one loop")]
     context = ssl.create_default_context(cafile=certs / "ca.pem")
-    table = run.table("throughput", caption=f"A sole node, over TLS, in pipelines of {TLS_DEPTH}.")
+    shape = f"{TLS_CONNECTIONS} connections, pipelines of {TLS_DEPTH}, {len(VALUE)}-byte values"
+    table = run.table("throughput", caption=f"A sole node over TLS: {shape}.")
     with run.all_started(nodes):
         for node in run.turns(nodes):
             table.add("GET", node.name, encrypted_gets(node.port(1), context))
