@@ -548,8 +548,12 @@ signal_node() { # ID SIGNAL
     kill -"$2" "$pid"
 }
 
+is_paused() { [[ $(state_of "$(pid_of "$1")") == T ]]; } # ID
+
 command_pause() { # ID
     signal_node "$1" STOP
+    # The signal takes effect only when the process next runs.
+    wait_until 10 is_paused "$1" || die "node $1 has not paused"
     note "node $1 paused"
 }
 
