@@ -404,7 +404,12 @@ impl World {
 
     /// Shuts a node down cleanly, which answers its pending requests.
     pub(crate) fn shut_down(&mut self, n: usize) -> Result<(), Failure> {
-        self.input(n, |shared, _| shared.stop(None))
+        self.input(n, |shared, _| shared.stop(None))?;
+        // A real `apply` thread finishes its batch, which holds the waiters of its entries.
+        if self.running(n).applying {
+            self.apply(n)?.expect("the batch is applied");
+        }
+        self.input(n, |_, _| ())
     }
 
     /// Kills a node's process in the middle of its work. With `power`, the machine also loses
