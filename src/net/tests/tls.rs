@@ -137,11 +137,13 @@ fn a_connected_client_does_not_wait_behind_queued_handshakes() {
     let connect = |_| Remote::connect(node.address);
     let mut callers: Vec<Remote> = (0..CALLERS).map(connect).collect();
     let mut client = node.client();
+    // Unlike a command, this request reaches the service within its connection's turn.
+    let status = |id| Request { ask: Ask::Status, ..submit(id, "") };
     // The test service blocks the loop at the second request, until all the others have arrived.
     for (id, caller) in (0..).zip(&mut callers) {
-        caller.write(&[opening(&hello(Caller::Client)), frame_of(&submit(id, "x"))].concat());
+        caller.write(&[opening(&hello(Caller::Client)), frame_of(&status(id))].concat());
     }
-    client.ask(&submit(CALLERS, "x"));
+    client.ask(&status(CALLERS));
     let before = (0..).find(|_| {
         // Makes each handshake as slow as one with cryptography.
         let _ = channel::after(Duration::from_millis(2)).recv();
