@@ -312,7 +312,7 @@ impl Page {
 
         let threads = overview.status.gauge(gauge::IO_THREADS).unwrap_or(0);
         self.one("raftkv_io_threads", "Event loops (--io-threads).", threads);
-        let help = "Estimated CPU time that event loops cannot overlap. Its rate is at most 1.";
+        let help = "Estimated CPU time that event loops cannot overlap.";
         let serial = overview.status.gauge(gauge::SERIAL_US).unwrap_or(0);
         self.one("raftkv_io_serial_seconds_total", help, serial as f64 / MS / MS);
 

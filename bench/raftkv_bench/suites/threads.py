@@ -150,7 +150,8 @@ def threads(run: Run) -> None:
     elapsed time, which is too high while threads outnumber cores. The replica's lock is taken
     within those two, except for a moment at each sync and tick.
     """
-    old, new = (builds.version(it) if it else None for it in (run.options.old, run.options.new))
+    names = run.options.old, run.options.new
+    old, new = (builds.version(name) if name else None for name in names)
     variants = [("four loops", new, LOOPS), ("one loop", new, 1)]
     variants += [("old build", old, 0)] if old else []
     table = run.table(

@@ -207,7 +207,9 @@ fn run(shared: &Arc<Shared>, mut engine: Engine) {
                 due = Some(due.map_or(check_at, |due| due.min(check_at)));
             }
             while let Some(ask) = engine.ask(now) {
-                // This copy bypasses the inbox, where a later one could overtake it.
+                // The engine takes this copy of the events directly. In the inbox a newer copy
+                // could arrive first, and the engine would then drop the one that new watches wait
+                // for.
                 if let Ask::Copy(_, purpose @ source::Purpose::Confirmed) = ask
                     && let Some((applied, events)) = node.api.try_events()
                     && let Ok(events) = events.downcast::<Events>()

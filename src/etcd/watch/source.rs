@@ -77,8 +77,8 @@ impl Source {
         }
     }
 
-    /// Takes a copy. One that follows a confirmation is never older than those before it, but it may
-    /// overtake another.
+    /// Takes a copy of the events. A confirmed copy bypasses the inbox, and can overtake an older
+    /// copy. The older copy is then dropped, because watches must not go back in time.
     pub fn receive(&mut self, purpose: Purpose, applied: u64, events: Box<Events>) {
         match purpose {
             Purpose::First => self.awaits_first = false,

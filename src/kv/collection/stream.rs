@@ -465,7 +465,8 @@ mod tests {
                 let owner = |ms| owners.get(&(number, ms)).copied();
                 let owned = |name| (0..300).filter(|ms| owner(*ms) == Some(name)).count();
                 let expected = stream.consumers(group).map(|(name, _)| (name, owned(name)));
-                let counts = stream.consumers_with_pending(group).map(|it| (it.0, it.2));
+                let counts = stream.consumers_with_pending(group);
+                let counts = counts.map(|(name, _, count)| (name, count));
                 prop_assert_eq!(Vec::from_iter(counts), Vec::from_iter(expected));
 
                 let mut lookup = stream.pending_lookup(group);

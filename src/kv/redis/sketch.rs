@@ -420,7 +420,7 @@ mod tests {
                 assert_eq!(raised.raise(new), new.rank > ours[usize::from(new.index)]);
             });
             for (rank, count) in (0..).zip(merged.histogram()).skip(1) {
-                assert_eq!(union.iter().filter(|it| **it == rank).count(), count as usize);
+                assert_eq!(union.iter().filter(|found| **found == rank).count(), count as usize);
             }
             assert!(merged.encode() == stored(&union), "seed {seed}");
             assert!(raised.encode() == stored(&union), "seed {seed}");

@@ -380,8 +380,9 @@ impl ConnectionHandle {
         self.client.signals.request_turn();
     }
 
-    /// Has the node read what this client sends before it answers a later request of another
-    /// connection, and so before any request that depends on that answer. Call it from the handler.
+    /// Pins the connection to the first event loop, which then reads the client's input before any
+    /// request that was sent in reaction to a later reply. Without that order, a `PUBLISH` could
+    /// overtake an earlier `SUBSCRIBE` that its client does not await. Call it from the handler.
     pub(crate) fn keep_order_with_others(&self) {
         self.client.signals.set_pinned(true);
     }

@@ -58,8 +58,8 @@ pub(crate) struct Client {
     pub(crate) slot_number: AtomicU64,
     /// The user of its latest login or authenticated request, or 0.
     latest_user: AtomicU64,
-    /// How long a user's limit waits for departures. Only the first refusal does, because a shared
-    /// connection can cause any number.
+    /// How long a refusal at a user's limit waits for other loops to notice closed connections. The
+    /// first refusal takes the value, because each refused gRPC call would otherwise block a loop.
     departures: AtomicCell<Option<Duration>>,
 }
 
@@ -438,8 +438,10 @@ impl Replies {
         Self::default()
     }
 
-    /// A batch that the clients' own event loops encrypt and write, for a thread that all requests
-    /// pass. Its replies may reach the clients after those of a later batch to other clients.
+    /// Creates a batch whose flush hands the socket writes to the clients' event loops. The apply
+    /// loop and the forwarder use such a batch, because encrypting and writing all replies on their
+    /// thread would limit the node. A later batch can overtake this one on other connections, so
+    /// callers that need an order across connections must use [`new`](Self::new).
     pub(crate) fn parallel() -> Self {
         Self { touched: Vec::new(), is_parallel: true }
     }
@@ -461,7 +463,8 @@ impl Replies {
 
     /// Sends all queued responses, with one write to the socket of each client.
     pub fn flush(&mut self) {
-        // A wake-up costs about as much as a write, and the first loop is the busiest.
+        // This thread writes a single client's replies itself, because waking a loop costs about as
+        // much as the write. It also writes for the first loop, which is the busiest.
         if self.is_parallel && self.touched.len() > 1 {
             let is_elsewhere = |client: &mut Arc<Client>| client.signals.owner() != FIRST_LOOP;
             for client in self.touched.extract_if(.., is_elsewhere) {

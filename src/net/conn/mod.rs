@@ -230,7 +230,8 @@ impl Connection {
         &self.socket
     }
 
-    /// Makes this one end of a tunnel. `pipe` gets the remaining input.
+    /// Replaces the protocol by `pipe`, which copies the buffered and later input to the tunnel's
+    /// other end. Pins the connection, because both ends must run on the same event loop.
     pub(crate) fn relay(&mut self, pipe: Box<dyn Protocol>) {
         self.protocol = pipe;
         self.signals.set_pinned(true);

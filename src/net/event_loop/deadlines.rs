@@ -70,7 +70,9 @@ impl EventLoop {
                 self.give_deadline(token);
                 continue;
             }
-            // Another thread may have sent the last reply, which causes no turn.
+            // A connection that is idle before its login does not time out. The loop checks that
+            // again here, because a last reply from another thread makes the connection idle
+            // without a turn.
             if self.wait_in_silence(token) {
                 continue;
             }

@@ -111,8 +111,9 @@ impl EventLoop {
         }
         drain.is_closing.store(true, Ordering::SeqCst);
 
-        // No connection moves from now on. One that has just moved is in a mailbox by the time
-        // that its former loop reports.
+        // Loops stop handing over connections once they see `is_closing`. This loop reads the
+        // reports before its mail, so that the check below includes each connection that is in
+        // transit.
         let are_others_done = drain.are_others_done(local.signals.mailboxes.len());
         self.read_mail();
 

@@ -1,7 +1,8 @@
 //! Closes clients while their buffers take too much memory.
 //!
-//! The limit is the node's, so every loop ranks the connections of all loops. Only its owner can
-//! free a connection's memory. A loop therefore stops at the first victim of another, and wakes it.
+//! All event loops share one limit, so each loop ranks the connections of every loop. A loop can
+//! close only its own connections. If the next one to close belongs to another loop, the loop wakes
+//! that owner and stops, because closing its own smaller clients would spare the culprit.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -12,8 +13,8 @@ use crate::net::conn::usage::Buffers;
 use crate::net::error::Close;
 
 impl EventLoop {
-    /// Evicts first those that have stopped reading or sending, and the largest first. Protected
-    /// clients come last.
+    /// Closes stalled clients before active ones, and large buffers before small ones. Protected
+    /// clients close last.
     pub(super) fn evict_for_memory(&mut self) {
         if !self.local.usage.pool.is_exceeded() {
             return;
@@ -31,8 +32,9 @@ impl EventLoop {
         drop(all);
         candidates.sort_unstable();
 
-        // The largest active client may exceed the limit. Otherwise a node with a full store would
-        // cut every large reply, however fast its client reads.
+        // Eviction spares the largest client that still reads or sends, up to the pool's maximum. A
+        // full store leaves the buffers a low limit, so eviction would otherwise close every client
+        // that gets a large reply.
         let active = candidates.iter().filter(|(_, is_stalled, ..)| !is_stalled);
         let mut spared = active.map(|&(_, _, bytes, token, _)| (bytes, token)).max();
 

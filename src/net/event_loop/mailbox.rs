@@ -37,7 +37,8 @@ pub(crate) struct Mail {
     pub arrivals: Vec<Connection>,
     /// The clients whose queued replies this loop is to write.
     pub writes: Vec<Arc<Client>>,
-    /// To be dropped once this loop has handled what its sockets have now.
+    /// The loop drops these senders after its next poll and turns. That tells the waiting threads
+    /// that the loop has freed the slots of clients that have left.
     pub waiters: Vec<Sender<()>>,
 }
 
@@ -53,7 +54,8 @@ impl Mailbox {
         self.is_active.store(true, Ordering::Relaxed);
 
         if state.is_closed {
-            // Mail refers to this mailbox, and so would never be freed.
+            // A stopped loop reads no mail. Connections in the mail hold this mailbox, so keeping
+            // the mail would leak both, and leave the sockets open.
             let late = mem::take(&mut state.mail);
             drop(state);
             late.arrivals.iter().for_each(Connection::shut_down);

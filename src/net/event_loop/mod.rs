@@ -107,7 +107,7 @@ pub(super) struct EventLoop {
     undecided: BTreeSet<Token>,
     /// The connections that may go to another loop after this round.
     misplaced: Vec<Token>,
-    /// Those that wait for this loop's next poll, and the turns after it.
+    /// The senders of [`Mail::waiters`](mailbox::Mail::waiters), kept until the next round's turns.
     waiters: Vec<Sender<()>>,
     /// Whether this round has waited for other loops to free a slot.
     has_awaited_departures: bool,

@@ -49,8 +49,8 @@ impl EventLoop {
         }
     }
 
-    /// Moves those connections. Call it once the service has this round's requests, which their
-    /// next ones could otherwise overtake.
+    /// Moves the connections that belong to another loop. Call it after the round's requests are
+    /// queued, or a connection's later requests could overtake its earlier ones.
     pub(super) fn place_all(&mut self) {
         std::mem::take(&mut self.misplaced).into_iter().for_each(|token| self.place(token));
     }

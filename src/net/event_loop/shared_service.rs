@@ -26,10 +26,12 @@ use crate::users::ConnectionIdentity;
 use crate::wire::client::{Ask, Request};
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
 
-/// Work that has waited this long is not left for a further loop.
+/// A loop leaves requests to another active loop for at most this long. Without a limit, loops that
+/// are always busy would keep leaving the flush to each other.
 const MAX_GATHERING: Duration = Duration::from_micros(500);
 
-/// Timing each flush would slow a lone request. A prime, so that all its flushes are sampled.
+/// One of so many flushes is timed, because the CPU clock's system calls would slow a lone request.
+/// The number is prime, so that samples do not always hit the same step of a request.
 const TIMED_EVERY: u64 = 17;
 
 /// One loop's access to the service.
@@ -75,7 +77,8 @@ impl SharedService {
     /// Has the service and the front ends take the work of all loops, now or soon.
     pub fn end_round(&mut self, local: &Local, number: usize, has_work: bool) {
         let signals = &local.signals;
-        // Before the lock, so that a loop that finds this one active can count on this call.
+        // Other loops read this flag under the lock, and leave their requests to an active loop.
+        // Clearing the flag after the lock would let a loop leave requests that nobody flushes.
         signals.mailboxes[number].is_active.store(false, Ordering::Relaxed);
         let mut next = self.shared.next.lock();
         if !has_work && next.due_since.is_none() {
@@ -92,7 +95,8 @@ impl SharedService {
 
         if let Some(since) = next.running_since {
             drop(next);
-            // Only the service refuses requests, so nothing else bounds those that wait for it.
+            // This loop stops reading during a long flush. Only the service can refuse requests as
+            // busy, so the queue would otherwise grow without a bound.
             if now > since + LONGEST_ROUND {
                 drop(self.shared.service.lock());
             }
@@ -131,7 +135,8 @@ impl SharedService {
         next.running_since = None;
         let is_due = next.due_since.is_some();
         drop(next);
-        // Flushing again here could starve this loop's clients. The first loop has the fewest.
+        // The first loop takes the requests that arrived meanwhile, because that loop has the
+        // fewest clients. Repeating the flush here could starve this loop's own clients.
         if is_due {
             signals.wake();
         }
@@ -168,7 +173,8 @@ impl Service for SharedService {
     fn request(&mut self, request: Request, reply: ReplyTo) {
         match request.ask {
             Ask::Submit(_) | Ask::Query(_) => self.inputs.push(Input::Request(request, reply)),
-            // The others may be expensive, and must count towards the length of the round.
+            // Other requests may be expensive. They run within the connection's turn, so that the
+            // limit on a round's length keeps them from delaying heartbeats.
             _ => self.shared.service.lock().request(request, reply),
         }
     }

@@ -79,7 +79,8 @@ fn ask<S: StateMachine>(
         return Ok(shared.answer(receive(&outcome, timeout)));
     }
 
-    // The leader's answer may be ahead of the commit index that its heartbeat brings.
+    // The confirmation waits until this node has applied the leader's revision. A leader that
+    // withholds commits would otherwise delay that until the next heartbeat.
     shared.update_and_send(Replica::listen_for_commits);
     let address = shared.dial_address(read.leader).ok_or("its address is unknown")?;
     link.ask(&address, &Ask::Query(query), timeout)

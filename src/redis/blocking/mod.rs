@@ -68,7 +68,8 @@ pub fn plan(state: &mut ClientState, args: &[Bytes]) -> Plan {
         return without_waiting(state, call);
     };
 
-    // The id comes first, so that a stop that this command misses still learns of it.
+    // A planned stop gives workers extra time only if an id was taken. Taking the id before the
+    // check keeps a concurrent stop from missing the node's first pop.
     let id = server.notifier.next_wait_id();
     let must_wait = !server.notifier.may_pop() || is_behind_others(state, &call, &command);
     let input = Arc::new(Input {
