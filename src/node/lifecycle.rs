@@ -72,7 +72,7 @@ impl<S: StateMachine> Shared<S> {
     pub(super) fn resume_after_stop(&self) -> Result<(), StorageError> {
         if let Some(CleanStop { commit, is_read_floor: true, last, .. }) =
             CleanStop::take(&self.files.snapshots)?
-            && last == self.with_raft(Raft::last)
+            && self.with_raft(|raft| raft.term_at(last.index)) == Some(last.term)
         {
             self.update(|replica| replica.restore_commit(commit));
             self.lifecycle.stopped_at.get_or_init(|| commit);
@@ -91,25 +91,24 @@ impl<S: StateMachine> Shared<S> {
 
         let is_read_floor =
             self.lifecycle.serves_local_reads.load(Ordering::SeqCst) && self.read_floor().is_some();
-        let stop = self.with_raft(|raft| CleanStop {
-            durable: raft.durable_index(),
-            last: required_end(raft),
-            commit: raft.commit(),
-            is_read_floor,
-        });
+        let stop = self.with_raft(|raft| clean_stop(raft, is_read_floor));
         if let Err(error) = stop.write(&self.files.snapshots) {
             log::warn!("cannot record the clean stop, so the next start sees a crash: {error}");
         }
     }
 }
 
-/// The entry to record as [`CleanStop::last`]: the last durable one, unless the commit index is
-/// beyond it. A node may stop before it has written its newest entries. A record that named one of
-/// those would not match the log on disk, and readers would ignore the commit index.
-fn required_end(raft: &Raft) -> EntryId {
-    let index = raft.durable_index();
-    let term = raft.term_at(index).filter(|_| raft.commit() <= index);
-    term.map_or(raft.last(), |term| EntryId { term, index })
+/// The record of a stop in this state. A node may stop before it has written its newest entries, or
+/// before they have replaced others on disk. So the record names only a durable entry.
+fn clean_stop(raft: &Raft, is_read_floor: bool) -> CleanStop {
+    let last = raft.durable_commit().unwrap_or(EntryId::ZERO);
+    CleanStop {
+        durable: raft.durable_index(),
+        last,
+        commit: last.index,
+        // A local read may have seen a committed entry that is not durable.
+        is_read_floor: is_read_floor && last.index == raft.commit(),
+    }
 }
 
 #[cfg(feature = "cli")]
@@ -125,20 +124,33 @@ mod tests {
     use super::*;
     use crate::raft::{Config, Configuration, Entry, Envelope, HardState, Message, Payload};
 
-    #[test]
-    fn a_clean_stop_requires_an_unwritten_entry_only_if_it_is_committed() {
-        let id = |index| EntryId { term: 1, index };
-        let entry = |index| Entry { id: id(index), time_ms: 0, payload: Payload::Empty };
-        for (commit, end) in [(1, 2), (2, 2), (3, 3)] {
-            let config = Config::new(1, Configuration::of_voters(1..=3), 1);
-            let hard_state = HardState { term: 1, vote: None };
-            let mut raft = Raft::new(config, hard_state, vec![entry(1), entry(2)]);
-            let message = Message::Append { prev: id(2), entries: vec![entry(3)], commit };
-            let from_dir = crate::raft::MemberId::plain(2).dir;
-            raft.step(Envelope { from: 2, from_dir, to: 1, to_dir: None, term: 1, message });
+    /// A follower with three durable entries of term 1, which has not written this request yet.
+    fn follower(prev: Index, end: Index, commit: Index) -> Raft {
+        let entry = |id| Entry { id, time_ms: 0, payload: Payload::Empty };
+        let config = Config::new(1, Configuration::of_voters(1..=3), 1);
+        let durable = (1..=3).map(|index| entry(EntryId { term: 1, index })).collect();
+        let mut raft = Raft::new(config, HardState { term: 2, vote: None }, durable);
 
-            assert_eq!((raft.durable_index(), raft.commit(), raft.last()), (2, commit, id(3)));
-            assert_eq!(required_end(&raft), id(end));
+        let entries = (prev + 1..=end).map(|index| entry(EntryId { term: 2, index })).collect();
+        let message = Message::Append { prev: EntryId { term: 1, index: prev }, entries, commit };
+        let from_dir = crate::raft::MemberId::plain(2).dir;
+        raft.step(Envelope { from: 2, from_dir, to: 1, to_dir: None, term: 2, message });
+        assert_eq!(raft.commit(), commit);
+        raft
+    }
+
+    #[test]
+    fn a_clean_stop_names_the_last_committed_entry_on_disk_whatever_is_unwritten() {
+        for (prev, added) in (1..=3).flat_map(|prev| (0..=2).map(move |added| (prev, added))) {
+            for commit in 1..=prev + added {
+                let stop = clean_stop(&follower(prev, prev + added, commit), true);
+                let index = commit.min(prev);
+                assert_eq!(
+                    (stop.last, stop.commit, stop.is_read_floor),
+                    (EntryId { term: 1, index }, index, commit <= prev),
+                    "{added} entries after {prev}, committed up to {commit}"
+                );
+            }
         }
     }
 }

@@ -28,8 +28,8 @@ const ADVICE: &str = "The node does not start with it, because it would lack ent
 pub(crate) struct CleanStop {
     /// The log or a snapshot was durable up to this index.
     pub durable: Index,
-    /// Readers use `commit` only if the log on disk ends with this entry. A quorum can commit
-    /// entries that this node has not written, so any other log may lack committed entries.
+    /// An entry at or after `commit`. Readers use `commit` only if the log on disk has this entry,
+    /// because only then are all earlier entries the same as at the stop (Log Matching).
     pub last: EntryId,
     pub commit: Index,
     /// Whether the node served local reads, and none of them saw a state after `commit`. The next
@@ -57,9 +57,9 @@ fn read(dir: &DataDir) -> Result<Option<CleanStop>, StorageError> {
     Ok(dir.read_if_present(NAME)?.and_then(|bytes| block::unseal(MAGIC, &bytes).ok()))
 }
 
-/// The commit index of a node that has stopped cleanly with the log that ends at `last`; else 0.
-pub(super) fn committed(dir: &DataDir, last: EntryId) -> Index {
-    read(dir).ok().flatten().filter(|stop| stop.last == last).map_or(0, |stop| stop.commit)
+/// The commit index that a clean stop has recorded for this log; else 0.
+pub(super) fn committed(dir: &DataDir, log_has: impl Fn(EntryId) -> bool) -> Index {
+    read(dir).ok().flatten().filter(|stop| log_has(stop.last)).map_or(0, |stop| stop.commit)
 }
 
 pub(super) fn remove(dir: &DataDir) -> Result<(), StorageError> {

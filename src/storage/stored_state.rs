@@ -150,7 +150,8 @@ impl StoredState {
     fn proven_commit(&self) -> Index {
         // The address book holds only committed configurations.
         let book = members::members(&self.dir, &self.owner).ok();
-        let recorded = self.base().index.max(clean_stop::committed(&self.dir, self.last()));
+        let log_has = |id: EntryId| id.index <= self.last().index && self.outline.agrees(id);
+        let recorded = self.base().index.max(clean_stop::committed(&self.dir, log_has));
         let Some(known) = self.members().filter(|logged| Some(logged) == book.as_ref()) else {
             return recorded;
         };

@@ -16,6 +16,7 @@ use super::backups::scheduled;
 use super::data_dirs::contents;
 use super::point_in_time::offline;
 use super::tls;
+use crate::common::http;
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 fn all_of(output: &Output) -> String {
@@ -420,7 +421,14 @@ fn a_backup_of_a_stopped_node_knows_how_far_its_log_is_committed() {
     let mut cluster = Cluster::start_settled(3);
     (0..20).for_each(|key| replicate(&cluster, &format!("key{key}")));
     let applied = cluster.status(3).applied;
-    cluster.stop(3).unwrap();
+    // A node applies what a quorum of others has, so its own write may come later.
+    cluster.await_that("the applied entries are durable", || {
+        let status = http::get(cluster.address(3), "/status").text();
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+        status["durable"].as_u64().unwrap() >= applied
+    });
+    let end = cluster.stop(3).unwrap();
+    assert!(end.status.success(), "{end:?}");
     let file = cluster.dir().join("backup");
     let said = all_of(&offline("backup", &cluster.data(3), &[file.to_str().unwrap()]));
     let (_, known) = said.split_once("known to be committed: up to entry ").expect(&said);

@@ -82,8 +82,9 @@ fn a_log_that_is_reset_to_a_lower_snapshot_is_no_damage() {
 }
 
 #[test]
-fn the_commit_index_of_a_clean_stop_holds_only_for_a_log_with_the_same_end() {
-    for (last, committed) in [(id(1, 4), 3), (id(1, 3), 0), (id(1, 5), 0), (id(2, 4), 0)] {
+fn the_commit_index_of_a_clean_stop_holds_only_for_a_log_with_its_entry() {
+    for last in [1, 2].into_iter().flat_map(|term| (3..=5).map(move |index| id(term, index))) {
+        let committed = if last.term == 1 && last.index <= 4 { 3 } else { 0 };
         let (disk, storage, _) = written(4);
         let stop = CleanStop { durable: 3, last, commit: 3, is_read_floor: false };
         stop.write(&storage.snapshots()).unwrap();
