@@ -1,5 +1,6 @@
 //! `INFO` and `TIME`.
 
+use std::cell::OnceCell;
 use std::fmt::{Display, Write};
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,6 +13,7 @@ use super::memory::{Usage, human, ratio};
 use super::process;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::redis::request::DATABASES;
+use crate::net::Overview;
 use crate::raft::RoleName;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
@@ -36,6 +38,7 @@ pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let mut text = String::new();
     // Job queues check `maxmemory_policy`, which must be the one that applies to their keys.
     let status = server.context.api.status().for_database(client.info.database());
+    let node = Node { status, overview: OnceCell::new() };
 
     let is_named =
         |name: &str| args[1..].iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
@@ -45,7 +48,7 @@ pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
         if wants_all || is_named(name) || wants_default && !ON_REQUEST.contains(name) {
             let gap = if text.is_empty() { "" } else { "\r\n" };
             // Writing into memory does not fail.
-            let _ = write!(text, "{gap}# {name}\r\n{}", lines(server, &status));
+            let _ = write!(text, "{gap}# {name}\r\n{}", lines(server, &node));
         }
     }
 
@@ -63,15 +66,28 @@ pub fn reset(server: &Server) {
     server.upkeep.reset_peak_memory();
 }
 
-type Section = fn(&Server, &Status) -> String;
+/// The figures that the sections of one reply share.
+struct Node {
+    status: Status,
+    overview: OnceCell<Overview>,
+}
+
+impl Node {
+    /// An overview sums up all latencies, so only the first section that needs one builds it.
+    fn overview(&self, server: &Server) -> &Overview {
+        self.overview.get_or_init(|| server.context.api.overview())
+    }
+}
+
+type Section = fn(&Server, &Node) -> String;
 
 #[rustfmt::skip]
 const SECTIONS: &[(&str, Section)] = &[
-    ("Server", about_server),
-    ("Clients", clients),
-    ("Memory", memory),
+    ("Server", |server, node| about_server(server, &node.status)),
+    ("Clients", |server, node| clients(server, &node.status)),
+    ("Memory", |server, node| memory(server, &node.status)),
     ("Persistence", persistence),
-    ("Stats", stats),
+    ("Stats", |server, node| stats(server, &node.status)),
     ("Replication", replication),
     ("CPU", |server, _| cpu(server)),
     ("Modules", |_, _| String::new()),
@@ -79,8 +95,8 @@ const SECTIONS: &[(&str, Section)] = &[
     ("Errorstats", |server, _| error_stats(server)),
     ("Latencystats", |server, _| latency_stats(server)),
     ("Cluster", |_, _| info_lines(&[("cluster_enabled", &0)])),
-    ("Raft", |_, status| about_raft(status)),
-    ("Keyspace", |_, status| keyspace(status)),
+    ("Raft", |_, node| about_raft(&node.status)),
+    ("Keyspace", |_, node| keyspace(&node.status)),
 ];
 
 /// The sections that `INFO` without arguments leaves out.
@@ -251,11 +267,12 @@ fn about_server(server: &Server, status: &Status) -> String {
 }
 
 /// A snapshot stands for both Redis's dump and its log rewrite.
-fn persistence(server: &Server, status: &Status) -> String {
+fn persistence(server: &Server, node: &Node) -> String {
+    let status = &node.status;
     let saves = &server.saves;
     let outcome = |has_failed| if has_failed { "err" } else { "ok" };
     let is_saving = u8::from(status.snapshot_pending);
-    let [(_, taken), _] = server.context.api.overview().totals.snapshots;
+    let [(_, taken), _] = node.overview(server).totals.snapshots;
     let unsaved = status.applied.saturating_sub(status.snapshot_index);
     info_lines(&[
         ("loading", &0),
@@ -293,7 +310,8 @@ fn about_raft(status: &Status) -> String {
     ])
 }
 
-fn replication(server: &Server, status: &Status) -> String {
+fn replication(server: &Server, node: &Node) -> String {
+    let status = &node.status;
     let mut lines = String::new();
     let others = status.members.iter();
     let others = others.filter(|(id, _)| *id != status.id && status.active.contains(id));
@@ -303,7 +321,7 @@ fn replication(server: &Server, status: &Status) -> String {
         lines += "role:master\r\nconnected_slaves:0\r\n";
     } else if status.role == RoleName::Leader {
         let _ = write!(lines, "role:master\r\nconnected_slaves:{}\r\n", others.clone().count());
-        let members = server.context.api.overview().members.members;
+        let members = &node.overview(server).members.members;
         for (number, (id, address)) in others.enumerate() {
             let (host, port) = split(address);
             let progress = members.iter().find(|member| member.id == *id);
