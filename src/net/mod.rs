@@ -223,7 +223,8 @@ impl Net {
 
 #[cfg(test)]
 impl Net {
-    /// Runs all loops until they are stopped, the first on this thread.
+    /// Gives each event loop a thread, as a node does, so that tests need no node. The caller's
+    /// thread runs the first loop, and returns once a [`Stopper`] has ended all loops.
     pub fn run(self, service: impl Service + 'static) -> Result<(), NetError> {
         let mut loops = self.into_loops(service)?;
         std::thread::scope(|scope| {

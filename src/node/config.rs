@@ -134,7 +134,8 @@ impl Timing {
 }
 
 impl Config {
-    /// Far more than can pay, since the loops share one replica.
+    /// The upper limit on [`io_threads`](Self::io_threads). The event loops share one replica, so
+    /// further loops would only wait for each other.
     pub const MAX_IO_THREADS: usize = 16;
 
     /// The default settings for node `id` with these founding members and data directory.

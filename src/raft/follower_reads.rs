@@ -23,7 +23,8 @@ pub(super) struct FollowerReads {
     request: Option<Request>,
     /// Whether the next request is due even without reads.
     wants_commits: bool,
-    /// Ticks for which the last request spares a listener another.
+    /// Ticks until a follower without reads must ask again, so that the leader keeps announcing
+    /// its commits.
     renew_in: u32,
     /// The leader's cluster time in the last response of `term`.
     time_ms: u64,

@@ -380,12 +380,13 @@ impl Collection {
         self.pending_ids_by(&mut self.index.cursor(), group, consumer, ids)
     }
 
-    /// The consumers of a group, each with the number of its pending entries.
+    /// Lists a group's consumers, and counts the entries that each has yet to acknowledge.
     pub(in crate::kv) fn consumers_with_pending(
         &self,
         group: &[u8],
     ) -> impl Iterator<Item = (&[u8], Consumer, usize)> {
-        // One consumer's entries mostly begin where those of the last one end.
+        // The index sorts pending entries by consumer, so one cursor saves most searches from the
+        // root.
         let mut cursor = self.index.cursor();
         self.consumers(group).map(move |(name, times)| {
             let ids = self.pending_ids_by(&mut cursor, group, Some(name), Id::MIN..=Id::MAX);

@@ -286,8 +286,11 @@ impl Sketch {
         }
     }
 
-    /// As in Redis, the union is dense if either sketch is. A query is charged what a dense merge
-    /// takes. At the fixed charge of logged commands, it would soon restart on another thread.
+    /// Adds the elements of `other`. As in Redis, the union is dense if either sketch is.
+    ///
+    /// Replicas must charge a logged command the same work in every release, so its charge stays
+    /// above the actual cost. A query pays only the actual cost. With the higher charge, a query of
+    /// a few sketches would exceed its budget, and run again on another thread.
     pub fn merge(&mut self, other: &Self, is_query: bool) {
         if other.is_dense() {
             self.make_dense();
@@ -321,8 +324,8 @@ impl Sketch {
         std::array::from_fn(|rank| tables.iter().map(|table| table[rank]).sum())
     }
 
-    /// The estimated number of distinct elements. `cache` holds it, or gets it. Replicas have
-    /// cached different counts, so the charge does not depend on that.
+    /// Estimates the number of distinct elements, and keeps the result in `cache`. A cached result
+    /// is charged in full, because replicas have different caches and must charge the same work.
     pub fn count(&self, cache: Option<&OnceLock<i64>>) -> i64 {
         self.charge_pass();
         budget::work(1000);

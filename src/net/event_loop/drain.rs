@@ -6,7 +6,9 @@
 //!
 //! Members' connections stay open, because the remaining requests need the cluster.
 //!
-//! Each event loop drains its own connections. The first one also waits for the others' reports.
+//! Each event loop drains its own connections, and reports whether any client still awaits a reply.
+//! The first loop ends the stop only when all loops are done, or the node would exit while clients
+//! of other loops still wait.
 //!
 //! A connection that its [user has lost](super::user_slots) closes in the same way.
 
@@ -111,9 +113,9 @@ impl EventLoop {
         }
         drain.is_closing.store(true, Ordering::SeqCst);
 
-        // Loops stop handing over connections once they see `is_closing`. This loop reads the
-        // reports before its mail, so that the check below includes each connection that is in
-        // transit.
+        // A connection that moves between loops waits in a mailbox, where the check below cannot
+        // see it. A loop that has reported moves no more connections, so the mail that is read
+        // after the reports has them all. In the other order, the stop could cut off their replies.
         let are_others_done = drain.are_others_done(local.signals.mailboxes.len());
         self.read_mail();
 
@@ -141,8 +143,8 @@ impl EventLoop {
             };
         }
         if self.number == FIRST_LOOP {
-            // After a check by every loop, so that what a client sends after it has found the port
-            // closed is not executed.
+            // The ports close only after every loop has checked its connections. Otherwise a loop
+            // could execute a request that a client sent after finding the port closed.
             if are_others_done.is_some() {
                 self.listeners = Default::default();
             }

@@ -91,7 +91,8 @@ impl EventLoop {
         self.local.signals.mailboxes[target].post(|mail| mail.arrivals.push(connection));
     }
 
-    /// Takes a connection from another loop. Its first turn makes up for lost events and signals.
+    /// Takes a connection from another loop. The connection gets a turn at once, because socket
+    /// events and signals during its move went to the former loop.
     pub(super) fn adopt(&mut self, mut connection: Connection) {
         let token = connection.signals.token;
         let socket = &mut SourceFd(&connection.socket().as_raw_fd());

@@ -24,7 +24,7 @@ pub(crate) const FIRST_LOOP: usize = 0;
 /// Data that other threads leave for the event loops, and the means to wake them.
 pub(crate) struct LoopSignals {
     pub(crate) mailboxes: Vec<Mailbox>,
-    /// How many clients each loop has [been given](super::placement).
+    /// How many clients [placement](super::placement) has assigned to each loop.
     pub(super) placed: Vec<AtomicUsize>,
     /// How many connections are pinned to the first loop. While any is, no other loop flushes.
     pub(crate) pinned: AtomicUsize,
@@ -128,7 +128,8 @@ pub struct Stopper {
 }
 
 impl Stopper {
-    /// Begins a [planned stop](super::drain). The loops keep running.
+    /// Makes the event loops [close each client](super::drain) once its requests are answered. The
+    /// loops run until [`stop`](Self::stop), because those answers need the other members.
     pub(crate) fn drain(&self) {
         self.signals.drain.begin();
         self.signals.mailboxes.iter().for_each(Mailbox::wake);

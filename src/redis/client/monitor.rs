@@ -40,8 +40,8 @@ impl Monitors {
         self.is_active.load(Ordering::Relaxed)
     }
 
-    /// The caller has just confirmed the node's users. `reply` runs before the first line is sent,
-    /// but after commands have begun to be shown.
+    /// The caller has just confirmed the node's users. `reply` sends the `OK` under the lock, so
+    /// that no line precedes the `OK`, and the client misses no command that follows it.
     pub fn add(&self, client: Arc<ClientInfo>, reply: impl FnOnce()) {
         let mut state = self.state.lock();
         state.clients.push(client);

@@ -49,12 +49,12 @@ impl<T> Mutex<T> {
         MutexGuard(Some(guard))
     }
 
-    /// Takes the lock if nobody holds it.
     /// The explorer has no clock, so the time may run out at once.
     pub fn try_lock_for(&self, _: std::time::Duration) -> Option<MutexGuard<'_, T>> {
         self.try_lock()
     }
 
+    /// Takes the lock if nobody holds it.
     pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
         match self.0.try_lock() {
             Ok(guard) => Some(MutexGuard(Some(guard))),
