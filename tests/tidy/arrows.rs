@@ -2,8 +2,9 @@
 
 use crate::source::{File, Finding, line_of};
 
-/// Each module at the top of the crate, and what its shipped code may import: a module, or only a
-/// part of one. What is not here must not be: a new module draws its arrows first.
+/// Each module, and what its shipped code may import: a module, or only a part of one. A file
+/// follows the row with the longest path that contains it. A nested module with a row of its own
+/// is a separate layer, so permission to import its parent does not include it.
 const ARROWS: &[(&str, &[&str])] = &[
     ("dial", &[]),
     ("input", &[]),
@@ -231,26 +232,31 @@ pub fn imports(file: &File, findings: &mut Vec<Finding>) {
     let Some(module) = module_of(&file.path) else {
         return;
     };
-    let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == module[0]) else {
+    let Some((layer, allowed)) = row_of(&module) else {
         let rule =
             format!("module `{}` has no arrows; add it to the table in arrows.rs", module[0]);
         findings.push(file.finding(1, rule));
         return;
     };
     let code = file.shipped_code();
-    for (at, path) in crate_paths(&code, module.len()) {
-        let own = path.first() == Some(&module[0]);
-        let along = allowed.iter().any(|arrow| starts_with(&path, arrow));
-        if !own && !along {
+    for (at, path) in crate_paths(&code, &module) {
+        let imported = row_of(&path).map_or("", |(name, _)| name);
+        let permits = |arrow: &&str| starts_with(&path, arrow) && arrow.len() >= imported.len();
+        if imported != layer && !allowed.iter().any(permits) {
             let rule = format!(
-                "`{}` may not import `{}`; it may use: {}",
-                module[0],
+                "`{layer}` may not import `{}`; it may use: {}",
                 path.join("::"),
                 if allowed.is_empty() { "nothing".into() } else { allowed.join(", ") },
             );
             findings.push(file.finding(line_of(&code, at), rule));
         }
     }
+}
+
+/// The row with the longest name that is a prefix of the path.
+fn row_of(path: &[String]) -> Option<(&'static str, &'static [&'static str])> {
+    let rows = ARROWS.iter().filter(|(name, _)| starts_with(path, name));
+    rows.max_by_key(|(name, _)| name.len()).copied()
 }
 
 /// The module that a file holds, as names from the crate's root. `None` for what stands above the
@@ -270,20 +276,27 @@ fn starts_with(path: &[String], arrow: &str) -> bool {
     arrow.split("::").all(|part| names.next().is_some_and(|name| name == part))
 }
 
-/// All paths from the root of the crate that the code names, each with its offset: those that
-/// begin with `crate::`, and those that climb up to the root with `super::`.
-fn crate_paths(code: &str, depth: usize) -> Vec<(usize, Vec<String>)> {
+/// The paths that the code of `module` begins with `crate::` or `super::`, as names from the
+/// crate's root, each with its offset.
+fn crate_paths(code: &str, module: &[String]) -> Vec<(usize, Vec<String>)> {
     let mut found = Vec::new();
-    let climb = "super::".repeat(depth);
-    for root in ["crate::", climb.as_str()] {
-        for (at, _) in code.match_indices(root) {
+    for first in ["crate::", "super::"] {
+        for (at, _) in code.match_indices(first) {
             let before = code[..at].trim_end();
             let inside = before.ends_with(crate::lexer::is_word) && before.len() == at;
             if inside || before.ends_with("::") || before.ends_with('$') {
                 continue;
             }
+            let (mut base, mut rest) = match code[at..].strip_prefix("crate::") {
+                Some(rest) => (&module[..0], rest),
+                None => (module, &code[at..]),
+            };
+            while let Some(after) = rest.strip_prefix("super::") {
+                base = &base[..base.len().saturating_sub(1)];
+                rest = after;
+            }
             let mut paths = Vec::new();
-            expand(&mut code[at + root.len()..].trim_start(), &[], &mut paths);
+            expand(&mut rest, base, &mut paths);
             found.extend(paths.into_iter().map(|path| (at, path)));
         }
     }
@@ -335,7 +348,8 @@ mod tests {
     use super::*;
 
     fn paths(code: &str, depth: usize) -> Vec<String> {
-        crate_paths(code, depth).iter().map(|(_, path)| path.join("::")).collect()
+        let module = ["a", "b"].map(String::from);
+        crate_paths(code, &module[..depth]).iter().map(|(_, path)| path.join("::")).collect()
     }
 
     #[test]
@@ -350,9 +364,9 @@ mod tests {
     }
 
     #[test]
-    fn a_super_path_to_the_crate_root_counts_as_an_import() {
+    fn a_super_path_is_resolved_from_the_importing_module() {
         assert_eq!(paths("use super::super::net::X;", 2), ["net::X"]);
-        assert_eq!(paths("use super::inner::X;", 2), [""; 0]);
+        assert_eq!(paths("use super::inner::X;", 2), ["a::inner::X"]);
     }
 
     fn judged(path: &str, text: &str) -> Vec<(usize, String)> {
