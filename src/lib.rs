@@ -75,8 +75,6 @@ pub mod raft;
 // The store.
 pub mod kv;
 #[cfg(feature = "server")]
-mod lua;
-#[cfg(feature = "server")]
 mod memory;
 #[cfg(feature = "server")]
 mod resp;
@@ -97,9 +95,9 @@ pub mod audit;
 #[cfg(feature = "server")]
 mod health;
 #[cfg(feature = "server")]
-mod history;
-#[cfg(feature = "server")]
 pub mod node;
+#[cfg(feature = "server")]
+mod replay;
 
 // Clients, of the store and of a user's own state.
 pub mod client;
@@ -107,16 +105,10 @@ pub mod client;
 pub mod embed;
 
 // The front ends for other protocols.
-#[cfg(feature = "cli")]
-mod etcd;
-#[cfg(feature = "server")]
+#[cfg(feature = "unstable")]
+pub mod frontend;
+#[cfg(all(feature = "server", not(feature = "unstable")))]
 mod frontend;
-#[cfg(feature = "cli")]
-pub(crate) mod grpc;
-#[cfg(all(feature = "cli", feature = "unstable"))]
-pub mod http;
-#[cfg(all(feature = "cli", not(feature = "unstable")))]
-mod http;
 #[cfg(feature = "server")]
 pub mod redis;
 
@@ -130,19 +122,10 @@ pub mod cli;
 #[allow(clippy::exit, clippy::print_stderr, clippy::print_stdout)]
 pub mod kvnode;
 
-// Utilities that several layers use.
-mod dial;
-#[cfg(feature = "server")]
-mod fair_queue;
-mod input;
-mod latency;
+// What several layers use.
 #[cfg(feature = "server")]
 mod load;
-mod plural;
-#[cfg(feature = "server")]
-mod time_slice;
-#[cfg(feature = "server")]
-mod watch_index;
+mod util;
 
 // Clusters for tests.
 #[cfg(feature = "server")]

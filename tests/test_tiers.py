@@ -27,7 +27,7 @@ source scripts/lib.sh; source scripts/checks/stages.sh
 WORK=$(mktemp -d); choose_seed; run_stages deep/long; report_stages
 """,
     "source": "right\n",
-    "verify/canaries/bug.patch": """\
+    "verify/mutants/bug.patch": """\
 check: cat source "$ORIGINAL" | tee -a "$TRACE"; grep -q right source && test -z "$FAIL"
 notices: wrong
 why: it is wrong
@@ -41,7 +41,7 @@ diff --git a/source b/source
 """,
 }
 ALL = "a b build end first"
-MUTANTS = "scripts/checks/canaries.sh"
+MUTANTS = "scripts/checks/mutants.sh"
 
 
 class Tiers(unittest.TestCase):

@@ -22,7 +22,7 @@ use super::parse::values;
 use super::{batch, bench, login, shell};
 use crate::client::settings::{self, DEFAULT_SERVERS, Names, Settings, VARIABLES};
 use crate::client::{Clerk, Options, Tcp};
-use crate::input::quote;
+use crate::util::input::quote;
 
 #[cfg(test)]
 mod global_options;

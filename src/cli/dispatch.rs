@@ -26,8 +26,8 @@ use super::parse::lexer;
 use super::parse::request::{Command, Extent, Format, Input, LeaseCommand, Range};
 use super::{confirm, defaults, globs};
 use crate::client::{CasOutcome, Clerk, Error};
-use crate::input::quote;
 use crate::kv::{Life, Scan};
+use crate::util::input::quote;
 use crate::wire::frame::MAX_PAYLOAD;
 use crate::wire::members::ChangeRequest;
 

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use super::output::escape;
 use crate::client::{Cause, Error, Kind};
-use crate::input::quote;
 use crate::storage::StorageError;
+use crate::util::input::quote;
 
 /// The exit codes of kvcli.
 pub mod exit {

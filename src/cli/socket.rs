@@ -4,8 +4,8 @@ use std::io::{self, BufReader, Read};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::dial;
 use crate::tls::{Credentials, Session, Settings, Stream, foreign};
+use crate::util::dial;
 
 pub struct Socket(Stream);
 

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 
 use super::inner::State;
 use super::transport::{Stop, Transport};
-use crate::latency::MAX_ALLOWANCE;
 use crate::raft::Term;
+use crate::util::latency::MAX_ALLOWANCE;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::routing::Routing;
 

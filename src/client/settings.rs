@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Clerk, Error, Login, Options};
-use crate::input;
 use crate::tls::{self, Credentials};
 use crate::users::MAX_PASSWORD;
+use crate::util::input;
 
 /// Three local nodes, or `kvnode --dev` alone on the first address.
 pub(crate) const DEFAULT_SERVERS: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";

@@ -43,7 +43,7 @@ impl Forwarder {
 
     /// Runs a read of a copy, and charges its CPU time: a streamed read also waits for its client.
     pub fn charge_read<T>(&self, principal: Principal, read: impl FnOnce() -> T) -> T {
-        self.charge_by(crate::time_slice::cpu_time, principal, read)
+        self.charge_by(crate::util::time_slice::cpu_time, principal, read)
     }
 
     /// Runs a read on the event loop, for which the system calls of the CPU clock are too slow.

@@ -1,4 +1,5 @@
-//! What the Redis, etcd and HTTP front ends of a node share.
+//! The `etcd` and `http` front ends, the `grpc` server below them, and what they share with
+//! the [Redis front end](crate::redis).
 //!
 //! A front end parses a request, translates it for the store, and encodes the result. The rules in
 //! between are the same on every protocol, and each has one file:
@@ -13,7 +14,13 @@
 //! | [`workers`] | which long work runs off the event loop |
 
 pub(crate) mod access;
+#[cfg(feature = "cli")]
+pub(crate) mod etcd;
 pub(crate) mod forwarder;
+#[cfg(feature = "cli")]
+pub(crate) mod grpc;
+#[cfg(feature = "cli")]
+pub mod http;
 pub(crate) mod local_read;
 pub(crate) mod local_state;
 pub(crate) mod metrics;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::fair_queue::{FairQueue, User};
 use crate::users::UserId;
+use crate::util::fair_queue::{FairQueue, User};
 
 /// The most threads for each [`Kind`]. A read holds a copy of the state.
 const MAX_THREADS: usize = 4;

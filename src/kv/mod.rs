@@ -52,6 +52,7 @@
 // | `keyspace` | the 16 databases with their quota and eviction |
 // | `store` | one database: its keys, leases and their expiry by cluster time |
 // | `redis` | executes Redis commands, and keeps their scripts and subscribers |
+// | `lua` | the sandbox of Redis scripts |
 // | `etcd` | executes the requests of the etcd API |
 // | `history` | recent changes, for `Watch` and the node's Redis clients |
 // | `data`, `collection` | the structures in memory |
@@ -71,6 +72,8 @@ pub(crate) mod etcd;
 pub(crate) mod history;
 #[cfg(feature = "server")]
 pub(crate) mod keyspace;
+#[cfg(feature = "server")]
+pub(crate) mod lua;
 #[cfg(feature = "server")]
 pub(crate) mod policy;
 #[cfg(feature = "server")]
@@ -112,17 +115,17 @@ pub use {
 };
 
 #[cfg(feature = "lua")]
-pub use crate::lua::isolate_script_compiler;
+pub use lua::isolate_script_compiler;
 
 #[cfg(feature = "cli")]
 pub(crate) use {
-    crate::lua::fit_scripts_into,
     api::administration::{
         Administration, DatabaseOp, FIRST_REVISION_QUERY, GRANTS_QUERY, LATEST_TIME_QUERY,
         LIMITS_QUERY, ROLES_QUERY,
     },
     api::changed_keys::{CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery},
     api::key_sizes,
+    lua::fit_scripts_into,
     policy::cluster_version::V10_OUTAGES,
     policy::limits::MAX_STRING,
     policy::quota::{

@@ -10,11 +10,11 @@ use super::entries::Log;
 use super::exit::{Done, Exit, Failure, failed, of_offline};
 use super::output::say;
 use super::stop_point::{StopPoint, describe_cut};
-use crate::history::time_search::Interval;
-use crate::history::{Replay, ReplayError};
 use crate::kv::Kv;
 use crate::node::offline;
 use crate::raft::{Index, SnapshotMeta};
+use crate::replay::time_search::Interval;
+use crate::replay::{Replay, ReplayError};
 use crate::storage::archive::{Archive, Base, Span, merged};
 use crate::storage::{StorageError, UnixMs};
 

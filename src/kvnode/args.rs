@@ -10,8 +10,9 @@ use super::{auth, backups, front_ends, tls};
 use crate::kv::{Kv, Limits};
 use crate::node::{Config, Node, Timing, check_address, parse_members};
 use crate::raft::{MemberRole, NodeId};
+use crate::redis;
 use crate::redis::OutageErrors;
-use crate::{input, redis};
+use crate::util::input;
 
 const MIN_MEMORY: u64 = 64 << 20;
 
@@ -327,7 +328,8 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
     config.admin_listen = args.admin_listen;
     config.http_hosts = input::addresses(&args.http_host);
     for name in &config.http_hosts {
-        crate::http::check_host_setting(name).map_err(|why| format!("--http-host: {why}"))?;
+        crate::frontend::http::check_host_setting(name)
+            .map_err(|why| format!("--http-host: {why}"))?;
     }
     config.address = args.address;
     config.join = args.join;

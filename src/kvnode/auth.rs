@@ -4,12 +4,12 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crate::input;
 use crate::kv::{Command, Kv, Op, Reply};
 use crate::machine::StateMachine;
 use crate::node::{Config, Danger, Handle, Outcome};
 use crate::raft::{Raft, RoleName};
 use crate::users::{self, Change, Grant, MAX_PASSWORD, Principal, Right, hash};
+use crate::util::input;
 
 const ADMIN: &str = "admin";
 

@@ -8,10 +8,10 @@ use std::path::Path;
 
 use super::archived::Archived;
 use super::exit::{Done, Exit, Failure, failed};
-use crate::history::History;
-use crate::history::dated::{self, Dated};
 use crate::kv::describe;
 use crate::raft::{Index, Payload};
+use crate::replay::History;
+use crate::replay::dated::{self, Dated};
 use crate::storage::{StorageError, StoredState, UnixMs};
 
 /// Which entries to list.

@@ -3,8 +3,9 @@
 use std::io;
 
 use crate::frontend::Frontend;
+use crate::frontend::{etcd, http};
 use crate::net::{NodeContext, ProtocolServer};
-use crate::{etcd, http, redis};
+use crate::redis;
 
 #[derive(Default)]
 pub(crate) struct Options {

@@ -11,8 +11,8 @@ use super::entries::Log;
 use super::exit::{Done, Exit, Failure};
 use super::output::say;
 use super::stop_point::{StopPoint, search_in};
-use crate::history::dated;
-use crate::history::time_search::Place;
+use crate::replay::dated;
+use crate::replay::time_search::Place;
 use crate::storage::{UnixMs, archive};
 
 /// What a path selects in a backup directory; at least one lineage.

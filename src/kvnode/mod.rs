@@ -53,11 +53,11 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::flag;
 use signal_hook::iterator::Signals;
 
-use crate::input::quote;
 use crate::kv::{Command, Kv};
 use crate::node::{Config, FrontEnds, Handle, Node, NodeError, StartError};
 use crate::raft::Fault;
 use crate::storage::{Disk, QuarantineCause, StorageError};
+use crate::util::input::quote;
 
 use args::{Args, configured};
 use exit::{Exit, Failure, explain};

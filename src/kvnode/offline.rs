@@ -16,8 +16,8 @@ use super::recover::{self, RecoverArgs};
 use super::restore::{self, RestoreArgs};
 use super::settings;
 use super::stop_point::StopPoint;
-use crate::input::quote;
 use crate::storage::{Pipe, SnapshotInfo};
+use crate::util::input::quote;
 
 /// Work on data directories without running a node.
 #[derive(Parser)]

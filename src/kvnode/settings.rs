@@ -17,7 +17,7 @@ use toml::de::DeTable;
 
 use super::args::Args;
 use super::{dev, paths};
-use crate::input::quote;
+use crate::util::input::quote;
 
 /// Options that are not allowed in the config file.
 const FLAGS_ONLY: [&str; 4] = ["dev", "config", "check_config", "print_config"];
@@ -149,7 +149,7 @@ type Values = BTreeMap<String, Vec<String>>;
 fn read_file(command: &Command, path: &Path) -> Result<Values, String> {
     paths::check_expanded("config", path)?;
     let shown = path.display();
-    let text = fs::read(path).and_then(crate::input::text);
+    let text = fs::read(path).and_then(crate::util::input::text);
     let text = text.map_err(|error| format!("cannot read {shown}: {error}"))?;
     let at = |span: Range<usize>| {
         let line = text[..span.start].matches('\n').count() + 1;

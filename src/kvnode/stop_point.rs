@@ -6,9 +6,9 @@ use std::sync::Arc;
 use super::archived::Archived;
 use super::entries::Log;
 use super::exit::{Failure, failed};
-use crate::history::dated;
-use crate::history::time_search::{Obstacle, Place, Search};
 use crate::raft::Index;
+use crate::replay::dated;
+use crate::replay::time_search::{Obstacle, Place, Search};
 use crate::storage::{ApplyMark, ReadOnlyDisk, UnixMs};
 
 /// The first entry to leave out.

@@ -12,8 +12,8 @@ use sd_notify::NotifyState;
 
 use crate::kv::Kv;
 use crate::node::Handle;
-use crate::plural::counted;
 use crate::raft::{Index, Raft};
+use crate::util::plural::counted;
 
 /// Polling interval until the node is ready.
 const POLL: Duration = Duration::from_millis(50);

@@ -13,8 +13,8 @@ use super::sampler::{self, HEAVY_WORK, MAX_GAP, MAX_KEY_BYTES, Sample, Samples};
 use super::stalls::MIN_STALL;
 use super::tally::Tally;
 use super::{BY_CALLS, BY_TIME, Figures, MIN_SAMPLES, OWN, Origin};
-use crate::fair_queue::{User, time_of_bytes};
 use crate::users::{Principal, UserId, Users};
+use crate::util::fair_queue::{User, time_of_bytes};
 
 /// The most time that a light command is charged. A longer time is probably a wait for a CPU, and
 /// the sample's weight would multiply that error.

@@ -3,7 +3,7 @@
 //! The store reads no clock, and one request may hold the commands of many clients. So the node
 //! times whole requests, and the store [samples](sampler) their commands with the work that it has
 //! counted. The [`Account`] divides a request's time among its samples by that work, and adds the
-//! [time of the bytes](crate::fair_queue::time_of_bytes) that a write has logged. Waiting is never
+//! [time of the bytes](crate::util::fair_queue::time_of_bytes) that a write has logged. Waiting is never
 //! charged: a request that keeps others waiting is recorded among the [`stalls`].
 //!
 //! Nothing here is replicated or stored, and all figures are estimates.

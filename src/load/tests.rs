@@ -375,7 +375,7 @@ fn the_last_256_stalls_are_kept_and_each_holds_only_its_kinds_of_requests() {
 
 #[test]
 fn a_write_is_charged_for_its_bytes_once_and_a_read_never() {
-    let time_of_value = crate::fair_queue::time_of_bytes(4 << 20).as_secs_f64();
+    let time_of_value = crate::util::fair_queue::time_of_bytes(4 << 20).as_secs_f64();
     for (execution, time, write_time, bytes) in [
         (Execution::Write, 0.001 + time_of_value, 0.001 + time_of_value, 4 << 20),
         (Execution::Evaluation, 0.001, 0.001, 0),

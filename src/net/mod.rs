@@ -50,8 +50,8 @@ use std::sync::Arc;
 use mio::net::TcpListener;
 use mio::{Poll, Waker};
 
-use crate::dial;
 use crate::raft::{Contact, NodeId};
+use crate::util::dial;
 use conn::protocol::{Local, Port};
 use event_loop::listen::bind;
 use event_loop::signals::{FIRST_LOOP, LoopSignals};

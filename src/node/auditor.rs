@@ -80,7 +80,7 @@ pub(super) fn applied<S: StateMachine>(
         Some(Waiter::Remote(to)) if to.who() != ConnectionIdentity::Node => to.address(),
         _ => None,
     };
-    let lineage = gauge::shorten(shared.with_raft(|raft| shared.history.lineage(raft)));
+    let lineage = gauge::shorten(shared.with_raft(|raft| shared.lineage.id(raft)));
 
     for (mut record, index) in records {
         match address {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::StartError;
-use crate::latency::finite;
 use crate::machine::StateMachine;
 use crate::net::ServerFactory;
 use crate::raft::{self, Configuration, MemberRole, NodeId};
 use crate::tls::Credentials;
+use crate::util::latency::finite;
 
 /// The settings of one node.
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::apply_loop::{self, validation};
-use super::history::verifier::Verifier;
+use super::lineage::verifier::Verifier;
 use super::membership::change;
 use super::metrics::stages::Acknowledged;
 use super::metrics::status;
@@ -308,7 +308,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Why the node has quarantined its data directory, if it has.
     pub fn quarantined(&self) -> Option<QuarantineCause> {
-        self.shared.history.quarantined()
+        self.shared.lineage.quarantined()
     }
 
     /// Whether the node is stopping or has stopped.

@@ -110,7 +110,7 @@ impl<S: StateMachine> NodeApi for Api<S> {
     }
 
     fn log_index(&self, revision: u64) -> Index {
-        self.shared.history.to_log(revision)
+        self.shared.lineage.to_log(revision)
     }
 
     fn confirm(&self, then: OnConfirmed) {
@@ -153,7 +153,7 @@ impl<S: StateMachine> NodeApi for Api<S> {
 
     fn identity(&self) -> Option<Identity> {
         let shared = &self.shared;
-        Some(shared.with_raft(|raft| (shared.config.id, raft.term(), shared.history.lineage(raft))))
+        Some(shared.with_raft(|raft| (shared.config.id, raft.term(), shared.lineage.id(raft))))
     }
 
     fn batch_limit(&self) -> usize {

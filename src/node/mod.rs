@@ -35,7 +35,7 @@
 // | `evaluator` | `evaluate` | runs scripts on the leader before they enter the log |
 // | `membership` | `join` | changes members, joins a cluster |
 // | `peers` | `peers`, `probe` | handshakes and the TCP transport |
-// | `history` | `verify` | keeps forked histories apart, compares replicas |
+// | `lineage` | `verify` | keeps forked histories apart, compares replicas |
 // | `auth` | `login`, `confirm` | authentication and authorization |
 // | `auditor` | | decides what this node writes to the audit log |
 // | `watch` | `watch` | answers watches |
@@ -58,8 +58,8 @@ mod disk;
 mod error;
 mod evaluator;
 mod handle;
-mod history;
 mod lifecycle;
+mod lineage;
 mod local;
 mod membership;
 mod metrics;

@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 use super::offline::Options;
 use super::peers::tcp::{call, is_node};
 use crate::raft::{Configuration, EntryId, Index, Member, NodeId, RoleName};
+use crate::util::dial;
 use crate::wire::client::{Answer, Ask, Status};
 use crate::wire::handshake::Caller;
 use crate::wire::replica::gauge;
-use crate::{dial, health, tls};
+use crate::{health, tls};
 
 /// The timeout for one request.
 const TIMEOUT: Duration = Duration::from_secs(2);

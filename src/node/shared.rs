@@ -20,9 +20,9 @@ use super::auth::known_users::KnownUsers;
 use super::backup::BackupStatus;
 use super::config::Config;
 use super::disk::files::Files;
-use super::history::History;
-use super::history::digests::Verification;
 use super::lifecycle::LifecycleState;
+use super::lineage::Lineage;
+use super::lineage::digests::Verification;
 use super::membership::routes::Mode;
 use super::membership::state::{Membership, replaced, review};
 use super::metrics::counters::Counters;
@@ -86,7 +86,7 @@ pub struct Shared<S: StateMachine> {
     pub(super) memory: Arc<Memory>,
     pub(super) membership: Membership,
     pub(super) lifecycle: LifecycleState,
-    pub(super) history: History,
+    pub(super) lineage: Lineage,
     /// The identity of the state machine.
     pub(super) identity: String,
     pub(super) execution: ApplyState<S>,
@@ -126,7 +126,7 @@ impl<S: StateMachine> Shared<S> {
         replica: Replica<Waiter<S::Reply>>,
         machine: Machine<S>,
         files: Files,
-        history: History,
+        lineage: Lineage,
         env: Environment,
     ) -> Self {
         Self {
@@ -135,7 +135,7 @@ impl<S: StateMachine> Shared<S> {
             replay_source: ReplaySource::default(),
             watches: Inbox::new(replica.memory.pool(Purpose::NativeWatches)),
             memory: replica.memory.clone(),
-            history,
+            lineage,
             identity,
             slow_log: SlowLog::new(config.slow_request),
             account: Account::new(sync::now()),
@@ -563,7 +563,7 @@ impl<S: StateMachine> Shared<S> {
             let evidence = format!(
                 "the node acknowledged the log up to {acknowledged} but holds it up to {last} only"
             );
-            self.history.quarantine(QuarantineCause::RolledBack, &evidence);
+            self.lineage.quarantine(QuarantineCause::RolledBack, &evidence);
         }
 
         // After a restart the node would not know that the entry is committed, and would drop it.
@@ -571,7 +571,7 @@ impl<S: StateMachine> Shared<S> {
             let evidence = format!(
                 "entry {index} is committed here, and the leader, node {leader}, has another"
             );
-            self.history.quarantine(QuarantineCause::Conflict, &evidence);
+            self.lineage.quarantine(QuarantineCause::Conflict, &evidence);
         }
 
         self.stop(Some(NodeError::Fault(fault)));

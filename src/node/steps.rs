@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::auth::{access, confirmer};
-use super::history::handshake::judge_hello;
+use super::lineage::handshake::judge_hello;
 use super::membership::{change, join};
 use super::metrics::status;
 use super::rpc_loop::admin;
@@ -39,7 +39,7 @@ pub use super::disk::io_worker::IoWorker;
 pub use super::disk::log_writer::LogWriter;
 pub use super::disk::scrubber::Scrubber;
 pub use super::evaluator::Evaluated;
-pub use super::history::verifier::Verifier;
+pub use super::lineage::verifier::Verifier;
 pub use super::membership::own_address::AddressSetting;
 pub use super::membership::rejoin_check::{RejoinCheck, Verdict};
 pub use super::nudge::{Task, Wake};
@@ -127,7 +127,7 @@ impl<S: StateMachine> Shared<S> {
 
     /// Why this run has quarantined the data directory, if it has.
     pub fn quarantined(&self) -> Option<QuarantineCause> {
-        self.history.quarantined()
+        self.lineage.quarantined()
     }
 
     /// Checks a hello as `handshake` does, and against the history of this node's data directory.

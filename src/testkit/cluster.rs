@@ -15,11 +15,11 @@ use super::transport::{InProcess, Nodes, address};
 use crate::client::{self, Clerk, Options};
 use crate::embed;
 use crate::kv::{Kv, Limits};
-use crate::latency::finite;
 use crate::machine::StateMachine;
 use crate::node::{Config, Handle, Node};
 use crate::raft::{Index, MemberRole, NodeId, RoleName};
 use crate::storage::{Disk, SimDisk};
+use crate::util::latency::finite;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::ChangeRequest;
 

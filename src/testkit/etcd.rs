@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::client::Dispatcher;
-use crate::etcd::find_route;
-use crate::etcd::pb::{self, Json};
-pub use crate::etcd::watch::stepped::{WatchEvent, WatchResponse, WatchStream};
-pub use crate::grpc::stepped::{CallEvent, Http2Session};
+use crate::frontend::etcd::find_route;
+use crate::frontend::etcd::pb::{self, Json};
+pub use crate::frontend::etcd::watch::stepped::{WatchEvent, WatchResponse, WatchStream};
+pub use crate::frontend::grpc::stepped::{CallEvent, Http2Session};
 use crate::kv::SessionId;
 use crate::kv::etcd::request::{self, Envelope};
 pub use crate::kv::etcd::request::{Compare, Keys, Op, Put, Range, Request, Test, Txn};

@@ -11,9 +11,9 @@ use parking_lot::{Condvar, Mutex};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
-use crate::latency::finite;
 use crate::node::Transport;
 use crate::raft::{Envelope, NodeId};
+use crate::util::latency::finite;
 
 /// How one direction between two nodes behaves. The default is a link without fault or delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -10,8 +10,8 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use crate::client::{Answered, CallError, Stop, Transport};
-use crate::latency::finite;
 use crate::raft::Index;
+use crate::util::latency::finite;
 use crate::wire::client::Ask;
 
 /// Faults on a client's link to the nodes. The default has none.

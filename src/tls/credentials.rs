@@ -24,7 +24,7 @@ use super::session::Session;
 use super::source::Source;
 use super::trust::{KeyChain, Trust};
 use super::{alpn, common_name, pem};
-use crate::plural::counted;
+use crate::util::plural::counted;
 
 /// With optional TLS: how long a server that failed the handshake is dialled in plaintext.
 const PLAIN_FOR: Duration = Duration::from_secs(2);

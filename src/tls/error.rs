@@ -1,6 +1,6 @@
 //! Turns TLS errors into messages for operators.
 
-use crate::plural::counted;
+use crate::util::plural::counted;
 use std::fmt;
 use std::path::Path;
 

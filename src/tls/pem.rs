@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use super::error::unusable;
-use crate::input::{self, BOM};
+use crate::util::input::{self, BOM};
 
 /// The length of a line of base64 in PEM (RFC 7468).
 const LINE: usize = 64;

@@ -23,7 +23,7 @@ use super::credentials::{Credentials, MinVersion, Settings, name_of};
 use super::error::{explain, is_of_another_authority, unusable};
 use super::source::Source;
 use super::trust::KeyChain;
-use crate::input::{self, BOM};
+use crate::util::input::{self, BOM};
 
 /// The name in all certificates that are derived from a secret.
 const NAME: &str = "raftkv-node";

@@ -5,7 +5,7 @@ use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 
-use crate::input::BOM;
+use crate::util::input::BOM;
 
 /// The longest password, in bytes.
 pub const MAX_PASSWORD: usize = 1024;

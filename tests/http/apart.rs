@@ -26,7 +26,7 @@ fn redis(address: SocketAddr, words: &str) -> String {
 fn the_admin_address_serves_its_routes_exclusively() {
     let nodes = Nodes::start_with(1, |config| {
         // As in a program that embeds a node, which has no etcd front end.
-        config.hosts = vec![raftkv::http::host, raftkv::redis::host];
+        config.hosts = vec![raftkv::frontend::http::host, raftkv::redis::host];
         config.admin_listen = Some("127.0.0.1:0".into());
     });
     let (all, admin) = (nodes.address(0), nodes.admin(0));
@@ -61,7 +61,7 @@ fn an_address_in_use_is_reported_before_anything_is_written() {
     for (admin, says) in cases {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::new(1, [(1, own.to_string())], dir.path());
-        config.hosts = vec![raftkv::http::host];
+        config.hosts = vec![raftkv::frontend::http::host];
         config.admin_listen = Some(admin.to_string());
         config.allows_danger = true;
         let error = match Node::start(config, Kv::new(Limits::default())) {

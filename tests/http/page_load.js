@@ -4,7 +4,7 @@ const { equal, match } = require("node:assert/strict");
 const { readFileSync } = require("node:fs");
 const { runInNewContext } = require("node:vm");
 
-const source = readFileSync(`${__dirname}/../../src/http/page/load.js`, "utf8");
+const source = readFileSync(`${__dirname}/../../src/frontend/http/page/load.js`, "utf8");
 // As release 0.11.0 reports it.
 const user = { user: "jobs", command: "set", database: 3, calls_per_second: 12, time_percent: 4 };
 const report = () => Response.json({ users: [user], missing: [] });

@@ -3,7 +3,7 @@
 //!
 //! A whole cluster hides most of it: an election that comes too early, a file that is never
 //! removed or a request that waits too long costs something, but breaks no promise. Most tests here
-//! are the check for a mutant in `verify/canaries`.
+//! are the check for a mutant in `verify/mutants`.
 
 mod files;
 mod long_work;

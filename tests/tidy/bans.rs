@@ -14,6 +14,8 @@ enum Where {
     ShippedBut(&'static [&'static str]),
     /// In what ships of these directories.
     ShippedIn(&'static [&'static str]),
+    /// In what ships of [`PURE`], without [`SANDBOX`].
+    Pure,
 }
 
 struct Ban {
@@ -25,6 +27,8 @@ struct Ban {
 
 /// What decides is pure: it is driven by a simulator, and the same input gives the same trace.
 const PURE: &[&str] = &["src/raft", "src/kv", "src/redis/blocking/waiters"];
+/// Only the leader runs a script, and logs its effects. So the sandbox may read a clock.
+const SANDBOX: &[&str] = &["src/kv/lua"];
 /// These clients of etcd speak gRPC, and all crates for gRPC that are kept up are asynchronous.
 /// They are no part of the product: each has a workspace and a lock file of its own.
 pub const ASYNCHRONOUS: &[&str] = &["bench/etcd-load", "tests/etcd/suites/rust"];
@@ -42,7 +46,7 @@ const BANS: &[Ban] = &[
     },
     Ban {
         words: &["sleep", "sleep_ms"],
-        place: Where::ShippedIn(PURE),
+        place: Where::Pure,
         instead: "count the ticks that are handed in",
     },
     Ban {
@@ -53,7 +57,7 @@ const BANS: &[Ban] = &[
     },
     Ban {
         words: &["SystemTime", "Instant"],
-        place: Where::ShippedIn(PURE),
+        place: Where::Pure,
         instead: "time comes in from outside: ticks, or the entry's `time_ms`",
     },
     Ban {
@@ -64,20 +68,20 @@ const BANS: &[Ban] = &[
             "src/storage/disk",
             "src/redis/time",
             "src/cli/migrate/mod",
-            "src/http/date",
-            "src/etcd/auth",
+            "src/frontend/http/date",
+            "src/frontend/etcd/auth",
         ]),
         instead: "`Instant`: the time of day may jump by hours. To show it to people, \
                   `Disk::now_ms`, which a test can set",
     },
     Ban {
         words: &["HashMap", "HashSet", "RandomState"],
-        place: Where::ShippedIn(PURE),
+        place: Where::Pure,
         instead: "iterate in one order everywhere: `BTreeMap`, `BTreeSet`, `imbl::OrdMap`",
     },
     Ban {
         words: &["std::fs", "std::net", "std::thread", "thread::spawn", "getrandom", "thread_rng"],
-        place: Where::ShippedIn(PURE),
+        place: Where::Pure,
         instead: "hand out an effect and let a thread of `node` carry it out; random numbers \
                   come from the seeded generator",
     },
@@ -110,6 +114,7 @@ fn banned_in(file: &File) -> Vec<(usize, &'static str, &'static str)> {
             Where::Everywhere => &all,
             Where::EverywhereBut(dirs) if !file.is_in(dirs) => &all,
             Where::ShippedIn(dirs) if file.is_in(dirs) => &shipped,
+            Where::Pure if file.is_in(PURE) && !file.is_in(SANDBOX) => &shipped,
             Where::ShippedBut(dirs) if !file.is_in(dirs) => &shipped,
             _ => continue,
         };
@@ -175,6 +180,7 @@ mod tests {
             let path = match ban.place {
                 Where::Everywhere | Where::EverywhereBut(_) => "tests/x.rs".to_string(),
                 Where::ShippedBut(_) => "src/node/x.rs".to_string(),
+                Where::Pure => "src/kv/x.rs".to_string(),
                 Where::ShippedIn(dirs) => {
                     format!("{}/x.rs", dirs[0])
                 }

@@ -7,10 +7,10 @@
 
 mod arrows;
 mod bans;
-mod canaries;
 mod dependencies;
 mod lexer;
 mod markdown;
+mod mutants;
 mod pages;
 mod shell;
 mod source;
@@ -133,7 +133,7 @@ fn tests_named_in_the_docs_exist() {
 fn mutants_name_their_check_and_apply_cleanly() {
     let tree = Tree::load();
     let mut findings = Vec::new();
-    canaries::fit(&tree, &mut findings);
+    mutants::fit(&tree, &mut findings);
     report(&findings);
 }
 

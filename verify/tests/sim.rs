@@ -1,5 +1,5 @@
 //! Runs the simulator: all checks must pass, and a seed must reproduce its trace. The mutants that
-//! it must detect are in `verify/canaries`. See `docs/internals/simulator.md`.
+//! it must detect are in `verify/mutants`. See `docs/internals/simulator.md`.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;

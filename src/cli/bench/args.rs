@@ -265,7 +265,7 @@ fn size(text: &str) -> Result<usize, String> {
 fn seconds_or_none(text: &str) -> Result<Duration, String> {
     /// Bounds the memory of the time series, in seconds.
     const LONGEST: f64 = 24.0 * 3600.0;
-    let with_unit = crate::input::duration(text, Duration::from_secs(1));
+    let with_unit = crate::util::input::duration(text, Duration::from_secs(1));
     let number = text.strip_suffix('s').unwrap_or(text).parse::<f64>();
     let number = number.or_else(|error| with_unit.map(|time| time.as_secs_f64()).ok_or(error));
     match number {

@@ -14,7 +14,7 @@ use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::number;
 use crate::client::{Clerk, SizeReport};
 use crate::kv::key_sizes::Size;
-use crate::plural::counted;
+use crate::util::plural::counted;
 
 pub const SPEC: Spec = Spec {
     name: "du",

@@ -10,7 +10,7 @@ use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Spec};
 use crate::client::Clerk;
 use crate::kv::Transaction;
-use crate::plural::counted;
+use crate::util::plural::counted;
 use crate::wire::replica::gauge;
 
 pub const SPEC: Spec = Spec {

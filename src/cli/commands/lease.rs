@@ -16,7 +16,7 @@ use crate::cli::parse::values::{duration, lease_id};
 use crate::cli::parse::{duration, lexer};
 use crate::client::{Clerk, Error};
 use crate::kv::{Lease, LeaseId};
-use crate::plural::counted;
+use crate::util::plural::counted;
 use crate::wire::json::text;
 
 /// The `lease` command.

@@ -17,9 +17,9 @@ use crate::cli::output::Forms;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::text;
-use crate::plural::counted;
 use crate::tls::{Authority, Pair, pem, renewal};
 use crate::users::name::{check_name, escape_name};
+use crate::util::plural::counted;
 
 /// The `tls` command.
 pub const SPEC: Spec = Spec {

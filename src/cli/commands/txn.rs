@@ -9,7 +9,7 @@ use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Operand, Spec};
 use crate::cli::parse::{duration, lexer, transaction};
 use crate::kv::{Outcome, Step, StepOf, Transacted, Transaction};
-use crate::plural::counted;
+use crate::util::plural::counted;
 use crate::wire::json::text;
 
 /// The `txn` command.

@@ -35,7 +35,7 @@ fn path(word: &[u8]) -> Option<PathBuf> {
 /// The `HOST:PORT` of a URL's host. Errors quote that, so it must not hold a query with a password.
 fn address(host: &str, default_port: u16) -> Result<String, &'static str> {
     let addresses = [host.to_string(), format!("{host}:{default_port}")];
-    let address = addresses.into_iter().find(|address| crate::dial::is_valid(address));
+    let address = addresses.into_iter().find(|address| crate::util::dial::is_valid(address));
     let address = address.filter(|address| !address.contains(['?', '#', '=', ',', ';']));
     address.ok_or("the URL has no valid HOST or HOST:PORT. A login precedes it: USER:PASSWORD@HOST")
 }

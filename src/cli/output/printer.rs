@@ -17,7 +17,7 @@ use crate::cli::error::exit;
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::Format;
 use crate::kv::Item;
-use crate::plural::counted;
+use crate::util::plural::counted;
 use crate::wire::json::text;
 
 /// The answer to one command. There is none for a scan, whose items are written as they arrive.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::input;
+use crate::util::input;
 
 /// The maximum duration in seconds: 100 years, so that sums cannot overflow.
 const LONGEST: f64 = 100.0 * 365.0 * 24.0 * 3600.0;

@@ -18,7 +18,7 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-use crate::input::quote;
+use crate::util::input::quote;
 
 /// One word of a command line.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,9 +11,9 @@ use super::spec::{Arguments, Operand, Spec, nearest};
 use super::{transaction, values};
 use crate::cli::commands::catalog;
 use crate::cli::error::UsageError;
-use crate::input::quote;
 use crate::kv::LeaseId;
 use crate::redis::names;
+use crate::util::input::quote;
 
 impl Invocation {
     /// Parses the words of a command, whose name is the first; `None` if there are none.

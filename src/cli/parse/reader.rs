@@ -8,7 +8,7 @@ use super::invocation::Invocation;
 use super::{lexer, parser};
 use crate::cli::commands::catalog;
 use crate::cli::error::UsageError;
-use crate::input::BOM;
+use crate::util::input::BOM;
 use crate::wire::frame::MAX_PAYLOAD;
 
 /// The maximum length of a command in bytes: the largest request, with each byte as `\xNN`.

@@ -6,8 +6,8 @@ use super::txn::only;
 use crate::client::clerk::{Clerk, own};
 use crate::client::error::Error;
 use crate::kv::{Condition, Expiry, Life, Outcome, Scan, Step, Versioned};
-use crate::plural::counted;
 use crate::users::prefix_end;
+use crate::util::plural::counted;
 
 /// The outcome of a conditional put.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,7 +4,8 @@
 //! text without a constant changes.
 
 use super::{ConnectionFailure, INCOMPATIBLE, SILENT};
-use crate::{dial, tls};
+use crate::tls;
+use crate::util::dial;
 
 /// The reason for a member that the client has not contacted.
 pub(crate) const NOT_ASKED: &str = "it was not asked: --cluster does not name it";

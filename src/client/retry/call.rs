@@ -298,7 +298,7 @@ impl Call {
         self.longest_pause = LONGEST_PAUSE.max(transfer_time(bytes / 4));
     }
 
-    /// Gives each attempt at least the [allowance](crate::latency), and the call time for two.
+    /// Gives each attempt at least the [allowance](crate::util::latency), and the call time for two.
     pub(crate) fn adapt(&mut self, allowance: Duration) {
         self.attempt_timeout = self.attempt_timeout.max(allowance);
         self.prolong(self.started + 2 * allowance);

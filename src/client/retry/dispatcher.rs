@@ -23,9 +23,9 @@ use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
 use crate::kv::redis::request::Request;
 use crate::kv::redis::response;
 use crate::kv::{Op, Query, Reply, SessionSeq};
-use crate::latency::{MAX_ROUND_TRIP, allowance};
 use crate::raft::Index;
 use crate::users::Principal;
+use crate::util::latency::{MAX_ROUND_TRIP, allowance};
 use crate::wire::client::{Answer, Ask, UnknownCause};
 use crate::wire::codec;
 

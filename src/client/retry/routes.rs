@@ -29,8 +29,8 @@ use super::poison::KnownGood;
 use crate::client::error::Error;
 use crate::client::transport::Answered;
 use crate::kv::Reply;
-use crate::latency::Latency;
 use crate::raft::{Index, RoleName};
+use crate::util::latency::Latency;
 use crate::wire::client::Answer;
 use crate::wire::members::MemberList;
 

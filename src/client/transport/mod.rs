@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::leader_probe::{CHECK_INTERVAL, Overdue};
-use crate::latency::finite;
 use crate::raft::Index;
+use crate::util::latency::finite;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::MemberList;
 

@@ -15,10 +15,10 @@ use super::frames::{Frames, describe_error};
 use super::{Answered, CallError, Deadline, Stop, Transport};
 use crate::client::cause::{ConnectionFailure, HANDSHAKE_TIMED_OUT, INCOMPATIBLE};
 use crate::client::retry::routes::MAX_SERVERS;
-use crate::dial;
-use crate::latency::{LOGIN_TIME, MAX_ROUND_TRIP, RoundTrip};
 use crate::raft::Index;
 use crate::tls::{Credentials, Stream};
+use crate::util::dial;
+use crate::util::latency::{LOGIN_TIME, MAX_ROUND_TRIP, RoundTrip};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::handshake::{
     Caller, HandshakeError, Login, MAX_HELLO, RESERVED, Welcome, client_hello, tunnel_request,

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::context::{Context, Outcome};
 use super::execute::writing::has_notices;
 use super::request::CallRef;
+use crate::kv::lua;
 use crate::kv::policy::cluster_version::V8_ISOLATION;
-use crate::lua;
 use crate::resp::Value;
 
 /// This many calls earn a script its time limit once more.

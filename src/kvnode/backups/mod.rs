@@ -38,12 +38,12 @@ use parking_lot::Mutex;
 use rustix::fs::{Access, access};
 
 use super::args::{bytes, seconds};
-use crate::input::quote;
 use crate::kv::Kv;
 use crate::node::backup::{ArchiveStatus, BackupError};
 use crate::node::{Config, Handle};
 use crate::raft::Index;
 use crate::storage::StorageError;
+use crate::util::input::quote;
 use crate::wire::replica::gauge;
 use archiver::Archiver;
 pub(super) use lineage::Lineage;

@@ -14,11 +14,11 @@ use crate::kvnode::lineages::Lineages;
 use crate::kvnode::output::say;
 use crate::kvnode::stop_point::StopPoint;
 use crate::machine::StateMachine;
-use crate::plural::counted;
 use crate::storage::{
     ApplyMark, CommandValidator, Identity, InspectedCommand, Inspection, ReadOnlyDisk, StoredState,
     UnixMs, inspect_with, open_verified, origin_of, quarantine_of, read_preface,
 };
+use crate::util::plural::counted;
 
 /// Maximum number of invalid commands shown.
 const MAX_COMMANDS: usize = 20;

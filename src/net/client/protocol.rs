@@ -12,8 +12,8 @@ use crate::net::conn::protocol::{Draining, Next, Protocol, Refused, Slot, Stage,
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
 use crate::net::event_loop::user_slots::{Sharing, UserRefusal};
-use crate::time_slice;
 use crate::users::ConnectionIdentity;
+use crate::util::time_slice;
 use crate::wire::client::{Ask, Request};
 use crate::wire::routing::Routing;
 

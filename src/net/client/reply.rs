@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use crossbeam::atomic::AtomicCell;
 
-use crate::fair_queue::User;
 use crate::net::conn::admission::Permit;
 use crate::net::conn::protocol::Turn;
 use crate::net::conn::shared_output::SharedBytes;
@@ -18,6 +17,7 @@ use crate::net::event_loop::user_slots::{Sharing, UserRefusal};
 use crate::net::peer::advertised::Advertised;
 use crate::raft::Index;
 use crate::users::ConnectionIdentity;
+use crate::util::fair_queue::User;
 use crate::wire::client::{Answer, Response};
 use crate::wire::members::MemberList;
 use crate::wire::split_response;

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::signals::ConnectionSignals;
 use super::usage::BufferUsage;
-use crate::fair_queue::{FairQueue, User};
+use crate::util::fair_queue::{FairQueue, User};
 
 /// A request of more bytes needs a [`Permit`].
 pub(crate) const LARGE: usize = 64 << 10;

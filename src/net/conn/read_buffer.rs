@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 
 use super::admission::{Admission, LARGE, Permit};
 use super::signals::ConnectionSignals;
-use crate::fair_queue::User;
 use crate::net::error::Close;
+use crate::util::fair_queue::User;
 use crate::wire::codec;
 use crate::wire::frame;
 

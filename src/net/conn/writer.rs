@@ -459,7 +459,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (socket, _) = listener.accept().unwrap();
-        crate::dial::reset_on_close(&client).unwrap();
+        crate::util::dial::reset_on_close(&client).unwrap();
         drop(client);
         socket.peek(&mut [0]).unwrap_err();
 

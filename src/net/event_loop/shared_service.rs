@@ -21,8 +21,8 @@ use crate::net::client::reply::ReplyTo;
 use crate::net::conn::protocol::Local;
 use crate::net::service::{ConfirmTimeout, LoginCallback, Service};
 use crate::raft::{Envelope, NodeId};
-use crate::time_slice::cpu_time;
 use crate::users::ConnectionIdentity;
+use crate::util::time_slice::cpu_time;
 use crate::wire::client::{Ask, Request};
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
 

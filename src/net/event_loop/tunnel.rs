@@ -88,7 +88,7 @@ impl EventLoop {
         let address = self.connected_member(member).ok_or_else(unreachable)?;
         // Writes wait until the socket is connected, and reads report a failure.
         let socket = TcpStream::connect(address)?;
-        crate::dial::reset_on_close(&socket)?;
+        crate::util::dial::reset_on_close(&socket)?;
         let far_token = self.add_caller(socket, address, Port::Main)?;
 
         let ends = self.connections.get_disjoint_mut([&token, &far_token]);

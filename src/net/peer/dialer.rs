@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use super::bulk::Bulk;
 use super::directory::DialerId;
-use crate::dial::{self, Target};
 use crate::net::conn::protocol::Local;
 use crate::net::conn::writer::Writer;
 use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::raft::{DirectoryId, NodeId};
+use crate::util::dial::{self, Target};
 use crate::wire::frame;
 use crate::wire::handshake::{Caller, Hello, MAGIC, PeerHello, VERSION};
 

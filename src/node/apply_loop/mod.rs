@@ -268,7 +268,7 @@ fn report<S: StateMachine>(
 ) -> bool {
     let has_moved = machine.applier.has_moved();
     let files = &shared.files.snapshots;
-    let fork = shared.history.pending_fork(&machine.state, files);
+    let fork = shared.lineage.pending_fork(&machine.state, files);
     let awaits_fork = fork.is_some();
     let next = if has_moved { machine.next_command(fork) } else { None };
 
@@ -313,7 +313,7 @@ fn publish<S: StateMachine>(machine: &mut Machine<S>, shared: &Shared<S>) {
     *shared.execution.gauges.lock() = gauges;
 
     shared.known_users.set_applied(last, state.users());
-    shared.history.note_index_offset(last.index, state.index_offset());
+    shared.lineage.note_index_offset(last.index, state.index_offset());
     if let Some(checkpoint) = state.take_checkpoint() {
         shared.verification.put(checkpoint);
     }

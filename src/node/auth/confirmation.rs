@@ -179,7 +179,7 @@ impl Confirmations {
         }
     }
 
-    /// Sets the [allowance](crate::latency) for the reads at the leader.
+    /// Sets the [allowance](crate::util::latency) for the reads at the leader.
     pub fn allow(&self, allowance: Duration) {
         self.queue.lock().allowance = allowance;
     }

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use super::confirmation::{LeaderRead, Stale, Subject};
-use crate::latency::{Latency, MAX_ALLOWANCE};
 use crate::machine::StateMachine;
 use crate::net::ConfirmTimeout;
 use crate::node::NodeError;
@@ -13,6 +12,7 @@ use crate::node::peers::tcp::Link;
 use crate::node::replica::Replica;
 use crate::node::runtime::sync;
 use crate::node::shared::Shared;
+use crate::util::latency::{Latency, MAX_ALLOWANCE};
 use crate::wire::client::{Answer, Ask};
 
 /// The pause after a failed read, and between two checks for a leader.
@@ -153,7 +153,7 @@ pub(crate) fn release_confirmed<S: StateMachine>(shared: &Shared<S>) {
 
     // The core learns an applied index only after the users at that index are published. A released
     // request therefore sees those users.
-    let applied = shared.history.to_client(replica.raft().applied_index());
+    let applied = shared.lineage.to_client(replica.raft().applied_index());
     drop(replica);
     shared.confirmations.release(applied);
 }

@@ -30,7 +30,7 @@ pub fn parse_members(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
             }
         };
 
-        let address = crate::input::address(address);
+        let address = crate::util::input::address(address);
         check_address(address)?;
         if members.insert(id, address.to_string()).is_some() {
             return Err(format!("node {id} is listed twice: every node needs its own id"));

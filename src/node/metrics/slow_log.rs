@@ -16,7 +16,7 @@ use crate::node::outcome::Waiter;
 use crate::node::replica::output::End;
 use crate::node::runtime::sync::Mutex;
 use crate::node::shared::Shared;
-use crate::plural::counted;
+use crate::util::plural::counted;
 use crate::wire::client::UnknownCause;
 
 pub(crate) struct SlowLog {

@@ -30,7 +30,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
 /// Summing up the histograms of the stages takes longer than all the rest.
 pub(crate) fn without_stages<S: StateMachine>(shared: &Shared<S>) -> Status {
     let backups = *shared.backup_status.lock();
-    let history = &shared.history;
+    let lineage = &shared.lineage;
     let verification = shared.verification.gauges();
     let health = shared.membership.health.lock().clone();
     let addresses = shared.membership.address_gauges();
@@ -57,12 +57,12 @@ pub(crate) fn without_stages<S: StateMachine>(shared: &Shared<S>) -> Status {
         members: shared.membership.addresses(committed),
         learners: learners.map(|member| member.id).collect(),
         active: raft.heard(),
-        commit: history.to_client(raft.commit()),
-        applied: history.to_client(raft.applied_index()),
-        last_index: history.to_client(raft.last().index),
-        first_index: history.to_client(raft.first_index()),
+        commit: lineage.to_client(raft.commit()),
+        applied: lineage.to_client(raft.applied_index()),
+        last_index: lineage.to_client(raft.last().index),
+        first_index: lineage.to_client(raft.first_index()),
         log_bytes: shared.files.log_bytes(),
-        snapshot_index: history.revision_at(newest.as_ref().map_or(0, |info| info.meta.last.index)),
+        snapshot_index: lineage.revision_at(newest.as_ref().map_or(0, |info| info.meta.last.index)),
         snapshot_bytes: newest.as_ref().map_or(0, |info| info.bytes),
         snapshot_age_ms: newest.as_ref().map_or(0, |info| shared.files.snapshots.age_ms(info)),
         sending: sending.collect(),
@@ -73,7 +73,7 @@ pub(crate) fn without_stages<S: StateMachine>(shared: &Shared<S>) -> Status {
             .into_iter()
             .chain(backups.into_iter().flat_map(|backups| backups.gauges()))
             .chain([("watches", shared.watches.count())])
-            .chain(history.gauges(raft, shared.uptime()))
+            .chain(lineage.gauges(raft, shared.uptime()))
             .chain(replica.clock_gauges())
             .chain(shared.counters.last_trial.gauge())
             .chain([
@@ -131,7 +131,7 @@ pub fn introduction<S: StateMachine>(shared: &Shared<S>, standing: Standing) -> 
         machine: shared.identity.clone(),
         max_version: raft.max_version(),
         dir: raft.member().dir,
-        lineage: shared.history.lineage_to_join(raft),
+        lineage: shared.lineage.id_to_join(raft),
         is_blank: is_empty && !raft.is_admitted(),
         standing,
     }

@@ -96,7 +96,7 @@ fn check_replays<S: StateMachine>(shared: &Shared<S>, earlier: Option<Index>) ->
         (raft.role() == RoleName::Leader).then(|| (raft.last().index, Vec::from_iter(replaying)))
     })?;
 
-    let needed = shared.history.to_client(earlier.unwrap_or(last));
+    let needed = shared.lineage.to_client(earlier.unwrap_or(last));
     for id in replaying {
         if status_of(shared, id).is_some_and(|status| status.applied >= needed) {
             shared.update(|replica| replica.set_replaying(id, false));
@@ -123,7 +123,7 @@ pub(super) fn gauges<S: StateMachine>(
         return Vec::new();
     }
     let mut all = gauges::of_node(raft, shared.membership.is_founding());
-    let foreign = shared.history.foreign_leader();
+    let foreign = shared.lineage.foreign_leader();
     all.extend(foreign.map(|id| (gauges::FOREIGN_LEADER.into(), id)));
     all.extend(health.into_iter().flat_map(gauges::of_cluster));
     all

@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 
 use super::registry::PeerRegistry;
-use crate::dial;
 use crate::health::gauges;
-use crate::latency::{FIRST_BYTES, RoundTrip};
 use crate::net::{Advertised, Peers};
 use crate::node::runtime::sync::{AtomicU64, thread};
 use crate::node::{ProbeCallback, Transport};
 use crate::raft::{Contact, Envelope, NodeId};
 use crate::tls::{Credentials, Stream};
+use crate::util::dial;
+use crate::util::latency::{FIRST_BYTES, RoundTrip};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{
     Caller, HandshakeError, MAX_HELLO, PeerWelcome, Welcome, client_hello,

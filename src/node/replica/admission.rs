@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use super::Replica;
 use super::output::End;
-use crate::fair_queue::{User, user_of};
 use crate::memory::plan::UNSYNCED_LOG;
 use crate::memory::pressure::Pressure;
 use crate::raft::{EntryId, RoleName};
+use crate::util::fair_queue::{User, user_of};
 use crate::wire::client::UnknownCause;
 
 /// A leader refuses commands while this many bytes wait for its own disk.

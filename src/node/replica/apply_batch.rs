@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::fair_queue::{User, user_of};
 use crate::machine::StateMachine;
 use crate::memory::Claim;
 use crate::raft::{Entry, Index, Payload, ReadId, SnapshotMeta};
+use crate::util::fair_queue::{User, user_of};
 
 /// Larger answers are left to the `apply` thread. Finding that out costs about ten small reads.
 const LARGE_FROM: usize = 16 << 10;

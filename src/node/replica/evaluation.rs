@@ -23,10 +23,10 @@ use super::Replica;
 use super::admission::{Admission, Source};
 use super::apply_batch::Prepared;
 use super::output::End;
-use crate::fair_queue::{FairQueue, User, user_of};
 use crate::machine::StateMachine;
 use crate::memory::{Claim, Pool, Purpose};
 use crate::raft::{Entry, EntryId, Index, RoleName, Term};
+use crate::util::fair_queue::{FairQueue, User, user_of};
 use crate::wire::client::UnknownCause;
 
 /// Limits the number of small commands too.

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 
 use super::Replica;
-use crate::fair_queue::user_of;
 use crate::raft::{Index, RoleName};
+use crate::util::fair_queue::user_of;
 
 /// A follower lags once a read index has been unapplied for this long.
 const MAX_LAG_MS: u64 = 50;

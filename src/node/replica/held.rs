@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::Replica;
 use super::admission::{Admission, Source};
 use super::output::End;
-use crate::fair_queue::{FairQueue, User};
 use crate::memory::{Claim, Pool};
+use crate::util::fair_queue::{FairQueue, User};
 use crate::wire::client::UnknownCause;
 
 /// Limits the number of small commands too, since each tick looks at all.

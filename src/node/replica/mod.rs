@@ -56,7 +56,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::fair_queue::user_of;
 use crate::machine::StateMachine;
 use crate::memory::pressure::Pressure;
 use crate::memory::{Memory, Plan, Pool, Purpose};
@@ -67,6 +66,7 @@ use crate::raft::{
 };
 use crate::users::Users;
 use crate::users::pending::Decoder;
+use crate::util::fair_queue::user_of;
 use crate::wire::client::UnknownCause;
 use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
 use cluster_version::ClusterVersion;

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use super::Replica;
 use super::admission::{Admission, Source};
 use super::output::End;
-use crate::fair_queue::user_of;
 use crate::memory::Claim;
 use crate::raft::{EntryId, ProposeError};
+use crate::util::fair_queue::user_of;
 use crate::wire::client::UnknownCause;
 
 impl<W> Replica<W> {

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use super::Replica;
-use crate::fair_queue::User;
 use crate::raft::{Envelope, Extension, Message, RoleName};
 use crate::users::UserId;
+use crate::util::fair_queue::User;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// A limit ends if the leader does not repeat it for this long.

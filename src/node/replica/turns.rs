@@ -20,10 +20,10 @@ mod window;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::fair_queue::{User, time_of_bytes};
 use crate::machine::StateMachine;
 use crate::raft::Index;
 use crate::users::Users;
+use crate::util::fair_queue::{User, time_of_bytes};
 use window::{MIN_BATCH_BYTES, Window};
 
 /// A batch that takes longer to apply counts as slow.

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::apply_batch::{ApplyBudget, ApplyScope, Prepared, Read, ReadyReads};
-use crate::fair_queue::{FairQueue, user_of};
 use crate::raft::{EntryId, Index, ReadId, Term};
+use crate::util::fair_queue::{FairQueue, user_of};
 
 /// Bounds a batch's fixed cost per read. The budget bounds the size of the answers.
 const READS_AT_ONCE: usize = 1024;

@@ -32,7 +32,7 @@ pub fn transfer<S: StateMachine>(shared: &Shared<S>, to: Option<NodeId>) -> Answ
 pub fn snapshot<S: StateMachine>(shared: &Shared<S>) -> Answer {
     shared.update(|replica| {
         let is_there = !replica.want_snapshot();
-        let up_to = shared.history.to_client(replica.applying());
+        let up_to = shared.lineage.to_client(replica.applying());
         Answer::Snapshot { up_to, is_there }
     })
 }
@@ -48,7 +48,7 @@ pub fn fetch_snapshot_chunk<S: StateMachine>(
     if shared.replica().is_abandoned() {
         return respond(Answer::Invalid(Stale::Stopping.refusal()));
     }
-    let snapshot = shared.history.to_log(snapshot);
+    let snapshot = shared.lineage.to_log(snapshot);
     match shared.files.backups.push(snapshot, offset, respond) {
         Ok(()) => shared.wake(Task::Io),
         Err(respond) => respond(Answer::Busy),

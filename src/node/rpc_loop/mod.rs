@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use super::auditor::PendingAudit;
 use super::auth::login::Logins;
 use super::auth::{access, confirmer};
-use super::history::handshake::judge_hello;
+use super::lineage::handshake::judge_hello;
 use super::membership::change;
 use super::metrics::{charge, status};
 use super::outcome::Waiter;
@@ -162,7 +162,7 @@ impl<S: StateMachine> Service for NodeService<S> {
     }
 
     fn welcomed(&mut self, welcome: &PeerWelcome, address: &str) {
-        self.shared.history.note_welcome(welcome);
+        self.shared.lineage.note_welcome(welcome);
         // The peer may have restarted. The `health` thread finds out when it can serve.
         self.shared.update(|replica| replica.set_replaying(welcome.id, true));
         let handshake = &self.handshake;
@@ -173,7 +173,7 @@ impl<S: StateMachine> Service for NodeService<S> {
     }
 
     fn refused(&mut self, peer: NodeId, why: &str) {
-        self.shared.history.note_refusal(&self.handshake, peer, why);
+        self.shared.lineage.note_refusal(&self.handshake, peer, why);
     }
 
     fn report_unreachable(&mut self, peer: NodeId) {

@@ -13,7 +13,7 @@ use crate::node::disk::files::Files;
 use crate::node::disk::io_worker::{IoWorker, stored_as};
 use crate::node::disk::log_writer::LogWriter;
 use crate::node::disk::scrubber::Scrubber;
-use crate::node::history::History;
+use crate::node::lineage::Lineage;
 use crate::node::replica::Replica;
 use crate::node::replica::cluster_version::ClusterVersion;
 use crate::node::shared::{Environment, Shared};
@@ -58,7 +58,7 @@ pub fn assemble<S: StateMachine>(
     let config = config.finite();
     let gate = machine.gate();
     validation::in_log(&*gate, &config.data, &recovered.entries)?;
-    let history = History::of(&storage)?;
+    let lineage = Lineage::of(&storage)?;
     let files = Files::of(&storage)?;
     let identity = machine.identity();
 
@@ -100,13 +100,13 @@ pub fn assemble<S: StateMachine>(
     let mut replica = Replica::new(raft, config.max_waiting, config.snapshot_log_bytes)
         .with_cluster_version(ClusterVersion::of(&machine))
         .with_machine(&machine);
-    history.note_index_offset(0, machine.index_offset());
-    replica.awaits_fork = history.pending_fork(&machine, &files.snapshots).is_some();
+    lineage.note_index_offset(0, machine.index_offset());
+    replica.awaits_fork = lineage.pending_fork(&machine, &files.snapshots).is_some();
 
     let machine = Machine::new(machine, applier);
     let ticker = Ticker::new(&config.timing, now);
     let scrubber = Scrubber::new(storage.scrub(), config.scrub);
-    let shared = Shared::new(config, identity, replica, machine, files, history, env);
+    let shared = Shared::new(config, identity, replica, machine, files, lineage, env);
     if let Some(configuration) = shared.files.removed_at() {
         shared.lifecycle.note_removal(configuration);
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::machine::Names;
-use crate::watch_index::WatchIndex;
+use crate::util::watch_index::WatchIndex;
 
 /// `Q` is a decoded watch request, and `W` its waiter.
 pub(crate) struct WatchRegistry<Q, W> {

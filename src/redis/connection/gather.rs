@@ -25,7 +25,7 @@ use crate::redis::pubsub::confirmations::{self, MAX_UNCONFIRMED};
 use crate::redis::pubsub::notifier::Change;
 use crate::resp::Value;
 use crate::resp::binary::{Reader, Words};
-use crate::time_slice;
+use crate::util::time_slice;
 use crate::wire::handshake::Login;
 
 /// The bytes of local replies after which the client's backpressure is checked again.

@@ -157,7 +157,7 @@ fn a_tracking_client_gets_an_error_that_no_outage_has_caused() {
 /// Each extra entry would cost the client a replication round.
 #[test]
 fn a_pipeline_is_one_entry_whether_it_reads_writes_or_has_conditions() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
     node.send(client, b"SET a 1\r\n");
@@ -180,7 +180,7 @@ fn a_pipeline_is_one_entry_whether_it_reads_writes_or_has_conditions() {
 
 #[test]
 fn config_get_shares_a_batch_and_sees_each_earlier_config_set() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
     ask(&mut node, client, "SET a 0");

@@ -1,8 +1,8 @@
 //! Which commands need a selected database or confirmed users, and which may write.
 
+use crate::kv::lua::Script;
 use crate::kv::redis::database;
 use crate::kv::redis::table::{SCRIPT, WRITE};
-use crate::lua::Script;
 use crate::redis::args::Word;
 use crate::redis::client::state::ClientState;
 use crate::redis::command::Command;

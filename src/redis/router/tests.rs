@@ -150,7 +150,7 @@ fn a_lock_that_expires_while_it_is_polled_is_taken_in_the_log() {
 #[cfg(feature = "lua")]
 #[test]
 fn read_only_scripts_share_no_request_with_the_writes_of_other_clients() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let [first, second] = [(); 2].map(|()| node.connect().unwrap());
     ask(&mut node, first, "SET a 1");
@@ -290,7 +290,7 @@ fn a_large_value_shares_no_batch_with_a_write_of_many_words() {
 
 #[test]
 fn pipelined_transactions_share_a_log_entry_and_reply_in_order() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
     ask(&mut node, client, "SET text a");
@@ -306,7 +306,7 @@ fn pipelined_transactions_share_a_log_entry_and_reply_in_order() {
 
 #[test]
 fn pipelined_transactions_that_exceed_one_response_run_once_and_in_order() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let [client, other] = [(); 2].map(|()| node.connect().unwrap());
     ask(&mut node, client, "SETRANGE large 199999 v");
@@ -373,7 +373,7 @@ fn a_full_disk_refuses_only_the_growing_units_of_a_batch() {
 #[cfg(feature = "lua")]
 #[test]
 fn a_reading_script_is_logged_once_its_reply_was_lost() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut node = FakeNode::new();
     let host = crate::redis::host_alone(node.context()).unwrap();
     let mut client = TestConnection::new(&*host, &mut node).unwrap();
@@ -393,7 +393,7 @@ fn a_reading_script_is_logged_once_its_reply_was_lost() {
 
 #[test]
 fn the_reads_after_an_overdue_key_are_repeated_in_order() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
     ask(&mut node, client, "MSET a 1 b 2;SET due 3 PX 10");
@@ -409,7 +409,7 @@ fn the_reads_after_an_overdue_key_are_repeated_in_order() {
 
 #[test]
 fn many_reads_are_logged_only_between_writes() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
     ask(&mut node, client, "DEL n");
@@ -425,7 +425,7 @@ fn many_reads_are_logged_only_between_writes() {
 
 #[test]
 fn up_to_64_reads_before_or_after_a_write_are_logged_with_it_but_no_keys_command() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let reads = |count| "EXISTS n outer;".repeat(count);
     for (case, before, after, is_logged) in [
         ("64 before", reads(64), reads(0), true),
@@ -518,7 +518,7 @@ fn assert_own_replies(found: &[u8], [a, b, c, d]: [String; 4], case: &str) {
 
 #[test]
 fn each_client_gets_its_own_replies_in_order_wherever_a_batch_stops_or_is_overdue() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let clients = KEYS.map(|keys| (node.connect().unwrap(), keys));
     let writer = node.connect().unwrap();
@@ -553,7 +553,7 @@ fn each_client_gets_its_own_replies_in_order_wherever_a_batch_stops_or_is_overdu
 
 #[test]
 fn each_client_gets_its_own_replies_in_order_whichever_unit_of_a_batch_is_refused() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     // Clients share a refused request only if each of them has a command that adds data.
     let pairs = KEYS[0].iter().flat_map(|a| KEYS[2].map(|c| [*a, c]));
     for odd in pairs {
@@ -604,7 +604,7 @@ pub(super) fn take_task(router: &Router) -> Box<Task> {
 
 /// A new client, and the task of its commands, which are separated by semicolons.
 pub(super) fn start(acceptor: &Acceptor, commands: &str) -> (TestConnection, Box<Task>) {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut node = FakeNode::new();
     let mut client = TestConnection::new(acceptor, &mut node).unwrap();
     client.send((commands.replace(';', "\r\n") + "\r\n").as_bytes());
@@ -621,7 +621,7 @@ pub(in crate::redis) fn waiting_client(acceptor: &Acceptor) -> (TestConnection, 
 
 #[test]
 fn a_batch_that_fails_at_any_unit_gets_an_error_for_each_remaining_one() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut node = FakeNode::new();
     let acceptor = unflushed_acceptor(&node);
     let router = &acceptor.server.router;

@@ -13,7 +13,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::cable::{Cable, Flow, Quality, RETRANSMISSION, Way};
-use crate::latency::finite;
+use crate::util::latency::finite;
 
 /// The most bytes that one read takes from a socket.
 const CHUNK: usize = 16 << 10;

@@ -6,10 +6,10 @@ use std::path::Path;
 use super::BackupFile;
 use super::past::Past;
 use crate::cli::error::{Failure, exit};
-use crate::history::{History, dated};
 use crate::kv::Kv;
 use crate::machine::StateMachine;
 use crate::raft::Index;
+use crate::replay::{History, dated};
 use crate::storage::{UnixMs, write_backup};
 
 /// The first entry to leave out of a backup.

@@ -22,7 +22,7 @@ use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Options};
 use crate::kv::{Condition, Content, Expiry, Kv, LeaseId, Life, Record, Revision, key_hash};
 use crate::machine::StateMachine;
-use crate::plural::counted;
+use crate::util::plural::counted;
 use crate::wire::client::Status;
 
 /// After this many refused keys the cause is probably a general one, so the restore stops.

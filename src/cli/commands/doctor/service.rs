@@ -13,9 +13,9 @@ use crate::cli::commands::status::{Node, Report};
 use crate::cli::resp::{Client, Reply};
 use crate::client::Options;
 use crate::health::text::names;
-use crate::latency::MAX_ROUND_TRIP;
 use crate::load::sampler::PROBE_KEY;
 use crate::raft::NodeId;
+use crate::util::latency::MAX_ROUND_TRIP;
 
 /// Longer than an election, and than the five round trips of a read at a busy, distant follower.
 const TIMEOUT: Duration = MAX_ROUND_TRIP.saturating_mul(6);

@@ -92,7 +92,7 @@ fn id_and_perhaps_address(node: Option<Bytes>) -> Result<(NodeId, Option<String>
     let node = node.ok_or("the node ID is missing")?;
     let text = str::from_utf8(&node).map_err(|_| "ID=HOST:PORT is not UTF-8")?;
     let (id, address) = match text.split_once('=') {
-        Some((id, address)) => (id, Some(crate::input::address(address))),
+        Some((id, address)) => (id, Some(crate::util::input::address(address))),
         None => (text, None),
     };
 

@@ -5,8 +5,8 @@
 //! a learner, and voter changes go through joint consensus.
 
 use crate::cli::output::format::{duration, size};
-use crate::plural::counted;
 use crate::raft::{Index, Member, MemberRole, NodeId};
+use crate::util::plural::counted;
 use crate::wire::members::{ChangeRequest, MemberReport, MembersReport};
 
 /// A member is unresponsive after this long: several default election timeouts.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::client::ServerStatus;
-use crate::dial;
+use crate::util::dial;
 
 /// Removes each failed address that leads to the same socket as the failed address of a member.
 pub(super) fn remove(all: &mut Vec<ServerStatus>) {

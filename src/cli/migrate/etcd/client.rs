@@ -16,9 +16,9 @@ use super::gateway::Gateway;
 use crate::cli::migrate::PERCENT_HINT;
 use crate::cli::migrate::retry::{self, Transient};
 use crate::cli::socket::Socket;
-use crate::etcd::pb::{self, Json};
-use crate::grpc::Code;
-use crate::grpc::client::{self, Connection};
+use crate::frontend::etcd::pb::{self, Json};
+use crate::frontend::grpc::Code;
+use crate::frontend::grpc::client::{self, Connection};
 use crate::tls::Settings;
 
 /// The largest reply that is read.

@@ -25,7 +25,7 @@ use crate::cli::migrate::spool::Appender;
 use crate::client::{Clerk, Kind};
 use crate::kv::Revision;
 use crate::kv::etcd::import::{self, Life, MAX_STEPS, Put, Step};
-use crate::plural::counted;
+use crate::util::plural::counted;
 use crate::wire::codec;
 
 const BATCH_BYTES: usize = 512 << 10;

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::client::{Error, MAX_REPLY, MAX_WATCH_RESPONSE, Url};
 use crate::cli::socket::Socket;
-use crate::etcd::pb::Json;
+use crate::frontend::etcd::pb::Json;
 
 /// The largest head of a response, or line between its chunks.
 const MAX_HEAD: usize = 64 << 10;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::client::{Client, Error};
 use super::server::{KeyValue, revision_of};
-use crate::etcd::pb::{RangeRequest, RangeResponse};
+use crate::frontend::etcd::pb::{RangeRequest, RangeResponse};
 use crate::users::prefix_end;
 
 /// The size that a page has if its values are like those of the previous one.
@@ -114,7 +114,7 @@ impl Pages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::etcd::pb;
+    use crate::frontend::etcd::pb;
 
     /// Reads these sorted keys. Returns the largest page in bytes, and how many keys etcd counted.
     fn cost(keys: &[Bytes], prefix: &[u8], value: &Bytes) -> (usize, usize) {

@@ -12,7 +12,7 @@ use super::pages::{Pages, range};
 use crate::cli::error::Failure;
 use crate::cli::loader::Key;
 use crate::cli::migrate::sink::{Report, Sink};
-use crate::etcd::pb;
+use crate::frontend::etcd::pb;
 use crate::kv::Expiry;
 
 /// How many leases are remembered, at most.

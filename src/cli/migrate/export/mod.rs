@@ -36,9 +36,9 @@ use crate::kv::redis::request::DATABASES;
 use crate::kv::{
     Content, Expiry, Kv, Outcome, Record, Records, Revision, Scan, without_newer_extension,
 };
-use crate::plural::counted;
 use crate::resp;
 use crate::storage::{Received, SnapshotReader, check_absent};
+use crate::util::plural::counted;
 use unfinished::Unfinished;
 
 pub const SPEC: Spec = Spec {

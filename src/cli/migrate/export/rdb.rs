@@ -11,12 +11,12 @@ use super::{Exported, Keys, Source};
 use crate::cli::error::{Failure, write_line};
 use crate::cli::loader::Key;
 use crate::cli::parse::spec::Arguments;
-use crate::input;
 use crate::kv::collection::Kind;
 use crate::kv::redis::rdb::Dialect;
 use crate::kv::redis::rdb::writer::{Writer, disputed_len};
 use crate::kv::redis::state::libraries::Libraries;
 use crate::kv::{Content, Expiry, Record};
+use crate::util::input;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Options {

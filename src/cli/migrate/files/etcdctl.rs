@@ -13,7 +13,7 @@ use crate::cli::error::Failure;
 use crate::cli::loader::Key;
 use crate::cli::migrate::sink::Sink;
 use crate::kv::Expiry;
-use crate::plural::counted;
+use crate::util::plural::counted;
 
 /// How many keys without a value an input may begin with.
 const MAX_HELD: usize = 100_000;

@@ -17,7 +17,7 @@ use super::sink::Report;
 use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::Key;
-use crate::plural::counted;
+use crate::util::plural::counted;
 
 /// How long a step waits for a change.
 const POLL: Duration = Duration::from_millis(20);

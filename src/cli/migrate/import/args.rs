@@ -11,8 +11,8 @@ use crate::cli::migrate::{path, redis};
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::database;
-use crate::input;
 use crate::tls::Settings;
+use crate::util::input;
 
 pub const SPEC: Spec = Spec {
     name: "import",

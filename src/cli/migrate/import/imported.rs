@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::cli::error::exit;
 use crate::cli::migrate::follow::Followed;
 use crate::cli::output::Forms;
-use crate::plural::counted;
+use crate::util::plural::counted;
 
 #[derive(Debug)]
 pub struct Imported {

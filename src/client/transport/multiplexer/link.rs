@@ -19,10 +19,10 @@ use crate::client::cause::{
     CLOSED, HANDSHAKE_TIMED_OUT, INCOMPATIBLE, SILENT, SUPERSEDED, TIMED_OUT,
 };
 use crate::client::transport::{Answered, CallError, Completion, is_large, is_write};
-use crate::dial;
-use crate::latency::{FIRST_BYTES, LOGIN_TIME, MAX_ROUND_TRIP, RoundTrip};
 use crate::raft::Index;
 use crate::tls::{self, Session};
+use crate::util::dial;
+use crate::util::latency::{FIRST_BYTES, LOGIN_TIME, MAX_ROUND_TRIP, RoundTrip};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{Caller, HandshakeError, MAX_HELLO, Welcome, client_hello};
 use crate::wire::members::MemberList;

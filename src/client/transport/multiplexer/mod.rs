@@ -20,9 +20,9 @@ use mio::{Events, Poll, Token, Waker};
 
 use super::{CallError, Completion};
 use crate::client::cause::{SUPERSEDED, WRITE_DISCARDED};
-use crate::dial::Target;
 use crate::raft::Index;
 use crate::tls::Credentials;
+use crate::util::dial::Target;
 use crate::wire::client::Ask;
 use crate::wire::handshake::Caller;
 use link::Link;

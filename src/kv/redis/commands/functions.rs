@@ -6,8 +6,8 @@
 
 use super::prelude::*;
 use super::scripting::unevaluated;
+use crate::kv::lua::Registered;
 use crate::kv::redis::state::libraries::{Libraries, Library};
-use crate::lua::Registered;
 use crate::resp::glob::Pattern;
 use crate::resp::shown;
 use crate::users::{Range, Right};

@@ -2,7 +2,7 @@
 //! at the leader, and never reach the log.
 
 use super::prelude::*;
-use crate::lua::MAX_SCRIPT;
+use crate::kv::lua::MAX_SCRIPT;
 
 #[rustfmt::skip]
 pub const ROWS: Rows = &[

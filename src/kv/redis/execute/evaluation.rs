@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::{BUFFER, Executor, with_words};
 use crate::kv::describe::sampled;
+use crate::kv::lua::TimeBudget;
 use crate::kv::policy::{budget, cluster_version};
 use crate::kv::redis::context::Outcome;
 use crate::kv::redis::request::{EncodedCall, Job, Request, Step};
 use crate::kv::redis::scripts;
 use crate::kv::redis::table::SCRIPT;
 use crate::load::sampler;
-use crate::lua::TimeBudget;
 use crate::resp::Value;
 
 /// The result of [`Executor::evaluate`].

@@ -141,7 +141,7 @@ impl<'a> Payload<'a> {
     /// The code of each library, if this is a payload of Redis's `FUNCTION DUMP`.
     #[cfg(feature = "cli")]
     pub fn libraries(&self) -> Option<Vec<Vec<u8>>> {
-        let mut input = Input::new(self.value, crate::lua::MAX_SCRIPT);
+        let mut input = Input::new(self.value, crate::kv::lua::MAX_SCRIPT);
         let mut codes = Vec::new();
         while let Ok(record) = input.byte() {
             if record != file::LIBRARY {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::kv::data::key::Key;
 use crate::kv::data::tree::Tree;
-use crate::lua::{Flags, MAX_SCRIPT, Registered, Script, is_name};
+use crate::kv::lua::{Flags, MAX_SCRIPT, Registered, Script, is_name};
 use crate::resp::binary::{Reader, put_number, put_string};
 use crate::resp::sha1_hex;
 

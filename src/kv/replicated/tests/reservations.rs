@@ -118,7 +118,7 @@ impl Client {
     /// Logs a job as the leader does, which runs its scripts first.
     pub(super) fn evaluated(&mut self, job: Job) -> String {
         // On a busy machine, the scripts after the first would be left for another request.
-        crate::time_slice::make_unlimited();
+        crate::util::time_slice::make_unlimited();
         let mut command = self.principal.with_header(&self.numbers().command(&body(job)));
         if Kv::needs_evaluation(&command) {
             let index = self.replica.at.index + 1;

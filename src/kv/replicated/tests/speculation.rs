@@ -253,7 +253,7 @@ fn a_reading_script_that_may_have_seen_an_expiry_logs_its_time_but_not_its_reply
 
 #[test]
 fn over_a_thousand_scripts_of_one_entry_get_increasing_times() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     let mut client = Client::newest();
     // The store undoes a transaction whose scripts together exceed the time limit. The test raises
     // that limit, because 1,100 scripts exceed the default on a busy machine.

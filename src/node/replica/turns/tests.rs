@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::fair_queue::user_of;
 use crate::node::replica::Replica;
 use crate::node::replica::apply_batch::ApplyBudget;
 use crate::node::replica::evaluation::Verdict;
 use crate::node::replica::output::{End, ReadyFilter};
 use crate::raft::Payload;
 use crate::users::{Principal, UserId};
+use crate::util::fair_queue::user_of;
 use crate::wire::client::UnknownCause;
 
 type Leader = Replica<&'static str>;

@@ -59,7 +59,7 @@ impl Cluster {
     }
 
     fn new(size: usize) -> Self {
-        crate::time_slice::make_unlimited();
+        crate::util::time_slice::make_unlimited();
         let mut cluster = Self {
             store: FakeNode::new(),
             nodes: Vec::new(),

@@ -169,7 +169,7 @@ fn a_failed_job_ends_its_batch_only_for_a_standalone_client_and_an_unknown_outco
 
 #[test]
 fn a_batch_waits_for_invalidations_only_with_tracking_and_a_write_and_replies_to_send() {
-    crate::time_slice::make_unlimited();
+    crate::util::time_slice::make_unlimited();
     for (tracking, command, replies, waits) in [
         ("ON", "DEL a", 1, true),
         ("ON", "DEL a", 0, false),

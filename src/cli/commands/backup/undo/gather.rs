@@ -8,10 +8,10 @@ use super::super::saved_keys::{self, Deleted};
 use super::survey::{MAX_OTHERS, Survey, Wanted};
 use super::{Undo, note, warn};
 use crate::cli::error::{Failure, exit};
-use crate::history::History;
-use crate::plural::counted;
 use crate::raft::Index;
+use crate::replay::History;
 use crate::storage::Identity;
+use crate::util::plural::counted;
 
 pub(super) struct Gathered {
     pub identity: Identity,

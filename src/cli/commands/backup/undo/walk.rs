@@ -11,10 +11,10 @@ use super::super::saved_keys::Point;
 use crate::audit::steps::{Step, Unfinished};
 use crate::cli::error::Failure;
 use crate::cli::parse::lexer;
-use crate::history::ReplayError;
 use crate::kv::{Deletion, Kv, Recorded, describe};
 use crate::machine::StateMachine;
 use crate::raft::{Entry, Index, Payload};
+use crate::replay::ReplayError;
 use crate::users::prefix_end;
 
 pub(super) enum Event {

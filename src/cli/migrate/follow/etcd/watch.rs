@@ -9,7 +9,7 @@ use crate::cli::migrate::etcd::client::{COMPACTED, Client, Error};
 use crate::cli::migrate::etcd::pages::OPEN;
 use crate::cli::migrate::etcd::server::KeyValue;
 use crate::cli::migrate::retry::{Outage, Transient};
-use crate::etcd::pb::{EventType, WatchCreateRequest, WatchResponse};
+use crate::frontend::etcd::pb::{EventType, WatchCreateRequest, WatchResponse};
 use crate::kv::Revision;
 
 /// The bytes of a response that count as one place in the queue.

@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::fair_queue::time_of_bytes;
 use crate::node::replica::Replica;
 use crate::node::replica::apply_batch::{ApplyBatch, ApplyBudget};
 use crate::node::replica::evaluation::{Round, Verdict};
 use crate::node::replica::output::{End, Ready, ReadyFilter};
 use crate::raft::{Config, Configuration, Entry, HardState, Raft, RoleName, WriteId};
 use crate::users::{Change, LimitChange, Principal, UserId, Users};
+use crate::util::fair_queue::time_of_bytes;
 
 const MS: Duration = Duration::from_millis(1);
 const TICK: Duration = Duration::from_millis(10);
