@@ -1,0 +1,1 @@
+//! Has no tests; see `Cargo.toml`.
