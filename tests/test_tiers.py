@@ -126,6 +126,11 @@ class Tiers(unittest.TestCase):
         self.check(f"FAIL=always {MUTANTS}", 1, "right right right wrong")
         self.assertGreater(source.stat().st_mtime_ns, before)
 
+    def test_a_mutant_that_no_longer_applies_is_reported_with_advice(self):
+        self.check(f"{MUTANTS} --check", 0, "")
+        self.check(f"echo refactored >source; {MUTANTS} --check", 1, "")
+        self.check(f"{MUTANTS} --check 2>&1 | grep -q 'to refit a mutant'", 0, "")
+
 
 if __name__ == "__main__":
     unittest.main()

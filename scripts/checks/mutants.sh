@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes wrong variants of the product and requires that the tests notice: a check that no wrong
-# variant has ever failed proves nothing.
+# Makes mutants of the product and requires that the tests notice: a check that no mutant has ever
+# failed proves nothing.
 #
 # usage: mutants.sh [NAME...]     the mutants of these names; without one, all
 #        mutants.sh --quick       five that share one build
@@ -9,6 +9,7 @@
 #        mutants.sh --slow        those that tests of whole nodes and processes notice
 #        mutants.sh --changed [N] one for each of the N (3) files that were changed last
 #        mutants.sh --list [GROUP]  their names, and the command that must notice each
+#        mutants.sh --check       only see that every patch still applies; builds nothing
 #        mutants.sh --table       a Markdown table of them all
 #
 # A mutant is a file verify/mutants/NAME.patch: a change of the product, and above it what is
@@ -102,6 +103,19 @@ print_table() {
     done < <(names_of all)
 }
 
+# Fails if the code that a patch changes has changed, and says how to refit the patch.
+check_patches() {
+    local patch code=0
+    for patch in "$PATCHES"/*.patch; do
+        git -C "$ROOT" apply --check "$patch" 2>/dev/null && continue
+        say "${patch#"$ROOT"/} no longer applies"
+        code=1
+    done
+    ((code == 0)) || die "to refit a mutant, commit your change and make the same bug in today's" \
+        "code. Replace the patch's text from 'diff --git' on by the output of 'git diff -U1', undo" \
+        "the bug, and run scripts/checks/mutants.sh NAME. If its rule is gone, delete the patch"
+}
+
 apply() { # NAME
     local file
     while read -r _ _ file; do
@@ -185,6 +199,10 @@ main() {
         while IFS= read -r name; do
             printf '%-44s %s\n' "$name" "$(header "$name" check)"
         done < <(names_of "${2:-all}")
+        return
+        ;;
+    --check)
+        check_patches
         return
         ;;
     --table)

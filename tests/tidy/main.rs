@@ -130,10 +130,10 @@ fn tests_named_in_the_docs_exist() {
 }
 
 #[test]
-fn mutants_name_their_check_and_apply_cleanly() {
+fn mutants_name_their_check() {
     let tree = Tree::load();
     let mut findings = Vec::new();
-    mutants::fit(&tree, &mut findings);
+    mutants::headers(&tree, &mut findings);
     report(&findings);
 }
 
