@@ -312,8 +312,8 @@ impl ClerkInner {
         // Leaving an attempt puts the call in doubt, which would hide the refusal of a change of
         // members.
         let may_leave = matches!(ask, Ask::Submit(_) | Ask::Query(_));
-        let overdue = match (&self.probe, call.patience()) {
-            (Some(probe), Some(patience)) if may_leave => probe.after(patience),
+        let overdue = match (&self.probe, call.probe_after()) {
+            (Some(probe), Some(delay)) if may_leave => probe.after(delay),
             _ => None,
         };
 

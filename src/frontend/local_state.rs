@@ -40,7 +40,7 @@ impl Position {
     }
 }
 
-/// Runs a brief read on the state itself. `None` if the read would have to wait, or gives up.
+/// Runs a capped read on the state itself. `None` if the read would have to wait, or gives up.
 #[cfg(feature = "cli")]
 pub fn read_now<T>(
     node: &LocalNode,

@@ -48,7 +48,7 @@ impl Forwarder {
 
     /// Runs a read on the event loop, for which the system calls of the CPU clock are too slow.
     #[cfg(feature = "cli")]
-    pub fn charge_brief_read<T>(&self, principal: Principal, read: impl FnOnce() -> T) -> T {
+    pub fn charge_capped_read<T>(&self, principal: Principal, read: impl FnOnce() -> T) -> T {
         self.charge_by(|| self.now(), principal, read)
     }
 

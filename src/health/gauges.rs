@@ -82,13 +82,13 @@ pub(crate) fn of_node(raft: &Raft, is_founding: bool) -> Vec<(String, u64)> {
         (FOUNDING.into(), is_founding.into()),
     ];
 
-    let seat = |prefix: &str, voter: &raft::Member| {
+    let gauge_of = |prefix: &str, voter: &raft::Member| {
         let directory = voter.dir.map_or(0, short_directory);
         (format!("{prefix}{}", voter.id), directory)
     };
     let configuration = &raft.configuration().configuration;
-    gauges.extend(configuration.voters().map(|voter| seat(VOTER, voter)));
-    gauges.extend(configuration.outgoing().iter().map(|voter| seat(OUTGOING, voter)));
+    gauges.extend(configuration.voters().map(|voter| gauge_of(VOTER, voter)));
+    gauges.extend(configuration.outgoing().iter().map(|voter| gauge_of(OUTGOING, voter)));
     gauges
 }
 

@@ -132,14 +132,14 @@ pub(crate) fn last_entry(status: &Status) -> EntryId {
 
 /// Whether nothing shows that the node has another id or data directory than `member`.
 pub(crate) fn may_be(status: &Status, member: &raft::Member) -> bool {
-    let seat = member.dir.map_or(0, gauges::short_directory);
-    status.id == member.id && has_directory(status, seat) != Some(false)
+    let dir = member.dir.map_or(0, gauges::short_directory);
+    status.id == member.id && has_directory(status, dir) != Some(false)
 }
 
-/// Whether the node has the data directory `seat`; `None` if either is unknown.
-fn has_directory(status: &Status, seat: u64) -> Option<bool> {
+/// Whether the node has the data directory `dir`; `None` if either is unknown.
+fn has_directory(status: &Status, dir: u64) -> Option<bool> {
     let directory = status.gauge(gauges::DIRECTORY)?;
-    (seat != 0).then_some(directory == seat)
+    (dir != 0).then_some(directory == dir)
 }
 
 /// The node whose last entry has the highest term, then the highest index.
@@ -265,14 +265,14 @@ impl Reports<'_> {
         };
 
         // `Some(true)` if it has the directory of either set, `Some(false)` if only others.
-        let seats = self.sets.iter().filter_map(|set| set.get(&id));
-        let is_seated = seats.filter_map(|seat| has_directory(status, *seat)).max();
+        let dirs = self.sets.iter().filter_map(|set| set.get(&id));
+        let has_own_dir = dirs.filter_map(|dir| has_directory(status, *dir)).max();
 
         if self.is_foreign(status) {
             Condition::Foreign
-        } else if status.last_index == 0 && !is_seated.unwrap_or_else(|| self.is_new(status)) {
+        } else if status.last_index == 0 && !has_own_dir.unwrap_or_else(|| self.is_new(status)) {
             Condition::Empty
-        } else if is_seated == Some(false) {
+        } else if has_own_dir == Some(false) {
             Condition::Rejoining
         } else if self.is_voter(id) && !heard.is_empty() && !heard.contains(&id) {
             Condition::Unheard
@@ -286,10 +286,10 @@ impl Reports<'_> {
     /// By how many the voters in such a condition exceed a quorum, in the worse set.
     fn spare(&self, counts: impl Fn(Condition) -> bool) -> i64 {
         let of_set = |set: &VoterSet| {
-            let counted = set.iter().filter(|(id, seat)| {
-                let is_seated =
-                    self.by_id.get(*id).and_then(|status| has_directory(status, **seat));
-                is_seated != Some(false) && counts(self.condition(**id))
+            let counted = set.iter().filter(|(id, dir)| {
+                let has_own_dir =
+                    self.by_id.get(*id).and_then(|status| has_directory(status, **dir));
+                has_own_dir != Some(false) && counts(self.condition(**id))
             });
             counted.count() as i64 - (set.len() / 2 + 1) as i64
         };

@@ -389,10 +389,10 @@ impl Router {
     fn send(self: &Arc<Self>, principal: Principal, needs: Flags, tasks: Vec<Box<Task>>) {
         let body = new_body(tasks.iter().flat_map(|task| task.jobs()), &Tail::default());
 
-        let is_brief = needs & (SLOW | WRITE) == SLOW && self.forwarder.node().is_some();
-        let needs = if is_brief { needs } else { needs & !SLOW };
-        let outgoing = if is_brief {
-            Outgoing::Query(request::brief_query(&body))
+        let is_capped = needs & (SLOW | WRITE) == SLOW && self.forwarder.node().is_some();
+        let needs = if is_capped { needs } else { needs & !SLOW };
+        let outgoing = if is_capped {
+            Outgoing::Query(request::capped_query(&body))
         } else if is_query(needs) {
             Outgoing::Query(request::query(&body))
         } else if needs & POP != 0 && tasks[0].once.is_none() {

@@ -74,7 +74,7 @@ pub fn run<T, E: Transient>(
 
 /// A Clerk that outlasts an outage, and that Ctrl-C does not cancel. The Clerk retries by itself,
 /// because only its session can repeat a write without executing it twice.
-pub fn patient(clerk: &Clerk) -> Result<Clerk, Failure> {
+pub fn outlasting_outages(clerk: &Clerk) -> Result<Clerk, Failure> {
     let options =
         Options { deadline: clerk.options().deadline.max(MAX_OUTAGE), ..clerk.options().clone() };
     Ok(Clerk::over(clerk.transport(), clerk.servers(), options)?.trusting())

@@ -69,13 +69,13 @@ impl Clerk {
     ///
     /// let cluster = Cluster::of_stores(3);
     /// let clerk = cluster.clerk();
-    /// let (ttl, patience) = (Duration::from_secs(10), Duration::ZERO);
+    /// let (ttl, wait) = (Duration::from_secs(10), Duration::ZERO);
     ///
-    /// let lock = clerk.lock("backup", "host 1", ttl, patience)?.expect("nobody has it");
-    /// assert!(clerk.lock("backup", "host 2", ttl, patience)?.is_none());
+    /// let lock = clerk.lock("backup", "host 1", ttl, wait)?.expect("nobody has it");
+    /// assert!(clerk.lock("backup", "host 2", ttl, wait)?.is_none());
     /// let first = lock.token();
     /// drop(lock);
-    /// let lock = clerk.lock("backup", "host 2", ttl, patience)?.expect("it is free again");
+    /// let lock = clerk.lock("backup", "host 2", ttl, wait)?.expect("it is free again");
     /// assert!(lock.token() > first);
     /// # Ok::<(), raftkv::client::Error>(())
     /// ```

@@ -245,7 +245,7 @@ impl Call {
     }
 
     /// Whether the call may leave an attempt for a new leader, and after how long it looks for one.
-    pub(crate) fn patience(&self) -> Option<Duration> {
+    pub(crate) fn probe_after(&self) -> Option<Duration> {
         (self.idempotency != Idempotency::Single).then(|| self.attempt_timeout / 20)
     }
 

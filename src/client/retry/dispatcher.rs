@@ -83,7 +83,7 @@ pub struct Dispatcher<T> {
     timeout: Duration,
     attempt_timeout: Duration,
     /// Whether deadlines grow with `large_bytes`, and all timeouts with the latency.
-    is_patient: bool,
+    has_adaptive_timeouts: bool,
     /// The server that reads are sent to first, even if it is a follower.
     reader: Option<usize>,
     /// Until this time reads skip that server, because it has left an attempt unanswered.
@@ -252,7 +252,7 @@ impl<T> Dispatcher<T> {
             routes,
             timeout,
             attempt_timeout,
-            is_patient: false,
+            has_adaptive_timeouts: false,
             reader: None,
             reader_paused_until: Duration::ZERO,
             large_bytes: 0,
@@ -267,8 +267,8 @@ impl<T> Dispatcher<T> {
 
     /// Lets each request exceed the timeout by the time that the large writes in flight need, and
     /// adapts the timeouts to the latency. For forwarding, where the client has its own timeout.
-    pub(crate) fn patient(mut self) -> Self {
-        self.is_patient = true;
+    pub(crate) fn with_adaptive_timeouts(mut self) -> Self {
+        self.has_adaptive_timeouts = true;
         self
     }
 
@@ -457,7 +457,7 @@ impl<T> Dispatcher<T> {
         self.large_bytes += own;
 
         let ahead = self.large_bytes + if own > 0 { FROM_OTHER_NODES } else { 0 };
-        let extra = transfer_time(ahead) * u32::from(self.is_patient);
+        let extra = transfer_time(ahead) * u32::from(self.has_adaptive_timeouts);
         let within = self.timeout.saturating_add(extra);
         let mut call = Call::new(idempotency, now, within, self.attempt_timeout);
 
@@ -660,7 +660,7 @@ impl<T> Dispatcher<T> {
             }
         };
 
-        if self.is_patient && request.call.attempts() == 0 {
+        if self.has_adaptive_timeouts && request.call.attempts() == 0 {
             // Assuming a distant leader at first delays no failover: a forwarder reroutes attempts.
             let measured = self.routes.latency.allowance();
             request.call.adapt(measured.unwrap_or(allowance(MAX_ROUND_TRIP)));

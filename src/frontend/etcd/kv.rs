@@ -56,11 +56,12 @@ pub(super) fn range(caller: Caller, message: Bytes) -> Started {
         if let Some(floor) = node.api.read_floor() {
             let position = Position::Unconfirmed(floor);
             let then = caller.counting(&request, then);
-            let read = |state: &Kv| state.read_etcd_briefly(caller.principal, &request);
+            let read = |state: &Kv| state.read_etcd_capped(caller.principal, &request);
             // A client that does not read its replies waits with the large reads.
             let forwarder = &caller.server.frontend.forwarder;
-            let attempt =
-                || forwarder.charge_brief_read(caller.principal, || read_now(node, position, read));
+            let attempt = || {
+                forwarder.charge_capped_read(caller.principal, || read_now(node, position, read))
+            };
             match (!caller.is_behind()).then(attempt).flatten() {
                 Some(result) => then(caller, result.map_err(status_of), &mut Replies::new()),
                 None => large_reads::start(caller, request.encode(), position, Box::new(then)),

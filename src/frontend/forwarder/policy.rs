@@ -36,7 +36,7 @@ impl Policy {
         attempt_timeout: Duration,
     ) -> Dispatcher<T> {
         let dispatcher = Dispatcher::new(routes, timeout, attempt_timeout);
-        dispatcher.patient().reading_at(own)
+        dispatcher.with_adaptive_timeouts().reading_at(own)
     }
 
     /// When to [look up the leader](Self::follow) next.

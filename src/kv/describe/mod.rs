@@ -84,7 +84,7 @@ pub(crate) fn command(bytes: &[u8]) -> String {
 
 /// What a query asks for: `get "user:17"`.
 pub(super) fn query(bytes: &[u8]) -> String {
-    if let [request::PREFIX | request::BRIEF, body @ ..] = without_header(bytes) {
+    if let [request::PREFIX | request::CAPPED, body @ ..] = without_header(bytes) {
         return redis(body);
     }
     if let [etcd::request::PREFIX, body @ ..] = without_header(bytes) {

@@ -36,7 +36,7 @@ pub(crate) fn command(bytes: &[u8]) -> Command {
 /// A native client's query.
 pub(crate) fn query(bytes: &[u8]) -> Command {
     match without_header(bytes) {
-        [super::request::PREFIX | super::request::BRIEF, body @ ..] => redis_request(body),
+        [super::request::PREFIX | super::request::CAPPED, body @ ..] => redis_request(body),
         body if body.starts_with(SIZES_QUERY) => Command::without_key("du"),
         body => match Query::decode(body) {
             Ok(query) => read(&query),

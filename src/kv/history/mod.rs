@@ -19,7 +19,7 @@ use crate::machine::At;
 use block::{Block, Head};
 use coalesced::Coalesced;
 use compacted::Compacted;
-use earned::Earned;
+use credit::Credit;
 pub(super) use event::{
     Edit, Event, Meta, Now, Unshared, unshared_by_append, unshared_by_overwrite,
 };
@@ -31,8 +31,8 @@ use undo::Undo;
 mod block;
 mod coalesced;
 mod compacted;
+pub(super) mod credit;
 pub(super) mod deletions;
-pub(super) mod earned;
 mod erase;
 mod event;
 pub(crate) mod feed;
@@ -72,9 +72,9 @@ pub(super) struct History {
     /// `None` below cluster version 7, and outside database 0.
     pub retention: Option<Retention>,
     /// `None` below cluster version 8, and outside database 0.
-    pub earned: Option<Earned>,
-    /// Whether the current writes [earn room](earned). False between commands.
-    pub is_earning: bool,
+    pub credit: Option<Credit>,
+    /// Whether the current writes [add credit](credit). False between commands.
+    pub adds_credit: bool,
     /// The cluster time of the current command, from cluster version 7.
     now_ms: u64,
     /// The cluster version of the current batch.
@@ -106,8 +106,8 @@ impl History {
         Self {
             retained,
             retention: None,
-            earned: None,
-            is_earning: false,
+            credit: None,
+            adds_credit: false,
             now_ms: 0,
             blocks: Vector::new(),
             start: 0,
@@ -128,7 +128,7 @@ impl History {
         if old.retention.is_some() {
             self.raise(at.time_ms, at.index);
         }
-        self.earned = old.earned.map(|_| Earned::default());
+        self.credit = old.credit.map(|_| Credit::default());
         self.erased = old.erased;
     }
 
@@ -224,7 +224,7 @@ impl History {
             event.weigh(unshared);
             event.meta.time_ms = self.now_ms;
             event.meta.begins_write = is_first;
-            self.earn(&event);
+            self.add_credit(&event);
         }
         self.push(event);
         event.weight()
@@ -306,7 +306,7 @@ impl History {
         for event in tail.iter().flat_map(|block| block.events(mem::take(&mut kept))) {
             self.len -= 1;
             self.bytes -= event.weight();
-            self.revoke_earning(&event);
+            self.remove_credit(&event);
             let value = match event.now {
                 Now::Value(value) => Some(value.to_owned()),
                 Now::Deleted | Now::Expired => None,
@@ -488,8 +488,8 @@ impl History {
         if let Some(retention) = &self.retention {
             retention.digest(digest);
         }
-        if let Some(earned) = &self.earned {
-            earned.numbers().for_each(|number| digest.number(number));
+        if let Some(credit) = &self.credit {
+            credit.numbers().for_each(|number| digest.number(number));
         }
     }
 }

@@ -3,7 +3,7 @@
 //! While native or etcd clients write, the history borrows memory that the quota does not use, and
 //! gives it back as the store grows. So the memory plan holds without a part for a large history,
 //! and a cluster with only Redis clients borrows nothing. From cluster version 8, the history also
-//! borrows no more than it has [earned](super::earned).
+//! borrows no more than its [credit](super::credit).
 
 use super::History;
 use super::deletions::Deletions;
@@ -103,8 +103,8 @@ impl History {
             if may_borrow { min_borrowed.max(spare.replicated) } else { min_borrowed }
         });
 
-        if let Some(earned) = &mut self.earned {
-            earned.tick(now_ms, used as u64, (STEP + command_bytes) as u64);
+        if let Some(credit) = &mut self.credit {
+            credit.tick(now_ms, used as u64, (STEP + command_bytes) as u64);
         }
         let room = spare.map_or(0, |spare| size + size / 2 + spare.total);
         self.retained.tick(now_ms, room, self.forgotten);
@@ -132,11 +132,11 @@ impl History {
 
     /// The bytes that the history may have, if its size is `size`.
     pub fn limit(&self, size: usize) -> usize {
-        let earned = self.earned.as_ref().map_or(u64::MAX, |earned| earned.bytes());
-        (self.max_limit(size) as u64).min(earned.saturating_add(size as u64)) as usize
+        let credit = self.credit.as_ref().map_or(u64::MAX, |credit| credit.bytes());
+        (self.max_limit(size) as u64).min(credit.saturating_add(size as u64)) as usize
     }
 
-    /// The [limit](Self::limit) of a history that has earned all the room that it may borrow.
+    /// The [limit](Self::limit) of a history that has credit for all that it may borrow.
     pub fn max_limit(&self, size: usize) -> usize {
         size + self.retention.as_ref().map_or(0, |retention| retention.borrowed)
     }

@@ -4,7 +4,7 @@
 use std::mem;
 use std::sync::Arc;
 
-use super::earned::Period;
+use super::credit::Period;
 use super::{Batch, History};
 
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ impl History {
             len: self.len,
             bytes: self.bytes,
             batch: self.batch.clone(),
-            open_period: self.earned.as_ref().map(|earned| earned.open),
+            open_period: self.credit.as_ref().map(|credit| credit.open),
             trim: None,
         });
     }
@@ -64,8 +64,8 @@ impl History {
                     Arc::make_mut(last).truncate(mark.in_last);
                 }
 
-                if let Some((earned, open)) = self.earned.as_mut().zip(mark.open_period) {
-                    earned.open = open;
+                if let Some((credit, open)) = self.credit.as_mut().zip(mark.open_period) {
+                    credit.open = open;
                 }
                 self.len = mark.len;
                 self.bytes = mark.bytes;

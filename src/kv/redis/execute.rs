@@ -293,7 +293,7 @@ impl<'a> Executor<'a> {
                 Ok(()) => continue,
                 Err(Stop::Blocked(wait)) => return End::Blocked(wait),
                 Err(Stop::NeedsLog) => return End::NeedsLog,
-                Err(Stop::Limit(_)) if self.query.is_brief() => return self.leave_out(start),
+                Err(Stop::Limit(_)) if self.query.is_capped() => return self.leave_out(start),
                 Err(stop) => self.error_of(stop),
             };
 
@@ -338,7 +338,7 @@ impl<'a> Executor<'a> {
         self.out.truncate(start);
         match stop {
             Stop::NeedsLog => return End::NeedsLog,
-            Stop::Limit(_) if self.query.is_brief() => return self.leave_out(start),
+            Stop::Limit(_) if self.query.is_capped() => return self.leave_out(start),
             _ => {}
         }
         let error = self.error_of(stop);

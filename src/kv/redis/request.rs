@@ -41,7 +41,7 @@ pub const EVALUATED: u8 = 244;
 pub const SOLE: u8 = 240;
 /// In the place of [`PREFIX`]: a query that leaves out expensive commands. Their sender runs those
 /// on its own copy of the state. Only nodes that support cluster version 7 know it.
-pub const BRIEF: u8 = 243;
+pub const CAPPED: u8 = 243;
 /// The maximum number of words (command names and arguments) in a request, and at cluster version 5
 /// in a script's effects. Each takes 16 bytes while its command runs.
 pub const MAX_WORDS: usize = 1 << 20;
@@ -152,7 +152,7 @@ pub fn query(body: &[u8]) -> Bytes {
     [&[PREFIX], body].concat().into()
 }
 
-/// The [brief](BRIEF) query with this body.
-pub fn brief_query(body: &[u8]) -> Bytes {
-    [&[BRIEF], body].concat().into()
+/// The [capped](CAPPED) query with this body.
+pub fn capped_query(body: &[u8]) -> Bytes {
+    [&[CAPPED], body].concat().into()
 }

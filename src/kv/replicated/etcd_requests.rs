@@ -159,7 +159,7 @@ impl Kv {
 
     /// As [`read_etcd`](Self::read_etcd), on the event loop. `None` for a large read.
     #[cfg(feature = "cli")]
-    pub(crate) fn read_etcd_briefly(
+    pub(crate) fn read_etcd_capped(
         &self,
         principal: Principal,
         request: &Request,

@@ -81,11 +81,11 @@ impl Kv {
         }
     }
 
-    /// Applies a command whose changes [earn the history room](crate::kv::history::earned).
-    pub(super) fn earning_history(&mut self, apply: impl FnOnce(&mut Self) -> Reply) -> Reply {
-        self.keyspace.db0.set_earning(true);
+    /// Applies a command whose changes [add to the history's credit](crate::kv::history::credit).
+    pub(super) fn with_history_credit(&mut self, apply: impl FnOnce(&mut Self) -> Reply) -> Reply {
+        self.keyspace.db0.set_adds_credit(true);
         let reply = apply(self);
-        self.keyspace.db0.set_earning(false);
+        self.keyspace.db0.set_adds_credit(false);
         reply
     }
 

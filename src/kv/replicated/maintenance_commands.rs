@@ -59,7 +59,7 @@ impl Kv {
             let is_whole = known_after == details.since && !is_forked;
             details.history.raise(self.last.time_ms, if is_whole { 0 } else { known_after });
             if cluster_version >= cluster_version::V8_ISOLATION {
-                details.history.require_earning(self.last.time_ms, self.limits.history_bytes);
+                details.history.require_credit(self.last.time_ms, self.limits.history_bytes);
             }
         }
 

@@ -592,9 +592,9 @@ impl StateMachine for Kv {
     fn query_within(&self, now_ms: u64, query: &Bytes, room: usize) -> Option<Reply> {
         let room = room.saturating_sub(REPLY_OVERHEAD);
         match Principal::read(query) {
-            Ok((principal, [first @ (request::PREFIX | request::BRIEF), body @ ..])) => {
+            Ok((principal, [first @ (request::PREFIX | request::CAPPED), body @ ..])) => {
                 let read = match *first {
-                    request::BRIEF => Read::Brief { room },
+                    request::CAPPED => Read::Capped { room },
                     _ => Read::Whole { room },
                 };
                 self.query_redis(now_ms, principal, query, body, read)

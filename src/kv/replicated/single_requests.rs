@@ -25,8 +25,8 @@ impl Kv {
             sampler::note(mark.work() + command.len() as u64, || sampled::command(command));
         };
         let reply = match logged {
-            Logged::Native => self.earning_history(|kv| kv.apply_native(at, command)),
-            Logged::Etcd(envelope) => self.earning_history(|kv| kv.apply_etcd(at, &envelope)),
+            Logged::Native => self.with_history_credit(|kv| kv.apply_native(at, command)),
+            Logged::Etcd(envelope) => self.with_history_credit(|kv| kv.apply_etcd(at, &envelope)),
             Logged::Redis(_) => unreachable!("a Redis request is a batch"),
             Logged::Maintenance(principal, command) => {
                 let reply = self.maintain(principal, command);
@@ -34,7 +34,7 @@ impl Kv {
                 return reply;
             }
             Logged::Administration(principal, command) => {
-                self.earning_history(|kv| kv.administer(at, principal, command))
+                self.with_history_credit(|kv| kv.administer(at, principal, command))
             }
             Logged::Reads(reads) => {
                 let reply = self.apply_reads(at, command, &reads);

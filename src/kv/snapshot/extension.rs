@@ -9,7 +9,7 @@
 //! | 8 | the eviction threshold, or 0 |
 //! | 8, 8 | the cluster's quota without `maxmemory`; the room that the settings leave to the databases without a quota. All ones: unlimited |
 //! | 16 × 8 | the limit of each database whose reservation is lowered, or all ones |
-//! | 8, 8 | the bytes of the history's expired room; number of closed periods of earned room |
+//! | 8, 8 | the bytes of the history's expired credit; number of closed periods of credit |
 //! | 8, 8, 8 | for the open period, then each closed one: the time of its last change, its changes and its bytes |
 //! | 8, 8, 8 | *from version 11 on:* the milliseconds of all outages, which the deadlines of keys and fields include; the highest offset of the Unix clock, or -2⁶³; the ceiling, or -2⁶³, but in version 11 only 1 if it is infinite, or 0 |
 //! | 8 | *from version 11 on:* the revision up to which a compaction has erased values |
@@ -22,7 +22,7 @@ use super::{
     unknown_version,
 };
 use crate::kv::api::numbers::Revision;
-use crate::kv::history::earned::{Earned, MAX_CLOSED, Period};
+use crate::kv::history::credit::{Credit, MAX_CLOSED, Period};
 use crate::kv::keyspace::division::Division;
 use crate::kv::keyspace::outages::Outages;
 use crate::kv::policy::cluster_version::{V8_ISOLATION, V9_CORRECTIONS, V10_OUTAGES, V11_BOUNDS};
@@ -30,31 +30,31 @@ use crate::machine::At;
 use crate::wire::codec::extension;
 
 const BAD_LENGTH: &str = "its extension has the wrong length";
-const BAD_ROOM: &str = "the earned room of the history is malformed";
+const BAD_ROOM: &str = "the credit of the history is malformed";
 
-/// No count of earned room is larger, so their sums cannot overflow.
-const MAX_EARNED: u64 = 1 << 56;
+/// No count of credit is larger, so their sums cannot overflow.
+const MAX_CREDIT: u64 = 1 << 56;
 
 /// What cluster versions 8 to 11 add to the state.
 pub(super) struct Extension {
     pub cluster_version: u32,
     pub eviction_threshold: Option<u64>,
     pub division: Division,
-    earned: Earned,
+    credit: Credit,
     pub outages: Outages,
     pub erased: Revision,
     pub user_limits: Vec<u64>,
 }
 
 impl Extension {
-    /// The earned room of the history, in a state whose last command was at `last`.
-    pub fn earned(&self, last: At) -> io::Result<Earned> {
+    /// The credit of the history, in a state whose last command was at `last`.
+    pub fn credit(&self, last: At) -> io::Result<Credit> {
         let is_valid = |period: &Period| {
-            period.last_ms <= last.time_ms && period.changes.max(period.bytes) <= MAX_EARNED
+            period.last_ms <= last.time_ms && period.changes.max(period.bytes) <= MAX_CREDIT
         };
-        let earned = &self.earned;
-        if is_valid(&earned.open) && earned.closed.iter().all(is_valid) {
-            Ok(earned.clone())
+        let credit = &self.credit;
+        if is_valid(&credit.open) && credit.closed.iter().all(is_valid) {
+            Ok(credit.clone())
         } else {
             Err(invalid(BAD_ROOM))
         }
@@ -64,8 +64,8 @@ impl Extension {
 impl Writer<'_> {
     pub(super) fn extension(&mut self, state: &Snapshot) -> io::Result<()> {
         let threshold = state.maintenance.and_then(|maintenance| maintenance.eviction_threshold);
-        let earned =
-            state.keyspace.db0.details().and_then(|details| details.history.earned.as_ref());
+        let credit =
+            state.keyspace.db0.details().and_then(|details| details.history.credit.as_ref());
         let version = match state.version {
             ..V9_CORRECTIONS => WITH_ISOLATION,
             V9_CORRECTIONS => WITH_CORRECTIONS,
@@ -75,7 +75,7 @@ impl Writer<'_> {
         let numbers = [version as u64, threshold.unwrap_or(0)]
             .into_iter()
             .chain(state.keyspace.division.iter().flat_map(Division::numbers))
-            .chain(earned.into_iter().flat_map(Earned::numbers))
+            .chain(credit.into_iter().flat_map(Credit::numbers))
             .chain(
                 state.keyspace.numbers_since_v10(state.version).filter(|_| version >= WITH_OUTAGES),
             )
@@ -108,7 +108,7 @@ impl Reader<'_> {
             },
             eviction_threshold: Some(next()?).filter(|bytes| *bytes != 0),
             division: Division::from_numbers(&mut next)?,
-            earned: earned(&mut next)?,
+            credit: credit(&mut next)?,
             outages: Outages::default(),
             erased: 0,
             user_limits: Vec::new(),
@@ -130,14 +130,14 @@ impl Reader<'_> {
     }
 }
 
-fn earned(mut next: impl FnMut() -> io::Result<u64>) -> io::Result<Earned> {
+fn credit(mut next: impl FnMut() -> io::Result<u64>) -> io::Result<Credit> {
     let expired = next()?;
     let count = next()?;
-    if expired > MAX_EARNED || count > MAX_CLOSED as u64 {
+    if expired > MAX_CREDIT || count > MAX_CLOSED as u64 {
         return Err(invalid(BAD_ROOM));
     }
     let mut period = || Ok(Period { last_ms: next()?, changes: next()?, bytes: next()? });
-    Ok(Earned {
+    Ok(Credit {
         expired,
         open: period()?,
         closed: (0..count).map(|_| period()).collect::<io::Result<_>>()?,

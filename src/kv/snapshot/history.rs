@@ -202,8 +202,8 @@ impl Reader<'_> {
 
         let mut history = History::after(forgotten);
         history.retention = Some(retention);
-        history.earned =
-            self.extension.as_ref().map(|extension| extension.earned(last)).transpose()?;
+        history.credit =
+            self.extension.as_ref().map(|extension| extension.credit(last)).transpose()?;
         while let Some(change) = changes.pop() {
             history.push(Event {
                 revision: change.revision,

@@ -246,13 +246,13 @@ impl Store {
     /// Deletes the `count` expired keys and leases that have the earliest deadlines, and as many
     /// expired hash fields.
     pub fn expire_earliest(&mut self, at: At, count: usize, limits: &Limits) {
-        self.without_earning(|store| store.expire_fields(at, count));
+        self.without_credit(|store| store.expire_fields(at, count));
         self.expire(at, count, Deadlines::due, limits);
     }
 
     /// As [`expire_earliest`](Self::expire_earliest), but leaves the leases.
     pub fn expire_keys(&mut self, at: At, count: usize, limits: &Limits) {
-        self.without_earning(|store| store.expire_fields(at, count));
+        self.without_credit(|store| store.expire_fields(at, count));
         self.expire(at, count, Deadlines::due_key, limits);
     }
 
@@ -281,18 +281,18 @@ impl Store {
         self.trim(limits);
     }
 
-    /// Sets [`History::is_earning`], and returns its previous value.
-    pub fn set_earning(&mut self, is_earning: bool) -> bool {
+    /// Sets [`History::adds_credit`], and returns its previous value.
+    pub fn set_adds_credit(&mut self, adds_credit: bool) -> bool {
         let details = self.details.as_mut();
         details
-            .is_some_and(|details| std::mem::replace(&mut details.history.is_earning, is_earning))
+            .is_some_and(|details| std::mem::replace(&mut details.history.adds_credit, adds_credit))
     }
 
     /// Makes changes that the client of the current command has not asked for.
-    fn without_earning(&mut self, change: impl FnOnce(&mut Self)) {
-        let was_earning = self.set_earning(false);
+    fn without_credit(&mut self, change: impl FnOnce(&mut Self)) {
+        let before = self.set_adds_credit(false);
         change(self);
-        self.set_earning(was_earning);
+        self.set_adds_credit(before);
     }
 
     /// Drops the oldest changes if the history exceeds its limit.
@@ -482,7 +482,7 @@ impl Store {
 
     /// Deletes a key to make room. Native watchers see a deletion.
     pub fn evict(&mut self, at: At, key: &[u8]) {
-        self.without_earning(|store| _ = store.remove_with(at, key, Now::Deleted, Effect::Evicted));
+        self.without_credit(|store| _ = store.remove_with(at, key, Now::Deleted, Effect::Evicted));
     }
 
     fn remove_with(&mut self, at: At, key: &[u8], now: Now, effect: Effect) -> bool {

@@ -304,8 +304,10 @@ impl Handshake {
                 }
             }
             (Welcome::Peer(welcome), Caller::Peer(peer)) => {
-                let accepted =
-                    AcceptedPeer { hello: peer.clone(), standing: welcome.standing.clone() };
+                let accepted = AcceptedPeer {
+                    hello: peer.clone(),
+                    member_status: welcome.member_status.clone(),
+                };
                 turn.writer.send([&Welcome::Peer(welcome)]);
                 Box::new(InboundPeer::new(accepted))
             }

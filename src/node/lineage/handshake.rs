@@ -78,7 +78,7 @@ pub(super) fn check_claimant<S: StateMachine>(shared: &Shared<S>) {
         return note_old_cluster(shared, &report, &address);
     }
 
-    if let Some(dir) = shared.with_raft(|raft| seat_in_larger_cluster(&report, raft)) {
+    if let Some(dir) = shared.with_raft(|raft| dir_in_larger_cluster(&report, raft)) {
         let evidence = format!(
             "node {} founded a new cluster on it, but node {} at {address} has this node as a \
              member of a larger cluster ({}), with the data directory {}",
@@ -165,8 +165,8 @@ impl Lineage {
 
         // A configuration names a directory only after these checks. Nodes that joined later have
         // no origin, so founders must not be compared with them.
-        let seated = seat(raft, from);
-        if seated == Some(peer.dir) || peer.lineage != 0 && peer.to_dir.is_some() {
+        let recorded = recorded_dir(raft, from);
+        if recorded == Some(peer.dir) || peer.lineage != 0 && peer.to_dir.is_some() {
             return None;
         }
 
@@ -190,7 +190,8 @@ impl Lineage {
 
         // Two restores of one backup have the same origin, and different histories.
         let is_same_backup = ours != 0 && ours == theirs.origin;
-        if is_same_backup && seated.or(witnessed).is_none() && may_be_another_restore(peer, raft) {
+        if is_same_backup && recorded.or(witnessed).is_none() && may_be_another_restore(peer, raft)
+        {
             return Some(format!(
                 "nodes {id} and {from} did not meet while their cluster was founded, so they may \
                  belong to two restores of one backup. A founder that started late joins by \
@@ -198,7 +199,7 @@ impl Lineage {
             ));
         }
 
-        let is_replaced = seated.or(witnessed).is_some_and(|known| known != peer.dir);
+        let is_replaced = recorded.or(witnessed).is_some_and(|known| known != peer.dir);
         ((is_peer_founding && theirs.origin != 0 || is_same_backup && peer.admitted) && is_replaced)
             .then(|| {
                 format!(
@@ -245,7 +246,7 @@ fn may_be_another_restore(peer: &PeerHello, raft: &Raft) -> bool {
 }
 
 /// The data directory that the newest configuration has for a node.
-fn seat(raft: &Raft, id: NodeId) -> Option<DirectoryId> {
+fn recorded_dir(raft: &Raft, id: NodeId) -> Option<DirectoryId> {
     raft.configuration().configuration.contact(id)?.dir
 }
 
@@ -253,7 +254,7 @@ fn seat(raft: &Raft, id: NodeId) -> Option<DirectoryId> {
 ///
 /// That cluster has to have a leader, unless this node is alone. Otherwise one forgotten node of a
 /// dismantled cluster could stop all nodes of its successor.
-fn seat_in_larger_cluster(report: &MembersReport, raft: &Raft) -> Option<DirectoryId> {
+fn dir_in_larger_cluster(report: &MembersReport, raft: &Raft) -> Option<DirectoryId> {
     let (theirs, ours) = (&report.configuration.configuration, &raft.configuration().configuration);
     let size = ours.contacts().count();
     let is_larger = theirs.lineage() != ours.lineage() && theirs.contacts().count() > size;

@@ -400,7 +400,7 @@ impl Identity<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::handshake::Standing;
+    use crate::wire::handshake::MemberStatus;
 
     const HERE: Identity<'static> = Identity { cluster: "blue", machine: "a machine", lineage: 7 };
 
@@ -417,7 +417,7 @@ mod tests {
             dir: 44,
             lineage: 0,
             is_blank: true,
-            standing: Standing::Member,
+            member_status: MemberStatus::Member,
         }
     }
 

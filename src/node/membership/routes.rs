@@ -66,7 +66,7 @@ impl Routes {
 
     /// Ends the join if this committed configuration has the node's data directory.
     pub fn note_committed(&mut self, committed: &LoggedConfiguration) {
-        self.joining.take_if(|me| committed.index > 0 && has_seat(committed, *me));
+        self.joining.take_if(|me| committed.index > 0 && is_listed(committed, *me));
     }
 
     /// The setting is permanently in the log, so a later move leaves it merely outdated.
@@ -88,7 +88,7 @@ impl Routes {
     pub fn mode(&self, newest: &LoggedConfiguration) -> Mode {
         if self.unrecorded(newest).is_some() {
             if self.lists_new_addresses(newest) { Mode::Listed } else { Mode::Waiting }
-        } else if self.joining.is_some_and(|me| !has_seat(newest, me)) {
+        } else if self.joining.is_some_and(|me| !is_listed(newest, me)) {
             Mode::Joining
         } else {
             Mode::Recorded
@@ -129,7 +129,7 @@ impl Routes {
     }
 }
 
-fn has_seat(logged: &LoggedConfiguration, me: MemberId) -> bool {
+fn is_listed(logged: &LoggedConfiguration, me: MemberId) -> bool {
     let configuration = &logged.configuration;
     configuration.contacts().any(|member| configuration.seats(member, me))
 }

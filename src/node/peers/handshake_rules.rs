@@ -3,9 +3,9 @@
 //! | the caller | gets |
 //! | --- | --- |
 //! | expects another cluster, node, data directory or state machine | a refusal |
-//! | founds the same cluster, and its directory is the one recorded for its id | [`Standing::Witness`] |
-//! | is in the newest or the committed configuration with its directory | [`Standing::Member`] |
-//! | any other | [`Standing::Stranger`], with the committed configuration's index, or 0 |
+//! | founds the same cluster, and its directory is the one recorded for its id | `Witness` |
+//! | is in the newest or the committed configuration with its directory | `Member` |
+//! | any other | `NonMember`, with the committed configuration's index, or 0 |
 //!
 //! A non-member is accepted because it may lead a configuration that this node has not seen; the
 //! core decides which messages count. The caller acts irreversibly only on an index above 0, which
@@ -13,7 +13,9 @@
 
 use super::registry::{HelloFacts, PeerRegistry, WitnessStatus};
 use crate::raft::{DirectoryId, EntryId, Index, LoggedConfiguration, MemberId, NodeId, Raft};
-use crate::wire::handshake::{Caller, Founding, Hello, PeerHello, PeerWelcome, Standing, Welcome};
+use crate::wire::handshake::{
+    Caller, Founding, Hello, MemberStatus, PeerHello, PeerWelcome, Welcome,
+};
 
 /// The state of the node that receives a hello.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +51,7 @@ pub enum HelloVerdict {
         address: Option<String>,
         /// The input for the registry.
         greeted: HelloFacts,
-        /// The welcome, unless the registry changes its standing.
+        /// The welcome, unless the registry changes its member status.
         welcome: PeerWelcome,
     },
 }
@@ -91,10 +93,10 @@ pub fn let_in(
 ) -> Option<Welcome> {
     match status {
         WitnessStatus::NotYet => return None,
-        WitnessStatus::Known => welcome.standing = Standing::Witness,
+        WitnessStatus::Known => welcome.member_status = MemberStatus::Witness,
         WitnessStatus::NoWitness => {}
         WitnessStatus::OtherDirectory => {
-            welcome.standing = Standing::Stranger {
+            welcome.member_status = MemberStatus::NonMember {
                 configuration: 0,
                 known: known.map(|(dir, address)| (Some(dir), address)),
             };
@@ -228,19 +230,19 @@ impl<'a> View<'a> {
             dir: self.own.dir,
             lineage: self.committed.configuration.lineage(),
             is_blank: self.is_blank,
-            standing: self.standing(caller),
+            member_status: self.member_status(caller),
         }
     }
 
-    /// A caller's standing by the configurations. A leaving member counts until its removal is
+    /// A caller's status by the configurations. A leaving member counts until its removal is
     /// committed. The founding configuration matches any directory, so a later one overrides it.
-    fn standing(&self, caller: Option<MemberId>) -> Standing {
+    fn member_status(&self, caller: Option<MemberId>) -> MemberStatus {
         let is_kept = |who| self.committed.index > 0 && is_member(self.committed, who);
         if caller.is_some_and(|who| is_member(self.newest, who) || is_kept(who)) {
-            return Standing::Member;
+            return MemberStatus::Member;
         }
         let named = caller.and_then(|who| self.newest.configuration.contact(who.id));
-        Standing::Stranger {
+        MemberStatus::NonMember {
             configuration: self.committed.index,
             known: named.map(|member| (member.dir, member.address.clone())),
         }
@@ -275,7 +277,7 @@ pub struct HandshakeConfig {
     /// Its advertised address.
     pub address: String,
     /// The index of a committed configuration with its directory, as known at startup; else 0.
-    pub seated: Index,
+    pub member_index: Index,
     /// Whether it must ask to join: its directory replaces a damaged one, or a join is unfinished.
     pub is_join_pending: bool,
 }
@@ -289,8 +291,8 @@ pub struct OwnMembership<'a> {
     pub newest: &'a LoggedConfiguration,
     /// Its newest configuration that it knows to be committed.
     pub committed: &'a LoggedConfiguration,
-    /// See [`HandshakeConfig::seated`].
-    pub seated: Index,
+    /// See [`HandshakeConfig::member_index`].
+    pub member_index: Index,
     /// Whether enough founders have recorded its directory. False if it must ask to join.
     pub is_admitted: bool,
 }
@@ -316,7 +318,7 @@ pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
     // A hello names only a committed lineage, so after a restore a node of the old cluster may
     // answer it. The indexes of that cluster's log say nothing about this one.
     let (ours, theirs) = (own.newest.configuration.lineage(), welcome.lineage);
-    match by_standing(welcome, own) {
+    match by_member_status(welcome, own) {
         WelcomeVerdict::Removed if ours != 0 && theirs != 0 && ours != theirs => {
             WelcomeVerdict::Nothing
         }
@@ -324,10 +326,10 @@ pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
     }
 }
 
-fn by_standing(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
-    let Standing::Stranger { configuration, known } = &welcome.standing else {
-        return match welcome.standing {
-            Standing::Witness => WelcomeVerdict::Witness,
+fn by_member_status(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
+    let MemberStatus::NonMember { configuration, known } = &welcome.member_status else {
+        return match welcome.member_status {
+            MemberStatus::Witness => WelcomeVerdict::Witness,
             _ => WelcomeVerdict::Nothing,
         };
     };
@@ -349,7 +351,7 @@ fn by_standing(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict
         // A leader that knows only this node's id sends it the log. So a founder that lost its
         // directory may already have the configuration that excludes it.
         let is_member = is_member(committed, own.me) || is_member(newest, own.me);
-        return if is_member || own.seated > 0 || own.is_admitted {
+        return if is_member || own.member_index > 0 || own.is_admitted {
             WelcomeVerdict::Nothing
         } else {
             WelcomeVerdict::Outside
@@ -359,13 +361,13 @@ fn by_standing(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict
     // Only a committed entry proves former membership: the entry that added this directory may have
     // been lost with its leader, and still be in this log.
     let was_member = committed.index > 0 && is_member(committed, own.me);
-    if was_member || own.seated > 0 && own.seated < *configuration {
+    if was_member || own.member_index > 0 && own.member_index < *configuration {
         return WelcomeVerdict::Removed;
     }
 
     // The peer's configuration is older than this node's, which may be committed too.
     let is_in_log = newest.index >= *configuration && is_member(newest, own.me);
-    if own.seated > 0 || is_in_log {
+    if own.member_index > 0 || is_in_log {
         return WelcomeVerdict::Nothing;
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct Opened {
     /// committed members, if any.
     pub rejoin: Option<LoggedConfiguration>,
     /// The index of a committed configuration with this directory; 0 if none is known.
-    pub seated: Index,
+    pub member_index: Index,
     /// Whether the node serves other protocols than the native one.
     pub has_front_ends: bool,
     /// Whether the node waits for a call from former peers before it founds a cluster alone.
@@ -53,7 +53,7 @@ impl Opened {
     /// node's id, or the entry that added the directory was not committed and may have been lost.
     fn may_be_outside(&self, config: &Config, logged: &LoggedConfiguration) -> bool {
         let is_named = logged.configuration.contact(config.id).is_some();
-        is_named && !self.admitted && self.seated == 0
+        is_named && !self.admitted && self.member_index == 0
     }
 
     pub fn is_empty(&self) -> bool {
@@ -137,7 +137,7 @@ pub(crate) fn open(
     let rejoin = book.is_join_pending().then(|| book.members().cloned().unwrap_or_default());
     Ok(Opened {
         rejoin,
-        seated: book.seated(),
+        member_index: book.member_index(),
         storage,
         logged: logged(&recovered),
         recovered,
@@ -279,8 +279,8 @@ mod tests {
             role: MemberRole::Voter,
         };
         let members = [member(1, 11), member(4, opened.storage.own_dir())];
-        let mut asks = |count: usize, seated| {
-            opened.seated = seated;
+        let mut asks = |count: usize, member_index| {
+            opened.member_index = member_index;
             opened.logged = Some(LoggedConfiguration {
                 index: 90,
                 configuration: Configuration::of(7, members[..count].to_vec(), Vec::new()),

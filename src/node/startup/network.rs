@@ -75,7 +75,7 @@ pub(super) fn handshake_config(
         machine,
         founding: founding_digest(founders.filter(|_| registry.is_founding())),
         address: address.unwrap_or_default(),
-        seated: opened.seated,
+        member_index: opened.member_index,
         is_join_pending: opened.rejoin.is_some(),
     }
 }

@@ -48,7 +48,7 @@ fn busy_node(during_sync: &DuringSync) -> Arc<Handle<Machine>> {
         has_front_ends: false,
         awaits_former_peers: false,
         rejoin: None,
-        seated: 0,
+        member_index: 0,
         storage,
         recovered,
         seed: 1,

@@ -185,8 +185,8 @@ impl Change {
         }
 
         // Also check the largest configuration ahead: a joint one with all joining members voting.
-        let seated = next.members().iter().filter(|member| member.is_to_vote());
-        let later = Configuration::of(1, next.members().to_vec(), seated.cloned().collect());
+        let voters = next.members().iter().filter(|member| member.is_to_vote());
+        let later = Configuration::of(1, next.members().to_vec(), voters.cloned().collect());
         let assigns_address = self.address().is_some() || matches!(self, Change::MoveAll(_));
         let weight = next.weight().max(if assigns_address { later.weight() } else { 0 });
         if weight <= MAX_CONFIGURATION_WEIGHT {

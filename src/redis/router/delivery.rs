@@ -90,7 +90,7 @@ impl Router {
         // A later job may only have found the response full.
         let has_made_no_progress = is_unexecuted(&results[0]);
         let revision = results[0].revision;
-        // Only the first job has had the whole budget of a brief query.
+        // Only the first job has had the whole budget of a capped query.
         let mut local = is_left_out(&results[0]).then_some(LocalRead::At(revision));
 
         let count = self.counter(sent);

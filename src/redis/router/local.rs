@@ -1,6 +1,6 @@
 //! Hands an expensive read to the [driver](crate::frontend::local_read) of local reads.
 //!
-//! The store leaves such a read out of a [brief query](crate::kv::redis::request::BRIEF), and its
+//! The store leaves such a read out of a [capped query](crate::kv::redis::request::CAPPED), and its
 //! answer names the revision that the copy must have.
 
 use std::sync::Arc;

@@ -79,7 +79,7 @@ impl AddressBook {
     }
 
     /// The index of the committed configuration in the book, if that has this directory; 0 if not.
-    pub fn seated(&self) -> Index {
+    pub fn member_index(&self) -> Index {
         let members = self.members().filter(|_| !self.is_join_pending());
         let members = members.filter(|members| self.has_this_dir(members));
         members.map_or(0, |members| members.index)

@@ -59,15 +59,15 @@ pub fn run(
         return run_with(clerk, clerk, args, stdin_is_free, interrupt);
     }
 
-    let patient = retry::patient(clerk)?;
+    let retrying = retry::outlasting_outages(clerk)?;
     thread::scope(|scope| {
-        let canceller = Arc::new(patient.canceller());
+        let canceller = Arc::new(retrying.canceller());
         // With `--follow`, a signal asks for the switch instead.
         if args.follow.is_none() {
             let canceller = Arc::downgrade(&canceller);
             scope.spawn(move || forward_interrupt(interrupt, &canceller));
         }
-        run_with(clerk, &patient, args, stdin_is_free, interrupt)
+        run_with(clerk, &retrying, args, stdin_is_free, interrupt)
     })
 }
 

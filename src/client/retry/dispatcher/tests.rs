@@ -102,7 +102,7 @@ fn timeouts_of_write(
 
 #[test]
 fn a_forwarder_sends_each_write_once_to_a_distant_leader() {
-    let mut dispatcher = dispatcher().patient();
+    let mut dispatcher = dispatcher().with_adaptive_timeouts();
     let mut now = Duration::ZERO;
     let mut write = |ms| timeouts_of_write(&mut dispatcher, &mut now, Duration::from_millis(ms));
     assert_eq!(write(800), [2000, 3200], "the session, and the write");
@@ -112,7 +112,7 @@ fn a_forwarder_sends_each_write_once_to_a_distant_leader() {
 
 #[test]
 fn a_forwarder_keeps_its_timeout_on_a_fast_network_until_all_replies_are_slow() {
-    let mut dispatcher = dispatcher().patient();
+    let mut dispatcher = dispatcher().with_adaptive_timeouts();
     let mut now = Duration::ZERO;
     let mut write = |ms| timeouts_of_write(&mut dispatcher, &mut now, Duration::from_millis(ms));
     assert_eq!(write(2), [2000, 500]);

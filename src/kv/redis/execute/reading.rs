@@ -11,9 +11,9 @@ use crate::kv::redis::room::{Charge, MAX_REPLY, Room};
 
 /// The work of a quick query, which is one with less room than [`MAX_REPLY`].
 const QUICK_WORK: u64 = 2_000_000;
-/// The work and the reply bytes of a brief query. Every write may have to wait for one.
-const BRIEF_WORK: u64 = 500_000;
-const BRIEF_ROOM: usize = FULL_REPLY;
+/// The work and the reply bytes of a capped query. Every write may have to wait for one.
+const CAPPED_WORK: u64 = 500_000;
+const CAPPED_ROOM: usize = FULL_REPLY;
 
 /// A reply of at most this fraction of a quick query's room takes none of it. A pipeline of short
 /// reads is thus limited by its work, and is not discarded halfway because its replies add up.
@@ -27,7 +27,7 @@ pub(in crate::kv) enum Read {
     },
     /// Ends before the first unit that is expensive. If that is the first of all, the sender must
     /// run it [`Locally`](Self::Locally).
-    Brief {
+    Capped {
         room: usize,
     },
     /// On a copy that has a thread of its own.
@@ -47,7 +47,7 @@ pub(super) struct Query {
     room: usize,
     /// The bytes of those so far.
     long_replies: usize,
-    is_brief: bool,
+    is_capped: bool,
     has_met_limit: bool,
     /// The part of the budget that the last unit has exceeded.
     exceeded: Option<Exceeded>,
@@ -57,7 +57,7 @@ impl Query {
     pub const UNLIMITED: Self = Self {
         room: MAX_REPLY,
         long_replies: 0,
-        is_brief: false,
+        is_capped: false,
         has_met_limit: false,
         exceeded: None,
     };
@@ -66,8 +66,8 @@ impl Query {
         self.room < MAX_REPLY
     }
 
-    pub fn is_brief(&self) -> bool {
-        self.is_brief
+    pub fn is_capped(&self) -> bool {
+        self.is_capped
     }
 
     /// The room for the next unit.
@@ -88,14 +88,14 @@ impl Query {
 
     /// The work that a quick query has left.
     pub fn work_after(&self, done: u64) -> u64 {
-        let max_work = if self.is_brief { BRIEF_WORK } else { QUICK_WORK };
+        let max_work = if self.is_capped { CAPPED_WORK } else { QUICK_WORK };
         max_work.saturating_sub(done)
     }
 
     /// Whether a quick query should end with the replies that it has, before its next unit runs out
-    /// of work and discards them. A brief one keeps them anyway.
+    /// of work and discards them. A capped one keeps them anyway.
     pub fn is_spent(&self, done: u64) -> bool {
-        self.is_quick() && !self.is_brief && self.work_after(done) < QUICK_WORK / 16
+        self.is_quick() && !self.is_capped && self.work_after(done) < QUICK_WORK / 16
     }
 }
 
@@ -105,9 +105,9 @@ impl Executor<'_> {
         let mut overdue = Overdue::Stops;
         match read {
             Read::Whole { room } => self.query.room = room.min(MAX_REPLY),
-            Read::Brief { room } => {
-                self.query.room = room.min(BRIEF_ROOM);
-                self.query.is_brief = true;
+            Read::Capped { room } => {
+                self.query.room = room.min(CAPPED_ROOM);
+                self.query.is_capped = true;
             }
             Read::Locally { is_at_log_time, parts } => {
                 if is_at_log_time {
@@ -134,7 +134,7 @@ impl Executor<'_> {
 
         let can_get_more = match read {
             Read::Whole { .. } => self.query.is_quick(),
-            Read::Brief { room } => room < BRIEF_ROOM && self.query.exceeded.is_none(),
+            Read::Capped { room } => room < CAPPED_ROOM && self.query.exceeded.is_none(),
             Read::Locally { parts, .. } => {
                 parts > 1 && matches!(self.query.exceeded, Some(Exceeded::Memory(_)))
             }
@@ -154,7 +154,7 @@ impl Executor<'_> {
         }
     }
 
-    /// Ends a brief query before the unit whose replies begin at `start`.
+    /// Ends a capped query before the unit whose replies begin at `start`.
     pub(super) fn leave_out(&mut self, start: usize) -> End {
         self.out.truncate(start);
         self.end_at_limit();

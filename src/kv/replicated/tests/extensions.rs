@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::client::Client;
 use super::snapshots::{restored, written};
 use super::*;
-use crate::kv::history::earned::MAX_CLOSED;
+use crate::kv::history::credit::MAX_CLOSED;
 use crate::wire::codec::extension;
 
 proptest! {

@@ -36,7 +36,7 @@ fn cluster(cluster_version: u32) -> Client {
     client
 }
 
-/// Returns an upper bound on the room that the write earns.
+/// Returns an upper bound on the credit that the write adds.
 fn apply(client: &mut Client, write: Write) -> usize {
     match write {
         Write::Redis => assert_eq!(client.redis("COPY page copy REPLACE"), ":1"),
@@ -86,7 +86,7 @@ fn apply(client: &mut Client, write: Write) -> usize {
     0
 }
 
-/// Runs a Redis load beside other writes. Fails if the history outgrows what those have earned.
+/// Runs a Redis load beside other writes. Fails if the history outgrows their credit.
 fn run_mix(cluster_version: u32, seed: u64) -> Result<(), String> {
     use Write::*;
     let mut dice = Dice::new(seed);
@@ -95,7 +95,7 @@ fn run_mix(cluster_version: u32, seed: u64) -> Result<(), String> {
     let quiet_from = client.revision() + 1;
     let mut restored = client.clone();
     let restore_at = dice.below(60);
-    let mut earnings = Vec::new();
+    let mut credits = Vec::new();
     let mut loads = vec![Redis, Expiring, Evicted];
     loads.extend(cfg!(feature = "lua").then_some(Script));
     let len = dice.pick(&[100, 10_000, 200_000]);
@@ -113,12 +113,12 @@ fn run_mix(cluster_version: u32, seed: u64) -> Result<(), String> {
         client.replica.at.time_ms = now_ms;
         restored.replica.at.time_ms = now_ms;
         apply(&mut restored, write);
-        earnings.push((now_ms, apply(&mut client, write) as u64));
-        earnings.retain(|(time_ms, _)| time_ms + LASTS_MS >= now_ms);
-        let allowed = HISTORY + 1000 + earnings.iter().map(|(_, bytes)| bytes).sum::<u64>();
+        credits.push((now_ms, apply(&mut client, write) as u64));
+        credits.retain(|(time_ms, _)| time_ms + LASTS_MS >= now_ms);
+        let allowed = HISTORY + 1000 + credits.iter().map(|(_, bytes)| bytes).sum::<u64>();
         let bytes = client.replica.gauge("change_bytes");
         assert_eq!(restored.replica.gauge("change_bytes"), bytes, "seed {seed}");
-        // The history gives expired room back in steps.
+        // The history gives expired credit back in steps.
         if bytes > allowed && bytes >= before {
             return Err(format!("seed {seed}: {bytes} of {allowed} bytes after {write:?}"));
         }
@@ -136,9 +136,9 @@ fn run_mix(cluster_version: u32, seed: u64) -> Result<(), String> {
 }
 
 #[test]
-fn the_history_stays_within_its_size_and_the_room_that_it_has_earned() {
+fn the_history_stays_within_its_size_and_its_credit() {
     for seed in 0..scaled(2, 16) {
-        assert_eq!(run_mix(V8_ISOLATION, seed), Ok(()), "unearned room");
+        assert_eq!(run_mix(V8_ISOLATION, seed), Ok(()), "room without credit");
     }
 }
 
@@ -178,7 +178,7 @@ fn kubernetes_keeps_five_minutes_across_the_raise_and_beside_redis_clients() {
 }
 
 #[test]
-fn the_expiry_of_a_lease_earns_room_and_that_of_a_hash_field_does_not() {
+fn the_expiry_of_a_lease_adds_credit_and_that_of_a_hash_field_does_not() {
     let mut client = cluster(V8_ISOLATION);
     let lease = client.grant(0).unwrap();
     client.run(leased("event", vec![0; PAGE], lease)).unwrap();
@@ -195,7 +195,7 @@ fn the_expiry_of_a_lease_earns_room_and_that_of_a_hash_field_does_not() {
 }
 
 #[test]
-fn native_puts_earn_the_room_for_the_end_of_their_ttls_once() {
+fn native_puts_add_credit_for_the_end_of_their_ttls_once() {
     let mut client = cluster(V8_ISOLATION);
     let session = client.replica.open();
     for seq in 1..=50 {
@@ -208,5 +208,5 @@ fn native_puts_earn_the_room_for_the_end_of_their_ttls_once() {
     }
     let history = &client.replica.kv.keyspace.db0.details().unwrap().history;
     assert!(history.bytes() > 50 * PAGE, "changes were dropped");
-    assert!(history.limit(0) <= history.bytes(), "unearned room");
+    assert!(history.limit(0) <= history.bytes(), "room without credit");
 }

@@ -52,7 +52,7 @@ const PAGED: [&str; 4] = [
 enum Path {
     Leader,
     Quick,
-    Brief,
+    Capped,
     /// With one of this many parts of the budget.
     Local(u64),
     Stream,
@@ -67,7 +67,7 @@ enum Path {
 const PATHS: &[Path] = &[
     Path::Leader,
     Path::Quick,
-    Path::Brief,
+    Path::Capped,
     Path::Local(8),
     Path::Local(1),
     Path::Stream,
@@ -143,7 +143,7 @@ fn answer_job(kv: &Kv, path: Path, budget: Budget, job: Job) -> Option<Vec<u8>> 
             executor.read(&mut request, Read::Whole { room: usize::MAX })?
         }
         Path::Quick => executor.read(&mut request, Read::Whole { room: 4096 })?,
-        Path::Brief => executor.read(&mut request, Read::Brief { room: usize::MAX })?,
+        Path::Capped => executor.read(&mut request, Read::Capped { room: usize::MAX })?,
         Path::Local(parts) => {
             executor.read(&mut request, Read::Locally { is_at_log_time: true, parts })?
         }
@@ -220,7 +220,7 @@ fn a_read_is_whole_or_fails_on_every_path_and_with_any_budget() {
         let paths = if name == "XREAD" { PATHS } else { &PATHS[..common_paths] };
         for (&path, counts) in paths.iter().zip(&mut counts) {
             // Scripts and streams have other random numbers.
-            let is_random = name.contains("RAND") && !matches!(path, Path::Quick | Path::Brief);
+            let is_random = name.contains("RAND") && !matches!(path, Path::Quick | Path::Capped);
             let whole = answer(kv, if is_random { path } else { Path::Leader }, AMPLE, words);
             assert!(whole.is_some(), "{words:?}");
 
@@ -329,8 +329,8 @@ fn only_a_read_on_its_own_thread_searches_keys_beyond_the_budget() {
     let budget = Budget { work: 1000, ..AMPLE };
     let answered = |line| {
         let is_answered = |path: &&Path| answer(kv, **path, budget, &split(line)).is_some();
-        // Quick and brief queries have a small budget of their own.
-        let paths = PATHS.iter().filter(|path| !matches!(path, Path::Quick | Path::Brief));
+        // Quick and capped queries have a small budget of their own.
+        let paths = PATHS.iter().filter(|path| !matches!(path, Path::Quick | Path::Capped));
         Vec::from_iter(paths.filter(is_answered).copied())
     };
     let expected = [Path::Local(8), Path::Local(1), Path::Stream];

@@ -19,7 +19,7 @@ use raftkv::node::steps::{
 use raftkv::raft::{DirectoryId, NodeId};
 use raftkv::storage::{AddressBook, Origin, Peers};
 use raftkv::wire::handshake::{
-    Caller, Founding, Hello, PeerHello, PeerWelcome, Standing, VERSION, Welcome,
+    Caller, Founding, Hello, MemberStatus, PeerHello, PeerWelcome, VERSION, Welcome,
 };
 
 use super::Kind;
@@ -36,7 +36,7 @@ pub(crate) const DIALS: f64 = 0.3;
 
 /// The probability per tick that a node redials all peers, if one of them knew no committed
 /// configuration and so could not tell whether the node is a member. The peers that have excluded
-/// the node recheck its standing at the same ticks.
+/// the node recheck its member status at the same ticks.
 pub(crate) const REDIALS: f64 = 0.01;
 
 /// The first message of a handshake.
@@ -85,13 +85,13 @@ pub(crate) struct Handshakes {
     /// Whether the node started after a self-repair, and so must ask to rejoin.
     pub is_rejoining: bool,
     /// Whether its directory was known at startup to have been in a committed configuration.
-    pub was_seated: bool,
+    pub was_member: bool,
     /// Whether a peer has reported that the cluster exists without this directory.
     pub is_unknown: bool,
     /// Whether a peer could not tell if this node is a member.
     is_unsure: bool,
-    /// The standing from each peer whose last welcome excluded this node.
-    exclusions: BTreeMap<usize, Standing>,
+    /// The member status from each peer whose last welcome excluded this node.
+    exclusions: BTreeMap<usize, MemberStatus>,
 }
 
 impl Handshakes {
@@ -114,7 +114,7 @@ impl Handshakes {
             machine: machine.into(),
             founding,
             address: address(n),
-            seated: book.seated(),
+            member_index: book.member_index(),
             is_join_pending: book.is_join_pending(),
         };
         let origin = origin.map_or(0, |origin| origin.checksum);
@@ -135,7 +135,7 @@ impl Handshakes {
             callers: BTreeMap::new(),
             writes: false,
             is_rejoining: book.is_join_pending(),
-            was_seated: book.seated() > 0,
+            was_member: book.member_index() > 0,
             is_unknown: false,
             is_unsure: false,
             exclusions: BTreeMap::new(),
@@ -209,12 +209,13 @@ impl Handshakes {
         welcome: &PeerWelcome,
     ) -> Option<Exclusion> {
         self.connections.insert(from, incarnation);
-        self.is_unsure |= matches!(welcome.standing, Standing::Stranger { configuration: 0, .. });
+        self.is_unsure |=
+            matches!(welcome.member_status, MemberStatus::NonMember { configuration: 0, .. });
         let learned = shared.with_raft(|raft| self.judge.learn(welcome, raft));
         self.judge.conclude(learned, welcome, &address(from));
         self.exclusions.remove(&from);
         let exclusion = outbox.take_exclusion()?;
-        self.exclusions.insert(from, welcome.standing.clone());
+        self.exclusions.insert(from, welcome.member_status.clone());
         self.is_unknown |= !exclusion.was_member && exclusion.known.is_some();
         shared.estranged(&exclusion);
         Some(exclusion)
@@ -305,7 +306,7 @@ impl World {
         };
         match recheck() {
             Some((told, HelloVerdict::Peer { welcome, .. })) => {
-                steps::must_reconnect(told, &welcome.standing)
+                steps::must_reconnect(told, &welcome.member_status)
             }
             _ => false,
         }
@@ -362,8 +363,13 @@ impl World {
         }
         let by = (welcomed.from, welcomed.incarnation);
         let exclusion = handshakes.welcomed(&shared, &running.outbox, by, &welcomed.welcome);
-        let standing = &welcomed.welcome.standing;
-        trace!(self, "node {} is accepted by node {} as {standing:?}", n + 1, welcomed.from + 1);
+        let member_status = &welcomed.welcome.member_status;
+        trace!(
+            self,
+            "node {} is accepted by node {} as {member_status:?}",
+            n + 1,
+            welcomed.from + 1
+        );
         if let Some(exclusion) = exclusion {
             trace!(self, "node {}: {exclusion:?}", n + 1);
         }

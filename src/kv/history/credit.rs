@@ -1,10 +1,10 @@
-//! The room beyond its size that the history has earned, from cluster version 8.
+//! The history's credit: the bytes by which it may exceed its size, from cluster version 8.
 //!
 //! Every snapshot holds the history, and Redis clients never read it. So only the changes of
-//! native, HTTP and etcd clients earn room: each its own weight, for as long as the history would
+//! native, HTTP and etcd clients add credit: each its own weight, for as long as the history would
 //! keep the change if no Redis client wrote.
 //!
-//! The room outlasts a change that Redis writes push out. Otherwise each dropped change would
+//! The credit outlasts a change that Redis writes push out. Otherwise each dropped change would
 //! shrink the history further, and one burst of Redis writes would drop all of it.
 
 use super::retention::{KEEP_MS, MAX_CHANGES};
@@ -18,20 +18,20 @@ const PERIODS: u64 = 10;
 /// Bounds the closed periods: each of the two limits closes at most `PERIODS + 2` of them.
 pub(in crate::kv) const MAX_CLOSED: usize = 32;
 
-/// Consecutive changes whose room expires together.
+/// Consecutive changes whose credit expires together.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::kv) struct Period {
     /// The cluster time of the last change.
     pub last_ms: u64,
     pub changes: u64,
-    /// The room that the changes have earned.
+    /// The credit of the changes.
     pub bytes: u64,
 }
 
 /// Replicated state.
 #[derive(Clone, Debug, Default)]
-pub(in crate::kv) struct Earned {
-    /// The bytes of expired room that the history has not given back yet.
+pub(in crate::kv) struct Credit {
+    /// The bytes of expired credit that the history has not given back yet.
     pub expired: u64,
     /// The period to which new changes are added.
     pub open: Period,
@@ -39,8 +39,8 @@ pub(in crate::kv) struct Earned {
     pub closed: Vec<Period>,
 }
 
-impl Earned {
-    /// The room, in bytes.
+impl Credit {
+    /// The credit, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.expired + self.sum(|period| period.bytes)
     }
@@ -49,7 +49,7 @@ impl Earned {
         of(&self.open) + self.closed.iter().map(&of).sum::<u64>()
     }
 
-    /// Lets old periods expire. Of the `used` bytes of the room, takes back at most `step`.
+    /// Lets old periods expire. Of the `used` bytes of the credit, takes back at most `step`.
     pub(super) fn tick(&mut self, now_ms: u64, used: u64, step: u64) {
         let period_ms = KEEP_MS / PERIODS;
         let is_over = self.open.last_ms / period_ms < now_ms / period_ms
@@ -81,18 +81,18 @@ impl Earned {
 
 impl History {
     /// Enables cluster version 8 for a history of this size. Its changes do not say which protocol
-    /// made them, so all the room that they take counts as just earned.
-    pub fn require_earning(&mut self, now_ms: u64, size: usize) {
+    /// made them, so all the room that they take counts as new credit.
+    pub fn require_credit(&mut self, now_ms: u64, size: usize) {
         let open = Period {
             last_ms: now_ms,
             changes: 0,
             bytes: self.bytes.min(self.limit(size)).saturating_sub(size) as u64,
         };
-        self.earned.get_or_insert(Earned { open, ..Earned::default() });
+        self.credit.get_or_insert(Credit { open, ..Credit::default() });
     }
 
-    /// Adds the room that a change of the current command earns.
-    pub(super) fn earn(&mut self, event: &Event) {
+    /// Adds the credit for a change of the current command.
+    pub(super) fn add_credit(&mut self, event: &Event) {
         if let Some(period) = self.period_for(event) {
             period.last_ms = event.meta.time_ms;
             period.changes += 1;
@@ -100,28 +100,28 @@ impl History {
         }
     }
 
-    /// Reverses [`earn`](Self::earn) for a change that is coalesced, and then added again.
-    pub(super) fn revoke_earning(&mut self, event: &Event) {
+    /// Reverses [`Self::add_credit`] for a change that is coalesced, and then added again.
+    pub(super) fn remove_credit(&mut self, event: &Event) {
         if let Some(period) = self.period_for(event) {
             period.changes = period.changes.saturating_sub(1);
             period.bytes = period.bytes.saturating_sub(room_for(event));
         }
     }
 
-    /// The period that gets a change's room; `None` if the change earns nothing. Any command can
+    /// The period that gets a change's credit; `None` if it has none. Any command can
     /// expire keys, and a TTL does not say which protocol set it. Redis has no leases, so only
-    /// their expiry earns room.
+    /// their expiry adds credit.
     fn period_for(&mut self, event: &Event) -> Option<&mut Period> {
-        let earns = match event.now {
-            Now::Value(_) | Now::Deleted => self.is_earning,
+        let is_credited = match event.now {
+            Now::Value(_) | Now::Deleted => self.adds_credit,
             Now::Expired => matches!(event.previous?.stamp()?.until, Until::Lease(_)),
         };
-        earns.then_some(&mut self.earned.as_mut()?.open)
+        is_credited.then_some(&mut self.credit.as_mut()?.open)
     }
 }
 
 /// The weight of a change, plus what it adds to the weight of the key's expiry. The end of a TTL
-/// earns nothing, so it would otherwise shorten the history even without Redis clients.
+/// adds no credit, so it would otherwise shorten the history even without Redis clients.
 fn room_for(event: &Event) -> u64 {
     let added = match event.now {
         Now::Value(value) => expiry_weight(event.key, value).map_or(0, |weight| {
