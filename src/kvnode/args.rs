@@ -80,6 +80,10 @@ pub(super) struct Args {
         "tls_optional", "cluster_secret_file",
     ])]
     pub dev: bool,
+    /// With --dev: start empty on a free port (or --listen), print the address once the node
+    /// serves, and delete the data when it stops. For an application's tests.
+    #[arg(long, requires = "dev", conflicts_with = "data")]
+    pub temporary: bool,
     /// Read settings from this TOML file. Its keys are the option names.
     #[arg(long, env = "RAFTKV_CONFIG", value_name = "FILE")]
     pub config: Option<std::path::PathBuf>,

@@ -102,8 +102,17 @@ fn check_directory(data: &Path) -> Result<(), Failure> {
     Err(Failure::new(Exit::DataDir, message))
 }
 
-/// Waits until the node serves, then prints how to connect.
-pub(super) fn announce(node: &Handle<Kv>, config: &Config) {
+/// What a node prints on standard output once it serves.
+#[derive(Clone, Copy)]
+pub(super) enum Announcement {
+    /// How to connect, for a person.
+    Banner,
+    /// One line with `HOST:PORT`, for a program.
+    Address,
+}
+
+/// Waits until the node serves, then prints the announcement.
+pub(super) fn announce(node: &Handle<Kv>, config: &Config, announcement: Announcement) {
     let address = config.address.as_deref().unwrap_or(LISTEN);
     // Clients follow the address in the log, which an earlier start may have set to another port.
     let serves = |raft: &Raft| {
@@ -114,7 +123,10 @@ pub(super) fn announce(node: &Handle<Kv>, config: &Config) {
     };
     if node.wait_until(Duration::MAX, serves) {
         let has_users = !node.with_machine(StateMachine::users).is_empty();
-        say(&banner(config, address, has_users));
+        say(&match announcement {
+            Announcement::Banner => banner(config, address, has_users),
+            Announcement::Address => format!("{address}\n"),
+        });
     }
 }
 

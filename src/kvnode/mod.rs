@@ -1,8 +1,9 @@
 //! The `kvnode` server and its offline commands.
 //!
 //! `args` declares the options, with `auth` and `tls`; `settings` merges flags, environment and
-//! config file, and checks their `paths`; `dev` adds the defaults of `--dev`. This file starts the
-//! node with its `front_ends`, and handles signals. `backups` writes the scheduled backups.
+//! config file, and checks their `paths`; `dev` and `temporary` implement those two flags. This
+//! file starts the node with its `front_ends`, and handles signals. `backups` writes the scheduled
+//! backups.
 //!
 //! `resource_limits`, `purge` and `systemd` adapt the process to its limits, its allocator and its
 //! supervisor. `logging` writes through `throttle` and `stderr`. `exit` has the exit codes, and
@@ -35,6 +36,7 @@ mod settings;
 mod stderr;
 mod stop_point;
 mod systemd;
+mod temporary;
 mod throttle;
 mod tls;
 
@@ -60,6 +62,7 @@ use crate::storage::{Disk, QuarantineCause, StorageError};
 use crate::util::input::quote;
 
 use args::{Args, configured};
+use dev::Announcement;
 use exit::{Exit, Failure, explain};
 use settings::Action;
 
@@ -82,7 +85,7 @@ type OpenDisk<'a> = dyn Fn(&Path) -> Result<Arc<dyn Disk>, StorageError> + 'a;
 /// inline this one's functions without link-time optimisation.
 #[inline(never)]
 fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
-    if let Some(code) = crate::kv::isolate_script_compiler() {
+    if let Some(code) = crate::kv::isolate_script_compiler().or_else(temporary::run_if_owner) {
         return code;
     }
     if let Err(message) = resource_limits::ensure_stack() {
@@ -133,10 +136,21 @@ fn run_program(open_disk: &OpenDisk<'_>) -> ExitCode {
     exit.into()
 }
 
-fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, Failure> {
+fn run(mut args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, Failure> {
     resource_limits::check();
 
+    let directory = args.temporary.then(temporary::Directory::create).transpose();
+    let directory = directory.map_err(|error| {
+        Failure::new(Exit::Failed, format!("cannot create a temporary directory: {error}"))
+    })?;
+    if let Some(directory) = &directory {
+        log::info!("the data in {} is deleted when this node stops", directory.path.display());
+        args.data = directory.path.clone();
+    }
+
     let is_dev = args.dev;
+    let announcement =
+        is_dev.then_some(if args.temporary { Announcement::Address } else { Announcement::Banner });
     let max_clients = args.max_clients as usize;
     let admin = args.auth.first_administrator();
     let admin = admin.map_err(Failure::usage)?;
@@ -192,7 +206,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, Failure> {
     let backups = backups
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start backups: {error}")))?;
 
-    let ended = serve(&node, &config, admin, is_dev, signals, files);
+    let ended = serve(&node, &config, admin, announcement, signals, files);
     if let Some(backups) = backups {
         backups.stop();
     }
@@ -281,7 +295,7 @@ fn serve(
     node: &Handle<Kv>,
     config: &Config,
     admin: Option<(Command, bool)>,
-    is_dev: bool,
+    announcement: Option<Announcement>,
     signals: Signals,
     files: Option<tls::Files>,
 ) -> Result<Exit, Failure> {
@@ -297,8 +311,8 @@ fn serve(
                 auth::reset_admin(node, &command);
             }
         }
-        if is_dev {
-            dev::announce(node, config);
+        if let Some(announcement) = announcement {
+            dev::announce(node, config, announcement);
         }
     };
 

@@ -16,11 +16,11 @@ use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 use toml::de::DeTable;
 
 use super::args::Args;
-use super::{dev, paths};
+use super::{dev, paths, temporary};
 use crate::util::input::quote;
 
 /// Options that are not allowed in the config file.
-const FLAGS_ONLY: [&str; 4] = ["dev", "config", "check_config", "print_config"];
+const FLAGS_ONLY: [&str; 5] = ["dev", "temporary", "config", "check_config", "print_config"];
 
 const NO_PORT_OPTION: &str = "there is no option --port. A node listens on its own address in \
     --cluster, as in --id 1 --cluster 1=127.0.0.1:7000. With --dev or --join, or to listen on \
@@ -44,10 +44,14 @@ pub(super) fn read() -> Result<Action, String> {
         Args::command().mut_args(|option| with_lenient_variable(option).hide_env_values(true));
 
     let is_dev = words.iter().any(|word| word == "--dev");
+    let mut listen = None;
     if is_dev {
         command = dev::without_environment(command);
-        let listen = leniently(&command, &words)
+        listen = leniently(&command, &words)
             .and_then(|mut matches| matches.remove_one::<String>("listen"));
+        if words.iter().any(|word| word == "--temporary") {
+            listen = Some(temporary::with_free_port(listen.as_deref().unwrap_or("127.0.0.1:0"))?);
+        }
         command = dev::with_defaults(command, listen.as_deref())?;
     }
 
@@ -80,6 +84,7 @@ pub(super) fn read() -> Result<Action, String> {
     let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if is_dev {
         args.auth.admin_password = None;
+        args.listen = listen.or(args.listen);
     } else {
         args.auth.check_variable(args.is_first_start())?;
     }

@@ -2,11 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
+use raftkv::client::Clerk;
 use raftkv::testkit::{Process, free_addresses, program};
+use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::tempdir;
 
 use super::settings::{message, refusal};
@@ -119,9 +124,97 @@ fn dev_mode_refuses_cluster_options_and_an_unprotected_public_port() {
         ("--tls-optional", "cannot be used with"),
         ("--listen=0.0.0.0:7001", "--insecure"),
         ("--listen=7001", "--listen: "),
+        ("--listen=127.0.0.1:0", "--listen: "),
     ] {
         let end = refusal(kvnode().args(["--dev", "--check-config", option]));
         assert_eq!(end.status.code(), Some(2), "{end:#?}");
         assert!(end.lines[0].contains(expected), "{end:#?}");
+    }
+}
+
+/// A node with `--temporary` that has printed its address.
+struct Temporary {
+    child: Child,
+    address: String,
+    data: PathBuf,
+}
+
+impl Temporary {
+    fn start(options: &[&str]) -> Self {
+        let mut command = kvnode();
+        command.args(["--dev", "--temporary"]).args(options).process_group(0);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+
+        let mut address = String::new();
+        BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut address).unwrap();
+        let log = BufReader::new(child.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
+        let mut paths = log.filter_map(|line| {
+            Some(PathBuf::from(line.split_once("the data in ")?.1.split_once(" is deleted")?.0))
+        });
+        let data = paths.next().unwrap();
+        Self { child, address: address.trim_end().to_string(), data }
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process_group(Pid::from_child(&self.child), signal).unwrap();
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[test]
+fn temporary_nodes_are_separate_and_delete_their_data_before_they_exit() {
+    let given = free();
+    let options: [&[&str]; 4] = [&[], &[], &["--listen=127.0.0.1:0"], &["--listen", &given]];
+    let mut nodes = options.map(Temporary::start);
+    assert_eq!(nodes[3].address, given);
+    for node in &nodes {
+        let clerk = Clerk::connect([&node.address]).unwrap();
+        clerk.append("key", "x").unwrap();
+        assert_eq!(clerk.get("key").unwrap().unwrap(), "x");
+        assert!(node.data.join("identity").exists());
+        assert_eq!(node.data.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    }
+
+    for (node, signal) in nodes.iter_mut().zip([Signal::TERM, Signal::INT].into_iter().cycle()) {
+        node.signal(signal);
+        assert!(node.child.wait().unwrap().success());
+        assert!(!node.data.exists(), "the directory outlasts the node");
+        let mut rest = String::new();
+        node.child.stdout.take().unwrap().read_to_string(&mut rest).unwrap();
+        assert_eq!(rest, "");
+    }
+}
+
+#[test]
+fn a_killed_temporary_node_leaves_no_directory() {
+    let mut node = Temporary::start(&[]);
+    assert!(node.data.exists());
+    node.signal(Signal::KILL);
+    // The process that deletes the directory shares this pipe.
+    node.child.stderr.take().unwrap().read_to_end(&mut Vec::new()).unwrap();
+    assert!(!node.data.exists(), "the directory outlasts the node");
+}
+
+#[test]
+fn a_temporary_node_needs_dev_mode_and_takes_no_directory() {
+    let directory = tempdir().unwrap();
+    fs::write(directory.path().join("notes"), "mine").unwrap();
+    for (options, expected) in [
+        (&["--dev", "--temporary", "--data=."][..], "cannot be used with"),
+        (&["--temporary", "--id=1", "--cluster=1=127.0.0.1:1"], "--temporary"),
+        (&["--temporary"], "--dev"),
+        (&["--dev", "--temporary", "--listen=0.0.0.0:0"], "--insecure"),
+    ] {
+        let mut command = kvnode();
+        let end = refusal(command.args(options).env("RAFTKV_DATA", ".").current_dir(&directory));
+        assert_eq!(end.status.code(), Some(2), "{end:#?}");
+        assert!(end.lines.concat().contains(expected), "{end:#?}");
+        assert_eq!(contents(directory.path()).len(), 1);
     }
 }

@@ -20,13 +20,13 @@ This page is generated from the options of `kvnode`.
 [Deployment](../operate/deployment.md#configuration) explains how to set them.
 `--admin-listen` is `admin-listen` in a TOML file, and `RAFTKV_ADMIN_LISTEN` in the environment.
 The other flags follow this pattern, except that the variable of `--cluster` is `RAFTKV_MEMBERS`.
-`--dev`, `--check-config` and `--print-config` are only flags.
+`--dev`, `--temporary`, `--check-config` and `--print-config` are only flags.
 ";
 
 /// The variable of a flag, according to the [`INTRODUCTION`].
 fn variable_of(flag: &str) -> Option<String> {
     match flag {
-        "dev" | "check-config" | "print-config" => None,
+        "dev" | "temporary" | "check-config" | "print-config" => None,
         "cluster" => Some("RAFTKV_MEMBERS".into()),
         _ => Some(format!("RAFTKV_{}", flag.to_uppercase().replace('-', "_"))),
     }
@@ -85,7 +85,7 @@ fn the_help_of_kvnode_begins_with_three_nodes_and_the_basic_options() {
         let (basics, _) = options.split_once("\nMembership:\n").unwrap();
         let flags = basics.lines().filter_map(|line| line.strip_prefix("      --"));
         let flags = Vec::from_iter(flags.filter_map(|line| line.split(' ').next()));
-        assert_eq!(flags[..5], ["id", "cluster", "data", "dev", "config"]);
+        assert_eq!(flags[..6], ["id", "cluster", "data", "dev", "temporary", "config"]);
     }
 }
 

@@ -103,6 +103,14 @@ fn the_manual_shows_the_redis_client_examples_as_they_are() {
     }
 }
 
+/// The tier `clients` runs it.
+#[test]
+fn the_manual_shows_the_pytest_fixture_as_it_is() {
+    let example = include_str!("../../examples/pytest_fixture/test_visits.py");
+    let page = include_str!("../../docs/clients/recipes.md");
+    assert!(page.contains(&format!("\n```python\n{example}```\n")));
+}
+
 #[test]
 fn the_manual_shows_the_rust_examples_as_they_are() {
     for (page, example) in [
