@@ -34,6 +34,15 @@ pub fn head<H: History + ?Sized>(history: &H, base: Index) -> Option<(At, LogCon
     Some((At { index: base, time_ms: snapshot.meta.time_ms }, context))
 }
 
+/// The context in the first readable snapshot that has all entries before `index`, or an empty one.
+fn context_before<H: History + ?Sized>(history: &H, index: Index) -> LogContext {
+    if index <= 1 {
+        return LogContext::default();
+    }
+    let mut later = history.bases().into_iter().filter(|base| base + 1 >= index);
+    later.find_map(|base| head(history, base)).map(|(_, context)| context).unwrap_or_default()
+}
+
 /// As [`History::entries`].
 pub fn for_each<H: History + ?Sized>(
     history: &H,
@@ -49,11 +58,10 @@ pub fn for_each<H: History + ?Sized>(
         let index = entry.id.index;
         // Entries that were not visited may have added users or set the clock. So at the start and
         // after a gap, a snapshot supplies the user names and the clock's offset.
-        if std::mem::replace(&mut next, index + 1) != index && is_store {
-            let mut later = history.bases().into_iter().filter(|base| base + 1 >= index);
-            let head = (index > 1).then(|| later.find_map(|base| head(history, base))).flatten();
-            names = Some(head.map(|(_, context)| context).unwrap_or_default());
+        if index != next && is_store {
+            names = Some(context_before(history, index));
         }
+        next = index + 1;
 
         let mut sent_ms = None;
         if let (Some(names), Payload::Command(command)) = (&mut names, &entry.payload) {
@@ -67,7 +75,8 @@ pub fn for_each<H: History + ?Sized>(
         let common = names.and_then(|names| names.unix_ms(At { index, time_ms: entry.time_ms }));
         let time = common.map(|ms| UnixMs::near(ms, sent_ms)).or(local);
 
-        let starts_term = std::mem::replace(&mut term, entry.id.term) != entry.id.term;
+        let starts_term = entry.id.term != term;
+        term = entry.id.term;
         visit(Dated { entry, time, names, starts_term })
     })
 }

@@ -71,7 +71,11 @@ pub fn collection_types(
     let mut previews = clerk.previews(database, &keys, 0)?.into_iter();
 
     let types = items.iter().map(|item| {
-        let preview = item.value.is_empty().then(|| previews.next())???;
+        if !item.value.is_empty() {
+            return None;
+        }
+        // A key that was deleted since the scan has no preview.
+        let preview = previews.next().flatten()?;
         (!preview.is_string() || preview.length > 0).then_some(preview.kind)
     });
     Ok(types.collect())
