@@ -126,7 +126,6 @@ pub(crate) use {
     api::changed_keys::{CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery},
     api::key_sizes,
     lua::fit_scripts_into,
-    policy::cluster_version::V10_OUTAGES,
     policy::limits::MAX_STRING,
     policy::quota::{
         DEADLINE_OVERHEAD, KEY_OVERHEAD, SHORT_KEY_OVERHEAD, SHORT_VALUE, name_overhead,

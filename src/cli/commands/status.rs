@@ -386,13 +386,15 @@ impl Report {
 
     /// One line for each release that nodes run. A column would not fit a terminal of 80.
     fn release_lines(&self) -> impl Iterator<Item = String> {
-        let mut by_release: BTreeMap<Option<Release>, Vec<NodeId>> = BTreeMap::new();
+        let mut by_release: BTreeMap<Release, Vec<NodeId>> = BTreeMap::new();
         for status in self.statuses() {
-            by_release.entry(Release::of(status)).or_default().push(status.id);
+            if let Some(release) = Release::of(status) {
+                by_release.entry(release).or_default().push(status.id);
+            }
         }
         by_release.into_iter().map(|(release, ids)| {
             let verb = if ids.len() == 1 { "runs" } else { "run" };
-            format!("{} {verb} {}\n", names(&ids), Release::describe(release))
+            format!("{} {verb} release {release}\n", names(&ids))
         })
     }
 

@@ -10,10 +10,6 @@ use crate::wire::client::Status;
 pub struct Release(pub u64);
 
 impl Release {
-    /// The first release that nodes report: 0.10.0.
-    #[cfg(feature = "cli")]
-    pub const FIRST_REPORTED: Self = Self(10_000);
-
     /// The release of this program.
     pub fn own() -> Self {
         let version = env!("CARGO_PKG_VERSION");
@@ -27,19 +23,10 @@ impl Release {
         Some(Self(major * 1_000_000 + minor * 1000 + patch))
     }
 
-    /// The release of a node; `None` if it is before [`FIRST_REPORTED`](Self::FIRST_REPORTED).
+    /// The release of a node; `None` if it reports none.
     #[cfg(feature = "cli")]
     pub fn of(status: &Status) -> Option<Self> {
         status.gauge(super::gauge::RELEASE).map(Self)
-    }
-
-    /// Words for a result of [`of`](Self::of), which follow "runs".
-    #[cfg(feature = "cli")]
-    pub fn describe(release: Option<Self>) -> String {
-        match release {
-            Some(release) => format!("release {release}"),
-            None => format!("a release before {}", Self::FIRST_REPORTED),
-        }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::format::progress_bar;
 use crate::client::{Clerk, NodeRequestError};
-use crate::kv::{Kv, V10_OUTAGES};
+use crate::kv::Kv;
 use crate::raft::{Entry, Index, NodeId};
 use crate::replay::{History, Replay, ReplayError, Snapshot, Visit};
 use crate::storage::{Identity, Received, UnixMs};
@@ -70,12 +70,6 @@ impl<'a> Past<'a> {
         for server in status::of_all(clerk)? {
             match server.result {
                 Ok(status) if wanted.is_some_and(|wanted| wanted != status.id) => {}
-                Ok(status) if status.max_version < V10_OUTAGES => {
-                    past.note(format!(
-                        "node {} cannot send its log before it runs 0.10.0",
-                        status.id
-                    ));
-                }
                 Ok(status) => {
                     if let Some(catalog) = past.add(status.id, &server.address, false)? {
                         let Catalog { cluster, machine, commit, .. } = catalog;

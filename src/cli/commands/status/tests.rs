@@ -60,7 +60,6 @@ fn the_table_marks_the_leader_and_unreachable_nodes() {
 │  3 ┆ 127.0.0.1:7003 ┆ no answer ┆    - ┆       - ┆      - │
 └────┴────────────────┴───────────┴──────┴─────────┴────────┘
 node 3 at 127.0.0.1:7003 does not answer: connection refused
-nodes 1 and 2 run a release before 0.10.0
 2 of 3 voters answer, leader 2";
     assert_eq!(one_down().table(false), expected);
 }
@@ -164,7 +163,7 @@ fn every_form_has_the_release_of_each_node_that_reports_one() {
     let report = asked([Ok(upgraded), older(2), older(3)]);
 
     let table = report.table(false);
-    let lines = "\nnodes 2 and 3 run a release before 0.10.0\nnode 1 runs release 1.2.3\n";
+    let lines = "\nnode 1 runs release 1.2.3\n";
     assert!(table.contains(lines), "{table}");
     assert!(report.lines()[0].ends_with(" sessions=2 release=1.2.3"), "{:?}", report.lines());
     assert_eq!(report.json()["nodes"][0]["release"], "1.2.3");
@@ -280,7 +279,6 @@ batch latency by stage, over the last 10 to 20 seconds:
 │    ┆ apply ┆    11 ┆    3.1 ┆    8.0 ┆     8.1 │
 └────┴───────┴───────┴────────┴────────┴─────────┘
 node 3 at 127.0.0.1:7003 does not answer: connection refused
-nodes 1 and 2 run a release before 0.10.0
 cluster version 1; highest supported: node 1: 1, node 2: 1
 2 of 3 voters answer, leader 2";
     let table = report.table(true);

@@ -42,17 +42,13 @@ impl Wait {
     }
 
     fn for_release(text: &str) -> Result<Self, String> {
-        let first = Release::FIRST_REPORTED;
-        let malformed = || format!("--release takes [ID=]RELEASE, such as {first} or 2={first}");
+        let malformed = "--release takes [ID=]RELEASE, such as 0.10.0 or 2=0.10.0";
         let (upgraded, release) = match text.split_once('=') {
-            Some((id, release)) => (Some(id.parse().map_err(|_| malformed())?), release),
+            Some((id, release)) => (Some(id.parse().map_err(|_| malformed)?), release),
             None => (None, text),
         };
 
-        let release = Release::parse(release).ok_or_else(malformed)?;
-        if release < first {
-            return Err(format!("nodes before {first} do not report a release: omit --release"));
-        }
+        let release = Release::parse(release).ok_or(malformed)?;
         Ok(Self { release: Some(release), upgraded })
     }
 
@@ -118,7 +114,8 @@ impl Wait {
             && self.upgraded.is_none_or(|id| id == status.id)
             && release != Some(wanted)
         {
-            return Err(format!("does not run {wanted}, but {}", Release::describe(release)));
+            let actual = release.map(|release| format!(", but release {release}"));
+            return Err(format!("does not run {wanted}{}", actual.unwrap_or_default()));
         }
 
         // A rolling restart that went on would leave no node that dials.
@@ -226,10 +223,9 @@ mod tests {
         assert_eq!(after_first("1=0.10.0"), "");
         assert_eq!(after_first("1=0.11.0"), "node 1 does not run 0.11.0, but release 0.10.0");
         assert_eq!(after_first("7=0.10.0"), "node 7 is not a member");
-        let older = "node 2 does not run 0.10.0, but a release before 0.10.0";
-        assert_eq!(after_first("0.10.0"), older);
+        assert_eq!(after_first("0.10.0"), "node 2 does not run 0.10.0");
 
-        for bad in ["", "=0.10.0", "one=0.10.0", "1=", "1=0.10", "0.9.0"] {
+        for bad in ["", "=0.10.0", "one=0.10.0", "1=", "1=0.10"] {
             assert!(Wait::for_release(bad).unwrap_err().contains("--release"), "{bad}");
         }
     }
