@@ -13,6 +13,8 @@ use crate::kv::refusals::{
     NOT_UPGRADED, OVER_QUOTA, OVER_SHARE, RESPONSE_LOST, UPLOAD_LOST, UPLOADS_FULL, WRONG_TYPE,
 };
 use crate::users::LOG_IN;
+#[cfg(feature = "cli")]
+use crate::wire::client::Answer;
 use crate::wire::client::DISK_FULL;
 use crate::wire::handshake::FULL;
 
@@ -84,6 +86,18 @@ pub(crate) fn is_refused(reason: &str) -> bool {
 /// that does not hold such reads does that in the first moments of a new cluster.
 pub(super) fn is_before_raise(reason: &str) -> bool {
     reason == NOT_UPGRADED
+}
+
+/// Names the cause if a node cannot decode an `Ask::Replay`: a node of 0.11.0 knows only an earlier
+/// version of the load report.
+#[cfg(feature = "cli")]
+pub(crate) fn unless_of_another_release(answer: Answer) -> Result<Answer, String> {
+    match answer {
+        Answer::Invalid(why) if why.starts_with("this node cannot read") => {
+            Err("it runs another release".into())
+        }
+        answer => Ok(answer),
+    }
 }
 
 impl Error {

@@ -18,6 +18,7 @@ use super::response::{Response, Status};
 use super::status;
 use super::worker::{Job, Worker};
 use crate::client::Multiplexer;
+use crate::client::cause::unless_of_another_release;
 use crate::load::report::{self, ClusterLoad};
 use crate::net::{NodeContext, Overview};
 use crate::raft::NodeId;
@@ -246,7 +247,9 @@ impl Connections {
             link.wait(Duration::MAX, &mut completions).map_err(failed)?;
             for completion in completions.drain(..) {
                 let answer = completion.result.map(|answered| answered.answer);
-                answers.insert(members[completion.tag].0, answer.map_err(|why| why.to_string()));
+                let answer = answer.map_err(|why| why.to_string());
+                answers
+                    .insert(members[completion.tag].0, answer.and_then(unless_of_another_release));
             }
         }
         Ok(ClusterLoad::of(answers).json().to_string().into())

@@ -60,9 +60,6 @@ impl User {
 fn report_in(answer: Answer) -> Result<Report, String> {
     match answer {
         Answer::Reply(bytes) => codec::decode(&bytes).map_err(|error| error.to_string()),
-        Answer::Invalid(why) if why.starts_with("this node cannot read") => {
-            Err("it runs another release".into())
-        }
         Answer::Invalid(why) | Answer::Denied(why) => Err(why),
         _ => Err("it is busy".into()),
     }

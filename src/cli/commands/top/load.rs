@@ -7,6 +7,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use crate::cli::commands::status::Report;
 use crate::cli::output::escape;
 use crate::cli::output::format::{shortened, size};
+use crate::client::cause::unless_of_another_release;
 use crate::client::{Clerk, NodeRequestError};
 use crate::load::report::{ClusterLoad, REQUEST, Row};
 use crate::wire::client::Ask;
@@ -34,7 +35,8 @@ pub fn collect(clerk: &Clerk, report: &Report) -> Option<ClusterLoad> {
 
     let mut load = ClusterLoad::of(answers.into_iter().map(|(id, answer)| {
         let answer = answer.ok_or_else(|| "it is unreachable".to_string());
-        (id, answer.and_then(|answer| answer.map_err(|error| error.to_string())))
+        let answer = answer.and_then(|answer| answer.map_err(|error| error.to_string()));
+        (id, answer.and_then(unless_of_another_release))
     }));
     if let Some((_, why)) = load.missing.iter_mut().find(|(id, _)| *id == leader) {
         *why += ". It leads, so the times of writes and most reads are missing";
