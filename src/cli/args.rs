@@ -13,7 +13,7 @@ use super::commands::backup::contents::Contents;
 use super::commands::backup::uses_stream;
 use super::commands::{database, help};
 use super::dispatch::{Backend, Session};
-use super::error::{UsageError, exit, write_line};
+use super::error::{UsageError, exit, tell, warn, write_line};
 use super::interrupt::Interrupt;
 use super::parse::invocation::Invocation;
 use super::parse::lexer::Word;
@@ -168,7 +168,7 @@ incomplete; 130 Ctrl-C. A pipe exits with the code of its first failed command."
 pub fn main() -> ExitCode {
     let args = Args::try_parse().unwrap_or_else(|error| quote::for_clap(error).exit());
     ExitCode::from(run(&args).unwrap_or_else(|error| {
-        write_line(&mut io::stderr(), &format!("kvcli: {error}"));
+        tell(&format!("kvcli: {error}"));
         exit::USAGE
     }))
 }
@@ -188,7 +188,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         && let Some(number) = database::chosen(request, args.db)
         && let Some(warning) = database::check_option(request, number)?
     {
-        write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
+        warn(&warning);
     }
 
     // Local commands need no password and no certificates, which may not exist yet.
@@ -284,14 +284,14 @@ impl Args {
         let args = bench::args::Args::try_parse_from(&self.command);
         let args = args.unwrap_or_else(|error| quote::for_clap(error).exit());
         if let Some(warning) = self.check_for_bench()? {
-            write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
+            warn(warning);
         }
 
         let options = self.options(true)?;
         let format = self.output.unwrap_or(Format::Table);
         let result = bench::run(&args, &self.servers()?, &options, format);
         Ok(result.unwrap_or_else(|failure| {
-            write_line(&mut io::stderr(), &format!("kvcli bench: {failure}"));
+            tell(&format!("kvcli bench: {failure}"));
             failure.code()
         }))
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 
-use super::error::{Failure, exit};
+use super::error::Failure;
 use super::interrupt::Interrupt;
 use super::parse::request::Command;
 
@@ -44,10 +44,7 @@ pub fn ask_to(
     let answer = read_line(interrupt).map_err(Failure::Unreadable)?;
     match answer.ok_or(Failure::Interrupted)?.trim() {
         "y" | "yes" => Ok(()),
-        _ => Err(Failure::Unfinished {
-            message: format!("not confirmed; nothing was {done}"),
-            code: exit::NO,
-        }),
+        _ => Err(Failure::no(format!("not confirmed; nothing was {done}"))),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The default server addresses: three local nodes, or `kvnode --dev` alone on the first.
 
-use super::error::{Failure, exit};
+use super::error::Failure;
 use crate::client::settings::DEFAULT_SERVERS;
 use crate::client::{AttemptError, Clerk, EndpointError, Error};
 use crate::wire::client::Status;
@@ -33,9 +33,7 @@ pub fn add_hint(clerk: &Clerk, failure: Failure) -> Failure {
         && matches!(error, Error::Unavailable { asked, .. } if asked.iter().all(is_unreached))
         && are_used(clerk)
     {
-        let message = format!("{failure} (hint: {HINT})");
-        let code = exit::UNAVAILABLE;
-        return Failure::Unfinished { message, code };
+        return Failure::unavailable(format!("{failure} (hint: {HINT})"));
     }
     failure
 }

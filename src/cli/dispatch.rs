@@ -15,7 +15,7 @@ use super::commands::{
     backup, database, doctor, du, help, history, lease, lock, member, nodes, quota, show, snapshot,
     top, txn, user, verify, watch,
 };
-use super::error::{Failure, Outcome, exit, write_line};
+use super::error::{Failure, Outcome, exit, tell, warn};
 use super::interrupt::Interrupt;
 use super::migrate::export::{self, Export};
 use super::migrate::import;
@@ -145,7 +145,7 @@ impl Session {
             && let Some(warning) =
                 database::check_line(invocation, self.selected, self.has_selected)?
         {
-            write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
+            warn(&warning);
         }
         lease::check_unambiguous(&self.clerk, &invocation.padded_leases)?;
 
@@ -281,7 +281,7 @@ impl Session {
             Command::Watch(args) => {
                 refuse_program_in_pipe(&args.program, printer)?;
                 if let Some(hint) = globs::for_watch(&self.clerk, &args.watch) {
-                    write_line(&mut io::stderr(), &format!("kvcli: {hint}"));
+                    tell(&format!("kvcli: {hint}"));
                 }
                 return watch::run(&self.clerk, password_file, args, &self.interrupt, printer);
             }
@@ -505,9 +505,7 @@ impl Session {
                 Some(next) if !is_one_page && left > 0 => start = next,
                 next => break next,
             }
-            if self.interrupt.is_set() {
-                return Err(Failure::Interrupted);
-            }
+            self.interrupt.check()?;
         };
 
         printer.scan_ends(next.as_ref())?;

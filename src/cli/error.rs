@@ -79,6 +79,21 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// A failure that exits with [`exit::NO`].
+    pub fn no(message: impl Into<String>) -> Self {
+        Failure::Unfinished { message: message.into(), code: exit::NO }
+    }
+
+    /// A failure that exits with [`exit::UNAVAILABLE`].
+    pub fn unavailable(message: impl Into<String>) -> Self {
+        Failure::Unfinished { message: message.into(), code: exit::UNAVAILABLE }
+    }
+
+    /// A failure that exits with [`exit::UNKNOWN`].
+    pub fn unknown(message: impl Into<String>) -> Self {
+        Failure::Unfinished { message: message.into(), code: exit::UNKNOWN }
+    }
+
     /// The exit code of kvcli for this failure.
     pub fn code(&self) -> u8 {
         match self {
@@ -125,7 +140,7 @@ impl Failure {
     pub fn after(self, done: &str) -> Self {
         match self {
             Failure::Client(error) => error.after(done).into(),
-            _ => Failure::Unfinished { message: format!("{done}: {self}"), code: exit::UNKNOWN },
+            _ => Failure::unknown(format!("{done}: {self}")),
         }
     }
 
@@ -169,6 +184,15 @@ pub(crate) fn describe_file_error(error: &StorageError) -> String {
         }
         _ => error.to_string(),
     }
+}
+
+/// As [`write_line`], to the standard error of the process.
+pub(crate) fn tell(text: &str) {
+    write_line(&mut io::stderr(), text);
+}
+
+pub(crate) fn warn(text: &str) {
+    tell(&format!("kvcli: warning: {text}"));
 }
 
 /// Writes one line to standard error, with long arguments cut and control characters escaped. A

@@ -16,7 +16,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use super::error::exit;
+use super::error::{Failure, exit};
 use super::subprocess::Program;
 use crate::client::Canceller;
 
@@ -142,6 +142,11 @@ impl Interrupt {
     /// Whether the running command was cancelled.
     pub fn is_set(&self) -> bool {
         self.state.load(Ordering::SeqCst) == INTERRUPTED
+    }
+
+    /// Fails if the running command was cancelled.
+    pub fn check(&self) -> Result<(), Failure> {
+        if self.is_set() { Err(Failure::Interrupted) } else { Ok(()) }
     }
 }
 

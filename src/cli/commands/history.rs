@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::status::Report;
-use crate::cli::error::{Failure, exit};
+use crate::cli::error::Failure;
 use crate::cli::output::Forms;
 use crate::cli::output::format::size;
 use crate::cli::parse::request::Command;
@@ -83,10 +83,8 @@ pub fn run(clerk: &Clerk, args: Args) -> Result<Usage, Failure> {
 fn read(clerk: &Clerk) -> Result<Usage, Failure> {
     // The leader publishes its gauges before it answers a later request.
     clerk.transact(Transaction::default())?;
-    Usage::of(&Report::ask(clerk)?).ok_or_else(|| Failure::Unfinished {
-        message: "no node reports the history's size: see kvcli status".into(),
-        code: exit::UNAVAILABLE,
-    })
+    Usage::of(&Report::ask(clerk)?)
+        .ok_or_else(|| Failure::unavailable("no node reports the history's size: see kvcli status"))
 }
 
 impl Forms for Usage {

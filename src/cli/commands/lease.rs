@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::database::DB_0;
-use crate::cli::error::{Failure, UsageError, exit};
+use crate::cli::error::{Failure, UsageError};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
 use crate::cli::output::format::new_table;
@@ -142,12 +142,9 @@ pub fn keep(clerk: &Clerk, lease: LeaseId, interrupt: &Interrupt) -> Failure {
         }
     }
     kept.leave();
-    Failure::Unfinished {
-        message: format!(
-            "lease {lease} is lost: it expired, was revoked, or could not be renewed in time"
-        ),
-        code: exit::NO,
-    }
+    Failure::no(format!(
+        "lease {lease} is lost: it expired, was revoked, or could not be renewed in time"
+    ))
 }
 
 impl Forms for LeaseReply {

@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::database::DB_0;
-use crate::cli::error::{Failure, Outcome, exit};
+use crate::cli::error::{Failure, Outcome};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
 use crate::cli::output::format::shown;
@@ -160,12 +160,9 @@ pub fn hold(
     if is_lost {
         let name = lexer::excerpt(&args.name);
         let program = lexer::word(&args.program[0]);
-        return Err(Failure::Unfinished {
-            message: format!(
-                "the lock {name} was deleted or could not be renewed, so {program} was terminated"
-            ),
-            code: exit::UNKNOWN,
-        });
+        return Err(Failure::unknown(format!(
+            "the lock {name} was deleted or could not be renewed, so {program} was terminated"
+        )));
     }
 
     let note = lock.release().err().map(|error| {
@@ -243,10 +240,7 @@ fn wait_timed_out(clerk: &Clerk, args: &LockArgs) -> Failure {
     };
     let name = lexer::excerpt(&args.name);
     let wait = duration::shown(args.wait);
-    Failure::Unfinished {
-        message: format!("the lock {name} was not acquired within {wait}{holder}"),
-        code: exit::NO,
-    }
+    Failure::no(format!("the lock {name} was not acquired within {wait}{holder}"))
 }
 
 /// The name of this machine and the id of this process.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::status::wait::Wait;
-use crate::cli::error::{Failure, exit};
+use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
@@ -114,14 +114,11 @@ pub(crate) fn transfer(
         }
 
         interrupt.wait(Duration::from_millis(20));
-        if interrupt.is_set() {
-            return Err(Failure::Interrupted);
-        }
+        interrupt.check()?;
     }
 
     let who = to.map_or("no other node has".into(), |id| format!("node {id} has not"));
-    Err(Failure::Unfinished {
-        message: format!("{who} become the leader in time: check the nodes with kvcli status"),
-        code: exit::UNKNOWN,
-    })
+    Err(Failure::unknown(format!(
+        "{who} become the leader in time: check the nodes with kvcli status"
+    )))
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::database::DB_ONLY;
 use super::status::Report;
-use crate::cli::error::{Failure, exit};
+use crate::cli::error::Failure;
 use crate::cli::output::Forms;
 use crate::cli::output::format::{new_table, size};
 use crate::cli::parse::request::Command;
@@ -161,10 +161,7 @@ fn read(clerk: &Clerk, database: Option<u8>) -> Result<Usage, Failure> {
     let report = Report::ask(clerk)?;
     let usage =
         database.map_or_else(|| Usage::of(&report), |number| Usage::of_database(&report, number));
-    usage.ok_or_else(|| Failure::Unfinished {
-        message: "no node reports a quota: see kvcli status".into(),
-        code: exit::UNAVAILABLE,
-    })
+    usage.ok_or_else(|| Failure::unavailable("no node reports a quota: see kvcli status"))
 }
 
 /// Warns if a policy for the whole cluster lets a cache evict the keys of native and etcd clients.

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use rustls::pki_types::{ServerName, UnixTime};
 use serde_json::{Value, json};
 
-use crate::cli::error::{Failure, exit, write_line};
+use crate::cli::error::{Failure, exit, warn};
 use crate::cli::output::Forms;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
@@ -145,11 +145,11 @@ fn make(dir: &Path, nodes: &[Vec<String>], users: &[String]) -> Result<Certifica
 
         let path = dir.join(format!("{file}.pem"));
         for host in hosts.iter().filter(|host| renewal::names_host(&path, host) == Some(false)) {
-            let what = format!(
-                "is kept, and lacks the name {host}. To issue a new one, move it and its key away, \
-                 and repeat this command with all of that node's names"
-            );
-            warn(&path, &what);
+            warn(&format!(
+                "{} is kept, and lacks the name {host}. To issue a new one, move it and its key \
+                 away, and repeat this command with all of that node's names",
+                path.display()
+            ));
             certificates.is_complete = false;
         }
     }
@@ -169,7 +169,7 @@ fn make(dir: &Path, nodes: &[Vec<String>], users: &[String]) -> Result<Certifica
     // Clients' certificates expire with the nodes', but this run may not have named them.
     for (path, left_s) in lifetimes(dir).unwrap_or_default() {
         if let Some(expiry) = left_s.and_then(near_expiry) {
-            warn(&path, &format!("{expiry}: run kvcli tls renew {}", dir.display()));
+            warn(&format!("{} {expiry}: run kvcli tls renew {}", path.display(), dir.display()));
         }
     }
     Ok(certificates)
@@ -196,7 +196,7 @@ fn renew(dir: &Path) -> Result<Certificates, String> {
         let written =
             renewed.and_then(|pem| replace(&path, &pem).map_err(|error| error.to_string()));
         if let Err(why) = &written {
-            warn(&path, &format!("was not renewed: {why}"));
+            warn(&format!("{} was not renewed: {why}", path.display()));
         }
         let is_new = written.is_ok();
         let what = if is_new { "renewed" } else { "not renewed" }.to_string();
@@ -238,10 +238,6 @@ pub(super) fn near_expiry(left_s: u64) -> Option<String> {
         days @ ..30 => Some(format!("expires in {}", counted(days, "day", "days"))),
         _ => None,
     }
-}
-
-fn warn(path: &Path, what: &str) {
-    write_line(&mut io::stderr(), &format!("kvcli: warning: {} {what}", path.display()));
 }
 
 /// Replaces a file atomically, because a node may reload it at any moment.

@@ -49,10 +49,9 @@ pub struct Comparison {
 pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> {
     let revision = clerk.checkpoint().map_err(|error| match error {
         // Scripts take the exit code 1 to mean that replicas differ.
-        Error::No { reason, .. } => Failure::Unfinished {
-            message: format!("cannot compare the replicas: {reason}"),
-            code: exit::UNAVAILABLE,
-        },
+        Error::No { reason, .. } => {
+            Failure::unavailable(format!("cannot compare the replicas: {reason}"))
+        }
         other => other.into(),
     })?;
 
@@ -77,9 +76,7 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> 
         if is_complete || began.elapsed() >= clerk.options().deadline {
             return Ok(comparison);
         }
-        if interrupt.is_set() {
-            return Err(Failure::Interrupted);
-        }
+        interrupt.check()?;
         thread::sleep(POLL);
     }
 }

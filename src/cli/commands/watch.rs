@@ -2,7 +2,6 @@
 
 mod read_ahead;
 
-use std::io;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -11,7 +10,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::database::DB_0;
-use crate::cli::error::{Failure, Outcome, exit, write_line};
+use crate::cli::error::{Failure, Outcome, exit, tell};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::format::shortened;
 use crate::cli::output::{Answer, Forms, Printer};
@@ -130,7 +129,7 @@ pub fn run(
     let began = Instant::now();
     let watcher = clerk.watch(args.watch.clone());
     if let Some(notice) = late_start(args, watcher.position(), began.elapsed()) {
-        write_line(&mut io::stderr(), &format!("kvcli: {notice}"));
+        tell(&format!("kvcli: {notice}"));
     }
 
     let watcher = ReadAhead::start(watcher)
@@ -144,9 +143,7 @@ pub fn run(
 
     while emitter.left > 0 {
         let next = watcher.next_within(MAX_WAIT);
-        if interrupt.is_set() {
-            return Err(Failure::Interrupted);
-        }
+        interrupt.check()?;
 
         match next {
             Ok(changeset) => {
@@ -235,9 +232,7 @@ impl Emitter<'_, '_> {
             }
             pages.push((page.end, page.revision));
 
-            if interrupt.is_set() {
-                return Err(Failure::Interrupted);
-            }
+            interrupt.check()?;
         }
         Ok(Some(pages))
     }

@@ -6,7 +6,7 @@ use std::mem;
 
 use super::staging::leftovers;
 use super::{BATCH_BYTES, BATCH_JOBS, Key};
-use crate::cli::error::{Failure, exit};
+use crate::cli::error::Failure;
 use crate::cli::output::format::size;
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::collection::Collection;
@@ -181,14 +181,11 @@ impl Share {
                  stops if it finds none to evict"
             )));
         }
-        Err(Failure::Unfinished {
-            message: format!(
-                "{OVER_QUOTA}: {sizes}. Nothing was written. Raise the quota above {needed} \
-                 (kvcli{option} quota), or delete keys. Import and restore can also select fewer, \
-                 with --prefix"
-            ),
-            code: exit::NO,
-        })
+        Err(Failure::no(format!(
+            "{OVER_QUOTA}: {sizes}. Nothing was written. Raise the quota above {needed} \
+             (kvcli{option} quota), or delete keys. Import and restore can also select fewer, \
+             with --prefix"
+        )))
     }
 }
 

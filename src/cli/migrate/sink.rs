@@ -3,13 +3,12 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher;
-use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
 
-use crate::cli::error::{Failure, write_line};
+use crate::cli::error::{Failure, tell};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::deadline::{Deadline, cluster_time};
 use crate::cli::loader::forecast::{Footprint, Forecast};
@@ -58,7 +57,7 @@ impl Report {
 
     pub fn note(&self, text: &str) {
         if !self.is_quiet {
-            self.bar.suspend(|| write_line(&mut io::stderr(), text));
+            self.bar.suspend(|| tell(text));
         }
     }
 
@@ -190,7 +189,7 @@ impl Sink<'_> {
 
     /// A hash field may have a [deadline](Deadline::of_field).
     pub fn row(&mut self, row_type: RowType, mut row: Vec<Bytes>) -> Result<(), Failure> {
-        self.check_interrupt()?;
+        self.interrupt.check()?;
         let deadline = Deadline::of_field(row_type, &row);
         let has_expired = self.has_passed(deadline)?;
         let Some(open) = &mut self.open else {
@@ -263,13 +262,6 @@ impl Sink<'_> {
         Ok(())
     }
 
-    pub fn check_interrupt(&self) -> Result<(), Failure> {
-        if self.interrupt.is_set() {
-            return Err(Failure::Interrupted);
-        }
-        Ok(())
-    }
-
     /// The cluster's Unix time when this was first called; 0 if it is unknown.
     pub fn time(&mut self) -> Result<u64, Failure> {
         let time_ms = match (self.time_ms, &mut self.loader) {
@@ -292,7 +284,7 @@ impl Sink<'_> {
         expiry: Expiry,
         end_ms: Option<u64>,
     ) -> Result<Option<(Key, Life)>, Failure> {
-        self.check_interrupt()?;
+        self.interrupt.check()?;
         if !key.name.starts_with(self.prefix) {
             return Ok(None);
         }

@@ -9,7 +9,7 @@ use rustyline::error::ReadlineError;
 use rustyline::history::{FileHistory, History};
 
 use super::secrets::has_secret;
-use crate::cli::error::write_line;
+use crate::cli::error::tell;
 
 pub struct HistoryFile {
     /// `None` if the history cannot be kept.
@@ -53,9 +53,7 @@ impl HistoryFile {
         if let Some(path) = &self.path
             && let Err(error) = action(&mut self.lines, path)
         {
-            let path = path.display();
-            let text = format!("kvcli: cannot {verb} the history: {path}: {error}");
-            write_line(&mut io::stderr(), &text);
+            tell(&format!("kvcli: cannot {verb} the history: {}: {error}", path.display()));
             self.path = None;
         }
     }

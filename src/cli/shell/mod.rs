@@ -21,7 +21,7 @@ use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
 use super::batch::{latency, report};
 use super::dispatch::Session;
-use super::error::{Failure, exit, write_line};
+use super::error::{Failure, exit, tell, write_line};
 use super::output::Style;
 use super::parse::reader::{self, Statement};
 use super::script::Script;
@@ -55,7 +55,7 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
     interact(session, &RefCell::new(keys), out).unwrap_or_else(|error| {
         let text =
             format!("kvcli: cannot use the terminal: {error}; write commands into a pipe instead");
-        write_line(&mut io::stderr(), &text);
+        tell(&text);
         exit::USAGE
     })
 }
@@ -77,13 +77,10 @@ fn interact(
         editor.add_history_entry(line.as_str())?;
     }
 
-    write_line(
-        &mut io::stderr(),
-        &format!(
-            "raftkv {}: help lists the commands, Tab completes, Ctrl-C cancels, Ctrl-D exits",
-            env!("CARGO_PKG_VERSION")
-        ),
-    );
+    tell(&format!(
+        "raftkv {}: help lists the commands, Tab completes, Ctrl-C cancels, Ctrl-D exits",
+        env!("CARGO_PKG_VERSION")
+    ));
 
     let mut script = Script::default();
     loop {
@@ -107,7 +104,7 @@ fn interact(
             Ok(true) => {}
             Ok(false) => return Ok(exit::DONE),
             Err(error) => {
-                write_line(&mut io::stderr(), &format!("kvcli: {error}"));
+                tell(&format!("kvcli: {error}"));
                 return Ok(exit::NO);
             }
         }
@@ -155,7 +152,7 @@ fn read<'a>(
         // is then unknown which of the lines came before it.
         if session.interrupt.is_set() && text.contains('\n') {
             discard_waiting_input();
-            write_line(&mut io::stderr(), "cancelled; nothing was executed");
+            tell("cancelled; nothing was executed");
             return Err(ReadlineError::Interrupted);
         }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
-use super::error::{Failure, write_line};
+use super::error::{Failure, tell};
 use crate::client::Clerk;
 use crate::client::settings::VARIABLES;
 use guarded::Guarded;
@@ -144,8 +144,7 @@ impl Program {
             return Self::start(command);
         }
         if !tree::is_visible() {
-            let warning = "kvcli: without /proc, the program keeps running if kvcli is killed";
-            write_line(&mut io::stderr(), warning);
+            tell("kvcli: without /proc, the program keeps running if kvcli is killed");
             return Self::start(command);
         }
 

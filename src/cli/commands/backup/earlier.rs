@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::BackupFile;
 use super::past::Past;
-use crate::cli::error::{Failure, exit};
+use crate::cli::error::Failure;
 use crate::kv::Kv;
 use crate::machine::StateMachine;
 use crate::raft::Index;
@@ -52,11 +52,10 @@ pub(super) fn save(past: &Past, file: &Path, before: Before) -> Result<BackupFil
 fn first_at(past: &Past, time: UnixMs) -> Result<Index, Failure> {
     let earlier = past.base_written_before(time)?;
     let base = past.base_from(earlier)?.unwrap_or(earlier);
-    dated::search(past, base, time)?.first_entry().map_err(|problem| Failure::Unfinished {
-        message: format!(
+    dated::search(past, base, time)?.first_entry().map_err(|problem| {
+        Failure::no(format!(
             "the cluster's past was not saved: {problem}. Give --before-index, or restore keys \
              from a backup"
-        ),
-        code: exit::NO,
+        ))
     })
 }

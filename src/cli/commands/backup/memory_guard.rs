@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
-use crate::cli::error::{Failure, exit};
+use crate::cli::error::Failure;
 use crate::cli::output::format::size;
 use crate::memory::process::{free_bytes, resident_bytes};
 
@@ -26,12 +26,11 @@ impl MemoryGuard {
     }
 
     pub fn exceeded(self) -> Failure {
-        let message = format!(
+        Failure::no(format!(
             "nothing was changed: the replay needs as much memory as the store had, and only {} are \
              to spare here. Run kvcli on a machine with more",
             size(self.limit)
-        );
-        Failure::Unfinished { message, code: exit::NO }
+        ))
     }
 }
 

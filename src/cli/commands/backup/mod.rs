@@ -22,7 +22,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::{snapshot, status};
-use crate::cli::error::{Failure, exit};
+use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
 use crate::cli::output::format::{progress_bar, size};
@@ -145,9 +145,7 @@ enum Attempt {
 }
 
 fn take_snapshot(clerk: &Clerk, node: NodeId, interrupt: &Interrupt) -> Result<Attempt, Failure> {
-    if interrupt.is_set() {
-        return Err(Failure::Interrupted);
-    }
+    interrupt.check()?;
     // A named node always has one result.
     let taken = snapshot::take(clerk, Some(node), interrupt)?.remove(0);
     Ok(match taken.index() {
@@ -184,7 +182,7 @@ fn first_snapshot(
         }
     }
 
-    Err(unavailable(Vec::from_iter(failures.into_values()).join("; ")))
+    Err(Failure::unavailable(Vec::from_iter(failures.into_values()).join("; ")))
 }
 
 /// Waits for a node that has applied `revision`. Returns all that have, with the leader last.
@@ -210,12 +208,10 @@ fn await_sources(
             return Ok(found.map(|(status, address)| (status.id, address)).collect());
         }
 
-        if interrupt.is_set() {
-            return Err(Failure::Interrupted);
-        }
+        interrupt.check()?;
         if Instant::now() >= deadline {
             let node = wanted.map_or("any node".to_string(), |id| format!("node {id}"));
-            return Err(unavailable(format!(
+            return Err(Failure::unavailable(format!(
                 "no answer from {node} with all changes up to revision {revision}: see kvcli status"
             )));
         }
@@ -233,14 +229,12 @@ fn fetch(
 ) -> Result<Option<Piece>, Failure> {
     let deadline = Instant::now() + clerk.options().deadline;
     loop {
-        if interrupt.is_set() {
-            return Err(Failure::Interrupted);
-        }
+        interrupt.check()?;
         match clerk.fetch_snapshot(address, snapshot, offset) {
             Ok(piece) => return Ok(piece),
             Err(_) if Instant::now() < deadline => thread::sleep(RETRY_INTERVAL),
             Err(error) => {
-                return Err(unavailable(format!(
+                return Err(Failure::unavailable(format!(
                     "cannot download the snapshot from {address}: {error}"
                 )));
             }
@@ -248,14 +242,10 @@ fn fetch(
     }
 }
 
-fn unavailable(message: String) -> Failure {
-    let code = exit::UNAVAILABLE;
-    Failure::Unfinished { message, code }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::error::exit;
 
     #[test]
     fn a_backup_asks_a_silent_or_lagging_node_again_and_a_failing_one_only_once() {

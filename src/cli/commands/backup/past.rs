@@ -7,10 +7,10 @@ use std::io;
 use std::thread;
 use std::time::Instant;
 
+use super::RETRY_INTERVAL;
 use super::memory_guard::{Guarded, MemoryGuard};
-use super::{RETRY_INTERVAL, unavailable};
 use crate::cli::commands::status;
-use crate::cli::error::{Failure, exit, write_line};
+use crate::cli::error::{Failure, warn};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::format::progress_bar;
 use crate::client::{Clerk, NodeRequestError};
@@ -85,7 +85,10 @@ impl<'a> Past<'a> {
         if past.sources.get_mut().is_empty() {
             let mut problems = past.problems();
             problems.extend(wanted.map(|id| format!("node {id} was to send it")));
-            return Err(unavailable(format!("no node has sent its log: {}", problems.join("; "))));
+            return Err(Failure::unavailable(format!(
+                "no node has sent its log: {}",
+                problems.join("; ")
+            )));
         }
         Ok(past)
     }
@@ -125,13 +128,10 @@ impl<'a> Past<'a> {
     fn ask(&self, source: &Source, what: What) -> Result<Result<Answer, String>, Failure> {
         let request = Request { is_archived: source.is_archived, what };
         let ask = Ask::Replay(codec::to_bytes(&request));
-        if self.interrupt.is_set() {
-            return Err(Failure::Interrupted);
-        }
+        self.interrupt.check()?;
         Ok(match self.clerk.ask_server(&source.address, &ask) {
             Err(NodeRequestError::Denied(why)) => {
-                let message = format!("only an administrator may read the log: {why}");
-                return Err(Failure::Unfinished { message, code: exit::NO });
+                return Err(Failure::no(format!("only an administrator may read the log: {why}")));
             }
             Err(error) => Err(error.to_string()),
             Ok(Answer::Invalid(why)) => Err(why),
@@ -175,7 +175,7 @@ impl<'a> Past<'a> {
                 return Ok(None);
             }
             if is_overdue {
-                return Err(unavailable(format!(
+                return Err(Failure::unavailable(format!(
                     "the log cannot be read: {}",
                     failures.join("; ")
                 )));
@@ -241,7 +241,8 @@ impl<'a> Past<'a> {
         let mut sources = self.sources.borrow().clone();
         sources.retain(|source| source.snapshots.contains_key(&index));
         let bar = progress_bar("copying [{bar:24}] {bytes} of {total_bytes}, {eta} left");
-        let mut result = Err(unavailable(format!("no node has a snapshot up to entry {index}")));
+        let mut result =
+            Err(Failure::unavailable(format!("no node has a snapshot up to entry {index}")));
         for chosen in sources.iter().map(|source| (source.node, source.is_archived)) {
             let piece = |answer| match answer {
                 Answer::Piece { bytes, length } => {
@@ -323,10 +324,7 @@ impl<'a> Past<'a> {
             if matches!(error, Failure::Interrupted) {
                 return Err(Failure::Interrupted);
             }
-            write_line(
-                &mut io::stderr(),
-                &format!("kvcli: warning: a snapshot is skipped: {error}"),
-            );
+            warn(&format!("a snapshot is skipped: {error}"));
         }
         // The downloaded snapshot is deleted, because an undo may save its keys in `TMPDIR` too.
         self.received.take();
@@ -343,9 +341,9 @@ impl<'a> Past<'a> {
             ReplayError::Snapshot(error) => ("a snapshot".into(), error.to_string()),
             ReplayError::Entry(index, why) => (format!("entry {index}"), why),
         };
-        let message =
-            format!("{what} cannot be replayed: {why}. Use the kvcli of the nodes' release");
-        Failure::Unfinished { message, code: exit::NO }
+        Failure::no(format!(
+            "{what} cannot be replayed: {why}. Use the kvcli of the nodes' release"
+        ))
     }
 
     /// The failure for a missing entry, which says what is left.
@@ -364,7 +362,7 @@ impl<'a> Past<'a> {
         if !problems.is_empty() {
             message += &format!(". Repeat this when all nodes answer ({})", problems.join("; "));
         }
-        Ok(Failure::Unfinished { message, code: exit::NO })
+        Ok(Failure::no(message))
     }
 
     /// Why a listing may be incomplete.
@@ -408,9 +406,7 @@ impl History for Past<'_> {
                 continue;
             };
             for entry in entries.iter().take_while(|entry| entry.id.index <= self.last) {
-                if self.interrupt.is_set() {
-                    return Err(Failure::Interrupted);
-                }
+                self.interrupt.check()?;
                 // Reading the resident memory takes longer than most entries.
                 if entry.id.index.is_multiple_of(64) || entry.weight() > 64 << 10 {
                     self.guard.check()?;

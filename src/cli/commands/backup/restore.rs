@@ -1,7 +1,6 @@
 //! Restores keys and function libraries from a backup into a running cluster.
 
 use std::collections::{BTreeSet, HashSet};
-use std::io;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -10,7 +9,7 @@ use super::args::RestoreArgs;
 use super::contents::Contents;
 use super::skipped::{Comparison, Skipped};
 use crate::cli::confirm;
-use crate::cli::error::{Failure, exit, write_line};
+use crate::cli::error::{Failure, tell, warn};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::deadline::{add_field_deadline, cluster_time};
 use crate::cli::loader::forecast::{Capacity, Effect, Footprint, Forecast, leader_status};
@@ -178,13 +177,12 @@ pub(crate) fn run(
 
     let plan = restore.check(&names, may_ask && !args.is_confirmed && !args.is_missing_only)?;
     if args.includes_leased && plan.leased > 0 {
-        let warning = format!(
-            "kvcli: warning: {} skipped, because the lease has ended or the value is not a \
-             string. To give such keys a TTL instead, pass their lines of kvcli --backup FILE \
-             export to kvcli import - --leased-ttl TIME",
+        warn(&format!(
+            "{} skipped, because the lease has ended or the value is not a string. To give such \
+             keys a TTL instead, pass their lines of kvcli --backup FILE export to kvcli import - \
+             --leased-ttl TIME",
             counted(plan.leased, "key is", "keys are")
-        );
-        write_line(&mut io::stderr(), &warning);
+        ));
     }
     if args.is_dry_run {
         if args.is_missing_only {
@@ -303,7 +301,7 @@ impl<'a> Restore<'a> {
         if let Some(capacity) = capacity
             && let Some(warning) = capacity.check(&effect)?
         {
-            write_line(&mut io::stderr(), &warning);
+            tell(&warning);
         }
 
         if args.is_dry_run {
@@ -347,8 +345,7 @@ impl<'a> Restore<'a> {
         } else {
             format!(", only in {}", named(&elsewhere))
         };
-        let code = exit::NO;
-        Ok(Failure::Unfinished { message, code })
+        Ok(Failure::no(message))
     }
 
     fn forecast(&self) -> Result<Effect, Failure> {
@@ -513,9 +510,7 @@ impl<'a> Restore<'a> {
         value: Bytes,
         life: Life,
     ) -> Result<(), Failure> {
-        if self.interrupt.is_set() {
-            return Err(Failure::Interrupted);
-        }
+        self.interrupt.check()?;
         if loader.skip_written(&key)? {
             return Ok(());
         }

@@ -1,8 +1,6 @@
 //! Compares the keys that a restore or an undo has skipped with their saved values.
 
-use std::io;
-
-use crate::cli::error::write_line;
+use crate::cli::error::warn;
 use crate::cli::loader::Key;
 use crate::client::{Clerk, transaction};
 use crate::kv::Content;
@@ -27,13 +25,12 @@ pub(super) struct Skipped {
 impl Skipped {
     /// Names keys that are not equal. `more` follows the number of the others.
     pub fn warn(&self, more: &str) {
-        let warn = |text| write_line(&mut io::stderr(), &format!("kvcli: warning: {text}"));
         for (key, how) in &self.named {
-            warn(format!("key {key} is skipped, and {how}"));
+            warn(&format!("key {key} is skipped, and {how}"));
         }
         let unnamed = self.differing + self.missing - self.named.len() as u64;
         if unnamed > 0 {
-            warn(format!("{unnamed} more skipped keys {more}"));
+            warn(&format!("{unnamed} more skipped keys {more}"));
         }
     }
 }
@@ -72,8 +69,7 @@ impl<'a> Comparison<'a> {
         let results = clerk.map(|clerk| clerk.redis(jobs.collect()));
         // The other keys are restored, so a failed comparison is only a warning.
         if let Some(Err(error)) = &results {
-            let warning = format!("kvcli: warning: cannot compare the skipped keys: {error}");
-            write_line(&mut io::stderr(), &warning);
+            warn(&format!("cannot compare the skipped keys: {error}"));
             *clerk = None;
         }
         let Some(Ok(results)) = results else {

@@ -10,8 +10,8 @@ mod survey;
 mod walk;
 mod watch;
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ use super::args::{RestoreArgs, UndoArgs};
 use super::restore::{Restore, Restored};
 use super::saved_keys::{self, Deleted, SavedKeys};
 use crate::cli::confirm;
-use crate::cli::error::{Failure, write_line};
+use crate::cli::error::{Failure, tell, warn};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::Guard;
 use crate::cli::output::Forms;
@@ -80,11 +80,7 @@ fn shown(time: Option<UnixMs>) -> String {
 }
 
 fn note(text: &str) {
-    write_line(&mut io::stderr(), &format!("kvcli: note: {text}"));
-}
-
-fn warn(text: &str) {
-    write_line(&mut io::stderr(), &format!("kvcli: warning: {text}"));
+    tell(&format!("kvcli: note: {text}"));
 }
 
 /// Restores the keys of a deletion, in one database or in all. `may_ask` is set if standard input

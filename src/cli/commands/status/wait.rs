@@ -1,10 +1,9 @@
 //! `kvcli status --wait`: polls the nodes until every member is ready.
 
-use std::io;
 use std::time::{Duration, Instant};
 
 use super::Report;
-use crate::cli::error::{Failure, write_line};
+use crate::cli::error::{Failure, tell};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::parse::spec::Arguments;
 use crate::client::Clerk;
@@ -64,9 +63,7 @@ impl Wait {
 
         loop {
             let report = Report::survey(clerk)?;
-            if interrupt.is_set() {
-                return Err(Failure::Interrupted);
-            }
+            interrupt.check()?;
 
             let waited = began.elapsed();
             let obstacle = self.check(&report, &mut goal, waited).err();
@@ -78,7 +75,7 @@ impl Wait {
                 && obstacle != printed
                 && let Some(why) = &obstacle
             {
-                write_line(&mut io::stderr(), &format!("kvcli: waiting: {why}"));
+                tell(&format!("kvcli: waiting: {why}"));
                 printed = obstacle;
             }
             interrupt.wait(POLL);

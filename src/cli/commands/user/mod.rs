@@ -3,10 +3,9 @@
 pub mod args;
 pub mod list;
 
-use std::io;
 use std::path::Path;
 
-use crate::cli::error::{Failure, exit, write_line};
+use crate::cli::error::{Failure, tell, warn};
 use crate::cli::login;
 use crate::cli::output::Answer;
 use crate::cli::parse::lexer;
@@ -54,8 +53,9 @@ pub(crate) fn run(
 
     let answer = execute(clerk, command, scope, is_piped)?;
     if is_widened {
-        let warning = "had this grant in all databases, and has lost it in all of them";
-        write_line(&mut io::stderr(), &format!("kvcli: warning: \"{name}\" {warning}"));
+        warn(&format!(
+            "\"{name}\" had this grant in all databases, and has lost it in all of them"
+        ));
     }
 
     held.retain(|(place, other)| {
@@ -67,7 +67,7 @@ pub(crate) fn run(
         return Ok(answer);
     }
     let commands = Vec::from_iter(held.iter().map(|held| revocation(name, held))).join("; ");
-    Err(refusal(format!(
+    Err(Failure::no(format!(
         "the grant is revoked, but \"{name}\" keeps this access through others. To revoke all \
          that those give, run in a kvcli without --db and select: {commands}"
     )))
@@ -126,12 +126,13 @@ fn execute(
         UserCommand::Add { name, grants, proof } => {
             let users = clerk.users()?;
             if users.iter().any(|user| user.name == *name) {
-                return Err(refusal(format!("user \"{name}\" already exists")));
+                return Err(Failure::no(format!("user \"{name}\" already exists")));
             }
             if name.contains(':') && *proof != Credential::Certificate {
-                let warning = "kvcli: warning: what follows the colon is part of the name, and \
-                               not the password as in etcdctl";
-                write_line(&mut io::stderr(), warning);
+                warn(
+                    "what follows the colon is part of the name, and not the password as in \
+                     etcdctl",
+                );
             }
             if users.is_empty() {
                 check_first_user(clerk, name, grants, proof)?;
@@ -148,7 +149,7 @@ fn execute(
             let has_name = |user: &User| user.name == name;
             if !clerk.users()?.iter().any(has_name) {
                 // The operand may be the new password.
-                return Err(refusal("NAME is no user whose password you may change".into()));
+                return Err(Failure::no("NAME is no user whose password you may change"));
             }
 
             let password = hashed(&name, proof, is_piped)?;
@@ -199,32 +200,25 @@ fn check_first_user(
     proof: &Credential,
 ) -> Result<(), Failure> {
     if !grants.iter().any(Grant::is_admin) {
-        return Err(refusal(String::from(
+        return Err(Failure::no(
             "there are no users yet, and the first one must be an administrator: run user add \
              admin --admin, and log in as admin to add the others",
-        )));
+        ));
     }
 
     let tls = clerk.options().tls.as_ref();
     let files = tls.and_then(|tls| tls.settings());
     let has_certificate = files.is_some_and(|files| files.own.is_some());
     if *proof == Credential::Certificate && !has_certificate {
-        return Err(refusal(
+        return Err(Failure::no(
             "the first user would be locked out without a matching certificate: pass one with \
-             --tls-cert, or give the user a password"
-                .into(),
+             --tls-cert, or give the user a password",
         ));
     }
 
     let name = settings::shown_name(name);
-    let text = format!("\"{name}\" is the first user: all clients must now log in");
-    write_line(&mut io::stderr(), &text);
+    tell(&format!("\"{name}\" is the first user: all clients must now log in"));
     Ok(())
-}
-
-fn refusal(message: String) -> Failure {
-    let code = exit::NO;
-    Failure::Unfinished { message, code }
 }
 
 /// The password hash to store; empty for certificate authentication.
@@ -279,6 +273,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
+    use crate::cli::error::exit;
     use crate::client::{Answered, CallError, Options, Stop, Transport};
     use crate::kv::{Kv, Limits};
     use crate::machine::{At, StateMachine};

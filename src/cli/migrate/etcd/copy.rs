@@ -158,9 +158,7 @@ impl<'a> Copy<'a> {
             let is_new = self.is_new(&found);
             self.put(found, is_new.then_some(created))?;
 
-            if interrupt.is_set() {
-                return Err(Failure::Interrupted);
-            }
+            interrupt.check()?;
         }
 
         if has_moved_lock {
@@ -205,9 +203,7 @@ impl<'a> Copy<'a> {
 
             self.renew_leases()?;
             self.report.bar.set_position(places.len() as u64);
-            if interrupt.is_set() {
-                return Err(Failure::Interrupted);
-            }
+            interrupt.check()?;
         }
 
         let file = file.into_inner().map_err(|error| self.failed(error.into_error()))?;

@@ -178,7 +178,7 @@ pub fn read(source: &Client, sink: &mut Sink) -> Result<(), Failure> {
                 sink.put(key, value, expiry)?;
             }
         }
-        sink.check_interrupt()?;
+        sink.interrupt.check()?;
     }
 
     let head = etcd.head(sink.prefix, pages.revision).map_err(failed)?;

@@ -178,10 +178,8 @@ impl Keys<'_> {
         &mut self,
         mut each: impl FnMut(&Record, Option<u64>) -> io::Result<()>,
     ) -> Result<Revision, Failure> {
-        let mut pass_on = |record: &Record, since_ms: Option<u64>| {
-            if self.interrupt.is_set() {
-                return Err(Failure::Interrupted);
-            }
+        let mut pass_on = |record: &Record, since_ms: Option<u64>| -> Result<(), Failure> {
+            self.interrupt.check()?;
             // A key without time left is about to be removed.
             if record.key.starts_with(self.prefix) && record.expiry != Expiry::In(0) {
                 each(record, since_ms)?;

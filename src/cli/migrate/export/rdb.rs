@@ -1,6 +1,6 @@
 //! `kvcli export --format rdb`: chooses the file's dialect, and names what that cannot hold.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use indicatif::ProgressBar;
 
 use super::super::unix_ms;
 use super::{Exported, Keys, Source};
-use crate::cli::error::{Failure, write_line};
+use crate::cli::error::{Failure, tell};
 use crate::cli::loader::Key;
 use crate::cli::parse::spec::Arguments;
 use crate::kv::collection::Kind;
@@ -68,7 +68,7 @@ fn name(record: &Record) -> Key {
 }
 
 fn note(bar: &ProgressBar, text: &str) {
-    bar.suspend(|| write_line(&mut io::stderr(), text));
+    bar.suspend(|| tell(text));
 }
 
 /// The oldest dialect that holds the keys. It takes a pass of its own, because the version comes

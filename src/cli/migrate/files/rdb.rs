@@ -99,7 +99,7 @@ pub fn read(
     let mut saved_ms = None;
 
     loop {
-        sink.check_interrupt()?;
+        sink.interrupt.check()?;
         let record = file.next_record().map_err(|error| invalid(name, file.position(), &error))?;
         let now_ms = match clock {
             Clock::Source { ahead_ms } => Some(unix_ms() + ahead_ms),

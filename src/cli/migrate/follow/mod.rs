@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::retry::MAX_OUTAGE;
 use super::sink::Report;
-use crate::cli::error::{Failure, exit};
+use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::Key;
 use crate::util::plural::counted;
@@ -171,13 +171,10 @@ fn extra_key(key: &Key) -> Failure {
 }
 
 fn loss_at_source(what: &str) -> Failure {
-    Failure::Unfinished {
-        message: format!(
-            "the source {what}. The copy is kept as it was, because it may be the only one: save \
-             it before you import again"
-        ),
-        code: exit::NO,
-    }
+    Failure::no(format!(
+        "the source {what}. The copy is kept as it was, because it may be the only one: save \
+         it before you import again"
+    ))
 }
 
 /// Counts the compared keys, and names the first that differ.

@@ -21,7 +21,7 @@ use super::redis::server::Server;
 use super::sink::{Report, Sink};
 use super::spool::Spool;
 use super::{redis, retry};
-use crate::cli::error::{Failure, exit, write_line};
+use crate::cli::error::{Failure, tell};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::forecast::{Capacity, Effect, Forecast, leader_status};
 use crate::cli::loader::{Key, Loader};
@@ -235,7 +235,7 @@ impl Import<'_> {
             match etcd.count(b"", 0) {
                 Err(error) if !error.says("permission denied") => return Err(failed(error)),
                 Err(_) if self.args.follow.is_some() => return Err(Failure::Input(why.into())),
-                Err(_) => warn(&format!("warning: {why}")),
+                Err(_) => tell(&format!("warning: {why}")),
                 Ok(_) => {}
             }
         }
@@ -270,7 +270,7 @@ impl Import<'_> {
         if self.args.follow.is_some() {
             return Err(Failure::Input("--follow needs an administrator".into()));
         }
-        warn(
+        tell(
             "warning: revisions start anew, and leases become TTLs. Restart every client that \
              watches. Keeping them needs an administrator",
         );
@@ -365,7 +365,7 @@ impl Import<'_> {
             return self.load(|sink| read_file(name, saved, args, sink));
         };
         let checked = size(spool.len());
-        warn(&format!("only the first {checked} of {name} were checked against the quota: {why}"));
+        tell(&format!("only the first {checked} of {name} were checked against the quota: {why}"));
         self.load(|sink| read_file(name, saved.chain(input), args, sink))
     }
 
@@ -379,7 +379,7 @@ impl Import<'_> {
             }
             // Whether a switch can succeed depends on the keys of the target.
             Err(error) if self.args.is_dry_run && self.args.follow.is_none() => {
-                warn(&format!("the quota is not checked: {error}"));
+                tell(&format!("the quota is not checked: {error}"));
             }
             Err(error) => return Err(error.into()),
         }
@@ -440,7 +440,7 @@ impl Import<'_> {
         if let Some(capacity) = self.capacity
             && let Some(warning) = capacity.check(&effect)?
         {
-            warn(&warning);
+            tell(&warning);
         }
         Ok(effect)
     }
@@ -472,13 +472,8 @@ impl Import<'_> {
 
         let written = sink.loader.as_ref().map(|loader| loader.written);
         if let (Err(Failure::Input(why)), Some(keys @ 1..)) = (&read, written) {
-            return Err(Failure::Unfinished {
-                message: format!(
-                    "{} imported before the error: {why}",
-                    counted(keys, "key was", "keys were")
-                ),
-                code: exit::NO,
-            });
+            let keys = counted(keys, "key was", "keys were");
+            return Err(Failure::no(format!("{keys} imported before the error: {why}")));
         }
         read?;
 
@@ -493,10 +488,6 @@ impl Import<'_> {
             followed: None,
         })
     }
-}
-
-fn warn(text: &str) {
-    write_line(&mut io::stderr(), text);
 }
 
 fn unreadable(name: &str, error: &io::Error) -> Failure {

@@ -187,7 +187,7 @@ impl Census {
         let pattern = pattern(sink.prefix);
         let mut cursor = Cursor::default();
         while let Some(keys) = server.scan(&mut cursor, &pattern)? {
-            sink.check_interrupt().map_err(Stop::Sink)?;
+            sink.interrupt.check().map_err(Stop::Sink)?;
             if !read(server, &keys)?.into_iter().all(&mut is_known) {
                 return Ok(false);
             }

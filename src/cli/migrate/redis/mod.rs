@@ -217,7 +217,7 @@ fn copy_until_restart(
     while server.run_id() == run_id
         && let Some(keys) = server.scan(&mut cursor, &pattern)?
     {
-        sink.check_interrupt().map_err(Stop::Sink)?;
+        sink.interrupt.check().map_err(Stop::Sink)?;
         copied.extend(copy_keys(server, database, &keys, sink).map_err(Stop::Sink)?);
     }
 

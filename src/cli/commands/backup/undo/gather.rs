@@ -6,8 +6,8 @@ use std::path::Path;
 use super::super::past::Past;
 use super::super::saved_keys::{self, Deleted};
 use super::survey::{MAX_OTHERS, Survey, Wanted};
-use super::{Undo, note, warn};
-use crate::cli::error::{Failure, exit};
+use super::{Undo, note};
+use crate::cli::error::{Failure, warn};
 use crate::raft::Index;
 use crate::replay::History;
 use crate::storage::Identity;
@@ -120,8 +120,7 @@ impl Undo<'_> {
 
     fn no_deletion(&self) -> Failure {
         let place = self.database.map_or(String::new(), |number| format!(" in database {number}"));
-        let message = format!("no deletion has the id {}{place}: kvcli undo lists them", self.id);
-        Failure::Unfinished { message, code: exit::NO }
+        Failure::no(format!("no deletion has the id {}{place}: kvcli undo lists them", self.id))
     }
 
     /// Leaves out the deletions whose keys are back, or that an archive or a file has already.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::super::past::Past;
+use super::shown;
 use super::walk::{Event, Row, walk};
-use super::{shown, warn};
-use crate::cli::error::Failure;
+use crate::cli::error::{Failure, warn};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
 use crate::cli::output::format::new_table;
