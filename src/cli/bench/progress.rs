@@ -20,14 +20,8 @@ impl Progress {
     pub fn new(what: &'static str, length: u64) -> Self {
         let bar = ProgressBar::new(length).with_prefix(what);
         let style = ProgressStyle::with_template("{prefix:9} [{bar:32}] {percent:>3}%  {msg}");
-        Progress {
-            bar: match style {
-                Ok(style) => bar.with_style(style),
-                Err(_) => bar,
-            },
-            drawn: Duration::ZERO,
-            count: 0,
-        }
+        let bar = bar.with_style(style.expect("the template is valid"));
+        Progress { bar, drawn: Duration::ZERO, count: 0 }
     }
 
     /// Draws the progress bar, at most once in 200 ms. `count` is the number of all requests so
@@ -42,11 +36,5 @@ impl Progress {
         self.count = count;
         self.bar.set_position(position);
         self.bar.set_message(format!("{rate:.0} requests/s"));
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        self.bar.finish_and_clear();
     }
 }

@@ -64,19 +64,12 @@ pub fn run(
 ) -> Result<SizeReport, Failure> {
     let mut sizes = SizeReport::new(database, args.prefix.clone(), args.limit);
     let bar = progress_bar("measuring {spinner} {pos} keys, {msg}, {elapsed}");
-    let result = loop {
-        match clerk.measure(&mut sizes) {
-            Ok(true) => break Ok(sizes),
-            Ok(false) if interrupt.is_set() => break Err(Failure::Interrupted),
-            Ok(false) => {
-                bar.set_message(size(sizes.total.bytes));
-                bar.set_position(sizes.total.keys);
-            }
-            Err(error) => break Err(error.into()),
-        }
-    };
-    bar.finish_and_clear();
-    result
+    while !clerk.measure(&mut sizes)? {
+        interrupt.check()?;
+        bar.set_message(size(sizes.total.bytes));
+        bar.set_position(sizes.total.keys);
+    }
+    Ok(sizes)
 }
 
 /// A table whose last column is a name, and whose columns before `text_from` are numbers.

@@ -90,19 +90,13 @@ pub fn take(
         bar.tick();
 
         if writing.is_empty() || Instant::now() >= deadline {
-            break;
+            return Ok(all);
         }
-        if interrupt.is_set() {
-            bar.finish_and_clear();
-            return Err(Failure::Interrupted);
-        }
+        interrupt.check()?;
 
         thread::sleep(pause);
         pause = (2 * pause).min(POLL_INTERVALS[1]);
     }
-
-    bar.finish_and_clear();
-    Ok(all)
 }
 
 /// Triggers the snapshots, as an administrator. Returns all results and the nodes still writing.

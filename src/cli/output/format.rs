@@ -93,7 +93,7 @@ pub(crate) fn new_table() -> Table {
     table
 }
 
-/// A progress bar, drawn only if standard error is a terminal.
+/// A progress bar, drawn only if standard error is a terminal. Dropping it clears it.
 pub(crate) fn progress_bar(template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the template is valid");
     ProgressBar::new(0).with_style(style)

@@ -132,9 +132,8 @@ pub(in crate::cli) fn download_to<T>(
             bar.set_position(offset);
         }
         Ok(piece.map(|piece| piece.bytes))
-    });
-    bar.finish_and_clear();
-    Ok((saved?, node, snapshot))
+    })?;
+    Ok((saved, node, snapshot))
 }
 
 /// The result of asking one node for a snapshot.

@@ -261,7 +261,6 @@ impl<'a> Past<'a> {
                 break;
             }
         }
-        bar.finish_and_clear();
         result
     }
 
@@ -397,8 +396,7 @@ impl History for Past<'_> {
     }
 
     fn entries(&self, mut after: Index, visit: Visit<'_>) -> Result<(), Failure> {
-        let bar = progress_bar("reading [{bar:24}] {pos} of {len} entries, {eta} left")
-            .with_finish(indicatif::ProgressFinish::AndClear);
+        let bar = progress_bar("reading [{bar:24}] {pos} of {len} entries, {eta} left");
         bar.set_length(self.last.saturating_sub(after));
         while after < self.last {
             let Some(entries) = self.chunk(after + 1)? else {

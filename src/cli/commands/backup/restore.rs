@@ -352,13 +352,11 @@ impl<'a> Restore<'a> {
         let bar = progress_bar("checking {spinner} {pos} keys, {elapsed}");
         let mut forecast = Forecast::new(self.clerk);
         forecast.keeps_existing = self.args.is_missing_only;
-        let selected = self.select(self.args.database, |key, content, life| {
+        self.select(self.args.database, |key, content, life| {
             bar.inc(1);
             let footprint = footprint(&key, &content, life);
             forecast.add(key, footprint)
-        });
-        bar.finish_and_clear();
-        selected?;
+        })?;
         forecast.finish()
     }
 

@@ -67,45 +67,40 @@ pub fn change(
     let longest = MAX_POLL_INTERVAL.min(timeout / 50);
     let mut pause = longest / 20;
 
-    let result = loop {
-        let step = match poll(clerk, &goal, &changed) {
+    loop {
+        let state = clerk.members().map(|report| progress::now(&report, &goal, changed.index));
+        let text = match state {
             Ok(ChangeState::Done { message, index }) => {
-                let is_new = changed.is_new;
-                break Ok(Done { message, index, is_new });
+                return Ok(Done { message, index, is_new: changed.is_new });
             }
-            Ok(ChangeState::Undone(message)) => break Err((exit::NO, message)),
-            Ok(ChangeState::TooSlow(message)) => break Err((exit::UNKNOWN, message)),
+            Ok(ChangeState::Undone(message)) => return Err(Failure::no(message)),
+            Ok(ChangeState::TooSlow(message)) => return Err(Failure::unknown(message)),
             Ok(ChangeState::Lost) => {
                 changed = submit(clerk, change, force)?;
-                None
+                "resubmitting the change".into()
             }
             Ok(ChangeState::Step { text, measure }) => {
                 if last_measure.replace(measure) != Some(measure) {
                     deadline = Instant::now() + timeout;
                 }
-                Some(text)
+                text
             }
-            Err(_) if interrupt.is_set() => None,
-            Err(error) => Some(error.to_string()),
+            Err(error) => error.to_string(),
         };
-        let text = step.unwrap_or_else(|| "resubmitting the change".into());
 
         if interrupt.is_set() {
             let message = "stopped waiting; the change continues, and `kvcli member list` shows it";
-            break Err((exit::INTERRUPTED, message.into()));
+            return Err(Failure::Unfinished { message: message.into(), code: exit::INTERRUPTED });
         }
         if Instant::now() >= deadline {
-            break Err((exit::UNKNOWN, no_progress(timeout, &text)));
+            return Err(Failure::unknown(no_progress(timeout, &text)));
         }
 
         bar.set_message(escape::message(&text));
         bar.tick();
         thread::sleep(pause);
         pause = (2 * pause).min(longest);
-    };
-
-    bar.finish_and_clear();
-    result.map_err(|(code, message)| Failure::Unfinished { message, code })
+    }
 }
 
 fn no_progress(timeout: Duration, text: &str) -> String {
@@ -136,9 +131,4 @@ fn submit(clerk: &Clerk, change: &ChangeRequest, force: bool) -> Result<MembersC
         }
         error => Failure::Client(error),
     })
-}
-
-fn poll(clerk: &Clerk, goal: &Goal, changed: &MembersChanged) -> Result<ChangeState, Error> {
-    let report = clerk.members()?;
-    Ok(progress::now(&report, goal, changed.index))
 }
