@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::commands::backup::contents::Contents;
 use super::commands::member::list::Listing;
 use super::commands::status::Report;
+use super::commands::status::wait::Wait;
 use super::commands::{
     backup, database, doctor, du, help, history, lease, lock, member, nodes, quota, show, snapshot,
     top, txn, user, verify, watch,
@@ -23,13 +24,14 @@ use super::output::metadata::{Conditional, Exists, KeyMetadata, RemainingTtl};
 use super::output::{Answer, Forms, Printer, Style};
 use super::parse::invocation::{Invocation, Target};
 use super::parse::lexer;
-use super::parse::request::{Command, Extent, Format, Input, LeaseCommand, Range};
+use super::parse::request::{
+    Command, Extent, Format, Input, LeaseCommand, LockArgs, Range, WatchArgs,
+};
 use super::{confirm, defaults, globs};
 use crate::client::{CasOutcome, Clerk, Error};
 use crate::kv::{Life, Scan};
 use crate::util::input::quote;
 use crate::wire::frame::MAX_PAYLOAD;
-use crate::wire::members::ChangeRequest;
 
 /// A client and the settings that persist between commands.
 pub struct Session {
@@ -139,7 +141,6 @@ impl Session {
     ) -> Result<Outcome, Failure> {
         let database = database::resolve(invocation, self.selected)?;
         self.clerk.select(database);
-        let chosen = database::chosen(invocation, self.selected);
 
         if !printer.is_single()
             && let Some(warning) =
@@ -149,78 +150,214 @@ impl Session {
         }
         lease::check_unambiguous(&self.clerk, &invocation.padded_leases)?;
 
-        match &invocation.command {
-            Command::User(command) => {
+        if self.confirms && confirm::deletes_everything(&invocation.command) {
+            confirm::ask(&self.clerk.servers(), database, &self.interrupt)?;
+        }
+        self.execute(invocation, database, printer)
+    }
+
+    /// An arm yields the command's answer, or returns early if the command streams its output or
+    /// has a note of its own.
+    fn execute(
+        &mut self,
+        invocation: &Invocation,
+        database: u8,
+        printer: &mut Printer,
+    ) -> Result<Outcome, Failure> {
+        let (clerk, interrupt) = (&self.clerk, &*self.interrupt);
+        let command = &invocation.command;
+        let chosen = database::chosen(invocation, self.selected);
+        let is_single = printer.is_single();
+
+        let answer = match command {
+            Command::Get { key, meta: false } => Answer::Value(clerk.get(key)?),
+            Command::Get { key, meta: true } => of(KeyMetadata(clerk.get_versioned(key)?)),
+            Command::Put { key, value, version, life } => {
+                self.put(key, load(value, is_single)?, *version, *life)?
+            }
+            Command::Append { key, value } => {
+                Answer::Length(clerk.append(key, load(value, is_single)?)?)
+            }
+            Command::Add { key, amount } => Answer::Number(clerk.add(key, *amount)?),
+            Command::Delete { keys } => self.delete(keys)?,
+            Command::DeleteRange { start, end } => {
+                let removed = clerk.delete_range(start.clone(), end.clone())?;
+                Answer::Deleted { removed, named: None }
+            }
+            Command::Cas { key, expected, value } => {
+                match clerk.cas(key, expected.as_deref(), value)? {
+                    CasOutcome::Swapped => Answer::Swapped(Ok(())),
+                    CasOutcome::Mismatch(present) => Answer::Swapped(Err(present)),
+                }
+            }
+            Command::Scan(range) => return self.scan(range, database, printer),
+            Command::Show(args) => {
+                let shown = show::run(clerk, database, args)?;
+                let hint = globs::hint(&args.key).filter(|_| shown.is_no());
+                return print(of(shown), hint, printer);
+            }
+            Command::Count => Answer::Number(database::count(clerk, database)?),
+            Command::Transact(transaction) => {
+                let transacted = clerk.transact(transaction.clone())?;
+                let hint = globs::for_transaction(transaction, &transacted);
+                let reply = txn::TxnReply::new(transaction.clone(), transacted);
+                let note = reply.unfinished().map(String::from).or(hint);
+                return print(of(reply), note, printer);
+            }
+            Command::Watch(args) => return self.watch(args, printer),
+
+            Command::Expire { key, life } => of(Exists(clerk.expire(key, *life)?)),
+            Command::Ttl { key } => of(RemainingTtl(clerk.expiry(key)?)),
+            Command::Lease(subcommand @ LeaseCommand::Keep { lease, once: false }) => {
+                printer.answer(&of(lease::execute(clerk, *subcommand)?))?;
+                return Err(lease::keep(clerk, *lease, interrupt));
+            }
+            Command::Lease(subcommand) => of(lease::execute(clerk, *subcommand)?),
+            Command::Hold(args) => return self.hold(args, printer),
+            Command::Holder { name } => of(lock::Holder(clerk.lock_holder(name)?)),
+
+            Command::Status { verbose, wait } => {
+                return self.status(*verbose, wait.as_ref(), printer);
+            }
+            Command::Top { is_once: true } => of(top::once(clerk)?),
+            Command::Top { is_once: false } => return top::run(clerk, interrupt, printer),
+            Command::Du(args) => {
+                let sizes = du::run(clerk, chosen, args, interrupt)?;
+                let hint = globs::hint(&args.prefix).filter(|_| sizes.total.keys == 0);
+                return print(of(sizes), hint, printer);
+            }
+            Command::Doctor => of(doctor::run(clerk, matches!(self.backend, Backend::Tcp))?),
+            Command::Verify => of(verify::run(clerk, interrupt)?),
+
+            Command::Members => Answer::Members(Listing::new(clerk.members()?)),
+            Command::ChangeMembers { change, force } => {
+                Answer::MembersChanged(member::change(clerk, change, *force, interrupt)?)
+            }
+            Command::Transfer { to } => {
+                nodes::transfer(clerk, *to, interrupt)?;
+                Answer::Done
+            }
+            Command::Snapshot { id } => Answer::Snapshots(snapshot::take(clerk, *id, interrupt)?),
+            Command::Quota(args) => {
+                let usage = quota::run(clerk, *args, chosen)?;
+                let warning = quota::eviction_warning(*args, &usage);
+                return print(of(usage), warning, printer);
+            }
+            Command::History(args) => of(history::run(clerk, *args)?),
+            Command::User(subcommand) => {
                 // After `select 0`, a revocation also finds the grants in database 0.
                 let chosen = chosen.or(self.has_selected.then_some(0));
                 let is_named = matches!(invocation.target, Target::Named(_));
-                let answer = user::run(&self.clerk, command, chosen, is_named, printer.is_piped())?;
-                printer.answer(&answer)?;
-                let note = user::note(&self.clerk, command).filter(|_| !printer.is_single());
-                Ok(Outcome {
-                    note: note.or_else(|| globs::for_grants(command)),
-                    ..Outcome::default()
-                })
+                let answer = user::run(clerk, subcommand, chosen, is_named, printer.is_piped())?;
+                let note = user::note(clerk, subcommand).filter(|_| !is_single);
+                return print(answer, note.or_else(|| globs::for_grants(subcommand)), printer);
             }
-            Command::Count => {
-                printer.answer(&Answer::Number(database::count(&self.clerk, database)?))?;
-                Ok(Outcome::default())
+            Command::Tls(args) => of(args.run()?),
+
+            Command::Backup { file, node, before } => {
+                let is_streamed = backup::uses_stream(file, io::stdout(), is_single)?;
+                let answer = of(backup::download(clerk, file, *node, *before, interrupt)?);
+                if is_streamed {
+                    let (mut errors, style) = (io::stderr(), Style::Single { terminal: false });
+                    return print(
+                        answer,
+                        None,
+                        &mut Printer::new(&mut errors, style, printer.format),
+                    );
+                }
+                answer
             }
-            Command::Du(args) => {
-                let sizes = du::run(&self.clerk, chosen, args, &self.interrupt)?;
-                let hint = globs::hint(&args.prefix).filter(|_| sizes.total.keys == 0);
-                print_with_note(sizes, hint, printer)
+            Command::Restore(args) => {
+                backup::uses_stream(&args.file, io::stdin(), is_single)?;
+                match backup::restore::run(clerk, args, self.confirms, interrupt) {
+                    // Unlike other commands, a restore fails if no key matches.
+                    Err(Failure::Unfinished { message, code }) => {
+                        let message = with_hint(&message, globs::hint(&args.start));
+                        return Err(Failure::Unfinished { message, code });
+                    }
+                    restored => of(restored?),
+                }
             }
-            Command::Select(number) if printer.is_single() => Err(Failure::Input(format!(
-                "select lasts only for a shell or a pipe: add --db {number} to each command"
-            ))),
+            Command::Undo(None) => of(backup::undo::list(clerk, interrupt)?),
+            Command::Undo(Some((id, args))) => {
+                of(backup::undo::run(clerk, *id, chosen, args, self.confirms, interrupt)?)
+            }
+            Command::Export(args) => return self.export(args, printer),
+            Command::Import(args) => {
+                let imported = import::run(clerk, args, is_single, interrupt)?;
+                let hint = globs::hint(&args.prefix).filter(|_| imported.keys == 0);
+                return print(of(imported), hint, printer);
+            }
+
+            Command::Select(number) if is_single => {
+                return Err(Failure::Input(format!(
+                    "select lasts only for a shell or a pipe: add --db {number} to each command"
+                )));
+            }
             Command::Select(number) => {
                 // `select 0` restores the initial state.
                 self.selected = (*number != 0).then_some(*number);
                 self.has_selected = true;
-                printer.answer(&Answer::Done)?;
-                Ok(Outcome::default())
+                Answer::Done
             }
-            Command::Top { is_once: true } => print(top::once(&self.clerk), printer),
-            Command::Verify => print(verify::run(&self.clerk, &self.interrupt), printer),
-            Command::Quota(args) => {
-                let usage = quota::run(&self.clerk, *args, chosen)?;
-                let warning = quota::eviction_warning(*args, &usage);
-                print_with_note(usage, warning, printer)
+            Command::Timing(on) => {
+                self.timing = *on;
+                Answer::Done
             }
-            Command::History(args) => print(history::run(&self.clerk, *args), printer),
-            Command::Show(args) => {
-                let shown = show::run(&self.clerk, database, args)?;
-                let hint = globs::hint(&args.key).filter(|_| shown.is_no());
-                print_with_note(shown, hint, printer)
+            Command::Output(format) => {
+                self.format = *format;
+                printer.format = *format;
+                Answer::Done
             }
-            Command::Export(args) => self.export(args, printer),
-            Command::Import(args) => {
-                let imported =
-                    import::run(&self.clerk, args, printer.is_single(), &self.interrupt)?;
-                let hint = globs::hint(&args.prefix).filter(|_| imported.keys == 0);
-                print_with_note(imported, hint, printer)
-            }
-            Command::Undo(Some((id, args))) => {
-                let (clerk, interrupt) = (&self.clerk, &self.interrupt);
-                print(
-                    backup::undo::run(clerk, *id, chosen, args, self.confirms, interrupt),
-                    printer,
-                )
-            }
-            Command::Restore(args) => {
-                backup::uses_stream(&args.file, io::stdin(), printer.is_single())?;
-                match backup::restore::run(&self.clerk, args, self.confirms, &self.interrupt) {
-                    // Unlike other commands, a restore fails if no key matches.
-                    Err(Failure::Unfinished { message, code }) => {
-                        let message = with_hint(&message, globs::hint(&args.start));
-                        Err(Failure::Unfinished { message, code })
-                    }
-                    restored => print(restored, printer),
-                }
-            }
-            command => self.execute(command, database, printer),
+            Command::Help(name) => help::answer(*name),
+            Command::Exit => return Ok(Outcome { leave: true, ..Outcome::default() }),
+        };
+
+        let mut note = globs::for_answer(command, &answer);
+        if matches!(answer, Answer::Value(None)) && printer.hides_missing() {
+            note = Some(with_hint("(missing)", note));
         }
+        print(answer, note, printer)
+    }
+
+    fn watch(&self, args: &WatchArgs, printer: &mut Printer) -> Result<Outcome, Failure> {
+        refuse_program_in_pipe(&args.program, printer)?;
+        if let Some(hint) = globs::for_watch(&self.clerk, &args.watch) {
+            tell(&format!("kvcli: {hint}"));
+        }
+        watch::run(&self.clerk, self.password_file.as_deref(), args, &self.interrupt, printer)
+    }
+
+    fn hold(&self, args: &LockArgs, printer: &Printer) -> Result<Outcome, Failure> {
+        refuse_program_in_pipe(&args.program, printer)?;
+        let password_file = self.password_file.as_deref();
+        let mut outcome = lock::hold(&self.clerk, password_file, args, &self.interrupt)?;
+        // The interactive shell does not show exit codes.
+        if outcome.code != exit::DONE && !printer.is_single() {
+            outcome.note.get_or_insert(format!("exited with code {}", outcome.code));
+        }
+        Ok(outcome)
+    }
+
+    fn status(
+        &self,
+        verbose: bool,
+        wait: Option<&Wait>,
+        printer: &mut Printer,
+    ) -> Result<Outcome, Failure> {
+        let Some(wait) = wait else {
+            let report = Box::new(Report::survey(&self.clerk)?);
+            let needs_hint = report.statuses().next().is_none() && defaults::are_used(&self.clerk);
+            let hint = needs_hint.then(|| defaults::HINT.into());
+            return print(Answer::Status { report, verbose }, hint, printer);
+        };
+        let (report, obstacle) = wait.run(&self.clerk, &self.interrupt)?;
+        printer.answer(&Answer::Status { report: Box::new(report), verbose })?;
+        Ok(Outcome {
+            code: if obstacle.is_some() { exit::UNAVAILABLE } else { exit::DONE },
+            note: obstacle.map(|why| format!("not ready within --timeout: {why}")),
+            ..Outcome::default()
+        })
     }
 
     fn export(&self, args: &export::Args, printer: &mut Printer) -> Result<Outcome, Failure> {
@@ -239,7 +376,7 @@ impl Session {
             Some(file) => {
                 let exported = export.to_file(file)?;
                 let note = hint(exported.keys);
-                print_with_note(exported, note, printer)
+                print(of(exported), note, printer)
             }
             None if printer.is_piped() => Err(Failure::Input(
                 "piped commands print one line each: name a FILE to export to".into(),
@@ -255,164 +392,6 @@ impl Session {
                 ..Outcome::default()
             }),
         }
-    }
-
-    /// Handles streaming commands and built-ins. [`ask`](Self::ask) handles those with one result.
-    fn execute(
-        &mut self,
-        command: &Command,
-        database: u8,
-        printer: &mut Printer,
-    ) -> Result<Outcome, Failure> {
-        if self.confirms && confirm::deletes_everything(command) {
-            confirm::ask(&self.clerk.servers(), database, &self.interrupt)?;
-        }
-
-        let password_file = self.password_file.as_deref();
-        match command {
-            Command::Scan(range) => return self.scan(range, database, printer),
-            Command::Transact(transaction) => {
-                let transacted = self.clerk.transact(transaction.clone())?;
-                let hint = globs::for_transaction(transaction, &transacted);
-                let reply = txn::TxnReply::new(transaction.clone(), transacted);
-                let note = reply.unfinished().map(String::from).or(hint);
-                return print_with_note(reply, note, printer);
-            }
-            Command::Watch(args) => {
-                refuse_program_in_pipe(&args.program, printer)?;
-                if let Some(hint) = globs::for_watch(&self.clerk, &args.watch) {
-                    tell(&format!("kvcli: {hint}"));
-                }
-                return watch::run(&self.clerk, password_file, args, &self.interrupt, printer);
-            }
-            Command::Backup { file, .. }
-                if backup::uses_stream(file, io::stdout(), printer.is_single())? =>
-            {
-                let answer = self.ask(command, printer)?;
-                let style = Style::Single { terminal: false };
-                Printer::new(&mut io::stderr(), style, printer.format).answer(&answer)?;
-                return Ok(Outcome::default());
-            }
-            Command::Status { verbose, wait: Some(wait) } => {
-                let (report, obstacle) = wait.run(&self.clerk, &self.interrupt)?;
-                printer.answer(&Answer::Status { report: Box::new(report), verbose: *verbose })?;
-                return Ok(Outcome {
-                    code: if obstacle.is_some() { exit::UNAVAILABLE } else { exit::DONE },
-                    note: obstacle.map(|why| format!("not ready within --timeout: {why}")),
-                    ..Outcome::default()
-                });
-            }
-            Command::Top { is_once: false } => top::run(&self.clerk, &self.interrupt, printer)?,
-            Command::Hold(args) => {
-                refuse_program_in_pipe(&args.program, printer)?;
-                let mut outcome = lock::hold(&self.clerk, password_file, args, &self.interrupt)?;
-                // The interactive shell does not show exit codes.
-                if outcome.code != exit::DONE && !printer.is_single() {
-                    let ended = format!("exited with code {}", outcome.code);
-                    outcome.note.get_or_insert(ended);
-                }
-                return Ok(outcome);
-            }
-            Command::Timing(on) => self.timing = *on,
-            Command::Output(format) => {
-                self.format = *format;
-                printer.format = *format;
-            }
-            Command::Exit => {
-                return Ok(Outcome { leave: true, ..Outcome::default() });
-            }
-            _ => {}
-        }
-
-        let answer = self.ask(command, printer)?;
-        let mut outcome = Outcome {
-            code: answer.code(),
-            note: globs::for_answer(command, &answer),
-            ..Outcome::default()
-        };
-        if matches!(answer, Answer::Value(None)) && printer.hides_missing() {
-            outcome.note = Some(with_hint("(missing)", outcome.note.take()));
-        }
-        if let Answer::Status { report, .. } = &answer
-            && report.statuses().next().is_none()
-            && defaults::are_used(&self.clerk)
-        {
-            outcome.note = Some(defaults::HINT.into());
-        }
-
-        printer.answer(&answer)?;
-        if let Command::Lease(LeaseCommand::Keep { lease, once: false }) = command {
-            return Err(lease::keep(&self.clerk, *lease, &self.interrupt));
-        }
-        Ok(outcome)
-    }
-
-    fn ask(&self, command: &Command, printer: &Printer) -> Result<Answer, Failure> {
-        let clerk = &self.clerk;
-        let single = printer.is_single();
-        Ok(match command {
-            Command::Get { key, meta: false } => Answer::Value(clerk.get(key)?),
-            Command::Get { key, meta: true } => of(KeyMetadata(clerk.get_versioned(key)?)),
-            Command::Put { key, value, version, life } => {
-                self.put(key, load(value, single)?, *version, *life)?
-            }
-            Command::Append { key, value } => {
-                Answer::Length(clerk.append(key, load(value, single)?)?)
-            }
-            Command::Add { key, amount } => Answer::Number(clerk.add(key, *amount)?),
-            Command::Delete { keys } => self.delete(keys)?,
-            Command::DeleteRange { start, end } => {
-                let removed = clerk.delete_range(start.clone(), end.clone())?;
-                Answer::Deleted { removed, named: None }
-            }
-            Command::Cas { key, expected, value } => {
-                Answer::Swapped(self.cas(key, expected.as_deref(), value)?)
-            }
-            Command::Expire { key, life } => of(Exists(clerk.expire(key, *life)?)),
-            Command::Ttl { key } => of(RemainingTtl(clerk.expiry(key)?)),
-            Command::Lease(subcommand) => of(lease::execute(clerk, *subcommand)?),
-            Command::Holder { name } => of(lock::Holder(clerk.lock_holder(name)?)),
-            Command::Transfer { to } => {
-                nodes::transfer(clerk, *to, &self.interrupt)?;
-                Answer::Done
-            }
-            Command::Snapshot { id } => {
-                Answer::Snapshots(snapshot::take(clerk, *id, &self.interrupt)?)
-            }
-            Command::Backup { file, node, before } => {
-                of(backup::download(clerk, file, *node, *before, &self.interrupt)?)
-            }
-            Command::Undo(None) => of(backup::undo::list(clerk, &self.interrupt)?),
-            Command::Status { verbose, .. } => {
-                Answer::Status { report: Box::new(Report::survey(clerk)?), verbose: *verbose }
-            }
-            Command::Doctor => of(doctor::run(clerk, matches!(self.backend, Backend::Tcp))?),
-            Command::Members => Answer::Members(Listing::new(clerk.members()?)),
-            Command::ChangeMembers { change, force } => self.change_members(change, *force)?,
-            Command::Tls(args) => of(args.run()?),
-            Command::Help(name) => help::answer(*name),
-            // Handled by the callers.
-            Command::User(_)
-            | Command::Count
-            | Command::Du(_)
-            | Command::Select(_)
-            | Command::Verify
-            | Command::Quota(_)
-            | Command::History(_)
-            | Command::Show(_)
-            | Command::Export(_)
-            | Command::Import(_)
-            | Command::Restore(_)
-            | Command::Undo(Some(_))
-            | Command::Scan(_)
-            | Command::Transact(_)
-            | Command::Watch(_)
-            | Command::Hold(_)
-            | Command::Top { .. }
-            | Command::Timing(_)
-            | Command::Output(_)
-            | Command::Exit => Answer::Done,
-        })
     }
 
     fn put(
@@ -435,23 +414,6 @@ impl Session {
         Ok(Answer::Done)
     }
 
-    fn cas(
-        &self,
-        key: &Bytes,
-        expected: Option<&[u8]>,
-        value: &Bytes,
-    ) -> Result<Result<(), Option<Bytes>>, Error> {
-        Ok(match self.clerk.cas(key, expected, value)? {
-            CasOutcome::Swapped => Ok(()),
-            CasOutcome::Mismatch(present) => Err(present),
-        })
-    }
-
-    fn change_members(&self, change: &ChangeRequest, force: bool) -> Result<Answer, Failure> {
-        let done = member::change(&self.clerk, change, force, &self.interrupt)?;
-        Ok(Answer::MembersChanged(done))
-    }
-
     fn delete(&self, keys: &[Bytes]) -> Result<Answer, Failure> {
         let mut removed = 0;
         let named = keys.len();
@@ -468,8 +430,7 @@ impl Session {
             removed += u64::from(deleted);
         }
 
-        let named = Some(named as u64);
-        Ok(Answer::Deleted { removed, named })
+        Ok(Answer::Deleted { removed, named: Some(named as u64) })
     }
 
     fn scan(&self, range: &Range, database: u8, printer: &mut Printer) -> Result<Outcome, Failure> {
@@ -530,19 +491,7 @@ fn shortened(failure: Failure, words: &[Vec<u8>]) -> Failure {
     Failure::Unfinished { message, code: failure.code() }
 }
 
-fn print(
-    result: Result<impl Forms + 'static, Failure>,
-    printer: &mut Printer,
-) -> Result<Outcome, Failure> {
-    print_with_note(result?, None, printer)
-}
-
-fn print_with_note(
-    result: impl Forms + 'static,
-    note: Option<String>,
-    printer: &mut Printer,
-) -> Result<Outcome, Failure> {
-    let answer = of(result);
+fn print(answer: Answer, note: Option<String>, printer: &mut Printer) -> Result<Outcome, Failure> {
     printer.answer(&answer)?;
     Ok(Outcome { code: answer.code(), note, ..Outcome::default() })
 }

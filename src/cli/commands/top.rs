@@ -10,7 +10,7 @@ use comfy_table::{Cell, CellAlignment};
 use serde_json::{Value, json};
 
 use super::status::Report;
-use crate::cli::error::Failure;
+use crate::cli::error::{Failure, Outcome};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::format::{new_table, size};
 use crate::cli::output::{Answer, Forms, Printer};
@@ -61,7 +61,11 @@ struct Sample {
 }
 
 /// Refreshes until Ctrl-C, which returns [`Failure::Interrupted`], or until an error.
-pub fn run(clerk: &Clerk, interrupt: &Interrupt, printer: &mut Printer) -> Result<(), Failure> {
+pub fn run(
+    clerk: &Clerk,
+    interrupt: &Interrupt,
+    printer: &mut Printer,
+) -> Result<Outcome, Failure> {
     let mut last = BTreeMap::new();
     loop {
         let begun = Instant::now();
