@@ -11,7 +11,6 @@ use crate::cli::output::format::{new_table, percent, progress_bar, size};
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
-use crate::cli::parse::values::number;
 use crate::client::{Clerk, SizeReport};
 use crate::kv::key_sizes::Size;
 use crate::util::plural::counted;
@@ -43,8 +42,7 @@ pub struct Args {
 impl Args {
     fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let (default, most) = SizeReport::ROWS;
-        let limit = arguments.take("--limit");
-        let limit: Option<u64> = limit.map(|text| number(&text, "--limit")).transpose()?;
+        let limit = arguments.number::<u64>("--limit")?;
         if limit.is_some_and(|limit| limit == 0 || limit > most.into()) {
             return Err(format!("--limit must be from 1 to {most}"));
         }

@@ -23,9 +23,7 @@ pub const GET: Spec = Spec {
     operands: &[Operand::Key],
     required: 1,
     build: |arguments| {
-        let meta = arguments.flag("--meta");
-        let key = arguments.required("KEY")?;
-        Ok(Command::Get { key, meta })
+        Ok(Command::Get { key: arguments.required("KEY")?, meta: arguments.flag("--meta") })
     },
     ..Spec::BASE
 };
@@ -49,16 +47,9 @@ pub const PUT: Spec = Spec {
     operands: &[Operand::Key, Operand::Value],
     required: 1,
     build: |arguments| {
-        let version = arguments.take("--if-version");
-        let version = version.map(|version| number(&version, "--if-version"));
-        let life = life(arguments)?;
+        let life = life(arguments)?.unwrap_or_default();
         let (key, value) = key_and_input(arguments)?;
-        Ok(Command::Put {
-            key,
-            value,
-            version: version.transpose()?,
-            life: life.unwrap_or_default(),
-        })
+        Ok(Command::Put { key, value, version: arguments.number("--if-version")?, life })
     },
     ..Spec::BASE
 };
@@ -107,8 +98,7 @@ pub const DECR: Spec = Spec {
     required: 1,
     build: |arguments| {
         let (key, amount) = key_and_amount(arguments)?;
-        let amount = negative(amount)?;
-        Ok(Command::Add { key, amount })
+        Ok(Command::Add { key, amount: negative(amount)? })
     },
     ..Spec::BASE
 };
@@ -211,15 +201,10 @@ fn build_scan(arguments: &mut Arguments) -> Result<Command, String> {
         None => (from.unwrap_or_default(), to),
     };
 
-    let limit = arguments.take("--limit");
-    let extent = match (limit, arguments.flag("--all")) {
-        (Some(_), true) => return Err("--limit and --all cannot be used together".into()),
-        (Some(limit), false) => match number(&limit, "--limit")? {
-            0 => return Err("--limit must be at least 1".into()),
-            limit => Extent::Limit(limit),
-        },
-        (None, true) => Extent::All,
-        (None, false) => Extent::Page,
+    let extent = match (arguments.has("--limit"), arguments.flag("--all")) {
+        (true, true) => return Err("--limit and --all cannot be used together".into()),
+        (false, true) => Extent::All,
+        (_, false) => arguments.positive("--limit")?.map_or(Extent::Page, Extent::Limit),
     };
     let keys_only = arguments.flag("--keys");
     Ok(Command::Scan(Range { start, end, extent, keys_only }))

@@ -64,10 +64,7 @@ pub const LOCK: Spec = Spec {
     options: OPTIONS,
     operands: &[Operand::Value, Operand::Program],
     required: 1,
-    build: |arguments| {
-        let name = arguments.required("NAME")?;
-        build(name, None, arguments)
-    },
+    build: |arguments| build(arguments.required("NAME")?, None, arguments),
     ..Spec::BASE
 };
 
@@ -100,10 +97,7 @@ pub const HOLDER: Spec = Spec {
     options: &[DB_0],
     operands: &[Operand::Value],
     required: 1,
-    build: |arguments| {
-        let name = arguments.required("NAME")?;
-        Ok(Command::Holder { name })
-    },
+    build: |arguments| Ok(Command::Holder { name: arguments.required("NAME")? }),
     ..Spec::BASE
 };
 

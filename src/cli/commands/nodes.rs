@@ -46,10 +46,7 @@ pub const TRANSFER: Spec = Spec {
               leads, and exits with 4 after --timeout.",
     examples: &["transfer 2"],
     operands: &[Operand::Value],
-    build: |arguments| {
-        let to = node_id(arguments)?;
-        Ok(Command::Transfer { to })
-    },
+    build: |arguments| Ok(Command::Transfer { to: node_id(arguments)? }),
     ..Spec::BASE
 };
 
@@ -63,10 +60,7 @@ pub const SNAPSHOT: Spec = Spec {
               get a file, use backup.",
     examples: &["snapshot 2"],
     operands: &[Operand::Value],
-    build: |arguments| {
-        let id = node_id(arguments)?;
-        Ok(Command::Snapshot { id })
-    },
+    build: |arguments| Ok(Command::Snapshot { id: node_id(arguments)? }),
     ..Spec::BASE
 };
 

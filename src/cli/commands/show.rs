@@ -10,7 +10,6 @@ use crate::cli::output::format::{duration, new_table, shortened};
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
-use crate::cli::parse::values::number;
 use crate::client::{Clerk, Error, Preview, Start};
 use crate::kv::{Expiry, Item};
 
@@ -37,8 +36,7 @@ pub struct Args {
 impl Args {
     pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let (default, most) = Preview::ROWS;
-        let limit = arguments.take("--limit");
-        let limit: Option<u64> = limit.map(|text| number(&text, "--limit")).transpose()?;
+        let limit = arguments.number::<u64>("--limit")?;
         if limit > Some(most.into()) {
             return Err(format!("--limit is at most {most}: use kvcli export for more"));
         }

@@ -39,9 +39,7 @@ pub const PERSIST: Spec = Spec {
     operands: &[Operand::Key],
     required: 1,
     build: |arguments| {
-        let key = arguments.required("KEY")?;
-        let life = Life::UntilDeleted;
-        Ok(Command::Expire { key, life })
+        Ok(Command::Expire { key: arguments.required("KEY")?, life: Life::UntilDeleted })
     },
     ..Spec::BASE
 };
@@ -56,10 +54,7 @@ pub const TTL: Spec = Spec {
     options: &[DB],
     operands: &[Operand::Key],
     required: 1,
-    build: |arguments| {
-        let key = arguments.required("KEY")?;
-        Ok(Command::Ttl { key })
-    },
+    build: |arguments| Ok(Command::Ttl { key: arguments.required("KEY")? }),
     ..Spec::BASE
 };
 

@@ -17,7 +17,6 @@ use crate::cli::output::{Answer, Forms, Printer};
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::{Command, Delivery, WatchArgs};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
-use crate::cli::parse::values::number;
 use crate::cli::subprocess;
 use crate::client::{Cause, Clerk, Ended, Error, PresentPages};
 use crate::kv::{Change, Changed, Revision, Values, Watch};
@@ -72,16 +71,8 @@ pub const SPEC: Spec = Spec {
 };
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
-    let positive = |option, arguments: &mut Arguments| match arguments.take(option) {
-        None => Ok(None),
-        Some(given) => match number(&given, option)? {
-            0 => Err(format!("{option} must be at least 1")),
-            number => Ok(Some(number)),
-        },
-    };
-
     // Without a revision, the watch begins now.
-    let from = positive("--from", arguments)?.unwrap_or(0);
+    let from = arguments.positive("--from")?.unwrap_or(0);
     let present = arguments.flag("--present");
     if present && from > 0 {
         return Err("--from and --present cannot be used together".into());
@@ -106,13 +97,8 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         Some(_) => return Err("--value must be stdin or none".into()),
     };
 
-    Ok(Command::Watch(WatchArgs {
-        watch,
-        present,
-        limit: positive("--limit", arguments)?.unwrap_or(u64::MAX),
-        program,
-        delivery,
-    }))
+    let limit = arguments.positive("--limit")?.unwrap_or(u64::MAX);
+    Ok(Command::Watch(WatchArgs { watch, present, limit, program, delivery }))
 }
 
 /// Watches until the limit is reached.

@@ -1,9 +1,12 @@
 //! Describes a command's syntax, and sorts its words into options and operands.
 
+use std::str::FromStr;
+
 use bytes::Bytes;
 
 use super::lexer::Word;
 use super::request::Command;
+use super::values;
 
 /// The syntax and help of a command.
 #[derive(Debug)]
@@ -195,7 +198,20 @@ impl Arguments {
         Some(self.options.swap_remove(at).1)
     }
 
-    pub(super) fn has(&self, name: &str) -> bool {
+    /// As [`take`](Self::take), for an integer.
+    pub fn number<N: FromStr>(&mut self, name: &str) -> Result<Option<N>, String> {
+        self.take(name).map(|value| values::number(&value, name)).transpose()
+    }
+
+    /// As [`take`](Self::take), for a count that cannot be 0.
+    pub fn positive(&mut self, name: &str) -> Result<Option<u64>, String> {
+        match self.number(name)? {
+            Some(0) => Err(format!("{name} must be at least 1")),
+            number => Ok(number),
+        }
+    }
+
+    pub fn has(&self, name: &str) -> bool {
         self.options.iter().any(|(given, _)| *given == name)
     }
 

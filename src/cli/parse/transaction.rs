@@ -155,9 +155,7 @@ impl<'a> Parser<'a> {
             "persist" => Step::Expire { key, life: Life::UntilDeleted },
             "scan" => {
                 let Scan { start, end, .. } = Scan::prefix(key);
-                let limit = 0;
-                let keys_only = false;
-                Step::Range { start, end, limit, keys_only }
+                Step::Range { start, end, limit: 0, keys_only: false }
             }
             _ => {
                 let Scan { start, end, .. } = Scan::prefix(key);

@@ -66,12 +66,10 @@ fn expected(words: &[Word], last: &Word) -> Expected {
     let mut place = 0;
     let mut rest = rest.iter();
     while let Some(word) = rest.next() {
-        let takes_value = option(spec, word).is_some_and(|takes_value| takes_value);
-        match (option(spec, word).is_some(), takes_value) {
-            (false, _) => place += 1,
-            (true, false) => {}
-            (true, true) if rest.next().is_none() => return option_value(spec, word),
-            (true, true) => {}
+        match takes_value(spec, word) {
+            None => place += 1,
+            Some(true) if rest.next().is_none() => return option_value(spec, word),
+            Some(_) => {}
         }
     }
 
@@ -80,13 +78,12 @@ fn expected(words: &[Word], last: &Word) -> Expected {
         return Expected::OneOf(all.map(|option| option.name).collect());
     }
     match spec.operand(place) {
-        None | Some(Operand::Value) => Expected::Nothing,
+        None | Some(Operand::Value | Operand::Program) => Expected::Nothing,
         Some(Operand::Key) => Expected::Key,
         Some(Operand::OneOf(names)) => Expected::OneOf(names.to_vec()),
         Some(Operand::Command) => {
             Expected::OneOf(catalog::commands().map(|spec| spec.name).collect())
         }
-        Some(Operand::Program) => Expected::Nothing,
         Some(Operand::Expression) => in_transaction(words),
     }
 }
@@ -106,7 +103,7 @@ fn expected_tokens<'a>(words: impl Iterator<Item = &'a Word>) -> Vec<Next> {
 }
 
 /// Whether the option `word` takes a value; `None` if it is not an option.
-fn option(spec: &Spec, word: &Word) -> Option<bool> {
+fn takes_value(spec: &Spec, word: &Word) -> Option<bool> {
     let names = |name: &str| name.as_bytes() == word.bytes;
     let mut all = spec.options.iter().chain(COMMON);
     let found = all.find(|option| names(option.name) || option.short.is_some_and(names));
@@ -132,25 +129,21 @@ pub fn hint(line: &str) -> Option<String> {
     let all: Vec<&Word> = all.collect();
     let (name, operands) = all.split_first()?;
     let spec = catalog::find(&name.bytes)?;
-    if operands.iter().any(|word| option(spec, word).is_some()) {
+    if operands.iter().any(|word| takes_value(spec, word).is_some()) {
         return None;
     }
 
+    let blank = if typed_blank { "" } else { " " };
     if spec.operands == [Operand::Expression] {
         let next = expected_tokens(operands.iter().copied());
         let names: Vec<_> = next.iter().map(|next| next.name()).collect();
-        let blank = if typed_blank { "" } else { " " };
         return (!names.is_empty()).then(|| format!("{blank}{}", names.join("|")));
     }
 
     // The usage may give several ways to write the command; the hint shows the first.
     let usage = spec.usage.split(" | ").next().unwrap_or_default();
     let usage: Vec<&str> = usage.split(' ').skip(1 + operands.len()).collect();
-    match (usage.is_empty(), typed_blank) {
-        (true, _) => None,
-        (false, true) => Some(usage.join(" ")),
-        (false, false) => Some(format!(" {}", usage.join(" "))),
-    }
+    (!usage.is_empty()).then(|| format!("{blank}{}", usage.join(" ")))
 }
 
 #[cfg(test)]

@@ -38,8 +38,7 @@ pub const BACKUP: Spec = Spec {
     operands: &[Operand::Value],
     required: 1,
     build: |arguments| {
-        let node = arguments.take("--node");
-        let node = node.map(|id| number(&id, "--node")).transpose()?;
+        let node = arguments.number("--node")?;
         let before = match (arguments.take("--before-index"), arguments.take("--before-time")) {
             (Some(_), Some(_)) => return Err("give either --before-index or --before-time".into()),
             (Some(index), None) => Some(Before::Index(number(&index, "--before-index")?)),
@@ -49,8 +48,7 @@ pub const BACKUP: Spec = Spec {
             }
             (None, None) => None,
         };
-        let file = file(arguments)?;
-        Ok(Command::Backup { file, node, before })
+        Ok(Command::Backup { file: file(arguments)?, node, before })
     },
     ..Spec::BASE
 };

@@ -120,9 +120,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
 fn options(arguments: &mut Arguments) -> Vec<Grant> {
     let mut all = Vec::new();
     if arguments.flag("--admin") {
-        let right = Right::Admin;
-        let prefix = Bytes::new();
-        all.push(Grant { right, prefix });
+        all.push(Grant { right: Right::Admin, prefix: Bytes::new() });
     }
     if arguments.flag("--backup") {
         all.push(Grant::backup());
@@ -182,8 +180,7 @@ fn grant(right: Option<Bytes>, prefix: Option<Bytes>) -> Result<Grant, String> {
             return Err(format!("unknown permission; expected one of {rights}"));
         }
     };
-    let prefix = prefix.unwrap_or_default();
-    Ok(Grant { right, prefix })
+    Ok(Grant { right, prefix: prefix.unwrap_or_default() })
 }
 
 #[cfg(test)]
