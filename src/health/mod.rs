@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 
 pub(crate) use verdict::{Observer, assess, last_entry, lineage, may_be};
 #[cfg(feature = "cli")]
-pub(crate) use verdict::{is_namesake, reference};
+pub(crate) use verdict::{is_namesake, reference, without_offset};
 
 use crate::raft::{NodeId, RoleName};
 use crate::wire::client::Status;

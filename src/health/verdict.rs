@@ -118,10 +118,14 @@ fn is_founder(status: &Status) -> bool {
     lineage(status) == 0 && (status.term == 0 || status.gauge(gauges::ADMITTED) == Some(0))
 }
 
-/// The last index without the offset, which a restarted node may not have applied yet.
+/// An index of a status as it is in the log. A node that lags or has restarted may not have applied
+/// the offset yet.
+pub(crate) fn without_offset(status: &Status, index: u64) -> u64 {
+    index.saturating_sub(status.gauge(gauge::INDEX_OFFSET).unwrap_or(0))
+}
+
 fn log_index(status: &Status) -> u64 {
-    let offset = status.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
-    status.last_index.saturating_sub(offset)
+    without_offset(status, status.last_index)
 }
 
 /// The end of the node's log. One that follows a leader reports only an upper bound of the term.

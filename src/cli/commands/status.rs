@@ -414,8 +414,15 @@ impl Report {
 
     /// The statuses of the nodes that answer.
     pub(crate) fn statuses(&self) -> impl Iterator<Item = &Status> {
-        let answers = self.nodes.iter();
-        answers.filter_map(|node| node.answer.as_ref().ok())
+        self.nodes.iter().filter_map(|node| node.answer.as_ref().ok())
+    }
+
+    pub(crate) fn status_of(&self, id: NodeId) -> Option<&Status> {
+        self.statuses().find(|status| status.id == id)
+    }
+
+    pub(crate) fn leader_status(&self) -> Option<&Status> {
+        self.status_of(self.leader?)
     }
 
     fn gauges(&self) -> impl Iterator<Item = &str> {

@@ -43,7 +43,7 @@ pub(super) fn findings(report: &Report) -> Vec<Finding> {
 /// Reports that lack of space, and not the age of the backups, ends the longest window.
 fn shortened(report: &Report) -> Option<Finding> {
     let (id, window_ms) = longest_window(report)?;
-    report.statuses().find(|status| status.id == id)?.gauge(gauge::ARCHIVE_SHORTENED)?;
+    report.status_of(id)?.gauge(gauge::ARCHIVE_SHORTENED)?;
     Some(finding(
         Severity::Warning,
         format!("the log archive is full, and reaches back only {}", duration(window_ms)),

@@ -127,12 +127,8 @@ fn other_cluster(report: &Report) -> Option<Finding> {
     ))
 }
 
-fn origin(status: &Status) -> u32 {
-    status.gauge(gauge::ORIGIN).unwrap_or(0) as u32
-}
-
 fn describe(status: &Status) -> String {
-    match origin(status) {
+    match status.gauge(gauge::ORIGIN).unwrap_or(0) as u32 {
         // "Started empty" would suggest that its directory is worthless.
         0 if lineage(status) != 0 => format!("node {} has data and was not restored", status.id),
         checksum => format!("node {} {}", status.id, describe_origin(checksum)),
@@ -154,7 +150,7 @@ fn unequal_founders(report: &Report) -> Option<Finding> {
 
 /// A node that the leader refuses.
 fn foreign(report: &Report, status: &Status) -> Option<Finding> {
-    let leader = report.statuses().find(|node| Some(node.id) == report.leader)?;
+    let leader = report.leader_status()?;
     // After a loss of data it may hold the only copy, and the verdict says what to do.
     let is_foreign = report.health.condition(status.id) == Some(Condition::Foreign)
         && !report.health.state.is_data_loss()

@@ -44,7 +44,7 @@ pub(super) fn unrecorded_addresses(report: &Report) -> Option<Finding> {
         return Some(finding(severity, what, meaning, "give each member the same --cluster"));
     }
 
-    let leader = report.statuses().find(|status| Some(status.id) == report.leader);
+    let leader = report.leader_status();
     let commands = moved.iter().map(|(status, address, _)| {
         move_command(status.id, address, &leader.unwrap_or(status).members)
     });
@@ -109,8 +109,7 @@ pub(super) fn outdated_addresses(report: &Report, members: Option<&MembersReport
 
 /// Nodes whose member list differs from the leader's.
 pub(super) fn stale_lists(report: &Report) -> Vec<Finding> {
-    let leader = |status: &&Status| Some(status.id) == report.leader;
-    let Some(leader) = report.statuses().find(leader) else {
+    let Some(leader) = report.leader_status() else {
         return Vec::new();
     };
 

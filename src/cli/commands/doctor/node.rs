@@ -5,7 +5,7 @@ use super::{Finding, Severity, finding};
 use crate::cli::commands::status::Report;
 use crate::cli::defaults::DEV_CLUSTER;
 use crate::cli::output::format::{duration, size};
-use crate::health::gauges;
+use crate::health::{gauges, without_offset};
 use crate::raft::RoleName;
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
@@ -27,7 +27,7 @@ const MAX_CLOCK_SKEW_MS: u64 = 1000;
 
 pub(super) fn findings(report: &Report) -> Vec<Finding> {
     let of_this_history = report.statuses().filter(|status| !report.is_lost(status.id));
-    let applied = of_this_history.map(applied_entries).max();
+    let applied = of_this_history.map(|status| without_offset(status, status.applied)).max();
     let max_version = report.statuses().map(|status| status.max_version).max();
 
     let mut findings = Vec::new();
@@ -123,14 +123,8 @@ fn slow(status: &Status) -> Option<Finding> {
     })
 }
 
-/// The applied index without the jump of a restore, which a lagging node has not made yet.
-fn applied_entries(status: &Status) -> u64 {
-    let offset = status.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
-    status.applied.saturating_sub(offset)
-}
-
 fn behind(status: &Status, applied: u64) -> Option<Finding> {
-    let missing = applied.saturating_sub(applied_entries(status));
+    let missing = applied.saturating_sub(without_offset(status, status.applied));
     (missing >= LAG_WARNING_ENTRIES).then(|| {
         let id = status.id;
         let uptime = duration(status.uptime_ms);

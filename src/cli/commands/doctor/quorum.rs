@@ -58,7 +58,7 @@ fn verdict(report: &Report) -> Option<Finding> {
 fn unheard_voter(report: &Report, id: NodeId) -> Finding {
     let (severity, meaning) = loss(report, true);
     let what = format!("node {id} runs, but the leader does not hear it");
-    let leader = report.statuses().find(|status| Some(status.id) == report.leader);
+    let leader = report.leader_status();
     let mut members = leader.iter().flat_map(|leader| &leader.members);
     let recorded = members.find(|(member, _)| *member == id).map_or("its address", |(_, at)| at);
     let advice = format!(
@@ -70,7 +70,7 @@ fn unheard_voter(report: &Report, id: NodeId) -> Finding {
 
 fn lost_data(report: &Report, id: NodeId, is_voter: bool) -> Finding {
     let (severity, meaning) = loss(report, is_voter);
-    let leader = report.statuses().find(|status| Some(status.id) == report.leader);
+    let leader = report.leader_status();
     let is_outside =
         leader.is_some_and(|leader| leader.members.iter().all(|(member, _)| *member != id));
     if is_outside && let Some(node) = report.nodes.iter().find(|node| node.id == Some(id)) {

@@ -1,7 +1,5 @@
 //! Formats the membership report for `member list`. No I/O.
 
-use std::fmt::Write as _;
-
 use comfy_table::{Cell, CellAlignment};
 use serde_json::{Value, json};
 
@@ -9,6 +7,7 @@ use super::progress::{SILENT_MS, grouped, progress_of};
 use crate::cli::output::escape;
 use crate::cli::output::format::{duration, new_table, percent, size};
 use crate::cli::parse::lexer;
+use crate::health::text::names;
 use crate::raft::{Configuration, Member, MemberRole, NodeId};
 use crate::wire::members::{MemberReport, MembersReport};
 
@@ -117,16 +116,11 @@ impl Listing {
             table.add_row(row.cells(self.report.leader));
         }
 
-        let mut text = format!("{table}\n");
-        let messages = [self.state(), self.majority()];
-        for message in messages.into_iter().chain(self.blocked()) {
-            let message = escape::message(&message);
-            writeln!(text, "{message}").expect("writing into a string does not fail");
-        }
-        match self.next() {
-            Some(next) => text + "next: " + &escape::message(&next),
-            None => text.trim_end().to_string(),
-        }
+        let mut messages = vec![self.state(), self.majority()];
+        messages.extend(self.report.blocker.as_ref().map(|blocker| format!("blocked: {blocker}")));
+        messages.extend(self.next().map(|next| format!("next: {next}")));
+        let lines = Vec::from_iter(messages.iter().map(|message| escape::message(message)));
+        format!("{table}\n{}", lines.join("\n"))
     }
 
     /// Describes the membership change in progress, if any.
@@ -150,7 +144,8 @@ impl Listing {
             let joining = configuration.members().iter().filter(joins);
             match joining.map(|member| member.id).collect::<Vec<_>>() {
                 ids if ids.is_empty() => format!("no change is in progress since entry {index}"),
-                ids => format!("{} to vote once caught up", listed(&ids, "is", "are")),
+                ids if ids.len() == 1 => format!("{} is to vote once caught up", names(&ids)),
+                ids => format!("{} are to vote once caught up", names(&ids)),
             }
         };
 
@@ -189,11 +184,6 @@ impl Listing {
             Some(0) => format!("{text}: none may fail now"),
             Some(spare) => format!("{text}: {spare} may still fail"),
         }
-    }
-
-    fn blocked(&self) -> Option<String> {
-        let blocker = self.report.blocker.as_ref()?;
-        Some(format!("blocked: {blocker}"))
     }
 
     /// The operator's suggested next step, if any.
@@ -247,8 +237,7 @@ impl Listing {
             ));
         }
 
-        let learners = || members().filter(|member| member.role == MemberRole::Learner);
-        let learner = learners().find(|_| is_stable)?;
+        let learner = members().find(|member| member.role == MemberRole::Learner && is_stable)?;
         Some(format!("kvcli member promote {} lets it vote", learner.id))
     }
 
@@ -321,9 +310,7 @@ impl Row {
             None => self.role.into(),
         };
 
-        let unknown = || {
-            if leads { "-".to_string() } else { "?".to_string() }
-        };
+        let unknown = || if leads { "-" } else { "?" }.to_string();
         let heard = |ms: u64| match ms {
             0..1000 => "now".to_string(),
             _ => format!("{} ago", duration(ms)),
@@ -343,24 +330,15 @@ impl Row {
 
     fn line(&self) -> String {
         let address = escape::message(&self.address);
-        let mut words = vec![
-            format!("id={}", self.id),
-            format!("role={}", self.role),
-            format!("address={address}"),
-        ];
-
-        let becomes = self.becomes.map(String::from);
-        let note = self.note.as_ref().map(|note| lexer::word(note.as_bytes()).into_owned());
-        let more = [
-            ("becomes", becomes),
-            ("folder", self.dir.clone()),
-            ("behind", self.behind.map(|count| count.to_string())),
-            ("silent_ms", self.silent_ms.map(|ms| ms.to_string())),
-            ("note", note),
-        ];
-        let present = more.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        words.extend(present.map(|(name, value)| format!("{name}={value}")));
-        words.join(" ")
+        let mut line = format!("id={} role={} address={address}", self.id, self.role);
+        line.extend(self.becomes.map(|role| format!(" becomes={role}")));
+        line.extend(self.dir.as_ref().map(|dir| format!(" folder={dir}")));
+        line.extend(self.behind.map(|count| format!(" behind={count}")));
+        line.extend(self.silent_ms.map(|ms| format!(" silent_ms={ms}")));
+        line.extend(
+            self.note.as_ref().map(|note| format!(" note={}", lexer::word(note.as_bytes()))),
+        );
+        line
     }
 
     fn json(&self) -> Value {
@@ -415,18 +393,6 @@ fn name(role: MemberRole) -> &'static str {
         MemberRole::Voter => "voter",
         MemberRole::Learner => "learner",
         MemberRole::Joining => "joining",
-    }
-}
-
-/// Names nodes at the beginning of a sentence, such as "node 4 is" or "nodes 4 and 5 are".
-fn listed(ids: &[NodeId], one: &str, many: &str) -> String {
-    match ids {
-        [id] => format!("node {id} {one}"),
-        [first @ .., last] => {
-            let first: Vec<_> = first.iter().map(ToString::to_string).collect();
-            format!("nodes {} and {last} {many}", first.join(", "))
-        }
-        [] => String::new(),
     }
 }
 

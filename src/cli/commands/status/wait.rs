@@ -8,10 +8,9 @@ use crate::cli::interrupt::Interrupt;
 use crate::cli::parse::spec::Arguments;
 use crate::client::Clerk;
 use crate::health::text::move_command;
-use crate::health::{Condition, State, gauges};
+use crate::health::{Condition, State, gauges, without_offset};
 use crate::raft::{Index, NodeId};
 use crate::wire::client::Status;
-use crate::wire::replica::gauge;
 use crate::wire::replica::release::Release;
 
 const POLL: Duration = Duration::from_millis(200);
@@ -84,7 +83,7 @@ impl Wait {
 
     /// Fails with the first reason why the cluster is not ready.
     fn check(&self, report: &Report, goal: &mut Goal, now: Duration) -> Result<(), String> {
-        let leader = report.statuses().find(|status| Some(status.id) == report.leader);
+        let leader = report.leader_status();
         let Some(leader) = leader.filter(|_| report.health.state == State::Available) else {
             return Err(report.summary());
         };
@@ -97,8 +96,8 @@ impl Wait {
         // Not the commit index: that of a new leader can lag behind acknowledged writes.
         let goal = goal.update(without_offset(leader, leader.last_index), now);
         for (id, _) in &leader.members {
-            let status = report.statuses().find(|status| status.id == *id);
-            let status = status.ok_or_else(|| format!("node {id} does not answer"))?;
+            let status =
+                report.status_of(*id).ok_or_else(|| format!("node {id} does not answer"))?;
             let checked = self.check_member(report, status, goal);
             checked.map_err(|why| format!("node {id} {why}"))?;
         }
@@ -146,16 +145,12 @@ impl Goal {
     }
 }
 
-/// An index of the status as it is in the log. A node that lags may not have its offset yet.
-fn without_offset(status: &Status, index: Index) -> Index {
-    index.saturating_sub(status.gauge(gauge::INDEX_OFFSET).unwrap_or(0))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cli::commands::status::tests::status;
     use crate::raft::RoleName;
+    use crate::wire::replica::gauge;
 
     /// Node 2 leads, node 3 is a learner, and all have applied the log up to `last`.
     fn ready(last: Index) -> Vec<Status> {
