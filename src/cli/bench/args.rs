@@ -237,20 +237,15 @@ impl Args {
 /// third power of `base`: 1000 for counts, 1024 for bytes.
 fn scaled(text: &str, base: u64) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a number: write 500, 10k or 1m");
-    let (digits, scale) = match text.to_ascii_lowercase().strip_suffix(['k', 'm', 'g']) {
-        None => (text.to_string(), 1),
-        Some(digits) => {
-            let power = match text.chars().last().map(|c| c.to_ascii_lowercase()) {
-                Some('k') => 1,
-                Some('m') => 2,
-                _ => 3,
-            };
-            (digits.to_string(), base.pow(power))
-        }
+    let (digits, power) = match text.chars().last() {
+        Some('k' | 'K') => (&text[..text.len() - 1], 1),
+        Some('m' | 'M') => (&text[..text.len() - 1], 2),
+        Some('g' | 'G') => (&text[..text.len() - 1], 3),
+        _ => (text, 0),
     };
 
     let number: u64 = digits.parse().map_err(|_| wrong())?;
-    number.checked_mul(scale).ok_or_else(wrong)
+    number.checked_mul(base.pow(power)).ok_or_else(wrong)
 }
 
 fn count(text: &str) -> Result<u64, String> {

@@ -4,7 +4,6 @@ use std::error::Error;
 
 use plotters::prelude::*;
 
-use super::load::Kind;
 use super::measure::{Latencies, Measure};
 use super::report::Report;
 
@@ -80,9 +79,9 @@ fn title(report: &Report) -> String {
 
 /// Draws the median, the 99th percentile and the longest latency of each moment of the run.
 fn over_time(measure: &Measure, panel: &Panel<'_>) -> Drawn {
-    let (length, moments) = measure.moments();
+    let length = measure.moment;
     let points = |value: fn(&super::measure::Moment) -> f64| -> Vec<(f64, f64)> {
-        let moments = moments.iter().enumerate();
+        let moments = measure.moments.iter().enumerate();
         // In a moment without a successful request there is no latency, so the curve has a gap
         // there.
         let moments = moments.filter(|(_, moment)| moment.successes > 0);
@@ -111,12 +110,8 @@ fn over_time(measure: &Measure, panel: &Panel<'_>) -> Drawn {
 fn by_percentile(measure: &Measure, panel: &Panel<'_>) -> Drawn {
     let all = measure.all();
     let nines = (all.len() as f64).log10().clamp(1.0, NINES);
-    let kinds = Kind::ALL.into_iter().map(|kind| (kind, measure.kind(kind)));
-    let kinds = kinds.filter(|(_, latencies)| !latencies.is_empty());
-    let names: Vec<(String, Vec<(f64, f64)>)> =
-        kinds.map(|(kind, latencies)| (kind.to_string(), curve(latencies, nines))).collect();
-    let lines: Vec<_> =
-        names.iter().map(|(name, points)| (name.as_str(), points.clone())).collect();
+    let lines = measure.by_kind().map(|(kind, latencies)| (kind, curve(latencies, nines)));
+    let lines = Vec::from_iter(lines);
 
     let axes = Axes {
         x: 0.0..nines,
@@ -155,7 +150,7 @@ struct Axes {
 }
 
 impl Axes {
-    fn lines(&self, panel: &Panel<'_>, lines: &[(&str, Vec<(f64, f64)>)]) -> Drawn {
+    fn lines(&self, panel: &Panel<'_>, lines: &[(impl ToString, Vec<(f64, f64)>)]) -> Drawn {
         let values = || lines.iter().flat_map(|(_, points)| points.iter().map(|point| point.1));
         let lowest = values().fold(f64::INFINITY, f64::min).clamp(0.1, 1e9);
         let highest = values().fold(lowest, f64::max);
@@ -177,12 +172,12 @@ impl Axes {
             .draw()?;
 
         for ((name, points), colour) in lines.iter().zip(COLOURS) {
-            let mut named = false;
-            for piece in points.chunk_by(|a, b| self.width == 0.0 || b.0 - a.0 < 1.5 * self.width) {
+            let pieces = points.chunk_by(|a, b| self.width == 0.0 || b.0 - a.0 < 1.5 * self.width);
+            for (place, piece) in pieces.enumerate() {
                 let series = LineSeries::new(piece.iter().copied(), colour.stroke_width(2));
                 let drawn = chart.draw_series(series)?;
-                if !std::mem::replace(&mut named, true) {
-                    drawn.label(*name).legend(move |(x, y)| {
+                if place == 0 {
+                    drawn.label(name.to_string()).legend(move |(x, y)| {
                         PathElement::new([(x, y), (x + 18, y)], colour.stroke_width(2))
                     });
                 }

@@ -56,13 +56,6 @@ impl fmt::Display for Kind {
 pub struct Mix([u32; Kind::ALL.len()]);
 
 impl Mix {
-    /// Creates a mix that has requests of one kind only.
-    pub fn only(kind: Kind) -> Self {
-        let mut weights = [0; Kind::ALL.len()];
-        weights[kind as usize] = 1;
-        Mix(weights)
-    }
-
     /// How often one kind of request is drawn, relative to the weights of the other kinds.
     pub fn weight(&self, kind: Kind) -> u32 {
         self.0[kind as usize]
@@ -182,14 +175,8 @@ impl Load {
         match kind {
             Kind::Get => Op::Get { key },
             Kind::Delete => Op::Delete { key },
-            Kind::Put => {
-                let value = self.value();
-                Op::Put { key, value }
-            }
-            Kind::Append => {
-                let value = self.value();
-                Op::Append { key, value }
-            }
+            Kind::Put => Op::Put { key, value: self.value() },
+            Kind::Append => Op::Append { key, value: self.value() },
             Kind::Txn => {
                 let others = (1..STEPS).map(|_| below(&mut self.random, self.keys));
                 let others: Vec<u64> = others.collect();

@@ -20,9 +20,6 @@ const MOMENT: Duration = Duration::from_millis(100);
 /// one, so that memory stays bounded.
 const MAX_MOMENTS: usize = 1200;
 
-/// How many kinds of errors are counted separately at most.
-const MAX_ERRORS: usize = 16;
-
 /// A histogram of latencies in nanoseconds.
 pub type Latencies = Histogram<u64>;
 
@@ -83,18 +80,20 @@ pub struct Measure {
     /// this number.
     in_time: u64,
     last_success: Duration,
-    errors: BTreeMap<String, (u64, String)>,
-    failures: u64,
-    moments: Vec<Moment>,
+    /// For each kind of error, how many requests failed with it, and the message of the first.
+    pub errors: BTreeMap<&'static str, (u64, String)>,
+    pub moments: Vec<Moment>,
     /// The length of each moment.
-    moment: Duration,
+    pub moment: Duration,
     /// The latencies of the moment that has not ended yet.
     present: Latencies,
     present_failures: u64,
     /// The time of each client's last success.
     seen: Vec<Duration>,
-    client_gap: Gap,
-    gap: Gap,
+    /// The longest time between two successes of the same client.
+    pub client_gap: Gap,
+    /// The longest time between two successes of any clients.
+    pub gap: Gap,
 }
 
 impl Measure {
@@ -107,7 +106,6 @@ impl Measure {
             in_time: 0,
             last_success: start,
             errors: BTreeMap::new(),
-            failures: 0,
             moments: Vec::new(),
             moment: MOMENT,
             present: latencies(2),
@@ -148,7 +146,6 @@ impl Measure {
     }
 
     fn failed(&mut self, error: &Error) {
-        self.failures += 1;
         self.present_failures += 1;
 
         let name = match error.kind() {
@@ -158,11 +155,8 @@ impl Measure {
             ErrorKind::Unavailable => "unavailable",
             ErrorKind::Usage => "usage",
         };
-        if self.errors.len() < MAX_ERRORS || self.errors.contains_key(name) {
-            let entry = self.errors.entry(name.into());
-            let (count, _) = entry.or_insert_with(|| (0, error.to_string()));
-            *count += 1;
-        }
+        let (count, _) = self.errors.entry(name).or_insert_with(|| (0, error.to_string()));
+        *count += 1;
     }
 
     fn close_gaps(&mut self, client: usize, at: Duration) {
@@ -213,9 +207,7 @@ impl Measure {
         let first = self.seen.iter().min().copied().unwrap_or(end);
         self.client_gap.see(first, end, self.start);
 
-        if self.end.is_none() || self.end > Some(now) {
-            self.end = Some(now);
-        }
+        self.end = Some(end);
     }
 
     /// How long the measurement has taken, without the warm-up.
@@ -237,20 +229,13 @@ impl Measure {
         self.kinds.iter().map(Histogram::len).sum()
     }
 
-    /// How many requests of all kinds failed.
     pub fn failures(&self) -> u64 {
-        self.failures
+        self.errors.values().map(|(count, _)| count).sum()
     }
 
-    /// For each kind of error, how many requests failed with such an error, and the message of the
-    /// first one.
-    pub fn errors(&self) -> &BTreeMap<String, (u64, String)> {
-        &self.errors
-    }
-
-    /// The latencies of one kind of request.
-    pub fn kind(&self, kind: Kind) -> &Latencies {
-        &self.kinds[kind as usize]
+    /// The latencies of each kind of request that has succeeded.
+    pub fn by_kind(&self) -> impl Iterator<Item = (Kind, &Latencies)> {
+        Kind::ALL.into_iter().zip(&self.kinds).filter(|(_, latencies)| !latencies.is_empty())
     }
 
     /// The latencies of all requests.
@@ -260,17 +245,6 @@ impl Measure {
             all.add(kind).expect("all histograms have the same bounds");
         }
         all
-    }
-
-    /// The length of a moment, and the figures of all moments in order.
-    pub fn moments(&self) -> (Duration, &[Moment]) {
-        (self.moment, &self.moments)
-    }
-
-    /// The longest time between two successes of the same client, and the longest time between two
-    /// successes of any clients.
-    pub fn gaps(&self) -> (Gap, Gap) {
-        (self.client_gap, self.gap)
     }
 }
 
@@ -310,7 +284,7 @@ mod tests {
             measure.done(&done(0, due, at));
         }
         measure.finish(2100 * MS);
-        let put = measure.kind(Kind::Put);
+        let put = &measure.kinds[Kind::Put as usize];
         assert_eq!(put.len(), 2);
         assert!((249_000_000..251_000_000).contains(&put.max()), "{}", put.max());
         // The last request was answered after the end, so it does not count for the throughput.
@@ -325,7 +299,7 @@ mod tests {
                 measure.done(&done(*client, *at, *at));
             }
             measure.finish(end * MS);
-            let (client, all) = measure.gaps();
+            let (client, all) = (measure.client_gap, measure.gap);
             (client.length.as_millis(), all.length.as_millis())
         };
         assert_eq!(gaps(&[(0, 10), (1, 20), (0, 90), (1, 95)], 100), (80, 70));
@@ -340,7 +314,7 @@ mod tests {
             let error = Error::No { server: "a:1".into(), reason: reason.into() };
             measure.done(&Done { result: Err(error), ..done(0, 1, 2) });
         }
-        let (count, first) = &measure.errors()["no"];
+        let (count, first) = &measure.errors["no"];
         assert_eq!((*count, first.as_str()), (2, "a:1 rejected the request: first"));
         assert_eq!((measure.failures(), measure.successes()), (2, 0));
     }
@@ -353,7 +327,7 @@ mod tests {
             measure.done(&done(0, number * 100 - 1, number * 100));
         }
         measure.move_on((requests + 1) * 100 * 8 * MS);
-        let (length, moments) = measure.moments();
+        let (length, moments) = (measure.moment, &measure.moments);
         assert!(moments.len() < MAX_MOMENTS);
         assert!(length > MOMENT);
         let counted: u64 = moments.iter().map(|moment| moment.successes).sum();

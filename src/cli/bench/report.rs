@@ -1,11 +1,10 @@
 //! The report of a run: as text for a person, and as JSON for a program.
 
-use std::fmt::Write;
+use std::fmt;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::load::Kind;
 use super::measure::{Gap, Latencies, Measure};
 use crate::cli::error::exit;
 use crate::client::Stats;
@@ -51,76 +50,6 @@ impl Report {
         self.cpu.as_secs_f64() * 1e6 / requests.max(1) as f64
     }
 
-    /// The report as text, for a person.
-    pub fn text(&self) -> String {
-        let mut out = String::new();
-        // Writing to a string does not fail.
-        let _ = self.write_text(&mut out);
-        out
-    }
-
-    fn write_text(&self, out: &mut String) -> std::fmt::Result {
-        let measure = &self.measure;
-        let early = if self.interrupted { ", ended early" } else { "" };
-        let seconds = measure.length().as_secs_f64();
-        writeln!(
-            out,
-            "{:.0} requests/s: {} in {seconds:.2} s{early}",
-            measure.throughput(),
-            measure.successes(),
-        )?;
-        writeln!(out)?;
-
-        write!(out, "{:<10}{:>10}", "us", "count")?;
-        for (name, _) in QUANTILES {
-            write!(out, "{name:>10}")?;
-        }
-        writeln!(out, "{:>11}{:>10}", "max", "mean")?;
-
-        let kinds = Kind::ALL.into_iter().map(|kind| (kind.to_string(), measure.kind(kind)));
-        let kinds: Vec<_> = kinds.filter(|(_, latencies)| !latencies.is_empty()).collect();
-        for (name, latencies) in &kinds {
-            row(out, name, latencies)?;
-        }
-        if kinds.len() > 1 {
-            row(out, "all", &measure.all())?;
-        }
-
-        self.write_trouble(out)
-    }
-
-    /// Writes the errors, the gaps, and the CPU time into the report for a person.
-    fn write_trouble(&self, out: &mut String) -> std::fmt::Result {
-        let measure = &self.measure;
-        writeln!(out)?;
-        for (name, (count, first)) in measure.errors() {
-            writeln!(out, "errors, {name}: {count}, the first of them: {first}")?;
-        }
-        if self.not_begun > 0 {
-            writeln!(
-                out,
-                "not begun: {} requests were due, but all clients waited for answers",
-                self.not_begun
-            )?;
-        }
-
-        let (client, all) = measure.gaps();
-        writeln!(out, "longest gap: {} of one client, {} of all", gap(client), gap(all))?;
-        let Stats { attempts, retries, repeats_in_doubt, sessions, leader_changes, .. } =
-            self.counts;
-        writeln!(
-            out,
-            "attempts {attempts}, retries {retries} ({repeats_in_doubt} of writes in doubt), \
-             sessions reopened {sessions}, leader changes {leader_changes}"
-        )?;
-        writeln!(
-            out,
-            "the generator took {:.2} s of CPU time, {:.2} us for each request",
-            self.cpu.as_secs_f64(),
-            self.cpu_us()
-        )
-    }
-
     /// The main figures in one line of `name=value` words, for scripts.
     pub fn line(&self) -> String {
         let measure = &self.measure;
@@ -128,8 +57,6 @@ impl Report {
         let percentiles = QUANTILES.map(|(name, quantile)| {
             format!("{name}_us={:.1}", us(all.value_at_quantile(quantile)))
         });
-        let (client, gap) = measure.gaps();
-        let ms = |gap: Gap| gap.length.as_secs_f64() * 1000.0;
 
         format!(
             "throughput={:.0} requests={} failures={} seconds={:.3} {} max_us={:.1} \
@@ -141,8 +68,8 @@ impl Report {
             measure.length().as_secs_f64(),
             percentiles.join(" "),
             us(all.max()),
-            ms(client),
-            ms(gap),
+            ms(measure.client_gap),
+            ms(measure.gap),
             self.counts.retries,
             self.counts.leader_changes,
             self.not_begun,
@@ -155,31 +82,23 @@ impl Report {
         let measure = &self.measure;
         let mut latency = Map::new();
         latency.insert("all".into(), latencies_json(&measure.all()));
-        for kind in Kind::ALL {
-            if !measure.kind(kind).is_empty() {
-                latency.insert(kind.to_string(), latencies_json(measure.kind(kind)));
-            }
+        for (kind, latencies) in measure.by_kind() {
+            latency.insert(kind.to_string(), latencies_json(latencies));
         }
 
-        let errors: Map<String, Value> = measure
-            .errors()
-            .iter()
-            .map(|(name, (count, first))| (name.clone(), json!({"count": count, "first": first})))
-            .collect();
+        let mut errors = json!({});
+        for (name, (count, first)) in &measure.errors {
+            errors[name] = json!({"count": count, "first": first});
+        }
 
-        let (client, all) = measure.gaps();
-        let (length, moments) = measure.moments();
-        let series: Vec<Value> = moments
-            .iter()
-            .enumerate()
-            .map(|(place, moment)| {
-                json!({
-                    "s": round(length.as_secs_f64() * place as f64, 3),
-                    "successes": moment.successes, "failures": moment.failures,
-                    "p50_us": moment.p50_us, "p99_us": moment.p99_us, "max_us": moment.max_us,
-                })
+        let moment_s = measure.moment.as_secs_f64();
+        let series = measure.moments.iter().enumerate().map(|(place, moment)| {
+            json!({
+                "s": round(moment_s * place as f64, 3),
+                "successes": moment.successes, "failures": moment.failures,
+                "p50_us": moment.p50_us, "p99_us": moment.p99_us, "max_us": moment.max_us,
             })
-            .collect();
+        });
 
         json!({
             "config": self.config,
@@ -197,13 +116,73 @@ impl Report {
             "repeats_in_doubt": self.counts.repeats_in_doubt,
             "sessions_reopened": self.counts.sessions,
             "leader_changes": self.counts.leader_changes,
-            "longest_gap_ms": {"client": gap_json(client), "all": gap_json(all)},
+            "longest_gap_ms": {
+                "client": gap_json(measure.client_gap),
+                "all": gap_json(measure.gap),
+            },
             "generator": {
                 "processor_s": self.cpu.as_secs_f64(),
                 "processor_us_per_request": round(self.cpu_us(), 3),
             },
-            "series": {"moment_s": length.as_secs_f64(), "moments": series},
+            "series": {"moment_s": moment_s, "moments": Value::from_iter(series)},
         })
+    }
+}
+
+/// The report for a person.
+impl fmt::Display for Report {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let measure = &self.measure;
+        let early = if self.interrupted { ", ended early" } else { "" };
+        let seconds = measure.length().as_secs_f64();
+        writeln!(
+            out,
+            "{:.0} requests/s: {} in {seconds:.2} s{early}",
+            measure.throughput(),
+            measure.successes(),
+        )?;
+        writeln!(out)?;
+
+        write!(out, "{:<10}{:>10}", "us", "count")?;
+        for (name, _) in QUANTILES {
+            write!(out, "{name:>10}")?;
+        }
+        writeln!(out, "{:>11}{:>10}", "max", "mean")?;
+
+        for (kind, latencies) in measure.by_kind() {
+            row(out, &kind.to_string(), latencies)?;
+        }
+        if measure.by_kind().count() > 1 {
+            row(out, "all", &measure.all())?;
+        }
+
+        writeln!(out)?;
+        for (name, (count, first)) in &measure.errors {
+            writeln!(out, "errors, {name}: {count}, the first of them: {first}")?;
+        }
+        if self.not_begun > 0 {
+            writeln!(
+                out,
+                "not begun: {} requests were due, but all clients waited for answers",
+                self.not_begun
+            )?;
+        }
+
+        let (client, all) = (ms(measure.client_gap), ms(measure.gap));
+        writeln!(out, "longest gap: {client:.1} ms of one client, {all:.1} ms of all")?;
+        let Stats { attempts, retries, repeats_in_doubt, sessions, leader_changes, .. } =
+            self.counts;
+        writeln!(
+            out,
+            "attempts {attempts}, retries {retries} ({repeats_in_doubt} of writes in doubt), \
+             sessions reopened {sessions}, leader changes {leader_changes}"
+        )?;
+        writeln!(
+            out,
+            "the generator took {:.2} s of CPU time, {:.2} us for each request",
+            self.cpu.as_secs_f64(),
+            self.cpu_us()
+        )
     }
 }
 
@@ -216,7 +195,7 @@ fn round(number: f64, digits: i32) -> f64 {
     (number * scale).round() / scale
 }
 
-fn row(out: &mut String, name: &str, latencies: &Latencies) -> std::fmt::Result {
+fn row(out: &mut fmt::Formatter<'_>, name: &str, latencies: &Latencies) -> fmt::Result {
     write!(out, "{name:<10}{:>10}", latencies.len())?;
     for (_, quantile) in QUANTILES {
         write!(out, "{:>10.1}", us(latencies.value_at_quantile(quantile)))?;
@@ -237,13 +216,10 @@ fn latencies_json(latencies: &Latencies) -> Value {
     all.into()
 }
 
-fn gap(gap: Gap) -> String {
-    format!("{:.1} ms", gap.length.as_secs_f64() * 1000.0)
+fn ms(gap: Gap) -> f64 {
+    gap.length.as_secs_f64() * 1000.0
 }
 
 fn gap_json(gap: Gap) -> Value {
-    json!({
-        "ms": round(gap.length.as_secs_f64() * 1000.0, 3),
-        "since_s": round(gap.since.as_secs_f64(), 3),
-    })
+    json!({"ms": round(ms(gap), 3), "since_s": round(gap.since.as_secs_f64(), 3)})
 }

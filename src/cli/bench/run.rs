@@ -14,7 +14,7 @@ use super::args::Args;
 use super::chart;
 use super::clients::Clients;
 use super::driver::{Done, Generator, Phase, Pull, Work};
-use super::load::{Kind, Load, Mix};
+use super::load::Load;
 use super::measure::Measure;
 use super::progress::Progress;
 use super::report::Report;
@@ -70,13 +70,11 @@ impl Failure {
     }
 
     fn opening(error: Error) -> Self {
-        let what = "cannot open the sessions of the clients";
-        Failure::Cluster { what, error }
+        Failure::Cluster { what: "cannot open the sessions of the clients", error }
     }
 
     fn driving(error: io::Error) -> Self {
-        let what = "cannot wait for sockets or start threads".into();
-        Failure::System { what, error }
+        Failure::System { what: "cannot wait for sockets or start threads".into(), error }
     }
 }
 
@@ -150,7 +148,7 @@ fn fill(
     open(&mut clients, stop)?;
 
     let mut phase = Fill {
-        load: Load::new(&Args { mix: Mix::only(Kind::Put), ..args.clone() }),
+        load: Load::new(args),
         progress: Progress::new("filling", args.keys),
         filled: 0,
         failed: None,
@@ -175,16 +173,11 @@ fn measured(
     let begun = clients.now();
     let start = begun + args.warm_up;
     let end = args.count.is_none().then_some(start + args.seconds);
+    let total_ms = (args.warm_up + args.seconds).as_millis() as u64;
     let mut phase = Run {
         load: Load::new(args),
         measure: Measure::new(start, end, clients.count()),
-        progress: Progress::new(
-            "measuring",
-            match args.count {
-                Some(count) => count,
-                None => (args.warm_up + args.seconds).as_millis() as u64,
-            },
-        ),
+        progress: Progress::new("measuring", args.count.unwrap_or(total_ms)),
         begun,
         start,
         end,
@@ -240,7 +233,7 @@ fn write(args: &Args, report: &Report, format: Format) -> Result<(), Failure> {
         _ if args.json.as_deref() == Some(to_stdout) => json(),
         Format::Json => json(),
         Format::Raw => report.line(),
-        Format::Table => report.text(),
+        Format::Table => report.to_string(),
     };
 
     let written = io::stdout().write_all(text.as_bytes());
