@@ -6,6 +6,7 @@ use super::output::escape;
 use crate::client::{Cause, Error, Kind};
 use crate::storage::StorageError;
 use crate::util::input::quote;
+use crate::util::plural::counted;
 
 /// The exit codes of kvcli.
 pub mod exit {
@@ -134,6 +135,12 @@ impl Failure {
         } else {
             error.after(done).into()
         }
+    }
+
+    /// As [`after_keys`](Self::after_keys), with the usual words. `verb` is a participle.
+    pub fn after_writing(written: u64, verb: &str, error: Error) -> Self {
+        let keys = counted(written, "key was", "keys were");
+        Self::after_keys(written, format!("{keys} {verb} before the error"), error)
     }
 
     /// The failure of a command that had `done` something before, so that "not executed" is false.

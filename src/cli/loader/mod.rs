@@ -22,7 +22,6 @@ use crate::client::{Clerk, Error, Kind, Replies, transaction};
 use crate::kv::redis::request::{Job, Mode};
 use crate::kv::{Life, Limits, MAX_STEPS, Step, Transaction, key_hash};
 use crate::resp::Value;
-use crate::util::plural::counted;
 pub use collections::STRING_PART;
 use deadline::cluster_time;
 pub use guard::Guard;
@@ -282,9 +281,7 @@ impl<'a> Loader<'a> {
             // Deleting a staging key would only wait for another timeout.
             self.open = None;
         }
-        let keys = counted(self.written, "key was", "keys were");
-        let done = format!("{keys} {} before the error", self.verb);
-        Failure::after_keys(self.written, done, error)
+        Failure::after_writing(self.written, self.verb, error)
     }
 
     /// Executes the puts as one transaction. A refused one is split, to isolate the keys at fault.
@@ -325,6 +322,11 @@ impl Drop for Loader<'_> {
 /// Whether the cluster has refused particular keys, and may take others.
 pub fn is_about_keys(error: &Error) -> bool {
     matches!(error, Error::No { .. }) && !error.is_store_full()
+}
+
+/// As [`is_about_keys`], but also for a request that the cluster finds invalid or too large.
+pub fn is_refusal(error: &Error) -> bool {
+    is_about_keys(error) || error.kind() == Kind::Usage
 }
 
 #[cfg(test)]

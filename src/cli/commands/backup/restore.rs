@@ -521,11 +521,7 @@ impl<'a> Restore<'a> {
             Ok(done) if done.held => loader.written += 1,
             Ok(_) => _ = loader.existing.get_or_insert_default().insert(key),
             Err(error) if is_about_keys(&error) => loader.refuse(key, &error.to_string())?,
-            Err(error) => {
-                let keys = counted(loader.written, "key was", "keys were");
-                let done = format!("{keys} restored before the error");
-                return Err(Failure::after_keys(loader.written, done, error));
-            }
+            Err(error) => return Err(Failure::after_writing(loader.written, "restored", error)),
         }
         Ok(())
     }

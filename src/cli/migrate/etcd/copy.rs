@@ -19,13 +19,12 @@ use super::pages::Pages;
 use super::server::{KeyValue, Lease, TOO_LARGE, unreadable};
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
-use crate::cli::loader::{Key, is_about_keys};
+use crate::cli::loader::{Key, is_refusal};
 use crate::cli::migrate::sink::Report;
 use crate::cli::migrate::spool::Appender;
-use crate::client::{Clerk, Kind};
+use crate::client::Clerk;
 use crate::kv::Revision;
 use crate::kv::etcd::import::{self, Life, MAX_STEPS, Put, Step};
-use crate::util::plural::counted;
 use crate::wire::codec;
 
 const BATCH_BYTES: usize = 512 << 10;
@@ -85,9 +84,7 @@ struct Saved {
 }
 
 fn lease(id: i64, ttl: Duration, left: Duration) -> import::Lease {
-    let ttl_ms = ttl.as_millis() as u64;
-    let left_ms = left.as_millis() as u64;
-    import::Lease { id, ttl_ms, left_ms }
+    import::Lease { id, ttl_ms: ttl.as_millis() as u64, left_ms: left.as_millis() as u64 }
 }
 
 impl<'a> Copy<'a> {
@@ -328,7 +325,7 @@ impl<'a> Copy<'a> {
             Err(error) => error,
         };
 
-        let is_refused = is_about_keys(&error) || error.kind() == Kind::Usage;
+        let is_refused = is_refusal(&error);
         match first {
             _ if is_refused && steps.len() > 1 => {
                 let (first, second) = steps.split_at(steps.len() / 2);
@@ -338,11 +335,7 @@ impl<'a> Copy<'a> {
             Step::Lease(lease) | Step::NewLease(lease) if is_refused => {
                 self.report.skip(&format!("lease {:x}", lease.id), &error.to_string());
             }
-            _ => {
-                let keys = counted(self.written, "key was", "keys were");
-                let done = format!("{keys} imported before the error");
-                return Err(Failure::after_keys(self.written, done, error));
-            }
+            _ => return Err(Failure::after_writing(self.written, "imported", error)),
         }
         Ok(())
     }

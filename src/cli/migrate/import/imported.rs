@@ -7,7 +7,7 @@ use crate::cli::migrate::follow::Followed;
 use crate::cli::output::Forms;
 use crate::util::plural::counted;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Imported {
     pub keys: u64,
     pub(in crate::cli::migrate) skipped: u64,

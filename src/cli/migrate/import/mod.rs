@@ -156,9 +156,7 @@ impl Import<'_> {
         }
 
         let bytes = server.info.number("used_memory").unwrap_or(u64::MAX);
-        if capacity
-            .is_some_and(|capacity| !capacity.has_room_for(bytes.saturating_mul(REDIS_EXPANSION)))
-        {
+        if may_exceed(capacity, bytes, REDIS_EXPANSION) {
             self.check_quota(|sink| redis::read(&mut server, sink))?;
         }
         self.load(|sink| redis::read(&mut server, sink))
@@ -182,16 +180,14 @@ impl Import<'_> {
             Ok::<_, Failure>(selected)
         };
 
-        let followed = follow::redis::follow(server, target, &load, until, self.interrupt, &report);
-        report.bar.finish_and_clear();
+        let followed =
+            follow::redis::follow(server, target, &load, until, self.interrupt, &report)?;
         Ok(Imported {
             keys: keys.get(),
             skipped: report.skipped.get(),
-            expired: 0,
-            is_dry_run: false,
-            overwritten: None,
             is_inconsistent: report.is_inconsistent.get(),
-            followed: Some(followed?),
+            followed: Some(followed),
+            ..Imported::default()
         })
     }
 
@@ -208,9 +204,7 @@ impl Import<'_> {
         let read = |sink: &mut Sink| rdb::read(name, rewound()?, selection, sink);
         let bytes = file.metadata().map_err(failed)?.len();
 
-        if let Some(capacity) = self.connect()?
-            && !capacity.has_room_for(bytes.saturating_mul(RDB_EXPANSION))
-        {
+        if may_exceed(self.connect()?, bytes, RDB_EXPANSION) {
             self.check_quota(read)?;
         }
         Ok((self.load(read)?, selected))
@@ -244,9 +238,9 @@ impl Import<'_> {
         if self.args.follow.is_some() {
             follow::etcd::check_target(&mut etcd, self.clerk, &self.args.prefix)?;
         }
-        if let Some(capacity) = capacity {
+        if capacity.is_some() {
             let bytes = etcd.database_bytes().map_err(failed)?.unwrap_or(u64::MAX);
-            if !capacity.has_room_for(bytes.saturating_mul(ETCD_EXPANSION)) {
+            if may_exceed(capacity, bytes, ETCD_EXPANSION) {
                 self.check_quota(|sink| etcd::server::read(&etcd, sink))?;
             }
         }
@@ -291,28 +285,16 @@ impl Import<'_> {
         let report = Report::new();
         let mut copy = Copy::new(etcd, settings, self.clerk, &report);
 
-        let mut run = || -> Result<_, Failure> {
-            copy.copy_keys(self.interrupt)?;
-            let keys = copy.written;
-            let Some(until) = self.args.follow else {
+        copy.copy_keys(self.interrupt)?;
+        let keys = copy.written;
+        let followed = match self.args.follow {
+            Some(until) => Some(follow::etcd::follow(&mut copy, until, self.interrupt, &report)?),
+            None => {
                 etcd::server::warn_of_changes(copy.revision, copy.finish()?, &report);
-                return Ok((keys, None));
-            };
-            let followed = follow::etcd::follow(&mut copy, until, self.interrupt, &report)?;
-            Ok((keys, Some(followed)))
+                None
+            }
         };
-
-        let result = run();
-        report.bar.finish_and_clear();
-        result.map(|(keys, followed)| Imported {
-            keys,
-            skipped: report.skipped.get(),
-            expired: 0,
-            is_dry_run: false,
-            overwritten: None,
-            is_inconsistent: false,
-            followed,
-        })
+        Ok(Imported { keys, skipped: report.skipped.get(), followed, ..Imported::default() })
     }
 
     fn file(&mut self, name: &str, file: &File, bytes: u64) -> Result<Imported, Failure> {
@@ -327,9 +309,7 @@ impl Import<'_> {
             read_file(name, file, args, sink)
         };
 
-        if let Some(capacity) = self.connect()?
-            && !capacity.has_room_for(bytes.saturating_mul(FILE_EXPANSION))
-        {
+        if may_exceed(self.connect()?, bytes, FILE_EXPANSION) {
             self.check_quota(read)?;
         }
         self.load(read)
@@ -488,6 +468,11 @@ impl Import<'_> {
             followed: None,
         })
     }
+}
+
+/// Whether a source of this size needs a pass that checks the quota.
+fn may_exceed(capacity: Option<Capacity>, bytes: u64, expansion: u64) -> bool {
+    capacity.is_some_and(|capacity| !capacity.has_room_for(bytes.saturating_mul(expansion)))
 }
 
 fn unreadable(name: &str, error: &io::Error) -> Failure {

@@ -141,11 +141,6 @@ impl<'a> Server<'a> {
         })
     }
 
-    /// The history to which the last [`head`](Self::head) belongs.
-    pub fn history(&self) -> &str {
-        self.info.history()
-    }
-
     pub fn reconnects(&self) -> u64 {
         self.reconnects
     }

@@ -11,7 +11,7 @@ use super::commands::{ARRIVED, Command};
 use super::keys::Meanwhile;
 use super::target::{BATCH_BYTES, BATCH_JOBS, command, integers, with_fields};
 use super::verdict::{MAX_FIELDS, NO_TTL};
-use crate::cli::loader::{STRING_PART, is_about_keys};
+use crate::cli::loader::{STRING_PART, is_refusal};
 use crate::cli::migrate::follow::Stop;
 use crate::cli::migrate::libraries;
 use crate::client::{Error, Kind, transaction};
@@ -122,7 +122,7 @@ impl Following<'_> {
                 let name = Library::name_in(&words[1]);
                 self.libraries.extend(name.map(Bytes::copy_from_slice));
             }
-            Err(error) if is_about_keys(&error) || error.kind() == Kind::Usage => {
+            Err(error) if is_refusal(&error) => {
                 self.report.skip(&describe(words), &error.to_string());
             }
             Err(error) => return Err(error),
@@ -137,8 +137,7 @@ impl Following<'_> {
         for result in self.target.run(gone.map(|name| vec![command("deletelibrary", name)]))? {
             // The import of another database or shard may have deleted it first.
             if let Err(error) = result
-                && !is_about_keys(&error)
-                && error.kind() != Kind::Usage
+                && !is_refusal(&error)
             {
                 return Err(error);
             }
@@ -281,7 +280,7 @@ impl Following<'_> {
             for (job, result) in batch.iter().zip(results) {
                 match result {
                     Ok(replies) => deletions += self.lasting_deletions(job, &replies),
-                    Err(error) if is_about_keys(&error) || error.kind() == Kind::Usage => {
+                    Err(error) if is_refusal(&error) => {
                         self.refused(job, &error);
                     }
                     Err(error) => return Err(error.into()),

@@ -339,7 +339,7 @@ impl Source for Following<'_> {
                 return Err(Stop::Lost("the source is a replica, and has restarted".into()));
             }
 
-            if self.stream.is_current(self.server.history()) {
+            if self.stream.is_current(self.server.info.history()) {
                 return Ok(head);
             } else if began.elapsed() > MAX_OUTAGE {
                 return Err(Stop::Lost(STALLED.into()));
@@ -366,7 +366,7 @@ impl Source for Following<'_> {
             return Err(super::loss_at_source("has restarted, and reports no loaded data").into());
         }
 
-        let is_new_history = has_restarted || !self.stream.is_current(self.server.history());
+        let is_new_history = has_restarted || !self.stream.is_current(self.server.info.history());
         self.stream = stream;
         Ok(self.copy(file, is_new_history, &never)?)
     }
