@@ -21,12 +21,6 @@ pub fn deletes_everything(command: &Command) -> bool {
         if matches!(**start, [] | [0]) && matches!(end.as_deref(), None | Some([0xff, ..])))
 }
 
-/// Asks whether to delete every key. See [`ask_to`].
-pub fn ask(servers: &[String], database: u8, interrupt: &Interrupt) -> Result<(), Failure> {
-    let action = format!("Delete ALL keys in database {database}");
-    ask_to(&action, "deleted", servers, interrupt)
-}
-
 /// Succeeds only if the user answers yes. Standard input must be a terminal. `done` is the
 /// participle for the message after a no.
 pub fn ask_to(

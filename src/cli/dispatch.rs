@@ -151,7 +151,8 @@ impl Session {
         lease::check_unambiguous(&self.clerk, &invocation.padded_leases)?;
 
         if self.confirms && confirm::deletes_everything(&invocation.command) {
-            confirm::ask(&self.clerk.servers(), database, &self.interrupt)?;
+            let action = format!("Delete ALL keys in database {database}");
+            confirm::ask_to(&action, "deleted", &self.clerk.servers(), &self.interrupt)?;
         }
         self.execute(invocation, database, printer)
     }

@@ -76,13 +76,8 @@ pub fn for_transaction(transaction: &Transaction, reply: &Transacted) -> Option<
 /// The hint for a watch whose range is empty now, and which would probably wait forever.
 pub fn for_watch(clerk: &Clerk, watch: &Watch) -> Option<String> {
     let hint = hint(&watch.start)?;
-    let page = clerk.scan(Scan {
-        start: watch.start.clone(),
-        end: watch.end.clone(),
-        limit: 1,
-        limit_bytes: 0,
-        keys_only: true,
-    });
+    let range = Scan::range(watch.start.clone(), watch.end.clone());
+    let page = clerk.scan(Scan { limit: 1, keys_only: true, ..range });
     page.ok()?.items.is_empty().then_some(hint)
 }
 

@@ -1,7 +1,5 @@
 //! `kvcli help`, generated from the command catalog.
 
-use std::fmt::Write as _;
-
 use super::catalog::{self, GROUPS, Group};
 use crate::cli::output::Answer;
 use crate::cli::parse::spec::{COMMON, Opt, Spec};
@@ -38,27 +36,21 @@ pub fn list() -> String {
 
 fn explain(spec: &Spec) -> String {
     let mut text = format!("{}: {}\n", spec.usage, spec.summary);
-    let mut write_line = |part: &str| {
-        writeln!(text, "{part}").expect("writing into a string does not fail");
-    };
-
     if !spec.aliases.is_empty() {
-        write_line(&format!("Also called {}.", spec.aliases.join(", ")));
+        text += &format!("Also called {}.\n", spec.aliases.join(", "));
     }
     if !spec.details.is_empty() {
-        write_line(&format!("\n{}", wrap(spec.details)));
+        text += &format!("\n{}\n", wrap(spec.details));
     }
 
-    write_line("\nOptions:");
+    text += "\nOptions:\n";
     for option in spec.options.iter().chain(COMMON) {
-        write_line(&format!("  {:<31}{}", written(option), option.summary));
+        text += &format!("  {:<31}{}\n", written(option), option.summary);
     }
 
-    write_line("\nExamples:");
-    for example in spec.examples {
-        write_line(&format!("  {example}"));
-    }
-    text.trim_end().to_string()
+    text += "\nExamples:";
+    text.extend(spec.examples.iter().map(|example| format!("\n  {example}")));
+    text
 }
 
 /// Writes an option as a user types it, with its short name first and the name of its value last.
@@ -69,17 +61,12 @@ fn written(option: &Opt) -> String {
 }
 
 fn wrap(text: &str) -> String {
-    let mut lines = vec![String::new()];
+    let mut lines = Vec::<String>::new();
     for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("there is always a last line");
-        if !line.is_empty() && line.len() + 1 + word.len() > WIDTH {
-            lines.push(word.into());
-            continue;
+        match lines.last_mut() {
+            Some(line) if line.len() + 1 + word.len() <= WIDTH => *line += &format!(" {word}"),
+            _ => lines.push(word.into()),
         }
-        if !line.is_empty() {
-            line.push(' ');
-        }
-        line.push_str(word);
     }
     lines.join("\n")
 }

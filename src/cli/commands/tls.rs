@@ -323,15 +323,11 @@ impl Forms for Certificates {
     fn table(&self) -> String {
         let paths = self.files.iter().map(|file| file.path.display().to_string());
         let width = paths.clone().map(|path| path.len()).max().unwrap_or(0);
-        let mut lines: Vec<_> = self
-            .files
-            .iter()
-            .zip(paths)
-            .map(|(file, path)| {
-                let was_there = if file.is_new { "" } else { " (existing)" };
-                format!("{path:width$}  {}{was_there}", file.what)
-            })
-            .collect();
+        let mut lines = Vec::new();
+        for (file, path) in self.files.iter().zip(paths) {
+            let was_there = if file.is_new { "" } else { " (existing)" };
+            lines.push(format!("{path:width$}  {}{was_there}", file.what));
+        }
 
         let dir = self.dir.display();
         let advice = if self.is_renewal {

@@ -94,11 +94,8 @@ impl Forms for TxnReply {
     }
 
     fn table(&self) -> String {
-        let mut lines = vec![if self.transacted.held {
-            "ok".to_string()
-        } else {
-            "a condition does not hold".into()
-        }];
+        let first = if self.transacted.held { "ok" } else { "a condition does not hold" };
+        let mut lines = vec![first.to_string()];
         let answers = self.steps.iter().zip(&self.transacted.outcomes);
         lines.extend(answers.map(|(step, outcome)| format!("{}: {}", name(step), table(outcome))));
         lines.join("\n")
@@ -135,13 +132,9 @@ fn raw(outcome: &Outcome) -> String {
             let pair = |(key, found): &(bytes::Bytes, crate::kv::Versioned)| {
                 format!("{} {}", lexer::word(key), lexer::word(&found.value))
             };
-            let pairs: Vec<_> = records.iter().map(pair).collect();
-            match (records.is_empty(), next) {
-                (true, None) => "(empty)".into(),
-                (true, Some(_)) => "(more)".into(),
-                (false, None) => pairs.join(" "),
-                (false, Some(_)) => pairs.join(" ") + " (more)",
-            }
+            let mut words = Vec::from_iter(records.iter().map(pair));
+            words.extend(next.as_ref().map(|_| "(more)".into()));
+            if words.is_empty() { "(empty)".into() } else { words.join(" ") }
         }
         Outcome::Put(number) | Outcome::Length(number) | Outcome::Revoked(number) => {
             number.to_string()
@@ -152,13 +145,8 @@ fn raw(outcome: &Outcome) -> String {
             u8::from(*is_so).to_string()
         }
         Outcome::Decimal(number) => lexer::word(number).into(),
-        Outcome::DeletedRange { deleted, more } => {
-            if *more {
-                format!("{deleted} (more)")
-            } else {
-                deleted.to_string()
-            }
-        }
+        Outcome::DeletedRange { deleted, more: true } => format!("{deleted} (more)"),
+        Outcome::DeletedRange { deleted, more: false } => deleted.to_string(),
         Outcome::Renewed(ms) => duration::shown(std::time::Duration::from_millis(*ms)),
         Outcome::Failed(failure) => format!("(failed) {failure}"),
     }

@@ -1,6 +1,7 @@
 //! Writes results to standard output in the selected format.
 
 use std::io::{self, Write};
+use std::mem;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -162,7 +163,8 @@ impl<'a> Printer<'a> {
     }
 
     fn raw(&mut self, answer: &Answer) -> io::Result<()> {
-        let piped = self.style == Style::Piped;
+        let piped = self.is_piped();
+        let separator = if piped { " " } else { "\n" };
         match (answer, self.style) {
             (Answer::Value(value), Style::Single { terminal }) => {
                 self.out.write_all(value.as_deref().unwrap_or_default())?;
@@ -176,18 +178,12 @@ impl<'a> Printer<'a> {
             (Answer::Swapped(Err(present)), _) => {
                 self.line(&format!("(differs) {}", shown(present.as_ref())))
             }
-            (Answer::Status { report, .. }, _) => {
-                let separator = if piped { " " } else { "\n" };
-                self.line(&report.lines().join(separator))
-            }
+            (Answer::Status { report, .. }, _) => self.line(&report.lines().join(separator)),
             (Answer::Snapshots(all), _) => {
                 let lines: Vec<_> = all.iter().map(SnapshotResult::line).collect();
-                self.line(&lines.join(if piped { " " } else { "\n" }))
+                self.line(&lines.join(separator))
             }
-            (Answer::Members(listing), _) => {
-                let separator = if piped { " " } else { "\n" };
-                self.line(&listing.lines().join(separator))
-            }
+            (Answer::Members(listing), _) => self.line(&listing.lines().join(separator)),
             (Answer::MembersChanged(_), _) => self.line("ok"),
             (Answer::Of(forms), _) if piped => self.line(&forms.raw().join(" ")),
             (Answer::Of(forms), _) => forms.raw().iter().try_for_each(|line| self.line(line)),
@@ -260,11 +256,8 @@ impl<'a> Printer<'a> {
 
     /// Ends the answer to a scan; `next` is the key at which another scan can go on.
     pub fn scan_ends(&mut self, next: Option<&Bytes>) -> io::Result<()> {
-        let begun = self.begun;
         self.scanning = false;
-        self.begun = false;
-
-        match (self.format, begun) {
+        match (self.format, mem::take(&mut self.begun)) {
             (Format::Json, _) => {
                 let next = next.map_or(Value::Null, |next| text(next));
                 self.line(&format!("],\"next\":{next}}}"))
@@ -281,11 +274,9 @@ impl<'a> Printer<'a> {
     /// line in a pipe and valid JSON. The caller prints the error to standard error.
     pub fn failed(&mut self, kind: &str, message: &str) -> io::Result<()> {
         let error = json!({"kind": kind, "message": message});
-        let piped = self.style == Style::Piped;
-        let scanning = self.scanning;
-        let begun = self.begun;
-        self.scanning = false;
-        self.begun = false;
+        let piped = self.is_piped();
+        let scanning = mem::take(&mut self.scanning);
+        let begun = mem::take(&mut self.begun);
 
         match self.format {
             Format::Json if scanning => self.line(&format!("],\"error\":{error}}}")),
@@ -304,10 +295,8 @@ fn to_table(answer: &Answer) -> String {
         Answer::Value(value) => shown(value.as_ref()),
         Answer::Length(length) => counted(length, "byte", "bytes"),
         Answer::Number(number) => number.to_string(),
-        Answer::Deleted { removed, named: Some(1) } => match removed {
-            0 => "(missing)".into(),
-            _ => "ok".into(),
-        },
+        Answer::Deleted { removed: 0, named: Some(1) } => "(missing)".into(),
+        Answer::Deleted { named: Some(1), .. } => "ok".into(),
         Answer::Deleted { removed, named: Some(named) } => {
             format!("{removed} of {named} keys removed")
         }
@@ -330,22 +319,14 @@ fn to_table(answer: &Answer) -> String {
 
 fn item_table(items: &[Item], types: &[Option<String>], keys_only: bool) -> String {
     let mut table = new_table();
-    if keys_only {
-        table.set_header(["key"])
-    } else {
-        table.set_header(["key", "value"])
-    };
-
+    let columns = if keys_only { 1 } else { 2 };
+    table.set_header(&["key", "value"][..columns]);
     for (place, item) in items.iter().enumerate() {
-        if keys_only {
-            table.add_row([lexer::word(&item.key).into_owned()])
-        } else {
-            let value = match types.get(place) {
-                Some(Some(kind)) => format!("({kind})"),
-                _ => shortened(&item.value),
-            };
-            table.add_row([lexer::word(&item.key).into_owned(), value])
+        let value = match types.get(place) {
+            Some(Some(kind)) => format!("({kind})"),
+            _ => shortened(&item.value),
         };
+        table.add_row(&[lexer::word(&item.key).into_owned(), value][..columns]);
     }
     table.to_string()
 }

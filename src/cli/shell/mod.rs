@@ -27,7 +27,6 @@ use super::parse::reader::{self, Statement};
 use super::script::Script;
 use crate::client::{Clerk, Options};
 use crate::kv::Scan;
-use crate::users::prefix_end;
 use history::HistoryFile;
 
 /// How many lines the history keeps.
@@ -232,13 +231,8 @@ struct ShellHelper<'a> {
 impl ShellHelper<'_> {
     /// Some keys with this prefix; none on timeout.
     fn keys(&self, prefix: &[u8]) -> Vec<Bytes> {
-        let page = self.keys.borrow().scan(Scan {
-            start: Bytes::copy_from_slice(prefix),
-            end: prefix_end(prefix),
-            limit: COMPLETED_KEYS,
-            limit_bytes: 0,
-            keys_only: true,
-        });
+        let scan = Scan { limit: COMPLETED_KEYS, keys_only: true, ..Scan::prefix(prefix.to_vec()) };
+        let page = self.keys.borrow().scan(scan);
         page.map_or(Vec::new(), |page| page.items.into_iter().map(|item| item.key).collect())
     }
 }

@@ -65,10 +65,7 @@ pub struct BackupFile {
 
 impl Forms for BackupFile {
     fn raw(&self) -> Vec<String> {
-        let revision = self.revision;
-        let bytes = self.bytes;
-        let node = self.node;
-        vec![format!("revision={revision} bytes={bytes} node={node}")]
+        vec![format!("revision={} bytes={} node={}", self.revision, self.bytes, self.node)]
     }
 
     fn json(&self) -> Value {
@@ -78,10 +75,8 @@ impl Forms for BackupFile {
     }
 
     fn table(&self) -> String {
-        let file = &self.file;
-        let revision = self.revision;
+        let Self { file, revision, node, .. } = self;
         let bytes = size(self.bytes);
-        let node = self.node;
         format!(
             "{file}: all changes up to revision {revision}, {bytes}, verified, from node {node}"
         )

@@ -129,19 +129,17 @@ pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> ChangeState {
 }
 
 fn describe(id: NodeId, member: Option<&Member>) -> String {
-    match member {
-        None => format!("node {id} is not a member"),
-        Some(member) => {
-            let does = match member.role {
-                MemberRole::Voter => "is a voter",
-                MemberRole::Learner => "is a learner",
-                MemberRole::Joining => "is catching up",
-            };
-            match &*member.address {
-                "" => format!("node {id} {does}"),
-                address => format!("node {id} {does}, at {address}"),
-            }
-        }
+    let Some(member) = member else {
+        return format!("node {id} is not a member");
+    };
+    let does = match member.role {
+        MemberRole::Voter => "is a voter",
+        MemberRole::Learner => "is a learner",
+        MemberRole::Joining => "is catching up",
+    };
+    match &*member.address {
+        "" => format!("node {id} {does}"),
+        address => format!("node {id} {does}, at {address}"),
     }
 }
 
@@ -201,17 +199,12 @@ fn blocked(report: &MembersReport, otherwise: &str) -> String {
 fn step(report: &MembersReport, progress: Option<&MemberReport>, text: String) -> ChangeState {
     let index = report.configuration.index;
     let matched = progress.map_or(0, |progress| progress.matched);
-    let received = progress.and_then(|progress| progress.snapshot);
+    let snapshot = progress.and_then(|progress| progress.snapshot);
+    let received = snapshot.map_or(0, |(received, _)| received);
     let round = progress.and_then(|progress| progress.round);
     ChangeState::Step {
         text,
-        measure: (
-            index,
-            report.committed >= index,
-            matched,
-            received.map_or(0, |(received, _)| received),
-            round,
-        ),
+        measure: (index, report.committed >= index, matched, received, round),
     }
 }
 
