@@ -43,7 +43,6 @@ pub struct UsageError(pub String);
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// A syntax error.
     #[error(transparent)]
     Usage(#[from] UsageError),
     /// An input file cannot be read, or a program cannot be started.
@@ -57,20 +56,10 @@ pub enum Failure {
     Client(#[from] Error),
     /// A command of several steps failed at one of them, and exits with the code of that step.
     #[error("{done}: {}", explained(.error))]
-    Partly {
-        /// What was done before.
-        done: String,
-        /// Why the next step failed.
-        error: Error,
-    },
+    Partly { done: String, error: Error },
     /// A failure with its own exit code, such as a lock timeout or a stalled membership change.
     #[error("{message}")]
-    Unfinished {
-        /// The error message.
-        message: String,
-        /// The exit code.
-        code: u8,
-    },
+    Unfinished { message: String, code: u8 },
     /// Ctrl-C came between two requests of the command.
     #[error("cancelled")]
     Interrupted,

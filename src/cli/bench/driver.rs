@@ -59,9 +59,7 @@ pub trait Generator {
 /// What one slot of a client is given to do: open the session, close it, or execute a request.
 #[derive(Debug)]
 pub enum Work {
-    /// Open the client's session.
     Open,
-    /// Close the client's session.
     Close,
     /// Execute this request, with as many attempts as it takes. A get is a read, without an entry
     /// in the log.
@@ -73,14 +71,11 @@ pub enum Work {
 pub struct Done {
     /// The slot that did the work. It can be given other work now.
     pub slot: usize,
-    /// The number of the client that the slot belongs to.
     pub client: usize,
     /// The kind of the request; `None` if the work was to open or close a session.
     pub kind: Option<Kind>,
     /// When the work was due. Its latency counts from this time.
     pub intended: Duration,
-    /// When the work of the slot ended.
     pub at: Duration,
-    /// `Ok` if the slot's work succeeded, else why it failed.
     pub result: Result<(), Error>,
 }

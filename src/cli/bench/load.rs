@@ -21,13 +21,10 @@ const STEPS: usize = 4;
 /// The kinds of requests that the benchmark sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Sets the value of a key.
     Put,
-    /// Appends to a value.
     Append,
     /// Reads a value, without an entry in the log.
     Get,
-    /// Removes a key.
     Delete,
     /// Sets the values of [`STEPS`] keys in one transaction.
     Txn,
@@ -125,7 +122,6 @@ pub struct Load {
 }
 
 impl Load {
-    /// Creates the generator of requests that the options ask for.
     pub fn new(args: &Args) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(args.seed);
         let mut values = vec![0; args.value_size + VARIETY];

@@ -36,9 +36,7 @@ fn nanos(time: Duration) -> u64 {
 /// The latencies and counts of one moment, a short stretch of the run.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Moment {
-    /// How many requests succeeded in this moment of the run.
     pub successes: u64,
-    /// How many requests failed in this moment of the run.
     pub failures: u64,
     /// The median latency of the moment's successful requests, in microseconds.
     pub p50_us: f64,
@@ -51,7 +49,6 @@ pub struct Moment {
 /// A stretch of time in which no request succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gap {
-    /// How long the gap was.
     pub length: Duration,
     /// When the gap began, counted from the start of the measurement.
     pub since: Duration,
@@ -97,7 +94,6 @@ pub struct Measure {
 }
 
 impl Measure {
-    /// Creates a measurement that begins at `start`, for this many clients.
     pub fn new(start: Duration, end: Option<Duration>, clients: usize) -> Self {
         Measure {
             start,
@@ -224,7 +220,6 @@ impl Measure {
         }
     }
 
-    /// How many requests of all kinds succeeded.
     pub fn successes(&self) -> u64 {
         self.kinds.iter().map(Histogram::len).sum()
     }

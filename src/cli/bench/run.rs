@@ -37,27 +37,16 @@ pub enum Failure {
     Usage(String),
     /// A step before the measurement failed at the cluster, such as opening the sessions.
     #[error("{what}: {}", crate::cli::error::explained(.error))]
-    Cluster {
-        /// The step that failed.
-        what: &'static str,
-        /// Why the step failed.
-        error: Error,
-    },
+    Cluster { what: &'static str, error: Error },
     /// The operating system refused an operation, such as writing the report.
     #[error("{what}: {error}")]
-    System {
-        /// The operation that failed.
-        what: String,
-        /// Why the operation failed.
-        error: io::Error,
-    },
+    System { what: String, error: io::Error },
     /// Ctrl-C came before anything was measured.
     #[error("interrupted before anything was measured")]
     Interrupted,
 }
 
 impl Failure {
-    /// The exit code of kvcli for this failure.
     pub fn code(&self) -> u8 {
         match self {
             Failure::Usage(_) => exit::USAGE,
@@ -120,7 +109,6 @@ pub fn run(
     Ok(report.code())
 }
 
-/// Opens the sessions of all clients.
 fn open(clients: &mut dyn Generator, stop: &AtomicBool) -> Result<(), Failure> {
     let mut phase = Each::new(clients.count(), || Work::Open);
     if !clients.drive(&mut phase, stop).map_err(Failure::driving)? {

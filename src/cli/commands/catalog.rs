@@ -64,7 +64,6 @@ pub(crate) fn unknown(name: &[u8]) -> String {
 
 /// The commands for one task, which help lists under one heading.
 pub struct Group {
-    /// The heading.
     pub title: &'static str,
     /// The commands, in the order in which help lists them.
     pub commands: &'static [Spec],

@@ -19,7 +19,6 @@ use crate::kv::{Lease, LeaseId};
 use crate::util::plural::counted;
 use crate::wire::json::text;
 
-/// The `lease` command.
 pub const SPEC: Spec = Spec {
     name: "lease",
     aliases: &["leases"],
@@ -88,13 +87,11 @@ pub(crate) fn check_unambiguous(clerk: &Clerk, ids: &[(LeaseId, LeaseId)]) -> Re
 /// The result of a `lease` subcommand.
 #[derive(Debug)]
 pub enum LeaseReply {
-    /// The new lease's ID.
     Granted(LeaseId),
     /// The TTL after the renewal.
     Renewed(Duration),
     /// The number of keys deleted with the lease.
     Revoked(u64),
-    /// The leases.
     Leases(Vec<Lease>),
     /// A lease with its keys.
     Lease(Lease, Vec<Bytes>),

@@ -46,7 +46,6 @@ const GUARD_DIVISOR: u32 = 16;
 /// The initial and maximum interval for polling the program.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
 
-/// The `lock` command.
 pub const LOCK: Spec = Spec {
     name: "lock",
     usage: "lock NAME -- COMMAND...",
@@ -68,7 +67,6 @@ pub const LOCK: Spec = Spec {
     ..Spec::BASE
 };
 
-/// The `elect` command.
 pub const ELECT: Spec = Spec {
     name: "elect",
     usage: "elect NAME VALUE -- COMMAND...",
@@ -86,7 +84,6 @@ pub const ELECT: Spec = Spec {
     ..Spec::BASE
 };
 
-/// The `holder` command.
 pub const HOLDER: Spec = Spec {
     name: "holder",
     aliases: &["leader"],

@@ -22,7 +22,6 @@ const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(10), Duration::from
 /// The result of a request for a snapshot at one node.
 #[derive(Clone, Debug)]
 pub struct SnapshotResult {
-    /// The node's id, if it is known.
     id: Option<NodeId>,
     /// The node's address; `?` if only its id is known.
     address: String,

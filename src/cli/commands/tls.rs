@@ -21,7 +21,6 @@ use crate::tls::{Authority, Pair, pem, renewal};
 use crate::users::name::{check_name, escape_name};
 use crate::util::plural::counted;
 
-/// The `tls` command.
 pub const SPEC: Spec = Spec {
     name: "tls",
     usage: "tls init DIR [--hosts HOST,...] [--users NAME,...] | tls renew DIR",

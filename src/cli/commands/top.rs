@@ -22,7 +22,6 @@ use crate::raft::{Index, NodeId};
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
 
-/// The `top` command.
 pub const SPEC: Spec = Spec {
     name: "top",
     usage: "top [--once]",

@@ -12,7 +12,6 @@ use crate::kv::{Outcome, Step, StepOf, Transacted, Transaction};
 use crate::util::plural::counted;
 use crate::wire::json::text;
 
-/// The `txn` command.
 pub const SPEC: Spec = Spec {
     name: "txn",
     usage: "txn [if CONDITION [and ...] then] STEP [and ...] [else STEP [and ...]]",

@@ -32,7 +32,6 @@ const LATE_START: Duration = Duration::from_secs(1);
 /// The current values come in the order of their keys, so no revision resumes them.
 const AGAIN: &str = "without gaps, use --present again";
 
-/// The `watch` command.
 pub const SPEC: Spec = Spec {
     name: "watch",
     usage: "watch KEY | watch --prefix PREFIX | watch ... -- COMMAND...",

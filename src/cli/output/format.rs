@@ -25,7 +25,6 @@ pub trait Forms: fmt::Debug {
     /// The raw output lines. In a pipe they are joined into one.
     fn raw(&self) -> Vec<String>;
 
-    /// The JSON output.
     fn json(&self) -> Value;
 
     /// The table output, without a trailing newline.

@@ -43,12 +43,7 @@ pub enum Answer {
     /// `None` if the key is missing.
     Swapped(Result<(), Option<Bytes>>),
     /// The answer of `status`.
-    Status {
-        /// The state of the cluster, made from the answers of its nodes.
-        report: Box<Report>,
-        /// Whether a table also shows the gauges of each node's state machine.
-        verbose: bool,
-    },
+    Status { report: Box<Report>, verbose: bool },
     /// The answer of `snapshot`: the result at each node that was asked to take a snapshot.
     Snapshots(Vec<SnapshotResult>),
     /// The answer of `member list`.
@@ -106,7 +101,6 @@ pub struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    /// Makes a printer that writes to `out`.
     pub fn new(out: &'a mut dyn Write, style: Style, format: Format) -> Self {
         Self {
             out: Output { inner: out, is_terminal: false },
@@ -153,7 +147,6 @@ impl<'a> Printer<'a> {
         }
     }
 
-    /// Writes one answer.
     pub fn answer(&mut self, answer: &Answer) -> io::Result<()> {
         match self.format {
             Format::Json => self.line(&to_json(answer).to_string()),
@@ -197,7 +190,6 @@ impl<'a> Printer<'a> {
         self.out.flush()
     }
 
-    /// Begins the answer to a scan.
     pub fn scan_begins(&mut self) -> io::Result<()> {
         self.scanning = true;
         self.begun = false;

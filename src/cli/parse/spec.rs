@@ -11,9 +11,7 @@ use super::values;
 /// The syntax and help of a command.
 #[derive(Debug)]
 pub struct Spec {
-    /// The command's name.
     pub name: &'static str,
-    /// Other names for the same command.
     pub aliases: &'static [&'static str],
     /// One usage line; ` | ` separates alternative forms.
     pub usage: &'static str,
@@ -85,7 +83,6 @@ pub struct Opt {
     pub short: Option<&'static str>,
     /// The name of the option's value in help, if the option has a value.
     pub value: Option<&'static str>,
-    /// Whether the option may be given several times.
     pub repeats: bool,
     /// What the option does, on one line.
     pub summary: &'static str,
@@ -241,7 +238,6 @@ impl Arguments {
         std::mem::take(&mut self.program)
     }
 
-    /// Takes all operands out.
     pub fn operands(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.operands)
     }

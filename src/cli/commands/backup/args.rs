@@ -14,7 +14,6 @@ use crate::cli::parse::values::{database, number};
 use crate::storage::UnixMs;
 use crate::users::prefix_end;
 
-/// The `backup` command.
 pub const BACKUP: Spec = Spec {
     name: "backup",
     usage: "backup FILE [--node ID] [--before-index INDEX | --before-time TIME]",
@@ -53,7 +52,6 @@ pub const BACKUP: Spec = Spec {
     ..Spec::BASE
 };
 
-/// The `undo` command.
 pub const UNDO: Spec = Spec {
     name: "undo",
     usage: "undo | undo ID",
@@ -96,7 +94,6 @@ pub struct UndoArgs {
     pub is_confirmed: bool,
 }
 
-/// The `restore` command.
 pub const RESTORE: Spec = Spec {
     name: "restore",
     usage: "restore FILE [KEY] [--db N] | restore FILE --prefix P [--db N]",

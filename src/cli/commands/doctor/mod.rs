@@ -37,7 +37,6 @@ use crate::raft::NodeId;
 use crate::wire::members::MembersReport;
 use crate::wire::replica::gauge;
 
-/// The `doctor` command.
 pub const SPEC: Spec = Spec {
     name: "doctor",
     usage: "doctor",

@@ -8,7 +8,6 @@ use crate::client::Routes;
 use crate::raft::{MemberRole, NodeId};
 use crate::wire::members::ChangeRequest;
 
-/// The `member` command.
 pub const SPEC: Spec = Spec {
     name: "member",
     aliases: &["members"],

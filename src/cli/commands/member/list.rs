@@ -45,7 +45,6 @@ struct VoterSet {
 const GONE: &str = "gone";
 
 impl Listing {
-    /// Prepares a report.
     pub fn new(report: MembersReport) -> Self {
         let configuration = &report.configuration.configuration;
         let mut rows: Vec<Row> = Vec::new();

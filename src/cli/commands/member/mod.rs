@@ -28,7 +28,6 @@ const START_TIME: Duration = Duration::from_secs(3);
 /// A completed membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
-    /// A description of the result.
     pub message: String,
     /// The log index of the current configuration.
     pub index: u64,

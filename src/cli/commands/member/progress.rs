@@ -15,11 +15,9 @@ pub const SILENT_MS: u64 = 3000;
 /// The target state of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// The node votes.
     Votes(NodeId),
     /// The node is a member and does not vote.
     Learns(NodeId),
-    /// The node is not a member.
     IsGone(NodeId),
     /// The node has its new data directory, and its former role.
     HasPlace(NodeId),
@@ -30,14 +28,11 @@ pub enum Goal {
 /// The state of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeState {
-    /// Complete.
     Done {
-        /// A description of the result.
         message: String,
         /// The log index of the current configuration.
         index: Index,
     },
-    /// In progress.
     Step {
         /// What the change is waiting for.
         text: String,

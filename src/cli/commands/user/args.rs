@@ -12,7 +12,6 @@ use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::cli::parse::values::text;
 use crate::users::{Change, Grant, LimitChange, Right};
 
-/// The `user` command.
 pub const SPEC: Spec = Spec {
     name: "user",
     aliases: &["users"],
