@@ -6,7 +6,8 @@ Writes two clusters, `open` (no users) and `users`. Each has keys, TTLs, leases,
 changes both in its snapshots and in the log behind them. From 0.3.0, a third cluster, `redis`,
 has the Redis data types, and from 0.4.0 a fourth, `etcd`, has what etcd clients wrote. From 0.5.0,
 `archive` has a backup directory with its log archive. From 0.10.0, `outages` has outages, large
-flushes and erased history. tests/upgrade/recorded asserts the contents.
+flushes and erased history. From 0.12.0, `limits` has users with limits. tests/upgrade/recorded
+asserts the contents.
 
 A .lz4 file is the original length (four bytes, little-endian) and one LZ4 block.
 """
@@ -260,6 +261,22 @@ def record_outages(nodes: Nodes, to: Path) -> None:
         write("log/", 2)
 
 
+def record_limits(nodes: Nodes, to: Path) -> None:
+    """Writes one node with its whole log, and a backup after each of two changes of limits."""
+    start_alone(nodes)
+    nodes.add_user("root", "--admin")
+    nodes.log_in("root")
+    for name in "ann", "bob", "eve":
+        nodes.add_user(name, "--write", "")
+    nodes.cli("user", "limit", "ann", "--share", "20%", "--connections", "100")
+    nodes.cli("user", "limit", "eve", "--share", "50%")
+    back_up(nodes, to / "backup-1")
+    with logged_after_snapshot(nodes, to):
+        nodes.cli("user", "limit", "bob", "--share", "0%")
+        nodes.cli("user", "limit", "eve", "--share", "none")
+        back_up(nodes, to / "backup-2")
+
+
 def main() -> None:
     source, binaries, output = map(Path, sys.argv[1:])
     recorder = Recorder(source)
@@ -280,6 +297,9 @@ def main() -> None:
     if (source / "src/kv/keyspace/outages.rs").exists():
         with tempfile.TemporaryDirectory() as work, closing(Nodes(binaries, Path(work))) as nodes:
             record_outages(nodes, output / "outages")
+    if (source / "src/users/limits.rs").exists():
+        with tempfile.TemporaryDirectory() as work, closing(Nodes(binaries, Path(work))) as nodes:
+            record_limits(nodes, output / "limits")
     pack(recorder.lines().encode(), output / "frames")
 
 

@@ -139,3 +139,8 @@ fn a_versioned_embedded_state_of_0_7_0_keeps_its_snapshot_bytes_and_replays_its_
 fn a_versioned_embedded_state_of_0_10_0_keeps_its_snapshot_bytes_and_replays_its_log() {
     assert_opens::<2>("0.10.0");
 }
+
+#[test]
+fn a_versioned_embedded_state_of_0_12_0_keeps_its_snapshot_bytes_and_replays_its_log() {
+    assert_opens::<2>("0.12.0");
+}

@@ -37,7 +37,7 @@ pub(crate) const V9_CORRECTIONS: u32 = 9;
 pub(crate) const V10_OUTAGES: u32 = 10;
 
 /// Also logs an upper bound of the time, from which outages count, refuses or completes reads
-/// whose replies would look whole, and limits users. No release has frozen it yet.
+/// whose replies would look whole, and limits users.
 pub(crate) const V11_BOUNDS: u32 = 11;
 
 /// The lowest cluster version at which a node serves clients. Lower ones occur in old logs and

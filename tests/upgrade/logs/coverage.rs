@@ -12,7 +12,7 @@ use raftkv::wire::codec;
 
 use super::{
     Effects, Input, Log, Step, VERSION_5, VERSION_6, VERSION_7, VERSION_8, VERSION_9, VERSION_10,
-    contains, exceeds_budget,
+    VERSION_11, contains, exceeds_budget,
 };
 
 #[rustfmt::skip]
@@ -61,6 +61,11 @@ const SINCE_7: &[&str] = &[
 const SINCE_8: &[&str] = &["EvictionThreshold", "native command of version 8"];
 
 const SINCE_10: &[&str] = &["EndOutage", "IgnoreOutage", "etcd Erasing", "large flush"];
+
+#[rustfmt::skip]
+const SINCE_11: &[&str] = &[
+    "ClockBounds", "user limit", "script without a grant", "pending entries of some streams",
+];
 
 const MODES: [&str; 7] =
     ["pipeline", "blocking", "transaction", "aborted", "woken", "upload part", "upload"];
@@ -243,6 +248,12 @@ impl Situations {
             contains(logged, "FLUSH") && freed > MAX_DELETED as u64 * self.bytes_per_key,
             "large flush",
         );
+        let is_script = contains(it.original, "EVAL");
+        self.add_if(is_script && contains(&reply, "no grants"), "script without a grant");
+        self.add_if(
+            contains(logged, "XREADGROUP") && reply.len() > 8 << 20 && !contains(&reply, "s19"),
+            "pending entries of some streams",
+        );
         match logged {
             [0, 1, 255, ..] => self.add_if(it.has_changed_keys(), "script effects"),
             [0, 1..128, database, ..] => {
@@ -283,6 +294,7 @@ impl Situations {
             (0, _) => self.add("database quota"),
             (1, _) => self.add("token key"),
             (2, _) => self.add(format!("role change {}", body[0])),
+            (4, _) => self.add("user limit"),
             _ => self.add_if(it.has_changed_keys(), "import"),
         }
     }
@@ -348,5 +360,15 @@ fn logs_of_cluster_version_10_contain_every_command_and_situation() {
         &VERSION_10,
         10,
         &[SINCE_5, SINCE_6, SINCE_7, SINCE_8, SINCE_10, &[&limit]].concat(),
+    );
+}
+
+#[test]
+fn logs_of_cluster_version_11_contain_every_command_and_situation() {
+    let limit = format!("work {MAX_WORK}");
+    assert_contains(
+        &VERSION_11,
+        11,
+        &[SINCE_5, SINCE_6, SINCE_7, SINCE_8, SINCE_10, SINCE_11, &[&limit]].concat(),
     );
 }

@@ -33,6 +33,7 @@ static VERSION_7: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.5.0", 7));
 static VERSION_8: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.6.0", 8));
 static VERSION_9: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.7.0", 9));
 static VERSION_10: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.10.0", 10));
+static VERSION_11: LazyLock<Vec<Log>> = LazyLock::new(|| load("0.12.0", 11));
 
 /// The steps that one store has taken since it was empty.
 #[derive(Clone, Serialize, Deserialize)]
@@ -352,6 +353,11 @@ fn logs_of_cluster_version_10_replay_as_recorded() {
 }
 
 #[test]
+fn logs_of_cluster_version_11_replay_as_recorded() {
+    assert_replays(&VERSION_11, Replica::Continuous);
+}
+
+#[test]
 fn logs_of_cluster_version_7_replay_as_recorded_from_their_snapshots() {
     assert_replays(&VERSION_7, Replica::Restarting);
 }
@@ -369,6 +375,11 @@ fn logs_of_cluster_version_9_replay_as_recorded_from_their_snapshots() {
 #[test]
 fn logs_of_cluster_version_10_replay_as_recorded_from_their_snapshots() {
     assert_replays(&VERSION_10, Replica::Restarting);
+}
+
+#[test]
+fn logs_of_cluster_version_11_replay_as_recorded_from_their_snapshots() {
+    assert_replays(&VERSION_11, Replica::Restarting);
 }
 
 /// `kvcli` 0.5.0 reads what follows the extension.

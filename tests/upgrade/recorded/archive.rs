@@ -15,7 +15,7 @@ use crate::common::processes::{kvnode, text};
 use crate::common::resp;
 use crate::upgrade::unpack_directory;
 
-const RELEASES: [&str; 4] = ["0.5.0", "0.6.0", "0.7.0", "0.10.0"];
+const RELEASES: [&str; 5] = ["0.5.0", "0.6.0", "0.7.0", "0.10.0", "0.12.0"];
 
 /// Replays the archive into a backup file, with these options of `kvnode backup`.
 fn replay(release: &str, directory: &Path, options: &[&str]) -> PathBuf {

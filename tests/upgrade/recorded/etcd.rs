@@ -87,6 +87,11 @@ fn a_data_directory_of_0_10_0_keeps_etcd_keys_leases_history_and_compaction() {
 }
 
 #[test]
+fn a_data_directory_of_0_12_0_keeps_etcd_keys_leases_history_and_compaction() {
+    assert_upgrades("0.12.0");
+}
+
+#[test]
 fn backups_of_0_4_0_keep_etcd_keys_and_their_leases() {
     assert_restores("0.4.0");
 }
@@ -109,4 +114,9 @@ fn backups_of_0_7_0_keep_etcd_keys_and_their_leases() {
 #[test]
 fn backups_of_0_10_0_keep_etcd_keys_and_their_leases() {
     assert_restores("0.10.0");
+}
+
+#[test]
+fn backups_of_0_12_0_keep_etcd_keys_and_their_leases() {
+    assert_restores("0.12.0");
 }

@@ -132,6 +132,11 @@ fn frames_of_0_10_0_decode_to_the_same_variants_and_encode_to_the_same_bytes() {
     assert_frames("0.10.0", 10);
 }
 
+#[test]
+fn frames_of_0_12_0_decode_to_the_same_variants_and_encode_to_the_same_bytes() {
+    assert_frames("0.12.0", 11);
+}
+
 fn assert_frames(release: &str, cluster_version: u32) {
     let mut names = BTreeSet::new();
     for (name, bytes) in recorded(&fixture(release).join("frames.lz4")) {

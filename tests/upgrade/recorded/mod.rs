@@ -9,6 +9,7 @@ mod archive;
 mod cluster;
 mod etcd;
 mod frames;
+mod limits;
 mod outages;
 mod redis;
 mod replay;
@@ -193,6 +194,11 @@ fn data_directories_of_0_10_0_keep_keys_leases_history_and_members() {
 }
 
 #[test]
+fn data_directories_of_0_12_0_keep_keys_leases_history_and_members() {
+    assert_upgrades("0.12.0/open", None, assert_no_users);
+}
+
+#[test]
 fn data_directories_of_0_5_0_keep_users_and_their_rights() {
     assert_upgrades("0.5.0/users", Some("root"), assert_rights);
 }
@@ -210,6 +216,11 @@ fn data_directories_of_0_7_0_keep_users_and_their_rights() {
 #[test]
 fn data_directories_of_0_10_0_keep_users_and_their_rights() {
     assert_upgrades("0.10.0/users", Some("root"), assert_rights);
+}
+
+#[test]
+fn data_directories_of_0_12_0_keep_users_and_their_rights() {
+    assert_upgrades("0.12.0/users", Some("root"), assert_rights);
 }
 
 #[test]
@@ -245,6 +256,11 @@ fn backups_of_0_7_0_become_clusters() {
 #[test]
 fn backups_of_0_10_0_become_clusters() {
     assert_restores([("0.10.0/open", 11, None), ("0.10.0/users", 11, Some("root"))]);
+}
+
+#[test]
+fn backups_of_0_12_0_become_clusters() {
+    assert_restores([("0.12.0/open", 12, None), ("0.12.0/users", 12, Some("root"))]);
 }
 
 #[test]

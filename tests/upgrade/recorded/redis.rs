@@ -110,6 +110,11 @@ fn a_data_directory_of_0_10_0_keeps_all_redis_data() {
 }
 
 #[test]
+fn a_data_directory_of_0_12_0_keeps_all_redis_data() {
+    assert_upgrades("0.12.0");
+}
+
+#[test]
 fn backups_of_0_5_0_keep_all_redis_data() {
     assert_restores("0.5.0");
 }
@@ -127,4 +132,9 @@ fn backups_of_0_7_0_keep_all_redis_data() {
 #[test]
 fn backups_of_0_10_0_keep_all_redis_data() {
     assert_restores("0.10.0");
+}
+
+#[test]
+fn backups_of_0_12_0_keep_all_redis_data() {
+    assert_restores("0.12.0");
 }

@@ -123,7 +123,7 @@ fn assert_replays(node: &str, backups: &[String]) {
 
 #[test]
 fn the_logs_of_releases_replay_to_the_same_snapshot_bytes() {
-    for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.10.0"] {
+    for release in ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.10.0", "0.12.0"] {
         for name in [format!("{release}/open"), format!("{release}/users")] {
             assert_replays(&format!("{name}/node-2"), &[format!("{name}/backup.lz4")]);
         }
@@ -141,6 +141,10 @@ fn the_logs_of_releases_replay_to_the_same_snapshot_bytes() {
         ("0.10.0/redis", 3),
         ("0.10.0/etcd", 2),
         ("0.10.0/outages", 2),
+        ("0.12.0/redis", 3),
+        ("0.12.0/etcd", 2),
+        ("0.12.0/outages", 2),
+        ("0.12.0/limits", 2),
     ] {
         let backups = (1..=count).map(|number| format!("{name}/backup-{number}.lz4"));
         assert_replays(&format!("{name}/node-1"), &backups.collect::<Vec<_>>());

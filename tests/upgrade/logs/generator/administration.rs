@@ -12,10 +12,10 @@ use raftkv::wire::codec::to_bytes;
 use super::redis::{Job, Mode};
 use super::{Client, EPOCH_MS, Generator, Input};
 
-const PREFIX: u8 = 245;
+pub const PREFIX: u8 = 245;
 
 #[rustfmt::skip]
-enum Kind { Execute, AddTokenKey, ChangeRoles, Import }
+pub enum Kind { Execute, AddTokenKey, ChangeRoles, Import, Limit }
 
 #[rustfmt::skip]
 enum DatabaseOp { ChangeUsers, SetQuota }
@@ -29,7 +29,7 @@ enum Role {
 enum Import { Lease, NewLease, Put, Delete, Compact }
 
 impl Generator {
-    fn administer(&mut self, kind: Kind, body: &[u8]) {
+    pub fn administer(&mut self, kind: Kind, body: &[u8]) {
         let seq = self.next_index();
         let head = to_bytes(&(PREFIX, kind as u8, self.client.session, seq, seq));
         self.submit_with_retries(&[&head, body].concat().into());

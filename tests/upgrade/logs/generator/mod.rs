@@ -1,6 +1,7 @@
 //! Generates the logs. It runs once for each cluster version, on the source of a release.
 
 mod administration;
+mod bounds;
 mod budget;
 mod etcd;
 mod native;

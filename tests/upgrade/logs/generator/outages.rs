@@ -46,7 +46,7 @@ impl Generator {
         }
     }
 
-    fn write_ttls(&mut self) {
+    pub fn write_ttls(&mut self) {
         let calls = [1, 400, 2000, 60_000].into_iter().flat_map(|ttl| {
             [
                 format!("SET ttl{ttl} v PX {ttl}"),

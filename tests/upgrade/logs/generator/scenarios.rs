@@ -80,6 +80,13 @@ pub fn logs(version: u32) -> Vec<Log> {
             log("erasing", &Limits::default(), Generator::erasing),
         ]);
     }
+    if version >= 11 {
+        logs.extend([
+            log("clock-bounds", &short_history, Generator::clock_bounds),
+            log("user-limits", &short_history, Generator::user_limits),
+            log("whole-reads", &short_history, Generator::whole_reads),
+        ]);
+    }
     logs
 }
 
