@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::client::cause::Cause;
 use crate::client::clerk::Clerk;
 use crate::client::error::Error;
 use crate::kv::Reply;
@@ -76,7 +75,7 @@ impl SizeReport {
         if matches!(result, Err(Error::No { .. })) && std::mem::take(&mut self.knows_ttls) {
             return Ok(false);
         }
-        let page = decode(result, self.knows_ttls)?;
+        let page = decode(result?, self.knows_ttls)?;
         let database = page.database;
         if page.total.keys > 0 {
             if !self.databases.contains_key(&database) {
@@ -177,15 +176,7 @@ impl SizeReport {
     }
 }
 
-fn decode(result: Result<Reply, Error>, has_ttls: bool) -> Result<SizesPage, Error> {
-    let reply = result.map_err(|error| match (error.refusal(), error) {
-        (Some(Cause::UnknownRequest), Error::No { server, .. }) => {
-            let reason = "the leader is older than 0.11.0, and cannot measure keys. Upgrade it, or \
-                          run kvcli backup FILE and then kvcli --backup FILE du";
-            Error::No { server, reason: reason.into() }
-        }
-        (_, error) => error,
-    })?;
+fn decode(reply: Reply, has_ttls: bool) -> Result<SizesPage, Error> {
     let page = match &reply {
         Reply::Value(Some(encoded)) if has_ttls => {
             codec::decode::<(SizesPage, Vec<u64>)>(encoded).ok().map(|(mut page, counts)| {
