@@ -16,7 +16,7 @@ use crate::storage::Disk;
 use crate::storage::address_setting::{self, Saved};
 
 /// The setting, if it names one host and port.
-fn of(config: &Config) -> Option<&str> {
+fn setting_of(config: &Config) -> Option<&str> {
     let listed = config.members.get(&config.id);
     let address = config.address.as_ref().or(listed).or(config.listen.as_ref())?;
     let socket = address.parse::<SocketAddr>();
@@ -24,22 +24,30 @@ fn of(config: &Config) -> Option<&str> {
     (!is_any).then_some(address)
 }
 
-fn entry((id, address): (&NodeId, &String)) -> String {
+/// A member as `--cluster` and [`Saved::list`] spell it.
+fn list_entry(id: NodeId, address: &str) -> String {
     format!("{id}={address}")
 }
 
-/// The routes for the settings, after those that were `saved`. A directory that has saved none, and
-/// names no members, has had no others.
+/// The routes for the current settings. `saved` has those of an earlier run.
 pub(crate) fn routes(config: &Config, saved: Option<&Saved>, has_members: bool) -> Routes {
-    let differs = |setting: &&str| saved.map_or(has_members, |saved| saved.address != *setting);
-    let Some(changed) = of(config).filter(differs) else {
+    let Some(address) = setting_of(config) else {
         return Routes::new(config);
     };
+    let has_changed = match saved {
+        Some(saved) => saved.address != address,
+        // A directory with members has run before, with an unknown setting. One without is new.
+        None => has_members,
+    };
+    if !has_changed {
+        return Routes::new(config);
+    }
+
     // An entry from before that member's move is recorded for nobody either, but is not new.
     let former = Vec::from_iter(saved.iter().flat_map(|saved| saved.list.split(',')));
     let mut listed = config.members.clone();
-    listed.retain(|id, address| !former.contains(&&*entry((id, address))));
-    Routes::after_change(config, changed, listed)
+    listed.retain(|id, address| !former.contains(&list_entry(*id, address).as_str()));
+    Routes::after_change(config, address, listed)
 }
 
 /// The address settings of a starting node.
@@ -55,8 +63,9 @@ impl AddressSetting {
     pub fn read(config: &Config, disk: Arc<dyn Disk>, has_members: bool) -> Self {
         let saved = address_setting::read(disk.clone());
         let routes = routes(config, saved.as_ref().filter(|_| has_members), has_members);
-        let list = Vec::from_iter(config.members.iter().map(entry)).join(",");
-        let current = of(config).map(|address| Saved { address: address.into(), list });
+        let entries = config.members.iter().map(|(id, address)| list_entry(*id, address));
+        let list = Vec::from_iter(entries).join(",");
+        let current = setting_of(config).map(|address| Saved { address: address.into(), list });
         let unsaved = current.filter(|current| saved.as_ref() != Some(current));
         Self { disk, unsaved, has_members, routes }
     }
@@ -115,14 +124,14 @@ mod tests {
         let mut config = Config::new(1, [], "in memory");
         for any in ["0.0.0.0:1", "[::]:1", "127.0.0.1:0"] {
             config.listen = Some(any.into());
-            assert_eq!(of(&config), None);
+            assert_eq!(setting_of(&config), None);
         }
         config.listen = Some("listen:1".into());
-        assert_eq!(of(&config), Some("listen:1"));
+        assert_eq!(setting_of(&config), Some("listen:1"));
         config.members.insert(1, "list:1".into());
-        assert_eq!(of(&config), Some("list:1"));
+        assert_eq!(setting_of(&config), Some("list:1"));
         config.address = Some("address:1".into());
-        assert_eq!(of(&config), Some("address:1"));
+        assert_eq!(setting_of(&config), Some("address:1"));
     }
 
     #[test]
