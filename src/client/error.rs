@@ -214,13 +214,8 @@ impl Error {
             | Error::BadAnswer(_)
             | Error::ReplyLost(_)
             | Error::Cancelled { maybe_executed: true } => Kind::Unknown,
-            Error::MadeAnew { maybe_executed, .. } => {
-                if *maybe_executed {
-                    Kind::Unknown
-                } else {
-                    Kind::Usage
-                }
-            }
+            Error::MadeAnew { maybe_executed: true, .. } => Kind::Unknown,
+            Error::MadeAnew { maybe_executed: false, .. } => Kind::Usage,
             Error::Servers(_) | Error::Settings(_) => Kind::Usage,
         }
     }

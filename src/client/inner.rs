@@ -320,8 +320,7 @@ impl ClerkInner {
         let mut state = self.state.lock();
         loop {
             if stop.is_set() {
-                let maybe_executed = call.in_doubt();
-                return Err(Error::Cancelled { maybe_executed });
+                return Err(Error::Cancelled { maybe_executed: call.in_doubt() });
             }
 
             // A full session makes room only when a command raises its bound.
@@ -391,8 +390,7 @@ impl ClerkInner {
         let mut state = self.state.lock();
         loop {
             if stop.is_set() {
-                let maybe_executed = call.in_doubt();
-                return Err(Error::Cancelled { maybe_executed });
+                return Err(Error::Cancelled { maybe_executed: call.in_doubt() });
             }
 
             if let Some(issued) = state.sessions.issue() {

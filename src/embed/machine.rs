@@ -11,7 +11,7 @@ use super::encoding::{self, Logged};
 use super::panics::contain;
 use super::{State, digest, snapshot};
 use crate::kv::sessions::Sessions;
-use crate::kv::{Command, Kv, Limits, Query, Reply, SessionSeq, Transacted, Transaction};
+use crate::kv::{Command, Kv, Limits, Query, Reply, Transacted, Transaction};
 use crate::machine::{At, Gate, SnapshotComparison, StateMachine};
 use crate::raft::Index;
 use crate::users::Principal;
@@ -190,12 +190,7 @@ impl<S: State> StateMachine for Machine<S> {
             Ok(Logged::Open) => sessions.open(now, anyone, &limits),
             Ok(Logged::Close(id)) => sessions.close(now, anyone, id, &limits),
             Ok(Logged::Execute(ticket, command)) => {
-                let numbers = SessionSeq {
-                    session: ticket.session,
-                    seq: ticket.seq,
-                    lowest_unanswered: ticket.lowest_unanswered,
-                };
-                sessions.execute_once(now, anyone, numbers, &limits, || {
+                sessions.execute_once(now, anyone, ticket.numbers(), &limits, || {
                     let reply = Arc::make_mut(&mut self.state).apply(at, command);
                     // A refusal would tell the client that the command had no effect.
                     Reply::Value(encoding::encode_reply(&reply))

@@ -13,13 +13,10 @@ use super::redis::{replies, request_of, transaction};
 use crate::client::cause::Cause;
 use crate::client::clerk::Clerk;
 use crate::client::error::Error;
-use crate::client::retry::session::Ticket;
 use crate::kv::redis::native;
 use crate::kv::redis::request::{self, Job};
 use crate::kv::redis::response;
-use crate::kv::{
-    Administration, DatabaseOp, GRANTS_QUERY, LIMITS_QUERY, Op, Query, Reply, SessionSeq,
-};
+use crate::kv::{Administration, DatabaseOp, GRANTS_QUERY, LIMITS_QUERY, Op, Query, Reply};
 use crate::resp::Value;
 use crate::users::{DatabaseGrant, LimitChange, UserId, UserLimits};
 use crate::wire::codec;
@@ -119,24 +116,31 @@ impl Clerk {
         }
     }
 
+    /// Sends an encoded query whose reply is one encoded value. `what` names it in an error.
+    pub(super) fn query_decoded<T: DeserializeOwned>(
+        &self,
+        query: impl Into<Bytes>,
+        what: &str,
+    ) -> Result<T, Error> {
+        let reply = self.shared.query(query.into())?;
+        let value = match &reply {
+            Reply::Value(Some(encoded)) => codec::decode(encoded).ok(),
+            _ => None,
+        };
+        value.ok_or_else(|| Error::bad_answer(&reply, what))
+    }
+
     fn by_user<T: DeserializeOwned>(
         &self,
         query: &'static [u8],
     ) -> Result<BTreeMap<UserId, T>, Error> {
-        let reply = self.shared.query(Bytes::from_static(query))?;
-        let all = match &reply {
-            Reply::Value(Some(encoded)) => codec::decode::<Vec<_>>(encoded).ok(),
-            _ => None,
-        };
-        let all = all.ok_or_else(|| Error::bad_answer(&reply, "a query for users"))?;
+        let all: Vec<_> = self.query_decoded(query, "a query for users")?;
         Ok(all.into_iter().collect())
     }
 
     pub(crate) fn limit_user(&self, change: &LimitChange) -> Result<(), Error> {
         let reply = self.shared.execute_encoded(&|ticket| {
-            let Ticket { session, seq, lowest_unanswered } = ticket;
-            let numbers = SessionSeq { session, seq, lowest_unanswered };
-            Administration::Limit(numbers, change.clone()).to_bytes()
+            Administration::Limit(ticket.numbers(), change.clone()).to_bytes()
         });
         let is_unknown =
             reply.as_ref().err().and_then(Error::refusal) == Some(Cause::UnknownRequest);

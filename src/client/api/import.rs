@@ -1,34 +1,23 @@
 //! The requests of `kvcli import` and `export`.
 
-use bytes::Bytes;
-
 use crate::client::clerk::Clerk;
 use crate::client::error::Error;
 use crate::kv::etcd::import::{self, Step};
 use crate::kv::{
     Administration, CHANGED_KEYS_QUERY, ChangedKeys, ChangedKeysQuery, FIRST_REVISION_QUERY,
-    LATEST_TIME_QUERY, Position, Reply, Revision, SessionSeq,
+    LATEST_TIME_QUERY, Position, Reply, Revision,
 };
 use crate::wire::codec;
 
 impl Clerk {
     /// The lowest revision that a key can have. Needs an administrator.
     pub(crate) fn first_revision(&self) -> Result<Revision, Error> {
-        self.query_number(FIRST_REVISION_QUERY, "the first revision")
+        self.query_decoded(FIRST_REVISION_QUERY, "the first revision")
     }
 
     /// The upper bound of the cluster's Unix time in milliseconds; 0 if it has no clock.
     pub(crate) fn latest_time(&self) -> Result<u64, Error> {
-        self.query_number(LATEST_TIME_QUERY, "the latest time")
-    }
-
-    fn query_number(&self, query: &'static [u8], what: &str) -> Result<u64, Error> {
-        let reply = self.shared.query(Bytes::from_static(query))?;
-        let number = match &reply {
-            Reply::Value(Some(encoded)) => codec::decode(encoded).ok(),
-            _ => None,
-        };
-        number.ok_or_else(|| Error::bad_answer(&reply, what))
+        self.query_decoded(LATEST_TIME_QUERY, "the latest time")
     }
 
     /// A page of the keys that any client has changed.
@@ -39,25 +28,14 @@ impl Clerk {
     ) -> Result<ChangedKeys, Error> {
         let mut query = CHANGED_KEYS_QUERY.to_vec();
         codec::encode(&ChangedKeysQuery { database, from }, &mut query);
-        let reply = self.shared.query(query.into())?;
-
-        let page = match &reply {
-            Reply::Value(Some(encoded)) => codec::decode(encoded).ok(),
-            _ => None,
-        };
-        page.ok_or_else(|| Error::bad_answer(&reply, "the query for changed keys"))
+        self.query_decoded(query, "the query for changed keys")
     }
 
     /// Executes the steps atomically and exactly once.
     pub(crate) fn import(&self, steps: &[Step]) -> Result<(), Error> {
         let body = import::encode(steps);
         let reply = self.shared.execute_encoded(&|ticket| {
-            let numbers = SessionSeq {
-                session: ticket.session,
-                seq: ticket.seq,
-                lowest_unanswered: ticket.lowest_unanswered,
-            };
-            Administration::Import(numbers, body.clone()).to_bytes()
+            Administration::Import(ticket.numbers(), body.clone()).to_bytes()
         });
 
         match reply? {

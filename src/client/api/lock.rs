@@ -208,8 +208,7 @@ impl Clerk {
         // Losing the lease loses the place in the queue.
         while lock.is_held() {
             if cancelled.is_set() {
-                let maybe_executed = false;
-                return Err(Error::Cancelled { maybe_executed });
+                return Err(Error::Cancelled { maybe_executed: false });
             }
 
             let left = deadline

@@ -178,8 +178,7 @@ pub(crate) fn of_all(shared: &ClerkInner) -> Vec<ServerStatus> {
 
 /// The members' addresses that [`of_members`] has left out, because clients must not use them.
 fn unasked_members(all: &[ServerStatus]) -> Vec<String> {
-    let mut shown = unheard_members(all, |status| &status.members);
-    shown.retain(|address| all.iter().all(|server| server.address != *address));
+    let shown = unheard_members(all, |status| &status.members);
     shown.into_iter().take(crate::client::retry::routes::MAX_SERVERS).collect()
 }
 
@@ -236,12 +235,10 @@ fn of_members(shared: &ClerkInner, request: StatusRequest) -> Vec<ServerStatus> 
         all.extend(ask(shared, known_addresses(true), request));
     }
 
-    let mut unheard = unheard_members(&all, Status::routes);
-    unheard.retain(|address| all.iter().all(|server| server.address != *address));
+    let unheard = unheard_members(&all, Status::routes);
     let learned: Vec<String> = {
         let routes = &mut shared.state.lock().routes;
-        let mut is_known = |address: &String| routes.learn(address).is_some();
-        unheard.into_iter().filter(|address| is_known(address)).collect()
+        unheard.into_iter().filter(|address| routes.learn(address).is_some()).collect()
     };
     all.extend(ask(shared, learned, request));
 
@@ -249,7 +246,7 @@ fn of_members(shared: &ClerkInner, request: StatusRequest) -> Vec<ServerStatus> 
 }
 
 /// The addresses of those members that have not answered under any address, as the answers of other
-/// servers name them.
+/// servers name them. Addresses that were asked already are left out.
 fn unheard_members(
     heard: &[ServerStatus],
     named: fn(&Status) -> &[(NodeId, String)],
@@ -259,6 +256,7 @@ fn unheard_members(
     statuses()
         .flat_map(named)
         .filter(|(id, address)| !ids.contains(id) && !address.is_empty())
+        .filter(|(_, address)| heard.iter().all(|server| server.address != *address))
         .map(|(_, address)| address.clone())
         .collect()
 }

@@ -67,8 +67,7 @@ fn ask_each(shared: &ClerkInner, started: Duration, stop: &Stop) -> Result<Membe
 
     while let Some(address) = to_ask.pop_front() {
         if stop.is_set() {
-            let maybe_executed = false;
-            return Err(Error::Cancelled { maybe_executed });
+            return Err(Error::Cancelled { maybe_executed: false });
         }
         if asked.contains(&address) {
             continue;

@@ -7,7 +7,7 @@ use crate::client::error::Error;
 use crate::kv::redis::request::{self, Call, Job, Mode, Request};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::WRITE;
-use crate::kv::{OVER_QUOTA, Revision, SessionSeq};
+use crate::kv::{OVER_QUOTA, Revision};
 use crate::resp::Value;
 
 /// The replies of a transaction, or its first error.
@@ -96,14 +96,7 @@ impl Clerk {
     fn send_redis(&self, request: &Request, is_logged: bool) -> Result<Vec<JobResult>, Error> {
         let body = request.encode();
         let reply = if is_logged {
-            self.shared.execute_encoded(&|ticket| {
-                let numbers = SessionSeq {
-                    session: ticket.session,
-                    seq: ticket.seq,
-                    lowest_unanswered: ticket.lowest_unanswered,
-                };
-                numbers.command(&body)
-            })?
+            self.shared.execute_encoded(&|ticket| ticket.numbers().command(&body))?
         } else {
             self.shared.query(request::query(&body))?
         };

@@ -280,8 +280,7 @@ impl Watcher {
                 return Err(Ended::Stopped);
             }
             if cancelled.is_set() {
-                let maybe_executed = false;
-                return Err(Ended::Failed(Error::Cancelled { maybe_executed }));
+                return Err(Ended::Failed(Error::Cancelled { maybe_executed: false }));
             }
 
             if left.is_zero() && has_asked {

@@ -268,10 +268,8 @@ impl Call {
     /// If the request was withdrawn, the error that says that it was not executed. That holds for a
     /// write only once its session has confirmed it. The call may go on with a harmless request.
     pub(crate) fn withdrawal(&self, routes: &Routes) -> Option<Error> {
-        Some(Error::No {
-            server: routes.address(self.withdrawn_at?).to_string(),
-            reason: format!("{LEADER_DIED}, and was not executed"),
-        })
+        let server = self.withdrawn_at?;
+        Some(routes.rejection(server, format!("{LEADER_DIED}, and was not executed")))
     }
 
     /// The error of a write whose session has confirmed that no copy was executed.
@@ -511,10 +509,8 @@ impl Call {
 
     /// Chooses a server that this round has not tried, in the order given in the module comment.
     fn choose(&self, routes: &Routes) -> Option<usize> {
-        let count = routes.servers().len();
         let first = self.rotation.unwrap_or_else(|| routes.turn());
-        let in_turn = (0..count).map(|step| (first + step) % count);
-        let members = in_turn.filter(|server| !routes.is_gone(*server));
+        let members = routes.in_turn(first).filter(|server| !routes.is_gone(*server));
 
         let has_majority = self.answered > members.clone().count() / 2;
         let is_untried = |server: &usize| self.asked & (1 << server) == 0;
@@ -594,7 +590,7 @@ impl Call {
     ) -> AttemptOutcome {
         self.not_the_leader(server, None, routes);
         self.wait_longer_after_timeout(now);
-        self.doubt |= self.idempotency != Idempotency::Harmless;
+        self.doubt |= self.can_be_in_doubt();
         self.failures.insert(server, error);
 
         match self.idempotency {
@@ -615,10 +611,7 @@ impl Call {
     /// can tell.
     fn invalid(&mut self, server: usize, reason: String, routes: &Routes) -> AttemptOutcome {
         if !self.doubt {
-            return AttemptOutcome::Failed(Error::No {
-                server: routes.address(server).to_string(),
-                reason,
-            });
+            return AttemptOutcome::Failed(routes.rejection(server, reason));
         }
         self.retry(server, AttemptError::Invalid(reason))
     }
@@ -671,14 +664,11 @@ impl Call {
             }
             // The session keeps a refusal like any other reply. So the first copy that arrived was
             // refused, and every other copy got that reply again: none was executed.
-            Reply::Failed { step, failure } => AttemptOutcome::Failed(Error::No {
-                server: routes.address(server).to_string(),
-                reason: format!("step {step}: {failure}; nothing was changed"),
-            }),
-            Reply::Refused(reason) => AttemptOutcome::Failed(Error::No {
-                server: routes.address(server).to_string(),
-                reason,
-            }),
+            Reply::Failed { step, failure } => {
+                let reason = format!("step {step}: {failure}; nothing was changed");
+                AttemptOutcome::Failed(routes.rejection(server, reason))
+            }
+            Reply::Refused(reason) => AttemptOutcome::Failed(routes.rejection(server, reason)),
             Reply::Denied(reason) => AttemptOutcome::Failed(Error::Denied {
                 server: routes.address(server).to_string(),
                 reason,
@@ -696,7 +686,7 @@ impl Call {
         );
         Error::MadeAnew {
             server: routes.address(server).to_string(),
-            maybe_executed: self.doubt || !refused && self.idempotency != Idempotency::Harmless,
+            maybe_executed: self.doubt || !refused && self.can_be_in_doubt(),
         }
     }
 
@@ -713,7 +703,9 @@ impl Call {
         let waited = now.saturating_sub(self.started);
         if self.doubt {
             Error::Unknown { asked, waited }
-        } else if self.overloaded && self.last_was_no_space() {
+        } else if self.overloaded && matches!(self.last_refusal(), Some(AttemptError::NoSpace(_))) {
+            // The call has retried until now, because a node with space usually takes over within
+            // milliseconds.
             Error::NoSpace { asked, waited }
         } else if self.overloaded {
             Error::Refused { asked, waited }
@@ -722,17 +714,14 @@ impl Call {
         }
     }
 
-    /// Whether the last refusal was for a full disk. The call retries until its deadline, because a
-    /// node with space usually takes over within milliseconds.
-    fn last_was_no_space(&self) -> bool {
-        let last = self.hint.and_then(|server| self.failures.get(&server));
-        matches!(last, Some(AttemptError::NoSpace(_)))
+    /// The last failure at the server to try next, which after a backoff is the overloaded leader.
+    fn last_refusal(&self) -> Option<&AttemptError> {
+        self.failures.get(&self.hint?)
     }
 
     /// Whether the last refusal was for a full session.
     pub(crate) fn found_session_full(&self) -> bool {
-        let last = self.hint.and_then(|server| self.failures.get(&server));
-        matches!(last, Some(AttemptError::TooManyInFlight))
+        matches!(self.last_refusal(), Some(AttemptError::TooManyInFlight))
     }
 
     /// Returns the last error at each server that was tried, by server index.

@@ -22,7 +22,7 @@ use crate::client::options::Stats;
 use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
 use crate::kv::redis::request::Request;
 use crate::kv::redis::response;
-use crate::kv::{Op, Query, Reply, SessionSeq};
+use crate::kv::{Op, Query, Reply};
 use crate::raft::Index;
 use crate::users::Principal;
 use crate::util::latency::{MAX_ROUND_TRIP, allowance};
@@ -206,8 +206,7 @@ impl Write {
     }
 
     fn command(&self, ticket: Ticket) -> Bytes {
-        let Ticket { session, seq, lowest_unanswered } = ticket;
-        let numbers = SessionSeq { session, seq, lowest_unanswered };
+        let numbers = ticket.numbers();
         match self {
             Self::Op(op) => ticket.command(op.clone()),
             Self::Redis(body) | Self::Pops(body) => numbers.command(body),
@@ -546,7 +545,7 @@ impl<T> Dispatcher<T> {
             ) = &mut request.work
         {
             *write = Write::Inquiry;
-            *ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
+            *ask = write.submission(*principal, issued.ticket);
             return self.advance(now, id);
         }
         self.end(now, id, Err(error));
@@ -563,11 +562,8 @@ impl<T> Dispatcher<T> {
             return self.advance(now, id);
         }
 
-        let error = Error::No {
-            server: self.routes.address(server).to_string(),
-            reason: "there is no such session: it has expired, was closed, or never existed".into(),
-        };
-        self.end(now, id, Err(error));
+        let reason = "there is no such session: it has expired, was closed, or never existed";
+        self.end(now, id, Err(self.routes.rejection(server, reason.into())));
     }
 
     /// When to call [`wake`](Self::wake) next.

@@ -148,6 +148,11 @@ impl Routes {
         &self.servers[server]
     }
 
+    /// The error for a request that this server would refuse again.
+    pub(super) fn rejection(&self, server: usize, reason: String) -> Error {
+        Error::No { server: self.address(server).to_string(), reason }
+    }
+
     /// The server that is believed to lead.
     pub fn leader(&self) -> Option<usize> {
         self.leader
@@ -170,18 +175,16 @@ impl Routes {
         }
         check(address).ok()?;
 
-        let place = match self.servers.len() {
-            MAX_SERVERS => self.gone_longest()?,
-            free => free,
-        };
-        if place == self.servers.len() {
+        if self.servers.len() < MAX_SERVERS {
             self.servers.push(address.to_string());
             self.gone.push(0);
-        } else {
-            self.servers[place] = address.to_string();
-            self.gone[place] = 0;
-            self.foreign &= !(1 << place);
+            return Some(self.servers.len() - 1);
         }
+
+        let place = self.gone_longest()?;
+        self.servers[place] = address.to_string();
+        self.gone[place] = 0;
+        self.foreign &= !(1 << place);
         Some(place)
     }
 
@@ -299,12 +302,16 @@ impl Routes {
         self.gone[server] > 0
     }
 
+    /// All servers once, from the index `first` on, wrapping around.
+    pub(super) fn in_turn(&self, first: usize) -> impl Iterator<Item = usize> + Clone + use<> {
+        let count = self.servers.len();
+        (first..first + count).map(move |place| place % count)
+    }
+
     /// The first member at or after this index, wrapping around; that server if all are gone.
     pub(crate) fn member_from(&self, place: usize) -> usize {
-        let count = self.servers.len();
-        let in_turn = (0..count).map(|step| (place + step) % count);
-        let mut members = in_turn.filter(|server| !self.is_gone(*server));
-        members.next().unwrap_or(place % count)
+        let member = self.in_turn(place).find(|server| !self.is_gone(*server));
+        member.unwrap_or(place % self.servers.len())
     }
 
     /// The server that has been gone longest, without the one that is believed to lead.
@@ -334,7 +341,7 @@ impl Routes {
         self.failed_readers.retain(|_, until| *until > now);
         let count = self.servers.len();
         let first = self.reader.unwrap_or_else(|| self.random_below(count as u64) as usize);
-        let mut in_turn = (1..=count).map(|step| (first + step) % count);
+        let mut in_turn = self.in_turn(first + 1);
         self.reader = in_turn
             .find(|server| !self.is_gone(*server) && !self.failed_readers.contains_key(server));
         self.reader
@@ -367,9 +374,7 @@ impl Routes {
 
     /// The servers that are gone, in the order in which to try them.
     pub(crate) fn gone_in_turn(&self) -> impl Iterator<Item = usize> {
-        let count = self.servers.len();
-        let in_turn = (0..count).map(move |step| (self.gone_turn + step) % count);
-        in_turn.filter(|server| self.is_gone(*server))
+        self.in_turn(self.gone_turn).filter(|server| self.is_gone(*server))
     }
 
     /// A random number in `0..bound`; zero if `bound` is zero.

@@ -50,6 +50,13 @@ pub struct Ticket {
 }
 
 impl Ticket {
+    /// The numbers as the state machine's commands carry them.
+    #[cfg(feature = "server")]
+    pub(crate) fn numbers(self) -> crate::kv::SessionSeq {
+        let Self { session, seq, lowest_unanswered } = self;
+        crate::kv::SessionSeq { session, seq, lowest_unanswered }
+    }
+
     /// Returns the operation as an encoded command. Encode the command once and repeat these bytes:
     /// one number must never be used for two different operations.
     pub fn command(&self, op: Op) -> Bytes {

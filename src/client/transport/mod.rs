@@ -79,8 +79,7 @@ pub struct Answered {
 /// An answer without a member list.
 impl From<Answer> for Answered {
     fn from(answer: Answer) -> Self {
-        let members = None;
-        Answered { answer, members }
+        Answered { answer, members: None }
     }
 }
 
