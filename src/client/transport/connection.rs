@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::frames::{Frames, is_timeout};
-use super::{Answered, CallError, Deadline, Stop, is_large, is_write};
+use super::{Answered, CallError, Deadline, MAX_WAITING, SILENCE, Stop, is_large, is_write};
 use crate::client::cause::{CANCELLED, SILENT, TIMED_OUT, WRITE_DISCARDED};
 use crate::raft::Index;
 use crate::tls::Stream;
@@ -35,18 +35,10 @@ use crate::wire::{codec, frame};
 /// How often a waiting thread checks for cancellation.
 pub(crate) const SLICE: Duration = Duration::from_millis(50);
 
-/// The server's limit on requests in flight per connection.
-const MAX_WAITING: usize = 4096;
-
 /// A connection that was not used for this long is checked before the next request. Otherwise the
 /// request may be written to a connection that the server has closed: it is never executed, but its
 /// call is in doubt.
 const IDLE: Duration = Duration::from_millis(100);
-
-/// A connection is closed if a request times out after at least this long without a byte from the
-/// server, which always answers in time. TCP retransmits ever more rarely, whereas a new connection
-/// works as soon as the server is back.
-const SILENCE: Duration = Duration::from_millis(300);
 
 /// A watch outlasts its timeout while a response is arriving, with pauses up to this long.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(5);

@@ -62,13 +62,9 @@ impl Frames {
     /// Decodes the next frame; `None` if it is not complete yet. A payload of more than `limit`
     /// bytes is an error.
     pub(crate) fn next<T: DeserializeOwned>(&mut self, limit: usize) -> Result<Option<T>, String> {
-        let unread = &self.buffer[self.start..self.end];
-        let split = frame::split(unread, limit).map_err(|error| error.to_string())?;
-        let Some((payload, used)) = split else {
+        let Some((value, used)) = decode_first(&self.buffer[self.start..self.end], limit)? else {
             return Ok(None);
         };
-
-        let value = codec::decode(payload).map_err(|error| error.to_string())?;
         self.start += used;
         Ok(Some(value))
     }
@@ -89,6 +85,20 @@ impl Frames {
             self.buffer = vec![0; Self::USUAL];
         }
     }
+}
+
+/// Decodes the first frame. Returns the value and the number of bytes that the frame takes up;
+/// `None` if the frame is not complete yet.
+pub(super) fn decode_first<T: DeserializeOwned>(
+    bytes: &[u8],
+    limit: usize,
+) -> Result<Option<(T, usize)>, String> {
+    let split = frame::split(bytes, limit).map_err(|error| error.to_string())?;
+    let Some((payload, used)) = split else {
+        return Ok(None);
+    };
+    let value = codec::decode(payload).map_err(|error| error.to_string())?;
+    Ok(Some((value, used)))
 }
 
 /// The error's text without its OS error number.

@@ -20,6 +20,14 @@ use crate::wire::members::MemberList;
 /// A request of more bytes may wait for admission at a server, and gets more time.
 pub(crate) const LARGE_REQUEST: usize = 64 << 10;
 
+/// The server's limit on requests in flight per connection.
+const MAX_WAITING: usize = 4096;
+
+/// A connection is closed if a request times out after at least this long without a byte from the
+/// server, which always answers in time. TCP retransmits ever more rarely, whereas a new connection
+/// works as soon as the server is back.
+const SILENCE: Duration = Duration::from_millis(300);
+
 /// Whether a server may be silent for long because it is busy with this request.
 fn is_large(ask: &Ask) -> bool {
     matches!(ask, Ask::Submit(command) if command.len() > LARGE_REQUEST)

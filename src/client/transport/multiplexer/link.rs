@@ -13,28 +13,22 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
-use serde::de::DeserializeOwned;
 
 use crate::client::cause::{
     CLOSED, HANDSHAKE_TIMED_OUT, INCOMPATIBLE, SILENT, SUPERSEDED, TIMED_OUT,
 };
-use crate::client::transport::{Answered, CallError, Completion, is_large, is_write};
+use crate::client::transport::frames::decode_first;
+use crate::client::transport::{
+    Answered, CallError, Completion, MAX_WAITING, SILENCE, is_large, is_write,
+};
 use crate::raft::Index;
 use crate::tls::{self, Session};
 use crate::util::dial;
 use crate::util::latency::{FIRST_BYTES, LOGIN_TIME, MAX_ROUND_TRIP, RoundTrip};
 use crate::wire::client::{Answer, Ask, Request, Response};
+use crate::wire::frame;
 use crate::wire::handshake::{Caller, HandshakeError, MAX_HELLO, Welcome, client_hello};
 use crate::wire::members::MemberList;
-use crate::wire::{codec, frame};
-
-/// A connection is closed if a request's time is up, the request has waited for at least this long,
-/// and the server has not sent a byte since the request was handed in. The server or the network to
-/// it has failed then; see `SILENCE` in [`connection`](crate::client::transport::connection).
-const SILENCE: Duration = Duration::from_millis(300);
-
-/// The server's limit on requests in flight per connection.
-const MAX_WAITING: usize = 4096;
 
 /// How many bytes the fields of a request other than its command or query take at most.
 const OVERHEAD: usize = 64;
@@ -82,6 +76,12 @@ struct Waiting {
     until: Duration,
     is_large: bool,
     is_write: bool,
+}
+
+impl Waiting {
+    fn end(&self, server: usize, at: Duration, result: Result<Answered, CallError>) -> Completion {
+        Completion { tag: self.tag, server, at, result }
+    }
 }
 
 impl Link {
@@ -194,9 +194,8 @@ impl Link {
             self.held.insert(id, request);
         }
 
-        let sent = now;
         let until = now + timeout;
-        self.waiting.insert(id, Waiting { tag, sent, until, is_large, is_write });
+        self.waiting.insert(id, Waiting { tag, sent: now, until, is_large, is_write });
         Ok(needs_flush)
     }
 
@@ -306,7 +305,7 @@ impl Link {
         loop {
             let rest = &bytes[used..];
             if !self.established {
-                let welcome = next::<Welcome>(rest, MAX_HELLO);
+                let welcome = decode_first::<Welcome>(rest, MAX_HELLO);
                 let no_server = |why| format!("{INCOMPATIBLE}: {why}");
                 let Some((welcome, len)) = welcome.map_err(no_server)? else {
                     return Ok(used);
@@ -316,7 +315,7 @@ impl Link {
                 continue;
             }
 
-            let Some((response, len)) = next(rest, frame::MAX_PAYLOAD)? else {
+            let Some((response, len)) = decode_first(rest, frame::MAX_PAYLOAD)? else {
                 return Ok(used);
             };
             let Response { id, answer, members } = response;
@@ -330,12 +329,8 @@ impl Link {
             // A late answer to a request that timed out is dropped.
             if let Some(waiting) = self.waiting.remove(&id) {
                 self.round_trip.record(self.heard.saturating_sub(waiting.sent));
-                completions.push(Completion {
-                    tag: waiting.tag,
-                    server: self.server,
-                    at: self.heard,
-                    result: Ok(Answered { answer, members }),
-                });
+                let result = Ok(Answered { answer, members });
+                completions.push(waiting.end(self.server, self.heard, result));
             } else {
                 self.unseen_members = members;
             }
@@ -351,14 +346,10 @@ impl Link {
         if let Err(error) = welcome.validate(ours) {
             // A failed login is the answer to every request that was held back.
             if let HandshakeError::Denied(why) = &error {
-                let server = self.server;
-                let at = self.heard;
-                completions.extend(self.waiting.drain().map(|(_, waiting)| Completion {
-                    tag: waiting.tag,
-                    server,
-                    at,
-                    result: Ok(Answer::Denied(why.clone()).into()),
-                }));
+                for (_, waiting) in self.waiting.drain() {
+                    let result = Ok(Answer::Denied(why.clone()).into());
+                    completions.push(waiting.end(self.server, self.heard, result));
+                }
             }
             return Err(error.to_string());
         }
@@ -384,12 +375,8 @@ impl Link {
                 self.waiting.extract_if(|_, waiting| now >= waiting.until + allowance)
             {
                 self.held.remove(&id);
-                completions.push(Completion {
-                    tag: waiting.tag,
-                    server: self.server,
-                    at: now,
-                    result: Err(CallError::NotSent(HANDSHAKE_TIMED_OUT.into())),
-                });
+                let result = Err(CallError::NotSent(HANDSHAKE_TIMED_OUT.into()));
+                completions.push(waiting.end(self.server, now, result));
             }
 
             let late = now >= self.handshake_deadline + allowance
@@ -397,8 +384,6 @@ impl Link {
             return late.then_some(HANDSHAKE_TIMED_OUT);
         }
 
-        let heard = self.heard;
-        let server = self.server;
         let mut silent = false;
         let mut timed_out_sent = Duration::MAX;
         self.waiting.retain(|id, waiting| {
@@ -410,13 +395,9 @@ impl Link {
             }
 
             timed_out_sent = timed_out_sent.min(waiting.sent);
-            silent |= heard < waiting.sent && now.saturating_sub(waiting.sent) >= SILENCE;
-            completions.push(Completion {
-                tag: waiting.tag,
-                server,
-                at: now,
-                result: Err(CallError::Lost(TIMED_OUT.into())),
-            });
+            silent |= self.heard < waiting.sent && now.saturating_sub(waiting.sent) >= SILENCE;
+            let result = Err(CallError::Lost(TIMED_OUT.into()));
+            completions.push(waiting.end(self.server, now, result));
             false
         });
 
@@ -441,12 +422,8 @@ impl Link {
             if self.held.remove(&id).is_none() && waiting.is_write {
                 self.last_lost_write = self.last_lost_write.max(id);
             }
-            completions.push(Completion {
-                tag: waiting.tag,
-                server: self.server,
-                at: now,
-                result: Err(CallError::Lost(SUPERSEDED.into())),
-            });
+            let result = Err(CallError::Lost(SUPERSEDED.into()));
+            completions.push(waiting.end(self.server, now, result));
         }
         true
     }
@@ -464,29 +441,11 @@ impl Link {
 
         for (_, waiting) in self.waiting.drain() {
             let why = why.to_string();
-            completions.push(Completion {
-                tag: waiting.tag,
-                server: self.server,
-                at: now,
-                result: Err(if self.established {
-                    CallError::Lost(why)
-                } else {
-                    CallError::NotSent(why)
-                }),
-            });
+            let error =
+                if self.established { CallError::Lost(why) } else { CallError::NotSent(why) };
+            completions.push(waiting.end(self.server, now, Err(error)));
         }
     }
-}
-
-/// Decodes the first frame. Returns the value and the number of bytes that the frame takes up;
-/// `None` if the frame is not complete yet.
-fn next<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<Option<(T, usize)>, String> {
-    let split = frame::split(bytes, limit).map_err(|error| error.to_string())?;
-    let Some((payload, used)) = split else {
-        return Ok(None);
-    };
-    let value = codec::decode(payload).map_err(|error| error.to_string())?;
-    Ok(Some((value, used)))
 }
 
 /// Whether the error means only that the socket has nothing to read, has no room to write, or is

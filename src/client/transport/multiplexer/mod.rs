@@ -155,12 +155,8 @@ impl Multiplexer {
         let now = self.now();
         self.close_if_reassigned(server, address);
         let index = server * self.lanes + lane % self.lanes;
-        let sent = match self.open(index, server, address, now) {
-            Ok(link) => link.ask(tag, ask, known, now, timeout),
-            Err(why) => Err(why),
-        };
-
-        match sent {
+        let link = self.open(index, server, address, now);
+        match link.and_then(|link| link.ask(tag, ask, known, now, timeout)) {
             Ok(needs_flush) => {
                 if needs_flush {
                     self.dirty.push(index);
@@ -332,9 +328,8 @@ impl Multiplexer {
                 let completions = &mut self.completions;
                 result = link.read(is_ended, &mut self.scratch, self.start, cluster, completions);
             }
-            match result.and_then(|()| link.flush()) {
-                Ok(()) => {}
-                Err(why) => self.close(index, &why),
+            if let Err(why) = result.and_then(|()| link.flush()) {
+                self.close(index, &why);
             }
         }
 
