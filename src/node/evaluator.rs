@@ -30,6 +30,7 @@ const POLL: Duration = Duration::from_millis(10);
 const BACKUP_TIME: Duration = Duration::from_secs(1);
 
 /// What the evaluator keeps between rounds.
+#[derive(Default)]
 pub(super) struct Evaluator {
     /// `None` until the thread runs.
     nudger: Mutex<Option<Nudger>>,
@@ -40,14 +41,6 @@ pub(super) struct Evaluator {
 }
 
 impl Evaluator {
-    pub fn new() -> Self {
-        Self {
-            nudger: Mutex::new(None),
-            state: Mutex::new(None),
-            backups_until: Mutex::new(Duration::ZERO),
-        }
-    }
-
     pub fn wake(&self) {
         if let Some(nudger) = &*self.nudger.lock() {
             nudger.nudge();

@@ -17,11 +17,11 @@ use super::outcome::{AnswerCallback, Outcome, Pending, channel, receive};
 use super::replica::Replica;
 use super::rpc_loop::admin;
 use super::rpc_loop::intake::accepts;
-use super::runtime::sync::{self, Receiver, bounded};
+use super::runtime::sync::{self, bounded};
 use super::runtime::threads::Threads;
 use super::shared::Shared;
 use super::startup::parts::Parts;
-use super::{NodeError, StartError, watch};
+use super::{NodeError, StartError, replay_source, watch};
 use crate::machine::StateMachine;
 use crate::net::Stopper;
 use crate::raft::{Envelope, Index, Raft, RoleName};
@@ -156,39 +156,31 @@ impl<S: StateMachine> Handle<S> {
 
     /// Serves one protocol request and waits for its answer.
     pub fn ask(&self, ask: &Ask, timeout: Duration) -> Answer {
-        let outcome = match ask {
-            Ask::Submit(command) => match self.start(command.clone(), timeout) {
+        let shared = &self.shared;
+        match ask {
+            Ask::Submit(command) => shared.answer(match self.start(command.clone(), timeout) {
                 Ok(pending) => pending.wait(timeout),
                 Err(outcome) => outcome,
-            },
-            Ask::Query(query) => self.query(query.clone(), timeout),
-            Ask::Watch(question) => self.watch(question.clone(), timeout),
-            Ask::Status => return Answer::Status(Box::new(self.status())),
-            Ask::Transfer(to) => return admin::transfer(&self.shared, *to),
-            Ask::Snapshot => return admin::snapshot(&self.shared),
-            Ask::Members => return Answer::Members(Box::new(self.members())),
-            Ask::Change { change, force } => {
-                let (respond, answer) = answer_channel();
-                change::change(&self.shared, change.clone(), *force, respond);
-                return received(&answer, timeout);
-            }
-            Ask::Join(request) => {
-                let (respond, answer) = answer_channel();
-                change::join(&self.shared, request.clone(), false, respond);
-                return received(&answer, timeout);
-            }
+            }),
+            Ask::Query(query) => shared.answer(self.query(query.clone(), timeout)),
+            Ask::Watch(question) => shared.answer(self.watch(question.clone(), timeout)),
+            Ask::Status => Answer::Status(Box::new(self.status())),
+            Ask::Transfer(to) => admin::transfer(shared, *to),
+            Ask::Snapshot => admin::snapshot(shared),
+            Ask::Members => Answer::Members(Box::new(self.members())),
+            Ask::Change { change, force } => await_answer(timeout, |respond| {
+                change::change(shared, change.clone(), *force, respond)
+            }),
+            Ask::Join(request) => await_answer(timeout, |respond| {
+                change::join(shared, request.clone(), false, respond)
+            }),
             Ask::Replay(request) => {
-                let (respond, answer) = answer_channel();
-                super::replay_source::serve(&self.shared, request, respond);
-                return received(&answer, timeout);
+                await_answer(timeout, |respond| replay_source::serve(shared, request, respond))
             }
-            Ask::Fetch { snapshot, offset } => {
-                let (respond, answer) = answer_channel();
-                admin::fetch_snapshot_chunk(&self.shared, *snapshot, *offset, respond);
-                return received(&answer, timeout);
-            }
-        };
-        self.shared.answer(outcome)
+            Ask::Fetch { snapshot, offset } => await_answer(timeout, |respond| {
+                admin::fetch_snapshot_chunk(shared, *snapshot, *offset, respond)
+            }),
+        }
     }
 
     /// The membership as this node sees it.
@@ -334,16 +326,12 @@ impl<S: StateMachine> Handle<S> {
     }
 }
 
-fn answer_channel() -> (AnswerCallback, Receiver<Answer>) {
+/// Begins a request that answers by a callback, and waits for that answer.
+fn await_answer(timeout: Duration, begin: impl FnOnce(AnswerCallback)) -> Answer {
     let (sender, answer) = bounded(1);
     // Sending fails only if the receiver has given up.
-    let respond = move |answer| drop(sender.try_send(answer));
-    (Box::new(respond), answer)
-}
-
-fn received(answer: &Receiver<Answer>, timeout: Duration) -> Answer {
-    let answer = answer.recv_timeout(timeout);
-    answer.unwrap_or(Answer::Unknown(UnknownCause::Timeout))
+    begin(Box::new(move |answer| drop(sender.try_send(answer))));
+    answer.recv_timeout(timeout).unwrap_or(Answer::Unknown(UnknownCause::Timeout))
 }
 
 impl<S: StateMachine> Drop for Handle<S> {

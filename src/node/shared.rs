@@ -49,7 +49,7 @@ use crate::net::Replies;
 use crate::raft::{ConfigurationEvent, Envelope, Event, Fault, NodeId, Raft, Write};
 use crate::storage::QuarantineCause;
 use crate::users::UserId;
-use crate::wire::client::Answer;
+use crate::wire::client::{Answer, Ask, Status};
 use crate::wire::members::MembersReport;
 
 /// A node's injected dependencies.
@@ -156,7 +156,7 @@ impl<S: StateMachine> Shared<S> {
             backup_status: Mutex::new(None),
             copied: Mutex::new(None),
             verification: Verification::new(),
-            evaluator: evaluator::Evaluator::new(),
+            evaluator: evaluator::Evaluator::default(),
             stages: Stages::new(sync::now()),
             counters: Counters::default(),
             scheduling: Scheduling::default(),
@@ -460,6 +460,14 @@ impl<S: StateMachine> Shared<S> {
     /// Where this node sends its requests for a member.
     pub(super) fn dial_address(&self, id: NodeId) -> Option<String> {
         Some(self.config.dials(id, &self.membership.address_of(id)?))
+    }
+
+    /// The status of node `id`, if that node answers at `address` in time. Blocks.
+    pub(super) fn status_at(&self, id: NodeId, address: &str, timeout: Duration) -> Option<Status> {
+        match self.transport().ask(address, &Ask::Status, timeout) {
+            Ok(Answer::Status(status)) if status.id == id => Some(*status),
+            _ => None,
+        }
     }
 
     pub(super) fn transport(&self) -> &dyn Transport {

@@ -82,8 +82,7 @@ impl<S: StateMachine> ApplyState<S> {
 
     /// The latest events, and the index up to which they go.
     pub fn latest_events(&self) -> (Index, S::Events) {
-        let machine = self.machine.lock();
-        (machine.applier.last().index, machine.state.events())
+        self.with_position(|machine, index| (index, machine.events()))
     }
 
     /// Calls `read` with the machine and its applied index.

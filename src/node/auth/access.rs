@@ -234,16 +234,11 @@ pub(crate) fn check_rights<S: StateMachine>(
     };
     let denied = |why: &str| Err(Answer::Denied(why.to_string()));
 
-    if principal != Principal::Anonymous
-        && let Err(why) = shared.known_users.applied().allow_any(principal)
-    {
-        return Err(Answer::Denied(why));
-    }
-    if principal == Principal::Anonymous {
+    if principal != Principal::Anonymous {
+        shared.known_users.applied().allow_any(principal).map_err(Answer::Denied)?;
+    } else if requires_login(shared) {
         // The state machine would refuse too, but that would cost a log entry.
-        if requires_login(shared) {
-            return denied(LOG_IN);
-        }
+        return denied(LOG_IN);
     }
 
     let allowed = match &ask {

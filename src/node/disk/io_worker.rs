@@ -10,7 +10,7 @@ use crate::node::NodeError;
 use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
 use crate::node::snapshot::backup::BackupRead;
-use crate::node::snapshot::reader::{ChunkReader, keep_sent_files};
+use crate::node::snapshot::reader::{ChunkReader, Gone, keep_sent_files};
 use crate::node::snapshot::trial;
 use crate::raft::{
     ChunkRequest, EntryId, LogRead, LoggedConfiguration, SnapshotChunk, StoredSnapshot,
@@ -67,10 +67,7 @@ impl IoWorker {
             Some(job) => self.run_job(shared, job)?,
             None => None,
         };
-        self.current = match follow_up {
-            Some(job) => Some(job),
-            None => self.next(shared),
-        };
+        self.current = follow_up.or_else(|| self.next(shared));
         Ok(self.current.is_some())
     }
 
@@ -130,11 +127,10 @@ impl IoWorker {
         let snapshots = &shared.files.snapshots;
         let make_room = || reserve::make_room_to_receive(shared);
 
-        let (last, stored) = match job {
+        match job {
             Job::Remove(unneeded) => {
                 unneeded.remove().map_err(NodeError::Storage)?;
                 shared.files.want_space_check();
-                return Ok(None);
             }
             Job::CheckSpace => {
                 // If its files were moved away, the node must stop. It would otherwise vote and
@@ -142,46 +138,28 @@ impl IoWorker {
                 let checked = snapshots.check_data_dir(&shared.files.identity);
                 checked.map_err(NodeError::Storage)?;
                 reserve::check(shared);
-                return Ok(None);
             }
-            Job::MakeSpare => {
-                make_spare(shared);
-                return Ok(None);
-            }
-            Job::NoteMembers(members) => {
-                shared.files.write_members(&members);
-                return Ok(None);
-            }
-            Job::Backup(read) => {
-                read.serve(snapshots);
-                return Ok(None);
-            }
-            Job::Send(request) => {
-                self.send(shared, request);
-                return Ok(None);
-            }
-            Job::ReadEntries(read) => {
-                read_entries(shared, &read)?;
-                return Ok(None);
-            }
+            Job::MakeSpare => make_spare(shared),
+            Job::NoteMembers(members) => shared.files.write_members(&members),
+            Job::Backup(read) => read.serve(snapshots),
+            Job::Send(request) => self.send(shared, request),
+            Job::ReadEntries(read) => read_entries(shared, &read)?,
             Job::Store(chunk) => match self.store(snapshots, chunk, make_room) {
                 (last, Ok(Stored::Complete(incoming))) => {
                     return Ok(Some(Job::Seal(last, *incoming)));
                 }
-                other => other,
+                (last, stored) => report_stored(shared, last, stored),
             },
             Job::Seal(last, incoming) => match incoming.seal() {
                 Ok(sealed) => return admit(shared, last, sealed),
-                Err(error) => (last, Err(error)),
+                Err(error) => restart_transfer(shared, last, error),
             },
             Job::Place(last, sealed) => {
                 // Placing a snapshot removes older ones, which this node may still be sending.
                 keep_sent_files(shared);
-                (last, or_newest(snapshots, sealed.place()))
+                report_stored(shared, last, or_newest(snapshots, sealed.place()));
             }
-        };
-
-        report_stored(shared, last, stored);
+        }
         Ok(None)
     }
 
@@ -189,10 +167,9 @@ impl IoWorker {
         match self.reader.fetch(&shared.files.snapshots, request) {
             Ok(envelope) => shared.transmit(envelope),
             Err(gone) => {
-                let to = gone.to;
-                let error = gone.error;
+                let Gone { to, snapshot, error } = *gone;
                 log::warn!("cannot send a snapshot to node {to}: {error}");
-                shared.update(|replica| replica.snapshot_gone(to, &gone.snapshot));
+                shared.update(|replica| replica.snapshot_gone(to, &snapshot));
             }
         }
     }

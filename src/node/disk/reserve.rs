@@ -7,7 +7,6 @@
 
 use crate::machine::StateMachine;
 use crate::node::backup::BackupStatus;
-use crate::node::nudge::Task;
 use crate::node::replica::resources::Space;
 use crate::node::shared::Shared;
 use crate::node::snapshot::reader::keep_sent_files;
@@ -98,15 +97,13 @@ fn give_up_fallback<S: StateMachine>(shared: &Shared<S>) -> bool {
         Ok(false) => false,
         Ok(true) => {
             log::warn!("disk space is low: keeping only the newest snapshot and the log after it");
-            shared.files.request_compaction();
-            shared.wake(Task::Replicate);
+            shared.compact_log();
             true
         }
         Err(error) => {
             log::warn!("cannot free disk space: {error}");
             // Another thread may have removed the file first.
-            shared.files.request_compaction();
-            shared.wake(Task::Replicate);
+            shared.compact_log();
             false
         }
     }

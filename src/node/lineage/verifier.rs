@@ -28,7 +28,7 @@ use crate::node::store;
 use crate::raft::{Configuration, Index, NodeId};
 use crate::storage::QuarantineCause;
 use crate::util::latency::FIRST_BYTES;
-use crate::wire::client::{Answer, Ask, Status};
+use crate::wire::client::Status;
 use crate::wire::embedded::Layout;
 use crate::wire::replica::{StateDigest, gauge};
 
@@ -247,13 +247,7 @@ impl Verifier {
         *shared.verification.nudger.lock() = Some(nudger);
 
         // The recorded address is ignored, because the settings may give another one to dial.
-        let status_of = |id, _: &str| {
-            let address = shared.dial_address(id)?;
-            match shared.transport().ask(&address, &Ask::Status, TIMEOUT) {
-                Ok(Answer::Status(status)) => Some(*status),
-                _ => None,
-            }
-        };
+        let status_of = |id, _: &str| shared.status_at(id, &shared.dial_address(id)?, TIMEOUT);
 
         while !shared.is_stopping() {
             check_claimant(shared);

@@ -278,8 +278,7 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
         if known_dir.is_some() && known_dir == target.dir {
             // Already a member. Only a move changes its address.
             let index = replica.raft().configuration().index;
-            let is_new = false;
-            return Precheck::Ended(Ok(Changed { index, is_new }));
+            return Precheck::Ended(Ok(Changed { index, is_new: false }));
         }
         // The leader already sends the log to the address of a founder that it has never met.
         let is_late_founder = known_dir.is_none()

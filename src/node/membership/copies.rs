@@ -6,7 +6,6 @@ use crate::health::gauges;
 use crate::machine::StateMachine;
 use crate::node::shared::Shared;
 use crate::raft::{NodeId, RoleName};
-use crate::wire::client::{Answer, Ask};
 use crate::wire::replica::gauge;
 
 /// How long the leader waits for a status. The old address of a real move may drop packets.
@@ -18,10 +17,7 @@ pub(super) fn check_runs_once<S: StateMachine>(
     id: NodeId,
     address: &str,
 ) -> Result<(), String> {
-    let status_at = |at: &str| match shared.transport().ask(at, &Ask::Status, STATUS_TIMEOUT) {
-        Ok(Answer::Status(status)) => Some(status).filter(|status| status.id == id),
-        _ => None,
-    };
+    let status_at = |at: &str| shared.status_at(id, at, STATUS_TIMEOUT);
     let (Some(current), Some(new)) =
         (shared.dial_address(id), status_at(&shared.config.dials(id, address)))
     else {

@@ -91,21 +91,9 @@ impl Joiner {
             others.map(|(_, address)| address).collect()
         };
 
-        let asks = config.rejoins && !addresses.is_empty();
-        asks.then(|| Self {
-            request: JoinRequest {
-                id: config.id,
-                dir,
-                address,
-                role: config.joins_as,
-                only_back: !at_once,
-            },
-            config: config.clone(),
-            at_once,
-            addresses: Addresses::of(addresses),
-            pause: FIRST_PAUSE,
-            reasons: BTreeSet::new(),
-        })
+        let request =
+            JoinRequest { id: config.id, dir, address, role: config.joins_as, only_back: !at_once };
+        Self::new(config, request, at_once, addresses)
     }
 
     /// For a directory that replaces a damaged one, or has an unfinished join; `None` if the node
@@ -125,7 +113,6 @@ impl Joiner {
         let configured = routes.changed().map(String::from).or(configured);
 
         let addresses = others_of(config, routes, members);
-        let asks = config.rejoins && !addresses.is_empty();
         let request = JoinRequest {
             id: config.id,
             dir,
@@ -133,13 +120,23 @@ impl Joiner {
             role: config.joins_as,
             only_back: was_member || config.join.is_empty(),
         };
-        asks.then(|| Self {
+        Self::new(config, request, true, addresses.into_iter().collect())
+    }
+
+    /// `None` if the node may not ask, or knows nobody to ask.
+    fn new(
+        config: &Config,
+        request: JoinRequest,
+        at_once: bool,
+        addresses: Vec<String>,
+    ) -> Option<Self> {
+        (config.rejoins && !addresses.is_empty()).then(|| Self {
             request,
             config: config.clone(),
-            at_once: true,
-            addresses: Addresses::of(addresses.into_iter().collect()),
-            reasons: BTreeSet::new(),
+            at_once,
+            addresses: Addresses::of(addresses),
             pause: FIRST_PAUSE,
+            reasons: BTreeSet::new(),
         })
     }
 

@@ -12,7 +12,7 @@ use crate::node::membership::own_address::AddressSetting;
 use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
 use crate::raft::{Index, NodeId, Raft, RoleName};
-use crate::wire::client::{Answer, Ask, Status};
+use crate::wire::client::Status;
 
 const PERIOD: Duration = Duration::from_secs(1);
 const SAVES_PER_PERIOD: u32 = 50;
@@ -81,10 +81,7 @@ fn rest<S: StateMachine>(
 
 fn status_of<S: StateMachine>(shared: &Shared<S>, id: NodeId) -> Option<Status> {
     let address = shared.dial_address(id).filter(|_| !shared.is_stopping())?;
-    match shared.transport().ask(&address, &Ask::Status, TIMEOUT) {
-        Ok(Answer::Status(status)) if status.id == id => Some(*status),
-        _ => None,
-    }
+    shared.status_at(id, &address, TIMEOUT)
 }
 
 /// On a leader, notes which members have finished their replay, and returns its last index. Raft
