@@ -8,6 +8,8 @@
 //! empty request takes the number, and no copy of the script can be executed any more. A pop
 //! that is in doubt at its deadline gets such an inquiry too, because its reply has the element.
 
+mod pending;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
@@ -16,28 +18,23 @@ use bytes::Bytes;
 
 use super::call::{AttemptOutcome, Call, Idempotency, Next, transfer_time};
 use super::routes::{READER_PAUSE, Routes};
-use super::session::{PoolTicket, SessionPool, Ticket};
+use super::session::SessionPool;
 use crate::client::error::{Error, Kind};
 use crate::client::options::Stats;
-use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
-use crate::kv::redis::request::Request;
+use crate::client::transport::{Answered, CallError};
 use crate::kv::redis::response;
 use crate::kv::{Op, Query, Reply};
 use crate::raft::Index;
 use crate::users::Principal;
 use crate::util::latency::{MAX_ROUND_TRIP, allowance};
 use crate::wire::client::{Answer, Ask, UnknownCause};
-use crate::wire::codec;
+use pending::{Pending, Waits, Work, Write};
 
 /// This many windows fill up only if the cluster is in trouble. Further writes then wait.
 const MAX_SESSIONS: usize = 64;
 
 /// The bytes of other nodes' large writes that may be ahead of one at the leader.
 const FROM_OTHER_NODES: usize = 16 << 20;
-
-/// How long the outcome of a pop is sought. Blocked clients stay as long at a node without a
-/// leader.
-const LONGEST_POP: Duration = Duration::from_secs(120);
 
 /// What a request does.
 #[derive(Clone, Debug)]
@@ -121,126 +118,6 @@ impl ClientState {
             opener: 0,
             open_timeout: Duration::ZERO,
         }
-    }
-}
-
-struct Pending<T> {
-    client: usize,
-    call: Call,
-    work: Work,
-    waits: Waits,
-    /// Its share of `large_bytes`.
-    large_bytes: usize,
-    /// `None` if the dispatcher made the request itself, to open a session.
-    context: Option<T>,
-}
-
-impl<T> Pending<T> {
-    /// Puts the session's current `lowest_unanswered` into a numbered write. A full session makes
-    /// room only when a command raises that bound, so the same command would be refused again.
-    fn raise_lowest_unanswered(&mut self, sessions: &SessionPool) {
-        if let Work::Write(principal, write, Some((issued, ask))) = &mut self.work
-            && let Some(fresh) = sessions.refreshed(issued)
-        {
-            *issued = fresh;
-            *ask = write.submission(*principal, fresh.ticket);
-        }
-    }
-
-    /// Turns scripts into an ordinary Redis request. An earlier copy may be in the log, so the next
-    /// one must not claim to be the sole copy.
-    fn unmark_sole_copy(&mut self) {
-        if let Work::Write(principal, write, Some((issued, ask))) = &mut self.work
-            && let Write::Scripts(body) = &*write
-        {
-            *write = Write::Redis(body.clone());
-            *ask = write.submission(*principal, issued.ticket);
-        }
-    }
-
-    /// Stops retrying overdue pops: their client may have left unnoticed, and the elements would be
-    /// lost. An empty request with the same number gets the reply of an earlier copy, if one ran.
-    fn replace_pops_by_inquiry(&mut self) {
-        if let Work::Write(principal, write @ Write::Pops(_), Some((issued, ask))) = &mut self.work
-        {
-            *write = Write::Inquiry;
-            *ask = write.submission(*principal, issued.ticket);
-            self.call.last_for(LONGEST_POP);
-        }
-    }
-}
-
-enum Waits {
-    Answer,
-    Pause,
-    Number,
-}
-
-enum Work {
-    Open(Ask),
-    /// A write, with its ticket and encoded command once it is numbered.
-    Write(Principal, Write, Option<(PoolTicket, Ask)>),
-    Other(Ask),
-}
-
-enum Write {
-    Op(Op),
-    /// The body of a Redis request.
-    Redis(Bytes),
-    /// The same, sent as the [sole copy](crate::kv::redis::request::SOLE) until it is in doubt.
-    Scripts(Bytes),
-    /// The same, with commands that take elements.
-    Pops(Bytes),
-    /// The body of an etcd request.
-    #[cfg(feature = "cli")]
-    Etcd(Bytes),
-    #[cfg(feature = "cli")]
-    Roles(Box<crate::users::roles::RoleChange>),
-    /// An empty Redis request in the place of a withdrawn one, or of overdue pops.
-    Inquiry,
-}
-
-impl Write {
-    fn submission(&self, principal: Principal, ticket: Ticket) -> Ask {
-        Ask::Submit(principal.with_header(&self.command(ticket)))
-    }
-
-    fn command(&self, ticket: Ticket) -> Bytes {
-        let numbers = ticket.numbers();
-        match self {
-            Self::Op(op) => ticket.command(op.clone()),
-            Self::Redis(body) | Self::Pops(body) => numbers.command(body),
-            Self::Scripts(body) => numbers.sole_copy(body),
-            #[cfg(feature = "cli")]
-            Self::Etcd(body) => crate::kv::etcd::request::command(numbers, body),
-            #[cfg(feature = "cli")]
-            Self::Roles(change) => {
-                crate::kv::Administration::ChangeRoles(numbers, (**change).clone()).to_bytes()
-            }
-            Self::Inquiry => {
-                let empty: Request = Request { unix_us: 0, seed: 0, jobs: Vec::new() };
-                numbers.command(&empty.encode())
-            }
-        }
-    }
-}
-
-impl Work {
-    /// The size of a large write; otherwise 0.
-    fn large_bytes(&self) -> usize {
-        let bytes = match self {
-            Self::Write(_, Write::Op(op), _) => codec::encoded_len(op),
-            Self::Write(_, Write::Redis(body) | Write::Scripts(body) | Write::Pops(body), _) => {
-                body.len()
-            }
-            #[cfg(feature = "cli")]
-            Self::Write(_, Write::Etcd(body), _) => body.len(),
-            #[cfg(feature = "cli")]
-            Self::Write(_, Write::Roles(_), _) => 0,
-            Self::Other(Ask::Submit(command)) => command.len(),
-            Self::Write(_, Write::Inquiry, _) | Self::Open(_) | Self::Other(_) => 0,
-        };
-        if bytes > LARGE_REQUEST { bytes } else { 0 }
     }
 }
 

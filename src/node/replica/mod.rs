@@ -21,7 +21,7 @@
 //! | `pacing` | how fast writes may use memory during a snapshot or a defragmentation |
 //! | `propose` | how a command enters the log |
 //! | `retries` | which entry in the log answers a retried request |
-//! | `snapshot_policy` | when to take a snapshot |
+//! | `snapshot_policy`, `snapshots` | when to take a snapshot, and what it covers |
 //! | `timed_proposal`, `unix_clock` | when the leader proposes expiry and clock commands |
 //! | `turn_reports` | what leader and followers tell each other about the active users |
 //! | `turns` | when a user's command must wait, so that others are not delayed |
@@ -45,6 +45,7 @@ mod propose;
 pub(crate) mod resources;
 mod retries;
 pub(crate) mod snapshot_policy;
+mod snapshots;
 pub(crate) mod timed_proposal;
 mod turn_reports;
 mod turns;
@@ -57,18 +58,16 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::machine::StateMachine;
-use crate::memory::pressure::Pressure;
 use crate::memory::{Memory, Plan, Pool, Purpose};
 use crate::raft::{
-    Capacity, Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index, LogRead,
-    MemberId, MemberProgress, NodeId, Raft, ReadError, ReadId, RoleName, SnapshotMeta,
-    StoredSnapshot, Term, WriteId,
+    Change, ChangeError, Changed, Entry, EntryId, Envelope, Index, LogRead, MemberId,
+    MemberProgress, NodeId, Raft, ReadError, ReadId, RoleName, Term, WriteId,
 };
 use crate::users::Users;
 use crate::users::pending::Decoder;
 use crate::util::fair_queue::user_of;
 use crate::wire::client::UnknownCause;
-use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
+use apply_batch::ReadyReads;
 use cluster_version::ClusterVersion;
 use disk_health::{DiskHealth, DiskState};
 use evaluation::Evaluations;
@@ -77,10 +76,10 @@ use held::Held;
 use leader_waiters::LeaderWaiters;
 use login_index::IndexRequest;
 use memory_pressure::Resident;
-use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
+use output::End;
 use resources::MemberResources;
 use retries::Retries;
-use snapshot_policy::{Outlook, SnapshotPolicy};
+use snapshot_policy::SnapshotPolicy;
 use timed_proposal::TimedProposal;
 use turn_reports::TurnReports;
 use turns::Turns;
@@ -481,52 +480,6 @@ impl<W> Replica<W> {
         self.raft.log_read(read, entries);
     }
 
-    /// Reports that a snapshot chunk is stored; see [`Raft::part_stored`].
-    pub fn part_stored(&mut self, last: EntryId, received: u64) {
-        self.raft.part_stored(last, received);
-    }
-
-    /// Reports that a chunk to send cannot be read; see [`Raft::snapshot_gone`].
-    pub fn snapshot_gone(&mut self, to: NodeId, gone: &StoredSnapshot) {
-        self.raft.snapshot_gone(to, gone);
-    }
-
-    /// Reports that a snapshot on this node's disk is damaged; see [`Raft::snapshot_lost`].
-    pub fn snapshot_lost(&mut self, lost: &StoredSnapshot) {
-        self.raft.snapshot_lost(lost);
-    }
-
-    /// Reports that a snapshot from the leader is durable. Returns false if it is not installed;
-    /// see [`Raft::install`].
-    pub fn install(&mut self, snapshot: StoredSnapshot) -> bool {
-        self.snapshot_policy.installed(snapshot.bytes);
-        self.resident.mark_snapshot();
-        self.raft.install(snapshot)
-    }
-
-    /// Requests a snapshot. Returns false if the newest covers [`applying`](Self::applying).
-    pub fn want_snapshot(&mut self) -> bool {
-        let newest = self.raft.newest_snapshot();
-        let newest = newest.map_or(0, |newest| newest.meta.last.index);
-        let is_new = self.applying > newest;
-        if is_new {
-            self.snapshot_policy.want();
-        }
-        is_new
-    }
-
-    /// A follower without room for the snapshot may have room for a smaller one. Deletions hardly
-    /// grow the log, so without this request the leader would take no new snapshot.
-    fn replace_stalled_snapshot(&mut self) {
-        if let Some(bound) = self.resources.snapshot_bytes()
-            && self.snapshot_policy.has_shrunk(bound)
-            && !self.snapshot_policy.is_pending()
-            && self.raft.has_stalled_transfer()
-        {
-            self.want_snapshot();
-        }
-    }
-
     /// The last index handed to the state machine. No reply comes from a later entry, whereas the
     /// core's applied index trails the replies.
     pub fn applying(&self) -> Index {
@@ -544,186 +497,6 @@ impl<W> Replica<W> {
     pub(crate) fn note_users(&mut self, users: Users) {
         if self.turns.set_users(users) {
             self.release_held();
-        }
-    }
-
-    /// Whether a snapshot is being taken, or is about to be.
-    pub fn snapshot_pending(&self) -> bool {
-        self.snapshot_policy.is_pending()
-    }
-
-    /// What a snapshot would take and free now; `None` if the state machine does not say.
-    pub(crate) fn snapshot_outlook(&self) -> Option<Outlook> {
-        let newest = self.raft.newest_snapshot().map_or(0, |newest| newest.bytes);
-        Some(self.snapshot_policy.outlook(self.resources.snapshot_bytes()?, newest))
-    }
-
-    /// Whether so much has changed that the current snapshot should not be throttled.
-    pub fn snapshot_is_late(&self) -> bool {
-        self.snapshot_policy.is_late()
-            || self.snapshot_pressure() >= Pressure::Rising
-            || self.are_writes_ahead()
-    }
-
-    /// Returns the metadata for a snapshot at `applied`, if one is due. No other is due until
-    /// [`snapshot_taken`](Self::snapshot_taken) or [`snapshot_failed`](Self::snapshot_failed).
-    pub fn begin_snapshot(&mut self, applied: EntryId, time_ms: u64) -> Option<SnapshotMeta> {
-        if !self.snapshot_policy.is_due() {
-            return None;
-        }
-
-        self.snapshot_policy.begun();
-        self.resident.mark_snapshot();
-        self.snapshot_policy.mark(self.resources.snapshot_bytes());
-        let newest = self.raft.newest_snapshot();
-        if applied.index <= newest.map_or(0, |newest| newest.meta.last.index) {
-            // Nothing was executed since the newest snapshot.
-            self.snapshot_policy.failed();
-            return None;
-        }
-
-        // Not the newest configuration, which may be rolled back.
-        let logged = self.raft.configuration_at(applied.index);
-        let logged = logged.filter(|logged| !logged.configuration.is_empty());
-        let Some(configuration) = logged.cloned() else {
-            // The leader's snapshot is about to replace this state, or this joining node has not
-            // applied any configuration yet.
-            self.snapshot_policy.failed();
-            return None;
-        };
-        Some(SnapshotMeta { last: applied, time_ms, configuration })
-    }
-
-    /// Reports that this node's new snapshot is durable; see [`Raft::snapshot_taken`].
-    pub fn snapshot_taken(&mut self, snapshot: StoredSnapshot) {
-        self.snapshot_policy.taken(snapshot.bytes);
-        let most_retained = self.snapshot_policy.most_retained();
-        self.raft.snapshot_taken_within(snapshot, most_retained);
-    }
-
-    /// The current snapshot has failed. The next is due as if it had succeeded.
-    pub fn snapshot_failed(&mut self) {
-        self.snapshot_policy.failed();
-    }
-
-    /// Takes the `wanted` output. Call after each input, before releasing the replica lock.
-    pub fn output(&mut self, wanted: ReadyFilter) -> Ready<W> {
-        // Clients wait for this raise, so it does not wait for a tick.
-        if self.awaits_min_version() {
-            self.maybe_raise_version();
-        }
-        self.gate_read_requests();
-        self.release_leader_waiters();
-        let mut output = self.raft.output(Capacity {
-            messages: wanted.messages,
-            write: wanted.write,
-            parts: wanted.io_jobs,
-            install: wanted.work.is_some_and(|budget| budget.takes == ApplyScope::All),
-            entry_bytes: wanted.work.map_or(0, |budget| budget.log_bytes),
-        });
-
-        self.resources.add_reports(&mut output.messages);
-        self.add_clock_report(&mut output.messages);
-        self.add_turn_reports(&mut output.messages);
-        if let Some(write) = &output.write {
-            self.disk_health.note_write(write);
-        }
-        self.handle_read_states(output.reads);
-
-        if output.wants_snapshot && !self.snapshot_policy.is_pending() {
-            self.want_snapshot();
-        }
-
-        let left = output.left;
-        let is_faulty = output.fault.is_some();
-        // A thread that does not install snapshots gets no batch while one is pending. Checking and
-        // handing out are one step, so that no snapshot can arrive in between.
-        let work = match wanted.work {
-            Some(budget) if !left.install && !is_faulty => {
-                self.build_apply_batch(budget, output.install, output.entries)
-            }
-            _ => ApplyBatch::default(),
-        };
-
-        let reads_wait = self.reads.has_ready(self.readable_index(), self.query_filter());
-        self.membership_updates += u64::from(output.membership_update.is_some());
-        Ready {
-            fault: output.fault,
-            messages: output.messages,
-            write: output.write,
-            io_jobs: SnapshotJobs { to_store: output.to_store, to_send: output.to_send },
-            work,
-            ended: std::mem::take(&mut self.ended),
-            membership_update: output.membership_update.map(|update| {
-                Box::new(output::Members {
-                    number: self.membership_updates,
-                    contacts: update.contacts,
-                    committed: update.committed,
-                    newest: self.raft.configuration().clone(),
-                })
-            }),
-            events: output.events,
-            configuration_events: output.configuration_events,
-            disk_notices: self.disk_health.take_notices(),
-            removed: output.removed,
-            left: Remaining {
-                write: left.write,
-                io_jobs: left.parts || self.raft.needs_log_read(),
-                work: !is_faulty
-                    && (left.install
-                        || left.entries
-                        || reads_wait
-                        || self.snapshot_policy.is_due()),
-            },
-        }
-    }
-
-    /// The highest read index whose reads may join a batch.
-    fn readable_index(&self) -> Index {
-        if self.awaits_own_version() { 0 } else { self.applying }
-    }
-
-    /// Pairs entries with their waiters, and adds the reads that are ready after them.
-    fn build_apply_batch(
-        &mut self,
-        budget: ApplyBudget,
-        install: Option<SnapshotMeta>,
-        entries: Vec<Entry>,
-    ) -> ApplyBatch<W> {
-        let lost = End::Unknown(UnknownCause::LeadershipLost);
-        // A snapshot does not show which commands it covers, or their replies. The outcome of a
-        // write that waits at a covered index is therefore unknown.
-        if let Some(meta) = &install {
-            let covered = self.writes.take_up_to(meta.last.index);
-            self.ended.extend(covered.map(|waiter| (waiter, lost)));
-            self.applying = meta.last.index;
-        }
-
-        if let Some(last) = entries.last() {
-            self.applying = last.id.index;
-            self.turns.note_batch();
-        }
-        self.snapshot_policy.count_entries(entries.len());
-        self.snapshot_policy.applied(entries.iter().map(Entry::weight).sum());
-
-        let entries = entries.into_iter().map(|entry| {
-            let waiter = match self.writes.take(entry.id) {
-                None => None,
-                Some(Ok(waiter)) => Some(waiter),
-                Some(Err(waiter)) => {
-                    self.ended.push((waiter, lost));
-                    None
-                }
-            };
-            (entry, waiter)
-        });
-
-        ApplyBatch {
-            install,
-            entries: entries.collect(),
-            leads: self.raft.role() == RoleName::Leader,
-            now_ms: self.raft.read_time_ms(),
-            reads: self.reads.take_ready(self.readable_index(), self.query_filter(), budget),
         }
     }
 
@@ -763,22 +536,6 @@ impl<W> Replica<W> {
             self.ended.extend(waiters.map(|waiter| (waiter, lost)));
         }
         self.led = leads;
-    }
-
-    fn handle_read_states(&mut self, reads: DecidedReads) {
-        self.index_request.note(&reads);
-        if let Some((_, index)) = reads.ready.last() {
-            self.track_lag(*index);
-        }
-
-        for (id, index) in reads.ready {
-            self.reads.confirm(id, index);
-        }
-        for id in reads.failed {
-            let lost = End::Unknown(UnknownCause::LeadershipLost);
-            let waiter = self.reads.fail(id);
-            self.ended.extend(waiter.map(|waiter| (waiter, lost)));
-        }
     }
 }
 

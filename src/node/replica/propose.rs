@@ -58,7 +58,7 @@ impl<W> Replica<W> {
     }
 
     /// Proposes a command with a timeout in ticks. Returns its entry; `None` if it was refused, and
-    /// then `waiter` is in [`Ready::ended`](super::Ready::ended).
+    /// then `waiter` is in [`Ready::ended`](super::output::Ready::ended).
     pub fn submit(&mut self, command: Bytes, timeout: u64, waiter: W) -> Option<EntryId> {
         self.submit_at(&[], command, None, timeout, waiter)
     }

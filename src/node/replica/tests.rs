@@ -3,8 +3,13 @@
 mod follower_reads;
 mod stalled_transfer;
 
+use super::apply_batch::{ApplyBudget, ApplyScope};
+use super::output::ReadyFilter;
 use super::*;
-use crate::raft::{Config, Configuration, HardState, LoggedConfiguration, Message, Payload};
+use crate::raft::{
+    Config, Configuration, HardState, LoggedConfiguration, Message, Payload, SnapshotMeta,
+    StoredSnapshot,
+};
 
 pub(in crate::node) fn leader() -> Replica<&'static str> {
     let config = Config::new(1, Configuration::of_voters([1]), 1);

@@ -5,9 +5,11 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::client::cause::HANDSHAKE_TIMED_OUT;
 use crate::client::error::Kind;
+use crate::client::transport::CallError;
 use crate::raft::RoleName;
-use crate::wire::client::UnknownCause;
+use crate::wire::client::{Answer, NotLeader, UnknownCause};
 use crate::wire::codec;
 use crate::wire::members::MemberList;
 
@@ -279,7 +281,7 @@ fn from_another_cluster(idempotency: Idempotency, before: &[Answered], answer: A
     }
     let members =
         Some(Box::new(MemberList { index: 50, lineage: 8, members: vec![(1, "x:1".into())] }));
-    let answered = answer.map(|answer| super::Answered { answer, members });
+    let answered = answer.map(|answer| crate::client::Answered { answer, members });
     let heard = call.heard(Duration::ZERO, 1, answered, &mut routes);
     assert_eq!(routes.index_of("x:1"), None, "the list is not taken in");
     match heard {
