@@ -83,7 +83,7 @@ pub(crate) fn is_refused(reason: &str) -> bool {
 }
 
 /// Whether the store has refused a Redis read only because its cluster version is too low. A leader
-/// that does not hold such reads does that in the first moments of a new cluster.
+/// with a full disk does that: it cannot log the raise, so it holds no reads. Its successor can.
 pub(super) fn is_before_raise(reason: &str) -> bool {
     reason == NOT_UPGRADED
 }

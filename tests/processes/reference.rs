@@ -279,13 +279,13 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
         kv/etcd/request MAX_REQUEST | request | @
         kv/etcd/request MAX_PARTS in a transaction | # in all
         kv/api/command MAX_MESSAGE request that writes | @
-        etcd/load MAX_READS 32 MiB | # and
-        etcd/caller MAX_UNREAD_FOR_WRITES @ of unread replies, the large reply
-        etcd/watch/page MAX_REVISION_BYTES one revision has over @
-        etcd/watch/inbox STREAM_BYTES unanswered watch requests | @
-        http/request MAX_BODY body of a `PUT` | @
-        http/request MAX_GATEWAY_BODY JSON gateway | @
-        http/watch MAX_ON_ADMIN_PORT # may be watches";
+        frontend/etcd/load MAX_READS 32 MiB | # and
+        frontend/etcd/caller MAX_UNREAD_FOR_WRITES @ of unread replies, the large reply
+        frontend/etcd/watch/page MAX_REVISION_BYTES one revision has over @
+        frontend/etcd/watch/inbox STREAM_BYTES unanswered watch requests | @
+        frontend/http/request MAX_BODY body of a `PUT` | @
+        frontend/http/request MAX_GATEWAY_BODY JSON gateway | @
+        frontend/http/watch MAX_ON_ADMIN_PORT # may be watches";
     for line in table.lines() {
         let [file, name, words] = Vec::from_iter(line.trim().splitn(3, ' '))[..] else {
             panic!("{line}");
