@@ -1,5 +1,15 @@
 //! Takes commands from a connection's backlog until one has to wait. Each gets a local reply, or a
 //! place in the batch.
+//!
+//! [`decide`](Connection::decide) admits the [`Head`] of the backlog, and [`run`](Connection::run)
+//! plans an admitted command. A command that has to wait stays in the backlog. Any other command
+//! leaves the backlog in one of three ways:
+//!
+//! | method | for a command that |
+//! | --- | --- |
+//! | [`join_batch`](Connection::join_batch) | the store answers as part of the batch |
+//! | [`join_transaction`](Connection::join_transaction) | follows `MULTI` |
+//! | [`bypass_batch`](Connection::bypass_batch) | gets a local reply, or runs alone |
 
 use std::mem;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -10,7 +20,6 @@ use bytes::Bytes;
 use super::admission::{Verdict, admit};
 use super::login::Confirmation;
 use super::{Connection, batching, observers};
-use crate::kv::redis::request::EncodedCall;
 use crate::kv::redis::table::BLOCK;
 use crate::net::LARGE_REQUEST;
 use crate::redis::accounting::{Account, Executed};
@@ -19,7 +28,7 @@ use crate::redis::client::reply_order::ReplyOrder;
 use crate::redis::client::state::{ClientState, ReplyMode};
 use crate::redis::command::Command;
 use crate::redis::handlers::traced_scripts;
-use crate::redis::pipeline::{Batch, Size};
+use crate::redis::pipeline::Batch;
 use crate::redis::plan::Plan;
 use crate::redis::pubsub::confirmations::{self, MAX_UNCONFIRMED};
 use crate::redis::pubsub::notifier::Change;
@@ -64,14 +73,14 @@ pub struct Gathered {
 }
 
 /// The first command of the backlog.
-struct First<'a> {
+struct Head<'a> {
     words: Words<'a>,
     /// Its part of `backlog`.
     encoded: &'a [u8],
     backlog: &'a Bytes,
 }
 
-impl First<'_> {
+impl Head<'_> {
     fn args(&self) -> Args {
         Args::encoded(self.backlog.slice_ref(self.encoded))
     }
@@ -125,22 +134,23 @@ impl Connection {
         {
             let start = rest.0;
             let words = rest.collect_words();
-            let first = First { words, encoded: &start[..start.len() - rest.0.len()], backlog };
-            if let Break(next) = self.gather_first(&first, confirmation.take(), gathered) {
+            let head = Head { words, encoded: &start[..start.len() - rest.0.len()], backlog };
+            if let Break(next) = self.decide(&head, confirmation.take(), gathered) {
                 return next;
             }
         }
         Next::Batch
     }
 
-    /// Takes the command from the backlog, unless the result is `Break`.
-    fn gather_first(
+    /// Admits the head, and acts on the verdict. `Continue` means that the head has left the
+    /// backlog, and that the next command may follow.
+    fn decide(
         &mut self,
-        first: &First,
+        head: &Head,
         confirmation: Option<Confirmation>,
         gathered: &mut Gathered,
     ) -> ControlFlow<Next> {
-        let args = &first.words[..];
+        let args = &head.words[..];
         let command = Command::find(args);
 
         let unconfirmed = self.client.info.unconfirmed.weight();
@@ -157,9 +167,9 @@ impl Connection {
 
         let authenticator = &mut self.authenticator;
         let plan = match admit(&mut self.client, authenticator, command, args, confirmation) {
-            Verdict::Run(command) => return self.run_first(first, command, gathered),
+            Verdict::Run(command) => return self.run(head, command, gathered),
             Verdict::Queue(command) => {
-                self.queue_first(first, command, gathered);
+                self.join_transaction(head, command, gathered);
                 return Continue(());
             }
             Verdict::Refuse(error) => error.into(),
@@ -170,18 +180,13 @@ impl Connection {
             Verdict::Close(error) => Plan::Close(error),
             Verdict::Disconnect(why) => Plan::handoff(move |responder| responder.close(why)),
         };
-        self.finish_first(first, plan, None, Instant::now(), gathered)
+        self.bypass_batch(head, plan, None, Instant::now(), gathered)
     }
 
-    /// Runs the backlog's first command, unless it has to wait for the batch.
-    fn run_first(
-        &mut self,
-        first: &First,
-        command: Command,
-        gathered: &mut Gathered,
-    ) -> ControlFlow<Next> {
+    /// Plans an admitted head, unless it has to wait for the batch.
+    fn run(&mut self, head: &Head, command: Command, gathered: &mut Gathered) -> ControlFlow<Next> {
         let client = &mut self.client;
-        let args = &first.words[..];
+        let args = &head.words[..];
         let traced = traced_scripts::wanted(client, command);
         let is_independent = traced.is_none() && batching::is_independent(client, command, args);
         let size = batching::size(client, command, args);
@@ -191,18 +196,19 @@ impl Connection {
 
         self.may_block = !is_independent && command.spec.is(BLOCK);
         observers::admitted(client, command, args, gathered.since);
-        observers::running(client, command, || first.args(), traced.is_some());
+        observers::running(client, command, || head.args(), traced.is_some());
         let mut executed = Executed { label: command.label(args), queued: Vec::new() };
 
         if is_independent && command.is_of_store() {
             let database = client.info.database();
-            let call = self.start_first(first, executed, gathered);
-            self.add_call(call.into_call(database, command.spec, args), size, gathered);
+            let encoded = self.join_batch(head, executed, gathered);
+            let call = encoded.into_call(database, command.spec, args);
+            gathered.batch.add_call(call, size, self.expected_commands());
             return Continue(());
         }
 
         let since = Instant::now();
-        let args = &first.args().to_vec();
+        let args = &head.args().to_vec();
         let plan = match traced {
             Some(wanted) => traced_scripts::plan(client, args, wanted),
             None => command.plan(client, args),
@@ -215,17 +221,17 @@ impl Connection {
 
         match plan {
             Plan::Call(call) => {
-                self.start_first(first, executed, gathered);
-                self.add_call(call.into(), size, gathered);
+                self.join_batch(head, executed, gathered);
+                gathered.batch.add_call(call.into(), size, self.expected_commands());
             }
             Plan::Transaction(transaction, tail) => {
-                self.start_first(first, executed, gathered);
+                self.join_batch(head, executed, gathered);
                 let known = transaction.exec.known.iter();
                 gathered.known_bytes += known.map(|(_, reply)| reply.weight()).sum::<usize>();
                 gathered.batch.add_transaction(transaction, tail, size);
             }
             Plan::LogIn(login) => return Break(Next::LogIn(login)),
-            plan => self.finish_first(first, plan, Some(executed), since, gathered)?,
+            plan => self.bypass_batch(head, plan, Some(executed), since, gathered)?,
         }
 
         let has_time = || !time_slice::is_over(gathered.since.elapsed(), MAX_GATHER_TIME);
@@ -236,13 +242,13 @@ impl Connection {
         }
     }
 
-    /// Adds the backlog's first command to the open transaction.
-    fn queue_first(&mut self, first: &First, command: Command, gathered: &mut Gathered) {
-        let args = self.take_first(first);
-        let label = command.label(&first.words);
-        observers::admitted(&mut self.client, command, &first.words, gathered.since);
+    /// Moves the head into the open transaction.
+    fn join_transaction(&mut self, head: &Head, command: Command, gathered: &mut Gathered) {
+        let args = self.pop(head);
+        let label = command.label(&head.words);
+        observers::admitted(&mut self.client, command, &head.words, gathered.since);
         let queue = self.client.queue.get_or_insert_default();
-        let reply = queue.add(command, &first.words, args);
+        let reply = queue.add(command, &head.words, args);
         if !queue.is_broken {
             self.queued.push(label);
         }
@@ -252,23 +258,12 @@ impl Connection {
         self.answer(&reply, gathered);
     }
 
-    fn take_first(&mut self, first: &First) -> Args {
-        // As in Redis, `CLIENT CACHING` lasts through a transaction and other `CLIENT` commands.
-        if self.client.is_after_caching && self.client.queue.is_none() {
-            self.client.is_after_caching = first.words[0].eq_ignore_ascii_case(b"CLIENT");
-        }
-        let args = self.backlog.pop(first.encoded.len());
-        // A blocked command would keep the buffer that it shares. A large one has its own.
-        if self.may_block && first.encoded.len() <= LARGE_REQUEST { args.detached() } else { args }
-    }
-
-    /// Takes the backlog's first command, which the store will answer as part of the batch.
-    fn start_first(&mut self, first: &First, executed: Executed, gathered: &mut Gathered) -> Args {
-        let args = self.take_first(first);
+    /// Takes the head, and reserves the place of the store's reply. The caller adds the job.
+    fn join_batch(&mut self, head: &Head, executed: Executed, gathered: &mut Gathered) -> Args {
+        let args = self.pop(head);
         if gathered.batch.is_empty() {
             gathered.first_args = Some(args.clone());
-            let expected = self.expected_commands();
-            self.started.commands.reserve_exact(expected);
+            self.started.commands.reserve_exact(self.expected_commands());
         }
 
         self.started.add(executed);
@@ -280,26 +275,22 @@ impl Connection {
         args
     }
 
-    fn add_call(&self, call: EncodedCall, size: Size, gathered: &mut Gathered) {
-        gathered.batch.add_call(call, size, self.expected_commands());
-    }
-
     /// The room to reserve for a batch whose first command was just taken.
     fn expected_commands(&self) -> usize {
         MAX_RESERVED.min(1 + self.backlog.len())
     }
 
-    /// Takes the backlog's first command, which adds no job to the batch. It was not `executed` if
-    /// it was refused. `since` is its own start, so that earlier commands do not make it slow.
-    fn finish_first(
+    /// Takes a head that adds no job to the batch. It was not `executed` if it was refused. `since`
+    /// is its own start, so that earlier commands do not make it slow.
+    fn bypass_batch(
         &mut self,
-        first: &First,
+        head: &Head,
         plan: Plan,
         executed: Option<Executed>,
         since: Instant,
         gathered: &mut Gathered,
     ) -> ControlFlow<Next> {
-        let args = self.take_first(first);
+        let args = self.pop(head);
         let is_unconfirmed = gathered.batch.is_empty() && self.client.info.unconfirmed.weight() > 0;
         let change: Change = match plan {
             Plan::Reply(value) if is_unconfirmed => Box::new(|_| vec![value]),
@@ -323,11 +314,22 @@ impl Connection {
 
         // The notifier thread will write the next replies.
         gathered.send_local(&self.client);
-        let bytes = first.words.iter().map(|arg| arg.len() + 64).sum();
+        let bytes = head.words.iter().map(|arg| arg.len() + 64).sum();
         self.account(executed, &args, since.elapsed(), &Value::OK);
         confirmations::submit(&self.client, bytes, change);
         self.advance_reply_mode();
         Continue(())
+    }
+
+    /// Removes the head from the backlog.
+    fn pop(&mut self, head: &Head) -> Args {
+        // As in Redis, `CLIENT CACHING` lasts through a transaction and other `CLIENT` commands.
+        if self.client.is_after_caching && self.client.queue.is_none() {
+            self.client.is_after_caching = head.words[0].eq_ignore_ascii_case(b"CLIENT");
+        }
+        let args = self.backlog.pop(head.encoded.len());
+        // A blocked command would keep the buffer that it shares. A large one has its own.
+        if self.may_block && head.encoded.len() <= LARGE_REQUEST { args.detached() } else { args }
     }
 
     /// Adds a local reply.
