@@ -245,9 +245,16 @@ impl Task {
         flags & (SCRIPT | WRITE | SLOW | POP) | logged | long | reading
     }
 
-    /// Whether the task needs a revision of its own, or a reply that its session keeps.
+    /// Whether the task shares its log entry with no other. `ONCE` numbers a whole request. A
+    /// logged read and a `NOLOOP` write each need a revision that no other change has.
+    fn is_alone(&self) -> bool {
+        self.is_logged || self.once.is_some() || self.tracking.is_some()
+    }
+
+    /// Whether even a script that changes nothing has to be logged. For a reply that its session
+    /// keeps, a shared entry suffices.
     fn needs_entry(&self) -> bool {
-        self.once.is_some() || self.tracking.is_some() || self.is_logged || self.must_keep_reply
+        self.is_alone() || self.must_keep_reply
     }
 
     /// Whether the task costs too little to kill a leader.
@@ -334,9 +341,7 @@ impl Router {
             return self.local.lock().push((read, task));
         }
 
-        // A logged read gets its own entry, so that no later change shares its revision.
-        let is_alone = task.is_logged || task.once.is_some() || task.tracking.is_some();
-        let steps = if is_alone {
+        let steps = if task.is_alone() {
             MAX_BATCH_STEPS
         } else if is_query(needs) {
             steps * READ_WEIGHT
