@@ -1,7 +1,9 @@
-//! Maps messages and key changes to subscribers. No I/O.
+//! Keeps the subscriptions of a node's clients, within their limits. No I/O.
 //!
-//! Each change is published on two channels: `__keyspace@DB__:KEY` carries the event, and
-//! `__keyevent@DB__:EVENT` carries the key.
+//! [`publish`] finds the subscribers of a message, and [`counters`] counts them for the cluster.
+
+mod counters;
+mod publish;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,20 +12,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::access;
-use super::keyspace_events::{Channel, KeyspaceEvents};
+use super::keyspace_events::KeyspaceEvents;
 use super::trackers::Trackers;
 use crate::kv::Revision;
-use crate::kv::history::feed::{Effect, Notice};
 use crate::kv::redis::state::subscribers::{self, Topic};
 use crate::memory::{Claim, Pool};
 use crate::redis::client::info::ClientInfo;
-use crate::redis::client::push::Message;
 use crate::redis::errors::no_memory;
 use crate::resp::Value;
 use crate::resp::glob::Pattern;
 use crate::resp::glob::index::{Anchor, PatternIndex};
 use crate::users::channels::Subscriber;
 use crate::users::{Principal, Users};
+
+pub use counters::Counter;
 
 /// One client may subscribe to this many bytes of channel names and patterns. The node reports each
 /// name through the log, so every replica stores it.
@@ -48,28 +50,6 @@ const KEYSPACE: &[u8] = b"__key";
 /// What a client subscribes to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name(pub Topic, pub Bytes);
-
-/// A number that the node reports: the subscriptions to a name, in total or of one subscriber.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Counter {
-    pub name: Name,
-    subscriber: Option<Subscriber>,
-}
-
-impl Counter {
-    fn total(name: Name) -> Self {
-        Self { name, subscriber: None }
-    }
-
-    /// Its key in a report; `None` if it is not reported.
-    pub fn key(&self) -> Option<Vec<u8>> {
-        let Name(topic, text) = &self.name;
-        match self.subscriber {
-            Some(subscriber) => topic.subscriber_key(text, subscriber),
-            None => Some(topic.total_key(text)),
-        }
-    }
-}
 
 /// All subscriptions on a node.
 pub struct Subscriptions {
@@ -123,14 +103,6 @@ struct Departing {
     subscription: Subscription,
     /// The number of the command that has ended the subscription.
     command: u64,
-}
-
-/// The receiver of a message.
-pub struct Listener<'a> {
-    pub client: &'a ClientInfo,
-    pub subscriber: Subscriber,
-    /// The command whose confirmation must follow the message.
-    pub leaves_at: Option<u64>,
 }
 
 struct Client {
@@ -208,28 +180,9 @@ impl Subscriptions {
         self.names.contains_key(name)
     }
 
-    pub fn counters(&self) -> impl Iterator<Item = Counter> {
-        let totals = self.names().cloned().map(Counter::total);
-        totals.chain(self.by_subscriber.keys().cloned())
-    }
-
-    /// The number to report to the cluster.
-    pub fn counted(&self, counter: &Counter) -> usize {
-        if counter.subscriber.is_some() {
-            return self.by_subscriber.get(counter).map_or(0, |count| count.0);
-        }
-        let counted =
-            self.names.get(&counter.name).filter(|subscribed| subscribed.counted.is_some());
-        counted.map_or(0, |subscribed| subscribed.subscribers.len())
-    }
-
     /// How often a subscription has begun, changed or ended.
     pub fn edits(&self) -> u64 {
         self.edits
-    }
-
-    pub fn take_changed(&mut self) -> BTreeSet<Counter> {
-        std::mem::take(&mut self.changed)
     }
 
     /// The reply to a subscribe or an unsubscribe.
@@ -282,60 +235,6 @@ impl Subscriptions {
             self.set_databases(info.id, name, |databases| databases | selected);
         }
         confirmations
-    }
-
-    /// Changes the databases of a subscription, and moves it to the counter for them. Without
-    /// databases it is in no counter. Returns the old ones, if the subscription exists.
-    fn set_databases(
-        &mut self,
-        id: u64,
-        name: &Name,
-        change: impl FnOnce(u16) -> u16,
-    ) -> Option<u16> {
-        let client = self.clients.get(&id)?;
-        let name = client.names.get(name)?;
-        let principal = client.principal;
-        let subscription = self.names.get_mut(name)?.subscribers.get_mut(&id)?;
-
-        let old = subscription.databases;
-        let new = change(old);
-        if new == old {
-            return Some(old);
-        }
-        self.edits += 1;
-        subscription.databases = new;
-        let counter = |databases| Counter {
-            name: name.clone(),
-            subscriber: Some(Subscriber { principal, databases }),
-        };
-
-        if std::mem::take(&mut subscription.is_counted)
-            && let Entry::Occupied(mut entry) = self.by_subscriber.entry(counter(old))
-        {
-            let (count, _) = entry.get_mut();
-            *count -= 1;
-            if *count == 0 {
-                entry.remove();
-            }
-            self.changed.insert(counter(old));
-        }
-
-        let count = match self.by_subscriber.entry(counter(new)) {
-            Entry::Occupied(entry) => Some(entry.into_mut()),
-            Entry::Vacant(place) => {
-                let key = place.key().key().filter(|_| new != 0);
-                let weight = key.map(|key| Topic::Channel.weight(key.len()));
-                let room =
-                    weight.and_then(|weight| self.countable.claim_for(principal.user(), weight));
-                room.map(|room| place.insert((0, room)))
-            }
-        };
-        if let Some((count, _)) = count {
-            *count += 1;
-            subscription.is_counted = true;
-            self.changed.insert(counter(new));
-        }
-        Some(old)
     }
 
     /// Counts and authorizes a client's subscriptions for another principal.
@@ -606,93 +505,6 @@ impl Subscriptions {
     pub fn close_trackers(&mut self, why: &str) {
         for tracker in std::mem::take(&mut self.trackers).all() {
             tracker.close(why);
-        }
-    }
-
-    /// The clients that have subscribed to this very name before a revision.
-    pub fn listeners<'a>(
-        &'a self,
-        name: &Name,
-        revision: Revision,
-    ) -> impl Iterator<Item = Listener<'a>> + use<'a> {
-        let subscribed = self.names.get(name);
-        let present = subscribed.into_iter().flat_map(|subscribed| &subscribed.subscribers);
-        let present = present.filter_map(|(id, subscription)| {
-            Some((&self.clients.get(id)?.info, subscription, None))
-        });
-        let departing = subscribed.into_iter().flat_map(|subscribed| subscribed.departing.values());
-        let departing = departing
-            .map(|departing| (&departing.info, &departing.subscription, Some(departing.command)));
-
-        let notified = present.chain(departing).filter(move |(_, own, _)| own.after < revision);
-        notified.map(|(client, subscription, leaves_at)| {
-            let databases = subscription.databases;
-            let subscriber = Subscriber { principal: client.principal(), databases };
-            Listener { client, subscriber, leaves_at }
-        })
-    }
-
-    /// Calls `deliver` with each subscriber whom a notice concerns, and its message.
-    pub fn publish(&self, notice: &Notice, mut deliver: impl FnMut(Listener, &mut Message)) {
-        // Unless the operator has turned events on, a pattern such as `*` learns no key's name.
-        let is_public = matches!(notice.effect, Effect::Message(_)) || self.events.is_set();
-        let mut send = |topic, channel: Vec<u8>, text: &[u8]| {
-            let is_wanted = |name: &Name| is_public || name.is_for_events();
-            self.send(Name(topic, channel.into()), text, notice.revision, is_wanted, &mut deliver)
-        };
-        match notice.effect {
-            _ if self.names.is_empty() => return,
-            Effect::Message(message) if message.is_sharded => {
-                return send(Topic::Shard, notice.name.into(), message.text);
-            }
-            Effect::Message(message) => {
-                return send(Topic::Channel, notice.name.into(), message.text);
-            }
-            _ if self.event_names == 0 && (!is_public || self.patterns.is_empty()) => return,
-            _ => {}
-        }
-
-        self.events.each(notice, |channel, event| {
-            let (kind, subject, text) = match channel {
-                Channel::Keyspace => ("keyspace", notice.name, event),
-                Channel::Keyevent => ("keyevent", event, notice.name),
-            };
-            send(
-                Topic::Channel,
-                [format!("__{kind}@{}__:", notice.database).as_bytes(), subject].concat(),
-                text,
-            );
-        });
-    }
-
-    fn send(
-        &self,
-        channel: Name,
-        text: &[u8],
-        revision: Revision,
-        is_wanted: impl Fn(&Name) -> bool,
-        deliver: &mut impl FnMut(Listener, &mut Message),
-    ) {
-        let mut names = Vec::from_iter(self.has(&channel).then_some(&channel));
-        if channel.0 == Topic::Channel {
-            names.extend(self.patterns.matching(&channel.1));
-        }
-        names.retain(|name| is_wanted(name));
-        if names.is_empty() {
-            return;
-        }
-
-        names.sort();
-        let text = Value::copied(text);
-        for name in names {
-            let start = match name.0 {
-                Topic::Channel => vec![Value::text("message")],
-                Topic::Shard => vec![Value::text("smessage")],
-                Topic::Pattern => vec![Value::text("pmessage"), Value::Bulk(name.1.clone())],
-            };
-            let end = vec![Value::Bulk(channel.1.clone()), text.clone()];
-            let mut message = Message::new([start, end].concat());
-            self.listeners(name, revision).for_each(|listener| deliver(listener, &mut message));
         }
     }
 }
