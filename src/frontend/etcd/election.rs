@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
-use super::caller::{Caller, Permits, Started, decode, encode};
+use super::caller::{Caller, Started, decode, encode};
 use super::kv::key_value;
-use super::{pb, queue, status, watch};
+use super::queue::{self, Cancel, WaitingCall};
+use super::{pb, status};
 use crate::frontend::grpc::{Code, Status};
 use crate::kv::Revision;
 use crate::kv::etcd::request::{Keys, Op, Request};
@@ -70,87 +70,47 @@ pub(super) fn leader(caller: Caller, message: Bytes) -> Started {
 }
 
 /// Reads the leader after each change, so it may skip a value that is replaced at once.
-struct Observer {
-    caller: Caller,
-    keys: Keys,
-    state: Mutex<State>,
-    _permits: Permits,
-}
-
-#[derive(Default)]
-struct State {
-    waiting: Option<watch::Waiting>,
-    is_cancelled: bool,
-}
-
-struct Cancel(Arc<Observer>);
-
-impl Drop for Cancel {
-    fn drop(&mut self) {
-        let mut state = self.0.state.lock();
-        state.is_cancelled = true;
-        let waiting = state.waiting.take();
-        drop(state);
-        drop(waiting);
-    }
-}
-
 pub(super) fn observe(caller: Caller, message: Bytes) -> Started {
     let pb::LeaderRequest { name } = decode(message)?;
-    let keys = queue::contenders(&name)?;
-    let observer = Arc::new(Observer {
-        _permits: queue::admit(&caller, &keys)?,
-        caller,
-        keys,
-        state: Mutex::default(),
-    });
-    observer.clone().read(None);
-    Ok(Some(Box::new(Cancel(observer))))
+    let call = WaitingCall::new(caller, &name)?;
+    read(call.clone(), None);
+    Ok(Some(Box::new(Cancel(call))))
 }
 
 /// The key and the revision of the last value that was sent.
 type Sent = Option<(Bytes, Revision)>;
 
-impl Observer {
-    fn read(self: Arc<Self>, sent: Sent) {
-        let request = read_leader(self.keys.clone());
-        self.caller.clone().execute(&request, move |caller, result, _| {
-            if let Err(status) = result.and_then(|response| self.report(sent, response)) {
-                caller.sink.finish(status);
-            }
-        });
+fn read(call: Arc<WaitingCall>, sent: Sent) {
+    let request = read_leader(call.keys.clone());
+    call.caller.clone().execute(&request, move |caller, result, _| {
+        if let Err(status) = result.and_then(|response| report(&call, sent, response)) {
+            caller.sink.finish(status);
+        }
+    });
+}
+
+fn report(call: &Arc<WaitingCall>, sent: Sent, response: Response) -> Result<(), Status> {
+    let Caller { server, sink, .. } = &call.caller;
+    let leader = queue::first(Some(response.outcome))?;
+    let current = leader.as_ref().map(|leader| (leader.key.clone(), leader.modified));
+    if leader.is_some() && current != sent {
+        if sink.queued_bytes() > MAX_UNREAD || call.caller.is_behind() {
+            return Err(status::TOO_MANY_REQUESTS);
+        }
+        let header = Some(server.headers.at(response.revision));
+        let kv = leader.map(key_value);
+        sink.send(encode(&pb::LeaderResponse { header, kv }));
     }
 
-    fn report(self: &Arc<Self>, sent: Sent, response: Response) -> Result<(), Status> {
-        let Caller { server, sink, .. } = &self.caller;
-        let leader = queue::first(Some(response.outcome))?;
-        let current = leader.as_ref().map(|leader| (leader.key.clone(), leader.modified));
-        if leader.is_some() && current != sent {
-            if sink.queued_bytes() > MAX_UNREAD || self.caller.is_behind() {
-                return Err(status::TOO_MANY_REQUESTS);
-            }
-            let header = Some(server.headers.at(response.revision));
-            let kv = leader.map(key_value);
-            sink.send(encode(&pb::LeaderResponse { header, kv }));
-        }
+    // Only a change of its own key can replace a leader. Without a leader, any contender's key
+    // can make one.
+    let keys = match &current {
+        Some((key, _)) => Keys::one(key.clone()),
+        None => call.keys.clone(),
+    };
+    let observer = call.clone();
+    let then = Box::new(move || read(observer, current));
 
-        // Only a change of its own key can replace a leader. Without a leader, any contender's key
-        // can make one.
-        let keys = match &current {
-            Some((key, _)) => Keys::one(key.clone()),
-            None => self.keys.clone(),
-        };
-        let observer = self.clone();
-        let then = Box::new(move || observer.read(current));
-
-        // Locked first, so that this wait cannot replace the next one.
-        let mut state = self.state.lock();
-        if !state.is_cancelled {
-            let waiting = server.hub.on_change(keys, response.revision, then);
-            let fired = state.waiting.replace(waiting);
-            drop(state);
-            drop(fired);
-        }
-        Ok(())
-    }
+    call.wait(|| vec![server.hub.on_change(keys, response.revision, then)]);
+    Ok(())
 }

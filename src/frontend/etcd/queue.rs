@@ -7,6 +7,7 @@
 //! a failed call deletes it only if nobody has written it since. So the late end of one call cannot
 //! release the lock that another has won.
 
+use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -36,11 +37,6 @@ pub(super) fn contenders(name: &[u8]) -> Result<Keys, Status> {
         ..=MAX_NAME => Ok(Keys::prefix([name, b"/"].concat())),
         _ => Err(status::TOO_LARGE),
     }
-}
-
-/// Takes room for a call that waits on these keys.
-pub(super) fn admit(caller: &Caller, keys: &Keys) -> Result<Permits, Status> {
-    caller.admit(|loads| &loads.waits, NAME_COPIES * keys.key.len())
 }
 
 /// Reads the holder's key.
@@ -95,11 +91,11 @@ fn key_of(prefix: &[u8], lease: i64) -> Bytes {
     [prefix, format!("{sign}{digits:x}").as_bytes()].concat().into()
 }
 
-struct Contender {
-    caller: Caller,
-    name: Bytes,
-    keys: Keys,
-    answer: Answer,
+/// A call that waits for changes of a queue: that of a contender, or of an election's observer.
+pub(super) struct WaitingCall {
+    pub caller: Caller,
+    /// The keys of all contenders.
+    pub keys: Keys,
     state: Mutex<State>,
     _permits: Permits,
 }
@@ -108,22 +104,63 @@ struct Contender {
 struct State {
     /// The key and the revision of this call's write, while a failure must delete the key.
     claim: Option<(Bytes, Revision)>,
-    waiting: Option<[watch::Waiting; 2]>,
+    waiting: Vec<watch::Waiting>,
     is_cancelled: bool,
 }
 
-/// Leaves the queue when the call ends before it has reached the front.
-struct Cancel(Arc<Contender>);
+/// Ends the waits of a call that has ended. A contender that has not reached the front leaves.
+pub(super) struct Cancel(pub Arc<WaitingCall>);
 
 impl Drop for Cancel {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.is_cancelled = true;
-        let waiting = state.waiting.take();
+        let waiting = mem::take(&mut state.waiting);
         drop(state);
         drop(waiting);
         self.0.leave();
     }
+}
+
+impl WaitingCall {
+    /// Takes room for a call on the queue of this name.
+    pub fn new(caller: Caller, name: &[u8]) -> Result<Arc<Self>, Status> {
+        let keys = contenders(name)?;
+        let _permits = caller.admit(|loads| &loads.waits, NAME_COPIES * keys.key.len())?;
+        Ok(Arc::new(Self { caller, keys, state: Mutex::default(), _permits }))
+    }
+
+    /// Replaces the call's waits by those that `begin` starts, unless the call is cancelled.
+    pub fn wait(&self, begin: impl FnOnce() -> Vec<watch::Waiting>) {
+        // Locked first, so that this wait cannot replace the next one.
+        let mut state = self.state.lock();
+        if !state.is_cancelled {
+            let fired = mem::replace(&mut state.waiting, begin());
+            drop(state);
+            drop(fired);
+        }
+    }
+
+    /// Deletes a contender's key. No limit refuses this, because the key would hold up all others.
+    fn leave(self: &Arc<Self>) {
+        let Some((key, written)) = self.state.lock().claim.take() else {
+            return;
+        };
+        let test = Test::Modified(written as i64);
+        let request = if_equal(key.clone(), test, vec![delete(key)], Vec::new());
+        let server = &self.caller.server;
+        let request = Outgoing::Etcd(request.encode());
+        // A planned stop waits while a contender exists.
+        let call = self.clone();
+        server.frontend.forwarder.request(self.caller.principal, request, |_, _| drop(call));
+        server.frontend.wake();
+    }
+}
+
+struct Contender {
+    call: Arc<WaitingCall>,
+    name: Bytes,
+    answer: Answer,
 }
 
 /// Queues a contender, and answers its call once it is at the front. A contender that is queued
@@ -135,21 +172,15 @@ pub(super) fn join(
     value: Option<Bytes>,
     answer: Answer,
 ) -> Started {
-    let keys = contenders(name)?;
-    let contender = Arc::new(Contender {
-        _permits: admit(&caller, &keys)?,
-        caller,
-        keys,
-        name: Bytes::copy_from_slice(name),
-        answer,
-        state: Mutex::default(),
-    });
+    let call = WaitingCall::new(caller, name)?;
+    let name = Bytes::copy_from_slice(name);
+    let contender = Arc::new(Contender { call: call.clone(), name, answer });
 
     if lease == 0 {
         // The value waits for the lease. A slice would keep the whole message.
         let value = value.as_deref().map(Bytes::copy_from_slice);
         let bytes = value.as_ref().map_or(0, Bytes::len);
-        let permits = contender.caller.admit(|loads| &loads.requests, bytes)?;
+        let permits = call.caller.admit(|loads| &loads.requests, bytes)?;
         contender.step(&Request::Grant { id: 0, ttl_s: DEFAULT_TTL_S }, |contender, response| {
             let Outcome::Granted { id, .. } = response.outcome else {
                 return Err(status::unexpected());
@@ -162,7 +193,7 @@ pub(super) fn join(
         contender.enter(lease, value);
     }
 
-    Ok(Some(Box::new(Cancel(contender))))
+    Ok(Some(Box::new(Cancel(call))))
 }
 
 impl Contender {
@@ -173,18 +204,19 @@ impl Contender {
         then: impl FnOnce(&Arc<Self>, Response) -> Result<(), Status> + Send + 'static,
     ) {
         let contender = self.clone();
-        self.caller.clone().execute_with(request, InDoubt::Resolve, move |caller, result, _| {
+        let caller = self.call.caller.clone();
+        caller.execute_with(request, InDoubt::Resolve, move |caller, result, _| {
             if let Err(status) = result.and_then(|response| then(&contender, response)) {
-                contender.leave();
+                contender.call.leave();
                 caller.sink.finish(status);
             }
         });
     }
 
     fn enter(self: &Arc<Self>, lease: i64, value: Option<Bytes>) {
-        let key = key_of(&self.keys.key, lease);
+        let key = key_of(&self.call.keys.key, lease);
         // Read the holder's key and this contender's in the same transaction as the write.
-        let reads = [self.keys.clone(), Keys::one(key.clone())].map(peek);
+        let reads = [self.call.keys.clone(), Keys::one(key.clone())].map(peek);
         let write = |value| put(key.clone(), value, lease);
         let create = [write(Some(value.clone().unwrap_or_default()))];
         let create = create.into_iter().chain(reads.clone()).collect();
@@ -202,7 +234,7 @@ impl Contender {
 
             // If an earlier call has won, the client holds the lock whatever becomes of this one.
             if succeeded || !is_first {
-                contender.state.lock().claim = Some((place.key.clone(), own.modified));
+                contender.call.state.lock().claim = Some((place.key.clone(), own.modified));
             }
             if is_first {
                 contender.win(place, response.revision);
@@ -215,15 +247,15 @@ impl Contender {
 
     /// Looks for the contender ahead. The same read verifies that this one's key still exists.
     fn check(self: &Arc<Self>, place: pb::LeaderKey) {
-        if self.state.lock().is_cancelled {
-            return self.leave();
+        if self.call.state.lock().is_cancelled {
+            return self.call.leave();
         }
 
         let ahead = Op::Range(Range {
             is_descending: true,
             keys_only: true,
             created: (0, place.rev as Revision - 1),
-            ..holder(self.keys.clone())
+            ..holder(self.call.keys.clone())
         });
         let reads = vec![ahead, peek(Keys::one(place.key.clone()))];
         let request = if_created(place.key.clone(), place.rev, reads, Vec::new());
@@ -231,7 +263,7 @@ impl Contender {
         self.step(&request, move |contender, response| {
             let mut outcomes = while_queued(response.outcome)?;
             let own = first(outcomes.pop())?.ok_or_else(status::unexpected)?;
-            let wrote_last = contender.state.lock().claim == Some((own.key, own.modified));
+            let wrote_last = contender.call.state.lock().claim == Some((own.key, own.modified));
             match first(outcomes.pop())? {
                 Some(ahead) => contender.wait(place, ahead.key, response.revision),
                 None if wrote_last => contender.win(place, response.revision),
@@ -266,45 +298,24 @@ impl Contender {
                     contender.check(place);
                 }
             });
-            self.caller.server.hub.on_change(keys, after, then)
+            self.call.caller.server.hub.on_change(keys, after, then)
         };
 
-        // Locked first, so that this wait cannot replace the next one.
-        let mut state = self.state.lock();
-        if !state.is_cancelled {
-            let fired = state.waiting.replace(keys.map(wait));
-            drop(state);
-            drop(fired);
-        }
+        self.call.wait(|| keys.map(wait).into());
     }
 
     fn win(self: &Arc<Self>, place: pb::LeaderKey, revision: Revision) {
-        let is_closed = self.caller.sink.is_closed();
-        let mut state = self.state.lock();
+        let is_closed = self.call.caller.sink.is_closed();
+        let mut state = self.call.state.lock();
         if is_closed || state.is_cancelled {
             drop(state);
-            return self.leave();
+            return self.call.leave();
         }
         state.claim = None;
 
         // Under the lock, so that a cancellation cannot end the call with an error in between.
-        let header = Some(self.caller.server.headers.at(revision));
-        self.caller.sink.respond(Ok((self.answer)(header, place)));
-    }
-
-    /// Deletes the key. No limit refuses this, because the key would hold up all others.
-    fn leave(self: &Arc<Self>) {
-        let Some((key, written)) = self.state.lock().claim.take() else {
-            return;
-        };
-        let test = Test::Modified(written as i64);
-        let request = if_equal(key.clone(), test, vec![delete(key)], Vec::new());
-        let server = &self.caller.server;
-        let request = Outgoing::Etcd(request.encode());
-        // A planned stop waits while a contender exists.
-        let contender = self.clone();
-        server.frontend.forwarder.request(self.caller.principal, request, |_, _| drop(contender));
-        server.frontend.wake();
+        let header = Some(self.call.caller.server.headers.at(revision));
+        self.call.caller.sink.respond(Ok((self.answer)(header, place)));
     }
 }
 
