@@ -1,10 +1,13 @@
 //! What a command's handler returns: the work to do.
 
 use super::client::responder::Responder;
+use super::client::state::ClientState;
 use super::errors::unexpected_reply;
 use super::pipeline::Part;
 use super::pubsub::notifier::Change;
-use crate::kv::redis::request::{Call, Tail};
+use super::router::Task;
+use crate::kv::redis::request::{Call, Job, Tail};
+use crate::kv::redis::response::JobResult;
 use crate::resp::Value;
 use crate::wire::client::{Answer, Ask, Status};
 use crate::wire::handshake::Login;
@@ -43,6 +46,21 @@ impl From<Value> for Plan {
 impl Plan {
     pub fn handoff(start: impl FnOnce(Responder) + Send + 'static) -> Self {
         Self::Handoff(Box::new(start))
+    }
+
+    /// Has the store execute a job for the client, and builds the reply from the job's result.
+    pub fn job(
+        client: &ClientState,
+        job: Job,
+        to_reply: impl FnOnce(Result<JobResult, Value>) -> Value + Send + 'static,
+    ) -> Self {
+        let router = client.server.router.clone();
+        let principal = client.info.principal();
+        Self::handoff(move |responder| {
+            router.run(Task::new(principal, job, |result, replies| {
+                responder.send(&[to_reply(result)], replies);
+            }));
+        })
     }
 
     /// Builds the reply from this node's status.

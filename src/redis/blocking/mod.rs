@@ -35,9 +35,8 @@ use super::plan::Plan;
 use super::router::{Task, only_reply};
 use super::server::Server;
 use crate::kv::redis::request::{Call, Job, Mode};
-use crate::kv::redis::response::{End, JobResult};
+use crate::kv::redis::response::End;
 use crate::kv::redis::table;
-use crate::net::Replies;
 use crate::resp::{Failure, Value};
 use crate::users::{Range, Right};
 use clients::Client;
@@ -121,22 +120,15 @@ fn is_behind_others(state: &ClientState, call: &Call, command: &Blocking) -> boo
 
 /// Sends a command that is malformed, too long to wait, or a read of a stream without `BLOCK`.
 fn without_waiting(state: &ClientState, call: Call) -> Plan {
-    let server = state.server.clone();
-    let principal = state.info.principal();
     let is_long = call.size() > MAX_COMMAND;
-    Plan::handoff(move |responder| {
-        let then = move |result: Result<JobResult, Value>, replies: &mut Replies| {
-            let reply = match result.as_ref().map(|result| &result.end) {
-                Ok(End::Blocked(_)) if is_long => Value::error(format!(
-                    "ERR a command that waits is limited to {MAX_COMMAND} bytes"
-                )),
-                Ok(End::Blocked(_)) => Value::error("ERR timeout is out of range"),
-                _ => only_reply(result),
-            };
-            responder.send(&[reply], replies);
-        };
-        let router = &server.router;
-        router.run(Task::new(principal, Job::of(Mode::Blocking, [call]), then));
+    Plan::job(state, Job::of(Mode::Blocking, [call]), move |result| {
+        match result.as_ref().map(|result| &result.end) {
+            Ok(End::Blocked(_)) if is_long => {
+                Value::error(format!("ERR a command that waits is limited to {MAX_COMMAND} bytes"))
+            }
+            Ok(End::Blocked(_)) => Value::error("ERR timeout is out of range"),
+            _ => only_reply(result),
+        }
     })
 }
 

@@ -11,7 +11,7 @@ use super::maxmemory;
 use crate::kv::redis::request::{Job, Mode};
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
-use crate::redis::router::{Task, only_reply};
+use crate::redis::router::only_reply;
 use crate::redis::server::Server;
 use crate::redis::{denials, slow_log};
 use crate::resp::glob::{MAX_PATTERN, Pattern};
@@ -250,20 +250,15 @@ fn set(client: &ClientState, args: &[Bytes]) -> Plan {
     }
 
     let server = client.server.clone();
-    let principal = client.info.principal();
     match maxmemory::set(client, shared) {
         // The store may refuse its part, so this node's settings wait for the reply.
         Plan::Call(call) if !local.is_empty() && !client.is_in_exec() => {
-            Plan::handoff(move |responder| {
-                let router = server.router.clone();
-                let job = Job::of(Mode::Pipeline, [call]);
-                router.run(Task::new(principal, job, move |result, replies| {
-                    let reply = only_reply(result);
-                    if reply.error_text().is_none() {
-                        local.into_iter().for_each(|change| change(&server));
-                    }
-                    responder.send(&[reply], replies);
-                }));
+            Plan::job(client, Job::of(Mode::Pipeline, [call]), move |result| {
+                let reply = only_reply(result);
+                if reply.error_text().is_none() {
+                    local.into_iter().for_each(|change| change(&server));
+                }
+                reply
             })
         }
         plan => {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::audit::{Event, REDIS, Record};
-use crate::kv::Revision;
 use crate::kv::redis::request::{Call, Job, Mode};
 use crate::kv::redis::response::JobResult;
 use crate::net::Replies;
@@ -23,46 +22,6 @@ use crate::wire::replica::gauge;
 
 /// The keys of a page without `COUNT`.
 const DEFAULT_COUNT: u64 = 10;
-
-/// A reply, and the revision of its request if that was executed.
-type Step = (Value, Option<Revision>);
-
-/// Sends a call repeatedly. `next` takes each reply or error; it changes the call for the next
-/// request, or returns the client's reply.
-fn repeat<F>(
-    server: Arc<Server>,
-    principal: Principal,
-    mut call: Call,
-    client: Responder,
-    mut next: F,
-) where
-    F: FnMut(&mut Call, Step) -> Option<Value> + Send + 'static,
-{
-    let job = Job::of(Mode::Pipeline, [call.clone()]);
-    let shared = server.clone();
-    server.router.run_and_wake(Task::new(
-        principal,
-        job,
-        move |result: Result<JobResult, Value>, replies: &mut Replies| {
-            let revision = result.as_ref().ok().map(|result| result.revision);
-            match next(&mut call, (only_reply(result), revision)) {
-                Some(reply) => client.send(&[reply], replies),
-                None => repeat(shared, principal, call, client, next),
-            }
-        },
-    ));
-}
-
-fn repeated(
-    client: &ClientState,
-    words: Vec<Bytes>,
-    next: impl FnMut(&mut Call, Step) -> Option<Value> + Send + 'static,
-) -> Plan {
-    let server = client.server.clone();
-    let principal = client.info.principal();
-    let call = client.call(words);
-    Plan::handoff(move |responder| repeat(server, principal, call, responder, next))
-}
 
 /// Splits the reply to `SCANFROM` into the next cursor, the keys and the next key.
 fn page(reply: Value) -> Result<(Bytes, Vec<Value>, Option<Bytes>), Value> {
@@ -101,68 +60,98 @@ pub fn scan(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let size = progress.is_none().then(|| client.call(vec!["dbsize".into()]));
     let job = Job::of(Mode::Pipeline, size.into_iter().chain([client.call(words)]));
 
-    Plan::handoff(move |responder| {
-        let router = server.router.clone();
-        router.run(Task::new(principal, job, move |result, replies| {
-            let size = match result.as_ref().map(|result| &result.replies[..]) {
-                Ok([Value::Int(size), _]) => size.cast_unsigned(),
-                _ => 0,
-            };
-            let progress = progress.unwrap_or(Progress::of_new_scan(size)).after_page(count);
+    Plan::job(client, job, move |result| {
+        let size = match result.as_ref().map(|result| &result.replies[..]) {
+            Ok([Value::Int(size), _]) => size.cast_unsigned(),
+            _ => 0,
+        };
+        let progress = progress.unwrap_or(Progress::of_new_scan(size)).after_page(count);
 
-            let reply = page(only_reply(result)).map(|(cursor, keys, next)| {
-                if let Some(key) = next {
-                    let issued = (principal, database, Bytes::copy_from_slice(&cursor));
-                    server.cursors.remember(issued, &key, progress);
-                }
-                Value::Array(vec![Value::Bulk(cursor), Value::Array(keys)])
-            });
-            responder.send(&[reply.unwrap_or_else(|error| error)], replies);
-        }));
+        let reply = page(only_reply(result)).map(|(cursor, keys, next)| {
+            if let Some(key) = next {
+                let issued = (principal, database, Bytes::copy_from_slice(&cursor));
+                server.cursors.remember(issued, &key, progress);
+            }
+            Value::Array(vec![Value::Bulk(cursor), Value::Array(keys)])
+        });
+        reply.unwrap_or_else(|error| error)
     })
+}
+
+/// Whether these words are a valid `[ASYNC | SYNC]`.
+pub fn is_flush_mode(words: &[Bytes]) -> bool {
+    let is_mode =
+        |word: &Bytes| word.eq_ignore_ascii_case(b"ASYNC") || word.eq_ignore_ascii_case(b"SYNC");
+    words.len() < 2 && words.iter().all(is_mode)
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL`
 pub fn flush(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    let is_known =
-        |arg: &Bytes| arg.eq_ignore_ascii_case(b"ASYNC") || arg.eq_ignore_ascii_case(b"SYNC");
-    if args.len() > 2 || !args[1..].iter().all(is_known) {
+    if !is_flush_mode(&args[1..]) {
         return Value::error(SYNTAX).into();
     }
 
-    let words = vec!["flushsome".into(), args[0].clone()];
-    // Only this node knows the client's address, and which steps belong to one command.
-    let mut record = flush_record(client, &args[0]);
-    let mut has_started = false;
-    let server = client.server.clone();
+    let flush = Flush {
+        server: client.server.clone(),
+        principal: client.info.principal(),
+        call: client.call(vec!["flushsome".into(), args[0].clone()]),
+        record: flush_record(client, &args[0]),
+        has_started: false,
+    };
+    Plan::handoff(|responder| flush.step(responder))
+}
 
-    repeated(client, words, move |_, (left, revision)| {
+/// Deletes keys in steps, until none is left.
+struct Flush {
+    server: Arc<Server>,
+    principal: Principal,
+    call: Call,
+    /// Only this node knows the client's address, and which steps belong to one command.
+    record: Record,
+    has_started: bool,
+}
+
+impl Flush {
+    fn step(self, responder: Responder) {
+        let job = Job::of(Mode::Pipeline, [self.call.clone()]);
+        let router = self.server.router.clone();
+        router.run_and_wake(Task::new(self.principal, job, |result, replies| {
+            self.on_result(result, responder, replies);
+        }));
+    }
+
+    fn on_result(
+        mut self,
+        result: Result<JobResult, Value>,
+        responder: Responder,
+        replies: &mut Replies,
+    ) {
         // A recovery must leave out all steps, so every record names the first.
-        if let Some(revision) = revision.filter(|_| !has_started) {
-            record = record.clone().with("revision", revision);
-            if let Some(index) = server.notifier.log_index(revision) {
-                let lineage = gauge::shorten(server.notifier.lineage());
-                record = record.clone().at_entry(lineage, index);
+        if !self.has_started
+            && let Ok(JobResult { revision, .. }) = result
+        {
+            self.record = self.record.with("revision", revision);
+            if let Some(node) = self.server.notifier.node() {
+                let index = node.api.log_index(revision);
+                let lineage = node.api.identity().map_or(0, |(_, _, lineage)| lineage);
+                self.record = self.record.at_entry(gauge::shorten(lineage), index);
             }
         }
 
-        match left {
-            Value::Int(0) => {
-                record.clone().write();
-                Some(Value::OK)
+        let left = only_reply(result);
+        if matches!(left, Value::Int(0)) {
+            self.record.write();
+            responder.send(&[Value::OK], replies);
+        } else if let Some(error) = left.error_text() {
+            self.record.refused_by_redis(error).write();
+            responder.send(&[left], replies);
+        } else {
+            if !std::mem::replace(&mut self.has_started, true) {
+                self.record.clone().started().write();
             }
-            Value::Error(ref error) | Value::Failed(_, ref error) => {
-                record.clone().refused_by_redis(error).write();
-                Some(left)
-            }
-            _ => {
-                if !std::mem::replace(&mut has_started, true) {
-                    record.clone().started().write();
-                }
-                None
-            }
+            self.step(responder);
         }
-    })
+    }
 }
 
 fn flush_record(client: &ClientState, command: &[u8]) -> Record {

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::keyspace::is_flush_mode;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
 use crate::resp::{Value, shown};
@@ -13,12 +14,6 @@ const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
 fn call(client: &ClientState, name: &'static str, rest: &[Bytes]) -> Plan {
     let words = [name.into()].into_iter().chain(rest.iter().cloned());
     Plan::Call(client.call(words.collect()))
-}
-
-fn is_flush_mode(words: &[Bytes]) -> bool {
-    let is_mode =
-        |word: &Bytes| word.eq_ignore_ascii_case(b"ASYNC") || word.eq_ignore_ascii_case(b"SYNC");
-    words.len() < 2 && words.iter().all(is_mode)
 }
 
 /// `SCRIPT LOAD script | EXISTS digest... | FLUSH [ASYNC | SYNC] | KILL`

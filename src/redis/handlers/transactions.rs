@@ -12,7 +12,6 @@ use super::table::is_store_call;
 use crate::client::RequestKind;
 use crate::frontend::forwarder::Outgoing;
 use crate::kv::redis::request::{self, Job, Mode, Step, Steps};
-use crate::kv::redis::response::JobResult;
 use crate::kv::{self, Digest, Reply, SessionId};
 use crate::redis::client::exec_reply::ExecReply;
 use crate::redis::client::queue::{MAX_QUEUE, Queue, store_call};
@@ -209,10 +208,7 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
     // A read has a revision of its own: every later change has a higher one.
     let calls = keys.iter().map(|key| client.call(vec!["pttl".into(), key.clone()]));
     let job = Job::of(Mode::Pipeline, calls);
-    let server = client.server.clone();
-    let principal = client.info.principal();
-
-    let remember = move |result: Result<JobResult, Value>| {
+    Plan::job(client, job, move |result| {
         let mut watched = info.watched.lock();
         // A client that pipelines may not see the error, and its EXEC would be unguarded.
         let result = match result {
@@ -238,13 +234,6 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
             );
         }
         Value::OK
-    };
-
-    Plan::handoff(move |responder| {
-        let router = &server.router;
-        router.run(Task::new(principal, job, |result, replies| {
-            responder.send(&[remember(result)], replies);
-        }))
     })
 }
 

@@ -139,17 +139,6 @@ impl Notifier {
         self.last_wait_id.load(Ordering::SeqCst) > 0
     }
 
-    /// The log index of a revision.
-    pub fn log_index(&self, revision: Revision) -> Option<u64> {
-        Some(self.node.get()?.api.log_index(revision))
-    }
-
-    /// The cluster's lineage; 0 if it is unknown.
-    pub fn lineage(&self) -> u64 {
-        let identity = self.node.get().and_then(|node| node.api.identity());
-        identity.map_or(0, |(_, _, lineage)| lineage)
-    }
-
     /// Numbers blocking commands in the order of their arrival.
     pub fn next_wait_id(&self) -> u64 {
         self.last_wait_id.fetch_add(1, Ordering::SeqCst) + 1
