@@ -89,16 +89,16 @@ impl SlowLog {
 
         // Splitting millions of words would stall the event loop.
         let args = (self.redact)(&args.first_words(MAX_ARGS))?;
-        let entry = Entry {
-            id: 0,
-            at_s: now_us() / 1_000_000,
-            took_us,
-            args,
-            others,
-            address: client.conn.address(),
-            name: client.attrs.lock().name.clone(),
-        };
-        Some(self.ring.lock().add(entry))
+        let name = client.attrs.lock().name.clone();
+        let address = client.conn.address();
+        let at_s = now_us() / 1_000_000;
+
+        let ring = &mut *self.ring.lock();
+        let id = ring.next;
+        ring.next += 1;
+        ring.entries.push_front(Entry { id, at_s, took_us, args, others, address, name });
+        ring.entries.truncate(ring.length);
+        Some(id)
     }
 
     /// Replaces the command of an entry.
@@ -123,22 +123,9 @@ impl SlowLog {
     }
 
     pub fn set_capacity(&self, length: i64) {
-        self.ring.lock().resize(length as usize);
-    }
-}
-
-impl Ring {
-    fn add(&mut self, entry: Entry) -> i64 {
-        let id = self.next;
-        self.next += 1;
-        self.entries.push_front(Entry { id, ..entry });
-        self.entries.truncate(self.length);
-        id
-    }
-
-    fn resize(&mut self, length: usize) {
-        self.length = length;
-        self.entries.truncate(length);
+        let mut ring = self.ring.lock();
+        ring.length = length as usize;
+        ring.entries.truncate(length as usize);
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) struct Client {
 
 /// The blocked clients of a node.
 pub struct BlockedClients {
-    waiters: Waiters<Value>,
+    pub waiters: Waiters<Value>,
     clients: BTreeMap<Id, (Client, Claim)>,
     notifier: Arc<Notifier>,
     router: Arc<Router>,
@@ -205,10 +205,6 @@ impl BlockedClients {
         Self { waiters: Waiters::default(), clients: BTreeMap::new(), notifier, router }
     }
 
-    pub fn waiters(&self) -> &Waiters<Value> {
-        &self.waiters
-    }
-
     fn add(
         &mut self,
         client: Client,
@@ -227,16 +223,6 @@ impl BlockedClients {
         client.info.conn.on_hang_up(check_later(&self.notifier, client.id));
         client.end_if_gone(&mut self.waiters);
         self.clients.insert(client.id, (client, memory));
-    }
-
-    /// See [`record`].
-    pub fn notice(&mut self, notice: &Notice) {
-        record(notice, &mut self.waiters);
-    }
-
-    /// See [`Waiters::skip_to`].
-    pub fn skip_to(&mut self, revision: Revision) {
-        self.waiters.skip_to(revision);
     }
 
     /// Ends the waits of the matching clients with a reply. Returns how many there are.

@@ -48,6 +48,7 @@ impl Responder {
     pub fn new(
         version: Version,
         is_muted: bool,
+        outage_errors: OutageErrors,
         tracking: Option<Arc<Tracking>>,
         pending: PendingRequest,
     ) -> Self {
@@ -55,17 +56,12 @@ impl Responder {
             _hold: pending.client.conn.hold(),
             encoder: Encoder { version, is_muted, order: None },
             is_answered: false,
-            outage_errors: OutageErrors::default(),
+            outage_errors,
             tracking,
             pending,
         };
         responder.defer_invalidations();
         responder
-    }
-
-    pub fn with_outage_errors(mut self, outage_errors: OutageErrors) -> Self {
-        self.outage_errors = outage_errors;
-        self
     }
 
     /// Makes this the responder of a batch, whose order also says which replies are suppressed.

@@ -95,8 +95,7 @@ impl ClientState {
     pub fn responder(&self, pending: PendingRequest) -> Responder {
         let is_muted = self.reply_mode != ReplyMode::All;
         let errors = self.outage_errors(pending.args.name());
-        Responder::new(self.version, is_muted, self.tracking.clone(), pending)
-            .with_outage_errors(errors)
+        Responder::new(self.version, is_muted, errors, self.tracking.clone(), pending)
     }
 
     /// The errors for the command with this name. Cluster clients and users of `ONCE` know the

@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use super::pubsub::on_notifier;
 use crate::kv::redis::request::{Job, Mode};
-use crate::redis::client::info::ClientInfo;
 use crate::redis::client::listing::base_of;
 use crate::redis::client::state::ClientState;
 use crate::redis::outage::CANNOT_LISTEN;
@@ -55,13 +54,8 @@ fn configure(client: &ClientState, arguments: Arguments) -> Result<Arc<Tracking>
         None => {
             let notifier = &server.notifier;
             let keys = &server.tracked_keys;
-            Arc::new(Tracking::new(
-                &client.info,
-                notifier.clone(),
-                notifier.memory(),
-                keys,
-                is_broadcast,
-            )?)
+            let pool = &notifier.memory;
+            Arc::new(Tracking::new(&client.info, notifier.clone(), pool, keys, is_broadcast)?)
         }
     };
 
@@ -139,17 +133,9 @@ pub fn limit_keys(server: &Server, limit: i64) {
     shrink_if_needed(&server.tracked_keys, &*server.notifier);
 }
 
-/// Sums over the clients of this node that track keys.
-pub struct Totals {
-    pub clients: usize,
-    pub prefixes: usize,
-}
-
-pub fn totals(server: &Server) -> Totals {
-    let tracking = |client: Arc<ClientInfo>| client.attrs.lock().tracking.clone();
-    let all: Vec<_> = server.clients().into_iter().filter_map(tracking).collect();
-    let prefixes = all.iter().map(|tracking| tracking.prefix_count()).sum();
-    Totals { clients: all.len(), prefixes }
+/// The tracking of each client of this node that has turned it on.
+pub fn trackings(server: &Server) -> impl Iterator<Item = Arc<Tracking>> {
+    server.clients().into_iter().filter_map(|client| client.attrs.lock().tracking.clone())
 }
 
 /// `CLIENT GETREDIR`

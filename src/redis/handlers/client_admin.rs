@@ -68,19 +68,6 @@ fn everywhere_or_soon(
     Ok(reply.into())
 }
 
-/// As [`everywhere`], but only at this node inside a transaction, which cannot wait for others.
-fn where_possible(
-    client: &ClientState,
-    operation: Operation,
-    to_reply: impl FnOnce(Outcome) -> Value + Send + 'static,
-) -> Plan {
-    if client.is_in_exec() {
-        client.publish();
-        return to_reply(operation.run(&client.server)).into();
-    }
-    everywhere(client, operation, to_reply)
-}
-
 /// `CLIENT LIST [TYPE type | ID id...]`
 fn list(client: &ClientState, options: &[Bytes]) -> Result<Plan, Value> {
     let filters = match options {
@@ -94,14 +81,21 @@ fn list(client: &ClientState, options: &[Bytes]) -> Result<Plan, Value> {
         _ => return Err(Value::error(SYNTAX)),
     };
 
-    Ok(where_possible(client, Operation::List(filters), |outcome| {
+    let to_reply = |outcome: Outcome| {
         if outcome.is_too_long {
             return Value::error(format!(
                 "ERR the list of one node's clients exceeds {MAX_LIST} bytes: use TYPE or ID"
             ));
         }
         Value::Text(outcome.lines)
-    }))
+    };
+    let operation = Operation::List(filters);
+    // A transaction cannot wait for other nodes.
+    if client.is_in_exec() {
+        client.publish();
+        return Ok(to_reply(operation.run(&client.server)).into());
+    }
+    Ok(everywhere(client, operation, to_reply))
 }
 
 /// `CLIENT KILL address` or `CLIENT KILL filter value ...`

@@ -60,6 +60,11 @@ fn leader_first(status: &Status) -> Option<Vec<(NodeId, String)>> {
     is_known.then_some(members)
 }
 
+/// The leader's host and port.
+fn leader_address(status: &Status) -> Option<(String, i64)> {
+    leader_first(status).map(|members| host_and_port(&members[0].1))
+}
+
 /// Begins with the error of Redis, which clients search for. JuiceFS takes an error with the words
 /// "cluster mode" for Redis Cluster.
 const NO_CLUSTER: &str = "ERR This instance has cluster support disabled: start the nodes with \
@@ -187,10 +192,9 @@ pub fn role(client: &mut ClientState, _: &[Bytes]) -> Plan {
             return Value::Array(vec![Value::text("master"), Value::Int(commit), others]);
         }
 
-        let leader = leader_first(status).and_then(|members| members.into_iter().next());
+        let leader = leader_address(status);
         let state = if leader.is_some() { "connected" } else { "connect" };
-        let (host, port) =
-            leader.map_or((String::new(), 0), |(_, address)| host_and_port(&address));
+        let (host, port) = leader.unwrap_or_default();
         Value::Array(vec![
             Value::text("slave"),
             Value::text(host),
@@ -206,24 +210,20 @@ pub fn sentinel(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let master_name = args.get(2).cloned().unwrap_or_default();
     match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"GET-MASTER-ADDR-BY-NAME", [_]) => with_health(client, |status, _| {
-            let leader = leader_first(status).and_then(|members| members.into_iter().next());
-            leader.map_or(Value::NullArray, |(_, address)| {
-                let (host, port) = host_and_port(&address);
+            leader_address(status).map_or(Value::NullArray, |(host, port)| {
                 Value::Array([host, port.to_string()].map(Value::text).into())
             })
         }),
         (b"MASTERS", []) => with_health(client, |status, _| masters(status)),
         (b"MASTER", [_]) => with_health(client, move |status, _| {
-            match listed(status, &master_name, Listing::Master, &[]) {
-                Value::Array(mut masters) if !masters.is_empty() => masters.remove(0),
-                _ => Value::error("ERR No such master with that name"),
-            }
+            let master = listed(status, &master_name, Listing::Master, &[]).pop();
+            master.unwrap_or(Value::error("ERR No such master with that name"))
         }),
         (b"REPLICAS" | b"SLAVES", [_]) => with_health(client, move |status, down| {
-            listed(status, &master_name, Listing::Replicas, down)
+            Value::Array(listed(status, &master_name, Listing::Replicas, down))
         }),
         (b"SENTINELS", [_]) => with_health(client, move |status, down| {
-            listed(status, &master_name, Listing::Sentinels, down)
+            Value::Array(listed(status, &master_name, Listing::Sentinels, down))
         }),
         _ => Plan::UnknownSubcommand,
     }
@@ -234,11 +234,7 @@ pub fn sentinel(client: &mut ClientState, args: &[Bytes]) -> Plan {
 fn masters(status: &Status) -> Value {
     let mut names = vec![status.cluster.as_bytes(), b"mymaster"];
     names.dedup();
-    let masters =
-        names.into_iter().flat_map(|name| match listed(status, name, Listing::Master, &[]) {
-            Value::Array(masters) => masters,
-            _ => Vec::new(),
-        });
+    let masters = names.into_iter().flat_map(|name| listed(status, name, Listing::Master, &[]));
     Value::Array(masters.collect())
 }
 
@@ -250,7 +246,7 @@ enum Listing {
     Sentinels,
 }
 
-fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Value {
+fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Vec<Value> {
     let members = leader_first(status).unwrap_or_default();
     let master = members.first().map(|(_, address)| host_and_port(address));
     let master = master.filter(|_| listing == Listing::Replicas);
@@ -292,7 +288,7 @@ fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Va
         ];
         Value::map(fields.into_iter().chain(master))
     });
-    Value::Array(nodes.collect())
+    nodes.collect()
 }
 
 /// The arguments of `WAIT` or `WAITAOF`.

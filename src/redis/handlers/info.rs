@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
+use super::caching::trackings;
 use super::connection::REDIS_VERSION;
 use super::limits::check_names;
 use super::memory::{Usage, human, ratio};
@@ -120,7 +121,7 @@ fn clients(server: &Server, status: &Status) -> String {
         ("total_blocking_keys_on_nokey", &server.notifier.blocking_keys.count_of_groups()),
         ("watching_clients", &watched.len()),
         ("total_watched_keys", &watched.iter().sum::<usize>()),
-        ("tracking_clients", &super::caching::totals(server).clients),
+        ("tracking_clients", &trackings(server).count()),
         ("pubsub_clients", &all.iter().filter(|client| client.has_subscribed()).count()),
     ])
 }
@@ -166,6 +167,7 @@ fn stats(server: &Server, status: &Status) -> String {
         format!("{name}:{count}\r\n")
     });
 
+    let prefixes: usize = trackings(server).map(|tracking| tracking.prefix_count()).sum();
     let node_lines = info_lines(&[
         ("total_connections_received", &stats.connections.get()),
         ("total_commands_processed", &stats.executed()),
@@ -179,7 +181,7 @@ fn stats(server: &Server, status: &Status) -> String {
         ("keyspace_misses", &stats.misses.get()),
         ("tracking_total_keys", &server.tracked_keys.len()),
         ("tracking_total_items", &server.tracked_keys.len()),
-        ("tracking_total_prefixes", &super::caching::totals(server).prefixes),
+        ("tracking_total_prefixes", &prefixes),
         ("total_error_replies", &stats.error_replies.get()),
         ("acl_access_denied_auth", &stats.denied_logins.get()),
         ("acl_access_denied_cmd", &stats.denied_commands.get()),
@@ -337,7 +339,7 @@ fn replication(server: &Server, node: &Node) -> String {
         let leader = status.routes().iter().find(|(id, _)| Some(*id) == status.leader);
         let (host, port) = leader.map_or(("?".into(), 0), |(_, address)| split(address));
         let link = if leader.is_some() { "up" } else { "down" };
-        let fields: [(&str, &dyn Display); 7] = [
+        lines += &info_lines(&[
             ("role", &"slave"),
             ("master_host", &host),
             ("master_port", &port),
@@ -345,8 +347,7 @@ fn replication(server: &Server, node: &Node) -> String {
             ("slave_repl_offset", &status.applied),
             ("slave_read_only", &0),
             ("connected_slaves", &0),
-        ];
-        lines += &info_lines(&fields);
+        ]);
     }
 
     let _ = write!(lines, "master_repl_offset:{}\r\n", status.commit);

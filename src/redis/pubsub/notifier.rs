@@ -31,7 +31,7 @@ use crate::kv::redis::state::subscribers::Topic;
 use crate::kv::{Events, Revision};
 use crate::memory::{Pool, Purpose};
 use crate::net::{LocalNode, NodeContext, Replies, Service};
-use crate::redis::blocking::clients::BlockedClients;
+use crate::redis::blocking::clients::{BlockedClients, record};
 use crate::redis::blocking::keys::BlockingKeys;
 use crate::redis::client::info::ClientInfo;
 use crate::redis::client::push::Message;
@@ -89,7 +89,7 @@ pub struct Notifier {
     is_popping: AtomicBool,
     node: OnceLock<LocalNode>,
     /// The memory of all subscribers and tracking clients.
-    memory: Pool,
+    pub memory: Pool,
     pub blocked_memory: Pool,
     last_wait_id: AtomicU64,
 }
@@ -142,10 +142,6 @@ impl Notifier {
     /// Numbers blocking commands in the order of their arrival.
     pub fn next_wait_id(&self) -> u64 {
         self.last_wait_id.fetch_add(1, Ordering::SeqCst) + 1
-    }
-
-    pub fn memory(&self) -> &Pool {
-        &self.memory
     }
 
     /// The local node. `None` until [`attach`](Self::attach) has found a node.
@@ -231,7 +227,7 @@ impl Notifier {
             let due = [
                 listeners.reader.has_undelivered().then_some(now),
                 is_active.then_some(check_at),
-                listeners.blocked.waiters().first_deadline(),
+                listeners.blocked.waiters.first_deadline(),
                 listeners.renewal(),
             ];
             let due = due.into_iter().flatten().min();
@@ -300,7 +296,7 @@ impl Listeners {
     }
 
     fn is_empty(&self) -> bool {
-        self.subscriptions.is_empty() && self.blocked.waiters().is_empty()
+        self.subscriptions.is_empty() && self.blocked.waiters.is_empty()
     }
 
     /// Starts reading the feed with the first listener and stops after the last.
@@ -313,7 +309,7 @@ impl Listeners {
         }
 
         let subscribed = self.subscriptions.after().map(|after| after + 1);
-        let blocked = self.blocked.waiters().first_unseen();
+        let blocked = self.blocked.waiters.first_unseen();
         self.reader.restart(subscribed.into_iter().chain(blocked).min());
         self.report_skipped();
         if self.is_empty() {
@@ -324,7 +320,7 @@ impl Listeners {
     /// Tells the blocked clients where the feed starts or continues.
     fn report_skipped(&mut self) {
         if let Some(delivered) = self.reader.delivered() {
-            self.blocked.skip_to(delivered.start);
+            self.blocked.waiters.skip_to(delivered.start);
         }
     }
 
@@ -432,7 +428,7 @@ impl Listeners {
         let users = &context.api.users();
         self.subscriptions.review(users);
         self.reader.deliver(|notice| {
-            self.blocked.notice(notice);
+            record(notice, &mut self.blocked.waiters);
             deliver(notice, users, &self.subscriptions, replies);
         });
         self.subscriptions.trackers.flush(replies);
