@@ -54,7 +54,6 @@ impl Connection {
     fn deliver(&mut self, input: &mut ReadBuffer) -> Result<ReadOutcome, Violation> {
         let now = Instant::now();
         let mut has_delivered = false;
-        let mut is_batch_open = false;
 
         loop {
             let mut state = self.link.state.lock();
@@ -70,22 +69,16 @@ impl Connection {
 
             if !self.events.is_empty() || self.compressed.is_some() {
                 has_delivered = true;
-                is_batch_open = true;
                 self.dispatch(now + MAX_DELIVERY);
                 if self.compressed.is_some() {
-                    self.service.end_of_input();
                     return Ok(ReadOutcome::Message);
                 }
-            } else if used == 0 && std::mem::take(&mut is_batch_open) {
-                // This may finish calls, which causes further events.
-                self.service.end_of_input();
             } else if used == 0 {
                 self.has_started_batch = has_delivered;
                 return Ok(ReadOutcome::Incomplete);
             }
 
             if used > 0 && !input.bytes().is_empty() && now.elapsed() >= MAX_DELIVERY {
-                self.service.end_of_input();
                 return Ok(ReadOutcome::Message);
             }
         }
@@ -175,10 +168,7 @@ impl ConnectionHandler for Connection {
                 ReadOutcome::Farewell(Some("HTTP/2: too much data before a login".into()))
             }
             Ok(outcome) => outcome,
-            Err(Violation(_, why)) => {
-                self.service.end_of_input();
-                ReadOutcome::Farewell(Some(format!("HTTP/2: {why}")))
-            }
+            Err(Violation(_, why)) => ReadOutcome::Farewell(Some(format!("HTTP/2: {why}"))),
         }
     }
 

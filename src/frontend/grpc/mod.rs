@@ -53,9 +53,6 @@ pub(crate) trait Service: Send + 'static {
     /// the call, other than by [`Call::finish`], it may wait for the connection's next input.
     fn close(&mut self, call: u32);
 
-    /// Follows each batch of callbacks, so that requests can be submitted together.
-    fn end_of_input(&mut self) {}
-
     /// Output may have been sent, so work that waits for room can start.
     fn end_of_turn(&mut self) {}
 
