@@ -304,9 +304,7 @@ impl Forwarder {
     /// Sends a status or maintenance request to this node.
     pub fn ask_node(&self, ask: Ask, node: &mut dyn Service, reply: ReplyTo) {
         let timeout_ms = REQUEST_TIMEOUT.as_millis() as u32;
-        let id = 0;
-        let known = 0;
-        node.request(Request { id, timeout_ms, known, ask }, reply);
+        node.request(Request { id: 0, timeout_ms, known: 0, ask }, reply);
     }
 
     pub fn now(&self) -> Duration {

@@ -311,11 +311,6 @@ impl Router {
         self.last_revision.load(Ordering::SeqCst)
     }
 
-    /// The principal of the node's own requests. Without users, they need no header.
-    pub fn own_principal(&self) -> Principal {
-        if self.context.api.has_users() { Principal::Node } else { Principal::Anonymous }
-    }
-
     /// Queues a task for the next [`flush`](Self::flush). Call it on the event loop.
     pub fn run(&self, mut task: Box<Task>) {
         task.choose_window();

@@ -181,7 +181,7 @@ fn resume(
                 Ok(ConnectionIdentity::User(id)) => Ok(Some(id)),
                 Ok(_) | Err(LoginError::Wrong(_)) => Ok(None),
                 Err(LoginError::NotNow(why)) if outlasts_outages || caller.server.has_leader() => {
-                    Err(status::other(Code::Unavailable, format!("raftkv: {why}")))
+                    Err(Status::new(Code::Unavailable, format!("raftkv: {why}")))
                 }
                 Err(LoginError::NotNow(_)) => Err(caller.server.no_leader()),
             };
@@ -234,7 +234,7 @@ fn issue(caller: Caller, user: &User, users: &Users) {
 
     let Some(signer) = server.tokens.signer.get_or_init(Signer::generate) else {
         let why = "raftkv: the system provides no random numbers";
-        return respond(Err(status::other(Code::Internal, why)));
+        return respond(Err(Status::new(Code::Internal, why)));
     };
     let token = signer.sign(user, expires_s);
     if users.token_keys().contains(&signer.key()) {

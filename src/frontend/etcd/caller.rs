@@ -50,13 +50,13 @@ pub(super) enum InDoubt {
 /// The result of starting a call. One that waits returns a value whose drop cancels it.
 pub(super) type Started = Result<Option<Box<dyn Send>>, Status>;
 
-type Header = Option<pb::ResponseHeader>;
+pub(super) type Header = Option<pb::ResponseHeader>;
 
 /// A request's room on its connection and on the node.
 pub(super) type Permits = (Option<Claim>, Claim);
 
 pub(super) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    let malformed = |why| status::other(Code::InvalidArgument, format!("raftkv: {why}"));
+    let malformed = |why| Status::new(Code::InvalidArgument, format!("raftkv: {why}"));
     M::decode(message).map_err(malformed)
 }
 
@@ -65,6 +65,11 @@ pub(super) fn encode(message: &impl Message) -> Bytes {
 }
 
 impl Caller {
+    /// The caller of a call whose credentials are yet to be checked.
+    pub fn anonymous(server: &Server, sink: &Arc<dyn Sink>) -> Self {
+        Self { server: server.clone(), principal: Principal::Anonymous, sink: sink.clone() }
+    }
+
     pub fn admit(&self, kind: fn(&Loads) -> &Pool, bytes: usize) -> Result<Permits, Status> {
         let admit = |loads, user| {
             let claim = kind(loads).claim_for(user, bytes);

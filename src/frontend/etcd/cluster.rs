@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::caller::{Caller, Started, decode};
+use super::caller::{Caller, Header, Started, decode};
 use super::{VERSION, pb, status};
 use crate::frontend::forwarder::REQUEST_TIMEOUT;
 use crate::frontend::grpc::{Code, Status};
@@ -19,14 +19,14 @@ use crate::wire::replica::gauge;
 const POLL: Duration = Duration::from_millis(5);
 
 /// The node's status, and the header at its revision.
-pub(super) fn overview(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
+pub(super) fn overview(caller: &Caller) -> (client::Status, Header) {
     let node = caller.server.context.api.status();
     let header = caller.server.headers.at(node.applied);
     (node, Some(header))
 }
 
 /// As [`overview`], but hides the revision, and so the write volume, from clients without a login.
-pub(super) fn public_overview(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
+pub(super) fn public_overview(caller: &Caller) -> (client::Status, Header) {
     let (node, header) = overview(caller);
     let context = &caller.server.context;
     if caller.principal == Principal::Anonymous && context.refuses_anonymous() {
@@ -121,7 +121,7 @@ pub(super) fn alarm(caller: Caller, message: Bytes) -> Started {
         Ok(pb::AlarmAction::Deactivate) => false,
         _ => {
             let why = "raftkv: alarms cannot be raised by hand: use kvcli quota";
-            return Err(status::other(Code::Unimplemented, why));
+            return Err(Status::new(Code::Unimplemented, why));
         }
     };
 
@@ -194,7 +194,7 @@ fn await_leader(
 pub(super) fn health(caller: Caller, message: Bytes) -> Started {
     let pb::HealthCheckRequest { service } = decode(message)?;
     if !service.is_empty() {
-        return Err(status::other(Code::NotFound, "unknown service"));
+        return Err(Status::new(Code::NotFound, "unknown service"));
     }
     let status = if caller.server.has_leader() {
         pb::ServingStatus::Serving as i32

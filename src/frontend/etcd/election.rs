@@ -25,12 +25,12 @@ pub(super) fn campaign(caller: Caller, message: Bytes) -> Started {
 }
 
 fn required(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Status> {
-    leader.ok_or_else(|| status::other(Code::Unknown, "\"leader\" field must be provided"))
+    leader.ok_or_else(|| Status::new(Code::Unknown, "\"leader\" field must be provided"))
 }
 
 pub(super) fn proclaim(caller: Caller, message: Bytes) -> Started {
     let pb::ProclaimRequest { leader, value } = decode(message)?;
-    let not_leader = || status::other(Code::Unknown, "election: not leader");
+    let not_leader = || Status::new(Code::Unknown, "election: not leader");
     // The revision 0 would match a missing key.
     let leader = Some(required(leader)?).filter(|leader| leader.rev > 0);
     let leader = leader.ok_or_else(not_leader)?;
@@ -61,7 +61,7 @@ pub(super) fn leader(caller: Caller, message: Bytes) -> Started {
     let pb::LeaderRequest { name } = decode(message)?;
     let request = read_leader(queue::contenders(&name)?);
     caller.answer(&request, |header, outcome| {
-        let no_leader = || status::other(Code::Unknown, "election: no leader");
+        let no_leader = || Status::new(Code::Unknown, "election: no leader");
         let leader = queue::first(Some(outcome))?.ok_or_else(no_leader)?;
         let kv = Some(key_value(leader));
         Ok(pb::LeaderResponse { header, kv })

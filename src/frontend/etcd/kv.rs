@@ -103,7 +103,7 @@ pub(super) fn compact(caller: Caller, message: Bytes) -> Started {
     // Only an administrator's compaction erases values. A success would tell any other user that a
     // secret is gone while the secret is still readable.
     if request.physical && caller.server.context.api.users().allow_all(caller.principal).is_err() {
-        return Err(status::other(Code::PermissionDenied, NOT_ERASED));
+        return Err(Status::new(Code::PermissionDenied, NOT_ERASED));
     }
     send_compaction(caller, Request::Compact(revision), request.physical.then_some(revision));
     Ok(None)

@@ -61,7 +61,7 @@ fn send(caller: &Caller, state: &Kv, range: &Range) -> Result<(), Status> {
         len += part.encoded_len();
         if len > i32::MAX as usize {
             let why = "raftkv: the response exceeds gRPC's limit of 2 GiB: give the range a limit";
-            return Err(status::other(Code::ResourceExhausted, why));
+            return Err(Status::new(Code::ResourceExhausted, why));
         }
         unread().map(drop).ok_or(status::STOPPED)
     })?;

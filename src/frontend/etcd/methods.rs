@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use self::Method::{Diagnostic, Private, Public};
 use super::caller::{Caller, Started};
-use super::{auth, cluster, election, kv, leases, locks, roles, snapshot, status};
+use super::{auth, cluster, election, kv, leases, locks, roles, snapshot};
 use crate::frontend::grpc::{Code, Status};
 
 /// Starts a call with its only request.
@@ -101,7 +101,7 @@ fn unimplemented(path: &str) -> Status {
         Some((_, command)) => format!("raftkv does not serve {path}: use `{command}`"),
         None => format!("raftkv does not serve {path}"),
     };
-    status::other(Code::Unimplemented, message)
+    Status::new(Code::Unimplemented, message)
 }
 
 #[cfg(test)]

@@ -66,8 +66,7 @@ impl Server {
     /// Begins a call of the method with this gRPC path.
     pub fn open(&self, path: &str, credentials: Credentials, sink: Arc<dyn Sink>) -> OpenCall {
         let mut call = OpenCall { sink, state: DONE };
-        let index = methods::find(path);
-        let begun = index.and_then(|index| {
+        let begun = methods::find(path).and_then(|index| {
             call.sink = self.counts.start(index, call.sink.clone());
             let method = methods::METHODS[index].1;
             let needs_leader =
@@ -102,7 +101,7 @@ impl State {
                     WARNING.call_once(|| {
                         log::warn!("an etcd client is refused with \"{TOO_MANY_STREAMS}\"")
                     });
-                    caller.sink.finish(status::other(Code::ResourceExhausted, TOO_MANY_STREAMS));
+                    caller.sink.finish(Status::new(Code::ResourceExhausted, TOO_MANY_STREAMS));
                     return DONE;
                 };
 
@@ -151,11 +150,7 @@ impl OpenCall {
         let identity = auth::identify(server, &credentials, true).or(Err(status::STARTING))?;
         identity.admit(&*self.sink).or(Err(status::STARTING))?;
 
-        let caller = Caller {
-            server: server.clone(),
-            principal: Principal::Anonymous,
-            sink: self.sink.clone(),
-        };
+        let caller = Caller::anonymous(server, &self.sink);
         let backlog = Arc::new(Mutex::new(Backlog::default()));
         // The call owns the backlog, so a call that is dropped meanwhile never begins.
         let weak_backlog = Arc::downgrade(&backlog);
@@ -189,11 +184,7 @@ impl OpenCall {
             }
         }
 
-        let mut caller = Caller {
-            server: server.clone(),
-            principal: Principal::Anonymous,
-            sink: self.sink.clone(),
-        };
+        let mut caller = Caller::anonymous(server, &self.sink);
         let identity = match method {
             // Clients send their expired token along.
             Method::Authenticate => Identity::Known(Principal::Anonymous),
@@ -287,7 +278,7 @@ impl OpenCall {
     pub fn half_close(&mut self) {
         match &self.state {
             State::Unary(..) | State::Authenticate(..) => {
-                self.fail(status::other(Code::Internal, "raftkv: the call has no request"));
+                self.fail(Status::new(Code::Internal, "raftkv: the call has no request"));
             }
             State::KeepAlive { stream, .. } => stream.half_close(),
             State::Waiting(_, backlog) => {

@@ -75,7 +75,7 @@ pub(super) fn first(outcome: Option<Outcome>) -> Result<Option<KeyValue>, Status
 fn while_queued(outcome: Outcome) -> Result<Vec<Outcome>, Status> {
     match outcome {
         Outcome::Txn { succeeded: true, outcomes } => Ok(outcomes),
-        _ => Err(status::other(Code::Unknown, "mutex: session is expired")),
+        _ => Err(Status::new(Code::Unknown, "mutex: session is expired")),
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) fn range(request: pb::RangeRequest) -> Result<Op, Status> {
     };
 
     Ok(Op::Range(Range {
-        keys: keys(request.key, request.range_end),
+        keys: Keys { key: request.key, end: request.range_end },
         limit: unsigned(request.limit),
         revision: unsigned(request.revision),
         sort: match target {
@@ -63,7 +63,8 @@ pub(super) fn put(request: pb::PutRequest) -> Result<Op, Status> {
 }
 
 pub(super) fn delete(request: pb::DeleteRangeRequest) -> Op {
-    Op::Delete { keys: keys(request.key, request.range_end), with_previous: request.prev_kv }
+    let keys = Keys { key: request.key, end: request.range_end };
+    Op::Delete { keys, with_previous: request.prev_kv }
 }
 
 pub(super) fn txn(request: pb::TxnRequest) -> Result<Op, Status> {
@@ -85,13 +86,9 @@ fn op(op: pb::RequestOp) -> Result<Op, Status> {
     }
 }
 
-fn keys(key: Bytes, end: Bytes) -> Keys {
-    Keys { key, end }
-}
-
 fn compare(compare: pb::Compare) -> Result<Compare, Status> {
     use pb::{CompareResult as Is, CompareTarget as Target, TargetUnion as Operand};
-    let invalid = |_| status::other(Code::InvalidArgument, "raftkv: invalid comparison");
+    let invalid = |_| Status::new(Code::InvalidArgument, "raftkv: invalid comparison");
     let is = match Is::try_from(compare.result).map_err(invalid)? {
         Is::Equal => Comparison::Equal,
         Is::Greater => Comparison::Greater,
@@ -114,7 +111,7 @@ fn compare(compare: pb::Compare) -> Result<Compare, Status> {
         (Target::Value, _) => Test::Value(Bytes::new()),
     };
 
-    let keys = keys(compare.key, compare.range_end);
+    let keys = Keys { key: compare.key, end: compare.range_end };
     Ok(Compare { keys, is, test })
 }
 

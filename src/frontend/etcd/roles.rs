@@ -5,29 +5,27 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::caller::{Caller, Started, decode, encode};
-use super::{cluster, pb, status};
+use super::caller::{Caller, Header, Started, decode, encode};
+use super::{cluster, large_reads, pb, status};
 use crate::client::Error;
 use crate::frontend::forwarder::Outgoing;
 use crate::frontend::grpc::{Code, Status};
-use crate::frontend::workers::{Kind, Owner};
+use crate::frontend::workers::Kind;
 use crate::kv::etcd::request::Keys;
 use crate::kv::{ROLES_QUERY, Reply};
 use crate::users::roles::{ROOT, RoleChange, RoleListing, refusal};
 use crate::users::{self, Grant, Right};
 use crate::wire::codec;
 
-type Header = Option<pb::ResponseHeader>;
-
 fn invalid(why: impl std::fmt::Display) -> Status {
-    status::other(Code::InvalidArgument, format!("raftkv: {why}"))
+    Status::new(Code::InvalidArgument, format!("raftkv: {why}"))
 }
 
 /// Uses etcd's text for a refusal that etcd has too, because clients match that text.
 fn refused(why: &str) -> Status {
     use refusal::*;
     match why {
-        ROOT_IS_NEEDED => status::other(Code::InvalidArgument, format!("etcdserver: {why}")),
+        ROOT_IS_NEEDED => Status::new(Code::InvalidArgument, format!("etcdserver: {why}")),
         USER_EXISTS
         | NO_USER
         | ROLE_EXISTS
@@ -36,9 +34,9 @@ fn refused(why: &str) -> Status {
         | ROOT_LACKS_ROLE
         | ROLE_NOT_GRANTED
         | PERMISSION_NOT_GRANTED => {
-            status::other(Code::FailedPrecondition, format!("etcdserver: {why}"))
+            Status::new(Code::FailedPrecondition, format!("etcdserver: {why}"))
         }
-        _ => status::other(Code::FailedPrecondition, format!("raftkv: {why}")),
+        _ => Status::new(Code::FailedPrecondition, format!("raftkv: {why}")),
     }
 }
 
@@ -90,11 +88,7 @@ fn change_with_password(
     };
 
     let permits = caller.admit(|loads| &loads.requests, password.len())?;
-    let owner = Owner {
-        user: caller.principal.user(),
-        client: caller.sink.connection().map(|connection| connection.client.address()),
-        kind: Kind::Read,
-    };
+    let owner = large_reads::owner(&caller, Kind::Read);
 
     let workers = caller.server.frontend.workers.clone();
     workers.submit(owner, move || {

@@ -32,7 +32,7 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
     allowed.or(Err(status::PERMISSION_DENIED))?;
     if caller.server.frontend.is_removed() {
         // etcdctl would retry `Unavailable` for ever.
-        return Err(status::other(Code::FailedPrecondition, status::REMOVED.message));
+        return Err(Status::new(Code::FailedPrecondition, status::REMOVED.message));
     }
 
     let permits = caller.admit(|loads| &loads.reads, 0)?;
@@ -51,7 +51,7 @@ pub(super) fn snapshot(caller: Caller, _: Bytes) -> Started {
         // etcdctl would retry `Unavailable` for ever.
         Err(_) if !caller.server.has_leader() => {
             let why = "raftkv: a snapshot needs a leader. Without one, run kvnode backup";
-            caller.sink.finish(status::other(Code::FailedPrecondition, why.to_string()));
+            caller.sink.finish(Status::new(Code::FailedPrecondition, why.to_string()));
         }
         Err(status) => caller.sink.finish(status),
     });
@@ -139,7 +139,7 @@ fn ask(caller: &Caller, ask: Ask) -> Result<Answer, Status> {
         Answer::Denied(_) => Err(status::PERMISSION_DENIED),
         Answer::Busy => Err(status::TOO_MANY_REQUESTS),
         Answer::NotLeader(_) => Err(status::NO_LEADER),
-        Answer::Invalid(why) => Err(status::other(Code::Unavailable, format!("raftkv: {why}"))),
+        Answer::Invalid(why) => Err(Status::new(Code::Unavailable, format!("raftkv: {why}"))),
         answer => Ok(answer),
     }
 }

@@ -72,15 +72,9 @@ pub(super) const REMOVED: Status = Status {
     message: Cow::Borrowed("raftkv: this node was removed from the cluster: use another node"),
 };
 
-/// A status with a text that etcd lacks.
-pub(super) fn other(code: Code, message: impl Into<Cow<'static, str>>) -> Status {
-    let message = message.into();
-    Status { code, message }
-}
-
 /// For a result of the store that does not fit the request.
 pub(super) fn unexpected() -> Status {
-    other(Code::Internal, "raftkv: unexpected reply from the cluster")
+    Status::new(Code::Internal, "raftkv: unexpected reply from the cluster")
 }
 
 pub(super) fn status_of(refusal: Refusal) -> Status {
@@ -100,7 +94,7 @@ pub(super) fn status_of(refusal: Refusal) -> Status {
         Refusal::UnknownUser => INVALID_TOKEN,
         Refusal::PermissionDenied => PERMISSION_DENIED,
         Refusal::ReadLocally { .. } => unexpected(),
-        Refusal::Exceeded(why) => other(Code::ResourceExhausted, format!("raftkv: {why}")),
+        Refusal::Exceeded(why) => Status::new(Code::ResourceExhausted, format!("raftkv: {why}")),
         // A leader that does not hold early reads says this in the first moments of a new cluster.
         Refusal::NotUpgraded => STARTING,
         Refusal::WrongType(key) => {
@@ -109,7 +103,7 @@ pub(super) fn status_of(refusal: Refusal) -> Status {
                  max_value_bytes; use a Redis client",
                 key.escape_ascii()
             );
-            other(Code::FailedPrecondition, why)
+            Status::new(Code::FailedPrecondition, why)
         }
     }
 }
@@ -119,7 +113,7 @@ pub(super) fn status_of_user(refusal: UserRefusal) -> Status {
         UserRefusal::Withdrawn(_) => Code::PermissionDenied,
         UserRefusal::TooMany { .. } => Code::ResourceExhausted,
     };
-    other(code, format!("raftkv: {refusal}"))
+    Status::new(code, format!("raftkv: {refusal}"))
 }
 
 /// The status of a request that has not reached the store, or whose result is lost.
@@ -128,16 +122,20 @@ pub(super) fn status_of_error(error: &Error) -> Status {
         (Some(Cause::StoreFull), _) | (_, Error::NoSpace { .. }) => NO_SPACE,
         (Some(Cause::UnknownRequest), _) => {
             let why = "raftkv: the leader does not know this request: upgrade all nodes";
-            other(Code::Unavailable, why)
+            Status::new(Code::Unavailable, why)
         }
-        (Some(Cause::OverShare), _) => other(Code::ResourceExhausted, format!("raftkv: {error}")),
+        (Some(Cause::OverShare), _) => {
+            Status::new(Code::ResourceExhausted, format!("raftkv: {error}"))
+        }
         (Some(Cause::LoginRequired), _) => USER_EMPTY,
         (Some(Cause::ResponseLost | Cause::LeaderDied), _) => {
-            other(Code::Unknown, format!("raftkv: {error}"))
+            Status::new(Code::Unknown, format!("raftkv: {error}"))
         }
         (_, Error::Denied { .. }) => PERMISSION_DENIED,
         _ => match error.kind() {
-            Kind::No | Kind::Usage => other(Code::FailedPrecondition, format!("raftkv: {error}")),
+            Kind::No | Kind::Usage => {
+                Status::new(Code::FailedPrecondition, format!("raftkv: {error}"))
+            }
             Kind::Refused => TOO_MANY_REQUESTS,
             Kind::Unavailable => NO_LEADER,
             Kind::Unknown => TIMED_OUT,

@@ -44,7 +44,7 @@ pub(super) fn refusal_without_credentials(
     if !lacks_credentials(context, request) {
         None
     } else if request::is_etcd_with_body(request.method, &request.path) {
-        let refusal = || Response::new(Status::BadRequest, "application/json", NO_TOKEN);
+        let refusal = || Response::json(Status::BadRequest, NO_TOKEN);
         (len > MAX_ANONYMOUS_BODY).then(refusal)
     } else {
         let response = Response::text(Status::Unauthorized, format!("{LOG_IN}\n"));

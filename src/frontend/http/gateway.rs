@@ -15,8 +15,6 @@ use super::response::{Response, Status};
 use super::streams::Http2;
 use crate::net::Replies;
 
-const MEDIA_TYPE: &str = "application/json";
-
 /// Runs on the `http` thread, and must not block it.
 pub(crate) trait Gateway: Send {
     /// Whether a call at this path may last indefinitely, as a watch does.
@@ -69,7 +67,7 @@ impl Responder {
 
     /// Sends a whole response.
     pub fn respond(mut self, status: Status, json: String) {
-        let mut response = Response::new(status, MEDIA_TYPE, json);
+        let mut response = Response::json(status, json);
         if status == Status::MethodNotAllowed {
             response = response.with("allow", "POST");
         }
@@ -102,7 +100,7 @@ impl Responder {
 
     fn begin_stream(&mut self, status: Status) {
         if !std::mem::replace(&mut self.is_streaming, true) {
-            let mut head = Response::new(status, MEDIA_TYPE, "").endless();
+            let mut head = Response::json(status, "").endless();
             if self.exchange.request.accepts_chunks {
                 head = head.with("transfer-encoding", "chunked");
             }

@@ -108,7 +108,7 @@ impl KeyRequest {
                 Err(response) => response,
             },
             (KeyOp::Du(mut sizes), result) => match sizes.add(result) {
-                Ok(true) => Response::new(Status::Ok, "application/json", sizes.json().to_string()),
+                Ok(true) => Response::json(Status::Ok, sizes.json().to_string()),
                 Ok(false) if self.exchange.output.has_hung_up() => {
                     Response::text(Status::ClientClosedRequest, "the client has hung up\n")
                 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::listing::Listing;
 use super::request::{Method, Request};
@@ -183,10 +183,7 @@ pub fn reading(database: u8, step: Step) -> StoreRequest {
 
 /// The first key after this one.
 pub fn after(key: &[u8]) -> Bytes {
-    let mut after = BytesMut::with_capacity(key.len() + 1);
-    after.extend_from_slice(key);
-    after.put_u8(0);
-    after.freeze()
+    [key, b"\0"].concat().into()
 }
 
 /// The expiry that `ttl` or `lease` asks for.

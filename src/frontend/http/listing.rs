@@ -180,7 +180,7 @@ impl Listing {
                 |prefix: &Bytes| json!({"prefix": shown(prefix), "path": self.url(prefix, None)});
             page["prefixes"] = self.folded.iter().map(entry).collect();
         }
-        Response::new(Status::Ok, "application/json", page.to_string())
+        Response::json(Status::Ok, page.to_string())
     }
 
     fn entry(&self, (key, found): &(Bytes, Versioned), preview: Option<&Preview>) -> Value {

@@ -143,7 +143,7 @@ impl Members {
 
         for client in clients {
             client.respond(match &fetched.result {
-                Ok(json) => Response::new(Status::Ok, "application/json", json.clone()),
+                Ok(json) => Response::json(Status::Ok, json.clone()),
                 Err(Failure::Denied(why)) if let Wanted::Status(request) = fetched.request => {
                     let why = format!("node {} refuses: {why}\n", request.id);
                     Response::text(Status::Forbidden, why)

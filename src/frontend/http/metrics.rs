@@ -102,24 +102,9 @@ impl Page {
         }
     }
 
-    /// One histogram per label value; an empty label is omitted. Samples are divided by `unit`.
-    fn histogram<'a, const FIRST: u64>(
-        &mut self,
-        name: &str,
-        label: &str,
-        help: &str,
-        unit: f64,
-        series: impl IntoIterator<Item = (&'a str, &'a Buckets<FIRST>)>,
-    ) {
-        let labelled = series.into_iter().map(|(label_value, buckets)| match label {
-            "" => (String::new(), *buckets),
-            label => (format!("{label}=\"{label_value}\""), *buckets),
-        });
-        self.labelled_histogram(name, help, unit, labelled);
-    }
-
-    /// Each series comes with the text of its labels, which may be empty.
-    fn labelled_histogram<const FIRST: u64>(
+    /// Each series comes with the text of its labels, which may be empty. Samples are divided by
+    /// `unit`.
+    fn histogram<const FIRST: u64>(
         &mut self,
         name: &str,
         help: &str,
@@ -295,7 +280,7 @@ impl Page {
         }
 
         let help = "Latency of successful requests, from arrival to reply.";
-        self.labelled_histogram("raftkv_request_duration_seconds", help, NS, times);
+        self.histogram("raftkv_request_duration_seconds", help, NS, times);
 
         let (writes, reads) = overview.waiting;
         self.each(
@@ -317,13 +302,9 @@ impl Page {
         self.one("raftkv_io_serial_seconds_total", help, serial as f64 / MS / MS);
 
         let help = "Batch latency by pipeline stage. The sync stage is disk sync latency.";
-        self.histogram(
-            "raftkv_stage_duration_seconds",
-            "stage",
-            help,
-            NS,
-            totals.stages.iter().map(|(stage, times)| (*stage, times)),
-        );
+        let stages =
+            totals.stages.iter().map(|(stage, times)| (format!("stage=\"{stage}\""), *times));
+        self.histogram("raftkv_stage_duration_seconds", help, NS, stages);
     }
 
     fn access(&mut self, overview: &Overview) {
@@ -350,13 +331,8 @@ impl Page {
     fn disk(&mut self, overview: &Overview) {
         let status = &overview.status;
         let disk = &overview.status.disk;
-        self.histogram(
-            "raftkv_write_entries",
-            "",
-            "Entries per log write.",
-            ONE,
-            [("", &overview.totals.batches)],
-        );
+        let batches = [(String::new(), overview.totals.batches)];
+        self.histogram("raftkv_write_entries", "Entries per log write.", ONE, batches);
         self.one(
             "raftkv_write_pending_seconds",
             "Age of the log write in flight.",
@@ -390,8 +366,7 @@ impl Page {
 
         let name = "raftkv_snapshot_duration_seconds";
         let help = "Time to write and sync a local snapshot, including throttling.";
-        let times = &overview.totals.snapshot_times;
-        self.histogram(name, "", help, MS, [("", times)]);
+        self.histogram(name, help, MS, [(String::new(), overview.totals.snapshot_times)]);
 
         let help = "Last log index in the newest snapshot.";
         self.one("raftkv_snapshot_index", help, status.snapshot_index);

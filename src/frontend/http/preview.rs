@@ -34,7 +34,7 @@ pub fn answer_newest(result: Result<Reply, Error>, rows: u32) -> Response {
 
 fn response(preview: Result<Option<Preview>, Error>) -> Response {
     match preview {
-        Ok(Some(key)) => Response::new(Status::Ok, "application/json", key.json().to_string()),
+        Ok(Some(key)) => Response::json(Status::Ok, key.json().to_string()),
         Ok(None) => Response::text(Status::NotFound, "key not found\n"),
         Err(error) => failed(&error),
     }

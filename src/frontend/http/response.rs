@@ -88,6 +88,10 @@ impl Response {
         Self::new(status, "text/plain; charset=utf-8", body)
     }
 
+    pub fn json(status: Status, body: impl Into<Bytes>) -> Self {
+        Self::new(status, "application/json", body)
+    }
+
     /// The body, or `None` if it is empty.
     pub fn body(&self) -> Option<&Bytes> {
         Some(&self.body).filter(|body| !body.is_empty())

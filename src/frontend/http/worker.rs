@@ -308,11 +308,7 @@ impl Worker {
         let address = &self.dialled(leader.map_or(&self.context().address, |(_, address)| address));
 
         let query = Query::Get { key: Bytes::from_static(b"readyz") };
-        let principal = if self.context().api.users().is_empty() {
-            Principal::Anonymous
-        } else {
-            Principal::Node
-        };
+        let principal = self.context().own_principal();
         let ask = Ask::Query(principal.with_header(&codec::to_bytes(&query)));
 
         multiplexer.ask(0, (0, address), tag, (ask, 0), timeout);
@@ -390,7 +386,6 @@ impl Batch<'_> {
     fn answer(&mut self, route: Route, principal: Principal, exchange: Exchange) {
         let context = self.worker.context();
         let overview = self.overview;
-        let json = |text: &Bytes| Response::new(Status::Ok, "application/json", text.clone());
 
         let response = match route {
             Route::Page => Response::new(Status::Ok, "text/html; charset=utf-8", PAGE),
@@ -419,15 +414,14 @@ impl Batch<'_> {
                 return self.ask_member(id, principal, exchange);
             }
             Route::Load => return self.ask_for_load(principal, exchange),
-            Route::Status(_) => json(
-                self.status
-                    .get_or_insert_with(|| status::json(context, overview).to_string().into()),
-            ),
-            Route::User => json(
-                &status::user(&context.api.users(), principal, &exchange.request)
-                    .to_string()
-                    .into(),
-            ),
+            Route::Status(_) => {
+                let render = || status::json(context, overview).to_string().into();
+                Response::json(Status::Ok, self.status.get_or_insert_with(render).clone())
+            }
+            Route::User => {
+                let user = status::user(&context.api.users(), principal, &exchange.request);
+                Response::json(Status::Ok, user.to_string())
+            }
             // `Request::is_same_origin` relies on `x-requested-with` not being allowed here.
             Route::Preflight => Response::text(Status::NoContent, "")
                 .with("access-control-allow-methods", "GET, PUT, PATCH, DELETE")

@@ -28,9 +28,9 @@ use crate::net::event_loop::listen::unmapped;
 use crate::net::event_loop::user_slots::{Sharing, UserRefusal};
 use crate::net::service::{LoginCallback, Service};
 use crate::tls::Credentials;
-use crate::users::ConnectionIdentity;
 #[cfg(feature = "cli")]
-use crate::users::{Principal, Users};
+use crate::users::Users;
+use crate::users::{ConnectionIdentity, Principal};
 use crate::wire::handshake::Login;
 
 /// Serves one plug-in protocol, on all event loops of a node.
@@ -134,6 +134,11 @@ impl NodeContext {
     /// Whether clients that have not logged in are refused.
     pub fn refuses_anonymous(&self) -> bool {
         self.requires_login || self.api.has_users()
+    }
+
+    /// The principal of the node's own requests. Without users, they need no header.
+    pub(crate) fn own_principal(&self) -> Principal {
+        if self.api.has_users() { Principal::Node } else { Principal::Anonymous }
     }
 
     /// Whether the node itself is at this address.

@@ -84,7 +84,7 @@ impl Authenticator {
         let server = &client.server;
         let tell = await_result(client, &self.failed_read);
         let job = Job::of(Mode::Pipeline, []);
-        server.router.run(Task::new(server.router.own_principal(), job, move |result, _| {
+        server.router.run(Task::new(server.context.own_principal(), job, move |result, _| {
             if result.is_err() {
                 tell(Err(LoginError::NotNow("no leader answers".into())));
             }

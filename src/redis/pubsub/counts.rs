@@ -104,7 +104,7 @@ impl Listeners {
         let covered = if counts.changed.is_empty() { counts.callbacks.len() } else { 0 };
         let notifier = self.notifier.clone();
         self.router.run_and_wake(Task::new(
-            self.router.own_principal(),
+            self.router.context.own_principal(),
             Job::single(0, words),
             move |result, _| {
                 notifier.submit(move |listeners, replies| {

@@ -97,13 +97,13 @@ impl Page {
         let syncs = totals.stages.iter().filter(|(stage, _)| *stage == "sync");
         let name = "etcd_disk_wal_fsync_duration_seconds";
         let help = "The sync stage of raftkv_stage_duration_seconds.";
-        self.histogram(name, "", help, NS, syncs.map(|(_, times)| ("", times)));
+        self.histogram(name, help, NS, syncs.map(|(_, times)| (String::new(), *times)));
 
         let name = "etcd_network_peer_round_trip_time_seconds";
         let help = "Round trips of heartbeats, measured while this node leads.";
         let peers = node.into_iter().flat_map(|node| node.api.round_trips());
         let peers = peers.map(|(id, times)| (format!("To=\"{id:x}\""), times));
-        self.labelled_histogram(name, help, NS, peers);
+        self.histogram(name, help, NS, peers);
     }
 
     pub(super) fn calls(&mut self, calls: &[MethodCounts]) {
@@ -126,6 +126,6 @@ impl Page {
         let unary = calls.iter().filter(|method| method.kind == "unary");
         let help = "Latency of the unary calls of the etcd API.";
         let times = unary.map(|method| (method.labels(), method.times));
-        self.labelled_histogram("grpc_server_handling_seconds", help, NS, times);
+        self.histogram("grpc_server_handling_seconds", help, NS, times);
     }
 }
