@@ -309,20 +309,24 @@ impl ConnectionHandle {
     /// Sends the bytes that `fill` appends to the buffer, at once and from any thread. Never
     /// blocks. If the connection has closed, the bytes are dropped.
     pub fn say(&self, fill: impl FnOnce(&mut Vec<u8>)) {
-        self.queue_counted(fill);
+        self.buffer(fill);
         self.client.writer.flush();
     }
 
     /// As [`say`](Self::say), but the bytes are sent when `replies` is flushed.
     pub fn queue(&self, fill: impl FnOnce(&mut Vec<u8>), replies: &mut Replies) {
-        self.queue_counted(fill);
+        self.buffer(fill);
         replies.touch(&self.client);
     }
 
     /// As [`say`](Self::say), but the bytes wait for a flush.
-    #[cfg(feature = "cli")]
     pub(crate) fn buffer(&self, fill: impl FnOnce(&mut Vec<u8>)) {
-        self.queue_counted(fill);
+        self.client.writer.queue_bytes(|buffer| {
+            let before = buffer.len();
+            fill(buffer);
+            self.count_output(buffer.len() - before);
+        });
+        self.client.output_grew();
     }
 
     /// Sends the buffered bytes, as far as the socket takes them.
@@ -342,15 +346,6 @@ impl ConnectionHandle {
     #[cfg(feature = "cli")]
     pub(crate) fn request_turn(&self) {
         self.client.signals.request_turn();
-    }
-
-    fn queue_counted(&self, fill: impl FnOnce(&mut Vec<u8>)) {
-        self.client.writer.queue_bytes(|buffer| {
-            let before = buffer.len();
-            fill(buffer);
-            self.count_output(buffer.len() - before);
-        });
-        self.client.output_grew();
     }
 
     fn count_output(&self, bytes: usize) {

@@ -227,10 +227,6 @@ impl Waiting {
         }
         Self { client: client.clone(), is_watch }
     }
-
-    pub(crate) fn client(&self) -> &Arc<Client> {
-        &self.client
-    }
 }
 
 impl Drop for Waiting {
@@ -300,16 +296,23 @@ impl ReplyTo {
         Self { destination, who, asked, permit: None }
     }
 
+    /// The client that has asked; `None` for a request of this node.
+    fn requester(&self) -> Option<&Arc<Client>> {
+        match &self.destination {
+            Destination::Response(waiting, _) => Some(&waiting.client),
+            Destination::Function(_) => None,
+        }
+    }
+
     pub(crate) fn holding(self, permit: Option<Permit>) -> Self {
         Self { permit, ..self }
     }
 
     /// Takes the permit of a request that a member has forwarded.
     pub(crate) fn take_members_permit(&mut self) -> Option<Permit> {
-        let is_members = |waiting: &Waiting| waiting.client().who == ConnectionIdentity::Node;
-        self.permit.take_if(|_| {
-            matches!(&self.destination, Destination::Response(waiting, _) if is_members(waiting))
-        })
+        let is_members =
+            self.requester().is_some_and(|client| client.who == ConnectionIdentity::Node);
+        self.permit.take_if(|_| is_members)
     }
 
     /// Attributes the request to `who`.
@@ -324,29 +327,25 @@ impl ReplyTo {
 
     /// The requester's address; `None` for a request of this node.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        match &self.destination {
-            Destination::Response(waiting, _) => Some(waiting.client().address),
-            Destination::Function(_) => None,
-        }
+        self.requester().map(|client| client.address)
     }
 
     /// The connection's provisional login is confirmed: later requests come from this user.
     pub(crate) fn confirm_as(&self, who: ConnectionIdentity) -> Result<(), UserRefusal> {
-        if let Destination::Response(waiting, _) = &self.destination {
-            waiting.client().admit(who, Sharing::Exclusive)?;
-            waiting.client().confirmed.get_or_init(|| who);
+        if let Some(client) = self.requester() {
+            client.admit(who, Sharing::Exclusive)?;
+            client.confirmed.get_or_init(|| who);
         }
         Ok(())
     }
 
     /// Sends the response and closes the connection, so that the client logs in again.
     pub(crate) fn send_last(self, answer: Answer) {
-        let Destination::Response(waiting, _) = &self.destination else {
-            return self.send(answer);
-        };
-        let writer = waiting.client().writer.clone();
+        let writer = self.requester().map(|client| client.writer.clone());
         self.send(answer);
-        writer.cut("its login is no longer valid");
+        if let Some(writer) = writer {
+            writer.cut("its login is no longer valid");
+        }
     }
 
     /// Tags the request for metrics.
@@ -363,33 +362,24 @@ impl ReplyTo {
     /// The client that has asked on its connection.
     #[cfg(test)]
     pub(crate) fn client(&self) -> &Arc<Client> {
-        match &self.destination {
-            Destination::Response(waiting, _) => waiting.client(),
-            Destination::Function(_) => panic!("nobody has asked on a connection"),
-        }
+        self.requester().expect("nobody has asked on a connection")
     }
 
     /// How many requests of the connection are unanswered; 0 without a connection.
     pub(crate) fn in_flight(&self) -> usize {
-        match &self.destination {
-            Destination::Response(waiting, _) => waiting.client().in_flight.load(Ordering::Relaxed),
-            Destination::Function(_) => 0,
-        }
+        self.requester().map_or(0, |client| client.in_flight.load(Ordering::Relaxed))
     }
 
     /// Whether the connection has closed, so that no answer reaches the client.
     pub fn has_left(&self) -> bool {
-        match &self.destination {
-            Destination::Response(waiting, _) => !waiting.client().writer.is_open(),
-            Destination::Function(_) => false,
-        }
+        self.requester().is_some_and(|client| !client.writer.is_open())
     }
 
     /// Sends the response to the client at once, on the calling thread.
     pub fn send(self, answer: Answer) {
         match self.destination {
             Destination::Response(waiting, id) => {
-                let client = waiting.client();
+                let client = &waiting.client;
                 client.writer.send([&client.response(id, answer)]);
             }
             Destination::Function(take) => take(answer, &mut Replies::new()),
@@ -401,7 +391,7 @@ impl ReplyTo {
     pub fn queue(self, answer: Answer, replies: &mut Replies) {
         match self.destination {
             Destination::Response(waiting, id) => {
-                let client = waiting.client();
+                let client = &waiting.client;
                 client.writer.queue(&client.response(id, answer));
                 replies.touch(client);
             }
@@ -416,7 +406,7 @@ impl ReplyTo {
             let reply = [&start.bytes[..], rest].concat();
             return self.queue(Answer::Reply(reply.into()), replies);
         };
-        let client = waiting.client();
+        let client = &waiting.client;
         let (head, tail) =
             split_response::around(*id, &start.bytes, rest, client.newer_members().as_deref());
         client.writer.queue_shared(&head, start, &tail);

@@ -16,7 +16,7 @@ use crate::net::event_loop::user_slots::UserRefusal;
 use crate::net::peer::directory::MAX_UNKNOWN_PEERS;
 use crate::net::peer::protocol::InboundPeer;
 use crate::net::service::LoginError;
-use crate::tls::{self, Credentials};
+use crate::tls;
 use crate::users::{ConnectionIdentity, LOG_IN};
 use crate::wire::frame;
 use crate::wire::handshake::{
@@ -309,13 +309,9 @@ impl Handshake {
                     member_status: welcome.member_status.clone(),
                 };
                 turn.writer.send([&Welcome::Peer(welcome)]);
-                Box::new(InboundPeer::new(accepted))
+                Box::new(InboundPeer { called: accepted })
             }
-            (welcome @ Welcome::Peer(_), _) => {
-                turn.writer.send([&welcome]);
-                turn.writer.finish();
-                Box::new(Refused)
-            }
+            (welcome @ Welcome::Peer(_), _) => end_with(&welcome, turn),
         };
         Some(protocol)
     }
@@ -394,12 +390,11 @@ fn check_tls(hello: &Hello, turn: &Turn<'_>) -> Result<(), String> {
         return Err(if is_client { ENCRYPTED_ONLY.into() } else { NODES_ENCRYPTED.into() });
     }
 
-    let has_secret = |tls: &Credentials| tls.settings().is_none();
     let tls = turn.local.tls.as_ref();
     let node_address = match &hello.caller {
         Caller::Peer(PeerHello { address, .. }) | Caller::Node { address } => Some(&**address),
         // Neither probes nor certificates derived from the cluster secret carry an address.
-        Caller::Probe { .. } if tls.is_some_and(|tls| has_secret(tls)) => Some(""),
+        Caller::Probe { .. } if tls.is_some_and(|tls| tls.settings().is_none()) => Some(""),
         Caller::Client | Caller::User(_) | Caller::Probe { .. } => None,
     };
 

@@ -59,10 +59,9 @@ impl EventLoop {
 
     pub(super) fn close_overdue(&mut self) {
         let now = Instant::now();
-        while let Some(&(deadline, token)) = self.deadlines.first() {
-            if deadline > now {
-                break;
-            }
+        while let Some(&(deadline, token)) = self.deadlines.first()
+            && deadline <= now
+        {
             self.deadlines.pop_first();
 
             let connection = self.connections.get_mut(&token);

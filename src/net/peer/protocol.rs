@@ -9,13 +9,7 @@ use crate::wire::{codec, frame};
 
 /// A connection between nodes, at the node that was dialled: it receives messages and sends none.
 pub(crate) struct InboundPeer {
-    called: AcceptedPeer,
-}
-
-impl InboundPeer {
-    pub(crate) fn new(called: AcceptedPeer) -> Self {
-        Self { called }
-    }
+    pub(crate) called: AcceptedPeer,
 }
 
 impl Protocol for InboundPeer {
