@@ -25,8 +25,7 @@ pub struct Part {
 
 impl Part {
     pub fn pipeline(steps: Steps) -> Self {
-        let mode = Mode::Pipeline;
-        Self { job: Job { mode, steps }, exec: ExecReply::default() }
+        Self { job: Job { mode: Mode::Pipeline, steps }, exec: ExecReply::default() }
     }
 }
 

@@ -60,8 +60,7 @@ pub(super) fn member_list(caller: Caller, message: Bytes) -> Started {
         client_urls: urls(address),
         is_learner: node.learners.contains(id),
     });
-    let members = members.collect();
-    caller.respond(&pb::MemberListResponse { header, members });
+    caller.respond(&pb::MemberListResponse { header, members: members.collect() });
     Ok(None)
 }
 
@@ -127,8 +126,7 @@ pub(super) fn alarm(caller: Caller, message: Bytes) -> Started {
 
     let alarm = (is_listed && is_full(&node))
         .then_some(pb::AlarmMember { member_id: node.id, alarm: pb::AlarmType::NoSpace as i32 });
-    let alarms = alarm.into_iter().collect();
-    caller.respond(&pb::AlarmResponse { header, alarms });
+    caller.respond(&pb::AlarmResponse { header, alarms: alarm.into_iter().collect() });
     Ok(None)
 }
 

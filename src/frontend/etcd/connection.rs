@@ -128,8 +128,7 @@ impl grpc::Service for Calls {
         }
 
         let id = call.id();
-        let connection = self.shared.clone();
-        let sink = Arc::new(CallSink { call, connection });
+        let sink = Arc::new(CallSink { call, connection: self.shared.clone() });
         let call = while_reading(|| self.server.open(&head.path, credentials, sink.clone()));
         if self.is_at_unauthenticated_limit() {
             return sink.finish(status::TOO_MANY_REQUESTS);

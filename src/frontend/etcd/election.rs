@@ -19,8 +19,7 @@ const MAX_UNREAD: usize = 1 << 20;
 pub(super) fn campaign(caller: Caller, message: Bytes) -> Started {
     let pb::CampaignRequest { name, lease, value } = decode(message)?;
     queue::join(caller, &name, lease, Some(value), |header, place| {
-        let leader = Some(place);
-        encode(&pb::CampaignResponse { header, leader })
+        encode(&pb::CampaignResponse { header, leader: Some(place) })
     })
 }
 
@@ -63,8 +62,7 @@ pub(super) fn leader(caller: Caller, message: Bytes) -> Started {
     caller.answer(&request, |header, outcome| {
         let no_leader = || Status::new(Code::Unknown, "election: no leader");
         let leader = queue::first(Some(outcome))?.ok_or_else(no_leader)?;
-        let kv = Some(key_value(leader));
-        Ok(pb::LeaderResponse { header, kv })
+        Ok(pb::LeaderResponse { header, kv: Some(key_value(leader)) })
     });
     Ok(None)
 }
@@ -98,8 +96,7 @@ fn report(call: &Arc<WaitingCall>, sent: Sent, response: Response) -> Result<(),
             return Err(status::TOO_MANY_REQUESTS);
         }
         let header = Some(server.headers.at(response.revision));
-        let kv = leader.map(key_value);
-        sink.send(encode(&pb::LeaderResponse { header, kv }));
+        sink.send(encode(&pb::LeaderResponse { header, kv: leader.map(key_value) }));
     }
 
     // Only a change of its own key can replace a leader. Without a leader, any contender's key

@@ -34,8 +34,7 @@ pub(super) fn revoke(caller: Caller, message: Bytes) -> Started {
 }
 
 pub(super) fn time_to_live(caller: Caller, message: Bytes) -> Started {
-    let pb::LeaseTimeToLiveRequest { id, keys } = decode(message)?;
-    let with_keys = keys;
+    let pb::LeaseTimeToLiveRequest { id, keys: with_keys } = decode(message)?;
     caller.answer(&Request::TimeToLive { id, with_keys }, move |header, outcome| {
         let Outcome::TimeToLive { left_s, granted_s, keys } = outcome else {
             return Err(status::unexpected());
@@ -73,8 +72,7 @@ struct State {
 
 impl KeepAlive {
     pub fn new(caller: Caller) -> Arc<Self> {
-        let state = Mutex::default();
-        Arc::new(Self { caller, state })
+        Arc::new(Self { caller, state: Mutex::default() })
     }
 
     pub fn message(self: &Arc<Self>, message: Bytes) -> Result<(), Status> {
@@ -133,8 +131,7 @@ impl KeepAlive {
 
         let header = self.caller.server.headers.at(response.revision);
         for (id, ttl) in ids.into_iter().zip(ttls) {
-            let header = Some(header.clone());
-            let response = pb::LeaseKeepAliveResponse { header, id, ttl };
+            let response = pb::LeaseKeepAliveResponse { header: Some(header.clone()), id, ttl };
             self.caller.sink.send(encode(&response));
         }
         Ok(())

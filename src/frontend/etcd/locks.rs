@@ -9,8 +9,7 @@ use crate::kv::etcd::request::Request;
 pub(super) fn lock(caller: Caller, message: Bytes) -> Started {
     let pb::LockRequest { name, lease } = decode(message)?;
     queue::join(caller, &name, lease, None, |header, place| {
-        let key = place.key;
-        encode(&pb::LockResponse { header, key })
+        encode(&pb::LockResponse { header, key: place.key })
     })
 }
 

@@ -175,8 +175,7 @@ pub(super) fn user_get(caller: Caller, message: Bytes) -> Started {
     list(caller, move |header, mut listing| {
         let roles =
             listing.users.remove(&name).ok_or_else(|| absent(&listing, refusal::NO_USER))?;
-        let roles = Vec::from_iter(roles);
-        Ok(pb::AuthRolesResponse { header, roles })
+        Ok(pb::AuthRolesResponse { header, roles: Vec::from_iter(roles) })
     })
 }
 
@@ -215,8 +214,7 @@ pub(super) fn role_get(caller: Caller, message: Bytes) -> Started {
             range_end: Keys::prefix(key.clone()).end,
             key,
         });
-        let perm = perm.collect();
-        Ok(pb::AuthRoleGetResponse { header, perm })
+        Ok(pb::AuthRoleGetResponse { header, perm: perm.collect() })
     })
 }
 

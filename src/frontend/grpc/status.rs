@@ -36,7 +36,6 @@ impl Status {
     pub const OK: Self = Self { code: Code::Ok, message: Cow::Borrowed("") };
 
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
-        let message = message.into();
-        Self { code, message }
+        Self { code, message: message.into() }
     }
 }

@@ -52,8 +52,7 @@ pub fn is_known(requested: &str, context: &NodeContext, overview: &Overview) -> 
         return true;
     }
 
-    let members = overview.status.members.iter();
-    let members = members.map(|(_, address)| host(address));
+    let members = overview.status.members.iter().map(|(_, address)| host(address));
     let settings = context.names.iter().map(|name| host(name));
     let mut names = members.chain(settings).chain([host(&context.address)]);
     names.any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(&requested))

@@ -97,12 +97,11 @@ impl KeyRequest {
             (KeyOp::List(mut listing), result) => match listing.add(result) {
                 Ok(false) => {
                     let read = listing.read();
-                    let op = KeyOp::List(listing);
-                    return Self { op, ..self }.send(worker, read);
+                    return Self { op: KeyOp::List(listing), ..self }.send(worker, read);
                 }
                 Ok(true) if let Some(query) = listing.query() => {
-                    let op = KeyOp::Types(listing);
-                    return Self { op, ..self }.send(worker, StoreRequest::Encoded(query));
+                    let read = StoreRequest::Encoded(query);
+                    return Self { op: KeyOp::Types(listing), ..self }.send(worker, read);
                 }
                 Ok(true) => listing.response(&[]),
                 Err(response) => response,

@@ -25,7 +25,7 @@ const MAX_READS: usize = 32;
 const MAX_READ_BYTES: usize = 1 << 20;
 
 /// A page that is being read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Listing {
     database: u8,
     prefix: Bytes,
@@ -59,18 +59,7 @@ impl Listing {
             return Err("delimiters must be at most 16 ASCII characters, such as /:".into());
         }
 
-        Ok(Self {
-            database,
-            prefix,
-            delimiters,
-            limit,
-            last,
-            records: Vec::new(),
-            folded: Vec::new(),
-            has_more: false,
-            reads: 0,
-            read_bytes: 0,
-        })
+        Ok(Self { database, prefix, delimiters, limit, last, ..Self::default() })
     }
 
     /// The prefix into which a key is folded, if any.

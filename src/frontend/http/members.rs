@@ -179,8 +179,7 @@ impl Members {
 }
 
 fn unavailable(wanted: Wanted, why: &str) -> Response {
-    let why = format!("cannot get {wanted}: {why}\n");
-    Response::text(Status::Unavailable, why)
+    Response::text(Status::Unavailable, format!("cannot get {wanted}: {why}\n"))
 }
 
 /// Serves another node's request.

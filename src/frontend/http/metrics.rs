@@ -200,8 +200,7 @@ impl Page {
         );
 
         let help = "Voters that answer the leader, itself included. 0 at other nodes.";
-        let active = status.active.iter();
-        let active = active.filter(|id| !status.learners.contains(id));
+        let active = status.active.iter().filter(|id| !status.learners.contains(id));
         self.one("raftkv_active_voters", help, active.count());
 
         let help = "Largest distance of a member's clock from the majority's. 0 at followers.";

@@ -92,8 +92,7 @@ pub(crate) fn serve(
     gateway: Option<Box<dyn Gateway>>,
 ) -> io::Result<Box<dyn ProtocolServer>> {
     let (worker, thread) = Worker::start(frontend.clone(), gateway)?;
-    let thread = Some(thread);
-    Ok(Box::new(Acceptor { worker, thread }))
+    Ok(Box::new(Acceptor { worker, thread: Some(thread) }))
 }
 
 impl ProtocolServer for Acceptor {

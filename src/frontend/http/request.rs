@@ -227,8 +227,7 @@ fn method(name: &str, path: &str) -> Result<Method, Response> {
 }
 
 fn text(headers: &[Header<'_>], name: &str) -> Option<String> {
-    let mut headers = headers.iter();
-    let found = headers.find(|header| header.name.eq_ignore_ascii_case(name));
+    let found = headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
     found.map(|header| String::from_utf8_lossy(header.value).trim().to_string())
 }
 
@@ -294,8 +293,7 @@ fn body(headers: &[Header<'_>], method: Method, path: &str) -> Result<Option<usi
 
     // A proxy might use the other of two length headers, which allows request smuggling.
     if headers.iter().filter(|header| is_framing(header.name)).count() > 1 {
-        let why = "duplicate Content-Length or Transfer-Encoding";
-        return refuse(Status::BadRequest, why);
+        return refuse(Status::BadRequest, "duplicate Content-Length or Transfer-Encoding");
     }
 
     let has_body = method == Method::Put || is_etcd_with_body(method, path);

@@ -162,8 +162,7 @@ pub fn allowed_origin(
         port == self::port(authority) && hosts.contains(&machine(authority))
     };
 
-    let mut members = overview.status.members.iter();
-    let is_member = members.any(|(_, address)| is_of(address));
+    let is_member = overview.status.members.iter().any(|(_, address)| is_of(address));
     (is_member || authority == request.host).then(|| origin.clone())
 }
 

@@ -23,8 +23,7 @@ impl Target {
         let in_path = in_path.filter(|key| !key.is_empty()).map(decoded);
         // A proxy may have its own `key` parameter, so the path and `prefix` take precedence.
         let in_query = parameter(request, "key").filter(|_| parameter(request, "prefix").is_none());
-        let key = in_path.or(in_query);
-        Ok(Self { database, key })
+        Ok(Self { database, key: in_path.or(in_query) })
     }
 }
 

@@ -34,8 +34,7 @@ impl LoginClient {
     }
 
     pub(crate) fn of(address: SocketAddr, protocol: &'static str, writer: &Arc<Writer>) -> Self {
-        let writer = Some(writer.clone());
-        Self { address, protocol, writer }
+        Self { address, protocol, writer: Some(writer.clone()) }
     }
 
     /// The protocol's name in the audit log.

@@ -292,8 +292,7 @@ impl ReplyTo {
     }
 
     fn by(destination: Destination, who: ConnectionIdentity) -> Self {
-        let asked = None;
-        Self { destination, who, asked, permit: None }
+        Self { destination, who, asked: None, permit: None }
     }
 
     /// The client that has asked; `None` for a request of this node.
@@ -350,8 +349,7 @@ impl ReplyTo {
 
     /// Tags the request for metrics.
     pub fn counted(self, kind: Kind, at: Instant) -> Self {
-        let asked = Some(RequestInfo { kind, at });
-        Self { asked, ..self }
+        Self { asked: Some(RequestInfo { kind, at }), ..self }
     }
 
     /// The metrics tag, if any.

@@ -106,8 +106,7 @@ impl Admission {
         state.last_id += 1;
         let id = state.last_id;
         state.waiting.edit(user, |queue| queue.push_back((id, connection.clone())));
-        let admission = self.clone();
-        Permit { admission, id, user }
+        Permit { admission: self.clone(), id, user }
     }
 }
 

@@ -25,8 +25,7 @@ impl SharedBytes {
     pub const SHORT: usize = UNCOUNTED + TAIL;
 
     pub fn new(bytes: Bytes) -> Arc<Self> {
-        let charge = OnceLock::new();
-        Arc::new(Self { bytes, charge })
+        Arc::new(Self { bytes, charge: OnceLock::new() })
     }
 
     /// Counts the bytes, once, towards the same total as `other`.

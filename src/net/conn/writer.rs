@@ -105,8 +105,7 @@ impl Writer {
     }
 
     pub(crate) fn with_charge(self, charge: Charge) -> Self {
-        let charge = Some(charge);
-        Self { charge, ..self }
+        Self { charge: Some(charge), ..self }
     }
 
     /// Includes shared bytes, so that a client that alone keeps them can be evicted.

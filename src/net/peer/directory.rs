@@ -104,8 +104,7 @@ impl Lists {
 
     /// The address at which to dial this peer.
     pub(crate) fn dial_address(&self, hello: &PeerHello) -> String {
-        let overridden = self.reach.get(&hello.from);
-        overridden.unwrap_or(&hello.address).clone()
+        self.reach.get(&hello.from).unwrap_or(&hello.address).clone()
     }
 
     /// Whether a message goes to an unknown peer, or nowhere. The former address of a moved contact

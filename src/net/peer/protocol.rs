@@ -78,8 +78,7 @@ impl OutboundPeer {
 
         let id = welcome.id;
         if id != self.peer || welcome.cluster != cluster {
-            let cluster = welcome.cluster;
-            return Err(Close::WrongNode { id, cluster });
+            return Err(Close::WrongNode { id, cluster: welcome.cluster });
         }
         match self.dir {
             Some(dir) if dir != welcome.dir => Err(Close::OtherDirectory(id)),

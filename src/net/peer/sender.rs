@@ -61,8 +61,7 @@ impl Peers {
     /// Whether there is a connection to this contact. The node may still refuse the connection, or
     /// may have died without the connection having ended yet.
     pub fn is_connected(&self, id: NodeId) -> bool {
-        let writer = self.directory.contact(id);
-        writer.is_some_and(|writer| writer.is_open())
+        self.directory.contact(id).is_some_and(|writer| writer.is_open())
     }
 }
 

@@ -21,8 +21,7 @@ fn drained_at(state: &Kv, wait: &Wait) -> Option<Revision> {
     let Demand::Group(group) = &wait.demand else {
         return None;
     };
-    let mut keys = wait.keys.iter();
-    keys.try_fold(0, |_, key| state.group_drained_at(wait.database, key, group))
+    wait.keys.iter().try_fold(0, |_, key| state.group_drained_at(wait.database, key, group))
 }
 
 /// Checks the consumers against one state, and passes them to `then`.

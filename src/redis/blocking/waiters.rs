@@ -199,8 +199,7 @@ impl<R> Waiter<R> {
 
     fn attempt(&mut self, id: Id) -> Output<R> {
         self.state = State::Attempting;
-        let is_first = self.unseen.is_none();
-        Output::Attempt { id, is_first }
+        Output::Attempt { id, is_first: self.unseen.is_none() }
     }
 }
 

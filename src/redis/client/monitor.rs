@@ -90,8 +90,7 @@ impl Monitors {
 
         if is_stale {
             self.retain(|client| {
-                let why = "this node cannot confirm who may use MONITOR";
-                client.conn.cut(why);
+                client.conn.cut("this node cannot confirm who may use MONITOR");
                 false
             });
         } else if is_due {

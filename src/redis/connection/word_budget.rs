@@ -32,8 +32,7 @@ pub struct WordPermit {
 
 impl WordBudget {
     pub fn new(memory: Pool) -> Self {
-        let waiting = Mutex::default();
-        Self { memory, waiting }
+        Self { memory, waiting: Mutex::default() }
     }
 
     pub fn is_used_up(&self) -> bool {

@@ -269,8 +269,7 @@ fn check(
         }
         "publish" | "spublish" => allow_channels(Right::Write, &call[1..2]),
         "subscribe" | "psubscribe" | "ssubscribe" => {
-            let databases = 1 << database;
-            access::allow_command(users, Subscriber { principal, databases }, call)
+            access::allow_command(users, Subscriber { principal, databases: 1 << database }, call)
         }
         "pubsub|numsub" | "pubsub|shardnumsub" => allow_channels(Right::Read, &call[2..]),
         "once" => match call.get(3..).and_then(catalog::called) {

@@ -56,8 +56,7 @@ pub fn named(name: &[u8]) -> Option<Entry> {
 /// The command or subcommand that a call names.
 pub fn called(args: &[Bytes]) -> Option<Entry> {
     let Entry { spec, .. } = named(args.first()?).filter(|entry| entry.subcommand.is_none())?;
-    let subcommand = subcommands::find(spec, args);
-    Some(Entry { spec, subcommand })
+    Some(Entry { spec, subcommand: subcommands::find(spec, args) })
 }
 
 impl Entry {

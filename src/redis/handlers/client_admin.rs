@@ -188,8 +188,7 @@ fn unblock(client: &ClientState, id: &Bytes, how: Option<&Bytes>) -> Result<Plan
         None | Some(b"TIMEOUT") => false,
         Some(b"ERROR") => true,
         Some(_) => {
-            let error = "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR";
-            return Err(Value::error(error));
+            return Err(Value::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
         }
     };
 

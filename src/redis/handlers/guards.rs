@@ -50,11 +50,7 @@ pub fn may_write(command: Command, args: &[impl Word]) -> bool {
         // Redis counts `PFCOUNT` as a write.
         "once" | "pfcount" => true,
         "function" => has_subcommand(args, &["DELETE", "FLUSH", "LOAD", "RESTORE"]),
-        "eval" => {
-            let name = "";
-            let body = &args[1][..];
-            !Script { name, body }.is_read_only()
-        }
+        "eval" => !Script { name: "", body: &args[1][..] }.is_read_only(),
         name if command.spec.is(SCRIPT) => !name.ends_with("_ro"),
         _ => command.spec.is(WRITE),
     }

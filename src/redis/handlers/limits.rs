@@ -32,6 +32,5 @@ fn at_most(count: usize, most: usize, kind: &str) -> Result<(), Value> {
     if count <= most {
         return Ok(());
     }
-    let error = format!("ERR a command takes at most {most} {kind}");
-    Err(Value::error(error))
+    Err(Value::error(format!("ERR a command takes at most {most} {kind}")))
 }

@@ -116,8 +116,7 @@ impl<'a> Page<'a> {
             if matched > matched_before {
                 bytes += change.bytes(true);
                 in_revision.insert(change.key(), (place, write));
-                let encoded = Default::default();
-                entries.push(Entry { change, encoded });
+                entries.push(Entry { change, encoded: Default::default() });
             }
         }
 

@@ -140,8 +140,7 @@ impl WatchStream {
     }
 
     fn request(&mut self, request: pb::WatchUnion) {
-        let request_union = Some(request);
-        let request = Request::new(pb::WatchRequest { request_union });
+        let request = Request::new(pb::WatchRequest { request_union: Some(request) });
         self.inputs.extend(request.map(|request| Input::Request(STREAM, request, Charge::none())));
     }
 }

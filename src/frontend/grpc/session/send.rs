@@ -62,8 +62,7 @@ impl Session {
 
         // The call has had its effect, and clients take `ResourceExhausted` for a refusal.
         if u32::try_from(message[0].len() + message[1].len()).is_err() {
-            let why = "the response exceeds 4 GiB";
-            return self.fail(id, &Status::new(Code::Unknown, why));
+            return self.fail(id, &Status::new(Code::Unknown, "the response exceeds 4 GiB"));
         }
         if self.outbox_memory > self.limits.max_queued {
             let why = "a response was dropped, because too many on this connection are unread";
