@@ -22,7 +22,6 @@ pub(crate) mod error;
 #[cfg(feature = "cli")]
 pub(crate) mod foreign;
 pub(crate) mod pem;
-mod pins;
 #[cfg(feature = "cli")]
 pub(crate) mod renewal;
 mod revocation;

@@ -14,7 +14,7 @@ use rustls::server::ParsedCertificate;
 
 use super::common_name::{elements, is_signed_with, signed_fields};
 use super::credentials::certificates;
-use super::pins::time;
+use super::foreign::time;
 use super::{Authority, revocation};
 
 // Positions among the signed fields (RFC 5280, 4.1).

@@ -12,7 +12,6 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::error::{explain, unusable};
-use super::pins::Pin;
 use super::revocation::List;
 
 /// A certificate chain and its private key.
@@ -41,8 +40,6 @@ pub(super) struct Trust {
     own: Vec<CertificateDer<'static>>,
     /// The CA certificates that `own` leads to. rustls ignores their dates; most clients do not.
     issuers: Vec<CertificateDer<'static>>,
-    /// These certificates have checks of their own. Nodes and their clients pin none.
-    pins: Vec<Pin>,
     #[cfg(feature = "cli")]
     clients: Arc<dyn rustls::server::danger::ClientCertVerifier>,
 }
@@ -61,7 +58,6 @@ impl Trust {
             verifier: builder.build().map_err(|error| error.to_string())?,
             own: own.unwrap_or_default().to_vec(),
             issuers: Vec::new(),
-            pins: Vec::new(),
             #[cfg(feature = "cli")]
             clients: rustls::server::WebPkiClientVerifier::builder_with_provider(
                 roots.clone(),
@@ -87,15 +83,6 @@ impl Trust {
         });
         self.issuers = authorities;
         self
-    }
-
-    #[cfg(feature = "cli")]
-    pub fn with_pins(self, pins: Vec<Pin>) -> Self {
-        Self { pins, ..self }
-    }
-
-    fn pin(&self, shown: &CertificateDer<'_>) -> Option<&Pin> {
-        self.pins.iter().find(|pin| pin.certificate == *shown)
     }
 
     /// Verifies this program's certificate as peers do: as a server's, for `name` if one is given,
@@ -210,10 +197,6 @@ impl ServerCertVerifier for Trust {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(pin) = self.pin(shown) {
-            return pin.verify(now);
-        }
-
         let verified = self.revoking.verify_server_cert(shown, intermediates, name, ocsp, now);
         match &verified {
             // The name is checked last, so all other checks have passed.
@@ -232,11 +215,7 @@ impl ServerCertVerifier for Trust {
         shown: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(pin) = self.pin(shown) else {
-            return self.verifier.verify_tls12_signature(message, shown, signed);
-        };
-        pin.verify_tls12(message, signed).ok_or(CertificateError::BadSignature)?;
-        Ok(HandshakeSignatureValid::assertion())
+        self.verifier.verify_tls12_signature(message, shown, signed)
     }
 
     fn verify_tls13_signature(
@@ -245,10 +224,7 @@ impl ServerCertVerifier for Trust {
         shown: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        match self.pin(shown) {
-            Some(pin) => pin.verify_tls13(message, signed),
-            None => self.verifier.verify_tls13_signature(message, shown, signed),
-        }
+        self.verifier.verify_tls13_signature(message, shown, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
