@@ -5,17 +5,16 @@
 mod log_context;
 pub(crate) mod sampled;
 
-use std::fmt;
-
 use super::etcd;
-use super::keyspace::read_sample;
+use super::etcd::request::{Op, Request};
 use super::redis::native;
 use super::redis::request::{self, Body, Effects, EncodedCall, Envelope};
 use super::redis::table;
 use super::redis::upload::Upload;
-use crate::kv::api::administration::Administration;
+use crate::kv::api::administration::{Administration, DatabaseOp};
 use crate::kv::api::command::{CommandOf, OpOf, Query};
 use crate::kv::api::key_sizes::SIZES_QUERY;
+use crate::kv::api::logged::Logged;
 use crate::kv::api::maintenance::Maintenance;
 use crate::kv::api::transaction::{StepOf, TransactionOf};
 use crate::load::sampler;
@@ -29,46 +28,17 @@ pub(crate) const SHOWN: usize = 40;
 
 /// What a command does: `put "user:17"`.
 pub(crate) fn command(bytes: &[u8]) -> String {
-    if let Some(envelope) = Envelope::open(bytes) {
-        return redis(envelope.body);
+    match Logged::open(bytes) {
+        Logged::Native => native_command(bytes),
+        Logged::Redis(envelope) => redis(envelope.body),
+        Logged::Etcd(envelope) => etcd_request(envelope.body),
+        Logged::Maintenance(_, command) => maintenance(command).into(),
+        Logged::Administration(_, command) => administration(&command),
+        Logged::Reads(_) => "a sample of reads, for eviction".into(),
     }
-    if let Some(envelope) = etcd::request::Envelope::open(bytes) {
-        return etcd_request(envelope.body);
-    }
+}
 
-    if let Some((_, maintenance)) = Maintenance::decode(bytes) {
-        return match maintenance {
-            Maintenance::Fork { .. } | Maintenance::ShortFork { .. } => {
-                "the start of a new history".into()
-            }
-            Maintenance::Checkpoint => "a comparison of the replicas".into(),
-            Maintenance::Clock { .. }
-            | Maintenance::ClockBounds { .. }
-            | Maintenance::EndOutage { .. }
-            | Maintenance::IgnoreOutage => "an adjustment of the clock".into(),
-            Maintenance::Restore { .. } => "the start of a restore of keys".into(),
-            Maintenance::ReleaseHistory => "a reduction of the history".into(),
-            Maintenance::HistorySize { .. } => "a change of the history's size".into(),
-            _ => "a change of the quota".into(),
-        };
-    }
-
-    if let Some((_, command)) = Administration::decode(bytes) {
-        return match (&command, command.user_change()) {
-            (_, Some(_)) | (Administration::ChangeRoles(..), _) => "a change of the users".into(),
-            (Administration::Limit(..), _) => "a change of a user's limits".into(),
-            (Administration::Import(..), _) => "a part of an import from etcd".into(),
-            (Administration::Execute { database, .. }, None) => {
-                format!("a change of the quota of database {database}")
-            }
-            (Administration::AddTokenKey(_), None) => "a node's key for login tokens".into(),
-        };
-    }
-
-    if read_sample::decode(bytes).is_some() {
-        return "a sample of reads, for eviction".into();
-    }
-
+fn native_command(bytes: &[u8]) -> String {
     match CommandOf::decode(without_header(bytes)) {
         Ok(CommandOf::Execute { op, .. }) => operation(&op),
         Ok(CommandOf::OpenSession) => "the opening of a session".into(),
@@ -82,18 +52,42 @@ pub(crate) fn command(bytes: &[u8]) -> String {
     }
 }
 
+fn maintenance(command: Maintenance) -> &'static str {
+    match command {
+        Maintenance::Fork { .. } | Maintenance::ShortFork { .. } => "the start of a new history",
+        Maintenance::Checkpoint => "a comparison of the replicas",
+        Maintenance::Clock { .. }
+        | Maintenance::ClockBounds { .. }
+        | Maintenance::EndOutage { .. }
+        | Maintenance::IgnoreOutage => "an adjustment of the clock",
+        Maintenance::Restore { .. } => "the start of a restore of keys",
+        Maintenance::ReleaseHistory => "a reduction of the history",
+        Maintenance::HistorySize { .. } => "a change of the history's size",
+        _ => "a change of the quota",
+    }
+}
+
+fn administration(command: &Administration) -> String {
+    match command {
+        Administration::Execute { op: DatabaseOp::ChangeUsers(_), .. }
+        | Administration::ChangeRoles(..) => "a change of the users".into(),
+        Administration::Execute { database, .. } => {
+            format!("a change of the quota of database {database}")
+        }
+        Administration::Limit(..) => "a change of a user's limits".into(),
+        Administration::Import(..) => "a part of an import from etcd".into(),
+        Administration::AddTokenKey(_) => "a node's key for login tokens".into(),
+    }
+}
+
 /// What a query asks for: `get "user:17"`.
 pub(super) fn query(bytes: &[u8]) -> String {
-    if let [request::PREFIX | request::CAPPED, body @ ..] = without_header(bytes) {
-        return redis(body);
+    match without_header(bytes) {
+        [request::PREFIX | request::CAPPED, body @ ..] => redis(body),
+        [etcd::request::PREFIX, body @ ..] => etcd_request(body),
+        body if body.starts_with(SIZES_QUERY) => "a page of du".into(),
+        body => native_query(body),
     }
-    if let [etcd::request::PREFIX, body @ ..] = without_header(bytes) {
-        return etcd_request(body);
-    }
-    if without_header(bytes).starts_with(SIZES_QUERY) {
-        return "a page of du".into();
-    }
-    native_query(without_header(bytes))
 }
 
 /// What a sampled command does: `eval "report" in database 3`.
@@ -106,7 +100,6 @@ pub(crate) fn sample(command: &sampler::Command) -> String {
 }
 
 fn etcd_request(body: &[u8]) -> String {
-    use etcd::request::Request;
     match Request::decode(body) {
         Some(Request::Op(op)) => format!("etcd {}", etcd_op(&op)),
         Some(Request::Revoke(id)) => format!("etcd revoke lease {id:#x}"),
@@ -119,8 +112,7 @@ fn etcd_request(body: &[u8]) -> String {
 }
 
 /// Names the most destructive step of a transaction, which an operator may have to undo.
-fn etcd_op(op: &etcd::request::Op) -> String {
-    use etcd::request::Op;
+fn etcd_op(op: &Op) -> String {
     match op {
         Op::Range(range) => with_key("range", &range.keys.key),
         Op::Put(put) => with_key("put", &put.key),
@@ -145,8 +137,7 @@ fn etcd_op(op: &etcd::request::Op) -> String {
 }
 
 /// Orders operations by the data that they can destroy.
-fn impact(op: &etcd::request::Op) -> u8 {
-    use etcd::request::Op;
+fn impact(op: &Op) -> u8 {
     match op {
         Op::Range(_) => 0,
         Op::Put(_) => 1,
@@ -322,17 +313,9 @@ fn step<B: AsRef<[u8]>>(step: &StepOf<B>) -> String {
 }
 
 fn with_key(what: &str, key: &[u8]) -> String {
-    struct Key<'a>(&'a [u8]);
-
-    impl fmt::Display for Key<'_> {
-        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            let shown = &self.0[..self.0.len().min(SHOWN)];
-            write!(f, "\"{}\"", shown.escape_ascii())?;
-            if self.0.len() > SHOWN { f.write_str("…") } else { Ok(()) }
-        }
-    }
-
-    format!("{what} {}", Key(key))
+    let shown = key[..key.len().min(SHOWN)].escape_ascii();
+    let rest = if key.len() > SHOWN { "…" } else { "" };
+    format!("{what} \"{shown}\"{rest}")
 }
 
 #[cfg(test)]
