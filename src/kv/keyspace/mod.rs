@@ -13,6 +13,7 @@ pub(in crate::kv) mod removals;
 pub(in crate::kv) mod savepoint;
 pub(in crate::kv) mod shares;
 pub(in crate::kv) mod unstamped;
+mod watch_records;
 
 use std::collections::BTreeMap;
 use std::iter::once;
@@ -31,24 +32,20 @@ use clock::Clock;
 use division::Division;
 use eviction::Eviction;
 use outages::Outages;
-use removals::Removals;
 use unstamped::{Kind, Unstamped};
+use watch_records::WatchRecords;
 
 /// Everything that counts against the quota. A clone takes O(1).
 #[derive(Clone, Default)]
 pub(in crate::kv) struct Keyspace {
     /// Database 0.
     pub db0: Store,
-    /// The databases 1 to 15 that have been written to.
-    pub others: BTreeMap<u8, Store>,
+    others: BTreeMap<u8, Store>,
     pub libraries: Libraries,
-    /// Unchanged from the raise to cluster version 7, for a `WATCH` that began before it.
-    pub removals: Removals,
-    /// `None` below cluster version 7.
-    pub unstamped: Option<Unstamped>,
+    pub watch_records: WatchRecords,
     pub clock: Clock,
-    /// Only [`set_outages`](Self::set_outages) may change their total.
-    pub outages: Outages,
+    /// Each database has a copy of their total.
+    outages: Outages,
     /// Applies to the databases without [`settings`](Self::settings).
     pub eviction: Eviction,
     /// The databases that have their own quota or policy.
@@ -58,20 +55,26 @@ pub(in crate::kv) struct Keyspace {
     /// The cluster time by which overdue keys have certainly expired. It lags behind that of the
     /// last command if a script may yet take effect at an earlier time. Stored from version 7.
     pub settled_ms: u64,
-    /// How many keys this replica has deleted because they expired. Not replicated.
+    pub activity: Activity,
+    /// What the current command has done to whole databases, for a rollback.
+    replacements: Vec<Replacement>,
+    /// Its reference count tells a defragmentation whether a clone shares the keys.
+    clones: Arc<()>,
+}
+
+/// What this replica has seen happen to the keys. Not replicated.
+#[derive(Clone, Copy, Default)]
+pub(in crate::kv) struct Activity {
+    /// How many keys this replica has deleted because they expired.
     pub expired_keys: u64,
     /// No client has changed a key or a library after this revision. An import compares it, because
-    /// the log also grows while nobody writes. Not replicated.
+    /// the log also grows while nobody writes.
     pub last_write: Revision,
-    /// What the current command has done to whole databases, for a rollback.
-    pub replacements: Vec<Replacement>,
-    /// Its reference count tells a defragmentation whether a clone shares the keys.
-    pub clones: Arc<()>,
 }
 
 /// A change that replaces all keys of a database without visiting them.
 #[derive(Clone)]
-pub(in crate::kv) enum Replacement {
+enum Replacement {
     Swap([u8; 2]),
     /// Holds the database as it was.
     Flush(Box<Store>),
@@ -98,11 +101,20 @@ impl Keyspace {
         })
     }
 
-    pub fn set_outages(&mut self, outages: Outages) {
-        self.outages = outages;
+    /// The databases 1 to 15 that have been written to.
+    pub fn others(&self) -> &BTreeMap<u8, Store> {
+        &self.others
+    }
+
+    /// Returns by how many milliseconds the change has shortened TTLs.
+    pub fn change_outages(&mut self, change: impl FnOnce(&mut Outages)) -> u64 {
+        let before_ms = self.outages.total_ms;
+        change(&mut self.outages);
+        let total_ms = self.outages.total_ms;
         for store in self.all_mut() {
-            store.details_mut().deadlines.outages_ms = outages.total_ms;
+            store.details_mut().deadlines.outages_ms = total_ms;
         }
+        total_ms - before_ms
     }
 
     /// The [TTL time](outages) at a cluster time.
@@ -120,7 +132,7 @@ impl Keyspace {
 
     /// Enables cluster version 7 or a later one. Idempotent.
     pub fn raise(&mut self, version: u32) {
-        self.unstamped.get_or_insert_default();
+        self.watch_records.unstamped.get_or_insert_default();
         self.all_mut().for_each(|store| store.version = version);
     }
 
@@ -139,6 +151,18 @@ impl Keyspace {
         let old = self.database_mut(number).deleting_range((b"", None), |keys| keys.take_keys(at));
         self.replacements.push(Replacement::Flush(Box::new(old)));
         self.note_replaced(at, number);
+    }
+
+    /// Forgets the last command's swaps and flushes, which can then no longer be rolled back.
+    pub fn clear_replacements(&mut self) {
+        self.replacements.clear();
+    }
+
+    /// The databases that the last command has flushed, to be dropped on another thread.
+    pub fn take_flushed(&mut self) -> Option<Box<dyn Send>> {
+        let has_flush =
+            self.replacements.iter().any(|change| matches!(change, Replacement::Flush(_)));
+        has_flush.then(|| Box::new(std::mem::take(&mut self.replacements)) as _)
     }
 
     fn note_replaced(&mut self, at: At, number: u8) {
@@ -222,31 +246,12 @@ impl Keyspace {
         }
     }
 
-    /// Whether a key may have been deleted after `revision`, or if it `exists`, given another TTL.
-    pub fn has_unstamped_change(
-        &self,
-        database: u8,
-        key: &[u8],
-        exists: bool,
-        revision: Revision,
-    ) -> bool {
-        let kind = if exists { Kind::Ttl } else { Kind::Deletion };
-
-        let is_recorded = |unstamped: &Unstamped| {
-            unstamped.has_since((database, kind), key, revision)
-                || unstamped.has_since((database, Kind::Swap), b"", revision)
-        };
-
-        self.removals.has_since(database, key, revision)
-            || self.unstamped.as_ref().is_some_and(is_recorded)
-    }
-
     /// What cluster version 7 adds to snapshots and digests.
     pub fn numbers_since_v7(&self) -> impl Iterator<Item = u64> {
         let settings = self.settings.iter();
         let settings =
             settings.flat_map(|(number, own)| once((*number).into()).chain(own.numbers()));
-        let unstamped = self.unstamped.iter().flat_map(Unstamped::numbers);
+        let unstamped = self.watch_records.unstamped.iter().flat_map(Unstamped::numbers);
         let head = [self.settled_ms, self.settings.len() as u64];
         head.into_iter().chain(settings).chain(unstamped)
     }
@@ -296,9 +301,9 @@ impl Keyspace {
                     Effect::Expired | Effect::Message(_) => {}
                     Effect::Changed(_, len, b"hexpired") => has_lost_last_field = len == 0,
                     Effect::Deleted if has_lost_last_field => has_lost_last_field = false,
-                    _ => self.last_write = notice.revision,
+                    _ => self.activity.last_write = notice.revision,
                 }
-                self.expired_keys += u64::from(matches!(notice.effect, Effect::Expired));
+                self.activity.expired_keys += u64::from(matches!(notice.effect, Effect::Expired));
 
                 // `WATCH` must notice these changes, which no stamp shows.
                 let kind = match notice.effect {
@@ -307,16 +312,11 @@ impl Keyspace {
                     Effect::Swapped => Some(Kind::Swap),
                     _ => None,
                 };
-                let (database, key) = (notice.database, notice.name);
-                match (kind, &mut self.unstamped) {
-                    (Some(kind), Some(unstamped)) => {
-                        unstamped.add((database, kind), key, notice.revision)
-                    }
-                    (Some(_), None) => self.removals.add(database, key, notice.revision),
-                    (None, _) => {}
+                if let Some(kind) = kind {
+                    self.watch_records.add(kind, &notice);
                 }
 
-                match self.settings.get_mut(&database) {
+                match self.settings.get_mut(&notice.database) {
                     Some(own) => {
                         own.follow(&notice, &mut room);
                         // The cluster's policy may have recorded uses before this one was set.

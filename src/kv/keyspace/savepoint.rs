@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use super::clock::Clock;
 use super::division::Division;
 use super::removals::Removals;
-use super::{Keyspace, Replacement, eviction};
+use super::watch_records::WatchRecords;
+use super::{Activity, Keyspace, Replacement, eviction};
 use crate::kv::redis::state::libraries::Libraries;
 use crate::kv::store::savepoint as store;
 
@@ -25,8 +26,7 @@ pub(in crate::kv) struct Savepoint {
     settings: Vec<eviction::Savepoint>,
     division: Option<Division>,
     settled_ms: u64,
-    expired_keys: u64,
-    last_write: u64,
+    activity: Activity,
     replacements: usize,
 }
 
@@ -39,16 +39,14 @@ impl Keyspace {
             db0,
             others,
             libraries,
-            removals,
-            unstamped,
+            watch_records: WatchRecords { removals, unstamped },
             clock,
             outages: _,
             eviction,
             settings,
             division,
             settled_ms,
-            expired_keys,
-            last_write,
+            activity,
             replacements,
             clones: _,
         } = self;
@@ -68,8 +66,7 @@ impl Keyspace {
             settings: settings.values_mut().map(|eviction| eviction.save()).collect(),
             division: *division,
             settled_ms: *settled_ms,
-            expired_keys: *expired_keys,
-            last_write: *last_write,
+            activity: *activity,
             replacements: replacements.len(),
         }
     }
@@ -77,7 +74,7 @@ impl Keyspace {
     pub fn commit(&mut self, _: Savepoint) {
         self.all_mut().for_each(|store| store.commit());
         self.evictions_mut().for_each(|eviction| eviction.commit());
-        if let Some(unstamped) = &mut self.unstamped {
+        if let Some(unstamped) = &mut self.watch_records.unstamped {
             unstamped.commit();
         }
     }
@@ -104,17 +101,16 @@ impl Keyspace {
         for (eviction, saved) in self.settings.values_mut().zip(saved.settings) {
             eviction.roll_back(saved);
         }
-        if let Some(unstamped) = &mut self.unstamped {
+        if let Some(unstamped) = &mut self.watch_records.unstamped {
             unstamped.roll_back();
         }
 
         self.libraries = saved.libraries;
-        self.removals = saved.removals;
+        self.watch_records.removals = saved.removals;
         self.clock = saved.clock;
         self.settled_ms = saved.settled_ms;
         self.division = saved.division;
-        self.expired_keys = saved.expired_keys;
-        self.last_write = saved.last_write;
+        self.activity = saved.activity;
     }
 }
 

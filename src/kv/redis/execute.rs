@@ -152,7 +152,7 @@ impl<'a> Executor<'a> {
         if self.cx.version < cluster_version::V8_ISOLATION {
             return self.notices.len();
         }
-        self.notices.len() + self.cx.keyspace.others.len()
+        self.notices.len() + self.cx.keyspace.others().len()
     }
 
     fn on_overdue(&mut self, overdue: Overdue) {
@@ -241,19 +241,13 @@ impl<'a> Executor<'a> {
         // Earlier versions overlook a key that was written and has expired, but is still stored.
         let counts_stamp = is_live || self.cx.version >= cluster_version::V7_DATABASES;
 
-        let database = watched.database;
-        let key = watched.key;
+        let Watched { database, key, revision, .. } = *watched;
         // The answer would tell when a key was changed.
         let allowed = self.cx.allow_in([Some(database)], Right::Read, Range::one(key));
         allowed.is_err()
             || is_modified && counts_stamp
             || !is_live && watched.left_ms.is_some()
-            || self.cx.keyspace.has_unstamped_change(
-                database,
-                key,
-                value.is_some(),
-                watched.revision,
-            )
+            || self.cx.keyspace.watch_records.has_since(database, key, value.is_some(), revision)
     }
 
     fn pipeline(&mut self, job: &mut Job<&[u8]>) -> End {

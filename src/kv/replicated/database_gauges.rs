@@ -62,7 +62,7 @@ impl Kv {
         ]);
 
         let mut has_several = !keyspace.settings.is_empty();
-        for (number, store) in keyspace.others.iter().filter(|(_, store)| store.len() > 0) {
+        for (number, store) in keyspace.others().iter().filter(|(_, store)| store.len() > 0) {
             let with_ttl = store.details().map_or(0, |details| details.deadlines.keys());
             gauges.push((&names(*number).keys, store.len() as u64));
             gauges.push((&names(*number).expiring_keys, with_ttl as u64));
@@ -118,8 +118,8 @@ impl Kv {
         });
 
         ttls.chain([
-            ("expired_keys", self.keyspace.expired_keys),
-            ("last_write", self.keyspace.last_write),
+            ("expired_keys", self.keyspace.activity.expired_keys),
+            ("last_write", self.keyspace.activity.last_write),
         ])
         .collect()
     }

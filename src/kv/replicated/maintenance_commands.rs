@@ -25,7 +25,7 @@ impl Kv {
             && let Some(offset_ms) = self.keyspace.clock.offset_ms
         {
             // Earlier outages have extended the TTLs, and stay uncounted.
-            self.keyspace.outages.note_bounds(offset_ms, None);
+            self.keyspace.change_outages(|outages| outages.note_bounds(offset_ms, None));
         }
 
         self.version = self.version.max(cluster_version);
@@ -179,7 +179,7 @@ impl Kv {
                 self.set_clock(offset_ms, None, false)
             }
             Maintenance::IgnoreOutage => {
-                self.keyspace.outages.ignore_next();
+                self.keyspace.change_outages(|outages| outages.ignore_next());
                 Reply::Done
             }
             Maintenance::Restore { database, keys, revision } => {
@@ -268,10 +268,8 @@ impl Kv {
     }
 
     fn count_outage(&mut self, offset_ms: i64) {
-        let mut outages = self.keyspace.outages;
-        outages.count(offset_ms);
-        self.local.last_outage_ms = outages.total_ms - self.keyspace.outages.total_ms;
-        self.keyspace.set_outages(outages);
+        self.local.last_outage_ms =
+            self.keyspace.change_outages(|outages| outages.count(offset_ms));
     }
 
     fn set_clock(&mut self, offset_ms: i64, ceiling_ms: Option<i64>, may_go_back: bool) -> Reply {
@@ -280,7 +278,7 @@ impl Kv {
         }
         self.keyspace.clock.set(offset_ms, may_go_back);
         if self.version >= cluster_version::V10_OUTAGES {
-            self.keyspace.outages.note_bounds(offset_ms, ceiling_ms);
+            self.keyspace.change_outages(|outages| outages.note_bounds(offset_ms, ceiling_ms));
         }
         Reply::Done
     }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::describe;
 use super::etcd;
-use super::keyspace::{Keyspace, Replacement};
+use super::keyspace::Keyspace;
 use super::redis::execute::reading::Read;
 use super::redis::request;
 use super::redis::state::RedisState;
@@ -333,7 +333,7 @@ impl Kv {
         self.last = at;
         self.local.audited.clear();
         self.local.before_compaction.take_if(|(_, until)| *until <= at.time_ms);
-        self.keyspace.replacements.clear();
+        self.keyspace.clear_replacements();
         self.sessions.purge_expired(at.time_ms, &self.limits);
         self.redis.uploads.expire(at.time_ms);
         at
@@ -576,9 +576,7 @@ impl StateMachine for Kv {
     }
 
     fn take_garbage(&mut self) -> Option<Box<dyn Send>> {
-        let replacements = &mut self.keyspace.replacements;
-        let has_flush = replacements.iter().any(|change| matches!(change, Replacement::Flush(_)));
-        has_flush.then(|| Box::new(std::mem::take(replacements)) as _)
+        self.keyspace.take_flushed()
     }
 
     fn query(&self, now_ms: u64, query: &Bytes) -> Reply {

@@ -17,8 +17,10 @@ impl Kv {
             Self { sessions: Sessions::default(), local: Default::default(), ..self.clone() };
         let keyspace = &mut copy.keyspace;
         keyspace.all_mut().for_each(|store| keys.move_to(store, self.last));
-        keyspace.replacements.clear();
-        keyspace.unstamped.iter_mut().for_each(|unstamped| *unstamped = Default::default());
+        keyspace.clear_replacements();
+        if let Some(unstamped) = &mut keyspace.watch_records.unstamped {
+            *unstamped = Default::default();
+        }
         keyspace.evictions_mut().for_each(|eviction| eviction.forget_all());
         // `kvcli restore` of the undo's file would replace newer function libraries by these.
         keyspace.libraries = Default::default();

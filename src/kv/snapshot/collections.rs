@@ -40,7 +40,7 @@ impl Writer<'_> {
     }
 
     pub(super) fn redis_state(&mut self, state: &Snapshot) -> io::Result<()> {
-        for (number, store) in &state.keyspace.others {
+        for (number, store) in state.keyspace.others() {
             self.bytes(&[*number])?;
             let details = store.details().expect("every database has details");
             self.detailed_store(store, details, false, None)?;
@@ -150,7 +150,7 @@ impl Reader<'_> {
     ) -> io::Result<RedisState> {
         let mut previous = 0;
         while let Some(number) = self.next_database(previous)? {
-            keyspace.others.insert(number, self.detailed_store(last, false)?.numbered(number));
+            *keyspace.database_mut(number) = self.detailed_store(last, false)?.numbered(number);
             previous = number;
         }
 

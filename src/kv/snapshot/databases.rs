@@ -82,7 +82,7 @@ impl Reader<'_> {
 
         let unstamped = Unstamped::from_numbers(|| self.u64())?;
         let unstamped = unstamped.ok_or_else(|| invalid("the recent deletions are malformed"))?;
-        state.keyspace.unstamped = Some(unstamped);
+        state.keyspace.watch_records.unstamped = Some(unstamped);
         Ok(())
     }
 }

@@ -213,7 +213,9 @@ impl Snapshot {
             return Err(invalid("its last fork or checkpoint lies in the future"));
         }
 
-        let mut keyspace = Keyspace { db0: store, last_write: last.index, ..Keyspace::default() };
+        let mut keyspace = Keyspace::default();
+        keyspace.db0 = store;
+        keyspace.activity.last_write = last.index;
         let redis = input.has_collections().then(|| input.redis_state(&mut keyspace, last));
         let redis = redis.transpose()?.unwrap_or_default();
         if input.etcd.is_some_and(|etcd| etcd.since.max(etcd.compacted) > last.index) {
@@ -246,7 +248,7 @@ impl Snapshot {
                 return Err(invalid("it has erased more than was compacted"));
             }
             state.keyspace.db0.details_mut().history.erased = extension.erased;
-            state.keyspace.set_outages(extension.outages);
+            state.keyspace.change_outages(|outages| *outages = extension.outages);
             state.keyspace.division = Some(extension.division);
             state.users.raise_to_v8();
             state.users.restore_limits(&extension.user_limits).map_err(invalid)?;

@@ -25,7 +25,8 @@ fn limits() -> Limits {
 }
 
 fn new_keyspace() -> Keyspace {
-    let mut keyspace = Keyspace { unstamped: Some(Unstamped::default()), ..Keyspace::default() };
+    let mut keyspace = Keyspace::default();
+    keyspace.watch_records.unstamped = Some(Unstamped::default());
     let (index, time_ms) = (1, 0);
     keyspace.db0.raise(At { index, time_ms });
     keyspace.db0.details_mut().deadlines.grant(LEASE, 100, u64::MAX);
@@ -98,7 +99,7 @@ fn summary(keyspace: &Keyspace) -> u64 {
         .chain(keyspace.division.iter().flat_map(|it| it.numbers()))
         .chain(keyspace.eviction.numbers());
     numbers.for_each(|number| digest.number(number));
-    digest.number(keyspace.expired_keys);
+    digest.number(keyspace.activity.expired_keys);
     digest.finish()
 }
 

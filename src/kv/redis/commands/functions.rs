@@ -72,7 +72,7 @@ fn put(cx: &mut Context, words: Words) -> Outcome {
     }
 
     cx.keyspace.libraries = all;
-    cx.keyspace.last_write = cx.at.index;
+    cx.keyspace.activity.last_write = cx.at.index;
     Ok(Value::OK)
 }
 
@@ -85,7 +85,7 @@ fn delete(cx: &mut Context, words: Words) -> Outcome {
     }
 
     budget::work(ENTRY_WORK * (before - libraries.function_count()));
-    cx.keyspace.last_write = cx.at.index;
+    cx.keyspace.activity.last_write = cx.at.index;
     Ok(Value::OK)
 }
 
@@ -95,7 +95,7 @@ fn flush(cx: &mut Context, _: Words) -> Outcome {
         cx.allow_admin()?;
     }
     cx.keyspace.libraries = Libraries::default();
-    cx.keyspace.last_write = cx.at.index;
+    cx.keyspace.activity.last_write = cx.at.index;
     Ok(Value::OK)
 }
 

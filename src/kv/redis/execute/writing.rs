@@ -22,7 +22,7 @@ impl Executor<'_> {
         // Changes of consumer groups cause no notice. A null reply has delivered nothing.
         if spec.group == "stream" && !matches!(result, Err(_) | Ok(Value::Null | Value::NullArray))
         {
-            self.cx.keyspace.last_write = self.cx.at.index;
+            self.cx.keyspace.activity.last_write = self.cx.at.index;
         }
         self.take_notices();
         result

@@ -8,7 +8,6 @@ pub(crate) mod uploads;
 use crate::kv::data::digest::Digest;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::removals::Removals;
-use crate::kv::keyspace::unstamped::Unstamped;
 use crate::kv::policy::cluster_version::V6_BUDGET;
 use crate::resp::binary::Reader;
 use libraries::Libraries;
@@ -28,16 +27,14 @@ impl RedisState {
     /// An upper bound on the size of [`encode`](Self::encode) without the libraries, plus the size
     /// of the records for `WATCH`.
     pub fn encoded_size(&self, keyspace: &Keyspace) -> u64 {
-        let unstamped = keyspace.unstamped.as_ref().map_or(0, Unstamped::size);
-        (keyspace.removals.size() + unstamped + self.scripts.size() + self.subscribers.size())
-            as u64
+        (keyspace.watch_records.size() + self.scripts.size() + self.subscribers.size()) as u64
     }
 
     /// Encodes the scripts and the subscribers. The format puts the keyspace's removals and
     /// libraries among them.
     pub fn encode(&self, keyspace: &Keyspace, version: u32) -> Vec<u8> {
         let mut out = Vec::new();
-        keyspace.removals.encode(&mut out);
+        keyspace.watch_records.removals.encode(&mut out);
         self.scripts.encode(version >= V6_BUDGET, &mut out);
         if version >= V6_BUDGET {
             keyspace.libraries.encode(&mut out);
@@ -50,7 +47,7 @@ impl RedisState {
     /// [`encode`](Self::encode) writes exactly these bytes for some state.
     pub fn decode(bytes: &[u8], keyspace: &mut Keyspace, version: u32) -> Option<Self> {
         let input = &mut Reader(bytes);
-        keyspace.removals = Removals::decode(input)?;
+        keyspace.watch_records.removals = Removals::decode(input)?;
         let scripts = ScriptCache::decode(input, version >= V6_BUDGET)?;
         if version >= V6_BUDGET {
             keyspace.libraries = Libraries::decode(input)?;
@@ -62,8 +59,8 @@ impl RedisState {
 
     /// Hashes all that cluster versions 5 and 6 have added to the state, also in the keyspace.
     pub fn digest(&self, keyspace: &Keyspace, version: u32, digest: &mut Digest) {
-        digest.number(keyspace.others.len() as u64);
-        for (number, store) in &keyspace.others {
+        digest.number(keyspace.others().len() as u64);
+        for (number, store) in keyspace.others() {
             digest.number((*number).into());
             store.digest(digest);
         }
