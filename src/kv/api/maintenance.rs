@@ -139,6 +139,11 @@ impl Maintenance {
         codec::to_bytes(&(PREFIX, self))
     }
 
+    /// Encodes the command with a node as its sender.
+    pub(in crate::kv) fn by_node(self) -> Bytes {
+        Principal::Node.with_header(&self.to_bytes())
+    }
+
     /// The revision of this command, if any but a fork would have the revision `next`.
     pub(in crate::kv) fn revision(self, next: Revision) -> Revision {
         let (unix_ms, clock) = match self {

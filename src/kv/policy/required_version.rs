@@ -56,23 +56,23 @@ fn of_anonymous(command: &[u8]) -> u32 {
         Ok(variant) if variant == u32::from(administration::PREFIX) => of_administration(command),
         Ok(variant) if variant == u32::from(etcd::request::PREFIX) => V6_BUDGET,
         Ok(variant) if variant == u32::from(read_sample::PREFIX) => V6_BUDGET,
-        Ok(variant) if variant == u32::from(maintenance::PREFIX) => {
-            match Maintenance::decode(command) {
-                Some((_, Maintenance::Quota(_) | Maintenance::MemoryLimit { .. })) => V4_QUOTA,
-                Some((_, Maintenance::Clock { .. } | Maintenance::HistorySize { .. })) => V6_BUDGET,
-                Some((
-                    _,
-                    Maintenance::ShortFork { .. }
-                    | Maintenance::ReleaseHistory
-                    | Maintenance::Restore { .. },
-                )) => V7_DATABASES,
-                Some((_, Maintenance::EvictionThreshold { .. })) => V8_ISOLATION,
-                Some((_, Maintenance::EndOutage { .. } | Maintenance::IgnoreOutage)) => V10_OUTAGES,
-                Some((_, Maintenance::ClockBounds { .. })) => V11_BOUNDS,
-                _ => V3_MAINTENANCE,
-            }
-        }
+        Ok(variant) if variant == u32::from(maintenance::PREFIX) => Maintenance::decode(command)
+            .map_or(V3_MAINTENANCE, |(_, command)| of_maintenance(command)),
         _ => of_user_change(command),
+    }
+}
+
+pub(in crate::kv) fn of_maintenance(command: Maintenance) -> u32 {
+    match command {
+        Maintenance::Fork { .. } | Maintenance::Checkpoint => V3_MAINTENANCE,
+        Maintenance::Quota(_) | Maintenance::MemoryLimit { .. } => V4_QUOTA,
+        Maintenance::Clock { .. } | Maintenance::HistorySize { .. } => V6_BUDGET,
+        Maintenance::ShortFork { .. }
+        | Maintenance::ReleaseHistory
+        | Maintenance::Restore { .. } => V7_DATABASES,
+        Maintenance::EvictionThreshold { .. } => V8_ISOLATION,
+        Maintenance::EndOutage { .. } | Maintenance::IgnoreOutage => V10_OUTAGES,
+        Maintenance::ClockBounds { .. } => V11_BOUNDS,
     }
 }
 

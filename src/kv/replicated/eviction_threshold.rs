@@ -15,14 +15,10 @@ use crate::kv::keyspace::evict::{self, Write, evictable_percent};
 use crate::kv::keyspace::shares::Share;
 use crate::kv::policy::cluster_version;
 use crate::machine::{At, Caches};
-use crate::users::Principal;
 
 /// The commands that raise and lower the threshold.
-static COMMANDS: LazyLock<[Bytes; 2]> = LazyLock::new(|| {
-    [false, true].map(|lower| {
-        Principal::Node.with_header(&Maintenance::EvictionThreshold { lower }.to_bytes())
-    })
-});
+static COMMANDS: LazyLock<[Bytes; 2]> =
+    LazyLock::new(|| [false, true].map(|lower| Maintenance::EvictionThreshold { lower }.by_node()));
 
 /// A share whose policy can evict keys, and by how many bytes it exceeds its floor.
 struct Cache {
@@ -35,14 +31,7 @@ impl Kv {
         self.maintenance?.eviction_threshold
     }
 
-    pub(super) fn move_eviction_threshold(&mut self, principal: Principal, lower: bool) -> Reply {
-        if principal != Principal::Node {
-            return Reply::Denied("only a node can report its memory".into());
-        }
-        if self.version < cluster_version::V8_ISOLATION {
-            return Reply::NotYet;
-        }
-
+    pub(super) fn move_eviction_threshold(&mut self, lower: bool) -> Reply {
         let current = self.eviction_threshold();
         let next = if lower {
             let usage = self.keyspace.usage();

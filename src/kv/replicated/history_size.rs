@@ -21,20 +21,9 @@ const HISTORY_SHARE: u64 = 8;
 const UNKNOWN_SPARE: u64 = 256 << 20;
 
 pub(super) static RELEASE: LazyLock<Bytes> =
-    LazyLock::new(|| Principal::Node.with_header(&Maintenance::ReleaseHistory.to_bytes()));
+    LazyLock::new(|| Maintenance::ReleaseHistory.by_node());
 
 impl Kv {
-    pub(super) fn release_history(&mut self, principal: Principal) -> Reply {
-        if principal != Principal::Node {
-            return Reply::Denied("only a node can report a lack of space".into());
-        }
-        if self.version < cluster_version::V7_DATABASES {
-            return Reply::NotYet;
-        }
-        self.keyspace.db0.details_mut().history.release(self.limits.history_bytes);
-        Reply::Done
-    }
-
     pub(super) fn set_history_size(&mut self, principal: Principal, bytes: Option<u64>) -> Reply {
         let memory = self.quota().and_then(|quota| quota.memory);
         let quota = self.base_quota(&self.limits_with(bytes));

@@ -11,12 +11,31 @@ use crate::kv::history::feed::Feed;
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::QuotaState;
+use crate::kv::policy::required_version;
 use crate::kv::replicated::audit;
 use crate::kv::replicated::maintenance_state::MaintenanceState;
 use crate::kv::sessions::Sessions;
 use crate::machine::{At, ClockBounds, OutageCommands, StateMachine};
 use crate::users::Principal;
 use crate::wire::codec;
+
+/// What a command does, if only nodes may submit it.
+fn task_of_nodes(command: Maintenance) -> Option<&'static str> {
+    match command {
+        Maintenance::Fork { .. } | Maintenance::ShortFork { .. } => Some("start a new history"),
+        Maintenance::MemoryLimit { .. } => Some("report a memory limit"),
+        Maintenance::EvictionThreshold { .. } => Some("report its memory"),
+        Maintenance::ReleaseHistory => Some("report a lack of space"),
+        Maintenance::Clock { .. }
+        | Maintenance::ClockBounds { .. }
+        | Maintenance::EndOutage { .. }
+        | Maintenance::IgnoreOutage => Some("set the clock"),
+        Maintenance::Checkpoint
+        | Maintenance::Quota(_)
+        | Maintenance::HistorySize { .. }
+        | Maintenance::Restore { .. } => None,
+    }
+}
 
 impl Kv {
     pub(super) fn raise_to(&mut self, cluster_version: u32) -> Reply {
@@ -91,17 +110,16 @@ impl Kv {
             return Reply::NotYet;
         };
 
+        if principal != Principal::Node
+            && let Some(task) = task_of_nodes(command)
+        {
+            return Reply::Denied(format!("only a node can {task}"));
+        }
+        if self.version < required_version::of_maintenance(command) {
+            return Reply::NotYet;
+        }
+
         match command {
-            Maintenance::Fork { .. } | Maintenance::ShortFork { .. }
-                if principal != Principal::Node =>
-            {
-                Reply::Denied("only a node can start a new history".into())
-            }
-            Maintenance::ShortFork { .. } | Maintenance::Restore { .. }
-                if self.version < cluster_version::V7_DATABASES =>
-            {
-                Reply::NotYet
-            }
             Maintenance::Fork { .. } | Maintenance::ShortFork { .. } => {
                 let revision = command.revision(self.last.index);
                 self.local.audited.push(audit::cluster_restore(self.last.index));
@@ -135,9 +153,6 @@ impl Kv {
                 }
                 reply
             }
-            Maintenance::MemoryLimit { .. } if principal != Principal::Node => {
-                Reply::Denied("only a node can report a memory limit".into())
-            }
             Maintenance::MemoryLimit { bytes } => {
                 let Some(quota) = &mut state.quota else {
                     return Reply::NotYet;
@@ -148,22 +163,6 @@ impl Kv {
                 }
                 quota.memory = bytes;
                 Reply::Done
-            }
-            Maintenance::Clock { .. }
-            | Maintenance::ClockBounds { .. }
-            | Maintenance::EndOutage { .. }
-            | Maintenance::IgnoreOutage
-                if principal != Principal::Node =>
-            {
-                Reply::Denied("only a node can set the clock".into())
-            }
-            Maintenance::EndOutage { .. } | Maintenance::IgnoreOutage
-                if self.version < cluster_version::V10_OUTAGES =>
-            {
-                Reply::NotYet
-            }
-            Maintenance::ClockBounds { .. } if self.version < cluster_version::V11_BOUNDS => {
-                Reply::NotYet
             }
             Maintenance::ClockBounds { offset_ms, ceiling_ms, may_go_back, ends_outage } => {
                 if ends_outage {
@@ -191,10 +190,11 @@ impl Kv {
                 self.local.audited.push(record);
                 reply
             }
-            Maintenance::EvictionThreshold { lower } => {
-                self.move_eviction_threshold(principal, lower)
+            Maintenance::EvictionThreshold { lower } => self.move_eviction_threshold(lower),
+            Maintenance::ReleaseHistory => {
+                self.keyspace.db0.details_mut().history.release(self.limits.history_bytes);
+                Reply::Done
             }
-            Maintenance::ReleaseHistory => self.release_history(principal),
             Maintenance::HistorySize { bytes } => {
                 let before = self.limits.history_bytes;
                 let reply = self.set_history_size(principal, bytes);
@@ -239,31 +239,23 @@ impl Kv {
 
     /// The clock commands of this cluster version, if it counts outages.
     pub(super) fn outage_commands(&self) -> Option<OutageCommands> {
-        fn of_node(command: Maintenance) -> Bytes {
-            Principal::Node.with_header(&command.to_bytes())
-        }
-
         let has_ceiling = self.version >= cluster_version::V11_BOUNDS;
         let set: fn(ClockBounds) -> Bytes = if has_ceiling {
             |ClockBounds { offset_ms, ceiling_ms, may_go_back, ends_outage }| {
-                of_node(Maintenance::ClockBounds {
-                    offset_ms,
-                    ceiling_ms,
-                    may_go_back,
-                    ends_outage,
-                })
+                Maintenance::ClockBounds { offset_ms, ceiling_ms, may_go_back, ends_outage }
+                    .by_node()
             }
         } else {
             |ClockBounds { offset_ms, may_go_back, ends_outage, .. }| {
-                of_node(if ends_outage {
-                    Maintenance::EndOutage { offset_ms }
+                if ends_outage {
+                    Maintenance::EndOutage { offset_ms }.by_node()
                 } else {
-                    Maintenance::Clock { offset_ms, may_go_back }
-                })
+                    Maintenance::Clock { offset_ms, may_go_back }.by_node()
+                }
             }
         };
         let since = cluster_version::V10_OUTAGES;
-        let ignore = || of_node(Maintenance::IgnoreOutage);
+        let ignore = || Maintenance::IgnoreOutage.by_node();
         (self.version >= since).then_some(OutageCommands { since, has_ceiling, set, ignore })
     }
 
@@ -273,9 +265,6 @@ impl Kv {
     }
 
     fn set_clock(&mut self, offset_ms: i64, ceiling_ms: Option<i64>, may_go_back: bool) -> Reply {
-        if self.version < cluster_version::V6_BUDGET {
-            return Reply::NotYet;
-        }
         self.keyspace.clock.set(offset_ms, may_go_back);
         if self.version >= cluster_version::V10_OUTAGES {
             self.keyspace.change_outages(|outages| outages.note_bounds(offset_ms, ceiling_ms));

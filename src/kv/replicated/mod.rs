@@ -457,8 +457,7 @@ impl StateMachine for Kv {
     /// The next expiry, checkpoint, or step of an eviction or compaction, whichever comes first.
     fn due(&self) -> Option<(u64, Bytes)> {
         // The node asks after every batch, so the command is encoded only once.
-        static CHECKPOINT: LazyLock<Bytes> =
-            LazyLock::new(|| Principal::Node.with_header(&Maintenance::Checkpoint.to_bytes()));
+        static CHECKPOINT: LazyLock<Bytes> = LazyLock::new(|| Maintenance::Checkpoint.by_node());
 
         let expiry = self.pending_compaction().map(|_| self.last.time_ms);
         let expiry = expiry.or_else(|| self.keyspace.first_deadline());
@@ -518,12 +517,11 @@ impl StateMachine for Kv {
     }
 
     fn limit_memory(bytes: Option<u64>) -> Option<Bytes> {
-        Some(Principal::Node.with_header(&Maintenance::MemoryLimit { bytes }.to_bytes()))
+        Some(Maintenance::MemoryLimit { bytes }.by_node())
     }
 
     fn set_unix_clock(offset_ms: i64, may_go_back: bool) -> Option<Bytes> {
-        let command = Maintenance::Clock { offset_ms, may_go_back };
-        Some(Principal::Node.with_header(&command.to_bytes()))
+        Some(Maintenance::Clock { offset_ms, may_go_back }.by_node())
     }
 
     fn may_grow(command: &[u8]) -> bool {
@@ -555,7 +553,7 @@ impl StateMachine for Kv {
             cluster_version::V7_DATABASES.. => Maintenance::ShortFork { unix_ms },
             _ => Maintenance::Fork { unix_ms },
         };
-        (last_fork <= after).then(|| Principal::Node.with_header(&fork.to_bytes()))
+        (last_fork <= after).then(|| fork.by_node())
     }
 
     fn index_offset(&self) -> u64 {
