@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::name::check_name;
@@ -126,8 +125,7 @@ impl Users {
     /// # Errors
     /// If the users violate an invariant.
     pub fn restored(users: Vec<User>, last: UserId) -> Result<Self, String> {
-        let ids = users.iter().map(|user| user.id);
-        let in_order = ids.clone().zip(ids.skip(1)).all(|(one, next)| one < next);
+        let in_order = users.is_sorted_by(|one, next| one.id < next.id);
         let (first, newest) = (users.first(), users.last());
         if !in_order
             || first.is_some_and(|user| user.id == 0)
@@ -190,7 +188,7 @@ impl Users {
         name: &str,
         hash: &str,
     ) -> Result<(), String> {
-        let own = principal.user().and_then(|id| self.get(id));
+        let own = self.of(principal);
         let Some(user) = own.filter(|user| user.name == name && !user.is_admin()) else {
             return self.allow_all(principal);
         };
@@ -212,9 +210,8 @@ impl Users {
             return Ok(());
         }
 
-        let administrator = Grant { right: Right::Admin, prefix: Bytes::new() };
         let mut begun = self.clone();
-        begun.add(index, name, password, &[administrator])?;
+        begun.add(index, name, password, &[Grant::admin()])?;
         *self = begun;
         Ok(())
     }

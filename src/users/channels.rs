@@ -84,7 +84,7 @@ impl Users {
         right: Right,
         test: impl Fn(&[u8]) -> bool,
     ) -> bool {
-        let Some(user) = principal.user().and_then(|id| self.get(id)) else {
+        let Some(user) = self.of(principal) else {
             return self.allow_all(principal).is_ok();
         };
         let mut grants = self.key_grants(user, database);

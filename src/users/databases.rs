@@ -89,7 +89,7 @@ impl Users {
         prefix: &Bytes,
     ) -> Result<Vec<Bytes>, String> {
         self.allow_any(principal)?;
-        let Some(user) = principal.user().and_then(|id| self.get(id)) else {
+        let Some(user) = self.of(principal) else {
             return Ok(vec![prefix.clone()]);
         };
 

@@ -90,6 +90,10 @@ impl Grant {
         Self { right: Right::Admin, prefix: BACKUP.into() }
     }
 
+    pub(crate) fn admin() -> Self {
+        Self { right: Right::Admin, prefix: Bytes::new() }
+    }
+
     /// Whether this is [`backup`](Self::backup).
     pub fn is_backup(&self) -> bool {
         self.right == Right::Admin && self.prefix == BACKUP
@@ -181,6 +185,11 @@ impl Users {
     pub fn get(&self, id: UserId) -> Option<&User> {
         let users = &self.0.users;
         Some(&users[users.binary_search_by_key(&id, |user| user.id).ok()?])
+    }
+
+    /// The user for whom a principal acts; `None` for a node, an anonymous client or a removed user.
+    pub(crate) fn of(&self, principal: Principal) -> Option<&User> {
+        self.get(principal.user()?)
     }
 
     /// The user with this name.
@@ -301,8 +310,7 @@ impl Users {
 
     /// Whether the principal is a user who may access no key at all.
     pub(crate) fn lacks_grants(&self, principal: Principal) -> bool {
-        let user = principal.user().and_then(|id| self.get(id));
-        user.is_some_and(|user| {
+        self.of(principal).is_some_and(|user| {
             user.grants.iter().all(Grant::is_backup) && self.database_grants(user.id).is_empty()
         })
     }

@@ -118,7 +118,7 @@ impl PendingChanges {
     }
 
     fn name_of(&self, principal: Principal) -> Option<&str> {
-        Some(self.users.get(principal.user()?)?.name.as_str())
+        Some(self.users.of(principal)?.name.as_str())
     }
 
     /// Whether the principal may be an administrator after the commands so far.

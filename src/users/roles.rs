@@ -239,10 +239,6 @@ impl Roles {
     }
 }
 
-fn administrator() -> Grant {
-    Grant { right: Right::Admin, prefix: Bytes::new() }
-}
-
 impl Users {
     pub(crate) fn roles(&self) -> &Roles {
         &self.0.roles
@@ -335,7 +331,7 @@ impl Users {
                 id,
                 name,
                 password,
-                grants: Vec::from_iter(is_admin.then(administrator)),
+                grants: Vec::from_iter(is_admin.then(Grant::admin)),
             });
             self.set_database_grants(id, grants)?;
         }
@@ -347,7 +343,7 @@ impl Users {
     fn change_active(&mut self, index: UserId, change: &RoleChange) -> Result<(), String> {
         let is_admin = |name: &str| self.named(name).is_some_and(User::is_admin);
         let name = change.user().unwrap_or("").to_string();
-        let grant = administrator();
+        let grant = Grant::admin();
         let is_root_role = change.role() == Some(ROOT);
 
         let native = match change.clone() {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::kv::api::numbers::{LeaseId, Revision};
 use crate::kv::api::scan::{Page, Scan};
-use crate::kv::api::transaction::{Failure, Transacted, Transaction, TransactionOf};
+use crate::kv::api::transaction::{Failure, Step, Transacted, Transaction, TransactionOf};
 use crate::kv::api::watch::Changes;
 use crate::users::{self, User};
 use crate::wire::codec::{self, DecodeError};
@@ -289,6 +289,21 @@ impl Query {
     /// Whether the query needs cluster version 2.
     pub(in crate::kv) fn needs_version_2(&self) -> bool {
         !matches!(self, Self::Get { .. } | Self::Scan(_))
+    }
+
+    /// Visits the keys that the query gets, which count as uses for eviction. Scans do not count.
+    pub(in crate::kv) fn for_each_get(&self, visit: impl Fn(&[u8])) {
+        match self {
+            Self::Get { key } => visit(key),
+            Self::Transact(transaction) => {
+                for step in transaction.all_steps() {
+                    if let Step::Get { key } = step {
+                        visit(key);
+                    }
+                }
+            }
+            _ => {}
+        }
     }
 
     /// Encodes the query, to be sent to a server.

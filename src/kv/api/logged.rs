@@ -60,6 +60,12 @@ impl<'a> Logged<'a> {
     }
 }
 
+/// Decodes a [native](Logged::Native) command without its principal; `None` if it is malformed.
+pub(in crate::kv) fn native_command(command: &[u8]) -> Option<CommandOf<&[u8]>> {
+    let (_, body) = Principal::read(command).ok()?;
+    CommandOf::decode(body).ok()
+}
+
 /// The sender of a command and its change of the user table; `None` if it cannot make one.
 pub(in crate::kv) fn user_command(command: &[u8]) -> Option<(Principal, UserCommand)> {
     let (sender, body) = Principal::read(command).ok()?;

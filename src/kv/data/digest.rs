@@ -12,6 +12,13 @@ impl Digest {
         Self(0xcbf2_9ce4_8422_2325)
     }
 
+    /// The hash of these parts together.
+    pub fn of(parts: &[&[u8]]) -> u64 {
+        let mut digest = Self::new();
+        parts.iter().for_each(|part| digest.bytes(part));
+        digest.finish()
+    }
+
     /// Adds bytes as they are. If their length is not fixed, add the length first with
     /// [`number`](Self::number). Otherwise two states would have the same digest if they differ
     /// only in where one field ends and the next one starts.
@@ -23,6 +30,10 @@ impl Digest {
 
     pub fn number(&mut self, number: u64) {
         self.bytes(&number.to_le_bytes());
+    }
+
+    pub fn numbers(&mut self, numbers: impl IntoIterator<Item = u64>) {
+        numbers.into_iter().for_each(|number| self.number(number));
     }
 
     pub fn finish(self) -> u64 {

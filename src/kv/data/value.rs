@@ -25,7 +25,7 @@ use crate::kv::collection::{Collection, Kind};
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::Key;
 use crate::kv::data::rope::{CHUNK, Rope};
-use crate::kv::data::stamp::Stamp;
+use crate::kv::data::stamp::{Stamp, Until};
 use crate::kv::policy::budget;
 use crate::kv::policy::cluster_version::V8_ISOLATION;
 use crate::kv::policy::quota::{SHORT_VALUE, string_overhead};
@@ -209,6 +209,11 @@ impl Value {
     /// See [`ValueRef::stamp`].
     pub fn stamp(&self) -> Option<Stamp> {
         self.by_ref().stamp()
+    }
+
+    /// When the key with this value ends.
+    pub fn until(&self) -> Until {
+        self.stamp().map_or(Until::Deleted, |stamp| stamp.until)
     }
 
     /// Where a large string keeps its count as a HyperLogLog. A change of the string empties it.

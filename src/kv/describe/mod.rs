@@ -283,12 +283,11 @@ fn operation(op: &OpOf<&[u8]>) -> String {
 
 /// A transaction, by its first step and the number of all.
 fn steps<B: AsRef<[u8]>>(transaction: &TransactionOf<B>) -> String {
-    let all = transaction.then.iter().chain(&transaction.otherwise);
-    let more = match all.clone().count() {
+    let more = match transaction.all_steps().count() {
         0 | 1 => String::new(),
         count => format!(" ({count} steps)"),
     };
-    let first = all.into_iter().next().map(step);
+    let first = transaction.all_steps().next().map(step);
     first.unwrap_or_else(|| "a transaction without a key".into()) + &more
 }
 

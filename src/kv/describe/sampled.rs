@@ -85,8 +85,7 @@ fn steps<B: AsRef<[u8]>>(transaction: &TransactionOf<B>) -> Command {
         [only] => step(only).0,
         _ => "native txn",
     };
-    let all = transaction.then.iter().chain(&transaction.otherwise);
-    Command::new(name, 0, all.filter_map(|each| step(each).1))
+    Command::new(name, 0, transaction.all_steps().filter_map(|each| step(each).1))
 }
 
 fn step<B>(step: &StepOf<B>) -> (&'static str, Option<&B>) {

@@ -48,10 +48,7 @@ impl<'a> Change<'a> {
 
     /// The bytes of the keys and values in its event.
     pub fn bytes(&self, with_previous: bool) -> usize {
-        let now = match self.event.now {
-            Now::Value(value) => value.len(),
-            Now::Deleted | Now::Expired => 0,
-        };
+        let now = self.event.new_len();
         let previous = self.event.previous.filter(|_| with_previous);
         self.key().len() + now + previous.map_or(0, |value| self.key().len() + value.len())
     }

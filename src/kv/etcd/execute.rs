@@ -84,7 +84,7 @@ impl<'a> Executor<'a> {
     /// Whether the principal is a user who may write no key.
     fn only_reads(self) -> bool {
         let may_write = |grant: &Grant| grant.right >= Right::Write;
-        let user = self.principal.user().and_then(|id| self.users.get(id));
+        let user = self.users.of(self.principal);
         user.is_some_and(|user| !self.users.key_grants(user, Some(0)).any(may_write))
     }
 

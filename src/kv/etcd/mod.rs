@@ -72,7 +72,7 @@ impl State {
     }
 
     pub fn digest(&self, details: &Details, digest: &mut Digest) {
-        self.numbers().into_iter().for_each(|number| digest.number(number));
+        digest.numbers(self.numbers());
         let events = details.history.iter();
         let stamps = events.filter_map(|event| self.previous_stamp(&event, details));
         stamps.for_each(|stamp| stamp.digest(digest));

@@ -334,11 +334,7 @@ impl<'a> Envelope<'a> {
     pub fn open(command: &'a [u8]) -> Option<Self> {
         let (principal, command) = Principal::read(command).ok()?;
         let mut input = Reader(command.strip_prefix(&[PREFIX])?);
-        let numbers = SessionSeq {
-            session: input.number()?,
-            seq: input.number()?,
-            lowest_unanswered: input.number()?,
-        };
+        let numbers = SessionSeq::read(&mut input)?;
         let body = Some(input.0).filter(|body| !body.is_empty())?;
         Some(Self { principal, numbers, body })
     }

@@ -81,6 +81,15 @@ pub(in crate::kv) enum Now<'a> {
     Expired,
 }
 
+impl<'a> Now<'a> {
+    pub fn value(self) -> Option<ValueRef<'a>> {
+        match self {
+            Self::Value(value) => Some(value),
+            Self::Deleted | Self::Expired => None,
+        }
+    }
+}
+
 impl<'a> Event<'a> {
     /// A change with its whole [size](Self::size) as its weight, as below cluster version 7.
     pub fn new(
@@ -98,11 +107,8 @@ impl<'a> Event<'a> {
         self.meta.weight as usize
     }
 
-    fn new_len(&self) -> usize {
-        match self.now {
-            Now::Value(value) => value.len(),
-            Now::Deleted | Now::Expired => 0,
-        }
+    pub fn new_len(&self) -> usize {
+        self.now.value().map_or(0, ValueRef::len)
     }
 
     /// The bytes of the key and both values, with the overhead.

@@ -307,10 +307,7 @@ impl History {
             self.len -= 1;
             self.bytes -= event.weight();
             self.remove_credit(&event);
-            let value = match event.now {
-                Now::Value(value) => Some(value.to_owned()),
-                Now::Deleted | Now::Expired => None,
-            };
+            let value = event.now.value().map(ValueRef::to_owned);
             let previous = event.previous.map(ValueRef::to_owned);
             let has_expired = matches!(event.now, Now::Expired);
             changes.add(Key::new(event.key), previous, value, has_expired);
@@ -489,7 +486,7 @@ impl History {
             retention.digest(digest);
         }
         if let Some(credit) = &self.credit {
-            credit.numbers().for_each(|number| digest.number(number));
+            digest.numbers(credit.numbers());
         }
     }
 }

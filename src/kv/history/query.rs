@@ -335,10 +335,7 @@ impl machine::Events<Reply> for Events {
 
 impl<'a> Event<'a> {
     fn weight_in(&self, watch: &Watch) -> usize {
-        let now = match self.now {
-            Now::Value(value) if watch.values != Values::None => value.len(),
-            _ => 0,
-        };
+        let now = if watch.values == Values::None { 0 } else { self.new_len() };
         let previous = self.previous_for(watch.values).map_or(0, ValueRef::len);
         CHANGE_OVERHEAD + self.key.len() + now + previous
     }

@@ -44,9 +44,7 @@ impl Retention {
     pub(super) fn digest(&self, digest: &mut Digest) {
         let borrowed = self.borrowed as u64;
         let unknown = self.deletions.unknown;
-        for number in [self.forgotten_ms, self.borrows_until_ms, borrowed, unknown] {
-            digest.number(number);
-        }
+        digest.numbers([self.forgotten_ms, self.borrows_until_ms, borrowed, unknown]);
         digest.number(self.paused_until_ms);
         for (first, (last, revision)) in self.deletions.spans() {
             digest.bytes(&first);

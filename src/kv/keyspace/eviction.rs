@@ -128,10 +128,7 @@ pub(in crate::kv) struct Eviction {
 }
 
 fn hash_of(database: u8, key: &[u8]) -> u64 {
-    let mut digest = Digest::new();
-    digest.bytes(&[database]);
-    digest.bytes(key);
-    digest.finish()
+    Digest::of(&[&[database], key])
 }
 
 /// What [`Eviction::roll_back`] needs besides the journal.

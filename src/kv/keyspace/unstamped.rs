@@ -85,12 +85,6 @@ enum Undo {
     Copy(Box<Unstamped>),
 }
 
-fn hash_of(key: &[u8]) -> u64 {
-    let mut digest = Digest::new();
-    digest.bytes(key);
-    digest.finish()
-}
-
 impl Unstamped {
     pub(super) fn save(&mut self) {
         self.undo = Undo::Pending(Vec::new());
@@ -109,7 +103,7 @@ impl Unstamped {
     }
 
     pub fn add(&mut self, of: (u8, Kind), key: &[u8], revision: Revision) {
-        let record = (of, hash_of(key), revision);
+        let record = (of, Digest::of(&[key]), revision);
         let Undo::Pending(pending) = &mut self.undo else {
             return self.insert(record);
         };
@@ -138,7 +132,7 @@ impl Unstamped {
 
     /// Whether the key may have had a change of this kind after `revision`.
     pub fn has_since(&self, of: (u8, Kind), key: &[u8], revision: Revision) -> bool {
-        let hash = hash_of(key);
+        let hash = Digest::of(&[key]);
         self.records.get(&of).is_some_and(|records| {
             let later = records.generations.iter().filter(|generation| generation.last > revision);
             let mut changes = later.filter_map(|generation| generation.keys.get(&hash));

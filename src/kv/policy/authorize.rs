@@ -6,8 +6,6 @@
 //! needs write permission on all its keys. As in etcd, the keys alone decide about a lease without
 //! an owner, which is imported or predates the first user.
 
-use bytes::Bytes;
-
 use crate::kv::api::command::{OpOf, Query};
 use crate::kv::api::numbers::LeaseId;
 use crate::kv::api::scan::Scan;
@@ -88,16 +86,14 @@ impl Authorizer<'_> {
         for condition in &transaction.conditions {
             self.one(Right::Read, condition.key.as_ref())?;
         }
-        let mut steps = transaction.then.iter().chain(&transaction.otherwise);
-        steps.try_for_each(|step| self.step(step))
+        transaction.all_steps().try_for_each(|step| self.step(step))
     }
 
     fn step<B: AsRef<[u8]>>(&self, step: &StepOf<B>) -> Verdict {
-        let owned = |end: &Option<B>| end.as_ref().map(|end| end.as_ref().to_vec());
         match step {
             StepOf::Get { key } => self.one(Right::Read, key.as_ref()),
-            StepOf::Range { start, end: to, .. } => {
-                self.range(Right::Read, start.as_ref(), owned(to).as_deref())
+            StepOf::Range { start, end, .. } => {
+                self.range(Right::Read, start.as_ref(), end.as_ref().map(B::as_ref))
             }
             StepOf::Put { key, life, .. } | StepOf::Expire { key, life } => {
                 if let Life::Lease(lease) = life {
@@ -120,16 +116,15 @@ impl Authorizer<'_> {
                 self.one(Right::Write, to.as_ref())?;
                 self.lease_of(from.as_ref())
             }
-            StepOf::DeleteRange { start, end: to } => {
-                self.range(Right::Write, start.as_ref(), owned(to).as_deref())
+            StepOf::DeleteRange { start, end } => {
+                self.range(Right::Write, start.as_ref(), end.as_ref().map(B::as_ref))
             }
             StepOf::Grant { .. } => self.database(),
             StepOf::Renew { lease } => self.lease(*lease),
             StepOf::Revoke { lease } => {
                 self.lease_with_keys(*lease, Right::Write, usize::MAX)?;
-                let lease =
-                    self.store.details().and_then(|details| details.deadlines.lease(*lease));
-                let mut keys = lease.into_iter().flat_map(|lease| lease.keys.iter());
+                let mut keys =
+                    self.store.lease(*lease).into_iter().flat_map(|lease| lease.keys.iter());
                 keys.try_for_each(|(key, ())| self.one(Right::Write, key))
             }
         }
@@ -152,8 +147,7 @@ impl Authorizer<'_> {
 
     /// Whoever attaches a key could keep others from revoking a lease without an owner.
     pub fn attach(&self, id: LeaseId) -> Verdict {
-        let lease = self.store.details().and_then(|details| details.deadlines.lease(id));
-        if lease.is_some_and(|lease| Some(lease.owner) == self.principal.user()) {
+        if self.store.lease(id).is_some_and(|lease| Some(lease.owner) == self.principal.user()) {
             return self.database();
         }
         self.lease_with_keys(id, Right::Write, 1)
@@ -167,9 +161,8 @@ impl Authorizer<'_> {
         }
 
         self.lease(id)?;
-        let lease = self.store.details().and_then(|details| details.deadlines.lease(id));
-        let user = self.principal.user().and_then(|id| self.users.get(id));
-        let Some((Lease { keys, .. }, user)) = lease.zip(user) else {
+        let user = self.users.of(self.principal);
+        let Some((Lease { keys, .. }, user)) = self.store.lease(id).zip(user) else {
             return Ok(());
         };
 
@@ -198,9 +191,7 @@ impl Authorizer<'_> {
     /// An imported lease needs the right on its first `count` keys. A missing lease passes.
     fn owner(&self, id: LeaseId, right: Right, count: usize) -> Verdict {
         self.database()?;
-        let details = self.store.details();
-        let lease = details.and_then(|details| details.deadlines.lease(id));
-        let is_allowed = lease.is_none_or(|lease| match lease.owner {
+        let is_allowed = self.store.lease(id).is_none_or(|lease| match lease.owner {
             // The lease has no owner.
             0 => true,
             Lease::IMPORTED => {
@@ -218,7 +209,5 @@ impl Authorizer<'_> {
 
 /// Authorizes a watch.
 pub(in crate::kv) fn watch(users: &Users, principal: Principal, watch: &Watch) -> Verdict {
-    let end: Option<&Bytes> = watch.end.as_ref();
-    let range = Range::new(&watch.start, end.map(|end| &end[..]));
-    users.allow(principal, Right::Read, range)
+    users.allow(principal, Right::Read, Range::new(&watch.start, watch.end.as_deref()))
 }

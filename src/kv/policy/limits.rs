@@ -328,8 +328,7 @@ impl Limits {
         &self,
         transaction: &TransactionOf<B>,
     ) -> Result<(), String> {
-        let mut steps = transaction.then.iter().chain(&transaction.otherwise);
-        if steps.all(StepOf::only_reads) {
+        if transaction.all_steps().all(StepOf::only_reads) {
             self.check_transaction(transaction)
         } else {
             Err("a query changes nothing: send this transaction as a command".into())

@@ -13,7 +13,7 @@ use super::state::RedisState;
 use crate::kv::collection::{Collection, Kind};
 use crate::kv::data::digest::mix;
 use crate::kv::data::key::Key;
-use crate::kv::data::stamp::{Stamp, Until};
+use crate::kv::data::stamp::Until;
 use crate::kv::data::tree::PREFETCHED;
 use crate::kv::data::value;
 use crate::kv::history::Now;
@@ -49,12 +49,15 @@ pub(super) const OVER_MAXMEMORY: &str = "OOM command not allowed when used memor
 
 /// The work of checking one of a principal's permissions.
 pub(super) fn permission_work(users: &Users, principal: Principal) -> usize {
-    let user = principal.user().and_then(|id| users.get(id));
-    let grants = user.into_iter().flat_map(|user| {
+    let grants = users.of(principal).into_iter().flat_map(|user| {
         let limited = users.database_grants(user.id).iter();
         user.grants.iter().chain(limited.map(|limited| &limited.grant))
     });
     grants.map(|grant| 10 + grant.prefix.len() / 16).sum()
+}
+
+pub(super) fn refusal(why: impl std::fmt::Display) -> Stop {
+    Stop::Refused(format!("ERR {why}"))
 }
 
 pub(super) fn denied(why: String) -> Stop {
@@ -274,7 +277,7 @@ impl<'a> Context<'a> {
 
     /// Refuses a name that no key can have.
     pub fn check_key(&self, key: &[u8]) -> Outcome<()> {
-        self.limits.check_key(key).map_err(|why| Stop::Refused(format!("ERR {why}")))
+        self.limits.check_key(key).map_err(refusal)
     }
 
     /// A number below `bound`, from SplitMix64.
@@ -348,8 +351,7 @@ impl<'a> Context<'a> {
 
     /// Whether the key's own TTL has run out.
     fn is_past(&self, value: &value::Value) -> bool {
-        let until = value.stamp().map(|stamp| stamp.until);
-        matches!(until, Some(Until::Time(end)) if end < self.ttl_time())
+        matches!(value.until(), Until::Time(end) if end < self.ttl_time())
     }
 
     /// Deletes a key that has expired, so that a write does not build on its value or its TTL.
@@ -427,8 +429,7 @@ impl<'a> Context<'a> {
 
     /// How long a key lives; `None` if the key is missing.
     pub fn until(&self, key: &[u8]) -> Outcome<Option<Until>> {
-        let until = |stamp: Option<Stamp>| stamp.map_or(Until::Deleted, |stamp| stamp.until);
-        Ok(self.value(key)?.map(|value| until(value.stamp())))
+        Ok(self.value(key)?.map(value::Value::until))
     }
 
     /// A key's value, which must be a string.

@@ -104,10 +104,7 @@ impl<'a> Envelope<'a> {
         }
 
         let mut input = Reader(input.0.strip_prefix(&[PREFIX])?);
-        let session = input.number()?;
-        let seq = input.number()?;
-        let lowest_unanswered = input.number()?;
-        let numbers = SessionSeq { session, seq, lowest_unanswered };
+        let numbers = SessionSeq::read(&mut input)?;
         Some(Self {
             principal,
             numbers,
@@ -120,6 +117,13 @@ impl<'a> Envelope<'a> {
 }
 
 impl SessionSeq {
+    /// Reads the numbers that follow the prefix of a Redis or an etcd command.
+    #[inline]
+    pub(in crate::kv) fn read(input: &mut Reader) -> Option<Self> {
+        let (session, seq) = (input.number()?, input.number()?);
+        Some(Self { session, seq, lowest_unanswered: input.number()? })
+    }
+
     /// The command with this body.
     pub fn command(self, body: &[u8]) -> Bytes {
         self.command_after(Vec::new(), body)

@@ -24,8 +24,7 @@ pub(in crate::kv) fn is_audited(op: &OpOf<&[u8]>) -> bool {
     match op {
         OpOf::ChangeUsers(_) => true,
         OpOf::Transact(transaction) => {
-            let mut steps = transaction.then.iter().chain(&transaction.otherwise);
-            steps.any(|step| matches!(step, StepOf::DeleteRange { .. }))
+            transaction.all_steps().any(|step| matches!(step, StepOf::DeleteRange { .. }))
         }
         _ => false,
     }
@@ -74,7 +73,7 @@ fn range_deleted(
     reply: &Reply,
 ) -> Option<Record> {
     let Reply::Transacted(transacted) = reply else {
-        let is_flush = transaction.then.iter().chain(&transaction.otherwise).any(deletes_all);
+        let is_flush = transaction.all_steps().any(deletes_all);
         return is_flush.then(|| concluded(record(Event::Flush), reply));
     };
 
@@ -197,13 +196,8 @@ fn right(grant: &Grant) -> Vec<u8> {
 
 /// The record of the administrator that the nodes create from their settings.
 pub(in crate::kv) fn first_user(name: &str, password: &str) -> Record {
-    let right = Right::Admin;
-    let prefix = bytes::Bytes::new();
-    let change = Change::Add {
-        name: name.into(),
-        password: password.into(),
-        grants: vec![Grant { right, prefix }],
-    };
+    let grants = vec![Grant::admin()];
+    let change = Change::Add { name: name.into(), password: password.into(), grants };
     let record = Record::new(Event::User, Principal::Node, &Users::default());
     user_change(record, &change)
 }

@@ -12,7 +12,7 @@ use super::{Kv, renewals};
 use crate::kv::SessionSeq;
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Reply, SessionId};
-use crate::kv::api::logged::{Logged, user_command};
+use crate::kv::api::logged::{Logged, native_command, user_command};
 use crate::kv::api::maintenance::Maintenance;
 use crate::kv::api::numbers::{LeaseId, Revision};
 use crate::kv::api::transaction::{StepOf, TransactionOf};
@@ -184,7 +184,7 @@ impl EarlyRenewals {
     }
 
     fn deadlines(&self) -> Option<&Deadlines> {
-        Some(&self.copy.as_ref()?.keyspace.db0.details()?.deadlines)
+        self.copy.as_ref()?.keyspace.db0.deadlines()
     }
 
     fn will_exist(&self, id: LeaseId, at: At) -> bool {
@@ -223,13 +223,13 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
             Some(Request::Revoke(id)) => Effect::Revokes(find(id).into_iter().collect()),
             _ => Effect::Nothing,
         },
-        Logged::Native => match Principal::read(command).map(|(_, body)| CommandOf::decode(body)) {
-            Ok(Ok(CommandOf::OpenSession | CommandOf::KeepAlive { .. })) => {
+        Logged::Native => match native_command(command) {
+            Some(CommandOf::OpenSession | CommandOf::KeepAlive { .. }) => {
                 Effect::Renews(Vec::new())
             }
-            Ok(Ok(CommandOf::Execute { op, .. })) => effect_of_op(&op),
+            Some(CommandOf::Execute { op, .. }) => effect_of_op(&op),
             // Any user can send a `Raise` that changes nothing, which must not delay renewals.
-            Ok(Ok(CommandOf::Raise { cluster_version })) if cluster_version > kv.version => {
+            Some(CommandOf::Raise { cluster_version }) if cluster_version > kv.version => {
                 Effect::Unknown
             }
             _ => Effect::Nothing,
@@ -244,7 +244,7 @@ fn effect_of_op(op: &OpOf<&[u8]>) -> Effect {
 
     let mut renewed = Vec::new();
     let mut revoked = Vec::new();
-    for step in transaction.then.iter().chain(&transaction.otherwise) {
+    for step in transaction.all_steps() {
         match step {
             StepOf::Renew { lease } => renewed.push(*lease),
             StepOf::Revoke { lease } => revoked.push(*lease),

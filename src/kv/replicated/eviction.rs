@@ -4,8 +4,7 @@
 use bytes::Bytes;
 
 use super::{Kv, LOG_TIME_MS};
-use crate::kv::api::command::{Command, Query, Reply};
-use crate::kv::api::transaction::Step;
+use crate::kv::api::command::{Command, Reply};
 use crate::kv::keyspace::evict::{self, Write};
 use crate::kv::keyspace::eviction::Eviction;
 use crate::kv::keyspace::read_sample::Read;
@@ -87,21 +86,6 @@ impl Kv {
         // A missing key may have any length, so its name could make the sample too large to log.
         if eviction.is_on() && store.value(key).is_some() {
             eviction.note_read(0, key);
-        }
-    }
-
-    /// Offers the existing keys that a native query gets to the sample. Scans do not count as uses.
-    pub(super) fn note_reads(&self, query: &Query) {
-        match query {
-            Query::Get { key } => self.note_read(key),
-            Query::Transact(transaction) => {
-                for step in transaction.then.iter().chain(&transaction.otherwise) {
-                    if let Step::Get { key } = step {
-                        self.note_read(key);
-                    }
-                }
-            }
-            _ => {}
         }
     }
 }

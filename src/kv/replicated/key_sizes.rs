@@ -127,7 +127,7 @@ fn page_of<'a>(
 
         let bytes = store.usage_of_key(&key, value);
         page.database = database;
-        let without_ttl = value.stamp().is_none_or(|stamp| stamp.until == Until::Deleted).into();
+        let without_ttl = u64::from(value.until() == Until::Deleted);
         add_to_group(&mut page, name, Size { keys: 1, bytes, without_ttl });
         let describe = || {
             let collection = value.kind_and_len().map(|(kind, len)| (kind.name(), len));

@@ -20,7 +20,7 @@ use super::redis::state::RedisState;
 use super::redis::table::{GROW, SCRIPT, SLOW};
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{Command, CommandOf, Query, Reply};
-use crate::kv::api::logged::{Logged, user_command};
+use crate::kv::api::logged::{Logged, native_command, user_command};
 use crate::kv::api::maintenance::{Maintenance, Quota};
 use crate::kv::data::digest::Digest;
 use crate::kv::history::feed::Feed;
@@ -527,8 +527,8 @@ impl StateMachine for Kv {
     fn may_grow(command: &[u8]) -> bool {
         match Logged::open(command) {
             Logged::Native => {
-                let command = Principal::read(command).map(|(_, body)| CommandOf::decode(body));
-                matches!(command, Ok(Ok(CommandOf::Execute { op, .. })) if op.may_grow())
+                let command = native_command(command);
+                matches!(command, Some(CommandOf::Execute { op, .. }) if op.may_grow())
             }
             Logged::Redis(envelope) => envelope.traits.are(GROW),
             Logged::Etcd(envelope) => envelope.may_grow(),
@@ -762,15 +762,15 @@ impl StateMachine for Kv {
 
         if self.version >= cluster_version::V7_DATABASES {
             digest.bytes(&self.snapshot().encode_of_users());
-            self.keyspace.numbers_since_v7().for_each(|number| digest.number(number));
+            digest.numbers(self.keyspace.numbers_since_v7());
         }
         if let Some(division) = &self.keyspace.division {
-            division.numbers().for_each(|number| digest.number(number));
+            digest.numbers(division.numbers());
         }
         if self.version >= cluster_version::V10_OUTAGES {
-            self.keyspace.numbers_since_v10(self.version).for_each(|number| digest.number(number));
+            digest.numbers(self.keyspace.numbers_since_v10(self.version));
         }
-        self.users.limit_numbers().for_each(|number| digest.number(number));
+        digest.numbers(self.users.limit_numbers());
 
         self.sessions.digest(self.last.time_ms, self.limits.session_ttl_ms, &mut digest);
         digest.finish()

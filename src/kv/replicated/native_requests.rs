@@ -6,6 +6,7 @@ use super::{Kv, renewals};
 use crate::kv::SessionSeq;
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Query, Reply};
+use crate::kv::api::logged::native_command;
 use crate::kv::api::maintenance::Maintenance;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::guard::Guard;
@@ -127,7 +128,7 @@ impl Kv {
             return Some(Reply::NotYet);
         }
 
-        self.note_reads(&query);
+        query.for_each_get(|key| self.note_read(key));
         let settled_ms = self.keyspace.settled_ms;
         match query {
             Query::Get { key } => match self.limits.check_key(&key) {
@@ -163,8 +164,7 @@ pub(super) fn is_slow(command: &[u8]) -> bool {
     // A step takes more than a byte, so most commands need no decoding.
     command.len() > FEW_STEPS
         && matches!(
-            Principal::read(command).map(|(_, body)| CommandOf::decode(body)),
-            Ok(Ok(CommandOf::Execute { op, .. })) if op.may_exceed_budget()
+            native_command(command), Some(CommandOf::Execute { op, .. }) if op.may_exceed_budget()
         )
 }
 
@@ -253,15 +253,16 @@ pub(crate) fn concerns_users(command: &[u8]) -> bool {
             || matches!(command, Administration::ChangeRoles(..) | Administration::Limit(..));
     }
 
-    let native = Principal::read(command).map(|(_, body)| CommandOf::<&[u8]>::decode(body));
     matches!(
         Maintenance::decode(command),
         Some((_, Maintenance::Fork { .. } | Maintenance::ShortFork { .. }))
     ) || matches!(
-        native,
-        Ok(Ok(CommandOf::Raise { .. }
-            | CommandOf::Begin { .. }
-            | CommandOf::Execute { op: OpOf::ChangeUsers(_), .. }))
+        native_command(command),
+        Some(
+            CommandOf::Raise { .. }
+                | CommandOf::Begin { .. }
+                | CommandOf::Execute { op: OpOf::ChangeUsers(_), .. }
+        )
     )
 }
 

@@ -10,12 +10,11 @@
 use super::Kv;
 use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Reply};
-use crate::kv::api::logged::Logged;
+use crate::kv::api::logged::{Logged, native_command};
 use crate::kv::api::transaction::StepOf;
 use crate::kv::policy::cluster_version::{V7_DATABASES, V8_ISOLATION};
 use crate::kv::redis::upload::Upload;
 use crate::machine::At;
-use crate::users::Principal;
 
 /// A longer native command is not decoded to find out whether it only renews.
 const MAX_NATIVE: usize = 4096;
@@ -25,13 +24,11 @@ pub(super) fn only_renews(command: &[u8], version: u32) -> bool {
     match Logged::open(command) {
         Logged::Etcd(envelope) => envelope.renews(),
         Logged::Administration(_, Administration::AddTokenKey(_)) => version >= V8_ISOLATION,
-        Logged::Native if command.len() <= MAX_NATIVE => {
-            match Principal::read(command).map(|(_, body)| CommandOf::decode(body)) {
-                Ok(Ok(CommandOf::OpenSession | CommandOf::KeepAlive { .. })) => true,
-                Ok(Ok(CommandOf::Execute { op, .. })) => is_renewal(&op),
-                _ => false,
-            }
-        }
+        Logged::Native if command.len() <= MAX_NATIVE => match native_command(command) {
+            Some(CommandOf::OpenSession | CommandOf::KeepAlive { .. }) => true,
+            Some(CommandOf::Execute { op, .. }) => is_renewal(&op),
+            _ => false,
+        },
         _ => false,
     }
 }

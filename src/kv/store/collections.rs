@@ -90,8 +90,7 @@ impl Store {
         let compared = compared
             .filter(|condition| matches!(condition.test, TestOf::Value(_)))
             .map(|condition| &condition.key);
-        let steps = transaction.then.iter().chain(&transaction.otherwise);
-        let read = steps.filter_map(|step| match step {
+        let read = transaction.all_steps().filter_map(|step| match step {
             StepOf::Get { key }
             | StepOf::Append { key, .. }
             | StepOf::Add { key, .. }

@@ -10,7 +10,6 @@
 
 use super::Store;
 use crate::kv::data::key::MapKey;
-use crate::kv::data::stamp::Until;
 use crate::kv::data::value::Value;
 
 /// A larger value is moved in steps of its own, so that a leaf's step stays short.
@@ -62,8 +61,7 @@ impl Store {
                 return;
             };
             if !has_copy && let Some(details) = &mut self.details {
-                let until = value.stamp().map_or(Until::Deleted, |stamp| stamp.until);
-                details.deadlines.share_key(key, until, value.first_field_end());
+                details.deadlines.share_key(key, value.until(), value.first_field_end());
             }
 
             let mut piece = Some(0);

@@ -420,9 +420,7 @@ impl Deadlines {
     pub fn digest(&self, digest: &mut Digest) {
         digest.number(self.leases.len() as u64);
         for (id, lease) in self.leases_from(0) {
-            digest.number(id);
-            digest.number(lease.ttl_ms);
-            digest.number(lease.ends_ms);
+            digest.numbers([id, lease.ttl_ms, lease.ends_ms]);
             if lease.owner != 0 {
                 digest.number(lease.owner);
             }

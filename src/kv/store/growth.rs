@@ -21,13 +21,12 @@ pub(in crate::kv) const STEP_GROWTH: u64 = 512;
 impl Store {
     /// The bytes that count against the quota.
     pub fn usage(&self) -> u64 {
-        let index = self.details().map(|details| details.deadlines.index_bytes());
-        self.contents() + index.unwrap_or(0)
+        self.contents() + self.deadlines().map_or(0, |deadlines| deadlines.index_bytes())
     }
 
     /// One key's part of the [`usage`](Self::usage), with its entries in the index of deadlines.
     pub fn usage_of_key(&self, name: &[u8], value: &Value) -> u64 {
-        let expires = value.stamp().is_some_and(|stamp| stamp.until != Until::Deleted);
+        let expires = value.until() != Until::Deleted;
         let deadlines = u64::from(expires) + u64::from(value.first_field_end().is_some());
         Totals::of(name, value).charge(self.version)
             + deadlines * (DEADLINE_OVERHEAD + name.len() as u64)
@@ -42,7 +41,7 @@ impl Store {
 
     /// Whether more than `count` keys, or more than `count` hash fields, are overdue.
     pub fn has_more_overdue(&self, count: usize, at: At) -> bool {
-        let Some(deadlines) = self.details().map(|details| &details.deadlines) else {
+        let Some(deadlines) = self.deadlines() else {
             return false;
         };
         let mut fields = 0;
@@ -73,8 +72,7 @@ impl Store {
     }
 
     fn has_backlog(&self, at: At) -> bool {
-        let deadlines = self.details().map(|details| &details.deadlines);
-        deadlines.is_some_and(|deadlines| deadlines.are_more_due(EXPIRED_AT_ONCE, at.time_ms))
+        self.deadlines().is_some_and(|all| all.are_more_due(EXPIRED_AT_ONCE, at.time_ms))
     }
 }
 
@@ -84,9 +82,7 @@ pub(in crate::kv) fn most_growth(source: &Bytes, op: &OpOf<&[u8]>, limits: &Limi
         matches!(step, StepOf::Overwrite { .. } | StepOf::Copy { .. } | StepOf::AddDecimal { .. })
     };
     let derived = match op {
-        OpOf::Transact(transaction)
-            if transaction.then.iter().chain(&transaction.otherwise).any(is_derived) =>
-        {
+        OpOf::Transact(transaction) if transaction.all_steps().any(is_derived) => {
             2 * limits.max_answers()
         }
         _ => 0,
@@ -114,7 +110,7 @@ impl<B> OpOf<B> {
     pub(in crate::kv) fn sets_expiry(&self) -> bool {
         let sets = |step: &StepOf<B>| matches!(step, StepOf::Expire { .. });
         matches!(self, Self::Transact(transaction)
-            if transaction.then.iter().chain(&transaction.otherwise).any(sets))
+            if transaction.all_steps().any(sets))
     }
 
     /// Whether there is a state in which the operation adds to the store's contents.
@@ -139,9 +135,7 @@ impl<B> OpOf<B> {
         match self {
             Self::Get { .. } | Self::Delete { .. } | Self::ChangeUsers(_) => false,
             Self::Put { .. } | Self::Append { .. } | Self::Cas { .. } => true,
-            Self::Transact(transaction) => {
-                transaction.then.iter().chain(&transaction.otherwise).any(may_grow)
-            }
+            Self::Transact(transaction) => transaction.all_steps().any(may_grow),
         }
     }
 }

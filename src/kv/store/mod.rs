@@ -166,6 +166,15 @@ impl Store {
         self.details.as_ref()
     }
 
+    /// The index of TTLs and leases; `None` at cluster version 1.
+    pub fn deadlines(&self) -> Option<&Deadlines> {
+        Some(&self.details()?.deadlines)
+    }
+
+    pub fn lease(&self, id: LeaseId) -> Option<&expiry::Lease> {
+        self.deadlines()?.lease(id)
+    }
+
     /// Enables cluster version 2. Idempotent.
     pub fn raise(&mut self, at: At) {
         self.details.get_or_insert_with(|| Details::new(at.index));
@@ -269,8 +278,7 @@ impl Store {
         limits: &Limits,
     ) {
         while left > 0
-            && let Some(due) =
-                self.details().and_then(|details| next(&details.deadlines, at.time_ms))
+            && let Some(due) = self.deadlines().and_then(|deadlines| next(deadlines, at.time_ms))
         {
             let removed = match due {
                 Due::Key(key) => usize::from(self.remove(at, &key, Now::Expired)),

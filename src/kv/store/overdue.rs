@@ -40,16 +40,13 @@ impl Store {
     }
 
     fn is_overdue(&self, value: &Value, cluster_ms: u64) -> bool {
-        let until = value.stamp().map(|stamp| stamp.until);
-        matches!(until, Some(Until::Time(end)) if end < self.ttl_time(cluster_ms))
+        matches!(value.until(), Until::Time(end) if end < self.ttl_time(cluster_ms))
     }
 
     /// Whether any key is [hidden](Self::hides). Usually none is, which spares reading each stamp.
     pub(super) fn hides_any(&self, settled_ms: u64) -> bool {
         self.version >= V10_OUTAGES
-            && self
-                .details()
-                .is_some_and(|details| details.deadlines.are_more_keys_due(0, settled_ms))
+            && self.deadlines().is_some_and(|deadlines| deadlines.are_more_keys_due(0, settled_ms))
     }
 
     /// Whether the key with this value counts as missing.
@@ -76,8 +73,7 @@ impl Store {
                 self.expire_if_overdue(at, key);
             }
             OpOf::Transact(transaction) => {
-                let steps = transaction.then.iter().chain(&transaction.otherwise);
-                for key in steps.flat_map(named_keys).flatten() {
+                for key in transaction.all_steps().flat_map(named_keys).flatten() {
                     self.expire_if_overdue(at, key);
                 }
             }

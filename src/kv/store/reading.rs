@@ -69,8 +69,7 @@ impl Store {
 
     /// Leases from the id `from` on, at most `limit` of them, or as many as the server allows.
     pub fn leases(&self, now_ms: u64, from: LeaseId, limit: u32) -> Vec<Lease> {
-        let details = self.details().into_iter();
-        let leases = details.flat_map(|details| details.deadlines.leases_from(from));
+        let leases = self.deadlines().into_iter().flat_map(|all| all.leases_from(from));
         let listed = leases.map(|(id, lease)| Lease {
             id,
             ttl_ms: lease.ttl_ms,
@@ -83,9 +82,7 @@ impl Store {
     /// One page of the keys of a lease, without their values: as many as there is room for, but at
     /// least one.
     pub fn lease_keys(&self, id: LeaseId, start: &[u8], mut room: usize) -> Result<Page, Failure> {
-        let details = self.details();
-        let lease = details.and_then(|details| details.deadlines.lease(id));
-        let lease = lease.ok_or(Failure::NoLease(id))?;
+        let lease = self.lease(id).ok_or(Failure::NoLease(id))?;
 
         let mut page = Page::default();
         for (key, ()) in lease.keys.range(start, None) {

@@ -118,7 +118,7 @@ fn the_first_native_user_drops_the_inactive_ones() {
     let add = Change::Add {
         name: "admin".into(),
         password: String::new(),
-        grants: vec![administrator()],
+        grants: vec![crate::users::Grant::admin()],
     };
     table.users.change(9, Principal::Node, &add).unwrap();
     table.change(Enable);

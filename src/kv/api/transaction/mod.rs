@@ -310,6 +310,13 @@ impl Condition {
     }
 }
 
+impl<B> TransactionOf<B> {
+    /// The steps of both branches.
+    pub(crate) fn all_steps(&self) -> impl Iterator<Item = &StepOf<B>> {
+        self.then.iter().chain(&self.otherwise)
+    }
+}
+
 impl<B> StepOf<B> {
     /// Whether the step changes nothing, so that a query may have it.
     pub fn only_reads(&self) -> bool {

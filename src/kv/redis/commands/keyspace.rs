@@ -63,7 +63,7 @@ const FLUSH_BYTES: isize = 1 << 20;
 fn candidates(cx: &Context, pattern: &Pattern) -> Outcome<(Map, Range<usize>)> {
     let (start, end) = pattern.range();
     cx.allow(Right::Read, users::Range::new(&start, end.as_deref()))?;
-    let map = cx.keys().map(|keys| keys.map().clone()).unwrap_or_default();
+    let map = contents(cx, cx.database);
     let ranks = map.rank(&start[..])..end.map_or(map.len(), |end| map.rank(&end[..]));
     Ok((map, ranks))
 }
@@ -101,9 +101,7 @@ fn keys(cx: &mut Context, words: Words) -> Outcome {
 
 /// The lower bits of a cursor that resumes at `key`.
 fn hash_of(key: &[u8]) -> u64 {
-    let mut digest = Digest::new();
-    digest.bytes(key);
-    let hash = digest.finish();
+    let hash = Digest::of(&[key]);
     // 0 is where a scan begins and ends.
     ((hash ^ (hash >> BITS)) % (1 << HASH_BITS)).max(1)
 }
@@ -185,7 +183,7 @@ fn dbsize(cx: &mut Context, _: Words) -> Outcome {
 fn randomkey(cx: &mut Context, _: Words) -> Outcome {
     cx.allow(Right::Read, users::Range::ALL)?;
     let rank = cx.random_below(size(cx, cx.database));
-    let map = cx.keys().map(|keys| keys.map().clone()).unwrap_or_default();
+    let map = contents(cx, cx.database);
     for (key, value) in keys_from(&map, rank).chain(keys_from(&map, 0).take(rank)) {
         cx.charge_v5(1)?;
         if cx.is_live(value)? {
@@ -325,10 +323,9 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     }
 
     check_atomic(cx, keys, "use MOVE")?;
-    let until = |value: &value::Value| value.stamp().map_or(Until::Deleted, |stamp| stamp.until);
     if pair.contains(&0)
         && keys_from(cx.keyspace.db0.map(), 0)
-            .any(|(_, value)| matches!(until(value), Until::Lease(_)))
+            .any(|(_, value)| matches!(value.until(), Until::Lease(_)))
     {
         return Err("ERR a key with a lease cannot leave database 0".into());
     }
@@ -341,7 +338,7 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     }
     for (database, keys) in pair.into_iter().rev().zip(contents) {
         for (key, value) in keys_from(&keys, 0) {
-            cx.within(database, |cx| cx.put(&key, value.clone(), until(value), "move_to"))?;
+            cx.within(database, |cx| cx.put(&key, value.clone(), value.until(), "move_to"))?;
         }
     }
     Ok(Value::OK)

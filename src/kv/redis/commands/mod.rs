@@ -49,7 +49,7 @@ mod prelude {
     pub(super) use super::arguments::*;
     pub(super) use crate::kv::collection::{Collection, Kind};
     pub(super) use crate::kv::policy::budget;
-    pub(super) use crate::kv::redis::context::{Context, Outcome, Stop};
+    pub(super) use crate::kv::redis::context::{Context, Outcome, Stop, refusal};
     pub(super) use crate::kv::redis::room::Room;
     pub(super) use crate::kv::redis::table::*;
     pub(super) use crate::resp::binary::{Shape, Size};

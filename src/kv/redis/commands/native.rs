@@ -9,7 +9,7 @@ use std::ops::Deref;
 use super::prelude::*;
 use crate::kv::policy::authorize::Authorizer;
 use crate::kv::redis::context::denied;
-use crate::kv::{Life, OpOf, Query, Reply, Step, StepOf, TransactionOf};
+use crate::kv::{Life, OpOf, Query, Reply, StepOf, TransactionOf};
 use crate::wire::codec;
 
 const NATIVE: Flags = SLOW | INTERNAL | SINCE_V6;
@@ -34,10 +34,6 @@ pub(crate) fn command_for<B>(op: &OpOf<B>) -> &'static str {
     if op.may_grow() { GROWS } else { WRITES }
 }
 
-fn refusal(why: impl std::fmt::Display) -> Stop {
-    Stop::Refused(format!("ERR {why}"))
-}
-
 /// The executor keeps the history of database 0 open, which a native transaction would close.
 fn check_database(cx: &Context) -> Outcome<()> {
     if cx.database == 0 {
@@ -54,8 +50,7 @@ fn check_no_lease<B: Deref<Target = [u8]>>(transaction: &TransactionOf<B>) -> Ou
         StepOf::Grant { .. } | StepOf::Renew { .. } | StepOf::Revoke { .. } => true,
         _ => false,
     };
-    let mut steps = transaction.then.iter().chain(&transaction.otherwise);
-    if steps.any(uses_lease) {
+    if transaction.all_steps().any(uses_lease) {
         return Err(refusal(NO_LEASES));
     }
     Ok(())
@@ -117,29 +112,12 @@ fn read(cx: &mut Context, words: Words) -> Outcome {
         Query::Users => return Err(refusal(NO_KEYS)),
     };
 
-    note_reads(cx, &query);
-    encoded(cx, reply.ok_or_else(Room::exceeded)?)
-}
-
-/// Tells eviction which keys are in use.
-fn note_reads(cx: &Context, query: &Query) {
-    let note = |key: &[u8]| {
+    query.for_each_get(|key| {
         if cx.keys().is_some_and(|keys| keys.value(key).is_some()) {
             cx.keyspace.eviction_of(cx.database).note_read(cx.database, key);
         }
-    };
-
-    match query {
-        Query::Get { key } => note(key),
-        Query::Transact(transaction) => {
-            for step in transaction.then.iter().chain(&transaction.otherwise) {
-                if let Step::Get { key } = step {
-                    note(key);
-                }
-            }
-        }
-        _ => {}
-    }
+    });
+    encoded(cx, reply.ok_or_else(Room::exceeded)?)
 }
 
 fn encoded(cx: &Context, reply: Reply) -> Outcome {

@@ -66,7 +66,6 @@ fn publish(cx: &mut Context, words: Words) -> Outcome {
     let message = words[2];
     let at = cx.at;
     let origin = allow(cx, Right::Write, channel)?;
-    let refusal = |why| Stop::Refused(format!("ERR {why}"));
     cx.limits.check_value("the message", channel.len() + message.len()).map_err(refusal)?;
 
     let subscribers = &cx.state.subscribers;

@@ -247,7 +247,7 @@ fn xadd(cx: &mut Context, words: Words) -> Outcome {
         return Err("ERR The ID specified in XADD must be greater than 0-0".into());
     }
     let bytes = fields.iter().map(|field| field.len()).sum();
-    cx.limits.check_value("the entry", bytes).map_err(|why| Stop::Refused(format!("ERR {why}")))?;
+    cx.limits.check_value("the entry", bytes).map_err(refusal)?;
 
     let unix_ms = cx.unix_ms as u64;
     let version = cx.version;

@@ -31,7 +31,6 @@ fn clock(cx: &mut Context, _: Words) -> Outcome {
 /// transaction. An invalid row returns `Stop::Refused`, which rolls that transaction back; an
 /// ordinary error would commit the deletion and lose the old value.
 fn load_rows(cx: &mut Context, words: Words) -> Outcome {
-    let refusal = |why: String| Stop::Refused(format!("ERR {why}"));
     let now_ms = cx.ttl_time();
     let is_v5_or_older = cx.is_v5_or_older();
     let packs = cx.packs();
@@ -47,7 +46,7 @@ fn load_rows(cx: &mut Context, words: Words) -> Outcome {
             let split = length.and_then(|length| after.split_at_checked(length));
             let (row, after) = split.ok_or_else(|| Stop::Refused(SYNTAX.into()))?;
             if is_v5_or_older && row_type == RowType::Hash && row.len() == 3 {
-                return Err(refusal("expected [field, value]".into()));
+                return Err(refusal("expected [field, value]"));
             }
 
             let added = row_type.parse(row).and_then(|row| copy.add_row(row, now_ms, packs));
@@ -87,10 +86,10 @@ fn preview(cx: &mut Context, words: Words) -> Outcome {
     };
 
     let number = |number: u64| Value::Int(number as i64);
-    let (ttl_ms, lease) = match value.stamp().map(|stamp| stamp.until) {
-        Some(Until::Time(end)) => (number(end.saturating_sub(cx.ttl_time())), Value::Null),
-        Some(Until::Lease(id)) => (Value::Null, number(id)),
-        Some(Until::Deleted) | None => (Value::Null, Value::Null),
+    let (ttl_ms, lease) = match value.until() {
+        Until::Time(end) => (number(end.saturating_sub(cx.ttl_time())), Value::Null),
+        Until::Lease(id) => (Value::Null, number(id)),
+        Until::Deleted => (Value::Null, Value::Null),
     };
 
     let details = cx.keys().and_then(|keys| keys.details());

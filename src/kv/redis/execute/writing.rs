@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Executor;
-use crate::kv::redis::context::{Outcome, Overdue, Stop};
+use crate::kv::redis::context::{Outcome, Overdue, refusal};
 use crate::kv::redis::table::{DERIVE, GROW, Handler, Spec};
 use crate::resp::Value;
 use crate::users::{Range, Right};
@@ -40,8 +40,7 @@ impl Executor<'_> {
         if has_values && words.iter().any(|word| word.len() > max_len) {
             let keys: BTreeSet<&[u8]> = spec.keys(words).copied().collect();
             for word in words.iter().filter(|word| word.len() > max_len && !keys.contains(*word)) {
-                let checked = self.cx.limits.check_value("an argument", word.len());
-                checked.map_err(|why| Stop::Refused(format!("ERR {why}")))?;
+                self.cx.limits.check_value("an argument", word.len()).map_err(refusal)?;
             }
         }
 

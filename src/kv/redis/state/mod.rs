@@ -70,9 +70,7 @@ impl RedisState {
         if version >= V6_BUDGET {
             digest.number(V6_BUDGET.into());
             digest.bytes(&keyspace.clock.encode());
-            for number in keyspace.eviction.numbers() {
-                digest.number(number);
-            }
+            digest.numbers(keyspace.eviction.numbers());
         }
     }
 }
