@@ -11,7 +11,7 @@ use super::stream::{Consumer, Counters, Group, Id, Pending};
 use super::{Collection, Kind};
 use crate::resp::number::float;
 
-/// The longest name of a group or a consumer, as in `XGROUP`.
+/// The maximum length of a group or consumer name, because each pending entry stores both.
 const MAX_NAME: usize = 1024;
 
 pub(crate) type Row<'a> = Vec<Cow<'a, [u8]>>;
@@ -156,7 +156,8 @@ pub(crate) fn id(word: &[u8]) -> Result<Id, String> {
     id.map(|(ms, seq)| Id(ms, seq)).ok_or_else(|| not(word, "a stream id such as 1700000000000-0"))
 }
 
-fn name(word: &[u8]) -> Result<&[u8], String> {
+/// Checks the name of a group or a consumer.
+pub(in crate::kv) fn name(word: &[u8]) -> Result<&[u8], String> {
     if word.len() > MAX_NAME {
         return Err(format!("names of groups and consumers are limited to {MAX_NAME} bytes"));
     }

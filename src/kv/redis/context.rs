@@ -250,11 +250,6 @@ impl<'a> Context<'a> {
         self.allow_in([Some(self.database)], right, range)
     }
 
-    /// Requires a permission on what all databases share, such as functions.
-    pub fn allow_shared(&self, right: Right, range: Range<'_>) -> Outcome<()> {
-        self.allow_in([None], right, range)
-    }
-
     /// Requires a permission in each of these databases; see [`Users::allow_in`]. The charge does
     /// not depend on their number, which keeps it as in cluster version 6.
     pub fn allow_in(
@@ -653,6 +648,11 @@ impl<'a> Context<'a> {
     pub fn skips(&self, key: &[u8], kind: Kind) -> Outcome<bool> {
         Ok(self.caller == Caller::Woken
             && self.value(key)?.is_some_and(|value| value.kind() != Some(kind)))
+    }
+
+    /// As [`read`](Self::read), but a key that the client [skips](Self::skips) is empty.
+    pub fn read_awaited(&self, key: &[u8], kind: Kind) -> Outcome<Collection> {
+        if self.skips(key, kind)? { Ok(Collection::new(kind)) } else { self.read(key, kind) }
     }
 
     /// Ends a blocking command that found nothing. A caller that cannot wait gets `nothing`.

@@ -294,7 +294,7 @@ impl<'a> Executor<'a> {
             self.out.truncate(start);
             put_value(&mut self.out, &error);
             if is_script {
-                self.evaluation.fail_script();
+                self.evaluation.has_failed_script = true;
                 // The failed script's writes are not logged, but remain on this copy of the state,
                 // so no further command may run on it.
                 *step = Step::Effects(Effects::encode(&self.out[start..], b""));

@@ -169,6 +169,11 @@ impl<'a> MultiPop<'a> {
     }
 }
 
+/// A limit for which 0 means none.
+pub(super) fn unlimited_if_zero(limit: usize) -> usize {
+    if limit == 0 { usize::MAX } else { limit }
+}
+
 /// The count of `SRANDMEMBER` and its relatives, and whether the option `with` follows it.
 pub(super) fn random_count(words: Words, with: &str) -> Outcome<(i64, bool)> {
     let count = negatable(words[0])?;

@@ -61,6 +61,17 @@ impl Unit {
         left.ok_or_else(|| invalid(command))
     }
 
+    /// Converts a TTL to this unit. Seconds are rounded down after adding `rounding_ms`.
+    pub(super) fn of_ttl(self, left_ms: i64, unix_ms: i64, rounding_ms: i64) -> i64 {
+        let seconds = |ms: i64| ms.saturating_add(rounding_ms) / 1000;
+        match self {
+            Self::Millis => left_ms,
+            Self::Seconds => seconds(left_ms),
+            Self::AtMillis => left_ms.saturating_add(unix_ms),
+            Self::AtSeconds => seconds(left_ms.saturating_add(unix_ms)),
+        }
+    }
+
     /// As [`left_ms`](Self::left_ms), but rejects numbers below 1, as `SET` does.
     pub fn positive_ms(self, number: &[u8], unix_ms: i64, command: &str) -> Result<i64, Value> {
         match integer_arg(number)? {
@@ -126,13 +137,9 @@ fn persist(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn ttl(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
-    let seconds = |ms: i64| ms.saturating_add(500) / 1000;
-    Ok(Value::Int(match (cx.until(words[1])?.map(|until| left_ms(cx, until)), unit) {
-        (None, _) => -2,
-        (Some(None), _) => -1,
-        (Some(Some(left)), Unit::Millis) => left,
-        (Some(Some(left)), Unit::Seconds) => seconds(left),
-        (Some(Some(left)), Unit::AtMillis) => left.saturating_add(cx.unix_ms),
-        (Some(Some(left)), Unit::AtSeconds) => seconds(left.saturating_add(cx.unix_ms)),
+    Ok(Value::Int(match cx.until(words[1])?.map(|until| left_ms(cx, until)) {
+        None => -2,
+        Some(None) => -1,
+        Some(Some(left)) => unit.of_ttl(left, cx.unix_ms, 500),
     }))
 }

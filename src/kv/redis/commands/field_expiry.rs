@@ -127,7 +127,6 @@ fn ttl(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
     let names = names(&words[2..], BAD_COUNT);
     let hash = cx.read_fields(words[1], Kind::Hash, names.as_deref().unwrap_or_default())?;
 
-    let seconds = |ms: i64| ms.saturating_add(999) / 1000;
     let results = names?.iter().map(|name| {
         if hash.field(name).is_none() {
             return NO_FIELD;
@@ -137,13 +136,7 @@ fn ttl(cx: &mut Context, words: Words, unit: Unit) -> Outcome {
         };
 
         let left = end.saturating_sub(cx.ttl_time()).min(i64::MAX as u64) as i64;
-        let unix_ms = left.saturating_add(cx.unix_ms);
-        match unit {
-            Unit::Millis => left,
-            Unit::Seconds => seconds(left),
-            Unit::AtMillis => unix_ms,
-            Unit::AtSeconds => seconds(unix_ms),
-        }
+        unit.of_ttl(left, cx.unix_ms, 999)
     });
     cx.room.array(results.map(Value::Int))
 }

@@ -103,7 +103,8 @@ fn allow_code(cx: &Context) -> Outcome<()> {
     if cx.keyspace.libraries.is_empty() {
         return Ok(());
     }
-    cx.allow_shared(Right::Read, Range::ALL)
+    // All databases share the libraries.
+    cx.allow_in([None], Right::Read, Range::ALL)
 }
 
 fn dump(cx: &mut Context, _: Words) -> Outcome {

@@ -6,6 +6,7 @@ use super::pages::Page;
 use super::prelude::*;
 use super::stream_info::advanced;
 use super::streams::{id, id_or_end};
+use crate::kv::collection::rows;
 use crate::kv::collection::stream::{Fields, Group, Id, Pending, incremented};
 use crate::kv::policy::cluster_version::V11_BOUNDS;
 use crate::kv::redis::context::Caller;
@@ -23,16 +24,8 @@ pub const ROWS: Rows = &[
         "Delivers entries to a consumer, or waits for one"),
 ];
 
-/// The maximum length of a group or consumer name, because each pending entry stores both.
-const MAX_NAME: usize = 1024;
-
 pub(super) fn check_name(name: &[u8]) -> Outcome<()> {
-    match name.len() {
-        ..=MAX_NAME => Ok(()),
-        _ => {
-            Err(format!("ERR names of groups and consumers are limited to {MAX_NAME} bytes").into())
-        }
-    }
+    rows::name(name).map(drop).map_err(|why| format!("ERR {why}").into())
 }
 
 /// An upper bound on what a pending entry counts against the quota.
@@ -101,9 +94,7 @@ impl<'a> Read<'a> {
             return Err(unbalanced(cx, in_group).into());
         }
         (read.keys, read.ids) = options.0.split_at(options.0.len() / 2);
-        if read.count == 0 {
-            read.count = usize::MAX;
-        }
+        read.count = unlimited_if_zero(read.count);
         Ok(read)
     }
 
@@ -146,11 +137,7 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
 
     let mut positions = Vec::new();
     for (key, word) in read.keys.iter().zip(read.ids) {
-        let stream = if cx.skips(key, Kind::Stream)? {
-            Collection::new(Kind::Stream)
-        } else {
-            cx.read(key, Kind::Stream)?
-        };
+        let stream = cx.read_awaited(key, Kind::Stream)?;
         let position = match *word {
             b"$" => stream.counters().last,
             b"+" if !cx.is_v5_or_older() => before_last(&stream),

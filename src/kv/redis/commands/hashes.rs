@@ -20,8 +20,8 @@ pub const ROWS: Rows = &[
     row("hmget key field [field ...]", READ, ONE, hmget, "Returns the values of fields"),
     row("hmset key field value [field value ...]", GROW, ONE,
         |cx, words| hset(cx, words).map(|_| Value::OK), "Sets fields"),
-    row("hrandfield key [count [WITHVALUES]]", READ | COUNTED, ONE, hrandfield,
-        "Returns random fields"),
+    row("hrandfield key [count [WITHVALUES]]", READ | COUNTED, ONE,
+        |cx, words| random(cx, words, Kind::Hash), "Returns random fields"),
     row("hscan key cursor [MATCH pattern] [COUNT count] [NOVALUES]", READ | SLOW, ONE,
         |cx, words| scan(cx, words, Kind::Hash), "Returns some fields, and a cursor"),
     row("hset key field value [field value ...]", GROW, ONE, hset,
@@ -134,10 +134,6 @@ pub(super) fn random(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
     }
     let names = fields.map(|(name, _)| name);
     if has_count { cx.room.array(names) } else { cx.room.single(names.map(Value::copied)) }
-}
-
-fn hrandfield(cx: &mut Context, words: Words) -> Outcome {
-    random(cx, words, Kind::Hash)
 }
 
 /// Removes `NOVALUES` from the options of `HSCAN`, and returns whether it was there. Every other

@@ -141,11 +141,7 @@ fn blmpop(cx: &mut Context, words: Words) -> Outcome {
 fn transfer(cx: &mut Context, words: Words, from: bool, to: bool, wait: Option<&&[u8]>) -> Outcome {
     let timeout = wait.map(|word| timeout(cx, word)).transpose()?;
     let (source, destination) = (words[1], words[2]);
-    let list = if cx.skips(source, Kind::List)? {
-        Collection::new(Kind::List)
-    } else {
-        cx.read(source, Kind::List)?
-    };
+    let list = cx.read_awaited(source, Kind::List)?;
     let end = list.elements(end_ranks(list.len(), 1, from));
     let element = cx.room.single(end.map(Value::copied))?;
     // While this clone exists, the changes below would have to copy shared tree nodes.
@@ -242,11 +238,6 @@ fn linsert(cx: &mut Context, words: Words) -> Outcome {
         list.splice(pivot + after..pivot + after, Some(words[4]));
         Ok(Value::count(list.len()))
     })
-}
-
-/// A limit for which 0 means none.
-pub(super) fn unlimited_if_zero(limit: usize) -> usize {
-    if limit == 0 { usize::MAX } else { limit }
 }
 
 fn lrem(cx: &mut Context, words: Words) -> Outcome {

@@ -1,7 +1,7 @@
 //! Sets.
 
 use super::hashes::{contains, random, remove, scan};
-use super::lists::{length, unlimited_if_zero};
+use super::lists::length;
 use super::prelude::*;
 use crate::resp::number::integer;
 

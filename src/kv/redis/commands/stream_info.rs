@@ -158,7 +158,7 @@ fn describe(cx: &Context, stream: &Collection, words: Words) -> Outcome {
         [option] if is(option, "full") => full(cx, stream, 10),
         [option, name, count] if is(option, "full") && is(name, "count") => {
             let count = usize::try_from(integer_arg(count)?).unwrap_or(10);
-            full(cx, stream, if count == 0 { usize::MAX } else { count })
+            full(cx, stream, unlimited_if_zero(count))
         }
         _ => {
             let error = "ERR unknown subcommand or wrong number of arguments";

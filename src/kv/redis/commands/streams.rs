@@ -172,9 +172,7 @@ impl Trim {
         };
 
         if self.is_approximate {
-            let limit = self
-                .limit
-                .map_or(100 * TRIM_STEP, |limit| if limit == 0 { usize::MAX } else { limit });
+            let limit = self.limit.map_or(100 * TRIM_STEP, unlimited_if_zero);
             count = count.min(limit);
             // As a node in Redis, a step begins at a fixed entry, whatever was trimmed before.
             let removed = || stream.counters().added.saturating_sub(stream.len() as u64);

@@ -32,13 +32,7 @@ pub(in crate::kv::redis) struct Evaluation {
     pub engine: Option<scripts::Engine>,
     /// True for as long as the notices show all changes.
     pub(super) are_changes_noticed: bool,
-    has_failed_script: bool,
-}
-
-impl Evaluation {
-    pub(super) fn fail_script(&mut self) {
-        self.has_failed_script = true;
-    }
+    pub(super) has_failed_script: bool,
 }
 
 impl Executor<'_> {
