@@ -233,29 +233,24 @@ impl Request {
 
     /// The number of operations, with the nested ones of both branches; at least 1.
     pub(in crate::kv) fn ops(&self) -> usize {
-        let mut ops = 0;
-        if let Self::Op(op) = self {
-            op.any(&mut |_| {
-                ops += 1;
-                false
-            });
-        }
-        ops.max(1)
+        self.sum(|_| 1).max(1)
     }
 
     /// The number of operations and comparisons.
     pub(in crate::kv) fn parts(&self) -> usize {
-        let mut parts = 0;
+        self.sum(|op| if let Op::Txn(txn) = op { 1 + txn.compares.len() } else { 1 })
+    }
+
+    /// Adds up `count` of each operation, with the nested ones of both branches.
+    fn sum(&self, count: impl Fn(&Op) -> usize) -> usize {
+        let mut sum = 0;
         if let Self::Op(op) = self {
             op.any(&mut |op| {
-                parts += 1;
-                if let Op::Txn(txn) = op {
-                    parts += txn.compares.len();
-                }
+                sum += count(op);
                 false
             });
         }
-        parts
+        sum
     }
 
     /// Whether cluster versions below 8 refuse the request for its number of parts.

@@ -94,10 +94,6 @@ impl Events {
         }
     }
 
-    pub(in crate::kv) fn with_etcd(self, etcd: Option<View>, compactions: &Compactions) -> Self {
-        Self { etcd, compactions: Some(compactions.clone()), ..self }
-    }
-
     /// An empty response that advances the position.
     fn nothing_for(&self, watch: &Watch) -> Changes {
         Changes { changes: Vec::new(), next: watch.from.max(Position::before(self.last + 1)) }

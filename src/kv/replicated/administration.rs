@@ -7,6 +7,7 @@ use crate::audit::Record;
 use crate::kv::SessionSeq;
 use crate::kv::api::administration::{Administration, DatabaseOp};
 use crate::kv::api::command::Reply;
+use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::policy::cluster_version;
 use crate::machine::At;
@@ -24,76 +25,65 @@ impl Kv {
             return Reply::NotYet;
         }
 
-        let (numbers, database, op) = match command {
+        match command {
             Administration::AddTokenKey(_) if principal != Principal::Node => {
-                return Reply::Denied("only a node can add a key for tokens".into());
+                Reply::Denied("only a node can add a key for tokens".into())
             }
             Administration::AddTokenKey(key) => {
                 self.users.add_token_key(key);
-                return Reply::Done;
+                Reply::Done
             }
             Administration::ChangeRoles(numbers, change) => {
-                return self.change_users(at, principal, numbers, |users| {
+                self.change_once(at, principal, numbers, |users, _| {
                     let before = users.clone();
                     let allowed = before.allow_role_change(principal, &change);
                     let reply = reply_to(
                         allowed.map(|()| users.change_roles(at.index, principal, &change)),
                     );
                     (audit::role_change(&change, principal, &before, &reply), reply)
-                });
+                })
             }
             Administration::Limit(..) if self.version < cluster_version::V11_BOUNDS => {
-                return Reply::NotYet;
+                Reply::NotYet
             }
             Administration::Limit(numbers, change) => {
-                return self.change_users(at, principal, numbers, |users| {
+                self.change_once(at, principal, numbers, |users, _| {
                     let allowed = users.allow_all(principal);
                     let reply = reply_to(allowed.map(|()| users.change_limits(&change)));
                     (audit::limit_change(&change, principal, users, &reply), reply)
-                });
+                })
             }
-            Administration::Import(numbers, body) => {
-                return self.import(at, principal, numbers, &body);
-            }
+            Administration::Import(numbers, body) => self.import(at, principal, numbers, &body),
             Administration::Execute { session, seq, lowest_unanswered, database, op } => {
                 let numbers = SessionSeq { session, seq, lowest_unanswered };
-                (numbers, database, op)
+                let cluster_quota = self.quota_bytes();
+                self.change_once(at, principal, numbers, |users, keyspace| {
+                    let before = users.clone();
+                    let reply = reply_to(before.allow_all(principal).map(|()| match &op {
+                        DatabaseOp::ChangeUsers(change) => {
+                            users.change_in(at.index, principal, database, change)
+                        }
+                        DatabaseOp::SetQuota { quota, policy } => {
+                            let policy = policy.and_then(Policy::from_number);
+                            keyspace.configure(database, *quota, policy, cluster_quota)
+                        }
+                    }));
+                    (audit::database_op(&op, database, principal, &before, &reply), reply)
+                })
             }
-        };
-
-        let cluster_quota = self.quota_bytes();
-        let execute = || {
-            let before = self.users.clone();
-            let result = before.allow_all(principal).map(|()| match &op {
-                DatabaseOp::ChangeUsers(change) => {
-                    self.users.change_in(at.index, principal, database, change)
-                }
-                DatabaseOp::SetQuota { quota, policy } => {
-                    let policy = policy.and_then(Policy::from_number);
-                    self.keyspace.configure(database, *quota, policy, cluster_quota)
-                }
-            });
-            let reply = reply_to(result);
-            let record = audit::database_op(&op, database, principal, &before, &reply);
-            self.local.audited.push(record);
-            reply
-        };
-
-        let reply = self.sessions.execute_once(at, principal, numbers, &self.limits, execute);
-        self.limit_replies();
-        reply
+        }
     }
 
-    /// Runs `change` exactly once.
-    fn change_users(
+    /// Runs `change` exactly once, and keeps its audit record.
+    fn change_once(
         &mut self,
         at: At,
         principal: Principal,
         numbers: SessionSeq,
-        change: impl FnOnce(&mut Users) -> (Record, Reply),
+        change: impl FnOnce(&mut Users, &mut Keyspace) -> (Record, Reply),
     ) -> Reply {
         let execute = || {
-            let (record, reply) = change(&mut self.users);
+            let (record, reply) = change(&mut self.users, &mut self.keyspace);
             self.local.audited.push(record);
             reply
         };

@@ -45,7 +45,7 @@ use crate::wire::codec;
 
 use evaluation::Speculative;
 use local::Local;
-use native_requests::logged_users;
+use native_requests::LoggedUsers;
 
 mod administration;
 pub(super) mod audit;
@@ -638,7 +638,9 @@ impl StateMachine for Kv {
     }
 
     fn users_after(&self, commands: &mut dyn Iterator<Item = (u64, &Bytes)>) -> Users {
-        logged_users(self, commands)
+        let mut users = LoggedUsers::of(self);
+        users.note(commands);
+        users.finish()
     }
 
     fn revision_query() -> Option<Bytes> {
@@ -657,18 +659,17 @@ impl StateMachine for Kv {
     }
 
     fn events(&self) -> Events {
+        let details = self.keyspace.db0.details();
         let mut events = Events::new(
             self.last.index,
             self.index_offset(),
             self.local.offset_since,
-            self.keyspace.db0.details(),
+            details,
             &self.users,
             &self.local.feed,
-        )
-        .with_etcd(
-            self.etcd.zip(self.keyspace.db0.details()).map(|(etcd, details)| etcd.view(details)),
-            &self.compactions,
         );
+        events.etcd = self.etcd.zip(details).map(|(etcd, details)| etcd.view(details));
+        events.compactions = Some(self.compactions.clone());
         events.before_compaction = self.local.before_compaction.as_ref().map(|kept| kept.0.clone());
         events
     }
@@ -682,31 +683,21 @@ impl StateMachine for Kv {
     }
 
     fn restore(&self, input: &mut dyn io::Read) -> io::Result<Self> {
-        let Snapshot {
-            last,
-            version,
-            keyspace,
-            users,
-            sessions,
-            maintenance,
-            redis,
-            etcd,
-            compactions,
-            ..
-        } = Snapshot::read(input, &self.limits_with(None))?;
+        let state = Snapshot::read(input, &self.limits_with(None))?;
+        let Snapshot { last, maintenance, etcd, .. } = state;
 
         Ok(Self {
             limits: self.limits_with(etcd.and_then(|etcd| etcd.history_bytes)),
             default_history_bytes: self.default_history_bytes,
-            version,
-            keyspace,
-            users,
-            sessions,
+            version: state.version,
+            keyspace: state.keyspace,
+            users: state.users,
+            sessions: state.sessions,
             last,
             maintenance,
-            redis,
+            redis: state.redis,
             etcd,
-            compactions,
+            compactions: state.compactions,
             local: Local {
                 offset_since: maintenance.map_or(0, |state| state.settled_index(last.index)),
                 feed: Feed::after(last.index),

@@ -29,10 +29,9 @@ impl Kv {
         // The gate has admitted this command with the same function and the same limits on every
         // node, before the entry was appended. Otherwise the log or this program is faulty, and
         // to skip the command might make this replica differ from the others.
-        let decoded = limits.admit(command).unwrap_or_else(|reason| {
+        let (principal, command_of) = limits.admit(command).unwrap_or_else(|reason| {
             panic!("the log holds a command at index {} that its gate refuses: {reason}", at.index)
         });
-        let (principal, command_of) = decoded;
 
         match command_of {
             // This command has no sequence number, so a repeated copy opens another session. The
@@ -124,7 +123,7 @@ impl Kv {
         if let Err(why) = (Authorizer { users, principal, store }).query(&query) {
             return Some(Reply::Denied(why));
         }
-        if query.needs_version_2() && self.keyspace.db0.details().is_none() {
+        if query.needs_version_2() && store.details().is_none() {
             return Some(Reply::NotYet);
         }
 
@@ -142,17 +141,12 @@ impl Kv {
                 let time = ReadTime { now_ms, settled_ms };
                 store.read(self.last.index, time, &transaction, room, &self.limits)
             }
-            Query::Leases { from, limit } => {
-                Some(Reply::Leases(self.keyspace.db0.leases(now_ms, from, limit)))
-            }
-            Query::Size => Some(Reply::Size {
-                keys: self.keyspace.db0.len() as u64,
-                bytes: self.keyspace.db0.bytes(),
-            }),
+            Query::Leases { from, limit } => Some(Reply::Leases(store.leases(now_ms, from, limit))),
+            Query::Size => Some(Reply::Size { keys: store.len() as u64, bytes: store.bytes() }),
             Query::Users => Some(Reply::Users(self.users.told(principal))),
             Query::LeaseKeys { lease, start } => {
                 let room = room.min(self.limits.max_scan_bytes);
-                let page = self.keyspace.db0.lease_keys(lease, &start, room);
+                let page = store.lease_keys(lease, &start, room);
                 Some(page.map_or_else(|error| Reply::Refused(error.to_string()), Reply::Page))
             }
         }
@@ -192,8 +186,7 @@ fn execute(
     op: OpOf<&[u8]>,
     bounds: Bounds,
 ) -> Reply {
-    let limits = bounds.limits;
-    let quota = bounds.quota;
+    let Bounds { version, limits, quota, budget } = bounds;
     let authorizer = Authorizer { users, principal, store: &keyspace.db0 };
     match (authorizer.op(&op), op) {
         (Err(why), _) => Reply::Denied(why),
@@ -202,26 +195,18 @@ fn execute(
             Err(why) => Reply::Refused(why),
         },
         (Ok(()), op) => {
-            let only_renews =
-                bounds.version >= cluster_version::V7_DATABASES && renewals::is_renewal(&op);
+            let only_renews = version >= cluster_version::V7_DATABASES && renewals::is_renewal(&op);
             if quota.is_some() && !only_renews {
                 keyspace.db0.keep_pace(at, &op, limits);
             }
 
-            let may_add = || {
-                op.may_grow() || bounds.version >= cluster_version::V8_ISOLATION && op.sets_expiry()
-            };
+            let may_add =
+                || op.may_grow() || version >= cluster_version::V8_ISOLATION && op.sets_expiry();
             let growth = || may_add().then(|| most_growth(command, &op, limits));
-            let mut guard = Guard::new(
-                keyspace,
-                quota.and_then(|quota| quota.bytes(limits, bounds.version)),
-                growth,
-            );
+            let quota_bytes = quota.and_then(|quota| quota.bytes(limits, version));
+            let mut guard = Guard::new(keyspace, quota_bytes, growth);
 
-            let running = match bounds.budget {
-                Some(budget) if op.may_exceed_budget() => Some(budget::start(budget)),
-                _ => None,
-            };
+            let running = budget.filter(|_| op.may_exceed_budget()).map(budget::start);
             if running.is_some() {
                 guard.save(keyspace);
             }
@@ -266,17 +251,10 @@ pub(crate) fn concerns_users(command: &[u8]) -> bool {
     )
 }
 
-/// Returns the user table as it would be after the log's unapplied commands. A node that restarts
+/// Computes the user table as it would be after the log's unapplied commands. A node that restarts
 /// without a quorum applies nothing, and needs this table to let its users log in for diagnostics.
 /// Only changes to users are replayed, without their sessions, so a change counts even if its
 /// session had expired.
-pub(super) fn logged_users(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &Bytes)>) -> Users {
-    let mut users = LoggedUsers::of(kv);
-    users.note(commands);
-    users.finish()
-}
-
-/// Computes [`logged_users`] from a log that is read in pieces.
 pub(crate) struct LoggedUsers<'a> {
     kv: &'a Kv,
     users: Users,

@@ -198,18 +198,7 @@ impl Kv {
             return Some(Reply::Denied(why));
         }
 
-        let at = At { time_ms: now_ms, ..self.last };
-        let setting = Setting {
-            version: self.version,
-            limits: &self.limits,
-            users: &self.users,
-            principal,
-            source,
-            at,
-            quota: None,
-            // A read is not replicated, so it has a budget at every cluster version.
-            budget: Some(self.budget()),
-        };
+        let setting = self.setting_of_read(principal, source, At { time_ms: now_ms, ..self.last });
         Executor::new(&mut self.keyspace.clone(), &mut self.redis.clone(), setting)
             .read(&mut request, read)
             .map(response)
@@ -233,9 +222,8 @@ impl Kv {
     /// Streams the reply to a read, as of the last applied command.
     pub(crate) fn stream_redis(&self, principal: Principal, body: &Bytes, to: Stream) -> Streamed {
         let refusal = |text| Streamed::Refused(Value::error(text));
-        let budget = self.budget();
         let source = body;
-        let body = Body::open_uploaded(body, budget.memory);
+        let body = Body::open_uploaded(body, self.budget().memory);
         let Some(request) = body.and_then(|body| query_in(body, source, false)) else {
             return refusal(format!("ERR {TOO_MANY_WORDS}"));
         };
@@ -246,17 +234,20 @@ impl Kv {
             return refusal(format!("NOPERM {why}"));
         }
 
-        let setting = Setting {
-            version: self.version,
-            limits: &self.limits,
-            users: &self.users,
-            principal,
-            source,
-            at: self.settled(),
-            quota: None,
-            budget: Some(budget),
-        };
+        let setting = self.setting_of_read(principal, source, self.settled());
         Executor::new(&mut self.keyspace.clone(), &mut self.redis.clone(), setting)
             .stream(&request, to)
+    }
+
+    fn setting_of_read<'a>(
+        &'a self,
+        principal: Principal,
+        source: &'a Bytes,
+        at: At,
+    ) -> Setting<'a> {
+        let Self { version, limits, users, .. } = self;
+        // A read is not replicated, so it has a budget at every cluster version.
+        let budget = Some(self.budget());
+        Setting { version: *version, limits, users, principal, source, at, quota: None, budget }
     }
 }

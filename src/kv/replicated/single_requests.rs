@@ -21,28 +21,28 @@ impl Kv {
     #[inline(always)]
     pub(super) fn apply_single(&mut self, at: At, command: &Bytes, logged: Logged) -> Reply {
         let mark = budget::Mark::now();
-        let note = |mark: budget::Mark| {
-            sampler::note(mark.work() + command.len() as u64, || sampled::command(command));
-        };
+        let may_change_keys = !matches!(logged, Logged::Maintenance(..) | Logged::Reads(_));
         let reply = match logged {
             Logged::Native => self.with_history_credit(|kv| kv.apply_native(at, command)),
             Logged::Etcd(envelope) => self.with_history_credit(|kv| kv.apply_etcd(at, &envelope)),
             Logged::Redis(_) => unreachable!("a Redis request is a batch"),
-            Logged::Maintenance(principal, command) => {
-                let reply = self.maintain(principal, command);
-                note(mark);
-                return reply;
-            }
+            Logged::Maintenance(principal, command) => self.maintain(principal, command),
             Logged::Administration(principal, command) => {
                 self.with_history_credit(|kv| kv.administer(at, principal, command))
             }
-            Logged::Reads(reads) => {
-                let reply = self.apply_reads(at, command, &reads);
-                note(mark);
-                return reply;
-            }
+            Logged::Reads(reads) => self.apply_reads(at, command, &reads),
         };
 
+        if may_change_keys {
+            self.publish_notices();
+        }
+        sampler::note(mark.work() + command.len() as u64, || sampled::command(command));
+        reply
+    }
+
+    /// Moves the current command's notices to the feed.
+    #[inline(always)]
+    fn publish_notices(&mut self) {
         if self.version >= cluster_version::V5_REDIS {
             self.keyspace.take_notices(&mut self.local.notices);
         } else {
@@ -51,8 +51,6 @@ impl Kv {
         self.local.feed.push(self.last.index, &self.local.notices, self.limits.history_bytes);
         self.local.notices.clear();
         self.local.notices.shrink_to(4096);
-        note(mark);
-        reply
     }
 
     /// `body` is the query without its principal. `None` if the answer needs more `room`.

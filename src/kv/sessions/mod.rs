@@ -357,22 +357,15 @@ impl Sessions {
         }
     }
 
-    /// Returns the least recently used session. Each pass of the loop corrects one entry of
+    /// Removes the least recently used session. Each pass of the loop corrects one entry of
     /// `by_use`, and no entry twice, so the loop ends after at most one pass for each session.
-    fn oldest(&mut self) -> Option<SessionId> {
-        loop {
-            let id = self.first_listed()?;
+    fn remove_oldest(&mut self) {
+        while let Some(id) = self.first_listed() {
             let session = &self.by_id[&id];
             if session.listed == session.last_used {
-                return Some(id);
+                return self.remove(id);
             }
             self.relist(id);
-        }
-    }
-
-    fn remove_oldest(&mut self) {
-        if let Some(id) = self.oldest() {
-            self.remove(id);
         }
     }
 

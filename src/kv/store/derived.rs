@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Store;
 use super::allowance::Allowance;
+use super::steps::check_len;
 use crate::kv::api::transaction::Failure;
 use crate::kv::data::decimal;
 use crate::kv::data::stamp::Until;
@@ -62,11 +63,7 @@ impl Store {
         digits: &Bytes,
         limits: &Limits,
     ) -> Result<(), Failure> {
-        let (len, limit) = (digits.len(), limits.max_value_bytes);
-        if len > limit {
-            let (len, limit) = (len as u64, limit as u64);
-            return Err(Failure::TooLong { len, limit });
-        }
+        check_len(digits.len(), limits)?;
         self.put(at, digits, key, digits, None);
         Ok(())
     }

@@ -29,6 +29,12 @@ const MIN_PREFETCHED_KEYS: usize = 1024;
 /// A placeholder that no client sees. The owner of the budget replaces it with a refusal.
 const OVER_BUDGET: Reply = Reply::Done;
 
+/// Refuses a value that a step would make too long.
+pub(super) fn check_len(len: usize, limits: &Limits) -> Result<(), Failure> {
+    let (len, limit) = (len as u64, limits.max_value_bytes as u64);
+    if len > limit { Err(Failure::TooLong { len, limit }) } else { Ok(()) }
+}
+
 /// Whether a step after the first write can fail the whole transaction.
 fn may_roll_back(steps: &[StepOf<&[u8]>], goes_on: bool) -> bool {
     let may_undo_all = if goes_on { StepOf::can_exceed } else { StepOf::can_fail };
@@ -116,10 +122,7 @@ impl Store {
                 Ok(outcome) => outcomes.push(outcome),
                 Err(_) if !allowance.is_whole => return None,
                 // Steps that only read fail for lack of room for all answers, and for nothing else.
-                Err(failure) => {
-                    let step = number;
-                    return Some(Reply::Failed { step, failure });
-                }
+                Err(failure) => return Some(Reply::Failed { step: number, failure }),
             }
         }
         Some(Reply::Transacted(Transacted { revision: last, held, outcomes }))
@@ -201,15 +204,9 @@ impl Store {
             }
             StepOf::Append { key, value } => {
                 let len = self.map.get(key).map_or(0, Value::len) + value.len();
-                match self.append(at, source, key, value, limits) {
-                    Ok(len) => Outcome::Length(len as u64),
-                    Err(_) => {
-                        return Err(Failure::TooLong {
-                            len: len as u64,
-                            limit: limits.max_value_bytes as u64,
-                        });
-                    }
-                }
+                check_len(len, limits)?;
+                self.append_unchecked(at, source, key, value, limits);
+                Outcome::Length(len as u64)
             }
             StepOf::Add { key, amount } => Outcome::Sum(self.add(at, key, amount, limits)?),
             StepOf::Delete { key } => Outcome::Deleted(self.remove(at, key, Now::Deleted)),
@@ -244,8 +241,7 @@ impl Store {
     }
 
     pub fn details_mut(&mut self) -> &mut Details {
-        let details = self.details.as_mut();
-        details.expect("no step is taken before cluster version 2 is in force")
+        self.details.as_mut().expect("no step is taken before cluster version 2 is in force")
     }
 
     /// Deletes keys of a range, up to a number of keys and bytes. The first may exceed the bytes.
