@@ -54,19 +54,11 @@ impl Writer<'_> {
         self.u64(rest.len() as u64)?;
         self.bytes(&rest)?;
         if state.version >= cluster_version::V6_BUDGET {
-            self.uploads(&state.redis.uploads)?;
-            for number in state.keyspace.eviction.numbers() {
-                self.u64(number)?;
-            }
+            self.with_len(&state.redis.uploads.directory())?;
+            state.redis.uploads.parts().try_for_each(|part| self.bytes(part))?;
+            self.numbers(state.keyspace.eviction.numbers())?;
         }
         Ok(())
-    }
-
-    fn uploads(&mut self, uploads: &Uploads) -> io::Result<()> {
-        let directory = uploads.directory();
-        self.u32(directory.len())?;
-        self.bytes(&directory)?;
-        uploads.parts().try_for_each(|part| self.bytes(part))
     }
 }
 

@@ -31,10 +31,8 @@ impl Snapshot {
 
 impl Writer<'_> {
     pub(super) fn databases(&mut self, state: &Snapshot) -> io::Result<()> {
-        let of_users = state.encode_of_users();
-        self.u32(of_users.len())?;
-        self.bytes(&of_users)?;
-        state.keyspace.numbers_since_v7().try_for_each(|number| self.u64(number))
+        self.with_len(&state.encode_of_users())?;
+        self.numbers(state.keyspace.numbers_since_v7())
     }
 }
 

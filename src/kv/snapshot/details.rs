@@ -33,9 +33,7 @@ impl Writer<'_> {
         let have_owners = have_owners || retention.is_some();
         self.u64(details.deadlines.leases() as u64)?;
         for (id, lease) in details.deadlines.leases_from(0) {
-            self.u64(id)?;
-            self.u64(lease.ttl_ms)?;
-            self.u64(lease.ends_ms)?;
+            self.numbers([id, lease.ttl_ms, lease.ends_ms])?;
             if have_owners {
                 self.u64(lease.owner)?;
             }

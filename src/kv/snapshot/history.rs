@@ -69,7 +69,7 @@ impl Writer<'_> {
     ) -> io::Result<()> {
         let history = &details.history;
         let deletions = &retention.deletions;
-        for number in [
+        self.numbers([
             history.forgotten(),
             retention.forgotten_ms,
             retention.borrows_until_ms,
@@ -77,9 +77,7 @@ impl Writer<'_> {
             retention.borrowed as u64,
             deletions.unknown,
             deletions.len() as u64,
-        ] {
-            self.u64(number)?;
-        }
+        ])?;
 
         for (first, (last, revision)) in deletions.spans() {
             for key in [&first[..], last] {

@@ -282,11 +282,7 @@ impl Writer<'_> {
                 self.bytes(&[quota.len() as u8])?;
                 self.bytes(&quota)?;
             }
-            state
-                .etcd
-                .iter()
-                .flat_map(etcd::State::numbers)
-                .try_for_each(|number| self.u64(number))?;
+            self.numbers(state.etcd.iter().flat_map(etcd::State::numbers))?;
             if state.version >= cluster_version::V7_DATABASES {
                 self.u64(maintenance.imported)?;
                 self.u64(state.keyspace.clock.offset_ms.unwrap_or(i64::MIN).cast_unsigned())?;
@@ -302,9 +298,7 @@ impl Writer<'_> {
         })?;
         self.at(state.last)?;
         if has_users {
-            let users = codec::to_bytes(&state.users.iter().collect::<Vec<_>>());
-            self.u32(users.len())?;
-            self.bytes(&users)?;
+            self.with_len(&codec::to_bytes(&state.users.iter().collect::<Vec<_>>()))?;
         }
 
         match details {
@@ -338,9 +332,18 @@ impl Writer<'_> {
         self.bytes(&number.to_le_bytes())
     }
 
+    fn numbers(&mut self, numbers: impl IntoIterator<Item = u64>) -> io::Result<()> {
+        numbers.into_iter().try_for_each(|number| self.u64(number))
+    }
+
+    /// Writes bytes after their length.
+    fn with_len(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.u32(bytes.len())?;
+        self.bytes(bytes)
+    }
+
     fn at(&mut self, at: At) -> io::Result<()> {
-        self.u64(at.index)?;
-        self.u64(at.time_ms)
+        self.numbers([at.index, at.time_ms])
     }
 
     /// Writes keys and values. `stamp` writes the stamp of a value, if the format has one.
@@ -381,8 +384,7 @@ impl Writer<'_> {
                 encoded.clear();
                 codec::encode(reply, &mut encoded);
                 self.u64(*seq)?;
-                self.u32(encoded.len())?;
-                self.bytes(&encoded)?;
+                self.with_len(&encoded)?;
             }
         }
         Ok(())
