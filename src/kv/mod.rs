@@ -42,7 +42,7 @@
 //! | 8 | their channels, and stricter reservations |
 //! | 9 | corrected results of some Redis commands |
 //! | 10 | TTLs that run on through outages, flushes in one step, and erasing the history |
-//! | 11 | an upper bound of the time for outages, reads that are whole or refused, and limits of users |
+//! | 11 | an upper bound of the time for outages, whole reads, and limits of users |
 
 // | module | job |
 // | --- | --- |

@@ -187,7 +187,7 @@ impl Users {
         Some(&users[users.binary_search_by_key(&id, |user| user.id).ok()?])
     }
 
-    /// The user for whom a principal acts; `None` for a node, an anonymous client or a removed user.
+    /// The principal's user; `None` for a node, an anonymous client or a removed user.
     pub(crate) fn of(&self, principal: Principal) -> Option<&User> {
         self.get(principal.user()?)
     }

@@ -29,7 +29,7 @@ pub(crate) const SHOWN: usize = 40;
 /// What a command does: `put "user:17"`.
 pub(crate) fn command(bytes: &[u8]) -> String {
     match Logged::open(bytes) {
-        Logged::Native => native_command(bytes),
+        Logged::Native => native_request(bytes),
         Logged::Redis(envelope) => redis(envelope.body),
         Logged::Etcd(envelope) => etcd_request(envelope.body),
         Logged::Maintenance(_, command) => maintenance(command).into(),
@@ -38,7 +38,7 @@ pub(crate) fn command(bytes: &[u8]) -> String {
     }
 }
 
-fn native_command(bytes: &[u8]) -> String {
+fn native_request(bytes: &[u8]) -> String {
     match CommandOf::decode(without_header(bytes)) {
         Ok(CommandOf::Execute { op, .. }) => operation(&op),
         Ok(CommandOf::OpenSession) => "the opening of a session".into(),

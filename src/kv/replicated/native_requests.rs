@@ -158,7 +158,8 @@ pub(super) fn is_slow(command: &[u8]) -> bool {
     // A step takes more than a byte, so most commands need no decoding.
     command.len() > FEW_STEPS
         && matches!(
-            native_command(command), Some(CommandOf::Execute { op, .. }) if op.may_exceed_budget()
+            native_command(command),
+            Some(CommandOf::Execute { op, .. }) if op.may_exceed_budget()
         )
 }
 

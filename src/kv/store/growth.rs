@@ -109,8 +109,7 @@ impl<B> OpOf<B> {
     /// Whether the operation may give an existing key a TTL or a lease.
     pub(in crate::kv) fn sets_expiry(&self) -> bool {
         let sets = |step: &StepOf<B>| matches!(step, StepOf::Expire { .. });
-        matches!(self, Self::Transact(transaction)
-            if transaction.all_steps().any(sets))
+        matches!(self, Self::Transact(transaction) if transaction.all_steps().any(sets))
     }
 
     /// Whether there is a state in which the operation adds to the store's contents.
