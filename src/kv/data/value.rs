@@ -14,34 +14,22 @@
 //!
 //! The stamp is kept here and not beside the value in the map, because its length varies.
 
+mod collections;
+mod editing;
+
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::kv::collection::packed::Packed;
 use crate::kv::collection::{Collection, Kind};
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::Key;
 use crate::kv::data::rope::{CHUNK, Rope};
 use crate::kv::data::stamp::{Stamp, Until};
 use crate::kv::policy::budget;
-use crate::kv::policy::cluster_version::V8_ISOLATION;
 use crate::kv::policy::quota::{SHORT_VALUE, string_overhead};
-
-/// A shorter value is copied when a part of it is overwritten. That is as fast as copying a page,
-/// and saves the memory of a rope.
-fn min_paged(version: u32) -> usize {
-    match version {
-        ..V8_ISOLATION => MIN_MARKED,
-        _ => 2 * CHUNK,
-    }
-}
-
-/// Snapshots cannot [mark](Value::is_paged) a shorter value, so the history counts its overwrite
-/// as a copy, even if it has pages.
-const MIN_MARKED: usize = 64 << 10;
 
 /// From this length on, sharing a small value takes less time than copying it.
 const MIN_SHARED: usize = 1024;
@@ -240,128 +228,6 @@ impl Value {
         self.by_ref().len()
     }
 
-    /// Appends `part`, a slice of `source`, to the value, and gives it another stamp. A long part
-    /// may be shared instead of copied.
-    pub fn append(&mut self, source: &Bytes, part: &[u8], stamp: Option<Stamp>) {
-        budget::allocate(part.len() + self.len().min(2 * CHUNK));
-        match self {
-            Self::Small(bytes) => {
-                let value = split(bytes).string;
-                *self = if value.len() + part.len() < CHUNK {
-                    small(stamp, [value, part])
-                } else {
-                    let mut rope = Rope::from_tail(value);
-                    rope.append(part, || keep(source, part));
-                    Self::large(stamp, Content::Rope(rope))
-                };
-            }
-            Self::Large(large) => {
-                let large = Arc::make_mut(large);
-                large.stamp = stamp;
-                large.count = OnceLock::new();
-
-                let rope = large.content.make_rope();
-                if large.is_paged {
-                    rope.append_pages(part);
-                } else {
-                    rope.append(part, || keep(source, part));
-                }
-            }
-        }
-    }
-
-    /// The string `old`, padded with zeros to at least `len` bytes, with each of `parts` written at
-    /// its offset. The parts must end within that length.
-    pub fn overwritten(
-        old: Option<&Self>,
-        len: usize,
-        parts: &[(usize, &[u8])],
-        stamp: Option<Stamp>,
-        version: u32,
-    ) -> Self {
-        let old_len = old.map_or(0, Self::len);
-        let len = len.max(old_len);
-
-        if len < min_paged(version) {
-            budget::allocate(len);
-            let mut bytes = Vec::with_capacity(len);
-            old.into_iter().flat_map(Self::pieces).for_each(|piece| bytes.extend_from_slice(piece));
-            bytes.resize(len, 0);
-            for (offset, part) in parts {
-                bytes[*offset..][..part.len()].copy_from_slice(part);
-            }
-            return Self::restored(bytes, stamp);
-        }
-
-        // Replicas may differ in whether an unmarked value has pages. So all of them charge the
-        // first change in a revision for creating the pages.
-        let revision = |stamp: Option<Stamp>| stamp.map(|stamp| stamp.modified);
-        let is_paid =
-            old.is_some_and(|old| old.is_paged() || revision(old.stamp()) == revision(stamp));
-        let bytes = 2 * CHUNK + if is_paid { len - old_len } else { len };
-        budget::allocate(if len < MIN_MARKED { bytes.min(len) } else { bytes });
-
-        let mut rope = old.map(Self::to_rope).unwrap_or_default();
-        rope.paginate(len);
-        for (offset, part) in parts {
-            budget::work(CHUNK / 4 + part.len());
-            rope.overwrite(*offset, part);
-        }
-        Self::large(stamp, Content::Rope(rope))
-    }
-
-    /// Whether the string has pages on every replica, so that an overwrite copies only those that
-    /// it changes. Snapshots keep this mark from cluster version 7.
-    pub fn is_paged(&self) -> bool {
-        matches!(self, Self::Large(large) if large.is_paged)
-    }
-
-    /// Gives a long string pages, and [marks](Self::is_paged) it.
-    pub fn into_paged(mut self) -> Self {
-        if self.len() >= MIN_MARKED
-            && let Self::Large(large) = &mut self
-        {
-            let large = Arc::make_mut(large);
-            large.content.make_rope().paginate(0);
-            large.is_paged = true;
-        }
-        self
-    }
-
-    /// An earlier version of a restored string, which shares its memory: the first `len` bytes,
-    /// with the pages at some offsets replaced. `None` unless both are large.
-    pub fn reverted(
-        &self,
-        len: usize,
-        pages: Vec<(usize, Bytes)>,
-        stamp: Option<Stamp>,
-    ) -> Option<Self> {
-        if !(CHUNK..=self.len()).contains(&len) {
-            return None;
-        }
-
-        let mut rope = match self.shared() {
-            Some(bytes) if pages.is_empty() => {
-                return Some(Self::large(stamp, Content::Whole(bytes.slice(..len))));
-            }
-            Some(bytes) => Rope::of_slices(bytes),
-            None => self.to_rope(),
-        };
-        rope.revert(len, pages);
-        Some(Self::large(stamp, Content::Rope(rope)))
-    }
-
-    fn to_rope(&self) -> Rope {
-        match self {
-            Self::Small(bytes) => Rope::from_tail(split(bytes).string),
-            Self::Large(large) => match &large.content {
-                Content::Whole(bytes) => Rope::from_chunk(bytes.clone()),
-                Content::Rope(rope) => rope.clone(),
-                Content::Collection(_) => unreachable!("the store overwrites strings only"),
-            },
-        }
-    }
-
     /// A copy of the bytes in a range, as far as the value reaches.
     pub fn read(&self, range: Range<usize>) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(range.end.min(self.len()).saturating_sub(range.start));
@@ -428,103 +294,6 @@ impl Value {
     /// The pieces that make up the value, in order.
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         self.by_ref().pieces()
-    }
-}
-
-impl Value {
-    pub fn of_collection(collection: Collection, stamp: Option<Stamp>) -> Self {
-        Self::replacing(None, collection, stamp)
-    }
-
-    /// As [`of_collection`](Self::of_collection). If it is large and was
-    /// [taken](Self::take_collection) from `old`, it moves back there, and the result shares that.
-    pub fn replacing(
-        old: Option<&mut Self>,
-        mut collection: Collection,
-        stamp: Option<Stamp>,
-    ) -> Self {
-        collection.settle();
-        let has_only_items = collection.index.is_empty() && collection.ttls.is_none();
-        match (collection.items.as_leaf(), old) {
-            (Some(leaf), _) if has_only_items && collection.kind != Kind::Stream => {
-                flagged(COLLECTION, stamp, [&[collection.kind as u8], leaf])
-            }
-            (_, Some(Self::Large(old))) => {
-                let large = Arc::make_mut(old);
-                large.stamp = stamp;
-                large.content = Content::Collection(collection);
-                Self::Large(old.clone())
-            }
-            _ => Self::large(stamp, Content::Collection(collection)),
-        }
-    }
-
-    /// The type of a collection; `None` for a string.
-    #[inline]
-    pub fn kind(&self) -> Option<Kind> {
-        match self {
-            Self::Small(bytes) => inline_collection(bytes).map(|(kind, _)| kind),
-            Self::Large(large) => large.collection().map(|collection| collection.kind),
-        }
-    }
-
-    /// The type and the length of a collection, mostly without copying it; `None` for a string.
-    #[inline]
-    pub fn kind_and_len(&self) -> Option<(Kind, usize)> {
-        match self {
-            Self::Small(bytes) => match inline_collection(bytes)? {
-                // One entry may hold all integers of a set.
-                (Kind::Set, _) => Some((Kind::Set, self.collection()?.len())),
-                (kind, leaf) => Some((kind, Packed::len_of_leaf(leaf))),
-            },
-            Self::Large(large) => {
-                large.collection().map(|collection| (collection.kind, collection.len()))
-            }
-        }
-    }
-
-    /// A copy of the collection, made in O(1); `None` for a string.
-    pub fn collection(&self) -> Option<Collection> {
-        match self {
-            Self::Small(bytes) => {
-                let (kind, leaf) = inline_collection(bytes)?;
-                Some(Collection::of(kind, Packed::from_leaf(leaf), Packed::default()))
-            }
-            Self::Large(large) => large.collection().cloned(),
-        }
-    }
-
-    /// The hash, if it has fields with a TTL.
-    #[inline]
-    pub fn expiring_hash(&self) -> Option<&Collection> {
-        match self {
-            Self::Small(_) => None,
-            Self::Large(large) => large.collection().filter(|hash| hash.ttls.is_some()),
-        }
-    }
-
-    /// The earliest deadline of a hash's fields.
-    #[inline]
-    pub fn first_field_end(&self) -> Option<u64> {
-        self.expiring_hash()?.first_field_end()
-    }
-
-    /// As [`collection`](Self::collection), but a large one is moved out and leaves an empty one.
-    pub fn take_collection(&mut self) -> Option<Collection> {
-        if let Self::Large(large) = self
-            && let Content::Collection(collection) = &mut Arc::make_mut(large).content
-        {
-            return Some(std::mem::replace(collection, Collection::new(collection.kind)));
-        }
-        self.collection()
-    }
-
-    /// Undoes [`take_collection`](Self::take_collection).
-    pub fn restore_collection(&mut self, mut collection: Collection) {
-        collection.settle();
-        if let Self::Large(large) = self {
-            Arc::make_mut(large).content = Content::Collection(collection);
-        }
     }
 
     /// The bytes that count against the quota: a string's length, or a collection's size.
@@ -732,144 +501,5 @@ impl<'a> ValueRef<'a> {
     }
 }
 
-impl Content {
-    fn make_rope(&mut self) -> &mut Rope {
-        if let Self::Whole(bytes) = self {
-            *self = Self::Rope(Rope::from_chunk(bytes.clone()));
-        }
-        match self {
-            Self::Rope(rope) => rope,
-            _ => unreachable!("the store edits strings only"),
-        }
-    }
-}
-
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn whole(bytes: &[u8]) -> Value {
-        let bytes = Bytes::copy_from_slice(bytes);
-        Value::new(&bytes, &bytes, None)
-    }
-
-    fn digest_of(value: &Value) -> u64 {
-        let mut digest = Digest::new();
-        value.digest(&mut digest);
-        digest.finish()
-    }
-
-    #[test]
-    fn a_handle_takes_three_words() {
-        assert_eq!(size_of::<Value>(), 3 * size_of::<usize>());
-    }
-
-    #[test]
-    fn small_appends_gather_into_chunks_that_are_never_moved_again() {
-        let line = Bytes::from(vec![b'x'; 64]);
-        let mut value = whole(b"");
-        let mut first_chunk = None;
-        for _ in 0..(4 << 20) / line.len() {
-            value.append(&line, &line, None);
-            if first_chunk.is_none() && value.len() > CHUNK {
-                first_chunk = value.pieces().next().map(<[u8]>::as_ptr);
-            }
-        }
-        assert_eq!(value.len(), 4 << 20);
-        assert_eq!(value.pieces().next().map(<[u8]>::as_ptr), first_chunk);
-        // `pieces` yields all chunks, and last the tail, which is empty here.
-        assert_eq!(value.pieces().count(), (4 << 20) / CHUNK + 1);
-        assert!(value.equals(&vec![b'x'; 4 << 20]));
-    }
-
-    #[test]
-    fn a_clone_keeps_its_content_and_shares_the_chunks() {
-        let line = Bytes::from(vec![b'x'; 1000]);
-        let mut value = whole(b"");
-        (0..20).for_each(|_| value.append(&line, &line, None));
-        let clone = value.clone();
-        value.append(&line, b"", None);
-        value.append(&line, &line[..1], None);
-        assert_eq!((clone.len(), value.len()), (20_000, 20_001));
-        assert!(clone.equals(&[b'x'; 20_000]));
-        let first = |value: &Value| value.pieces().next().map(<[u8]>::as_ptr);
-        assert_eq!(first(&clone), first(&value));
-    }
-
-    #[test]
-    fn a_part_is_shared_if_it_is_most_of_its_source_and_copied_otherwise() {
-        let source = Bytes::from(vec![7; 1000]);
-        let shares = |part: &[u8]| keep(&source, part).as_ptr() == part.as_ptr();
-        assert!(shares(&source[10..]));
-        assert!(shares(&source[..875]));
-        assert!(!shares(&source[..874]));
-        assert!(keep(&source, &source[..0]).is_empty());
-    }
-
-    #[test]
-    fn a_large_part_becomes_a_chunk_without_a_copy() {
-        let source = Bytes::from(vec![7; CHUNK + 10]);
-        let mut value = whole(b"before");
-        value.append(&source, &source[10..], None);
-        assert_eq!(value.pieces().nth(1).unwrap().as_ptr(), source[10..].as_ptr());
-        assert_eq!(value.len(), CHUNK + 6);
-    }
-
-    proptest! {
-        #[test]
-        fn overwrites_and_appends_match_a_vector_and_leave_clones_unchanged(
-            edits in prop::collection::vec(
-                (prop::option::weighted(0.7, 0..32 * CHUNK), 1..3 * CHUNK, any::<u8>()),
-                1..20,
-            ),
-            version in V8_ISOLATION - 1..=V8_ISOLATION,
-        ) {
-            let (mut value, mut model) = (whole(b"abc"), b"abc".to_vec());
-            for (offset, len, seed) in edits {
-                let part: Bytes = (0..len).map(|place| seed ^ place as u8).collect();
-                let (clone, before) = (value.clone(), model.clone());
-                let start = offset.unwrap_or(model.len());
-                match offset {
-                    Some(_) => {
-                        let parts = [(start, &part[..])];
-                        let end = start + len;
-                        value = Value::overwritten(Some(&value), end, &parts, None, version);
-                    }
-                    None => value.append(&part, &part, None),
-                }
-                model.resize(model.len().max(start + len), 0);
-                model[start..][..len].copy_from_slice(&part);
-                prop_assert!(value.equals(&model) && clone.equals(&before));
-                prop_assert_eq!(value.read(start / 2..start + 1), &model[start / 2..start + 1]);
-                prop_assert_eq!(value.read(start..usize::MAX), &model[start..]);
-            }
-        }
-
-        #[test]
-        fn a_value_does_not_depend_on_how_it_was_assembled(
-            parts in prop::collection::vec((any::<u8>(), 0..2 * CHUNK), 1..12),
-        ) {
-            let parts: Vec<Vec<u8>> =
-                parts.into_iter().map(|(byte, len)| vec![byte; len]).collect();
-            let mut grown = whole(&parts[0]);
-            for part in &parts[1..] {
-                let part = Bytes::from(part.clone());
-                grown.append(&part, &part, None);
-            }
-            let bytes = parts.concat();
-            prop_assert_eq!(grown.len(), bytes.len());
-            prop_assert_eq!(digest_of(&grown), digest_of(&whole(&bytes)));
-            prop_assert!(grown.equals(&bytes));
-            prop_assert_eq!(&grown.to_bytes()[..], &bytes[..]);
-            if let Some(last) = bytes.last() {
-                let mut other = bytes.clone();
-                *other.last_mut().unwrap() = last.wrapping_add(1);
-                prop_assert!(!grown.equals(&other));
-                prop_assert!(!grown.equals(&bytes[1..]));
-                prop_assert_ne!(digest_of(&grown), digest_of(&whole(&other)));
-            }
-        }
-    }
-}
+mod tests;
